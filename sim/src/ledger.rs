@@ -1,5 +1,5 @@
-//! The ledger: what follows from the facts about publications and sessions. It claims only what a client
-//! can know for sure; where an outcome was never seen it says "maybe".
+//! The delivery tracker. It derives the state of publications and sessions from the recorded facts, for the oracles to check
+//! against. It claims only what a client can know for certain; an outcome that no client saw is [`Known::Maybe`].
 
 pub use crate::session_facts::{Known, Received, SessionFacts};
 pub use crate::subscription::{SubFacts, inner};
@@ -9,66 +9,67 @@ use crate::rights::Rights;
 use crate::scenario::{ClientSpec, FilterSpec};
 use crate::session_facts::Haunted;
 
-/// Sessions with less to live may be over before their client looks, seconds.
-const SOON: u32 = 1_000;
-/// Time that the server may need to notice what a client did, µs.
+/// A session with a shorter expiry interval may expire before its client notices the disconnect.
+const SHORT_EXPIRY_SECS: u32 = 1_000;
+/// The time that the server may need to notice a client's action, in µs.
 pub const SLACK: u64 = 3_000_000;
-/// How long the death of a node of a cluster may be felt by clients of others, µs.
-const AFTERMATH: u64 = 10_000_000;
+/// How long a cluster node's death or a store failure may affect the clients of other nodes.
+const RECOVERY_US: u64 = 10_000_000;
 
-/// See the module.
+/// What is known about all publications, sessions and faults of a run.
 #[derive(Debug)]
 pub struct Ledger {
-    /// Now, µs.
+    /// The current time, in µs.
     pub now: u64,
-    /// By uid.
+    /// All publications, indexed by UID.
     pub publications: Vec<Publication>,
-    /// By client.
+    /// Each client's session, indexed by client.
     pub sessions: Vec<SessionFacts>,
-    /// The clients.
+    /// Each client's configuration.
     pub clients: Vec<ClientSpec>,
-    /// Crashes so far.
+    /// The number of crashes so far, including nodes that were only declared dead.
     pub crashes: u32,
-    /// Times of crashes, µs.
+    /// The times of crashes, in µs. In a cluster, each crash also adds the time at which its effects are over.
     pub crashed_at: Vec<u64>,
-    /// Faults are over.
+    /// The fault phase is over.
     pub calm: bool,
-    /// What is lost in a crash need not come back: the durability class does not cover it.
+    /// A crash occurred that the durability class does not cover, so acknowledged data may be lost.
     pub crash_excuses: bool,
-    /// Sessions that were over when their client came back for them.
+    /// The number of sessions that had expired when their client tried to resume them.
     pub expired: u64,
-    /// PUBLISH packets that came with a topic alias.
+    /// The number of PUBLISH packets that clients received with a topic alias.
     pub aliased: u64,
     /// Several nodes share the store.
     pub clustered: bool,
-    /// Nodes send their clients away in this run.
+    /// The scenario makes nodes move their clients to other nodes.
     pub sends_away: bool,
-    /// The scenario is a quiet one.
+    /// The scenario is quiet: it has no faults and exactly one correct outcome.
     pub quiet: bool,
-    /// Subscriptions of QoS 1 and 2 get messages of QoS 0 as surely as others.
+    /// QoS 0 messages are stored for QoS 1 and 2 subscriptions, like other messages.
     pub keeps_qos0: bool,
-    /// Absent sessions keep only a few messages.
+    /// Offline queues are small enough to overflow.
     pub offline_limited: bool,
-    /// By client: shared filters that it has ever sent.
+    /// The shared filters that each client has ever subscribed to.
     worker_filters: Vec<Vec<String>>,
-    /// The store has refused or not answered something.
+    /// The store has refused an operation or failed to respond.
     pub store_harmed: bool,
-    /// When it last did, µs.
+    /// The time of the last store failure, in µs.
     harmed_at: u64,
     /// A storage limit has deleted messages, or the log was trimmed without an edge.
     pub log_was_cut: bool,
-    /// Who may do what.
+    /// The authorization rules over time.
     pub rights: Rights,
-    /// By how much the wall clock was set forward, and back, in all, µs.
+    /// The sum of all forward changes of the wall clock, in µs.
     pub clock_forward: u64,
-    /// See `clock_forward`.
+    /// The sum of all backward changes of the wall clock, in µs.
     pub clock_back: u64,
-    /// The node restarted after its clock was set: only wall time knows how long sessions were away.
-    clock_counts: bool,
+    /// Wall clock changes affect session expiry. This is so after a restart and in a cluster, where only the wall clock can
+    /// measure how long a session was offline.
+    wall_clock_affects_expiry: bool,
 }
 
 impl Ledger {
-    /// Before anything.
+    /// Creates the tracker for a run that has not started.
     #[must_use]
     pub fn new(clients: &[ClientSpec]) -> Ledger {
         Ledger {
@@ -94,17 +95,18 @@ impl Ledger {
             rights: Rights::default(),
             clock_forward: 0,
             clock_back: 0,
-            clock_counts: false,
+            wall_clock_affects_expiry: false,
         }
     }
 
-    /// Shared filters that a client has ever asked for.
+    /// The shared filters that a client has ever subscribed to.
     #[must_use]
     pub fn worker_filters(&self, client: usize) -> Vec<String> {
         self.worker_filters[client].clone()
     }
 
-    /// True if a member that is gone for good, or can't be asked, may have begun a QoS 2 delivery of it.
+    /// Whether a group member's session may have ended during a QoS 2 delivery of this publication. Such a message must not
+    /// go to another member, so the group may lose it.
     #[must_use]
     pub fn may_hold_begun(&self, filter: &str, tenant: u8, publication: &Publication) -> bool {
         publication.qos == 2
@@ -115,24 +117,25 @@ impl Ledger {
             })
     }
 
-    /// What the server must say about Session Present to the CONNECT that is under way.
+    /// The Session Present value that the server must return for the client's pending CONNECT.
     #[must_use]
     pub fn present_expected(&self, client: usize) -> Known {
         let session = &self.sessions[client];
         if session.connect_clean {
             return Known::No;
         }
-        // The client may have left the answer unread for long.
+        // The server may have responded at any time since the CONNECT, because the client may read the CONNACK late.
         self.alive_since(client, session.asked_at)
     }
 
-    /// Whether the session is there now, as far as time alone tells.
+    /// Whether the session exists now, given its expiry interval.
     #[must_use]
     pub fn alive_now(&self, client: usize) -> Known {
         self.alive_since(client, self.now)
     }
 
-    /// Whether the session was there at some time since `from`.
+    /// Whether the session existed between `from` and now. The result is `Maybe` unless it is the same for that whole
+    /// period.
     fn alive_since(&self, client: usize, from: u64) -> Known {
         let session = &self.sessions[client];
         let expiry = u64::from(session.expiry) * 1_000_000;
@@ -141,8 +144,11 @@ impl Ledger {
         }
         match (session.alive, session.left) {
             (Known::Yes, Some((left, noticed))) => {
-                let (forward, back) =
-                    if self.clock_counts { (self.clock_forward, self.clock_back) } else { (0, 0) };
+                let (forward, back) = if self.wall_clock_affects_expiry {
+                    (self.clock_forward, self.clock_back)
+                } else {
+                    (0, 0)
+                };
                 if self.now + SLACK + forward < left + expiry {
                     Known::Yes
                 } else if noticed && !self.store_harmed && from > left + expiry + SLACK + back {
@@ -155,7 +161,7 @@ impl Ledger {
         }
     }
 
-    /// Takes a fact in.
+    /// Updates the tracker with a new fact.
     pub fn take(&mut self, fact: &Fact) {
         let now = self.now;
         match fact {
@@ -180,7 +186,7 @@ impl Ledger {
                 session.connect_expiry = expiry;
             }
             Fact::Connected { client, present, .. } => self.connected(*client, *present),
-            Fact::Refused { client, .. } => self.unsettled(*client),
+            Fact::Refused { client, .. } => self.connect_not_confirmed(*client),
             Fact::Ended { client, link, end, was_online } => self.ended(*client, *link, *end, *was_online),
             Fact::SubscribeSent { client, packet_id, filters, id } => {
                 self.subscribe_sent(*client, *packet_id, filters, *id);
@@ -202,17 +208,17 @@ impl Ledger {
                 let session = &mut self.sessions[*client];
                 let Some((filters, _, order)) = session.pending.remove(packet_id) else { return };
                 for (i, filter) in filters.iter().enumerate() {
-                    // 3.1.1 has no codes: it worked.
-                    let later = |(f, subscribe, at): &(Vec<String>, bool, u64)| {
+                    // MQTT 3.1.1 has no reason codes, so a missing code means success.
+                    let is_later_subscribe = |(f, subscribe, at): &(Vec<String>, bool, u64)| {
                         *subscribe && *at > order && f.contains(filter)
                     };
-                    let again = session.pending.values().any(later);
-                    if again && let Some(sub) = session.subs.get_mut(filter) {
-                        // It was away in between: what is owed begins with the new one.
+                    let has_pending_request = session.pending.values().any(is_later_subscribe);
+                    if has_pending_request && let Some(sub) = session.subs.get_mut(filter) {
+                        // The subscription was interrupted, so only messages after the new SUBACK are required.
                         sub.since = None;
                     }
                     if codes.get(i).is_none_or(|c| *c < 0x80)
-                        && !again
+                        && !has_pending_request
                         && let Some(sub) = session.subs.remove(filter)
                     {
                         session.changed_ids.push(sub.id);
@@ -250,8 +256,8 @@ impl Ledger {
                 } else {
                     self.clock_back += by
                 }
-                // A session that goes to another node was away for as long as the wall clocks say.
-                self.clock_counts |= self.clustered;
+                // When a session moves to another node, the wall clocks determine its offline time.
+                self.wall_clock_affects_expiry |= self.clustered;
             }
             Fact::Delivered(delivery) => self.delivered(delivery),
             Fact::Crashed { .. } => self.crashed(),
@@ -268,7 +274,7 @@ impl Ledger {
                 session.haunted = Haunted::Now;
             }
             Fact::Calm => self.calm = true,
-            Fact::Restarted => self.clock_counts = self.clock_forward + self.clock_back > 0,
+            Fact::Restarted => self.wall_clock_affects_expiry = self.clock_forward + self.clock_back > 0,
             Fact::Goodbye { .. }
             | Fact::Overtaken { .. }
             | Fact::PublishDone { .. }
@@ -279,16 +285,16 @@ impl Ledger {
         }
     }
 
-    /// The store refuses something, or does not answer.
+    /// Records that the store refused an operation or failed to respond.
     pub fn harm(&mut self) {
         self.store_harmed = true;
         self.harmed_at = self.now;
     }
 
-    /// Whether what was sent at `sent`, µs, may feel that the store was in trouble, then or before.
+    /// Whether a store failure may have affected a message sent at `sent` µs: the last one came later or shortly before.
     #[must_use]
     pub fn is_near_harm(&self, sent: u64) -> bool {
-        self.store_harmed && sent <= self.harmed_at + AFTERMATH
+        self.store_harmed && sent <= self.harmed_at + RECOVERY_US
     }
 
     fn connected(&mut self, client: usize, present: bool) {
@@ -304,11 +310,11 @@ impl Ledger {
             session.begin(true, now);
         }
         if self.clustered {
-            // It may come from another node, which had no time to take back what it had refused.
+            // The session may come from another node, which had no time to undo a refused subscription.
             session.doubt_refusals();
         }
         session.alive = Known::Yes;
-        // On another node its CONNECT may still be on the way to the session.
+        // In a cluster, the abandoned CONNECT may still be loading the session on another node.
         if session.haunted == Haunted::Before && !self.clustered {
             session.haunted = Haunted::No;
         }
@@ -320,7 +326,7 @@ impl Ledger {
         session.changed_at = now;
         session.pending.clear();
         for sub in session.subs.values_mut() {
-            // What was never answered stays unknown.
+            // A SUBSCRIBE or UNSUBSCRIBE without a response may or may not have taken effect.
             if sub.since.is_none() || sub.leaving {
                 sub.unsure = true;
                 sub.ever = true;
@@ -328,18 +334,18 @@ impl Ledger {
         }
     }
 
-    /// A CONNECT was sent and not accepted, or nobody knows.
-    fn unsettled(&mut self, client: usize) {
+    /// Handles a CONNECT that was refused, or whose outcome the client never saw.
+    fn connect_not_confirmed(&mut self, client: usize) {
         let now = self.now;
         let session = &mut self.sessions[client];
         if session.auth_refused {
-            // Authentication comes before anything that touches a session.
+            // Authentication fails before the session is touched.
             return;
         }
         let expiry = session.expiry;
         let clean = session.connect_clean;
         session.alive = match session.alive {
-            // A resumed session may have been resumed and left once more: its time begins anew.
+            // The session may have been resumed and left again, which restarts its expiry interval.
             Known::Yes if !clean && expiry > 0 => Known::Yes,
             Known::Yes | Known::Maybe | Known::No => Known::Maybe,
         };
@@ -354,7 +360,7 @@ impl Ledger {
             return;
         }
         if !was_online {
-            self.unsettled(client);
+            self.connect_not_confirmed(client);
             return;
         }
         let session = &mut self.sessions[client];
@@ -367,22 +373,22 @@ impl Ledger {
             End::Vanished | End::Abandoned | End::Crash => false,
         };
         session.left = Some((now, noticed));
-        if (end == End::ByServer || self.sends_away) && expiry < SOON {
-            // A client that did not read for a while learns late that the server left it.
+        if (end == End::ByServer || self.sends_away) && expiry < SHORT_EXPIRY_SECS {
+            // A client that was not reading learns late that the server disconnected it.
             session.alive = Known::Maybe;
         }
         if expiry == 0 {
-            // Gone as soon as the server notices; a takeover ends it at the latest.
+            // The session ends when the server notices the close, or at the latest on takeover.
             session.alive = Known::Maybe;
         }
     }
 
-    /// A node of a cluster was taken for gone at some time between these, µs.
+    /// Records that a cluster node died or was declared dead, at some point between these times in µs.
     pub fn died(&mut self, times: &[u64]) {
         self.crashes += 1;
         for at in times {
-            // Until the others have noticed and gone on for it.
-            self.crashed_at.extend([*at, at + AFTERMATH]);
+            // The effects last until the other nodes have noticed and taken over.
+            self.crashed_at.extend([*at, at + RECOVERY_US]);
         }
     }
 
@@ -426,7 +432,7 @@ impl Ledger {
             match session.subs.get_mut(&spec.filter) {
                 Some(sub) => {
                     if sub.spec.no_local != spec.no_local || spec.qos == 0 || sub.granted == 0 {
-                        // What is owed under the old options and under the new ones may differ.
+                        // The old and new options may require different deliveries.
                         sub.since = None;
                     }
                     sub.spec = spec.clone();
@@ -458,17 +464,17 @@ impl Ledger {
         let Some((filters, _, order)) = session.pending.remove(&packet_id) else { return };
         for (filter, code) in filters.iter().zip(codes) {
             if *code >= 0x80 {
-                // Refused; if it was there before, nobody can say what is there now.
-                let again =
+                // The filter was refused. If it was subscribed before, its state is now unknown.
+                let has_pending_request =
                     session.pending.values().any(|(f, subscribe, _)| *subscribe && f.contains(filter));
                 match session.subs.get_mut(filter) {
-                    Some(sub) if sub.ever || again => {
+                    Some(sub) if sub.ever || has_pending_request => {
                         sub.since = None;
                         sub.unsure = true;
                     }
                     Some(_) | None => {
                         if let Some(sub) = session.subs.remove(filter).filter(|_| harmed) {
-                            // It held until the store's answer failed to come, and messages may wait under it.
+                            // The subscription was active until the store failed, so messages may be queued for it.
                             session.changed_ids.push(sub.id);
                             session.refused.push(SubFacts { unsure: true, ..sub });
                         }
@@ -476,13 +482,13 @@ impl Ledger {
                 }
                 continue;
             }
-            let again = session.pending.values().any(|(f, _, _)| f.contains(filter));
+            let has_pending_request = session.pending.values().any(|(f, _, _)| f.contains(filter));
             if let Some(sub) = session.subs.get_mut(filter) {
                 if order >= sub.granted_to {
                     (sub.granted, sub.granted_to) = (*code, order);
                 }
                 sub.ever = true;
-                if !again {
+                if !has_pending_request {
                     sub.unsure = false;
                     sub.leaving = false;
                     sub.since.get_or_insert(now);
@@ -496,7 +502,7 @@ impl Ledger {
         if delivery.repeated {
             return;
         }
-        // A resend of QoS 2 that says so: that its receiver has given its state up is not the server's doing.
+        // A QoS 2 resend with DUP is not a duplicate by the server if the client discarded its own session state.
         let gave_up = self.sessions[delivery.client].gave_up;
         let received = self.sessions[delivery.client].received.entry(uid).or_default();
         if gave_up && delivery.dup && delivery.qos == 2 && received.qos2 > 0 {

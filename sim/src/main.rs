@@ -17,34 +17,34 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::SystemTime;
 
-/// Runs that shrinking may take.
+/// The maximum number of runs for minimizing a scenario.
 const SHRINK_RUNS: u32 = 1500;
-/// Of so many seeds one is run as a quiet scenario too.
+/// One seed in this many also runs as a quiet scenario.
 const QUIET_EVERY: u64 = 10;
-/// Where shrunken scenarios go, and the tests look for them.
+/// The directory for minimized scenarios, which the tests replay.
 const REGRESSIONS: &str = "sim/regressions";
 
-/// Runs the broker's core in a simulated world, over many seeds or one. With MAST_SIM_TRACE=1 standard error has all that
-/// happens.
+/// Runs the broker's core in a simulated world, for one seed or many. Set MAST_SIM_TRACE=1 to trace every event to standard
+/// error.
 #[derive(Parser)]
 #[command(name = "mast-sim")]
 struct Options {
-    /// How many seeds. Every tenth one is run as a quiet scenario too, which the reference broker judges.
+    /// Number of seeds. Every tenth also runs as a quiet scenario, which is compared with the reference broker.
     #[arg(long, default_value_t = 100, value_name = "N")]
     seeds: u64,
-    /// The first of them.
+    /// First seed.
     #[arg(long, default_value_t = 0, value_name = "SEED")]
     start: u64,
-    /// Just this one.
+    /// Run only this seed.
     #[arg(long, conflicts_with_all = ["seeds", "start"])]
     seed: Option<u64>,
-    /// Nodes that share a store; several numbers, with a comma between them, are run one after the other.
+    /// Number of nodes. A comma-separated list runs each seed with each number.
     #[arg(long, default_value = "1", value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     nodes: Vec<u16>,
-    /// Most shards of each node.
+    /// Maximum number of shards per node.
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     shards: u16,
-    /// Runs at the same time; as many as there are processors without it.
+    /// Number of parallel runs. Defaults to the number of CPU cores.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     jobs: Option<u16>,
     /// Run only the directed scenarios: quiet, pipelined and new groups.
@@ -53,22 +53,22 @@ struct Options {
     /// Run three edges on the real cluster store, over the JetStream model.
     #[arg(long, conflicts_with_all = ["nodes", "quiet"])]
     joint: bool,
-    /// Inject a bug of the cluster, which the run is then expected to find. Needs a debug build or the feature `planted`.
+    /// Inject a cluster bug, which the run is then expected to find. Needs a debug build or the feature `planted`.
     #[arg(long, value_name = "NAME", value_parser = cluster_bug)]
     inject: Option<ClusterBug>,
-    /// Run the scenario of a file.
+    /// Run the scenario saved in a file.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "start", "seed", "nodes", "shards", "jobs", "quiet", "joint", "all_marks"])]
     replay: Option<PathBuf>,
-    /// Make the scenario that fails as small as it still does, and write it to sim/regressions/.
+    /// Minimize the failing scenario and save it in sim/regressions/.
     #[arg(long)]
     shrink: bool,
-    /// Show all failures and not the first alone.
+    /// Continue after a failure, and list all failures.
     #[arg(long, conflicts_with = "shrink")]
     keep_going: bool,
-    /// Fail if a situation that has to come never came.
+    /// Fail if a required coverage point was never reached.
     #[arg(long)]
     all_marks: bool,
-    /// Plant a fault: one of those in core/src/planted.rs.
+    /// Inject one of the bugs in core/src/planted.rs.
     #[cfg(feature = "planted")]
     #[arg(long, value_name = "NAME")]
     plant: Option<mast_core::planted::Planted>,
@@ -79,25 +79,25 @@ fn cluster_bug(name: &str) -> Result<ClusterBug, String> {
     found.copied().ok_or_else(|| format!("expected one of {:?}", ClusterBug::ALL))
 }
 
-fn show(options: &Options, name: &str, failure: &Failure) {
+fn print_failure(options: &Options, name: &str, failure: &Failure) {
     println!("FAILED {name}: {}: {}", failure.oracle, failure.how);
     for line in &failure.tail {
         println!("    {line}");
     }
-    let (feature, fault) = planted(options);
+    let (feature, fault) = planted_args(options);
     let bug = options.inject.map(|bug| format!(" --inject {bug:?}")).unwrap_or_default();
     let feature = if bug.is_empty() { feature } else { "--features planted " };
     println!("repeat with: cargo run --release -p mast-sim {feature}-- {name}{fault}{bug}");
 }
 
-/// What repeats a planted fault: for cargo, and for this program.
+/// The arguments that reproduce an injected bug: those for cargo, and those for this program.
 #[cfg(feature = "planted")]
-fn planted(options: &Options) -> (&'static str, String) {
+fn planted_args(options: &Options) -> (&'static str, String) {
     options.plant.map(|fault| ("--features planted ", format!(" --plant {fault:?}"))).unwrap_or_default()
 }
 
 #[cfg(not(feature = "planted"))]
-fn planted(_: &Options) -> (&'static str, String) {
+fn planted_args(_: &Options) -> (&'static str, String) {
     ("", String::new())
 }
 
@@ -110,52 +110,53 @@ fn replay(options: &Options, path: &Path) -> Result<ExitCode, String> {
         println!("{}", report.marks);
         return Ok(ExitCode::SUCCESS);
     };
-    show(options, &format!("--replay {}", path.display()), failure);
+    print_failure(options, &format!("--replay {}", path.display()), failure);
     if options.shrink {
-        write_shrunken(options, &scenario, failure);
+        save_minimized(options, &scenario, failure);
     }
     Ok(ExitCode::FAILURE)
 }
 
-/// A name that no file has yet.
-fn free(name: &str) -> String {
+/// Returns an unused path in the regressions directory, based on `name`.
+fn unused_path(name: &str) -> String {
     let names = (1..).map(|n| if n == 1 { name.to_owned() } else { format!("{name}-{n}") });
     let mut paths = names.map(|name| format!("{REGRESSIONS}/{name}.json"));
     paths.find(|path| !Path::new(path).exists()).unwrap_or_default()
 }
 
-fn write_shrunken(options: &Options, scenario: &Scenario, failure: &Failure) {
+fn save_minimized(options: &Options, scenario: &Scenario, failure: &Failure) {
     let small = shrink(scenario, &failure.oracle, SHRINK_RUNS);
     let name: String = failure.oracle.chars().map(|c| if c.is_alphanumeric() { c } else { '-' }).collect();
-    let path = free(&format!("{name}-{}", scenario.seed));
+    let path = unused_path(&format!("{name}-{}", scenario.seed));
     let written = serde_json::to_string_pretty(&small)
         .map_err(|e| e.to_string())
         .and_then(|text| std::fs::write(&path, text).map_err(|e| e.to_string()));
     if let Some(failure) = run(&small).failure {
-        show(options, &format!("--replay {path}"), &failure);
+        print_failure(options, &format!("--replay {path}"), &failure);
     }
     match written {
-        Ok(()) => println!("shrunken to {} ops, {} faults: {path}", small.ops.len(), small.faults.len()),
+        Ok(()) => println!("minimized to {} ops, {} faults: {path}", small.ops.len(), small.faults.len()),
         Err(error) => println!("could not write {path}: {error}"),
     }
 }
 
-/// What came of runs.
+/// The combined results of several runs.
 #[derive(Default)]
-struct Tally {
+struct Totals {
     marks: Marks,
-    /// By seed and number of the run; their order does not depend on who ran them.
+    /// The seed, run number and hash of each run. They are sorted at the end, so thread scheduling does not affect the total
+    /// hash.
     hashes: Vec<(u64, usize, u64)>,
-    /// With what repeats it.
+    /// Each failure with its seed and the arguments that reproduce it.
     failures: Vec<(u64, String, Failure)>,
     events: u64,
     deliveries: u64,
     seconds: f64,
 }
 
-impl std::fmt::Display for Tally {
+impl std::fmt::Display for Totals {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Tally { hashes, failures, events, deliveries, seconds, .. } = self;
+        let Totals { hashes, failures, events, deliveries, seconds, .. } = self;
         let mut seeds: Vec<u64> = hashes.iter().map(|(seed, ..)| *seed).collect();
         seeds.dedup();
         let (seeds, failed) = (seeds.len(), failures.len());
@@ -168,27 +169,27 @@ impl std::fmt::Display for Tally {
     }
 }
 
-/// Runs all seeds, several at the same time. Each that was begun is ended, so the first that fails is always the same.
-fn sweep(options: &Options) -> Tally {
+/// Runs all seeds in parallel. Every seed that has started also finishes, so the lowest failing seed is always the same.
+fn run_seeds(options: &Options) -> Totals {
     let (start, count) = options.seed.map_or((options.start, options.seeds), |seed| (seed, 1));
-    #[expect(clippy::disallowed_methods, reason = "the speed of the runs is told, nothing depends on it")]
+    #[expect(clippy::disallowed_methods, reason = "only used to report the speed of the runs")]
     let began = SystemTime::now();
     let (next, stop) = (AtomicU64::new(start), AtomicBool::new(false));
     let work = || {
-        let mut tally = Tally::default();
+        let mut totals = Totals::default();
         while !stop.load(Ordering::Relaxed) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed - start >= count {
                 break;
             }
-            run_seed(options, seed, &mut tally);
-            if !tally.failures.is_empty() && !options.keep_going {
+            run_seed(options, seed, &mut totals);
+            if !totals.failures.is_empty() && !options.keep_going {
                 stop.store(true, Ordering::Relaxed);
             }
         }
-        tally
+        totals
     };
-    let mut all = Tally::default();
+    let mut all = Totals::default();
     thread::scope(|scope| {
         let jobs =
             options.jobs.map_or_else(|| thread::available_parallelism().map_or(1, usize::from), usize::from);
@@ -206,19 +207,19 @@ fn sweep(options: &Options) -> Tally {
     all.hashes.sort_unstable();
     all.failures.sort_by_key(|(seed, ..)| *seed);
     if let (Some((seed, name, failure)), false) = (all.failures.first(), options.keep_going) {
-        show(options, name, failure);
+        print_failure(options, name, failure);
         if options.shrink {
-            let runs = runs_of(options, *seed);
+            let runs = scenarios_of(options, *seed);
             let failing = runs.into_iter().find(|(of, _)| of == name);
-            failing.into_iter().for_each(|(_, scenario)| write_shrunken(options, &scenario, failure));
+            failing.into_iter().for_each(|(_, scenario)| save_minimized(options, &scenario, failure));
         }
     }
     all
 }
 
-/// All scenarios of a seed, with what repeats them.
-fn runs_of(options: &Options, seed: u64) -> Vec<(String, Scenario)> {
-    let both = options.seed.is_none() && seed.is_multiple_of(QUIET_EVERY);
+/// All scenarios of a seed, each with the arguments that reproduce it.
+fn scenarios_of(options: &Options, seed: u64) -> Vec<(String, Scenario)> {
+    let also_quiet = options.seed.is_none() && seed.is_multiple_of(QUIET_EVERY);
     let shards = options.shards;
     if options.joint {
         return vec![(format!("--joint --shards {shards} --seed {seed}"), joint(seed, shards))];
@@ -229,7 +230,7 @@ fn runs_of(options: &Options, seed: u64) -> Vec<(String, Scenario)> {
         if !options.quiet {
             runs.push((format!("{name} --seed {seed}"), generate(seed, *nodes, shards)));
         }
-        if options.quiet || both {
+        if options.quiet || also_quiet {
             runs.push((format!("{name} --quiet --seed {seed}"), quiet(seed, *nodes, shards)));
             runs.push((format!("{name} --quiet --seed {seed}"), pipelined(seed, *nodes, shards)));
             runs.push((format!("{name} --quiet --seed {seed}"), new_groups(seed, *nodes, shards)));
@@ -238,18 +239,18 @@ fn runs_of(options: &Options, seed: u64) -> Vec<(String, Scenario)> {
     runs
 }
 
-fn run_seed(options: &Options, seed: u64, tally: &mut Tally) {
-    for (number, (name, scenario)) in runs_of(options, seed).into_iter().enumerate() {
+fn run_seed(options: &Options, seed: u64, totals: &mut Totals) {
+    for (number, (name, scenario)) in scenarios_of(options, seed).into_iter().enumerate() {
         let report = run(&scenario);
-        tally.marks.add(&report.marks);
-        tally.hashes.push((seed, number, report.hash));
-        tally.events += report.events;
-        tally.deliveries += report.deliveries;
+        totals.marks.add(&report.marks);
+        totals.hashes.push((seed, number, report.hash));
+        totals.events += report.events;
+        totals.deliveries += report.deliveries;
         let Some(failure) = report.failure else { continue };
         if options.keep_going {
             println!("FAILED {name}: {}: {}", failure.oracle, failure.how);
         }
-        tally.failures.push((seed, name, failure));
+        totals.failures.push((seed, name, failure));
     }
 }
 
@@ -267,13 +268,13 @@ fn main() -> ExitCode {
             ExitCode::from(2)
         });
     }
-    // A panic is a failure like others; its backtrace is asked for with the seed alone.
+    // Panics are reported like other failures. Only a run with `--seed` prints the backtrace.
     if options.seed.is_none() {
         std::panic::set_hook(Box::new(|_| {}));
     }
-    let all = sweep(&options);
+    let all = run_seeds(&options);
     if !all.failures.is_empty() && !options.keep_going {
-        // What repeats it was said last.
+        // Print nothing more, so that the command that reproduces the failure stays last.
         return ExitCode::FAILURE;
     }
     println!("{}", all.marks);
@@ -283,6 +284,6 @@ fn main() -> ExitCode {
         println!("    never  {what}");
     }
     println!("{all}");
-    let met = !options.all_marks || never.is_empty();
-    if all.failures.is_empty() && met { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let coverage_ok = !options.all_marks || never.is_empty();
+    if all.failures.is_empty() && coverage_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -1,34 +1,35 @@
-//! *Sometimes* marks: rare situations that a set of runs must reach, or it proves little.
+//! Coverage points ("marks"): rare situations that a set of runs must reach. Passing runs prove nothing about a situation
+//! that none of them reached.
 
 use mast_core::shard::peer::{PeerMsg, Settled};
 use mast_core::store::partitioned::Query;
 use mast_core::store::port::Read;
 use std::collections::BTreeMap;
 
-/// How often each situation was met.
+/// How often each coverage point was reached.
 #[derive(Clone, Debug, Default)]
 pub struct Marks(BTreeMap<&'static str, u64>);
 
-/// Situations that the fixed seeds must reach.
+/// Coverage points that the seeds in `tests/seeds.rs` must reach.
 pub const SOMETIMES: &[&str] = &[
     "a page of the log was read",
-    "bodies in flight were read back",
+    "in-flight messages were read from the log",
     "a crash with QoS 2 in flight",
     "a crash with power cut",
-    "a crash between a write and its answer",
-    "a group delivery came back",
+    "a crash between a write and its response",
+    "a group delivery was returned to its leader",
     "a group member was recalled",
     "a message was spilled",
-    "a QoS 2 append stayed unknown",
+    "a QoS 2 append had an unknown outcome",
     "a will was delivered",
-    "a shard was written down and read back",
+    "a shard was restored from a snapshot",
     "client vanished",
     "client cut mid-stream",
     "commit refused",
     "messages were replayed",
-    "offline limit bound",
-    "offline limit was looked up",
-    "poll ended by its budget",
+    "the offline limit dropped a message",
+    "a backlog was measured against the offline limit",
+    "a poll exhausted its budget",
     "retained page from another shard",
     "session resumed",
     "session expired",
@@ -38,43 +39,43 @@ pub const SOMETIMES: &[&str] = &[
     "takeover",
     "QoS 0 was dropped for a slow consumer",
     "a message expired",
-    "a drop is told with its client",
+    "a drop was reported with its client",
     "a message was too large for its client",
-    "topic alias was used towards a client",
+    "a client received a topic alias",
     "a scan of retained messages was parked",
     "takeover during retained replay",
     "a power cut lost what was not synced",
-    "a crash met an open commit",
-    "a read met a store that was down",
-    "a commit met a conflict",
+    "a crash interrupted a commit",
+    "a read failed while the store was down",
+    "a commit had a write conflict",
     "the log was trimmed under a reader",
-    "nobody answered a connection",
-    "rights changed",
+    "a connection to a dead node was refused",
+    "permissions changed",
     "ordered rules changed",
-    "something was withheld for lack of rights",
+    "an unauthorized message was dropped",
     "authentication accepted",
     "authentication refused",
-    "authentication went on",
+    "authentication continued with a challenge",
     "re-authentication accepted",
-    "re-authentication as another was refused",
-    "re-authentication stayed unanswered",
-    "the clock was set forward over an absent session",
-    "the clock was set back under an absent session",
+    "re-authentication as another user was refused",
+    "re-authentication got no response",
+    "the clock was set forward while a session was offline",
+    "the clock was set back while a session was offline",
     "limits changed",
     "a node of a cluster died",
-    "a letter was lost",
-    "a shard took in more before it had done its work",
+    "a sequenced message was lost",
+    "a shard handled an input without being polled",
     "a client was sent to another node",
     "a session was read from the store",
-    "a tenant ended",
-    "a crash met the end of a tenant",
-    "a limit was met",
+    "a tenant was deleted",
+    "a crash interrupted a tenant deletion",
+    "a limit was enforced",
     "a tenant is at a limit",
-    "something waited for a tenant's rate",
+    "a rate limit delayed a message",
     "a home shard was asked about limits",
 ];
 
-/// Situations that the fixed seeds of the joint simulation must reach.
+/// Coverage points that the fixed seeds of the joint simulation must reach.
 pub const JOINT: &[&str] = &[
     "a message was delivered from an offline queue",
     "a gap in the log was counted",
@@ -90,79 +91,79 @@ pub const JOINT: &[&str] = &[
     "the store was full",
 ];
 
-/// Situations that only many seeds reach.
+/// Coverage points that only long runs reach; `sim/nightly` checks them.
 pub const RARELY: &[&str] = &[
     "a group delivery was in doubt",
     "a group member was asked whether it is still there",
-    "a node stood still",
-    "a node stood still for longer than its lease",
+    "a node stalled",
+    "a node stalled for longer than its lease",
     "a publish was refused for a full session",
     "a session was full on another shard",
     "full sessions refuse each other's clients",
 ];
 
-/// A line for each that was hit.
+/// Prints one line for each coverage point that was reached, with its count.
 impl std::fmt::Display for Marks {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let lines: Vec<String> = self.iter().map(|(what, n)| format!("{n:>9}  {what}")).collect();
+        let lines: Vec<String> = self.iter().map(|(point, n)| format!("{n:>9}  {point}")).collect();
         f.write_str(&lines.join("\n"))
     }
 }
 
 impl Marks {
-    /// It happened.
-    pub fn hit(&mut self, what: &'static str) {
-        self.many(what, 1);
+    /// Counts a coverage point once.
+    pub fn hit(&mut self, point: &'static str) {
+        self.many(point, 1);
     }
 
-    /// It happened so often.
-    pub fn many(&mut self, what: &'static str, n: u64) {
+    /// Counts a coverage point `n` times.
+    pub fn many(&mut self, point: &'static str, n: u64) {
         if n > 0 {
-            *self.0.entry(what).or_default() += n;
+            *self.0.entry(point).or_default() += n;
         }
     }
 
-    /// Adds another run's.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Marks) {
-        for (what, n) in &other.0 {
-            self.many(what, *n);
+        for (point, n) in &other.0 {
+            self.many(point, *n);
         }
     }
 
-    /// How often.
+    /// How often a coverage point was reached.
     #[must_use]
-    pub fn count(&self, what: &str) -> u64 {
-        self.0.get(what).copied().unwrap_or(0)
+    pub fn count(&self, point: &str) -> u64 {
+        self.0.get(point).copied().unwrap_or(0)
     }
 
-    /// All, by name.
+    /// The coverage points that were reached, with their counts, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        self.0.iter().map(|(what, n)| (*what, *n))
+        self.0.iter().map(|(point, n)| (*point, *n))
     }
 
-    /// Marks a read.
+    /// Counts the coverage point for a store read.
     pub fn read(&mut self, read: &Read) {
         self.hit(match read {
             Read::Log(_) => "a page of the log was read",
-            Read::At { .. } => "bodies in flight were read back",
-            Read::Bound { .. } => "offline limit was looked up",
+            Read::At { .. } => "in-flight messages were read from the log",
+            Read::Bound { .. } => "a backlog was measured against the offline limit",
             Read::Client { .. } => "a session was read from the store",
             Read::Partitioned(query) => match **query {
                 Query::Log { .. } => "a page of the log was read",
-                Query::At { .. } => "bodies in flight were read back",
-                Query::Bound { .. } => "offline limit was looked up",
+                Query::At { .. } => "in-flight messages were read from the log",
+                Query::Bound { .. } => "a backlog was measured against the offline limit",
                 _ => return,
             },
-            Read::Barrier => "a barrier was asked for",
+            Read::Barrier => "a barrier was requested",
         });
     }
 
-    /// Marks a message between shards.
+    /// Counts the coverage point for a message between shards, if it has one.
     pub fn peer(&mut self, msg: &PeerMsg) {
         match msg {
             PeerMsg::RetainedPage { .. } => self.hit("retained page from another shard"),
             PeerMsg::GroupSettled { outcome: Settled::Returned, .. } => {
-                self.hit("a group delivery came back")
+                self.hit("a group delivery was returned to its leader")
             }
             PeerMsg::GroupSettled { outcome: Settled::Unsure, .. } => {
                 self.hit("a group delivery was in doubt")

@@ -1,4 +1,4 @@
-//! A fixed set of seeds: every promise holds, rare situations are reached, and runs repeat exactly.
+//! Runs fixed seeds: every guarantee holds, the coverage points are reached, and runs are reproducible.
 
 use mast_sim::marks::{Marks, SOMETIMES};
 use mast_sim::scenario::generate::generate;
@@ -7,12 +7,12 @@ use mast_sim::scenario::pipelined::pipelined;
 use mast_sim::scenario::quiet::quiet;
 use mast_sim::world::run;
 
-/// How many seeds with so many nodes.
+/// The number of seeds to run for each number of nodes.
 const SEEDS: [(u64, u16); 2] = [(100, 1), (40, 3)];
 const SHARDS: u16 = 4;
 
 #[test]
-fn every_promise_holds_on_the_fixed_seeds_and_rare_situations_are_reached() {
+fn fixed_seeds_keep_every_guarantee_and_reach_all_coverage_points() {
     let mut marks = Marks::default();
     let seeds = SEEDS.iter().flat_map(|(count, nodes)| (0..*count).map(|seed| (seed, *nodes)));
     for (seed, nodes) in seeds {
@@ -28,7 +28,7 @@ fn every_promise_holds_on_the_fixed_seeds_and_rare_situations_are_reached() {
 }
 
 #[test]
-fn in_quiet_scenarios_clients_get_what_the_reference_broker_says() {
+fn quiet_scenarios_match_the_reference_broker() {
     for (seed, nodes) in (0..60).map(|seed| (seed, 1)).chain((0..20).map(|seed| (seed, 3))) {
         let report = run(&quiet(seed, nodes, SHARDS));
         if let Some(failure) = report.failure {

@@ -1,41 +1,43 @@
-//! Enhanced authentication (MQTT 5, 4.12): nobody is admitted whom it has not accepted, a refusal has its
-//! reason [MQTT-4.12.0-2], who breaks the exchange is refused, and a refused re-authentication ends the
-//! connection [MQTT-4.12.1-2]. That a refusal leaves the session as it was, session present tells.
+//! Checks enhanced authentication (MQTT 5, section 4.12). Only clients that the authenticator accepted are admitted, a
+//! refusal carries its reason code [MQTT-4.12.0-2], a client that violates the exchange is refused, and a failed
+//! re-authentication ends the connection [MQTT-4.12.1-2]. The Session Present oracle checks that a refusal leaves the
+//! session unchanged.
 
 use super::{Oracle, Rest};
 use crate::facts::{AuthVerdict, Fact};
 use crate::ledger::Ledger;
 use std::collections::BTreeMap;
 
-/// Reasons for which the server may end a connection whatever authentication thinks: keep alive timeout,
-/// session taken over, use another server.
-const ANYWAY: [u8; 3] = [0x8D, 0x8E, 0x9C];
-/// Of the reasons that authentication gives here, those that no DISCONNECT may carry [MQTT-3.14.2-1]: bad user
-/// name or password, server unavailable, banned.
+/// Reason codes with which the server may disconnect regardless of authentication: Keep Alive timeout, Session taken over
+/// and Use another server.
+const UNRELATED_REASONS: [u8; 3] = [0x8D, 0x8E, 0x9C];
+/// The authenticator's reason codes that a DISCONNECT must not carry [MQTT-3.14.2-1]: Bad User Name or Password, Server
+/// unavailable and Banned.
 const CONNACK_ONLY: [u8; 3] = [0x86, 0x88, 0x8A];
-/// What stands for them.
+/// Replaces those codes in a DISCONNECT.
 const NOT_AUTHORIZED: u8 = 0x87;
-/// What silence counts as: server busy.
+/// The reason code for an authenticator that does not respond: Server busy.
 const BUSY: u8 = 0x89;
 
-/// One connection that authenticates.
+/// The authentication state of one connection.
 #[derive(Debug, Default)]
 struct Exchange {
     connected: bool,
-    /// Accepted before CONNACK.
+    /// The authenticator accepted the CONNECT.
     accepted: bool,
-    /// Accepted again, and not yet told.
-    again: bool,
-    /// Steps that were asked for and not yet told.
-    steps: u32,
-    /// The reason with which it must end.
-    due: Option<u8>,
+    /// The authenticator accepted a re-authentication, and the client has not received that result yet.
+    reauthenticated: bool,
+    /// The number of challenges that the client has not received yet.
+    unseen_challenges: u32,
+    /// The reason code with which the connection must end.
+    expected_reason: Option<u8>,
 }
 
-/// See the module.
+/// Compares what clients receive with the authenticator's decisions.
 #[derive(Debug, Default)]
 pub struct Authentication {
     links: BTreeMap<usize, Exchange>,
+    /// Each client's current link, if it uses enhanced authentication.
     current: BTreeMap<usize, usize>,
 }
 
@@ -54,45 +56,53 @@ impl Oracle for Authentication {
                 }
             }
             Fact::AuthDecided { link, verdict, .. } => self.decided(*link, *verdict),
-            Fact::AuthSpoiled { link, due, .. } => {
+            Fact::AuthSpoiled { link, due: reason, .. } => {
                 if let Some(exchange) = self.links.get_mut(link) {
-                    exchange.due = Some(*due);
+                    exchange.expected_reason = Some(*reason);
                 }
             }
             Fact::Connected { client, link, .. } => {
                 let Some(exchange) = self.links.get_mut(link) else { return Ok(()) };
-                if !exchange.accepted || exchange.due.is_some() {
+                if !exchange.accepted || exchange.expected_reason.is_some() {
                     return Err(format!("client {client} was admitted: {exchange:?}"));
                 }
                 exchange.connected = true;
             }
             Fact::Refused { client, link, reason } => {
                 let Some(exchange) = self.links.get(link) else { return Ok(()) };
-                if exchange.due.is_some_and(|due| due != *reason)
-                    || (exchange.due.is_none() && !exchange.accepted)
+                if exchange.expected_reason.is_some_and(|expected_reason| expected_reason != *reason)
+                    || (exchange.expected_reason.is_none() && !exchange.accepted)
                 {
                     return Err(format!("client {client} was refused with {reason:#x}: {exchange:?}"));
                 }
             }
             Fact::AuthContinued { client, link } => {
-                let Some(exchange) = self.links.get_mut(link).filter(|e| e.steps > 0) else {
-                    return Err(format!("client {client}: AUTH that nobody asked for"));
+                let Some(exchange) = self.links.get_mut(link).filter(|e| e.unseen_challenges > 0) else {
+                    return Err(format!(
+                        "client {client}: got a challenge that the authenticator did not issue"
+                    ));
                 };
-                exchange.steps -= 1;
+                exchange.unseen_challenges -= 1;
             }
             Fact::Reauthenticated { client, link } => {
-                let again = self.links.get_mut(link).is_some_and(|e| std::mem::take(&mut e.again));
-                if !again {
-                    return Err(format!("client {client} was told that it is accepted again, and is not"));
+                let reauthenticated =
+                    self.links.get_mut(link).is_some_and(|e| std::mem::take(&mut e.reauthenticated));
+                if !reauthenticated {
+                    return Err(format!(
+                        "client {client} got a successful AUTH that the authenticator did not grant"
+                    ));
                 }
             }
             Fact::Goodbye { client, reason } => {
                 let exchange = self.current.get(client).and_then(|link| self.links.get(link));
-                let due = exchange.and_then(|e| e.due);
+                let expected_reason = exchange.and_then(|e| e.expected_reason);
                 // A publish that could not be stored ends the connection too.
-                let trouble = ledger.store_harmed && *reason == 0x80;
-                if due.is_some_and(|due| due != *reason) && !ANYWAY.contains(reason) && !trouble {
-                    return Err(format!("client {client} was left with {reason:#x}: {exchange:?}"));
+                let store_failed = ledger.store_harmed && *reason == 0x80;
+                if expected_reason.is_some_and(|expected_reason| expected_reason != *reason)
+                    && !UNRELATED_REASONS.contains(reason)
+                    && !store_failed
+                {
+                    return Err(format!("client {client} was disconnected with {reason:#x}: {exchange:?}"));
                 }
             }
             Fact::Ended { .. }
@@ -119,9 +129,11 @@ impl Oracle for Authentication {
 
     fn at_rest(&mut self, ledger: &Ledger, _: &Rest) -> Result<(), String> {
         for (client, link) in &self.current {
-            let refused = self.links.get(link).and_then(|e| e.due);
+            let refused = self.links.get(link).and_then(|e| e.expected_reason);
             if ledger.sessions[*client].link == Some(*link) && refused.is_some() {
-                return Err(format!("client {client} is still there, refused with {refused:?}"));
+                return Err(format!(
+                    "client {client} is still connected after being refused with {refused:?}"
+                ));
             }
         }
         Ok(())
@@ -132,15 +144,15 @@ impl Authentication {
     fn decided(&mut self, link: usize, verdict: AuthVerdict) {
         let Some(exchange) = self.links.get_mut(&link) else { return };
         match verdict {
-            AuthVerdict::Continue => exchange.steps += 1,
+            AuthVerdict::Continue => exchange.unseen_challenges += 1,
             // Before CONNACK the first acceptance is the one that counts.
-            AuthVerdict::Accept if exchange.accepted => exchange.again = true,
+            AuthVerdict::Accept if exchange.accepted => exchange.reauthenticated = true,
             AuthVerdict::Accept => exchange.accepted = true,
             AuthVerdict::Refuse(reason) if exchange.accepted && CONNACK_ONLY.contains(&reason) => {
-                exchange.due = Some(NOT_AUTHORIZED);
+                exchange.expected_reason = Some(NOT_AUTHORIZED);
             }
-            AuthVerdict::Refuse(reason) => exchange.due = Some(reason),
-            AuthVerdict::Silence => exchange.due = Some(BUSY),
+            AuthVerdict::Refuse(reason) => exchange.expected_reason = Some(reason),
+            AuthVerdict::Silence => exchange.expected_reason = Some(BUSY),
         }
     }
 }

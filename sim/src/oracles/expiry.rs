@@ -1,14 +1,14 @@
-//! A message's expiry interval never grows on its way [MQTT-3.3.2-6], except by what the wall clock was set
-//! back: it is by the wall clock that messages expire. Nor does the delivery of a message begin that has
-//! expired [MQTT-3.3.2-5]. When it began nobody sees, but it was not before the receiver's CONNECT; so this holds however
-//! slow the network is.
+//! Checks message expiry. The forwarded expiry interval never grows [MQTT-3.3.2-6], except by the amount that the wall clock
+//! was set back, because expiry uses the wall clock. And no delivery of an expired message starts [MQTT-3.3.2-5]. Clients
+//! cannot see when a delivery started, so the receiver's CONNECT serves as a lower bound, which holds however slow the
+//! network is.
 
 use super::{Oracle, Rest};
 use crate::facts::{Delivery, Fact, Publication};
 use crate::ledger::Ledger;
 use std::collections::BTreeMap;
 
-/// See the module.
+/// Checks the expiry of every delivery.
 #[derive(Debug, Default)]
 pub struct Expiry {
     /// When the CONNECT of each connection was sent, µs.
@@ -28,14 +28,16 @@ impl Oracle for Expiry {
         let Some(publication) = delivery.uid.map(|uid| &ledger.publications[uid as usize]) else {
             return Ok(());
         };
-        if self.began_late(delivery, publication, ledger) {
+        if self.expired_before_connect(delivery, publication, ledger) {
             return Err(format!("{publication:?} had expired when client {} connected", delivery.client));
         }
         let back = ledger.clock_back.div_ceil(1_000_000);
         let sent = publication.sent_at.unwrap_or(0);
         let passed = (ledger.now - sent + ledger.clock_forward).div_ceil(1_000_000);
         match delivery.expiry {
-            Some(left) if publication.expiry_secs == 0 => Err(format!("{left} s of {publication:?}")),
+            Some(left) if publication.expiry_secs == 0 => {
+                Err(format!("unexpected expiry interval of {left} s on {publication:?}"))
+            }
             Some(left) if u64::from(left) > u64::from(publication.expiry_secs) + back => {
                 Err(format!("{left} s are left of {publication:?}"))
             }
@@ -55,18 +57,25 @@ impl Oracle for Expiry {
 }
 
 impl Expiry {
-    /// The broker had the message when it acknowledged it, and its time was over before the receiver came.
-    fn began_late(&self, delivery: &Delivery, publication: &Publication, ledger: &Ledger) -> bool {
-        // What was begun on an earlier connection is finished.
+    /// Whether the message must have expired before the receiver connected. Its interval started no later than its
+    /// acknowledgement.
+    fn expired_before_connect(
+        &self,
+        delivery: &Delivery,
+        publication: &Publication,
+        ledger: &Ledger,
+    ) -> bool {
+        // A delivery that started on an earlier connection must be completed.
         if publication.expiry_secs == 0 || delivery.dup || delivery.repeated {
             return false;
         }
-        // A node that stood still takes what it was sent then, and its time begins. The publisher has long sent it to another.
+        // A stalled node starts the interval when it finally reads its copy, long after the publisher has resent it to
+        // another node.
         if ledger.clustered && publication.sends > 1 {
             return false;
         }
-        let over = publication.acked_at.map(|at| at + u64::from(publication.expiry_secs) * 1_000_000);
-        let began = self.connects.get(&delivery.link).copied().unwrap_or(0);
-        over.is_some_and(|over| over + ledger.clock_back < began)
+        let expires_at = publication.acked_at.map(|at| at + u64::from(publication.expiry_secs) * 1_000_000);
+        let connected_at = self.connects.get(&delivery.link).copied().unwrap_or(0);
+        expires_at.is_some_and(|expires_at| expires_at + ledger.clock_back < connected_at)
     }
 }

@@ -1,10 +1,10 @@
-//! A foreign decoder (mqtt-protocol-core) reads every byte that the server sends to a client, beside our
-//! own decoder: it cuts the stream by itself, and both must see the same packets. Ours encodes and decodes
-//! by one understanding of the specification; this is another one.
+//! Checks every byte that the server sends with an independent decoder (mqtt-protocol-core). It frames the stream itself and
+//! must see the same packets as mast's decoder. This catches a misreading of the specification that mast's encoder and
+//! decoder share.
 //!
-//! Known deviations of the foreign codec: none in what the broker sends. (That it takes a PUBLISH of MQTT 5
-//! that ends before its property length, against 3.3.2.3.1, and looks at no flags of the fixed header but
-//! PUBLISH's, against [MQTT-2.1.3-1], makes it laxer; what it writes back is compared byte by byte.)
+//! The independent codec has no known deviation for packets that the broker sends. It is too lax in two ways: it accepts an
+//! MQTT 5 PUBLISH that ends before its property length (against section 3.3.2.3.1), and it checks fixed header flags only
+//! for PUBLISH (against [MQTT-2.1.3-1]). Each packet is therefore also re-encoded and compared byte by byte.
 
 use mast_core::codec::{Ack, Packet, Publish, Reason, SubAck};
 use mqtt_protocol_core::mqtt::common::Cursor;
@@ -14,66 +14,67 @@ use mqtt_protocol_core::mqtt::result_code::MqttError;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// The foreign end of one connection.
+/// The independent decoder of one connection.
 pub struct ForeignReader {
     builder: PacketBuilder,
     v5: bool,
-    /// Packets that it saw and ours has not shown yet.
-    seen: VecDeque<RawPacket>,
+    /// Packets that it has framed and that have not been compared yet.
+    frames: VecDeque<RawPacket>,
 }
 
 impl fmt::Debug for ForeignReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ForeignReader").field("v5", &self.v5).field("seen", &self.seen.len()).finish()
+        f.debug_struct("ForeignReader").field("v5", &self.v5).field("frames", &self.frames.len()).finish()
     }
 }
 
 impl ForeignReader {
-    /// Of a client that takes packets up to `max_packet` bytes (0 = any).
+    /// Creates the decoder for a client whose maximum packet size is `max_packet` bytes (0 for no limit).
     #[must_use]
     pub fn new(v5: bool, max_packet: u32) -> ForeignReader {
         let builder = match max_packet {
             0 => PacketBuilder::new(),
             most => PacketBuilder::with_maximum_packet_size(most),
         };
-        ForeignReader { builder, v5, seen: VecDeque::new() }
+        ForeignReader { builder, v5, frames: VecDeque::new() }
     }
 
-    /// Bytes of the server.
+    /// Frames the next bytes from the server.
     ///
     /// # Errors
-    /// Why they are no MQTT.
+    /// Describes why the bytes are not a valid MQTT frame.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
         let mut cursor = Cursor::new(bytes);
         loop {
             match self.builder.feed(&mut cursor) {
-                PacketBuildResult::Complete(packet) => self.seen.push_back(packet),
+                PacketBuildResult::Complete(packet) => self.frames.push_back(packet),
                 PacketBuildResult::Incomplete => return Ok(()),
                 PacketBuildResult::Error(error) => {
-                    return Err(format!("a foreign decoder refuses the frame: {error:?}"));
+                    return Err(format!("the independent decoder rejects the frame: {error:?}"));
                 }
             }
         }
     }
 
-    /// Our decoder made `ours` of the bytes `frame`.
+    /// Compares the next packet with `ours`, which mast decoded from `frame`.
     ///
     /// # Errors
-    /// How the foreign decoder sees them.
+    /// Describes how the independent decoder disagrees.
     pub fn agrees(&mut self, frame: &[u8], ours: &Packet<'_>) -> Result<(), String> {
-        let Some(raw) = self.seen.pop_front() else {
-            return Err("a foreign decoder sees no packet here".to_owned());
+        let Some(raw) = self.frames.pop_front() else {
+            return Err("the independent decoder sees no packet here".to_owned());
         };
-        match self.judge(&raw, frame, ours) {
+        match self.compare(&raw, frame, ours) {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(what)) => Err(format!("a foreign decoder sees another {what} in {frame:02x?}")),
-            Err(error) => Err(format!("a foreign decoder refuses {frame:02x?}: {error:?}")),
+            Ok(Err(what)) => Err(format!("the independent decoder sees a different {what} in {frame:02x?}")),
+            Err(error) => Err(format!("the independent decoder rejects {frame:02x?}: {error:?}")),
         }
     }
 
-    /// Outer error: refused; inner: another view.
-    fn judge(&self, raw: &RawPacket, frame: &[u8], ours: &Packet<'_>) -> Result<Seen, MqttError> {
-        /// An acknowledgement, in both versions.
+    /// The outer error means that the independent decoder rejects the packet, and the inner one that it decodes it
+    /// differently.
+    fn compare(&self, raw: &RawPacket, frame: &[u8], ours: &Packet<'_>) -> Result<Comparison, MqttError> {
+        /// Compares an acknowledgement in either protocol version.
         macro_rules! ack {
             ($name:ident, $ack:expr) => {{
                 let ack: &Ack<'_> = $ack;
@@ -92,8 +93,8 @@ impl ForeignReader {
                 }
             }};
         }
-        let due = ours.packet_type() as u8;
-        if raw.packet_type() != due {
+        let expected_type = ours.packet_type() as u8;
+        if raw.packet_type() != expected_type {
             return Ok(Err("packet type"));
         }
         match ours {
@@ -126,10 +127,10 @@ impl ForeignReader {
                 let theirs = raw.parse_exact(v3_1_1::Pingresp::parse)?;
                 Ok(same("packet", theirs.to_continuous_buffer() == frame))
             }
-            Packet::Disconnect(goodbye) if self.v5 => {
+            Packet::Disconnect(disconnect) if self.v5 => {
                 let theirs = raw.parse_exact(v5_0::Disconnect::parse)?;
                 let reason = theirs.reason_code().map_or(0, |code| code as u8);
-                Ok(same("reason", reason == goodbye.reason.0)
+                Ok(same("reason", reason == disconnect.reason.0)
                     .and(same("packet", theirs.to_continuous_buffer() == frame)))
             }
             Packet::Auth(auth) if self.v5 => {
@@ -138,7 +139,8 @@ impl ForeignReader {
                 Ok(same("reason", reason == auth.reason.0)
                     .and(same("packet", theirs.to_continuous_buffer() == frame)))
             }
-            // No server sends these, a 3.x server no DISCONNECT and AUTH; our direction check says so too.
+            // A server never sends these packets; DISCONNECT and AUTH only in MQTT 5. Mast's own direction check rejects
+            // them too.
             Packet::Disconnect(_)
             | Packet::Auth(_)
             | Packet::Connect(_)
@@ -148,7 +150,7 @@ impl ForeignReader {
         }
     }
 
-    fn publish(&self, raw: &RawPacket, frame: &[u8], ours: &Publish<'_>) -> Result<Seen, MqttError> {
+    fn publish(&self, raw: &RawPacket, frame: &[u8], ours: &Publish<'_>) -> Result<Comparison, MqttError> {
         let PacketData::Publish(body) = &raw.data else { return Ok(Err("packet type")) };
         let flags = raw.flags();
         let id = (ours.packet_id != 0).then_some(ours.packet_id);
@@ -164,13 +166,13 @@ impl ForeignReader {
         }
         let (theirs, _) = v5_0::Publish::parse(flags, body.clone())?;
         let mut ids = ours.props.subscription_ids();
-        let mut known = true;
+        let mut props_match = true;
         for property in theirs.props() {
-            known &= match property {
+            props_match &= match property {
                 Property::TopicAlias(alias) => ours.props.topic_alias() == Some(alias.val()),
                 Property::MessageExpiryInterval(secs) => ours.props.message_expiry() == Some(secs.val()),
                 Property::SubscriptionIdentifier(id) => ids.next() == Some(id.val()),
-                // The others are the publisher's: compared as bytes.
+                // Other properties come from the publisher, and the byte comparison covers them.
                 _ => true,
             };
         }
@@ -181,12 +183,12 @@ impl ForeignReader {
             .and(same("DUP", theirs.dup() == ours.dup))
             .and(same("RETAIN", theirs.retain() == ours.retain))
             .and(same("payload", theirs.payload().as_slice() == ours.payload))
-            .and(same("property", known && ids.next().is_none() && theirs.props().len() == count))
+            .and(same("property", props_match && ids.next().is_none() && theirs.props().len() == count))
             .and(same("packet", theirs.to_continuous_buffer() == frame)))
     }
 
-    fn suback(&self, raw: &RawPacket, frame: &[u8], ours: &SubAck<'_>) -> Result<Seen, MqttError> {
-        let (id, codes, again) = if self.v5 {
+    fn suback(&self, raw: &RawPacket, frame: &[u8], ours: &SubAck<'_>) -> Result<Comparison, MqttError> {
+        let (id, codes, reencoded) = if self.v5 {
             let theirs = raw.parse_exact(v5_0::Suback::parse)?;
             let codes: Vec<u8> = theirs.reason_codes().into_iter().map(|code| code as u8).collect();
             (theirs.packet_id(), codes, theirs.to_continuous_buffer())
@@ -197,11 +199,11 @@ impl ForeignReader {
         };
         Ok(same("packet id", id == ours.packet_id)
             .and(same("codes", codes == ours.codes))
-            .and(same("packet", again == frame)))
+            .and(same("packet", reencoded == frame)))
     }
 
-    fn unsuback(&self, raw: &RawPacket, frame: &[u8], ours: &SubAck<'_>) -> Result<Seen, MqttError> {
-        let (id, codes, again) = if self.v5 {
+    fn unsuback(&self, raw: &RawPacket, frame: &[u8], ours: &SubAck<'_>) -> Result<Comparison, MqttError> {
+        let (id, codes, reencoded) = if self.v5 {
             let theirs = raw.parse_exact(v5_0::Unsuback::parse)?;
             let codes: Vec<u8> = theirs.reason_codes().into_iter().map(|code| code as u8).collect();
             (theirs.packet_id(), codes, theirs.to_continuous_buffer())
@@ -211,14 +213,14 @@ impl ForeignReader {
         };
         Ok(same("packet id", id == ours.packet_id)
             .and(same("codes", codes == ours.codes))
-            .and(same("packet", again == frame)))
+            .and(same("packet", reencoded == frame)))
     }
 }
 
-/// What is seen otherwise, if something is.
-type Seen = Result<(), &'static str>;
+/// The name of the first field that differs, if any.
+type Comparison = Result<(), &'static str>;
 
-fn same(what: &'static str, holds: bool) -> Seen {
+fn same(what: &'static str, holds: bool) -> Comparison {
     if holds { Ok(()) } else { Err(what) }
 }
 
@@ -233,13 +235,13 @@ mod tests {
         for byte in bytes {
             foreign.feed(std::slice::from_ref(byte))?;
         }
-        let frame = codec::cut(shown, u32::MAX).expect("a frame").expect("a whole one");
+        let frame = codec::cut(shown, u32::MAX).expect("a frame").expect("a complete frame");
         let packet = codec::decode(&frame, version).expect("a packet");
         foreign.agrees(shown, &packet)
     }
 
     #[test]
-    fn what_both_decoders_read_alike_is_agreed_upon() {
+    fn packets_that_both_decoders_read_identically_pass() {
         // PUBLISH with a subscription identifier, PUBACK, SUBACK.
         let publish = [0x32, 0x0A, 0, 1, b'a', 0, 7, 2, 0x0B, 5, b'h', b'i'];
         assert_eq!(verdict(true, &publish, &publish), Ok(()));
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_that_ours_reads_otherwise_is_told() {
+    fn a_field_that_the_decoders_read_differently_is_reported() {
         let sent = [0x32, 0x0A, 0, 1, b'a', 0, 7, 2, 0x0B, 5, b'h', b'i'];
         for (at, other, what) in [
             (4, b'b', "topic"),
@@ -275,8 +277,8 @@ mod tests {
     }
 
     #[test]
-    fn what_only_ours_takes_is_told() {
-        // A subscription identifier of 0 [MQTT-3.8.3-6] in a PUBLISH, a frame above the client's maximum.
+    fn an_oversized_or_missing_frame_is_reported() {
+        // A frame above the client's maximum packet size, then a packet that the independent decoder never received.
         let mut foreign = ForeignReader::new(true, 4);
         assert!(foreign.feed(&[0x30, 9, 0, 1, b'a', 0]).is_err());
         assert!(verdict(true, &[], &[0x40, 2, 0, 9]).is_err());

@@ -1,5 +1,6 @@
-//! No acknowledged QoS 1 or 2 message is lost to a subscription that was acknowledged before the message
-//! was sent, as long as its session lives. Drops by policy count only where the policy can apply.
+//! Checks that no acknowledged QoS 1 or 2 message is lost. A message must reach every subscription that was acknowledged
+//! before it was sent, as long as the session exists. A counted drop excuses a loss only for a session to which its policy
+//! can apply.
 
 use super::{Oracle, Rest};
 use crate::facts::{Fact, Publication};
@@ -7,10 +8,10 @@ use crate::ledger::{Known, Ledger, SessionFacts};
 use mast_core::authz::Access;
 use mast_core::sys::Drop;
 
-/// Bytes of a PUBLISH beside topic and payload, at most, in these scenarios.
+/// An upper bound on the bytes of a PUBLISH other than its topic and payload, in these scenarios.
 pub const OVERHEAD: usize = 80;
 
-/// See the module.
+/// Looks for missing deliveries once the system is at rest.
 #[derive(Debug)]
 pub struct Loss;
 
@@ -24,7 +25,7 @@ impl Oracle for Loss {
     }
 
     fn at_rest(&mut self, ledger: &Ledger, rest: &Rest) -> Result<(), String> {
-        let (mut by_limit, mut refused) = (0, 0);
+        let (mut excused_by_limit, mut excused_by_store) = (0, 0);
         for (client, session) in ledger.sessions.iter().enumerate() {
             if session.alive != Known::Yes || !session.online || session.blind {
                 continue;
@@ -32,7 +33,7 @@ impl Oracle for Loss {
             let spec = &ledger.clients[client];
             let mut trimmed = rest.trimmed_for(spec.tenant, &spec.name, ledger);
             for publication in &ledger.publications {
-                if !owed(client, session, publication, ledger) {
+                if !is_missing(client, session, publication, ledger) {
                     continue;
                 }
                 if trimmed > 0 {
@@ -40,13 +41,17 @@ impl Oracle for Loss {
                     trimmed -= u64::from(session.expiry > 0);
                     continue;
                 }
-                if session.was_away && rest.dropped(Drop::OfflineLimit) > by_limit {
-                    by_limit += 1;
+                if session.was_away && rest.dropped(Drop::OfflineLimit) > excused_by_limit {
+                    excused_by_limit += 1;
                     continue;
                 }
-                // The overflow of a slow clean session goes to the store after its acknowledgement.
-                if !session.was_away && session.expiry == 0 && rest.dropped(Drop::StoreRefused) > refused {
-                    refused += 1;
+                // A slow clean session's overflow is spilled to the store after the publisher's acknowledgement, so the
+                // store may refuse it.
+                if !session.was_away
+                    && session.expiry == 0
+                    && rest.dropped(Drop::StoreRefused) > excused_by_store
+                {
+                    excused_by_store += 1;
                     continue;
                 }
                 return Err(format!("client {client} never got {publication:?}"));
@@ -56,11 +61,11 @@ impl Oracle for Loss {
     }
 }
 
-/// True if the publication is owed and missing.
-fn owed(client: usize, session: &SessionFacts, publication: &Publication, ledger: &Ledger) -> bool {
+/// Whether the client must receive this publication and has not.
+fn is_missing(client: usize, session: &SessionFacts, publication: &Publication, ledger: &Ledger) -> bool {
     let (Some(sent), Some(acked)) = (publication.sent_at, publication.acked_at) else { return false };
     let spec = &ledger.clients[client];
-    // What the rules do not allow for sure is not owed.
+    // A delivery is required only if the rules certainly allow it.
     let publisher = &ledger.clients[publication.client].name;
     let may_publish = ledger.rights.verdict(publisher, Access::Publish, &publication.topic, sent, acked);
     let may_receive =
@@ -90,13 +95,14 @@ fn owed(client: usize, session: &SessionFacts, publication: &Publication, ledger
     })
 }
 
-/// What may be missing whoever should have got it.
+/// Whether a publication may be lost for any receiver: it was not acknowledged, can expire, or was lost in an uncovered
+/// crash.
 #[must_use]
 pub fn is_excused(publication: &Publication, ledger: &Ledger) -> bool {
     let Some(acked) = publication.acked_at else { return true };
-    let expired = publication.expiry_secs > 0;
-    // Memory-class acknowledgements promise nothing about crashes.
+    let can_expire = publication.expiry_secs > 0;
+    // An acknowledgement promises nothing about crashes that the durability class does not cover.
     let crashed = ledger.crash_excuses
         && ledger.crashed_at.iter().any(|at| *at >= publication.sent_at.unwrap_or(acked));
-    expired || crashed
+    can_expire || crashed
 }

@@ -1,12 +1,12 @@
-//! Nothing is delivered that no subscription asks for, and subscription identifiers name subscriptions
-//! that match [MQTT-3.3.4-3].
+//! Checks that every delivery matches a subscription, and that its subscription identifiers belong to matching subscriptions
+//! [MQTT-3.3.4-3].
 
 use super::{Oracle, Rest};
 use crate::facts::{Delivery, Fact};
 use crate::ledger::{Ledger, SubFacts, inner};
 use mast_core::topic::naive::naive_matches;
 
-/// See the module.
+/// Compares each delivery with the receiver's subscriptions.
 #[derive(Debug)]
 pub struct Matching;
 
@@ -17,7 +17,7 @@ impl Oracle for Matching {
 
     fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
-        judge(delivery, ledger)
+        check_delivery(delivery, ledger)
     }
 
     fn at_rest(&mut self, _: &Ledger, _: &Rest) -> Result<(), String> {
@@ -25,17 +25,18 @@ impl Oracle for Matching {
     }
 }
 
-fn judge(delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
+fn check_delivery(delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
     let session = &ledger.sessions[delivery.client];
-    // A resend, and a QoS 2 message whose id was reserved, finishes what was begun [MQTT-3.10.4-3].
+    // A resend, or a QoS 2 message with a reserved packet ID, completes a delivery that may predate an UNSUBSCRIBE
+    // [MQTT-3.10.4-3].
     if session.blind || delivery.dup || delivery.repeated || delivery.qos == 2 {
         return Ok(());
     }
     let matching: Vec<&SubFacts> = session.subs.values().filter(|s| s.matches(&delivery.topic)).collect();
     if matching.is_empty() {
-        return Err(format!("client {}: nothing matches {delivery:?}", delivery.client));
+        return Err(format!("client {}: no subscription matches {delivery:?}", delivery.client));
     }
-    // What was queued under an earlier, higher QoS may still come with it.
+    // A message queued under an earlier subscription with a higher QoS may still arrive with that QoS.
     let ever = session
         .ever_qos
         .iter()
@@ -53,45 +54,48 @@ fn judge(delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
         }
         return Err(format!("client {}: identifier {id} does not belong to {delivery:?}", delivery.client));
     }
-    if came_before(delivery, &matching, ledger) {
+    if predates_subscriptions(delivery, &matching, ledger) {
         return Err(format!(
             "client {}: stored and acknowledged before its SUBSCRIBE was sent: {delivery:?}",
             delivery.client
         ));
     }
     let own = delivery.uid.is_some_and(|uid| ledger.publications[uid as usize].client == delivery.client);
-    // A message of an earlier session of the same client id is nobody's own.
+    // No Local does not apply to a message from an earlier session with the same client ID.
     if own && !delivery.retain && matching.iter().all(|s| s.spec.no_local) {
         let uid = delivery.uid.unwrap_or_default();
         let sent = ledger.publications[uid as usize].sent_at.unwrap_or(0);
-        // Options that changed since do not concern it.
+        // Options that changed after the message was sent do not apply to it.
         let since = |s: &&SubFacts| s.since.is_some_and(|at| at < sent);
         if sent > session.began_at && matching.iter().all(since) {
-            return Err(format!("[MQTT-3.8.3-3] client {}: its own message: {delivery:?}", delivery.client));
+            return Err(format!(
+                "[MQTT-3.8.3-3] client {}: got its own message despite No Local: {delivery:?}",
+                delivery.client
+            ));
         }
     }
     Ok(())
 }
 
-/// True for a message that was acknowledged to its publisher before any of the subscriptions was asked for: it may come
-/// as a retained one, and not as if the subscription had been there.
-fn came_before(delivery: &Delivery, matching: &[&SubFacts], ledger: &Ledger) -> bool {
+/// Whether a live delivery was acknowledged to its publisher before any matching SUBSCRIBE was sent. Such a message may
+/// arrive only as a retained message.
+fn predates_subscriptions(delivery: &Delivery, matching: &[&SubFacts], ledger: &Ledger) -> bool {
     let session = &ledger.sessions[delivery.client];
     let Some(publication) = delivery.uid.map(|uid| &ledger.publications[uid as usize]) else { return false };
     let Some(acked) = publication.acked_at.filter(|_| publication.sends == 1 && !publication.refused) else {
         return false;
     };
     let ever = session.ever_qos.keys().filter(|f| naive_matches(inner(f), &delivery.topic)).count();
-    // A new member of a shared group gets what the group has waiting.
+    // A new member of a shared group receives the group's backlog.
     if session.ever_qos.keys().any(|f| f.starts_with("$share/") && naive_matches(inner(f), &delivery.topic)) {
         return false;
     }
-    // Cut off from the store, a node lets its clients subscribe all the same, and cannot know what others have stored.
+    // A node without access to the store still accepts subscriptions, but cannot know what other nodes have stored.
     let cut_off = ledger.clustered && ledger.store_harmed;
-    let waited = session.former.iter().any(|f| naive_matches(inner(f), &delivery.topic));
+    let was_unsubscribed = session.former.iter().any(|f| naive_matches(inner(f), &delivery.topic));
     !delivery.retain
         && !cut_off
-        && !waited
+        && !was_unsubscribed
         && publication.qos > 0
         && ever == matching.len()
         && matching.iter().all(|s| s.asked > acked)

@@ -1,19 +1,19 @@
-//! Oracles: each judges the facts by one promise. They share the ledger and nothing else.
+//! The oracles. Each checks the recorded facts against one guarantee. They share only the delivery tracker ([`Ledger`]).
 
 pub mod auth;
+pub mod duplicates;
 pub mod expiry;
 pub mod foreign;
 pub mod loss;
 pub mod matching;
-pub mod once;
 pub mod order;
 pub mod origin;
+pub mod permissions;
 pub(crate) mod pipelining;
 pub mod present;
 pub mod reference;
-pub mod replay;
 pub mod retained;
-pub mod rights;
+pub mod retained_replay;
 pub mod shared;
 pub mod wills;
 pub mod wire;
@@ -26,19 +26,19 @@ use mast_core::sys::Drop;
 /// receiver was not recorded.
 pub type Gaps = std::collections::BTreeMap<(u8, String), u64>;
 
-/// What is known of the node when everything has come to rest.
+/// The broker's counters and stored data at rest, when faults and traffic have ended.
 #[derive(Clone, Debug, Default)]
 pub struct Rest {
-    /// Drops by reason, over all shards and lives of the node.
+    /// Dropped messages by reason, summed over all shards and restarts.
     pub drops: [u64; mast_core::sys::DROPS.len()],
-    /// The same for the log's limits, in more detail.
+    /// The drops caused by log trimming, by receiver.
     pub gaps: Gaps,
-    /// Retained messages of the store: (tenant, topic, publication or `None` if it is none of ours).
+    /// The store's retained messages: tenant, topic and publication UID. The UID is `None` if no model client published it.
     pub retained: Vec<(u8, String, Option<u32>)>,
 }
 
 impl Rest {
-    /// How often something was dropped for a reason.
+    /// The number of messages dropped for this reason.
     #[must_use]
     pub fn dropped(&self, reason: Drop) -> u64 {
         self.drops[reason as usize]
@@ -53,28 +53,28 @@ impl Rest {
     }
 }
 
-/// A judge of one promise.
+/// Checks one guarantee.
 pub trait Oracle {
-    /// Its name.
+    /// The name under which violations are reported.
     fn name(&self) -> &'static str;
 
-    /// A fact came; the ledger has it already.
+    /// Checks a new fact, which the tracker has already recorded.
     ///
     /// # Errors
-    /// How it breaks the promise.
+    /// Describes how the fact violates the guarantee.
     fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String>;
 
-    /// Faults are long over, all clients are connected, nothing moves.
+    /// Checks the system at rest: faults have ended, and all clients are connected and idle.
     ///
     /// # Errors
-    /// How what is missing breaks the promise.
+    /// Describes the violation, such as a missing delivery.
     fn at_rest(&mut self, ledger: &Ledger, rest: &Rest) -> Result<(), String>;
 }
 
 /// All oracles of a run.
 pub struct Judges {
     oracles: Vec<Box<dyn Oracle + Send>>,
-    /// The first promise that was broken: oracle and how.
+    /// The first violation: the oracle's name and a description.
     pub failure: Option<(&'static str, String)>,
 }
 
@@ -82,21 +82,21 @@ impl Default for Judges {
     fn default() -> Judges {
         Judges {
             oracles: vec![
-                // First: the others look up what was published.
+                // This must come first: it checks that the UID exists, and the others index by it.
                 Box::new(origin::Origin),
                 Box::new(present::Present),
                 Box::new(matching::Matching),
-                Box::new(once::Once),
+                Box::new(duplicates::Duplicates),
                 Box::new(order::Order::default()),
                 Box::new(shared::SharedGroups::default()),
                 Box::new(wills::Wills::default()),
                 Box::new(retained::Retained::default()),
-                Box::new(replay::RetainedOwed::default()),
+                Box::new(retained_replay::RetainedReplay::default()),
                 Box::new(loss::Loss),
-                Box::new(rights::RightsOracle::default()),
+                Box::new(permissions::Permissions::default()),
                 Box::new(auth::Authentication::default()),
                 Box::new(expiry::Expiry::default()),
-                Box::new(reference::AsReference::default()),
+                Box::new(reference::MatchesReference::default()),
                 Box::new(pipelining::LastValue::default()),
                 Box::new(pipelining::PacketOrder),
                 Box::new(pipelining::SentBeforeClose::default()),
@@ -107,7 +107,7 @@ impl Default for Judges {
 }
 
 impl Judges {
-    /// Shows a fact to all.
+    /// Passes a fact to every oracle, until one has failed.
     pub fn take(&mut self, fact: &Fact, ledger: &Ledger) {
         for oracle in &mut self.oracles {
             if self.failure.is_none()
@@ -118,7 +118,7 @@ impl Judges {
         }
     }
 
-    /// Everything is at rest.
+    /// Runs every oracle's check at rest, until one has failed.
     pub fn at_rest(&mut self, ledger: &Ledger, rest: &Rest) {
         for oracle in &mut self.oracles {
             if self.failure.is_none()

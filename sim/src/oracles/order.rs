@@ -1,5 +1,5 @@
-//! Order: what one publisher sends to one topic with one QoS reaches a subscriber in that order, first
-//! deliveries counted [MQTT-4.6.0-5], [MQTT-4.6.0-6]. Shared subscriptions are not ordered.
+//! Checks message order. Messages with the same publisher, topic and QoS reach a subscriber in the order they were sent
+//! [MQTT-4.6.0-5], [MQTT-4.6.0-6]. Only first deliveries count, and shared subscriptions are not ordered.
 
 use super::{Oracle, Rest};
 use crate::facts::{Delivery, Fact, Uid};
@@ -7,12 +7,13 @@ use crate::ledger::{Known, Ledger, SubFacts};
 use mast_core::authz::Access;
 use std::collections::BTreeMap;
 
-/// Receiver and incarnation, publisher, topic, QoS of publish and of delivery.
+/// An ordered stream: receiver, its session's incarnation, publisher, topic, publish QoS and delivery QoS.
 type Stream = (usize, u32, usize, String, u8, u8);
 
-/// See the module.
+/// Checks that the sequence numbers of each stream increase.
 #[derive(Debug, Default)]
 pub struct Order {
+    /// The sequence number and UID of each stream's latest delivery.
     last: BTreeMap<Stream, (u32, Uid)>,
 }
 
@@ -23,7 +24,7 @@ impl Oracle for Order {
 
     fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
-        self.judge(delivery, ledger)
+        self.check_delivery(delivery, ledger)
     }
 
     fn at_rest(&mut self, _: &Ledger, _: &Rest) -> Result<(), String> {
@@ -32,7 +33,7 @@ impl Oracle for Order {
 }
 
 impl Order {
-    fn judge(&mut self, delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
+    fn check_delivery(&mut self, delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
         let Some(uid) = delivery.uid.filter(|_| !delivery.repeated && !delivery.retain) else {
             return Ok(());
         };
@@ -48,73 +49,78 @@ impl Order {
         let last = self.last.entry(stream).or_default();
         if publication.seq < last.0 {
             let earlier = &ledger.publications[last.1 as usize];
-            // Sent first before the receiver subscribed: what it saw first may be the tail of the first try.
+            // The message is out of order. Each case below is a legitimate reason for that.
+            //
+            // It was first sent before the receiver subscribed, so the receiver saw only the end of the first attempt, then
+            // the resends.
             let sent = publication.sent_at.unwrap_or(0);
             let own = publication.client == delivery.client;
-            let owed = |sub: &SubFacts| {
+            let requires_delivery = |sub: &SubFacts| {
                 sub.since.is_some_and(|at| at < sent)
                     && sub.granted > 0
                     && !sub.unsure
                     && !(own && sub.spec.no_local)
                     && sub.matches(&delivery.topic)
             };
-            if publication.sends > 1 && !session.subs.values().any(owed) {
+            if publication.sends > 1 && !session.subs.values().any(requires_delivery) {
                 return Ok(());
             }
-            // The first copy came as a retained message, in its place; or as it was published, by a subscription that has changed
-            // since.
+            // The first copy arrived in order with RETAIN set: as a retained message, or through Retain As Published on a
+            // subscription that has since changed.
             if session.received.get(&uid).is_some_and(|r| r.retained > 0) {
                 return Ok(());
             }
-            // What was sent again starts its expiry anew; the copy that came in order may have expired.
+            // A resend restarts the expiry interval, so the copy that was in order may have expired.
             let expiry = u64::from(publication.expiry_secs) * 1_000_000;
             if publication.sends > 1 && expiry > 0 && sent + expiry < ledger.now + ledger.clock_forward {
                 return Ok(());
             }
-            // The copy that came in order may have been refused, by rules that were changed since.
+            // The copy that was in order may have been refused by rules that have since changed.
             let user = &ledger.clients[publication.client].name;
             let allowed = ledger.rights.verdict(user, Access::Publish, &delivery.topic, sent, ledger.now);
             if publication.sends > 1 && allowed != Known::Yes {
                 return Ok(());
             }
-            // Withheld when it was due, and read once more after a crash under other rules.
+            // The rules withheld it at first, and after a crash it was read again under other rules.
             let user = &ledger.clients[delivery.client].name;
             let readable = ledger.rights.verdict(user, Access::Receive, &delivery.topic, sent, ledger.now);
             if ledger.crashes > 0 && readable != Known::Yes {
                 return Ok(());
             }
-            // A QoS 0 message that is retained goes through the store; nothing holds its publisher's next
-            // connection back meanwhile.
+            // A retained QoS 0 message goes through the store, and the publisher's next connection does not wait for it.
             if publication.qos == 0 && ledger.sessions[publication.client].changed_at > sent {
                 return Ok(());
             }
-            // Refused for want of the store's answer, or given up for it (QoS 0, retained), and stored all the same when the next
-            // had gone out.
+            // The store did not respond, so the message was refused or (retained QoS 0) dropped. It was stored anyway, after
+            // the next one had been delivered.
             if (publication.refused || publication.qos == 0) && ledger.store_harmed {
                 return Ok(());
             }
-            // A store that loses one write and takes the next reorders what the client sends again.
-            // So does QoS 0 that was dropped for a slow consumer the first time.
+            // The first copy may have been dropped at QoS 0 for a slow consumer, so that only a resend arrives.
             if delivery.qos == 0 && (publication.sends > 1 || earlier.sends > 1) {
                 return Ok(());
             }
-            // So does an offline limit that drops the first copies, or refuses one by a PUBACK that is lost.
+            // Resends also arrive out of order if the store loses one write and accepts the next, if an offline limit drops
+            // the first copies, or if it refuses one and that PUBACK is lost.
             if (ledger.store_harmed || ledger.offline_limited) && (publication.sends > 1 || earlier.sends > 1)
             {
                 return Ok(());
             }
-            // What was forbidden when it was sent first may be allowed when it is sent again.
-            let judge = |client: usize, access| {
+            // A message that was denied when first sent may be allowed when it is resent.
+            let is_allowed = |client: usize, access| {
                 let user = &ledger.clients[client].name;
                 ledger.rights.verdict(user, access, &publication.topic, sent, ledger.now) == Known::Yes
             };
-            if !judge(publication.client, Access::Publish) || !judge(delivery.client, Access::Receive) {
+            if !is_allowed(publication.client, Access::Publish)
+                || !is_allowed(delivery.client, Access::Receive)
+            {
                 return Ok(());
             }
-            // Order is kept within a connection of the publisher: what waits for the store (a retained
-            // message) is not waited for by the next one.
-            let alone = publication.forgotten || publication.sends <= 1 && publication.acked_at.is_none();
-            if publication.link != earlier.link && alone {
+            // Order holds only within one connection of the publisher. The next connection does not wait for an
+            // unacknowledged message that is still being stored, such as a retained one.
+            let unconfirmed =
+                publication.forgotten || publication.sends <= 1 && publication.acked_at.is_none();
+            if publication.link != earlier.link && unconfirmed {
                 return Ok(());
             }
             return Err(format!(

@@ -1,10 +1,10 @@
-//! What is delivered was published: by a client of the receiver's own tenant, and to the topic that it comes with.
+//! Checks that every delivered message was published by a client of the receiver's tenant, to the topic on which it arrives.
 
 use super::{Oracle, Rest};
 use crate::facts::Fact;
 use crate::ledger::Ledger;
 
-/// See the module.
+/// Compares each delivery with the publication that its payload names.
 #[derive(Debug)]
 pub struct Origin;
 

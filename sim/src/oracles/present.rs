@@ -1,10 +1,10 @@
-//! Session Present tells the truth [MQTT-3.2.2-2], [MQTT-3.2.2-3].
+//! Checks that Session Present is correct [MQTT-3.2.2-2], [MQTT-3.2.2-3].
 
 use super::{Oracle, Rest};
 use crate::facts::Fact;
 use crate::ledger::{Known, Ledger};
 
-/// See the module.
+/// Compares each CONNACK with the value that the delivery tracker expects.
 #[derive(Debug)]
 pub struct Present;
 
@@ -16,8 +16,12 @@ impl Oracle for Present {
     fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
         let Fact::Connected { client, present, .. } = fact else { return Ok(()) };
         match (ledger.sessions[*client].expected_present, present) {
-            (Known::Yes, false) => Err(format!("client {client}: its session is gone")),
-            (Known::No, true) => Err(format!("client {client}: a session that cannot be there")),
+            (Known::Yes, false) => {
+                Err(format!("client {client}: Session Present is 0, but its session must exist"))
+            }
+            (Known::No, true) => {
+                Err(format!("client {client}: Session Present is 1, but its session cannot exist"))
+            }
             (Known::Yes | Known::Maybe, true) | (Known::No | Known::Maybe, false) => Ok(()),
         }
     }

@@ -1,79 +1,78 @@
-//! What clients get is what the reference broker makes of what they sent: nothing is missing and nothing comes on top, with
-//! the QoS, the RETAIN flag and the subscription identifiers that are due. It judges quiet scenarios, where the order in
-//! which packets were handled is certain, and sees to it that it is.
+//! Checks that clients receive exactly what the reference broker delivers, with the same QoS, RETAIN flag and subscription
+//! identifiers. It applies only to quiet scenarios, in which the order of packets is unambiguous, and it verifies that too.
 
 use super::{Oracle, Rest};
 use crate::facts::{Delivery, End, Fact};
 use crate::ledger::Ledger;
 use crate::reference::{Post, Reference, Will};
 
-/// In a quiet scenario all that follows from a step has followed after so long, µs.
-const SETTLED: u64 = 8_000_000;
-/// For 3.1.1, which has no expiry: a session stays, µs.
-const LONG: u64 = 7 * 24 * 3600 * 1_000_000;
+/// In a quiet scenario, all effects of a client's action occur within this time.
+const SETTLE_US: u64 = 8_000_000;
+/// The expiry interval of a persistent MQTT 3.1.1 session, which cannot specify one.
+const V3_SESSION_EXPIRY_US: u64 = 7 * 24 * 3600 * 1_000_000;
 
-/// What a step does, as far as it matters to others.
+/// The kind of a client's action, which determines whether its order relative to other actions matters.
 #[derive(Clone, Debug, PartialEq)]
-enum Kind {
+enum Action {
     Session,
     Subscriptions,
     Message { retained: Option<String> },
 }
 
-/// See the module.
+/// Feeds the clients' actions to the reference broker and compares the results.
 #[derive(Debug, Default)]
-pub struct AsReference {
+pub struct MatchesReference {
     broker: Reference,
-    /// Steps that may not be over: when, whose, and what they do.
-    steps: Vec<(u64, usize, Kind)>,
-    /// Session Present that is due, by client.
+    /// Recent actions whose effects may be incomplete: time, client and kind.
+    recent_actions: Vec<(u64, usize, Action)>,
+    /// The expected Session Present value of each client.
     present: Vec<(usize, bool)>,
-    /// Two steps were under way whose order matters.
-    uncertain: Option<String>,
-    rests: u32,
+    /// Describes two concurrent actions whose order matters. That is an error in the scenario.
+    ambiguity: Option<String>,
+    checks_at_rest: u32,
 }
 
-impl Oracle for AsReference {
+impl Oracle for MatchesReference {
     fn name(&self) -> &'static str {
-        // Apart, so that shrinking does not take one for the other.
-        if self.uncertain.is_some() { "certain order" } else { "reference broker" }
+        // The names differ so that shrinking cannot turn a broker bug into an ambiguous scenario.
+        if self.ambiguity.is_some() { "ambiguous scenario" } else { "reference broker" }
     }
 
     fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
-        // When all leave at the end, they do it at once.
-        if !ledger.quiet || self.rests > 1 {
+        // After the second check at rest, all clients leave at once, in no defined order.
+        if !ledger.quiet || self.checks_at_rest > 1 {
             return Ok(());
         }
         self.broker.keeps_qos0 = ledger.keeps_qos0;
         self.broker.pass(ledger.now);
-        self.judge_missing(ledger.now)?;
-        self.step(fact, ledger)?;
-        match &self.uncertain {
+        self.check_missing(ledger.now)?;
+        self.apply_action(fact, ledger)?;
+        match &self.ambiguity {
             Some(how) => Err(how.clone()),
-            None => self.judge(fact, ledger),
+            None => self.check_received(fact, ledger),
         }
     }
 
     fn at_rest(&mut self, ledger: &Ledger, _: &Rest) -> Result<(), String> {
-        self.rests += 1;
+        self.checks_at_rest += 1;
         if !ledger.quiet {
             return Ok(());
         }
         self.broker.pass(ledger.now);
-        self.judge_missing(ledger.now)
+        self.check_missing(ledger.now)
     }
 }
 
-impl AsReference {
-    fn judge_missing(&mut self, now: u64) -> Result<(), String> {
-        match self.broker.missing(now.saturating_sub(SETTLED)) {
-            Some(due) => Err(format!("never came: {due:?}")),
+impl MatchesReference {
+    fn check_missing(&mut self, now: u64) -> Result<(), String> {
+        match self.broker.missing(now.saturating_sub(SETTLE_US)) {
+            Some(expected) => Err(format!("never delivered: {expected:?}")),
             None => Ok(()),
         }
     }
 
-    /// What a client did.
-    fn step(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    /// Applies a client's action to the reference broker.
+    fn apply_action(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
         let now = ledger.now;
         match fact {
             Fact::ConnectSent { client, clean, will, .. } => {
@@ -81,24 +80,24 @@ impl AsReference {
                 let expiry = match (spec.v5, *clean) {
                     (true, _) => u64::from(spec.expiry_secs) * 1_000_000,
                     (false, true) => 0,
-                    (false, false) => LONG,
+                    (false, false) => V3_SESSION_EXPIRY_US,
                 };
                 let will = will.map(|uid| self::will(uid as usize, ledger));
-                self.begin_session(*client, ledger);
+                self.record_session_action(*client, ledger);
                 let present = self.broker.connect(now, (spec.tenant, *client), *clean, expiry, will);
                 self.present.retain(|(of, _)| of != client);
                 self.present.push((*client, present));
             }
             Fact::Ended { client, end, .. } if *end != End::Abandoned => {
-                self.begin_session(*client, ledger);
+                self.record_session_action(*client, ledger);
                 self.broker.leave(now, *client, *end == End::Clean);
             }
             Fact::SubscribeSent { client, filters, id, .. } => {
-                self.begin(*client, Kind::Subscriptions, ledger);
+                self.record_action(*client, Action::Subscriptions, ledger);
                 self.broker.subscribe(now, *client, filters, *id);
             }
             Fact::UnsubscribeSent { client, filters, .. } => {
-                self.begin(*client, Kind::Subscriptions, ledger);
+                self.record_action(*client, Action::Subscriptions, ledger);
                 self.broker.unsubscribe(*client, filters);
             }
             Fact::PublishSent { client, uid, dup, .. } => {
@@ -107,7 +106,7 @@ impl AsReference {
                 }
                 let post = post(*uid as usize, ledger);
                 let retained = post.retain.then(|| post.topic.clone());
-                self.begin(*client, Kind::Message { retained }, ledger);
+                self.record_action(*client, Action::Message { retained }, ledger);
                 self.broker.publish(now, &post);
             }
             _ => {}
@@ -115,20 +114,22 @@ impl AsReference {
         Ok(())
     }
 
-    /// What a client was told.
-    fn judge(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    /// Compares a packet that a client received with the reference broker's result.
+    fn check_received(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
         match fact {
             Fact::Connected { client, present, .. } if !self.present.contains(&(*client, *present)) => {
                 Err(format!("client {client}: Session Present is {present}"))
             }
-            Fact::Refused { .. } | Fact::Goodbye { .. } => Err(format!("nobody has to be refused: {fact:?}")),
+            Fact::Refused { .. } | Fact::Goodbye { .. } => {
+                Err(format!("unexpected refusal or disconnect: {fact:?}"))
+            }
             Fact::PublishAcked { reason, .. } if *reason >= 0x80 => {
-                Err(format!("nothing has to be refused: {fact:?}"))
+                Err(format!("unexpected refusal: {fact:?}"))
             }
             Fact::Subscribed { codes, .. } | Fact::Unsubscribed { codes, .. }
                 if codes.iter().any(|code| *code >= 0x80) =>
             {
-                Err(format!("nothing has to be refused: {fact:?}"))
+                Err(format!("unexpected refusal: {fact:?}"))
             }
             Fact::Delivered(delivery) => self.arrived(delivery, ledger),
             _ => Ok(()),
@@ -140,40 +141,43 @@ impl AsReference {
             return Ok(());
         }
         let sent = delivery.uid.map(|uid| &ledger.publications[uid as usize]);
-        let due = self.broker.due_of(delivery.uid, &delivery.topic);
-        Err(format!("{delivery:?} is not due, but {due:?}; it was {sent:?}"))
+        let expected = self.broker.due_of(delivery.uid, &delivery.topic);
+        Err(format!("{delivery:?} is unexpected; expected {expected:?} for {sent:?}"))
     }
 
-    /// Notes a step, and whether it meets one whose order with it matters.
-    fn begin(&mut self, client: usize, kind: Kind, ledger: &Ledger) {
+    /// Records an action, and detects a concurrent one whose order relative to it matters.
+    fn record_action(&mut self, client: usize, kind: Action, ledger: &Ledger) {
         let now = ledger.now;
-        self.steps.retain(|(at, ..)| at + SETTLED > now);
+        self.recent_actions.retain(|(at, ..)| at + SETTLE_US > now);
         let tenant = |client: usize| ledger.clients[client].tenant;
-        for (_, other, before) in self.steps.iter().filter(|(_, other, _)| tenant(*other) == tenant(client)) {
+        for (_, other, before) in
+            self.recent_actions.iter().filter(|(_, other, _)| tenant(*other) == tenant(client))
+        {
             let own = *other == client;
-            let fine = match (before, &kind) {
-                // Each changes its own.
-                (Kind::Session | Kind::Subscriptions, Kind::Session | Kind::Subscriptions) => true,
-                // A client sends behind its CONNACK.
-                (Kind::Session, Kind::Message { .. }) => own,
-                (Kind::Message { retained: a }, Kind::Message { retained: b }) => {
+            let independent = match (before, &kind) {
+                // Each action changes only its own session.
+                (Action::Session | Action::Subscriptions, Action::Session | Action::Subscriptions) => true,
+                // A client publishes only after its own CONNACK.
+                (Action::Session, Action::Message { .. }) => own,
+                (Action::Message { retained: a }, Action::Message { retained: b }) => {
                     own || a.is_none() || a != b
                 }
-                (Kind::Message { .. }, _) | (Kind::Subscriptions, Kind::Message { .. }) => false,
+                (Action::Message { .. }, _) | (Action::Subscriptions, Action::Message { .. }) => false,
             };
-            if !fine {
-                self.uncertain = Some(format!("{kind:?} of {client} meets {before:?} of {other}"));
+            if !independent {
+                self.ambiguity =
+                    Some(format!("{kind:?} of {client} is concurrent with {before:?} of {other}"));
             }
         }
-        self.steps.push((now, client, kind));
+        self.recent_actions.push((now, client, kind));
     }
 
-    /// A connection begins or ends, and with the end of one a will may go out.
-    fn begin_session(&mut self, client: usize, ledger: &Ledger) {
-        self.begin(client, Kind::Session, ledger);
+    /// Records a connect or disconnect, which may also publish the previous connection's will.
+    fn record_session_action(&mut self, client: usize, ledger: &Ledger) {
+        self.record_action(client, Action::Session, ledger);
         if let Some(post) = self.broker.will_of(client) {
             let retained = post.retain.then(|| post.topic.clone());
-            self.begin(client, Kind::Message { retained }, ledger);
+            self.record_action(client, Action::Message { retained }, ledger);
         }
     }
 }

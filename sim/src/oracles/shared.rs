@@ -1,5 +1,5 @@
-//! Shared groups of workers: each message goes to exactly one member, QoS 1 more often only after a member
-//! left or the node died; none is lost while a member's session lives.
+//! Checks shared subscriptions. Each message goes to exactly one member. A QoS 1 message may repeat only after a member left
+//! or a node died. No message is lost while a member's session exists.
 
 use super::loss::{OVERHEAD, is_excused};
 use super::{Oracle, Rest};
@@ -8,22 +8,22 @@ use crate::ledger::{Known, Ledger, SubFacts};
 use crate::scenario::Role;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Who got it, and how often.
+/// The members that received a message, and the number of its first QoS 2 deliveries.
 #[derive(Debug, Default)]
-struct Taken {
+struct Receivers {
     members: Vec<usize>,
     qos2: u32,
 }
 
-/// See the module.
+/// Tracks which members of each group received each message. Only clients with the role `Worker` count.
 #[derive(Debug, Default)]
 pub struct SharedGroups {
     /// By tenant, full filter and publication.
-    taken: BTreeMap<(u8, String, Uid), Taken>,
-    /// By tenant and full filter: when a member last left, in whatever way.
-    unsettled: BTreeMap<(u8, String), u64>,
-    /// Members whose re-authentication failed, until they come back.
-    doomed: BTreeSet<usize>,
+    receivers: BTreeMap<(u8, String, Uid), Receivers>,
+    /// When a member last connected, disconnected or unsubscribed, by tenant and full filter.
+    membership_changed_at: BTreeMap<(u8, String), u64>,
+    /// Members whose re-authentication failed and that have not reconnected yet.
+    failed_auth: BTreeSet<usize>,
 }
 
 impl Oracle for SharedGroups {
@@ -37,16 +37,16 @@ impl Oracle for SharedGroups {
             Fact::Ended { client, .. }
             | Fact::UnsubscribeSent { client, .. }
             | Fact::Connected { client, .. } => {
-                self.left(*client, ledger);
+                self.membership_changed(*client, ledger);
                 Ok(())
             }
-            // The server will leave it, and its client may be the last to hear.
+            // The server will disconnect this member, but the client may learn that only after the redelivery.
             Fact::AuthDecided { client, verdict: AuthVerdict::Refuse(_) | AuthVerdict::Silence, .. } => {
-                self.doomed.insert(*client);
+                self.failed_auth.insert(*client);
                 Ok(())
             }
             Fact::ConnectSent { client, .. } => {
-                self.doomed.remove(client);
+                self.failed_auth.remove(client);
                 Ok(())
             }
             Fact::Refused { .. }
@@ -79,7 +79,7 @@ impl Oracle for SharedGroups {
                 continue;
             }
             for sub in session.subs.values().filter(|s| s.shared() && !s.unsure && s.granted > 0) {
-                self.complete(client, sub, ledger, rest)?;
+                self.check_nothing_lost(client, sub, ledger, rest)?;
             }
         }
         Ok(())
@@ -87,12 +87,12 @@ impl Oracle for SharedGroups {
 }
 
 impl SharedGroups {
-    fn left(&mut self, client: usize, ledger: &Ledger) {
+    fn membership_changed(&mut self, client: usize, ledger: &Ledger) {
         let spec = &ledger.clients[client];
         if spec.role == Role::Worker {
-            // Workers have one filter each, named in their specification of the run.
+            // A worker subscribes to a single shared filter.
             for filter in ledger.worker_filters(client) {
-                self.unsettled.insert((spec.tenant, filter), ledger.now);
+                self.membership_changed_at.insert((spec.tenant, filter), ledger.now);
             }
         }
     }
@@ -105,39 +105,47 @@ impl SharedGroups {
         let filters = ledger.worker_filters(delivery.client);
         let [filter] = filters.as_slice() else { return Ok(()) };
         let key = (spec.tenant, filter.clone());
-        let moved = self.unsettled.get(&key).copied().unwrap_or(0);
+        let changed_at = self.membership_changed_at.get(&key).copied().unwrap_or(0);
         let publication = &ledger.publications[uid as usize];
-        let taken = self.taken.entry((key.0, key.1, uid)).or_default();
-        taken.members.push(delivery.client);
-        // A client that gave its state up for a clean CONNECT that was refused takes a resend for new.
-        taken.qos2 += u32::from(delivery.qos == 2 && !delivery.dup);
+        let receivers = self.receivers.entry((key.0, key.1, uid)).or_default();
+        receivers.members.push(delivery.client);
+        // Resends are not counted. A client that discarded its state for a clean CONNECT that was refused would take one as
+        // new.
+        receivers.qos2 += u32::from(delivery.qos == 2 && !delivery.dup);
         let sent = publication.sent_at.unwrap_or(0);
-        let doomed = self.doomed.iter().any(|other| {
+        let failed_auth = self.failed_auth.iter().any(|other| {
             ledger.clients[*other].tenant == spec.tenant && ledger.worker_filters(*other).contains(filter)
         });
-        // Another node may lead by now, which does not know what the store did not take.
-        let leads_anew = ledger.clustered && ledger.is_near_harm(sent);
-        // A member that its node sends away hears of it late.
-        let calm = !doomed
+        // The group may have a new leader, which does not know of the progress that the store failed to save.
+        let leader_may_change = ledger.clustered && ledger.is_near_harm(sent);
+        // A member that is moved to another node learns of that late.
+        let undisturbed = !failed_auth
             && !ledger.sends_away
-            && !leads_anew
-            && moved < sent
+            && !leader_may_change
+            && changed_at < sent
             && ledger.crashed_at.iter().all(|at| *at < sent)
             && publication.sends <= 1;
-        if taken.members.len() > 1 && calm {
-            return Err(format!("{uid} went to {:?} of {filter} without a cause", taken.members));
+        if receivers.members.len() > 1 && undisturbed {
+            return Err(format!("{uid} went to {:?} of {filter} without a cause", receivers.members));
         }
-        // A session whose end could not be stored comes back from the store, and its group from the beginning.
-        let came_back = ledger.clustered && ledger.store_harmed;
-        let settled = ledger.crashes == 0 && !came_back;
-        if taken.qos2 > 1 && publication.qos == 2 && !publication.doubtful && settled {
-            return Err(format!("QoS 2 {uid} went to {:?} of {filter}", taken.members));
+        // If the end of a session could not be stored, the session is loaded again and its group restarts from the
+        // beginning.
+        let may_restart = ledger.clustered && ledger.store_harmed;
+        let settled = ledger.crashes == 0 && !may_restart;
+        if receivers.qos2 > 1 && publication.qos == 2 && !publication.doubtful && settled {
+            return Err(format!("QoS 2 {uid} went to {:?} of {filter}", receivers.members));
         }
         Ok(())
     }
 
-    /// Everything that is owed to a group with a live member was taken by somebody.
-    fn complete(&self, client: usize, sub: &SubFacts, ledger: &Ledger, rest: &Rest) -> Result<(), String> {
+    /// Checks that some member received each message that a group with a live member must deliver.
+    fn check_nothing_lost(
+        &self,
+        client: usize,
+        sub: &SubFacts,
+        ledger: &Ledger,
+        rest: &Rest,
+    ) -> Result<(), String> {
         let tenant = ledger.clients[client].tenant;
         let mut trimmed =
             rest.trimmed_for(tenant, sub.spec.filter.split('/').nth(1).unwrap_or_default(), ledger);
@@ -153,20 +161,21 @@ impl SharedGroups {
             {
                 continue;
             }
-            // For a member that takes no packet of this size it is done when that member was chosen.
+            // A message is dropped if it exceeds the chosen member's Maximum Packet Size.
             let size = publication.topic.len() + publication.size + OVERHEAD;
             if ledger.clients.iter().any(|c| c.max_packet > 0 && size > c.max_packet as usize) {
                 continue;
             }
             let key = (tenant, sub.spec.filter.clone(), publication.uid);
-            if !self.taken.contains_key(&key) && !ledger.may_hold_begun(&sub.spec.filter, tenant, publication)
+            if !self.receivers.contains_key(&key)
+                && !ledger.may_hold_begun(&sub.spec.filter, tenant, publication)
             {
                 if trimmed > 0 {
                     trimmed -= 1;
                     continue;
                 }
                 return Err(format!(
-                    "{} lost {publication:?}, though client {client} lives",
+                    "{} lost {publication:?}, though the session of client {client} exists",
                     sub.spec.filter
                 ));
             }

@@ -1,4 +1,4 @@
-//! A will goes out exactly once after an unclean end, and never after a clean one.
+//! Checks that a will is published exactly once after an unclean disconnect, and never after a clean one.
 
 use super::{Oracle, Rest};
 use crate::facts::{AuthVerdict, End, Fact, Uid};
@@ -7,10 +7,10 @@ use crate::scenario::Role;
 use mast_core::sys::Drop;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is known of a will.
+/// Whether a will must be published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Due {
-    /// Its connection was never accepted, stands, or its end is not known for sure.
+enum Required {
+    /// Either outcome is allowed: the connection was never accepted, is still open, or ended in an unknown way.
     Maybe,
     /// Its connection ended uncleanly.
     Yes,
@@ -24,22 +24,24 @@ struct Will {
     sent_at: u64,
     /// When its connection ended, µs.
     ended_at: u64,
-    due: Due,
-    /// The broker noticed the end later, nobody knows when: what came before it had to wait.
-    late: bool,
-    seen: u32,
-    /// It came after a clean end. Of that its client may learn later that the broker had not read it.
-    wrong: bool,
+    required: Required,
+    /// The broker handled the close at an unknown later time, because earlier packets had to wait.
+    close_was_delayed: bool,
+    /// How often the observer received the will.
+    deliveries: u32,
+    /// The will arrived after a clean disconnect. This is reported only at rest, because a later fact may show that the
+    /// broker had not read the DISCONNECT.
+    after_clean_end: bool,
 }
 
-/// See the module.
+/// Compares the wills that observers receive with the way each connection ended.
 #[derive(Debug, Default)]
 pub struct Wills {
     /// By publication.
     wills: BTreeMap<Uid, Will>,
-    /// Will of a connection.
+    /// The will of each connection.
     of_link: BTreeMap<usize, Uid>,
-    /// Connections that the server ends, because it refused a proof or the client's next one took over.
+    /// Connections that the server closes, because authentication failed or the client's next connection took over.
     ended_by_server: BTreeSet<usize>,
 }
 
@@ -51,17 +53,17 @@ impl Oracle for Wills {
     fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
         match fact {
             Fact::ConnectSent { client, link, will: Some(uid), .. } => {
-                self.come_back(*client, ledger);
+                self.client_reconnects(*client, ledger);
                 self.wills.insert(
                     *uid,
                     Will {
                         client: *client,
                         sent_at: ledger.now,
                         ended_at: 0,
-                        due: Due::Maybe,
-                        late: false,
-                        seen: 0,
-                        wrong: false,
+                        required: Required::Maybe,
+                        close_was_delayed: false,
+                        deliveries: 0,
+                        after_clean_end: false,
                     },
                 );
                 self.of_link.insert(*link, *uid);
@@ -74,40 +76,40 @@ impl Oracle for Wills {
             Fact::Delivered(d)
                 if ledger.clients[d.client].role == Role::Observer && !d.retain && !d.repeated =>
             {
-                self.seen(d.uid, d.qos, ledger)
+                self.will_delivered(d.uid, d.qos, ledger)
             }
-            // A DISCONNECT behind a proof that was refused is not read.
+            // The server does not read a DISCONNECT that follows a failed authentication.
             Fact::AuthDecided { link, verdict: AuthVerdict::Refuse(_) | AuthVerdict::Silence, .. } => {
                 self.ended_by_server.insert(*link);
                 self.may_be_unread(*link);
                 Ok(())
             }
-            // The DISCONNECT may be among what is not read.
+            // The DISCONNECT may be among the unread bytes.
             Fact::Overtaken { link, .. } => {
                 self.ended_by_server.insert(*link);
                 self.may_be_unread(*link);
                 Ok(())
             }
-            // A CONNECT that its client gave up takes over from the one that stands.
+            // An abandoned CONNECT takes the session over from the current connection.
             Fact::LateConnect { client, .. } => {
                 if let Some(link) = ledger.sessions[*client].link {
                     self.ended_by_server.insert(link);
                 }
                 Ok(())
             }
-            // It waits for its tenant's rate, and the client may be on another node before it is read.
+            // The close waits behind rate-limited packets, and the client may reach another node before it is handled.
             Fact::EndWaits { link, .. } => {
                 if let Some(will) = self.of_link.get(link).and_then(|uid| self.wills.get_mut(uid)) {
-                    will.late = true;
+                    will.close_was_delayed = true;
                 }
                 if ledger.clustered {
                     self.may_be_unread(*link);
                 }
                 Ok(())
             }
-            // A client that comes back (or tries to) before its will's delay is over may call it back.
+            // A client that reconnects, or tries to, before the will delay ends may cancel its will.
             Fact::ConnectSent { client, .. } => {
-                self.come_back(*client, ledger);
+                self.client_reconnects(*client, ledger);
                 Ok(())
             }
             Fact::Delivered(_)
@@ -135,32 +137,35 @@ impl Oracle for Wills {
     }
 
     fn at_rest(&mut self, ledger: &Ledger, rest: &Rest) -> Result<(), String> {
-        // Those who watch are away for a moment only, but where their node stood still and then died more may wait for them than
-        // their sessions may have.
-        let too_many = ledger.clustered && ledger.crashes > 0 && rest.drops[Drop::OfflineLimit as usize] > 0;
+        // Observers are offline only briefly. But if their node stalled and then died, their offline queues may overflow.
+        let queues_overflowed =
+            ledger.clustered && ledger.crashes > 0 && rest.drops[Drop::OfflineLimit as usize] > 0;
         for (uid, will) in &self.wills {
-            if will.wrong {
-                return Err(format!("will {uid} of client {} came after a clean end", will.client));
+            if will.after_clean_end {
+                return Err(format!(
+                    "will {uid} of client {} was published after a clean disconnect",
+                    will.client
+                ));
             }
             let publication = &ledger.publications[*uid as usize];
             let promised = publication.qos > 0
                 && is_watched(publication.tenant, will.sent_at, ledger)
                 && !ledger.store_harmed
                 && !ledger.crash_excuses
-                // A client that is sent away and comes back has no will to be sent, also if its connection broke.
+                // A client that is moved to another node and reconnects has no will published, even if its connection broke.
                 && !ledger.sends_away
-                && !too_many
+                && !queues_overflowed
                 && rest.trimmed_for(publication.tenant, "observer", ledger) == 0
                 && !ledger.rights.is_restricted(&publication.topic);
-            if will.due == Due::Yes && will.seen == 0 && promised {
-                return Err(format!("will {uid} of client {} never came", will.client));
+            if will.required == Required::Yes && will.deliveries == 0 && promised {
+                return Err(format!("will {uid} of client {} was never delivered", will.client));
             }
         }
         Ok(())
     }
 }
 
-/// The tenant's observer listens since before then.
+/// Whether the tenant's observer subscribed to wills before `since`.
 fn is_watched(tenant: u8, since: u64, ledger: &Ledger) -> bool {
     ledger.clients.iter().zip(&ledger.sessions).any(|(spec, session)| {
         spec.role == Role::Observer
@@ -171,23 +176,25 @@ fn is_watched(tenant: u8, since: u64, ledger: &Ledger) -> bool {
 }
 
 impl Wills {
-    fn come_back(&mut self, client: usize, ledger: &Ledger) {
-        // Whoever has only the record to go by takes a clock that was set back for no time.
+    /// Makes the client's wills optional if their delay may not have ended yet.
+    fn client_reconnects(&mut self, client: usize, ledger: &Ledger) {
+        // A node that restores the session from its record does not count the time by which the clock was set back.
         let back = if ledger.crashes > 0 { ledger.clock_back } else { 0 };
         for (uid, will) in &mut self.wills {
             let delay = u64::from(ledger.publications[*uid as usize].delay_secs) * 1_000_000;
-            let early = delay > 0 && (will.late || ledger.now < will.ended_at + delay + SLACK + back);
-            if will.client == client && will.due == Due::Yes && early {
-                will.due = Due::Maybe;
+            let early =
+                delay > 0 && (will.close_was_delayed || ledger.now < will.ended_at + delay + SLACK + back);
+            if will.client == client && will.required == Required::Yes && early {
+                will.required = Required::Maybe;
             }
         }
     }
 
-    /// The DISCONNECT of a connection may not have been read.
+    /// Allows a connection's will, because the server may not have read its DISCONNECT.
     fn may_be_unread(&mut self, link: usize) {
         let will = self.of_link.get(&link).and_then(|uid| self.wills.get_mut(uid));
-        if let Some(will) = will.filter(|w| w.due == Due::No) {
-            (will.due, will.wrong) = (Due::Maybe, false);
+        if let Some(will) = will.filter(|w| w.required == Required::No) {
+            (will.required, will.after_clean_end) = (Required::Maybe, false);
         }
     }
 
@@ -197,27 +204,30 @@ impl Wills {
             return;
         }
         will.ended_at = now;
-        will.due = match end {
-            End::WithWill | End::Cut => Due::Yes,
-            // The DISCONNECT may have met a connection that the server was closing.
-            End::Clean if !self.ended_by_server.contains(&link) => Due::No,
-            // Vanished clients may never be noticed, or come back before their will's delay is over; in a
-            // crash the client may have been half out of the door.
-            End::Clean | End::Vanished | End::Abandoned | End::ByServer | End::Crash => Due::Maybe,
+        will.required = match end {
+            End::WithWill | End::Cut => Required::Yes,
+            // The DISCONNECT counts only if the server was not already closing the connection.
+            End::Clean if !self.ended_by_server.contains(&link) => Required::No,
+            // The server may never notice a vanished client, or the client may return within the will delay. In a crash, the
+            // client may have been in the middle of disconnecting.
+            End::Clean | End::Vanished | End::Abandoned | End::ByServer | End::Crash => Required::Maybe,
         };
     }
 
-    fn seen(&mut self, uid: Option<Uid>, qos: u8, ledger: &Ledger) -> Result<(), String> {
+    fn will_delivered(&mut self, uid: Option<Uid>, qos: u8, ledger: &Ledger) -> Result<(), String> {
         let Some((uid, will)) = uid.and_then(|uid| self.wills.get_mut(&uid).map(|w| (uid, w))) else {
             return Ok(());
         };
-        will.seen += 1;
-        // An observer that is sent away may not have acknowledged what it got.
+        will.deliveries += 1;
+        // An observer that is moved to another node may not have acknowledged the will, and then receives it again.
         let settled = ledger.crashes == 0 && !ledger.store_harmed && !ledger.sends_away;
-        will.wrong |= will.due == Due::No && settled;
+        will.after_clean_end |= will.required == Required::No && settled;
         let lost_what_was_acked = ledger.crash_excuses && ledger.crashes > 0;
-        if will.seen > 1 && (qos == 2 || settled) && !lost_what_was_acked {
-            return Err(format!("will {uid} of client {} came {} times", will.client, will.seen));
+        if will.deliveries > 1 && (qos == 2 || settled) && !lost_what_was_acked {
+            return Err(format!(
+                "will {uid} of client {} was delivered {} times",
+                will.client, will.deliveries
+            ));
         }
         Ok(())
     }

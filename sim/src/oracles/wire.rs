@@ -1,31 +1,31 @@
-//! Every packet of the server respects what the client announced and what the specification asks of one
-//! connection: receive maximum, aliases, packet ids, order of acknowledgements, no DUP without a cause.
+//! Checks the protocol rules of a single connection: Receive Maximum, topic aliases, packet IDs, the order of
+//! acknowledgements, and that DUP is set only in a resumed session.
 
 use crate::scenario::ClientSpec;
 use mast_core::codec::{Packet, Reason};
 use mast_core::message::QoS;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Judges the two directions of one connection.
+/// Follows the packets of one connection in both directions.
 #[derive(Debug)]
 pub struct LinkWire {
     connack: bool,
     present: bool,
     receive_maximum: usize,
     alias_maximum: u16,
-    /// Ids of the server's unfinished publishes on this connection: QoS 2?
-    open: BTreeMap<u16, bool>,
-    /// Our QoS 1 publishes in order.
+    /// The packet IDs of the server's unacknowledged publishes on this connection, each with whether it is QoS 2.
+    inflight: BTreeMap<u16, bool>,
+    /// The packet IDs of the client's publishes that await PUBACK, in order.
     pubacks: VecDeque<u16>,
-    /// Our QoS 2 publishes in order.
+    /// The packet IDs of the client's publishes that await PUBREC, in order.
     pubrecs: VecDeque<u16>,
-    /// Our PUBRELs in order.
+    /// The packet IDs of the client's PUBRELs that await PUBCOMP.
     pubcomps: VecDeque<u16>,
     pings: u32,
 }
 
 impl LinkWire {
-    /// Of a client that announced what `spec` says.
+    /// Creates the checker for a client that announces the limits in `spec`.
     #[must_use]
     pub fn new(spec: &ClientSpec) -> LinkWire {
         let window = if spec.v5 && spec.receive_maximum > 0 { spec.receive_maximum } else { u16::MAX };
@@ -34,7 +34,7 @@ impl LinkWire {
             present: false,
             receive_maximum: window as usize,
             alias_maximum: if spec.v5 { spec.alias_maximum } else { 0 },
-            open: BTreeMap::new(),
+            inflight: BTreeMap::new(),
             pubacks: VecDeque::new(),
             pubrecs: VecDeque::new(),
             pubcomps: VecDeque::new(),
@@ -42,7 +42,7 @@ impl LinkWire {
         }
     }
 
-    /// The client sent `packet`.
+    /// Records a packet that the client sent.
     pub fn sent(&mut self, packet: &Packet<'_>) {
         match packet {
             Packet::Publish(p) => match p.qos {
@@ -51,7 +51,7 @@ impl LinkWire {
                 QoS::ExactlyOnce => self.pubrecs.push_back(p.packet_id),
             },
             Packet::PubAck(a) | Packet::PubComp(a) => {
-                self.open.remove(&a.packet_id);
+                self.inflight.remove(&a.packet_id);
             }
             Packet::PubRel(a) => self.pubcomps.push_back(a.packet_id),
             Packet::PingReq => self.pings += 1,
@@ -68,10 +68,10 @@ impl LinkWire {
         }
     }
 
-    /// The server sent `packet`.
+    /// Checks a packet that the server sent.
     ///
     /// # Errors
-    /// The rule that it breaks.
+    /// Names the rule that the packet violates.
     pub fn received(&mut self, packet: &Packet<'_>) -> Result<(), String> {
         match packet {
             Packet::ConnAck(ack) => {
@@ -91,17 +91,17 @@ impl LinkWire {
         }
         match packet {
             Packet::Publish(p) => self.publish(p),
-            Packet::PubAck(a) => in_order(&mut self.pubacks, a.packet_id, "PUBACK"),
-            Packet::PubRec(a) => in_order(&mut self.pubrecs, a.packet_id, "PUBREC"),
+            Packet::PubAck(a) => check_order(&mut self.pubacks, a.packet_id, "PUBACK"),
+            Packet::PubRec(a) => check_order(&mut self.pubrecs, a.packet_id, "PUBREC"),
             Packet::PubComp(a) => {
-                // PUBCOMPs of different ids may pass each other while the store is asked.
+                // PUBCOMPs may be reordered while they wait for the store.
                 let at = self.pubcomps.iter().position(|id| *id == a.packet_id);
                 at.map(|at| self.pubcomps.remove(at))
                     .map_or_else(|| Err("PUBCOMP without PUBREL".to_owned()), |_| Ok(()))
             }
             Packet::PubRel(a) => {
-                self.open.insert(a.packet_id, true);
-                self.window()
+                self.inflight.insert(a.packet_id, true);
+                self.check_window()
             }
             Packet::PingResp => {
                 self.pings =
@@ -132,23 +132,23 @@ impl LinkWire {
         if p.dup && !self.present {
             return Err("DUP on a session that is new".to_owned());
         }
-        if self.open.insert(p.packet_id, p.qos == QoS::ExactlyOnce).is_some() {
+        if self.inflight.insert(p.packet_id, p.qos == QoS::ExactlyOnce).is_some() {
             return Err("[MQTT-2.2.1-4] packet id in use, or a resend within a connection".to_owned());
         }
-        self.window()
+        self.check_window()
     }
 
-    fn window(&self) -> Result<(), String> {
-        if self.open.len() > self.receive_maximum {
+    fn check_window(&self) -> Result<(), String> {
+        if self.inflight.len() > self.receive_maximum {
             return Err(format!("[MQTT-3.3.4-9] more than {} unacknowledged", self.receive_maximum));
         }
         Ok(())
     }
 }
 
-fn in_order(due: &mut VecDeque<u16>, id: u16, what: &str) -> Result<(), String> {
-    match due.pop_front() {
+fn check_order(expected: &mut VecDeque<u16>, id: u16, what: &str) -> Result<(), String> {
+    match expected.pop_front() {
         Some(first) if first == id => Ok(()),
-        first => Err(format!("[MQTT-4.6.0-2] {what} {id}, due was {first:?}")),
+        first => Err(format!("[MQTT-4.6.0-2] {what} {id}, expected {first:?}")),
     }
 }

@@ -1,9 +1,9 @@
-//! Authentication of the node: who has a password is known, who has a method gets challenges, and then is
-//! accepted or not, as the draws say; late, wrong or silent answers to re-authentication among them.
+//! The simulated authenticator. It accepts every password. A client that uses enhanced authentication gets challenges and is
+//! then randomly accepted or refused. A re-authentication may also get a late response, a different identity or no response.
 
 use super::World;
 use super::link::Server;
-use super::store::Told;
+use super::store::ShardInput;
 use crate::client::{AuthStart, METHOD, Spoil};
 use crate::facts::{AuthVerdict, Fact};
 use mast_core::codec::Reason;
@@ -11,24 +11,24 @@ use mast_core::conn::handshake::{AuthAnswer, AuthQuestion, Identity};
 use mast_core::ids::{OpId, TenantId};
 use mast_core::shard::input::Input;
 
-/// Reasons for which a client is refused.
+/// The reason codes with which a client may be refused.
 const REFUSALS: [Reason; 4] =
     [Reason::NOT_AUTHORIZED, Reason::BAD_USER_NAME_OR_PASSWORD, Reason::SERVER_UNAVAILABLE, Reason::BANNED];
 
 impl World {
-    /// How a client's next connection authenticates; `None`: with a password.
+    /// Picks how a client's next connection authenticates. `None` means with a password.
     pub(super) fn auth_start(&mut self, client: usize) -> Option<AuthStart> {
         let spec = &self.clients[client].spec;
         if spec.auth_steps == 0 || !spec.v5 {
             return None;
         }
-        let spoil = match self.auths.below(30) {
+        let spoil = match self.auth_draw.below(30) {
             0 => Spoil::Method,
             1 | 2 => Spoil::Answer,
             3 => Spoil::Packet,
             _ => Spoil::Nothing,
         };
-        Some(AuthStart { spoil: if self.calm { Spoil::Nothing } else { spoil } })
+        Some(AuthStart { spoil: if self.faults_over { Spoil::Nothing } else { spoil } })
     }
 
     fn identity(&self, client: usize) -> Identity {
@@ -38,14 +38,14 @@ impl World {
         Identity { claims: self.ledger.rights.claims(&spec.name), ..identity }
     }
 
-    /// The acceptor's question is answered.
+    /// Responds to the pending authentication request of a handshake.
     pub(super) fn authenticated(&mut self, link: usize) {
         let state = &self.links[link];
         if state.closing || !matches!(state.server, Server::Handshake(_)) {
             return;
         }
         let client = state.client;
-        let Some(question) = self.links[link].asked.take() else { return };
+        let Some(question) = self.links[link].auth_request.take() else { return };
         let tenant = self.clients[client].spec.tenant;
         let answer = match &question {
             _ if self.nodes[self.links[link].node].is_none() => {
@@ -58,24 +58,24 @@ impl World {
             AuthQuestion::Password { .. } => {
                 AuthAnswer::Accept { identity: self.identity(client), data: None }
             }
-            // A stranger that has read the specification.
+            // A raw client whose bytes happen to request enhanced authentication.
             AuthQuestion::Step { .. } if self.clients[client].spec.auth_steps == 0 => {
                 AuthAnswer::Refuse { reason: Reason::BAD_AUTHENTICATION_METHOD }
             }
             AuthQuestion::Step { method, data, .. } => {
-                let answer = self.step(link, method, data.as_deref());
-                self.note_answer(link, &answer);
+                let answer = self.next_auth_step(link, method, data.as_deref());
+                self.record_verdict(link, &answer);
                 answer
             }
         };
         let state = &mut self.links[link];
         if let Server::Handshake(handshake) = &mut state.server {
-            let progress = handshake.authenticated(answer, &mut state.hello);
+            let progress = handshake.authenticated(answer, &mut state.handshake_output);
             self.progress(link, progress);
         }
     }
 
-    fn note_answer(&mut self, link: usize, answer: &AuthAnswer) {
+    fn record_verdict(&mut self, link: usize, answer: &AuthAnswer) {
         let client = self.links[link].client;
         let verdict = match answer {
             AuthAnswer::Accept { .. } => AuthVerdict::Accept,
@@ -84,61 +84,68 @@ impl World {
         };
         self.marks.hit(match verdict {
             AuthVerdict::Refuse(_) => "authentication refused",
-            AuthVerdict::Continue => "authentication went on",
+            AuthVerdict::Continue => "authentication continued with a challenge",
             AuthVerdict::Accept | AuthVerdict::Silence => "authentication accepted",
         });
-        self.note(Fact::AuthDecided { client, link, verdict });
+        self.record(Fact::AuthDecided { client, link, verdict });
     }
 
-    /// A challenge, and at last acceptance or refusal. What the client sends must be what was sent to it.
-    fn step(&mut self, link: usize, method: &str, data: Option<&[u8]>) -> AuthAnswer {
+    /// Returns the next challenge or, after the last one, accepts or refuses. Fails the run if the request does not echo the
+    /// previous challenge.
+    fn next_auth_step(&mut self, link: usize, method: &str, data: Option<&[u8]>) -> AuthAnswer {
         let client = self.links[link].client;
-        let done = self.links[link].challenges;
-        let due = if done == 0 { Vec::new() } else { vec![done; usize::from(done)] };
-        if method != METHOD || data != Some(&due) {
-            self.fail("authentication", &format!("asked about {method} {data:?}, due was {due:?}"));
+        let challenges_sent = self.links[link].challenges;
+        let expected = if challenges_sent == 0 {
+            Vec::new()
+        } else {
+            vec![challenges_sent; usize::from(challenges_sent)]
+        };
+        if method != METHOD || data != Some(&expected) {
+            self.fail("authentication", &format!("got {method} {data:?}, expected {expected:?}"));
         }
-        if done + 1 < self.clients[client].spec.auth_steps {
+        if challenges_sent + 1 < self.clients[client].spec.auth_steps {
             self.links[link].challenges += 1;
-            return AuthAnswer::Continue { data: vec![done + 1; usize::from(done) + 1].into() };
+            return AuthAnswer::Continue {
+                data: vec![challenges_sent + 1; usize::from(challenges_sent) + 1].into(),
+            };
         }
         self.links[link].challenges = 0;
-        if !self.calm && self.auths.chance(25) {
-            return AuthAnswer::Refuse { reason: *self.auths.pick(&REFUSALS) };
+        if !self.faults_over && self.auth_draw.chance(25) {
+            return AuthAnswer::Refuse { reason: *self.auth_draw.pick(&REFUSALS) };
         }
         AuthAnswer::Accept { identity: self.identity(client), data: None }
     }
 
-    /// A shard asks about an AUTH of a running connection.
-    pub(super) fn asked_again(&mut self, shard: u16, op: OpId, link: usize, question: &AuthQuestion) {
+    /// Responds to a shard's re-authentication request for an established connection.
+    pub(super) fn reauthenticate(&mut self, shard: u16, op: OpId, link: usize, question: &AuthQuestion) {
         let client = self.links[link].client;
         let AuthQuestion::Step { method, data, .. } = question else {
-            self.fail("authentication", "a running connection is asked for its password");
+            self.fail("authentication", "password check requested for an established connection");
             return;
         };
-        let mut answer = self.step(link, method, data.as_deref());
-        if !self.calm && matches!(answer, AuthAnswer::Accept { .. }) {
-            match self.auths.below(10) {
-                // Nobody may slip into a session as another.
+        let mut answer = self.next_auth_step(link, method, data.as_deref());
+        if !self.faults_over && matches!(answer, AuthAnswer::Accept { .. }) {
+            match self.auth_draw.below(10) {
+                // Return a different identity. The broker must refuse it, or that user would gain the session.
                 0 => {
                     let identity =
                         Identity { principal: Some(Box::from("another")), ..self.identity(client) };
                     answer = AuthAnswer::Accept { identity, data: None };
                     let verdict = AuthVerdict::Refuse(Reason::NOT_AUTHORIZED.0);
-                    self.marks.hit("re-authentication as another was refused");
-                    self.note(Fact::AuthDecided { client, link, verdict });
-                    self.tell(Told { shard, input: Input::AuthDone { op, answer } });
+                    self.marks.hit("re-authentication as another user was refused");
+                    self.record(Fact::AuthDecided { client, link, verdict });
+                    self.send_input(ShardInput { shard, input: Input::AuthDone { op, answer } });
                     return;
                 }
                 1 => {
-                    self.marks.hit("re-authentication stayed unanswered");
-                    self.note(Fact::AuthDecided { client, link, verdict: AuthVerdict::Silence });
+                    self.marks.hit("re-authentication got no response");
+                    self.record(Fact::AuthDecided { client, link, verdict: AuthVerdict::Silence });
                     return;
                 }
                 _ => self.marks.hit("re-authentication accepted"),
             }
         }
-        self.note_answer(link, &answer);
-        self.tell(Told { shard, input: Input::AuthDone { op, answer } });
+        self.record_verdict(link, &answer);
+        self.send_input(ShardInput { shard, input: Input::AuthDone { op, answer } });
     }
 }

@@ -1,35 +1,35 @@
-//! What can happen, and when: a heap by time, ties broken by draws.
+//! The simulation's events, and the queue that orders them by time and breaks ties randomly.
 
 use mast_core::ids::OpId;
 use mast_core::store::port::Read;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// How something comes to a shard. What comes by one way arrives in order, and may pass what comes by the other.
+/// One of a shard's two input queues. Inputs in one queue arrive in order, but may overtake those in the other.
 #[derive(Clone, Copy, Debug)]
-pub enum Lane {
-    /// From the store and from shards.
-    Own,
-    /// Letters of other nodes.
-    Letters,
+pub enum InputQueue {
+    /// Inputs from the store and the node's other shards, and broadcasts.
+    General,
+    /// Sequenced messages from other nodes.
+    Sequenced,
 }
 
-/// An event. `life` is the node's life it belongs to: events of a dead one are void.
+/// An event. A `life` field names the life of the node that the event belongs to; after that life the event is ignored.
 #[derive(Debug)]
 pub enum Event {
-    /// An operation of the scenario.
+    /// Execute the scenario's operation with this index.
     Op(usize),
-    /// A fault of the scenario.
+    /// Inject the scenario's fault with this index.
     Fault(usize),
-    /// A crash that has waited for its moment.
+    /// Execute the crash fault with this index, which waited for a store write.
     Crash(usize),
-    /// Rules of the scenario come into use.
-    Rights,
-    /// Other limits are in force.
-    Limits,
-    /// The safety phase ends.
-    Calm,
-    /// A node is back.
+    /// The scenario's next authorization rules become active.
+    ChangeRules,
+    /// The scenario's next tenant limits become active.
+    ChangeLimits,
+    /// The fault phase ends.
+    BeginRecovery,
+    /// A crashed node restarts.
     Restart { node: usize },
     /// `n` bytes reach the server.
     ToServer { link: usize, n: usize },
@@ -39,38 +39,38 @@ pub enum Event {
     ToClient { link: usize, n: usize },
     /// The server's FIN reaches the client.
     FinToClient { link: usize },
-    /// The server writes on.
+    /// The server continues writing to the socket.
     Flush { link: usize },
-    /// The server's socket is gone.
+    /// The server has closed its socket, and the shard is notified.
     ServerClosed { link: usize },
-    /// A closing socket is waited for no longer.
+    /// The server stops waiting for a closing socket to drain.
     Linger { link: usize },
-    /// Authentication answers.
+    /// The authenticator responds.
     Authenticated { link: usize },
-    /// The handshake has taken too long.
+    /// The handshake times out.
     HandshakeDeadline { link: usize },
     /// The client reads again.
-    Listen { client: usize },
+    ResumeReading { client: usize },
     /// The client acknowledges again.
-    Unmute { client: usize },
+    ResumeAcking { client: usize },
     /// The client sends PINGREQ.
     KeepAlive { client: usize, link: usize },
-    /// The client comes back by itself.
+    /// The client reconnects automatically.
     Reconnect { client: usize },
-    /// The store's queue is applied.
+    /// The store applies a batch of queued commits.
     Apply { life: u32 },
-    /// The store's batch is done.
+    /// The store completes the batch.
     Applied { life: u32, synced: bool },
     /// A lagging feed catches up.
     CatchUp { node: usize, partition: u16 },
-    /// A read is looked up.
-    Look { life: u32, shard: u16, op: OpId, read: Box<Read> },
-    /// The next of a shard's inbox reaches it; see `Lane`.
-    Tell { life: u32, shard: u16, lane: Lane },
-    /// A shard's timer.
+    /// The store executes a read.
+    ExecuteRead { life: u32, shard: u16, op: OpId, read: Box<Read> },
+    /// A shard receives the next input from one of its queues.
+    DeliverInput { life: u32, shard: u16, input_queue: InputQueue },
+    /// A shard's timer fires.
     Wake { life: u32, shard: u16, at: u64 },
-    /// The end of a tenant goes on.
-    EndOn { life: u32, tenant: u8 },
+    /// A tenant deletion continues after a pause.
+    ContinueDeletion { life: u32, tenant: u8 },
     /// The real store has output.
     StoreOutput,
     /// A fault of the real store or of a link ends.
@@ -79,21 +79,21 @@ pub enum Event {
     CheckReady,
     /// The cluster has had time to recover by itself, so the clients return.
     Recovered,
-    /// A step of the end of the run.
+    /// Execute this step of the final checks.
     Final(u8),
 }
 
 impl Event {
-    /// Its kind, for counting.
+    /// The name under which the event is counted.
     pub const fn kind(&self) -> &'static str {
         match self {
             Event::Op(_) => "operation",
             Event::Fault(_) | Event::Crash(_) | Event::FaultEnds => "fault",
-            Event::Rights => "rights",
-            Event::Limits => "limits",
+            Event::ChangeRules => "rules",
+            Event::ChangeLimits => "limits",
             Event::StoreOutput => "store output",
             Event::CheckReady => "check",
-            Event::Calm | Event::Recovered | Event::Restart { .. } | Event::Final(_) => "phase",
+            Event::BeginRecovery | Event::Recovered | Event::Restart { .. } | Event::Final(_) => "phase",
             Event::ToServer { .. } => "bytes to server",
             Event::FinToServer { .. } => "fin to server",
             Event::ToClient { .. } => "bytes to client",
@@ -103,25 +103,27 @@ impl Event {
             Event::Linger { .. } => "linger",
             Event::Authenticated { .. } => "authenticated",
             Event::HandshakeDeadline { .. } => "handshake deadline",
-            Event::Listen { .. } => "listen",
-            Event::Unmute { .. } => "unmute",
+            Event::ResumeReading { .. } => "resume reading",
+            Event::ResumeAcking { .. } => "resume acknowledging",
             Event::KeepAlive { .. } => "keep alive",
             Event::Reconnect { .. } => "reconnect",
             Event::Apply { .. } => "apply",
             Event::Applied { .. } => "applied",
             Event::CatchUp { .. } => "catch up",
-            Event::Look { .. } => "look",
-            Event::Tell { .. } => "tell",
+            Event::ExecuteRead { .. } => "read",
+            Event::DeliverInput { .. } => "shard input",
             Event::Wake { .. } => "wake",
-            Event::EndOn { .. } => "end of a tenant",
+            Event::ContinueDeletion { .. } => "tenant deletion",
         }
     }
 }
 
 struct Entry {
     at: u64,
+    /// A random value that orders events with the same time.
     tie: u64,
-    nth: u64,
+    /// The insertion order, which breaks any remaining tie.
+    sequence: u64,
     event: Event,
 }
 
@@ -142,22 +144,22 @@ impl PartialOrd for Entry {
 impl Ord for Entry {
     fn cmp(&self, other: &Self) -> Ordering {
         // The heap gives the greatest; we want the earliest.
-        (other.at, other.tie, other.nth).cmp(&(self.at, self.tie, self.nth))
+        (other.at, other.tie, other.sequence).cmp(&(self.at, self.tie, self.sequence))
     }
 }
 
-/// Events to come.
+/// The scheduled events, earliest first.
 #[derive(Default)]
-pub struct Agenda {
+pub struct EventQueue {
     heap: BinaryHeap<Entry>,
-    nth: u64,
+    sequence: u64,
 }
 
-impl Agenda {
+impl EventQueue {
     /// Adds an event.
     pub fn add(&mut self, at: u64, tie: u64, event: Event) {
-        self.nth += 1;
-        self.heap.push(Entry { at, tie, nth: self.nth, event });
+        self.sequence += 1;
+        self.heap.push(Entry { at, tie, sequence: self.sequence, event });
     }
 
     /// The time of the next event.
@@ -165,7 +167,7 @@ impl Agenda {
         self.heap.peek().map(|entry| entry.at)
     }
 
-    /// Takes the next one.
+    /// Removes the earliest event and returns it with its time.
     pub fn next(&mut self) -> Option<(u64, Event)> {
         self.heap.pop().map(|entry| (entry.at, entry.event))
     }

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The shapes of one shard.
+/// The topic shapes that one shard has requested.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Interest {
     shapes: BTreeMap<TenantId, Shapes>,
-    /// Tenants all of whose retained updates are announced.
+    /// The tenants for which the shard receives every retained update.
     retained: BTreeSet<TenantId>,
 }
 

@@ -1,59 +1,59 @@
-//! A TCP connection between a client and the node: bytes in both directions, with delays, cuts, a bounded
-//! socket buffer, and ends that each side learns of in its own time.
+//! A simulated TCP connection between a client and a node, with delays, a bounded socket buffer and a separate close in each
+//! direction.
 
 use mast_core::conn::handshake::{AuthQuestion, Handshake};
 use mast_core::ids::ConnId;
 use std::collections::VecDeque;
 
-/// Who reads on the server's side.
+/// The owner of the server's end of a connection.
 #[derive(Debug)]
 pub enum Server {
-    /// The acceptor.
+    /// The acceptor, until the handshake completes.
     Handshake(Box<Handshake>),
     /// A shard.
     Shard {
-        /// Which.
+        /// The shard's number.
         shard: u16,
-        /// Under this handle.
+        /// The connection's ID in that shard.
         conn: ConnId,
     },
-    /// Nobody.
+    /// The server's end is closed.
     Gone,
 }
 
-/// See the module.
+/// One connection and the bytes in transit on it.
 #[derive(Debug)]
 pub struct Link {
-    /// Whose.
+    /// The client's index.
     pub client: usize,
-    /// The node that it goes to.
+    /// The node that the client connected to.
     pub node: usize,
     /// The server's end.
     pub server: Server,
-    /// On their way to the server.
-    pub c2s: VecDeque<u8>,
-    /// When the last of them arrives, µs.
-    pub c2s_last: u64,
-    /// Arrived, but the server does not read.
+    /// Bytes in transit from the client to the server.
+    pub to_server: VecDeque<u8>,
+    /// When the last bytes for the server arrive, in µs.
+    pub to_server_until: u64,
+    /// Bytes in the server's socket that it has not read.
     pub waiting: Vec<u8>,
-    /// The end arrived while the server did not read.
+    /// The client's FIN has arrived, but the server has not read it.
     pub fin_waiting: bool,
     /// The client sent more packets after CONNECT without waiting.
     pub pipelined: bool,
-    /// The server does not read.
+    /// The shard has paused reading.
     pub paused: bool,
-    /// The acceptor's bytes for the client.
-    pub hello: Vec<u8>,
-    /// On their way to the client, or in its socket.
-    pub s2c: VecDeque<u8>,
-    /// When the last of them arrives, µs.
-    pub s2c_last: u64,
-    /// Of `s2c`, arrived and unread.
+    /// Handshake output that has not been written yet.
+    pub handshake_output: Vec<u8>,
+    /// Bytes in transit to the client, or unread in its socket.
+    pub to_client: VecDeque<u8>,
+    /// When the last bytes for the client arrive, in µs.
+    pub to_client_until: u64,
+    /// How many bytes of `to_client` have arrived but are unread.
     pub unread: usize,
-    /// The server's FIN is behind `s2c`: arrived and unseen.
+    /// The server's FIN has arrived, but unread bytes precede it.
     pub fin_unread: bool,
-    /// What authentication was asked last.
-    pub asked: Option<AuthQuestion>,
+    /// The handshake's pending authentication request.
+    pub auth_request: Option<AuthQuestion>,
     /// Challenges since CONNECT, or since the client asked for re-authentication.
     pub challenges: u8,
     /// The server closes once its output is written.
@@ -64,7 +64,7 @@ pub struct Link {
     pub admitted: bool,
     /// The client's end is open.
     pub open: bool,
-    /// Nothing passes any more, and nobody is told.
+    /// The link silently discards everything.
     pub dead: bool,
 }
 
@@ -76,18 +76,18 @@ impl Link {
             client,
             node,
             server: Server::Handshake(Box::new(handshake)),
-            c2s: VecDeque::new(),
-            c2s_last: now,
+            to_server: VecDeque::new(),
+            to_server_until: now,
             waiting: Vec::new(),
             fin_waiting: false,
             pipelined: false,
             paused: false,
-            hello: Vec::new(),
-            s2c: VecDeque::new(),
-            s2c_last: now,
+            handshake_output: Vec::new(),
+            to_client: VecDeque::new(),
+            to_client_until: now,
             unread: 0,
             fin_unread: false,
-            asked: None,
+            auth_request: None,
             challenges: 0,
             closing: false,
             flush_armed: false,

@@ -1,11 +1,14 @@
-//! The world: one heap of events over real shards, real handshakes, model clients and a model store. No
-//! clock, no thread, no tokio; everything follows from the scenario.
+//! The simulated world: an event loop that connects real shards and handshakes to model clients and a model store. It uses
+//! no real clock or threads, so the scenario alone determines a run. Only the joint simulation (`joint`) uses tokio.
+//!
+//! Times are in µs of simulated time, unless a name gives another unit. A *life* is one run of a node's process, from start
+//! to crash. Shards are numbered across all nodes.
 
 mod auth;
-mod dropped;
-mod ending;
+mod drop_statistics;
 mod event;
-mod finale;
+mod final_checks;
+mod group_membership;
 mod interest;
 mod joint;
 mod limits;
@@ -14,12 +17,12 @@ mod net;
 mod node;
 mod ops;
 mod partitions;
-mod places;
 mod probe;
+mod raw_clients;
+mod stall;
 pub mod state;
-mod still;
 pub mod store;
-mod strange;
+mod tenant_deletion;
 
 use crate::client::{Client, METHOD};
 use crate::draw::{Draw, Stream};
@@ -30,7 +33,7 @@ use crate::marks::Marks;
 use crate::oracles::Judges;
 use crate::rights::Rights;
 use crate::scenario::{Fault, Knobs, Scenario, TimedFault, Topology};
-use event::{Agenda, Event};
+use event::{Event, EventQueue};
 use link::Link;
 use mast_core::conn::handshake::HandshakeConfig;
 use mast_core::settings::{OfflineLimits, Settings, ShareStrategy, WhenFull};
@@ -43,65 +46,68 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::SimStore;
 
-/// Events after which a run counts as livelocked.
+/// A run with more events than this counts as livelocked.
 const MAX_EVENTS: u64 = 3_000_000;
-/// Facts and remarks shown of a failed run.
-const TAIL: usize = 60;
+/// The number of facts and remarks that a failure report shows.
+const FAILURE_TAIL_LINES: usize = 60;
 
-/// A broken promise.
+/// A violated guarantee.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// Which oracle says so.
+    /// The name of the oracle that detected it.
     pub oracle: String,
-    /// How it was broken.
+    /// A description of the violation.
     pub how: String,
-    /// What came before, readable.
+    /// The last facts and remarks before the failure, one per line.
     pub tail: Vec<String>,
 }
 
-/// What a run gives.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The first broken promise.
+    /// The first violated guarantee, if any.
     pub failure: Option<Failure>,
-    /// Of all that moved.
+    /// A hash of the event times, network bytes and store writes. Equal runs have equal hashes.
     pub hash: u64,
-    /// Situations that were met.
+    /// The coverage points that the run reached.
     pub marks: Marks,
-    /// Events handled.
+    /// The number of events handled.
     pub events: u64,
-    /// Publications made.
+    /// The number of messages that clients created, including wills.
     pub publications: usize,
     /// PUBLISH packets that clients received.
     pub deliveries: u64,
 }
 
+/// The whole state of a run.
 struct World {
     scenario: Arc<Scenario>,
     now: u64,
     /// When the run began.
     started: u64,
-    /// What tenants may have of counted limits.
-    allowed: limits::Allowed,
-    agenda: Agenda,
+    /// The state of the check that tenants stay within their limits.
+    limit_check: limits::LimitCheck,
+    event_queue: EventQueue,
+    /// The main random stream: delays, placement and the details of faults.
     draw: Draw,
-    ties: Draw,
-    /// What authentication does.
-    auths: Draw,
-    /// A node that stands still, and until when.
-    still: Option<(usize, u64)>,
-    /// The crash of the scenario that waits for its moment.
-    crash_due: Option<usize>,
-    /// By how much the wall clock was set, ms.
+    /// The random stream that orders simultaneous events.
+    tie_draw: Draw,
+    /// The random stream for authentication outcomes.
+    auth_draw: Draw,
+    /// The stalled node, and when its stall ends.
+    stalled: Option<(usize, u64)>,
+    /// The index of a crash fault that waits for a store write to trigger it.
+    pending_crash: Option<usize>,
+    /// The sum of all wall clock changes, in ms.
     wall_shift: i64,
     registry: Registry,
-    /// Tenants that were told to end, and how far that has come.
-    ending: BTreeMap<u8, ending::Ending>,
+    /// The progress of each tenant deletion that has begun.
+    deletions: BTreeMap<u8, tenant_deletion::DeletionStep>,
     settings: Arc<Settings>,
     handshake: Arc<HandshakeConfig>,
-    /// By number; one that is down is `None`.
+    /// The nodes by index. A node that is down is `None`.
     nodes: Vec<Option<Node>>,
-    /// How often each was started.
+    /// The current life of each node. It increases at every start and crash, which invalidates the node's queued events.
     lives: Vec<u32>,
     store: SimStore,
     /// The real cluster store. With it, `store` only counts faults.
@@ -111,52 +117,56 @@ struct World {
     ledger: Ledger,
     judges: Judges,
     facts: Vec<(u64, Fact)>,
+    /// Trace lines: the number of facts recorded before the line, its time and its text.
     remarks: Vec<(usize, u64, String)>,
     marks: Marks,
     hash: RunHash,
     failure: Option<Failure>,
-    calm: bool,
+    /// The fault phase is over: no more faults or scenario operations are executed.
+    faults_over: bool,
     done: bool,
-    /// Drops so far, over all lives of the node.
+    /// Dropped messages by reason, over all lives of all nodes.
     drops: [u64; mast_core::sys::DROPS.len()],
-    /// Drops of earlier lives.
+    /// The part of `drops` that was counted in lives that have ended.
     drops_before: [u64; mast_core::sys::DROPS.len()],
     /// The gaps that nodes counted in their earlier lives.
     gaps_before: crate::oracles::Gaps,
-    /// Counted in this life.
-    seen: finale::Seen,
+    /// Shard counters that have not been added to `marks` yet.
+    coverage_counts: final_checks::CoverageCounts,
     verbose: bool,
-    shown: usize,
-    /// Events by kind.
-    kinds: BTreeMap<&'static str, u64>,
-    /// Shards that are polled right now, where shards are busy: what their effects lead to waits for the next poll.
-    settling: Vec<u16>,
+    /// The number of facts already printed to the trace.
+    facts_printed: usize,
+    /// The number of events of each kind, to diagnose a livelock.
+    event_counts: BTreeMap<&'static str, u64>,
+    /// The shards being polled, in scenarios with busy shards. They are not polled recursively: work that their own effects
+    /// cause waits for the next poll.
+    polling: Vec<u16>,
     probe: Probe,
-    /// When that happens.
-    probes: Draw,
-    /// Of shards whose life has ended.
+    /// The random stream that decides when to probe.
+    probe_draw: Draw,
+    /// The recordings of shards whose life has ended.
     recordings: Vec<Segments>,
 }
 
 /// Executes a scenario.
 #[must_use]
 pub fn run(scenario: &Scenario) -> Report {
-    World::with(scenario, Probe::default()).run_through()
+    World::new(scenario, Probe::default()).run_to_end()
 }
 
-/// Executes a scenario and looks into its shards; gives their recordings, too.
+/// Executes a scenario while probing its shards, and also returns their recordings.
 #[must_use]
 pub fn run_probed(scenario: &Scenario, probe: Probe) -> (Report, Vec<Segments>) {
-    let mut world = World::with(scenario, probe);
-    let report = world.run_through();
+    let mut world = World::new(scenario, probe);
+    let report = world.run_to_end();
     (0..world.nodes.len()).for_each(|node| world.keep_recordings(node));
     (report, world.recordings)
 }
 
-/// Tenant names.
+/// Builds the registry of the tenants `tenant0`, `tenant1` and so on.
 fn registry(topology: &Topology) -> Registry {
     let names: Vec<String> = (0..topology.tenants).map(|t| format!("tenant{t}")).collect();
-    // Where nothing else is drawn the third sits on one shard, the others use all.
+    // Unless the topology specifies it, the third tenant lives on one shard and the others are spread over all.
     let spread = |t: usize| !topology.one_shard.get(t).copied().unwrap_or(t == 2);
     let names: Vec<(&str, bool)> = names.iter().enumerate().map(|(t, n)| (n.as_str(), spread(t))).collect();
     Registry::placed(&names).unwrap_or_default()
@@ -202,7 +212,7 @@ fn settings(knobs: &Knobs, topology: &Topology) -> Settings {
 }
 
 impl World {
-    fn with(scenario: &Scenario, probe: Probe) -> World {
+    fn new(scenario: &Scenario, probe: Probe) -> World {
         let settings = Arc::new(settings(&scenario.knobs, &scenario.topology));
         let handshake = HandshakeConfig {
             settings: Arc::clone(&settings),
@@ -214,16 +224,16 @@ impl World {
         let mut world = World {
             now: 1_000_000,
             started: 1_000_000,
-            allowed: limits::Allowed::default(),
-            agenda: Agenda::default(),
+            limit_check: limits::LimitCheck::default(),
+            event_queue: EventQueue::default(),
             draw: Draw::of(scenario.seed, Stream::World),
-            ties: Draw::of(scenario.seed, Stream::Ties),
-            auths: Draw::of(scenario.seed, Stream::Auths),
-            crash_due: None,
-            still: None,
+            tie_draw: Draw::of(scenario.seed, Stream::Ties),
+            auth_draw: Draw::of(scenario.seed, Stream::Auths),
+            pending_crash: None,
+            stalled: None,
             wall_shift: 0,
             registry: registry(&scenario.topology),
-            ending: BTreeMap::new(),
+            deletions: BTreeMap::new(),
             settings,
             handshake: Arc::new(handshake),
             nodes: (0..scenario.topology.nodes).map(|_| None).collect(),
@@ -240,75 +250,75 @@ impl World {
             marks: Marks::default(),
             hash: RunHash::default(),
             failure: None,
-            calm: false,
+            faults_over: false,
             done: false,
             drops: Default::default(),
             drops_before: Default::default(),
             gaps_before: Default::default(),
-            seen: finale::Seen::default(),
+            coverage_counts: final_checks::CoverageCounts::default(),
             verbose: std::env::var_os("MAST_SIM_TRACE").is_some(),
-            shown: 0,
-            kinds: BTreeMap::new(),
-            settling: Vec::new(),
+            facts_printed: 0,
+            event_counts: BTreeMap::new(),
+            polling: Vec::new(),
             probe,
-            probes: Draw::of(scenario.seed, Stream::Probes),
+            probe_draw: Draw::of(scenario.seed, Stream::Probes),
             recordings: Vec::new(),
             scenario: Arc::new(scenario.clone()),
         };
         let scenario = Arc::clone(&world.scenario);
         for (i, op) in scenario.ops.iter().enumerate() {
-            world.add(world.now + op.at_ms * 1000, Event::Op(i));
+            world.schedule(world.now + op.at_ms * 1000, Event::Op(i));
         }
         for (i, fault) in scenario.faults.iter().enumerate() {
-            world.add(world.now + fault.at_ms * 1000, Event::Fault(i));
+            world.schedule(world.now + fault.at_ms * 1000, Event::Fault(i));
         }
-        world.add(world.now + scenario.calm_at_ms * 1000, Event::Calm);
+        world.schedule(world.now + scenario.calm_at_ms * 1000, Event::BeginRecovery);
         for rules in scenario.rights.iter().skip(1) {
-            world.add(world.now + rules.at_ms * 1000, Event::Rights);
+            world.schedule(world.now + rules.at_ms * 1000, Event::ChangeRules);
         }
         for limits in scenario.limits.iter().filter(|l| l.at_ms > 0) {
-            world.add(world.now + limits.at_ms * 1000, Event::Limits);
+            world.schedule(world.now + limits.at_ms * 1000, Event::ChangeLimits);
         }
         world.ledger.rights = Rights::new(&scenario.rights, world.now, scenario.seed);
         world.ledger.clustered = scenario.topology.nodes > 1;
-        let away = |timed: &TimedFault| matches!(timed.fault, Fault::SendAway { .. });
-        world.ledger.sends_away = scenario.faults.iter().any(away);
+        let moves_clients = |timed: &TimedFault| matches!(timed.fault, Fault::SendAway { .. });
+        world.ledger.sends_away = scenario.faults.iter().any(moves_clients);
         world.ledger.quiet = scenario.quiet;
         world.ledger.keeps_qos0 = scenario.knobs.keep_qos0;
         world.ledger.offline_limited = scenario.knobs.offline_messages < 1_000;
         world
     }
 
-    fn run_through(&mut self) -> Report {
+    fn run_to_end(&mut self) -> Report {
         let runtime = self.joint.as_ref().map(joint::Joint::runtime);
         let _context = runtime.as_ref().map(|runtime| runtime.enter());
         if self.joint.is_some() {
-            self.guarded(World::start_joint);
+            self.catch_panic(World::start_joint);
         } else {
             (0..self.nodes.len()).for_each(|node| self.boot(node));
         }
         let mut events = 0;
         while !self.done
             && self.failure.is_none()
-            && let Some((at, event)) = self.guarded(World::next_event).flatten()
+            && let Some((at, event)) = self.catch_panic(World::next_event).flatten()
         {
             self.now = self.now.max(at);
             self.ledger.now = self.now;
             self.hash.number(self.now);
             if self.verbose {
-                self.show_new();
+                self.print_new_facts();
             }
             events += 1;
             if events > MAX_EVENTS {
-                let counts = format!("the run does not end: {:?}", self.kinds);
+                let counts = format!("the run does not end: {:?}", self.event_counts);
                 self.fail("liveness", &counts);
             }
-            *self.kinds.entry(event.kind()).or_default() += 1;
-            self.guarded(|world| {
-                world.happen(event);
+            *self.event_counts.entry(event.kind()).or_default() += 1;
+            self.catch_panic(|world| {
+                world.handle_event(event);
                 world.probe();
             });
-            self.judge();
+            self.collect_violation();
         }
         self.collect_drops();
         self.final_marks();
@@ -325,7 +335,7 @@ impl World {
     }
 
     /// Runs a step, and turns a panic into a failure.
-    fn guarded<T>(&mut self, step: impl FnOnce(&mut World) -> T) -> Option<T> {
+    fn catch_panic<T>(&mut self, step: impl FnOnce(&mut World) -> T) -> Option<T> {
         let cause = match std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| step(self))) {
             Ok(value) => return Some(value),
             Err(cause) => cause,
@@ -335,67 +345,73 @@ impl World {
         None
     }
 
+    /// Takes the next event. In a joint run, the real store first runs up to its time and may have output before it.
     fn next_event(&mut self) -> Option<(u64, Event)> {
-        let until = self.agenda.next_at()?;
+        let until = self.event_queue.next_at()?;
         match self.joint.as_ref().and_then(|joint| joint.run_until(until)) {
             Some(at) => Some((at, Event::StoreOutput)),
-            None => self.agenda.next(),
+            None => self.event_queue.next(),
         }
     }
 
-    fn add(&mut self, at: u64, event: Event) {
-        let tie = self.ties.bits();
-        self.agenda.add(at, tie, event);
+    /// Schedules an event. Events with the same time run in random order.
+    fn schedule(&mut self, at: u64, event: Event) {
+        let tie = self.tie_draw.bits();
+        self.event_queue.add(at, tie, event);
     }
 
-    fn happen(&mut self, event: Event) {
-        if let Some(at) = self.put_off(&event) {
-            self.add(at, event);
+    fn handle_event(&mut self, event: Event) {
+        if let Some(at) = self.postponed_until(&event) {
+            self.schedule(at, event);
             return;
         }
         match event {
-            Event::Op(index) => self.op(index),
-            Event::Fault(index) => self.fault(index),
+            Event::Op(index) => self.execute_op(index),
+            Event::Fault(index) => self.inject_fault(index),
             Event::Crash(index) => self.crash_now(index),
-            Event::Rights => self.rights_changed(),
-            Event::Limits => self.limits_changed(),
-            Event::Calm => self.become_calm(),
+            Event::ChangeRules => self.rules_changed(),
+            Event::ChangeLimits => self.limits_changed(),
+            Event::BeginRecovery => self.begin_recovery(),
             Event::Restart { node } => self.restart(node),
-            Event::ToServer { link, n } => self.reach_server(link, n),
+            Event::ToServer { link, n } => self.arrive_at_server(link, n),
             Event::FinToServer { link } => self.fin_to_server(link),
-            Event::ToClient { link, n } => self.reach_client(link, n),
+            Event::ToClient { link, n } => self.arrive_at_client(link, n),
             Event::FinToClient { link } => self.fin_to_client(link),
             Event::Flush { link } => self.flush_and_settle(link),
             Event::ServerClosed { link } => self.server_closed(link),
             Event::Linger { link } => self.linger(link),
             Event::Authenticated { link } => self.authenticated(link),
             Event::HandshakeDeadline { link } => self.handshake_deadline(link),
-            Event::Listen { client } => {
+            Event::ResumeReading { client } => {
                 if let Some(link) = self.clients[client].wire.as_ref().map(|w| w.link) {
-                    self.listen(link);
+                    self.client_read(link);
                 }
             }
-            Event::Unmute { client } => self.with_client(client, |client, ctx| client.unmute(ctx)),
+            Event::ResumeAcking { client } => self.with_client(client, |client, ctx| client.unmute(ctx)),
             Event::KeepAlive { client, link } => self.keep_alive(client, link),
             Event::Reconnect { client } => self.reconnect(client),
             Event::Apply { life } if life == self.store_life() => self.apply_batch(),
             Event::Applied { life, synced } if life == self.store_life() => self.batch_applied(synced),
-            Event::Look { life, shard, op, read } if life == self.life_of(shard) => {
-                self.look(shard, op, &read)
+            Event::ExecuteRead { life, shard, op, read } if life == self.life_of(shard) => {
+                self.execute_read(shard, op, &read)
             }
-            Event::Tell { life, shard, lane } if life == self.life_of(shard) => self.told(shard, lane),
-            Event::Wake { life, shard, at } if life == self.life_of(shard) => self.woke(shard, at),
-            Event::EndOn { life, tenant } if life == self.life_of(0) => self.go_on_ending(tenant),
-            // Of a life that ended.
-            Event::EndOn { .. }
+            Event::DeliverInput { life, shard, input_queue } if life == self.life_of(shard) => {
+                self.deliver_input(shard, input_queue)
+            }
+            Event::Wake { life, shard, at } if life == self.life_of(shard) => self.timer_fired(shard, at),
+            Event::ContinueDeletion { life, tenant } if life == self.life_of(0) => {
+                self.continue_deletion(tenant)
+            }
+            // These events belong to a life that has ended.
+            Event::ContinueDeletion { .. }
             | Event::Apply { .. }
             | Event::Applied { .. }
-            | Event::Look { .. }
-            | Event::Tell { .. }
+            | Event::ExecuteRead { .. }
+            | Event::DeliverInput { .. }
             | Event::Wake { .. } => {}
             Event::CatchUp { node, partition } => self.catch_up(node, partition),
             Event::StoreOutput => self.take_store_output(),
-            Event::FaultEnds if self.calm => {}
+            Event::FaultEnds if self.faults_over => {}
             Event::FaultEnds => self.fault_changed(),
             Event::CheckReady => self.check_ready(),
             Event::Recovered => self.reconnect_all(),
@@ -403,24 +419,30 @@ impl World {
         }
     }
 
-    fn look(&mut self, shard: u16, op: mast_core::ids::OpId, read: &mast_core::store::port::Read) {
+    /// Executes a read on the model store and sends the result to the shard.
+    fn execute_read(&mut self, shard: u16, op: mast_core::ids::OpId, read: &mast_core::store::port::Read) {
         let result = self.read_partitioned(shard, read).unwrap_or_else(|| self.store.read(self.now, read));
         if matches!(result, ReadResult::Failed(_)) {
-            self.marks.hit("a read met a store that was down");
+            self.marks.hit("a read failed while the store was down");
         }
         if self.verbose {
             self.remark(format!("shard {shard} reads {read:?} -> {result:?}"));
         }
-        self.tell(store::Told { shard, input: mast_core::shard::input::Input::ReadDone { op, result } });
+        self.send_input(store::ShardInput {
+            shard,
+            input: mast_core::shard::input::Input::ReadDone { op, result },
+        });
     }
 
-    fn note(&mut self, fact: Fact) {
+    /// Records a fact and passes it to the delivery tracker, then to the oracles.
+    fn record(&mut self, fact: Fact) {
         self.ledger.now = self.now;
         self.ledger.take(&fact);
         self.judges.take(&fact, &self.ledger);
         self.facts.push((self.now, fact));
     }
 
+    /// Adds a line to the trace and the failure report. Oracles do not see it.
     fn remark(&mut self, text: String) {
         if self.verbose {
             eprintln!("{:>10.3} ms  # {text}", self.now as f64 / 1000.0);
@@ -428,21 +450,22 @@ impl World {
         self.remarks.push((self.facts.len(), self.now, text));
     }
 
-    /// Prints facts as they come.
-    fn show_new(&mut self) {
-        for (at, fact) in &self.facts[self.shown..] {
+    /// Prints the facts recorded since the last call.
+    fn print_new_facts(&mut self) {
+        for (at, fact) in &self.facts[self.facts_printed..] {
             eprintln!("{:>10.3} ms  {fact:?}", *at as f64 / 1000.0);
         }
-        self.shown = self.facts.len();
+        self.facts_printed = self.facts.len();
     }
 
-    /// Takes over what an oracle found.
-    fn judge(&mut self) {
+    /// Fails the run if an oracle has found a violation.
+    fn collect_violation(&mut self) {
         if let Some((oracle, how)) = self.judges.failure.take() {
             self.fail(oracle, &how);
         }
     }
 
+    /// Fails the run, unless it has already failed, and saves the last facts and remarks.
     fn fail(&mut self, oracle: &str, how: &str) {
         if self.failure.is_some() {
             return;
@@ -457,7 +480,7 @@ impl World {
         }
         tail.extend(remarks.map(|(_, at, text)| format!("{:>10.3} ms  # {text}", *at as f64 / 1000.0)));
         if !self.verbose {
-            tail.drain(..tail.len().saturating_sub(TAIL));
+            tail.drain(..tail.len().saturating_sub(FAILURE_TAIL_LINES));
         }
         tail.push(format!("{:>10.3} ms  now", self.now as f64 / 1000.0));
         self.failure = Some(Failure { oracle: oracle.to_owned(), how: how.to_owned(), tail });

@@ -1,4 +1,4 @@
-//! Bytes between clients and the node.
+//! The simulated network: carries bytes and connection closes between clients and nodes.
 
 use super::World;
 use super::event::Event;
@@ -10,11 +10,11 @@ use mast_core::shard::input::Input;
 use mast_core::time::Mono;
 use std::sync::Arc;
 
-/// Largest piece of a write.
-const WRITE: u64 = 4096;
+/// The maximum size of a partial socket write.
+const MAX_PARTIAL_WRITE_BYTES: u64 = 4096;
 
 impl World {
-    /// A client opens a connection.
+    /// Opens a client's connection to a random node and returns the index of its link.
     pub(super) fn open(&mut self, client: usize) -> usize {
         let handshake = Handshake::new(Arc::clone(&self.handshake), Mono(self.now));
         let deadline = handshake.deadline();
@@ -23,12 +23,12 @@ impl World {
         self.links.push(Link::new(client, node, handshake, self.now));
         if self.nodes[node].is_none() {
             // Connection refused.
-            self.marks.hit("nobody answered a connection");
+            self.marks.hit("a connection to a dead node was refused");
             self.links[link].server = Server::Gone;
             let at = self.now + 1000;
-            self.add(at, Event::FinToClient { link });
+            self.schedule(at, Event::FinToClient { link });
         }
-        self.add(deadline.0, Event::HandshakeDeadline { link });
+        self.schedule(deadline.0, Event::HandshakeDeadline { link });
         link
     }
 
@@ -37,55 +37,57 @@ impl World {
         if !self.links[link].open || bytes.is_empty() {
             return;
         }
-        self.links[link].c2s.extend(bytes);
+        self.links[link].to_server.extend(bytes);
         let mut left = bytes.len();
         while left > 0 {
-            let n = self.piece(bytes.len()).min(left);
+            let n = self.segment_len(bytes.len()).min(left);
             left -= n;
-            let at = self.arrival(link, true);
-            self.add(at, Event::ToServer { link, n });
+            let at = self.next_arrival(link, true);
+            self.schedule(at, Event::ToServer { link, n });
         }
     }
 
-    /// Length of the next piece of `len` bytes: small as the scenario wants it, but not thousands of pieces.
-    fn piece(&mut self, len: usize) -> usize {
-        let most = self.scenario.world.chunk.max(len / 6) as u64;
-        self.draw.range(1, most) as usize
+    /// Picks the length of the next segment of `len` bytes. Segments are as small as the scenario specifies, but grow with
+    /// `len` so that there are not thousands of them.
+    fn segment_len(&mut self, len: usize) -> usize {
+        let max_len = self.scenario.world.chunk.max(len / 6) as u64;
+        self.draw.range(1, max_len) as usize
     }
 
-    /// When the next bytes of a direction arrive.
-    fn arrival(&mut self, link: usize, to_server: bool) -> u64 {
+    /// Picks the arrival time of the next segment in one direction. Segments never overtake each other.
+    fn next_arrival(&mut self, link: usize, to_server: bool) -> u64 {
         let delay = self.draw.delay(self.scenario.world.net_delay_us);
         let link = &mut self.links[link];
-        let last = if to_server { &mut link.c2s_last } else { &mut link.s2c_last };
+        let last = if to_server { &mut link.to_server_until } else { &mut link.to_client_until };
         *last = (*last).max(self.now + delay);
         *last
     }
 
-    /// An end's FIN, strictly behind all its bytes.
-    fn fin(&mut self, link: usize, to_server: bool) {
-        let at = self.arrival(link, to_server) + 1;
+    /// Sends a FIN, which arrives strictly after all earlier bytes in that direction.
+    fn send_fin(&mut self, link: usize, to_server: bool) {
+        let at = self.next_arrival(link, to_server) + 1;
         if to_server {
-            self.links[link].c2s_last = at;
-            self.add(at, Event::FinToServer { link });
+            self.links[link].to_server_until = at;
+            self.schedule(at, Event::FinToServer { link });
         } else {
-            self.links[link].s2c_last = at;
-            self.add(at, Event::FinToClient { link });
+            self.links[link].to_client_until = at;
+            self.schedule(at, Event::FinToClient { link });
         }
     }
 
-    pub(super) fn reach_server(&mut self, link: usize, n: usize) {
+    /// Moves `n` bytes from the network into the server's socket.
+    pub(super) fn arrive_at_server(&mut self, link: usize, n: usize) {
         if self.links[link].dead {
             return;
         }
-        let n = n.min(self.links[link].c2s.len());
-        let bytes: Vec<u8> = self.links[link].c2s.drain(..n).collect();
+        let n = n.min(self.links[link].to_server.len());
+        let bytes: Vec<u8> = self.links[link].to_server.drain(..n).collect();
         self.links[link].waiting.extend(bytes);
-        self.serve(link);
+        self.server_read(link);
     }
 
-    /// The server reads what has arrived, if it reads.
-    fn serve(&mut self, link: usize) {
+    /// Lets the server read the bytes in its socket, unless the connection is paused or closing.
+    fn server_read(&mut self, link: usize) {
         let state = &mut self.links[link];
         if state.paused || state.closing {
             return;
@@ -95,7 +97,7 @@ impl World {
             self.hash.mix(&bytes);
             match &mut state.server {
                 Server::Handshake(handshake) => {
-                    let progress = handshake.receive(&bytes, self.draw.rng(), &mut state.hello);
+                    let progress = handshake.receive(&bytes, self.draw.rng(), &mut state.handshake_output);
                     self.progress(link, progress);
                 }
                 Server::Shard { shard, conn } => {
@@ -110,14 +112,15 @@ impl World {
         }
     }
 
+    /// Acts on the result of a handshake step.
     pub(super) fn progress(&mut self, link: usize, progress: Progress) {
         self.flush(link);
         match progress {
             Progress::More => {}
             Progress::Ask(question) => {
-                self.links[link].asked = Some(question);
+                self.links[link].auth_request = Some(question);
                 let at = self.now + self.draw.delay(self.scenario.world.auth_us);
-                self.add(at, Event::Authenticated { link });
+                self.schedule(at, Event::Authenticated { link });
             }
             Progress::Admit(admission) => {
                 let (shards, tenant) = (self.scenario.topology.shards, admission.identity.tenant);
@@ -125,11 +128,11 @@ impl World {
                 let first = self.links[link].node as u16 * shards;
                 let shard = first + shard_of(tenant, &admission.client_id, shards, spread).0;
                 let Some(conn) = self.take_slot(shard, link) else { return };
-                self.note_overtaken(link);
-                self.note_late(link);
+                self.record_early_takeover(link);
+                self.record_late_connect(link);
                 self.links[link].server = Server::Shard { shard, conn };
                 self.feed(shard, Input::Admit { conn, admission });
-                self.serve(link);
+                self.server_read(link);
             }
             Progress::Close(_) => {
                 self.links[link].closing = true;
@@ -138,9 +141,9 @@ impl World {
         }
     }
 
-    /// A CONNECT is about to take over from a connection of the same client whose last bytes the server has
-    /// not read: a DISCONNECT among them comes too late, as it would on two real TCP connections.
-    fn note_overtaken(&mut self, by: usize) {
+    /// Records which connections the CONNECT on link `by` takes over before the server has read all their bytes. A
+    /// DISCONNECT among those bytes comes too late, as it would with two real TCP connections.
+    fn record_early_takeover(&mut self, by: usize) {
         let client = self.links[by].client;
         let late: Vec<usize> = (0..self.links.len())
             .filter(|&link| {
@@ -148,32 +151,32 @@ impl World {
                 link != by
                     && former.client == client
                     && matches!(former.server, Server::Shard { .. })
-                    && (!former.waiting.is_empty() || !former.c2s.is_empty())
+                    && (!former.waiting.is_empty() || !former.to_server.is_empty())
             })
             .collect();
         for link in late {
-            self.note(Fact::Overtaken { client, link });
+            self.record(Fact::Overtaken { client, link });
         }
     }
 
-    /// A CONNECT that its client gave up long ago arrives behind the one of its next connection.
-    fn note_late(&mut self, link: usize) {
+    /// Marks the link as admitted, and records whether an abandoned CONNECT of its client may take effect after a newer one.
+    fn record_late_connect(&mut self, link: usize) {
         let client = self.links[link].client;
         self.links[link].admitted = true;
-        // On another node an earlier CONNECT that its client gave up may still be on its way to the session.
+        // In a cluster, an abandoned earlier CONNECT may still be loading the session on another node.
         let pending = |former: &Link| {
             former.client == client && !former.open && !former.dead && !matches!(former.server, Server::Gone)
         };
         if self.links[link + 1..].iter().any(|newer| newer.client == client && newer.admitted)
             || self.is_clustered() && self.links[..link].iter().any(pending)
         {
-            self.note(Fact::LateConnect { client, link });
+            self.record(Fact::LateConnect { client, link });
         }
     }
 
     pub(super) fn handshake_deadline(&mut self, link: usize) {
         if matches!(self.links[link].server, Server::Handshake(_)) {
-            self.hang_up(link);
+            self.close_server_end(link);
         }
     }
 
@@ -197,26 +200,26 @@ impl World {
             self.marks.hit("socket reset");
             self.server_closed(link);
         } else {
-            self.serve(link);
-            // A paused connection is not read, and its end neither.
+            self.server_read(link);
+            // The server does not read a paused connection, so it does not see the FIN either.
             if self.links[link].fin_waiting {
-                self.note_waiting_end(link);
+                self.record_delayed_close(link);
             }
         }
     }
 
-    /// Writes what the server has for the client, as far as the socket takes it.
+    /// Writes the server's output for the client, as far as the socket buffer has room.
     pub(super) fn flush(&mut self, link: usize) {
         loop {
-            let room = self.scenario.world.socket_buffer.saturating_sub(self.links[link].s2c.len());
-            let hello = std::mem::take(&mut self.links[link].hello);
-            if !hello.is_empty() {
-                self.wire_out(link, &hello);
+            let room = self.scenario.world.socket_buffer.saturating_sub(self.links[link].to_client.len());
+            let handshake_output = std::mem::take(&mut self.links[link].handshake_output);
+            if !handshake_output.is_empty() {
+                self.send_to_client(link, &handshake_output);
             }
-            let wait = self.output_len(link);
-            if wait == 0 {
+            let pending_bytes = self.output_len(link);
+            if pending_bytes == 0 {
                 if self.links[link].closing {
-                    self.hang_up(link);
+                    self.close_server_end(link);
                 }
                 return;
             }
@@ -225,12 +228,13 @@ impl World {
                 return;
             }
             let partial = self.draw.chance(u64::from(self.scenario.world.partial_write));
-            let limit = if partial { self.draw.range(1, WRITE) as usize } else { usize::MAX };
+            let limit =
+                if partial { self.draw.range(1, MAX_PARTIAL_WRITE_BYTES) as usize } else { usize::MAX };
             self.write(link, room.min(limit));
             if partial && self.output_len(link) > 0 && !self.links[link].flush_armed {
                 self.links[link].flush_armed = true;
                 let at = self.now + self.draw.delay(self.scenario.world.net_delay_us);
-                self.add(at, Event::Flush { link });
+                self.schedule(at, Event::Flush { link });
                 return;
             }
         }
@@ -238,62 +242,62 @@ impl World {
 
     fn output_len(&mut self, link: usize) -> usize {
         let Server::Shard { shard, conn } = self.links[link].server else { return 0 };
-        let Some((node, shard)) = self.at(shard) else { return 0 };
+        let Some((node, shard)) = self.locate(shard) else { return 0 };
         node.shards[shard].output(conn).map_or(0, |out| out.len())
     }
 
     fn write(&mut self, link: usize, limit: usize) {
         let Server::Shard { shard, conn } = self.links[link].server else { return };
         let now = self.clock();
-        let Some((node, shard)) = self.at(shard) else { return };
+        let Some((node, shard)) = self.locate(shard) else { return };
         let shard = &mut node.shards[shard];
         let Some(out) = shard.output(conn) else { return };
         let mut bytes = Vec::new();
         out.for_chunks(4, |chunk| bytes.extend_from_slice(chunk));
         bytes.truncate(limit);
         shard.wrote(now, conn, bytes.len());
-        self.wire_out(link, &bytes);
+        self.send_to_client(link, &bytes);
     }
 
-    fn wire_out(&mut self, link: usize, bytes: &[u8]) {
+    fn send_to_client(&mut self, link: usize, bytes: &[u8]) {
         self.hash.mix(bytes);
         let mut left = bytes.len();
-        self.links[link].s2c.extend(bytes);
+        self.links[link].to_client.extend(bytes);
         while left > 0 {
-            let n = self.piece(bytes.len()).min(left);
+            let n = self.segment_len(bytes.len()).min(left);
             left -= n;
-            let at = self.arrival(link, false);
-            self.add(at, Event::ToClient { link, n });
+            let at = self.next_arrival(link, false);
+            self.schedule(at, Event::ToClient { link, n });
         }
     }
 
-    /// The server's end is closed: FIN behind all bytes; the shard hears of it a moment later.
-    pub(super) fn hang_up(&mut self, link: usize) {
+    /// Closes the server's end. The FIN follows all bytes, and the shard is notified a moment later.
+    pub(super) fn close_server_end(&mut self, link: usize) {
         if matches!(self.links[link].server, Server::Gone) {
             return;
         }
-        self.fin(link, false);
+        self.send_fin(link, false);
         if matches!(self.links[link].server, Server::Handshake(_)) {
             self.links[link].server = Server::Gone;
         } else {
             let at = self.now + self.draw.delay(1000);
-            self.add(at, Event::ServerClosed { link });
+            self.schedule(at, Event::ServerClosed { link });
         }
     }
 
     pub(super) fn linger(&mut self, link: usize) {
         if self.links[link].closing {
-            self.hang_up(link);
+            self.close_server_end(link);
         }
     }
 
-    pub(super) fn reach_client(&mut self, link: usize, n: usize) {
+    pub(super) fn arrive_at_client(&mut self, link: usize, n: usize) {
         self.links[link].unread += n;
-        self.listen(link);
+        self.client_read(link);
     }
 
-    /// The client reads, if it reads.
-    pub(super) fn listen(&mut self, link: usize) {
+    /// Lets the client read the bytes in its socket, unless it has stopped reading.
+    pub(super) fn client_read(&mut self, link: usize) {
         let state = &mut self.links[link];
         if state.dead {
             return;
@@ -303,18 +307,18 @@ impl World {
         if current && self.now < self.clients[client].deaf_until {
             return;
         }
-        let n = std::mem::take(&mut state.unread).min(state.s2c.len());
-        let bytes: Vec<u8> = state.s2c.drain(..n).collect();
+        let n = std::mem::take(&mut state.unread).min(state.to_client.len());
+        let bytes: Vec<u8> = state.to_client.drain(..n).collect();
         if n > 0 && current {
             let was_online = self.clients[client].online();
             self.with_client(client, |client, ctx| client.receive(ctx, &bytes));
             if !was_online && self.clients[client].online() && self.clients[client].spec.keep_alive > 0 {
-                // At once: much of the first period may have passed since the CONNECT.
-                self.add(self.now, Event::KeepAlive { client, link });
+                // Ping immediately: much of the first keep alive period may have passed since the CONNECT.
+                self.schedule(self.now, Event::KeepAlive { client, link });
             }
         }
-        // A socket is writable again when a good part of it is free, not with every byte.
-        if n > 0 && self.links[link].s2c.len() <= self.scenario.world.socket_buffer / 2 {
+        // A socket becomes writable again when half of its buffer is free, not after every byte.
+        if n > 0 && self.links[link].to_client.len() <= self.scenario.world.socket_buffer / 2 {
             self.flush_and_settle(link);
         }
         if std::mem::take(&mut self.links[link].fin_unread) {
@@ -322,19 +326,19 @@ impl World {
         }
     }
 
-    /// Keep alive, in good time.
+    /// Sends PINGREQ and schedules the next one after 70% of the keep alive period.
     pub(super) fn keep_alive(&mut self, client: usize, link: usize) {
         if self.clients[client].wire.as_ref().is_some_and(|w| w.link == link) {
             self.with_client(client, |client, ctx| client.ping(ctx));
             let period = u64::from(self.clients[client].spec.keep_alive) * 700_000;
-            self.add(self.now + period, Event::KeepAlive { client, link });
+            self.schedule(self.now + period, Event::KeepAlive { client, link });
         }
     }
 
-    /// The socket has room again.
+    /// Resumes writing to a socket that has room again, and polls its shard.
     pub(super) fn flush_and_settle(&mut self, link: usize) {
-        if let Some(until) = self.still_until(self.links[link].node) {
-            self.add(until, Event::Flush { link });
+        if let Some(until) = self.stalled_until(self.links[link].node) {
+            self.schedule(until, Event::Flush { link });
             return;
         }
         self.links[link].flush_armed = false;
@@ -355,11 +359,12 @@ impl World {
         }
         if state.open {
             let client = state.client;
-            self.leave(client, link, End::ByServer);
+            self.close_client_end(client, link, End::ByServer);
         }
     }
 
-    /// Runs a client's code and does what it asks for.
+    /// Runs `f` on a client, then sends its output, reports any protocol violation it saw, and closes its connection if it
+    /// asks to.
     pub(super) fn with_client<R>(
         &mut self,
         index: usize,
@@ -384,30 +389,30 @@ impl World {
                 let oracle = if rule.starts_with("CANARY") { "tenant canary" } else { "wire" };
                 self.fail(oracle, &format!("client {index}, link {link}: {rule}"));
             } else if close {
-                self.leave(index, link, End::ByServer);
+                self.close_client_end(index, link, End::ByServer);
             }
         }
-        self.judge();
+        self.collect_violation();
         result
     }
 
-    /// A client's end of a connection closes.
-    pub(super) fn leave(&mut self, index: usize, link: usize, end: End) {
+    /// Closes the client's end of a connection, records the fact and schedules the reconnect.
+    pub(super) fn close_client_end(&mut self, index: usize, link: usize, end: End) {
         if !self.links[link].open {
             return;
         }
         self.links[link].open = false;
         match end {
             End::Vanished | End::Crash => self.links[link].dead = true,
-            // An old connection of a takeover stays; its client just does not look at it any more.
+            // The abandoned connection stays open until the takeover; the client just ignores it.
             End::Abandoned => {}
             End::Cut => {
-                let kept = self.draw.below(self.links[link].c2s.len() as u64 + 1) as usize;
-                self.links[link].c2s.truncate(kept);
-                self.fin(link, true);
+                let kept = self.draw.below(self.links[link].to_server.len() as u64 + 1) as usize;
+                self.links[link].to_server.truncate(kept);
+                self.send_fin(link, true);
             }
             End::Clean | End::WithWill | End::ByServer => {
-                self.fin(link, true);
+                self.send_fin(link, true);
             }
         }
         let client = &mut self.clients[index];
@@ -420,11 +425,11 @@ impl World {
         if client.is_stranger() {
             return;
         }
-        self.note(Fact::Ended { client: index, link, end, was_online });
-        let again = self.clients[index].spec.reconnect_ms;
-        if again > 0 && end != End::Abandoned && !self.clients[index].gone {
-            let at = self.now + again * 1000 + self.draw.below(again * 1000 + 1);
-            self.add(at, Event::Reconnect { client: index });
+        self.record(Fact::Ended { client: index, link, end, was_online });
+        let reconnect_ms = self.clients[index].spec.reconnect_ms;
+        if reconnect_ms > 0 && end != End::Abandoned && !self.clients[index].gone {
+            let at = self.now + reconnect_ms * 1000 + self.draw.below(reconnect_ms * 1000 + 1);
+            self.schedule(at, Event::Reconnect { client: index });
         }
     }
 }

@@ -1,12 +1,12 @@
-//! The node: shards, their mailboxes, their connections, and the execution of their effects, by the
-//! driver's contract: one `handle`, then `poll` until idle.
+//! A simulated node: its shards, their input queues and connections, and the execution of their effects. It follows the
+//! driver contract: one `handle`, then `poll` until idle.
 
 use super::World;
-use super::event::{Event, Lane};
+use super::event::{Event, InputQueue};
 use super::interest::Interest;
 use super::link::Server;
 use super::probe::Segments;
-use super::store::Told;
+use super::store::ShardInput;
 use crate::facts::Fact;
 use mast_core::cluster::ClusterConfig;
 use mast_core::cluster::cast::Cast;
@@ -25,42 +25,41 @@ use mast_core::tenant::registry::Registry;
 use mast_core::time::{Mono, Now, Wall};
 use std::collections::VecDeque;
 
-/// Virtual wall clock at time 0, ms.
-pub const WALL_START: u64 = 1_700_000_000_000;
-/// How long a closing socket is waited for, µs.
-const LINGER: u64 = 5_000_000;
+/// The simulated wall clock at time 0, in ms.
+pub const WALL_START_MS: u64 = 1_700_000_000_000;
+/// How long the server waits for a closing socket to drain, in µs.
+const LINGER_US: u64 = 5_000_000;
 
 /// One slot of a shard's connection table.
 #[derive(Debug, Default)]
 pub struct Slot {
     generation: u32,
-    /// The link in it.
+    /// The link that occupies the slot.
     pub link: Option<usize>,
 }
 
-/// A node of a cluster that was silent for so long is gone, ms.
+/// A cluster node that sends no heartbeat for this long is declared dead.
 pub const LEASE_MS: u64 = 3_000;
-/// How long its sessions wait for it or their clients, ms.
+/// How long a dead node's sessions wait for that node or their clients to return.
 const GRACE_MS: u64 = 4_000;
 
-/// Letters between nodes that are lost, of a hundred.
-const LOST: u64 = 3;
+/// The percentage of sequenced messages between nodes that are lost.
+const MESSAGE_LOSS_PERCENT: u64 = 3;
 
 /// A running process.
 pub struct Node {
-    /// Its name in the cluster.
+    /// The node's ID in the cluster.
     pub id: NodeId,
     /// Its shards.
     pub shards: Vec<Recorded>,
     /// Connections by shard.
     pub slots: Vec<Vec<Slot>>,
-    /// What is on its way to a shard, from the store and from other shards, and when the last of it
-    /// arrives, by [`Lane`]. But for letters there is one inbox: what was put in first is seen first, or unlogged and logged
-    /// messages of a publisher could pass each other.
-    pub told: Vec<[(VecDeque<Input<'static>>, u64); 2]>,
+    /// By shard and [`InputQueue`]: the undelivered inputs, and when the last of them arrives. The store and local shards
+    /// must share one queue, or a publisher's logged and unlogged messages could overtake each other.
+    pub inputs: Vec<[(VecDeque<Input<'static>>, u64); 2]>,
     /// Recordings that have ended, by shard.
     pub segments: Vec<Segments>,
-    /// Earliest wake that is scheduled, by shard.
+    /// The earliest scheduled timer, by shard.
     wakes: Vec<u64>,
     pub(super) interest: Vec<Interest>,
     pub(super) feeds: super::partitions::Feeds,
@@ -72,13 +71,13 @@ impl World {
         self.nodes.len() > 1
     }
 
-    /// Shards of all nodes. Elsewhere in the world a shard's number counts through all of them.
+    /// The number of shards on all nodes together.
     pub(super) fn shards(&self) -> u16 {
         self.nodes.len() as u16 * self.scenario.topology.shards
     }
 
-    /// The node of a shard, if it is up, and the shard's number there.
-    pub(super) fn at(&mut self, shard: u16) -> Option<(&mut Node, usize)> {
+    /// Returns a shard's node, if it is up, and the shard's index within that node.
+    pub(super) fn locate(&mut self, shard: u16) -> Option<(&mut Node, usize)> {
         let per_node = self.scenario.topology.shards;
         let node = self.nodes.get_mut(usize::from(shard / per_node))?.as_mut()?;
         Some((node, usize::from(shard % per_node)))
@@ -89,14 +88,14 @@ impl World {
         self.lives[usize::from(shard / self.scenario.topology.shards)]
     }
 
-    /// A store of its own dies with its node.
+    /// The life of the store. An embedded store dies with its node; a cluster's store never does.
     pub(super) fn store_life(&self) -> u32 {
         if self.is_clustered() { 0 } else { self.lives[0] }
     }
 
-    /// Both clocks.
+    /// The monotonic and wall clock times.
     pub(super) fn clock(&self) -> Now {
-        let wall = (WALL_START + self.now / 1000).saturating_add_signed(self.wall_shift);
+        let wall = (WALL_START_MS + self.now / 1000).saturating_add_signed(self.wall_shift);
         Now { mono: Mono(self.now), wall: Wall(wall) }
     }
 
@@ -142,13 +141,13 @@ impl World {
             id,
             shards,
             slots: (0..count).map(|_| Vec::new()).collect(),
-            told: (0..count).map(|_| [(); 2].map(|()| (VecDeque::new(), self.now))).collect(),
+            inputs: (0..count).map(|_| [(); 2].map(|()| (VecDeque::new(), self.now))).collect(),
             segments: vec![Vec::new(); count as usize],
             wakes: vec![u64::MAX; count as usize],
             interest: vec![Interest::default(); count as usize],
             feeds: super::partitions::Feeds::default(),
         });
-        self.limits_unsettled();
+        self.suspend_limit_check();
         id
     }
 
@@ -186,23 +185,23 @@ impl World {
         node as u16 * count..(node as u16 + 1) * count
     }
 
-    /// One input, and all that follows from it at once.
+    /// Passes one input to a shard, polls the shard until it is idle, and checks the tenant limits.
     pub(super) fn feed(&mut self, shard: u16, input: Input<'_>) {
         let now = self.clock();
-        let Some((node, at)) = self.at(shard) else { return };
+        let Some((node, at)) = self.locate(shard) else { return };
         node.shards[at].handle(now, input);
         self.settle(shard);
-        self.watch_limits();
+        self.check_limits();
     }
 
-    /// Polls until idle.
+    /// Polls a shard until it is idle. In scenarios with busy shards, a recursive call does nothing.
     pub(super) fn settle(&mut self, shard: u16) {
         if self.scenario.world.busy == 0 {
             self.poll(shard);
-        } else if !self.settling.contains(&shard) {
-            self.settling.push(shard);
+        } else if !self.polling.contains(&shard) {
+            self.polling.push(shard);
             self.poll(shard);
-            self.settling.pop();
+            self.polling.pop();
         }
     }
 
@@ -211,14 +210,14 @@ impl World {
         let (is_joint, mut idle_polls) = (self.joint.is_some(), 0);
         loop {
             let mut out = Outbox::default();
-            let Some((node, at)) = self.at(shard) else { return };
+            let Some((node, at)) = self.locate(shard) else { return };
             let step = node.shards[at].poll(now, &mut out);
             if !is_joint {
                 node.interest[at].update(out.interest);
             } else if !out.interest.is_empty() {
                 self.set_store_interest(shard, out.interest);
             }
-            let quiet = out.effects.is_empty() && out.dirty.is_empty();
+            let no_output = out.effects.is_empty() && out.dirty.is_empty();
             for effect in out.effects {
                 self.execute(shard, effect);
             }
@@ -229,16 +228,16 @@ impl World {
             }
             match step {
                 Step::More => {
-                    self.marks.hit("poll ended by its budget");
+                    self.marks.hit("a poll exhausted its budget");
                     idle_polls += 1;
                     if idle_polls > 100_000 {
                         self.fail("liveness", "poll never becomes idle");
                         return;
                     }
                 }
-                // Writing may have made room, and so work.
+                // Poll again after any output, because a write may have freed buffer space for more work.
                 Step::Idle { wake } => {
-                    if quiet {
+                    if no_output {
                         self.arm_wake(shard, wake);
                         return;
                     }
@@ -247,20 +246,21 @@ impl World {
         }
     }
 
+    /// Schedules a shard's timer, unless an earlier one is pending.
     fn arm_wake(&mut self, shard: u16, wake: Option<Mono>) {
         let now = self.now;
-        let (Some((node, local)), Some(wake)) = (self.at(shard), wake) else { return };
+        let (Some((node, local)), Some(wake)) = (self.locate(shard), wake) else { return };
         let at = wake.0.max(now + 1);
         let armed = &mut node.wakes[local];
         if at < *armed || *armed <= now {
             *armed = at;
             let life = self.life_of(shard);
-            self.add(at, Event::Wake { life, shard, at });
+            self.schedule(at, Event::Wake { life, shard, at });
         }
     }
 
-    pub(super) fn woke(&mut self, shard: u16, at: u64) {
-        if let Some((node, local)) = self.at(shard) {
+    pub(super) fn timer_fired(&mut self, shard: u16, at: u64) {
+        if let Some((node, local)) = self.locate(shard) {
             let armed = &mut node.wakes[local];
             if *armed == at {
                 *armed = u64::MAX;
@@ -277,9 +277,9 @@ impl World {
         slot.link.filter(|_| slot.generation == conn.generation)
     }
 
-    /// A free slot for a connection.
+    /// Assigns a free connection slot to a link. Returns `None` if the node is down.
     pub(super) fn take_slot(&mut self, shard: u16, link: usize) -> Option<ConnId> {
-        let (node, local) = self.at(shard)?;
+        let (node, local) = self.locate(shard)?;
         let slots = &mut node.slots[local];
         let free = slots.iter().position(|s| s.link.is_none());
         let idx = free.unwrap_or_else(|| {
@@ -292,33 +292,33 @@ impl World {
         Some(ConnId { idx: idx as u32, generation: slot.generation })
     }
 
-    /// The client's FIN was read: the shard is told, and closes in its time.
+    /// Notifies the shard that the client's FIN was read. The shard decides when to close the socket.
     pub(super) fn client_ended(&mut self, link: usize) {
         self.links[link].fin_waiting = false;
         match self.links[link].server {
             Server::Shard { shard, conn } => {
                 self.feed(shard, Input::Ended { conn });
-                self.note_waiting_end(link);
+                self.record_delayed_close(link);
             }
             Server::Handshake(_) | Server::Gone => self.server_closed(link),
         }
     }
 
-    /// Tells the oracles of a client whose end the server takes in late.
-    pub(super) fn note_waiting_end(&mut self, link: usize) {
+    /// Notifies the oracles if the client has closed its end but the server has not handled that yet.
+    pub(super) fn record_delayed_close(&mut self, link: usize) {
         let state = &self.links[link];
         let client = state.client;
         let waits = !state.closing && matches!(state.server, Server::Shard { .. });
         if waits && !self.clients[client].is_stranger() {
-            self.note(Fact::EndWaits { client, link });
+            self.record(Fact::EndWaits { client, link });
         }
     }
 
-    /// The socket is gone: the shard is told, the slot is free.
+    /// Frees the slot of a closed socket and notifies the shard.
     pub(super) fn server_closed(&mut self, link: usize) {
         let server = std::mem::replace(&mut self.links[link].server, Server::Gone);
         let Server::Shard { shard, conn } = server else { return };
-        if let Some((node, local)) = self.at(shard)
+        if let Some((node, local)) = self.locate(shard)
             && let Some(slot) = node.slots[local].get_mut(conn.idx as usize)
         {
             slot.link = None;
@@ -348,17 +348,19 @@ impl World {
             Effect::Resume { conn } => {
                 if let Some(link) = self.link_of(shard, conn) {
                     self.links[link].paused = false;
-                    let tie = self.now;
-                    self.add(tie, Event::ToServer { link, n: 0 });
+                    let at = self.now;
+                    self.schedule(at, Event::ToServer { link, n: 0 });
                 }
             }
             Effect::Peer { to, msg } => {
                 let per_node = self.scenario.topology.shards;
                 let first = shard / per_node * per_node;
-                self.post(first, shard - first, to.0, msg);
+                self.send_to_peer(first, shard - first, to.0, msg);
             }
-            Effect::Cast(cast) => self.cast(shard, &cast),
-            Effect::Letter { to, shard: receiver, letter } => self.letter(shard, (to, receiver), letter),
+            Effect::Cast(cast) => self.broadcast(shard, &cast),
+            Effect::Letter { to, shard: receiver, letter } => {
+                self.send_sequenced(shard, (to, receiver), letter)
+            }
             Effect::Commit { op, writes, class } => {
                 self.store.submit(shard, op, writes, class);
                 self.begin_batch();
@@ -370,7 +372,7 @@ impl World {
             Effect::Read { op, read: Read::Partitioned(query) }
                 if matches!(*query, Query::Session { .. }) =>
             {
-                if let Some((node, _)) = self.at(shard) {
+                if let Some((node, _)) = self.locate(shard) {
                     node.feeds.expect_lookup(shard, op, *query);
                 }
                 self.store.barrier(shard, op);
@@ -379,11 +381,11 @@ impl World {
             Effect::Read { op, read } => {
                 let at = self.now + self.draw.delay(self.scenario.world.store_delay_us);
                 let life = self.life_of(shard);
-                self.add(at, Event::Look { life, shard, op, read: Box::new(read) });
+                self.schedule(at, Event::ExecuteRead { life, shard, op, read: Box::new(read) });
             }
             Effect::Auth { op, conn, question } => {
                 if let Some(link) = self.link_of(shard, conn) {
-                    self.asked_again(shard, op, link, &question);
+                    self.reauthenticate(shard, op, link, &question);
                 }
             }
             Effect::Floor { tenant, floor } => {
@@ -393,7 +395,7 @@ impl World {
                     self.remark(format!("shard {shard}: floor of {tenant:?} is {floor}"));
                 }
                 if self.is_clustered() {
-                    // Sessions of other nodes, and of those that died, need it too: its messages go by age.
+                    // Other nodes, including dead ones, may still need these messages, so the log is not trimmed.
                     return;
                 }
                 let shards = self.scenario.topology.shards;
@@ -401,9 +403,9 @@ impl World {
             }
             Effect::Answer { token, answer } => match &mut self.joint {
                 Some(joint) => joint.respond(token, answer),
-                None => self.answered(token, &answer),
+                None => self.deletion_step_done(token, &answer),
             },
-            Effect::Log(event) => self.logged(&event),
+            Effect::Log(event) => self.handle_log_event(&event),
         }
     }
 
@@ -413,10 +415,10 @@ impl World {
             Effect::Commit { op, writes, .. } => {
                 writes.iter().for_each(|write| self.hash.write(write));
                 if self.verbose {
-                    let asked: Vec<String> = writes.iter().map(asked).collect();
-                    self.remark(format!("shard {shard} commits {op:?}: {}", asked.join(", ")));
+                    let described: Vec<String> = writes.iter().map(describe_write).collect();
+                    self.remark(format!("shard {shard} commits {op:?}: {}", described.join(", ")));
                 }
-                if self.is_clustered() && names_behind_write(writes) {
+                if self.is_clustered() && uses_key_after_write(writes) {
                     self.fail(
                         "store",
                         "a commit uses a key after writing it, which a JetStream batch cannot do",
@@ -438,7 +440,7 @@ impl World {
         }
     }
 
-    fn logged(&mut self, event: &LogEvent) {
+    fn handle_log_event(&mut self, event: &LogEvent) {
         match event {
             LogEvent::Invariant { what } => self.fail("invariant", what),
             LogEvent::BadRecord { space } => self.fail("bad record", space),
@@ -446,30 +448,31 @@ impl World {
             LogEvent::TakenOver { .. } => self.marks.hit("takeover"),
             LogEvent::Violation { why, .. } => self.remark(format!("violation: {why}")),
             LogEvent::StoreTrouble { what, outcome } => {
-                // Too slow for a deadline is harm too.
+                // A missed deadline counts as a store failure too.
                 self.ledger.harm();
                 self.remark(format!("store trouble: {what}: {outcome}"));
             }
         }
     }
 
-    /// Mail between two shards of the node whose shards begin with `first`.
-    fn post(&mut self, first: u16, from: u16, to: u16, msg: PeerMsg) {
+    /// Sends a message between two shards of one node. `first` is the node's first shard; `from` and `to` are relative to
+    /// it.
+    fn send_to_peer(&mut self, first: u16, from: u16, to: u16, msg: PeerMsg) {
         self.marks.peer(&msg);
-        if self.verbose && is_of_group(&msg) {
+        if self.verbose && is_group_message(&msg) {
             self.remark(format!("shard {} to {}: {msg:?}", first + from, first + to));
         }
-        self.tell(Told { shard: first + to, input: Input::Peer { from: ShardIx(from), msg } });
+        self.send_input(ShardInput { shard: first + to, input: Input::Peer { from: ShardIx(from), msg } });
     }
 
-    /// To one shard of another node, if it is up and the letter is not lost.
-    fn letter(&mut self, shard: u16, (to, receiver): (NodeId, ShardIx), letter: Letter) {
-        if self.draw.chance(LOST) {
-            self.marks.hit("a letter was lost");
+    /// Sends a sequenced message to a shard of another node, unless that node is down or the message is randomly lost.
+    fn send_sequenced(&mut self, shard: u16, (to, receiver): (NodeId, ShardIx), letter: Letter) {
+        if self.draw.chance(MESSAGE_LOSS_PERCENT) {
+            self.marks.hit("a sequenced message was lost");
             return;
         }
         let per_node = self.scenario.topology.shards;
-        let Some(from) = self.at(shard).map(|(node, _)| node.id) else { return };
+        let Some(from) = self.locate(shard).map(|(node, _)| node.id) else { return };
         let node = self.nodes.iter().position(|n| n.as_ref().is_some_and(|n| n.id == to));
         let Some(first) = node.map(|node| node as u16 * per_node) else { return };
         if let Some(msg) = &letter.msg {
@@ -479,7 +482,7 @@ impl World {
             && let Some(msg) = &letter.msg
         {
             self.remark(format!(
-                "shard {shard} to {} by letter {} of {} heard {:?}: {msg:?}",
+                "shard {shard} to {} as message {} of epoch {}, acknowledged {:?}: {msg:?}",
                 first + receiver.0,
                 letter.number,
                 letter.run,
@@ -487,55 +490,56 @@ impl World {
             ));
         }
         let input = Input::Letter { from, shard: ShardIx(shard % per_node), letter };
-        self.tell_by(Lane::Letters, Told { shard: first + receiver.0, input });
+        self.enqueue_input(InputQueue::Sequenced, ShardInput { shard: first + receiver.0, input });
     }
 
-    /// To every shard of all other nodes that are up.
-    fn cast(&mut self, shard: u16, cast: &Cast) {
+    /// Broadcasts to every shard of all other running nodes.
+    fn broadcast(&mut self, shard: u16, cast: &Cast) {
         let per_node = self.scenario.topology.shards;
-        let Some(from) = self.at(shard).map(|(node, _)| node.id) else { return };
+        let Some(from) = self.locate(shard).map(|(node, _)| node.id) else { return };
         if self.verbose && matches!(cast, Cast::Claim { .. }) {
             self.remark(format!("shard {shard} to all: {cast:?}"));
         }
         for to in (0..self.shards()).filter(|to| to / per_node != shard / per_node) {
-            self.tell(Told { shard: to, input: Input::Cast { from, cast: cast.clone() } });
+            self.send_input(ShardInput { shard: to, input: Input::Cast { from, cast: cast.clone() } });
         }
     }
 
-    /// Puts something into a shard's inbox.
-    pub(super) fn tell(&mut self, told: Told) {
-        self.tell_by(Lane::Own, told);
+    /// Queues an input for a shard, which receives it after a random delay.
+    pub(super) fn send_input(&mut self, addressed: ShardInput) {
+        self.enqueue_input(InputQueue::General, addressed);
     }
 
-    fn tell_by(&mut self, lane: Lane, mut told: Told) {
+    fn enqueue_input(&mut self, input_queue: InputQueue, mut addressed: ShardInput) {
         let partitioned = self.layout().is_some();
         let delay = self.draw.delay(self.scenario.world.peer_delay_us);
         let now = self.now;
-        let Some((node, local)) = self.at(told.shard) else { return };
+        let Some((node, local)) = self.locate(addressed.shard) else { return };
         if partitioned {
-            node.interest[local].filter(&mut told.input);
+            node.interest[local].filter(&mut addressed.input);
         }
-        let (queue, last) = &mut node.told[local][lane as usize];
-        queue.push_back(told.input);
+        let (queue, last) = &mut node.inputs[local][input_queue as usize];
+        queue.push_back(addressed.input);
         *last = (*last).max(now + delay);
-        let (at, shard) = (*last, told.shard);
+        let (at, shard) = (*last, addressed.shard);
         let life = self.life_of(shard);
-        self.add(at, Event::Tell { life, shard, lane });
+        self.schedule(at, Event::DeliverInput { life, shard, input_queue });
     }
 
-    pub(super) fn told(&mut self, shard: u16, lane: Lane) {
-        let Some((node, local)) = self.at(shard) else { return };
-        let Some(input) = node.told[local][lane as usize].0.pop_front() else { return };
+    /// Delivers the next queued input. If more are queued, a busy shard may handle this one without being polled.
+    pub(super) fn deliver_input(&mut self, shard: u16, input_queue: InputQueue) {
+        let Some((node, local)) = self.locate(shard) else { return };
+        let Some(input) = node.inputs[local][input_queue as usize].0.pop_front() else { return };
         if let Input::CommitDone { result: CommitResult::Refused(refusal), .. } = &input {
             self.remark(format!("commit refused: {refusal:?}"));
         }
         let busy = u64::from(self.scenario.world.busy);
-        let Some((node, local)) = self.at(shard) else { return };
-        let more = node.told[local].iter().any(|(queue, _)| !queue.is_empty());
+        let Some((node, local)) = self.locate(shard) else { return };
+        let more = node.inputs[local].iter().any(|(queue, _)| !queue.is_empty());
         if busy > 0 && more && self.draw.chance(busy) {
-            self.marks.hit("a shard took in more before it had done its work");
+            self.marks.hit("a shard handled an input without being polled");
             let now = self.clock();
-            if let Some((node, local)) = self.at(shard) {
+            if let Some((node, local)) = self.locate(shard) {
                 node.shards[local].handle(now, input);
             }
             return;
@@ -549,7 +553,7 @@ impl World {
             self.store.busy = true;
             let at = self.now + self.draw.delay(self.scenario.world.store_delay_us);
             let life = self.store_life();
-            self.add(at, Event::Apply { life });
+            self.schedule(at, Event::Apply { life });
         }
     }
 
@@ -558,37 +562,37 @@ impl World {
         let sync = self.store.apply_batch(self.now, &mut self.draw);
         let mut took = if sync { self.draw.delay(self.scenario.world.sync_us) } else { 0 };
         if sync {
-            took += std::mem::take(&mut self.store.mood.slow_sync);
+            took += std::mem::take(&mut self.store.faults.slow_sync);
         }
         if self.store.harmed > harmed {
             self.ledger.harm();
         }
         let (at, life) = (self.now + took, self.store_life());
-        self.add(at, Event::Applied { life, synced: sync });
-        self.crash_between(took);
+        self.schedule(at, Event::Applied { life, synced: sync });
+        self.trigger_pending_crash(took);
     }
 
     pub(super) fn batch_applied(&mut self, synced: bool) {
-        let told = self.store.finish_batch(synced, self.shards());
-        self.announce(told);
+        let inputs = self.store.finish_batch(synced, self.shards());
+        self.announce(inputs);
         self.store.busy = false;
         self.begin_batch();
     }
 
-    /// Closes a socket: once its output is written, or at once.
+    /// Closes a socket: after its output is written if `flush` is set, and otherwise immediately.
     fn close(&mut self, link: usize, flush: bool) {
         self.links[link].closing = true;
         if flush {
-            let at = self.now + LINGER;
-            self.add(at, Event::Linger { link });
+            let at = self.now + LINGER_US;
+            self.schedule(at, Event::Linger { link });
             self.flush(link);
         } else {
-            self.hang_up(link);
+            self.close_server_end(link);
         }
     }
 }
 
-const fn is_of_group(msg: &PeerMsg) -> bool {
+const fn is_group_message(msg: &PeerMsg) -> bool {
     matches!(
         msg,
         PeerMsg::GroupJoin(_)
@@ -602,8 +606,8 @@ const fn is_of_group(msg: &PeerMsg) -> bool {
     )
 }
 
-/// A write in a few words.
-fn asked(write: &Write) -> String {
+/// Describes a write for the trace.
+fn describe_write(write: &Write) -> String {
     let name = |key: &mast_core::store::key::Key| {
         key.split().map_or_else(String::new, |(space, tenant, rest)| {
             format!("{space:?} {tenant} {}", rest.escape_ascii())
@@ -619,8 +623,8 @@ fn asked(write: &Write) -> String {
     }
 }
 
-/// Whether a commit has two parts about one key, the second behind a write.
-fn names_behind_write(writes: &[Write]) -> bool {
+/// Whether a commit checks or writes a key that it has already written.
+fn uses_key_after_write(writes: &[Write]) -> bool {
     let mut written = std::collections::BTreeSet::new();
     writes.iter().any(|write| match write {
         Write::Append(_) => false,

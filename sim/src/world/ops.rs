@@ -1,8 +1,8 @@
-//! Executing the scenario: operations of clients, and faults.
+//! Executes the scenario's client operations and faults.
 
 use super::World;
 use super::event::Event;
-use super::store::Told;
+use super::store::ShardInput;
 use crate::client::Queued;
 use crate::client::strange::garbage;
 use crate::facts::{End, Fact};
@@ -13,15 +13,16 @@ use mast_core::shard::input::Input;
 use std::sync::Arc;
 
 impl World {
-    pub(super) fn op(&mut self, index: usize) {
+    /// Executes the scenario's operation with this index, unless the fault phase is over.
+    pub(super) fn execute_op(&mut self, index: usize) {
         let scenario = Arc::clone(&self.scenario);
         let timed = &scenario.ops[index];
         let client = timed.client;
-        if self.calm || self.clients[client].gone {
+        if self.faults_over || self.clients[client].gone {
             return;
         }
         if self.clients[client].is_stranger() {
-            self.strange_op(client, &timed.op);
+            self.execute_raw_op(client, &timed.op);
             return;
         }
         self.perform(client, &timed.op);
@@ -59,41 +60,42 @@ impl World {
             Op::Disconnect { with_will } if self.clients[client].online() => {
                 self.disconnect(client, *with_will, false);
             }
-            Op::Cut => self.part(client, End::Cut),
+            Op::Cut => self.drop_connection(client, End::Cut),
             Op::Vanish => {
                 self.marks.hit("client vanished");
-                self.part(client, End::Vanished);
+                self.drop_connection(client, End::Vanished);
             }
             Op::StopReading { ms } => {
                 self.clients[client].deaf_until = self.now + ms * 1000;
-                self.add(self.now + ms * 1000, Event::Listen { client });
+                self.schedule(self.now + ms * 1000, Event::ResumeReading { client });
             }
             Op::StopAcking { ms } => {
                 self.clients[client].mute_until = self.now + ms * 1000;
-                self.add(self.now + ms * 1000, Event::Unmute { client });
+                self.schedule(self.now + ms * 1000, Event::ResumeAcking { client });
             }
-            Op::Garbage { seed } if self.clients[client].online() => self.garbage(client, *seed),
+            Op::Garbage { seed } if self.clients[client].online() => self.send_garbage(client, *seed),
             Op::Ping if self.clients[client].online() => {
                 self.with_client(client, |client, ctx| client.ping(ctx));
             }
             Op::Reauthenticate if self.clients[client].online() => {
                 self.with_client(client, |client, ctx| client.reauthenticate(ctx));
             }
-            // Not connected: nothing to do it on.
+            // These operations need a connection, and the client has none.
             Op::Subscribe { .. }
             | Op::Unsubscribe { .. }
             | Op::Disconnect { .. }
             | Op::Garbage { .. }
             | Op::Ping
             | Op::Reauthenticate => {}
-            // For strangers.
+            // Only raw clients execute this.
             Op::Raw { .. } => {}
         }
     }
 
+    /// Opens a connection and sends CONNECT. The client abandons any previous connection without closing it.
     pub(super) fn connect(&mut self, client: usize, clean: bool, will: Option<&WillSpec>) {
         if let Some(old) = self.clients[client].wire.as_ref().map(|w| w.link) {
-            self.leave(client, old, End::Abandoned);
+            self.close_client_end(client, old, End::Abandoned);
         }
         let link = self.open(client);
         let auth = self.auth_start(client);
@@ -108,44 +110,47 @@ impl World {
         }
     }
 
-    pub(super) fn disconnect(&mut self, client: usize, with_will: bool, for_good: bool) {
+    /// Sends DISCONNECT and closes the connection. With `for_good`, the client also ends its session.
+    pub(super) fn disconnect(&mut self, client: usize, with_will: bool, end_session: bool) {
         let v5 = self.clients[client].spec.v5;
         let Some(link) = self.clients[client].wire.as_ref().map(|w| w.link) else { return };
-        self.with_client(client, |client, ctx| client.disconnect(ctx, with_will, for_good));
+        self.with_client(client, |client, ctx| client.disconnect(ctx, with_will, end_session));
         let end = if with_will && v5 { End::WithWill } else { End::Clean };
-        self.leave(client, link, end);
+        self.close_client_end(client, link, end);
     }
 
-    fn part(&mut self, client: usize, end: End) {
+    /// Ends the client's connection without a DISCONNECT.
+    fn drop_connection(&mut self, client: usize, end: End) {
         let Some(link) = self.clients[client].wire.as_ref().map(|w| w.link) else { return };
-        if end == End::Cut && !self.links[link].c2s.is_empty() {
+        if end == End::Cut && !self.links[link].to_server.is_empty() {
             self.marks.hit("client cut mid-stream");
         }
-        self.leave(client, link, end);
+        self.close_client_end(client, link, end);
     }
 
-    fn garbage(&mut self, client: usize, seed: u64) {
+    fn send_garbage(&mut self, client: usize, seed: u64) {
         let Some(link) = self.clients[client].wire.as_ref().map(|w| w.link) else { return };
         self.send(link, &garbage(seed));
-        // It says goodbye uncleanly, with all its bytes.
-        self.leave(client, link, End::ByServer);
+        // The client closes without DISCONNECT, but all its bytes still arrive.
+        self.close_client_end(client, link, End::ByServer);
     }
 
-    pub(super) fn fault(&mut self, index: usize) {
+    /// Injects the scenario's fault with this index, unless the fault phase is over.
+    pub(super) fn inject_fault(&mut self, index: usize) {
         let scenario = Arc::clone(&self.scenario);
-        if self.calm {
+        if self.faults_over {
             return;
         }
         match &scenario.faults[index].fault {
             Fault::Crash { power, down_ms, moment: Moment::Any } => self.crash(*power, *down_ms),
-            Fault::Crash { .. } => self.crash_due = Some(index),
-            Fault::StoreFull { ms } => self.store.mood.full_until = self.now + ms * 1000,
-            Fault::StoreDown { ms } => self.store.mood.down_until = self.now + ms * 1000,
-            Fault::StoreSilent { ms } => self.store.mood.silent_until = self.now + ms * 1000,
-            Fault::SlowSync { ms } => self.store.mood.slow_sync = ms * 1000,
-            Fault::EndTenant { tenant } if self.joint.is_none() => self.end_tenant(*tenant),
-            Fault::SendAway { node, on } => self.send_away(*node, *on),
-            Fault::StandStill { client, ms } => self.stand_still(*client, *ms),
+            Fault::Crash { .. } => self.pending_crash = Some(index),
+            Fault::StoreFull { ms } => self.store.faults.full_until = self.now + ms * 1000,
+            Fault::StoreDown { ms } => self.store.faults.down_until = self.now + ms * 1000,
+            Fault::StoreSilent { ms } => self.store.faults.silent_until = self.now + ms * 1000,
+            Fault::SlowSync { ms } => self.store.faults.slow_sync = ms * 1000,
+            Fault::EndTenant { tenant } if self.joint.is_none() => self.delete_tenant(*tenant),
+            Fault::SendAway { node, on } => self.move_clients(*node, *on),
+            Fault::StandStill { client, ms } => self.stall_node(*client, *ms),
             Fault::SetClock { by_ms } => self.set_clock(*by_ms),
             Fault::EndTenant { .. }
             | Fault::ChangeLeaders { .. }
@@ -160,48 +165,48 @@ impl World {
         self.remark(format!("fault: {:?}", scenario.faults[index].fault));
     }
 
-    /// The node's shards hear that its clients are to go elsewhere, or no longer.
-    fn send_away(&mut self, node: u16, on: bool) {
+    /// Starts or stops moving a node's clients to other nodes.
+    fn move_clients(&mut self, node: u16, on: bool) {
         let shards = self.scenario.topology.shards;
         for shard in node * shards..(node + 1) * shards {
             let references = Arc::from([Box::from("a.example"), Box::from("b.example:1883")]);
             let order = on.then(|| MoveOrder { within_ms: self.draw.below(2_000), references });
-            self.tell(Told { shard, input: Input::Move(order) });
+            self.send_input(ShardInput { shard, input: Input::Move(order) });
         }
     }
 
-    /// All nodes let clients in again.
-    pub(super) fn send_nobody_away(&mut self) {
+    /// Makes all nodes accept clients again.
+    pub(super) fn stop_moving_clients(&mut self) {
         if self.scenario.faults.iter().any(|timed| matches!(timed.fault, Fault::SendAway { .. })) {
-            (0..self.scenario.topology.nodes).for_each(|node| self.send_away(node, false));
+            (0..self.scenario.topology.nodes).for_each(|node| self.move_clients(node, false));
         }
     }
 
     fn set_clock(&mut self, by_ms: i64) {
-        let away = self.clients.iter().any(|c| !c.online());
-        self.marks.hit(match (by_ms > 0, away) {
-            (true, true) => "the clock was set forward over an absent session",
-            (false, true) => "the clock was set back under an absent session",
+        let any_offline = self.clients.iter().any(|c| !c.online());
+        self.marks.hit(match (by_ms > 0, any_offline) {
+            (true, true) => "the clock was set forward while a session was offline",
+            (false, true) => "the clock was set back while a session was offline",
             (_, false) => "the clock was set",
         });
         self.wall_shift += by_ms;
-        self.note(Fact::ClockSet { by_ms });
+        self.record(Fact::ClockSet { by_ms });
     }
 
-    /// Other rules are in use: each shard hears of it in its own time.
-    pub(super) fn rights_changed(&mut self) {
-        self.marks.hit("rights changed");
+    /// Applies new authorization rules. Each shard receives them after its own delay.
+    pub(super) fn rules_changed(&mut self) {
+        self.marks.hit("permissions changed");
         self.marks.many("ordered rules changed", u64::from(self.ledger.rights.any_ordered()));
         self.reconfigure();
     }
 
     pub(super) fn limits_changed(&mut self) {
         self.marks.hit("limits changed");
-        self.limits_unsettled();
+        self.suspend_limit_check();
         self.reconfigure();
     }
 
-    /// Tells the shards what holds now.
+    /// Sends the current settings, tenants, rules and limits to all shards.
     pub(super) fn reconfigure(&mut self) {
         (0..self.nodes.len()).for_each(|node| self.reconfigure_node(node));
     }
@@ -210,27 +215,28 @@ impl World {
         for shard in self.shards_of(node) {
             let settings = Box::new(Settings::clone(&self.settings));
             let tenancy = self.tenancy(node);
-            self.tell(Told { shard, input: Input::Reconfigure { settings, tenancy } });
+            self.send_input(ShardInput { shard, input: Input::Reconfigure { settings, tenancy } });
         }
     }
 
-    /// The store has written something, and tells in `took` µs: a crash may have waited for that.
-    pub(super) fn crash_between(&mut self, took: u64) {
-        let Some(index) = self.crash_due else { return };
+    /// Called when the store has applied a write that it will confirm in `took` µs. Schedules a waiting crash within that
+    /// time.
+    pub(super) fn trigger_pending_crash(&mut self, confirm_delay: u64) {
+        let Some(index) = self.pending_crash else { return };
         let Fault::Crash { moment, .. } = self.scenario.faults[index].fault else { return };
         if moment == Moment::Commit || self.joint.is_some() || self.store.passed_watermark {
-            self.crash_due = None;
-            let at = self.now + self.draw.below(took + 1);
-            self.add(at, Event::Crash(index));
+            self.pending_crash = None;
+            let at = self.now + self.draw.below(confirm_delay + 1);
+            self.schedule(at, Event::Crash(index));
         }
     }
 
-    /// The crash that has waited.
+    /// Executes a crash that waited for a store write.
     pub(super) fn crash_now(&mut self, index: usize) {
         if let (Fault::Crash { power, down_ms, .. }, false) =
-            (&Arc::clone(&self.scenario).faults[index].fault, self.calm)
+            (&Arc::clone(&self.scenario).faults[index].fault, self.faults_over)
         {
-            self.marks.hit("a crash between a write and its answer");
+            self.marks.hit("a crash between a write and its response");
             self.crash(*power, *down_ms);
         }
     }
@@ -240,11 +246,12 @@ impl World {
         self.crash_node(node, power, down_ms);
     }
 
+    /// Kills a node and its connections, and schedules its restart. `power` simulates a power cut.
     pub(super) fn crash_node(&mut self, node: usize, power: bool, down_ms: u64) {
         if self.nodes[node].is_none() {
             return;
         }
-        self.bank_drops(node);
+        self.save_counters(node);
         if self.clients.iter().any(|c| !c.inbound.is_empty()) {
             self.marks.hit("a crash with QoS 2 in flight");
         }
@@ -263,14 +270,14 @@ impl World {
                 self.marks.hit("a crash with power cut");
             }
             self.store.crash(power, &mut self.draw);
-            // What the class did not cover may be gone.
+            // Acknowledged data may be lost if the durability class does not cover this kind of crash.
             self.ledger.crash_excuses |= match self.scenario.knobs.durability {
                 0 => true,
                 1 => power,
                 _ => false,
             };
         }
-        self.note(Fact::Crashed { power });
+        self.record(Fact::Crashed { power });
         for link in 0..self.links.len() {
             if self.links[link].node != node {
                 continue;
@@ -280,10 +287,10 @@ impl World {
             self.links[link].server = super::link::Server::Gone;
             if alive {
                 let client = self.links[link].client;
-                self.leave(client, link, End::Crash);
+                self.close_client_end(client, link, End::Crash);
             }
         }
-        self.add(self.now + down_ms * 1000, Event::Restart { node });
+        self.schedule(self.now + down_ms * 1000, Event::Restart { node });
     }
 
     pub(super) fn restart(&mut self, node: usize) {
@@ -291,14 +298,15 @@ impl World {
             return;
         }
         if self.is_clustered() && self.store.busy {
-            // What it reads of the store and what it is told from then on have to meet.
-            self.add(self.now + 1_000, Event::Restart { node });
+            // Wait for the current batch, so that the restored state and the later announcements join without a gap or
+            // overlap.
+            self.schedule(self.now + 1_000, Event::Restart { node });
             return;
         }
         self.boot(node);
         if self.joint.is_none() {
-            self.end_tenants_again();
-            self.note(Fact::Restarted);
+            self.restart_deletions();
+            self.record(Fact::Restarted);
         }
     }
 }

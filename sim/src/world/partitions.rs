@@ -3,7 +3,7 @@
 
 use super::World;
 use super::event::Event;
-use super::store::Told;
+use super::store::ShardInput;
 use mast_core::ids::OpId;
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
@@ -26,10 +26,11 @@ use mast_core::topic::naive::naive_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Entries in a page of retained messages or owned sessions.
-const PAGE: usize = 3;
+/// The minimum number of entries in a full page of retained messages or owned sessions.
+const MIN_PAGE_ENTRIES: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
+/// Assigns messages to partitions by topic. Partition 0 carries the keys.
 pub(super) struct Layout {
     count: u16,
     /// From this sequence on, messages go to a new set with one more partition.
@@ -58,7 +59,8 @@ impl Layout {
 #[derive(Default)]
 pub(super) struct Feeds {
     announced: Position,
-    lagging: BTreeMap<u16, Vec<Told>>,
+    /// The inputs that each partition's feed has not delivered yet.
+    lagging: BTreeMap<u16, Vec<ShardInput>>,
     /// Session lookups that wait for their barrier.
     lookups: Vec<(u16, OpId, Query)>,
 }
@@ -73,7 +75,7 @@ impl Feeds {
 fn page<T>(mut all: Vec<(u64, T)>, after: Seq) -> (Vec<T>, Option<Seq>) {
     all.retain(|(seq, _)| *seq > after.0);
     all.sort_by_key(|(seq, _)| *seq);
-    let size = PAGE.max(all.len() / 2);
+    let size = MIN_PAGE_ENTRIES.max(all.len() / 2);
     let next = (all.len() > size).then(|| Seq(all[size - 1].0));
     (all.into_iter().take(size).map(|(_, item)| item).collect(), next)
 }
@@ -122,11 +124,13 @@ impl World {
     }
 
     /// Passes the store's events on to the shards.
-    pub(super) fn announce(&mut self, events: Vec<Told>) {
-        let Some(layout) = self.layout() else { return events.into_iter().for_each(|told| self.tell(told)) };
+    pub(super) fn announce(&mut self, events: Vec<ShardInput>) {
+        let Some(layout) = self.layout() else {
+            return events.into_iter().for_each(|queued| self.send_input(queued));
+        };
         // The last commit with messages, and their partition.
         let mut appended = (Seq(0), 0);
-        for Told { shard, input } in events {
+        for ShardInput { shard, input } in events {
             match input {
                 Input::Committed(batch) => {
                     if !batch.records.is_empty() {
@@ -165,22 +169,24 @@ impl World {
         }
     }
 
+    /// Appends an input to a partition's feed, and schedules the feed to catch up.
     fn queue(&mut self, partition: u16, shard: u16, input: Input<'static>) {
-        let Some((node, _)) = self.at(shard) else { return };
+        let Some((node, _)) = self.locate(shard) else { return };
         let queue = node.feeds.lagging.entry(partition).or_default();
-        queue.push(Told { shard, input });
+        queue.push(ShardInput { shard, input });
         if queue.len() == 1 {
             let lag = if self.draw.chance(30) { self.draw.below(5_000) } else { 0 };
-            self.add(self.now + lag, Event::CatchUp { node: self.node_of(shard), partition });
+            self.schedule(self.now + lag, Event::CatchUp { node: self.node_of(shard), partition });
         }
     }
 
+    /// Delivers everything that a partition's feed holds.
     pub(super) fn catch_up(&mut self, node: usize, partition: u16) {
         let (Some(layout), Some(state)) = (self.layout(), &mut self.nodes[node]) else { return };
         let Some(events) = state.feeds.lagging.remove(&partition) else { return };
         if let Some(upto) = events
             .iter()
-            .filter_map(|told| match &told.input {
+            .filter_map(|queued| match &queued.input {
                 Input::Committed(batch) => Some(batch.upto),
                 _ => None,
             })
@@ -188,18 +194,20 @@ impl World {
         {
             state.feeds.announced.raise(Partition(partition), upto);
         }
+        // The replaced partitions have older messages, so they are delivered first.
         if partition > layout.count {
             (1..=layout.count).for_each(|closed| self.catch_up(node, closed));
         }
         // A commit completes only after its keys were announced.
-        if events.iter().any(|told| matches!(told.input, Input::CommitDone { .. })) {
+        if events.iter().any(|queued| matches!(queued.input, Input::CommitDone { .. })) {
             self.catch_up(node, 0);
         }
-        events.into_iter().for_each(|told| self.tell(told));
+        events.into_iter().for_each(|queued| self.send_input(queued));
     }
 
+    /// Completes a barrier. A session lookup waits only for the keys; any other barrier first flushes all feeds.
     fn pass_barrier(&mut self, layout: Layout, shard: u16, op: OpId, mut result: ReadResult) {
-        let Some((node, _)) = self.at(shard) else { return };
+        let Some((node, _)) = self.locate(shard) else { return };
         let lookup = node.feeds.lookups.extract_if(.., |lookup| (lookup.0, lookup.1) == (shard, op)).last();
         if let (Some((_, _, Query::Session { tenant, client })), ReadResult::Barrier { at }) =
             (lookup, &result)
@@ -212,15 +220,15 @@ impl World {
         self.queue(0, shard, Input::ReadDone { op, result });
     }
 
-    /// Responds to a read, unless the model store does.
+    /// Executes a read as a partitioned store would. Returns `None` if the plain model store must handle it.
     pub(super) fn read_partitioned(&mut self, shard: u16, read: &Read) -> Option<ReadResult> {
-        let layout = self.layout().filter(|_| self.now >= self.store.mood.down_until)?;
+        let layout = self.layout().filter(|_| self.now >= self.store.faults.down_until)?;
         let Read::Partitioned(query) = read else {
             // Loading a session includes a barrier.
             layout.partitions().for_each(|partition| self.catch_up(self.node_of(shard), partition));
             return None;
         };
-        let (node, local) = self.at(shard)?;
+        let (node, local) = self.locate(shard)?;
         if let Query::Retained { tenant, filter, .. } = &**query
             && **filter == *ALL_TOPICS
         {

@@ -1,5 +1,5 @@
-//! What the model store holds: keys, the log, retained messages. Everything in the most obvious form;
-//! reads go through the whole log and match by the reference matcher.
+//! The contents of the model store: keys, the log and retained messages. The code favours simplicity over speed: reads scan
+//! the log and use the reference topic matcher.
 
 use bytes::Bytes;
 use mast_core::ids::TenantId;
@@ -15,32 +15,32 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The one partition.
+/// The model store's only partition.
 pub const PARTITION: Partition = Partition(0);
 
 /// Keys, log and retained messages after some prefix of all commits.
 #[derive(Clone, Debug, Default)]
 pub struct State {
-    /// Last sequence given.
+    /// The last sequence number assigned.
     pub head: u64,
     /// Value and revision by key.
     pub keys: BTreeMap<Key, (Bytes, u64)>,
     /// Appends with `log`, by sequence.
     pub log: BTreeMap<u64, Append>,
-    /// By tenant and topic.
+    /// Retained messages with their sequence numbers, by tenant and topic.
     pub retained: BTreeMap<(TenantId, String), (u64, Arc<Message>)>,
-    /// By tenant: everything up to here was trimmed.
+    /// The sequence number up to which each tenant's log was trimmed.
     pub trimmed: BTreeMap<TenantId, u64>,
 }
 
-/// What a commit did.
+/// The result of applying a commit.
 #[derive(Clone, Debug)]
 pub struct Applied {
-    /// Sequence of its last part.
+    /// The sequence number of its last write.
     pub last: u64,
     /// Its appends.
     pub entries: Vec<CommittedEntry>,
-    /// What it did to shared keys.
+    /// Its changes to keys that all nodes follow.
     pub records: Vec<CommittedRecord>,
 }
 
@@ -48,10 +48,10 @@ impl State {
     /// Checks all conditions of a commit.
     ///
     /// # Errors
-    /// The first one that fails.
+    /// Returns a conflict for the first condition that fails.
     pub fn check(&self, writes: &[Write]) -> Result<(), Refusal> {
-        // Parts apply in order, so a condition sees what stands before it in its commit.
-        let mut within: BTreeMap<&Key, Option<u64>> = BTreeMap::new();
+        // Writes apply in order, so a condition sees the earlier writes of its own commit.
+        let mut revisions_in_commit: BTreeMap<&Key, Option<u64>> = BTreeMap::new();
         let mut seq = self.head;
         for (part, write) in writes.iter().enumerate() {
             let (key, expect) = match write {
@@ -63,7 +63,8 @@ impl State {
                 | Write::Delete { key, expect }
                 | Write::Check { key, expect } => (key, *expect),
             };
-            let current = within.get(key).copied().unwrap_or_else(|| self.keys.get(key).map(|(_, r)| *r));
+            let current =
+                revisions_in_commit.get(key).copied().unwrap_or_else(|| self.keys.get(key).map(|(_, r)| *r));
             let holds = match expect {
                 Expect::Any => true,
                 Expect::Absent => current.is_none(),
@@ -75,11 +76,11 @@ impl State {
             match write {
                 Write::Put { .. } => {
                     seq += 1;
-                    within.insert(key, Some(seq));
+                    revisions_in_commit.insert(key, Some(seq));
                 }
                 Write::Delete { .. } => {
                     seq += 1;
-                    within.insert(key, None);
+                    revisions_in_commit.insert(key, None);
                 }
                 Write::Append(_) | Write::Check { .. } => {}
             }
@@ -90,7 +91,7 @@ impl State {
     /// Applies a commit whose conditions hold.
     pub fn apply(&mut self, writes: &[Write]) -> Applied {
         let (mut entries, mut records) = (Vec::new(), Vec::new());
-        let mut note = |key: &Key, value: Option<&Bytes>, seq| {
+        let mut record_change = |key: &Key, value: Option<&Bytes>, seq| {
             if key.split().is_some_and(|(space, ..)| space.is_shared()) {
                 records.push(CommittedRecord { seq: Seq(seq), key: key.clone(), value: value.cloned() });
             }
@@ -105,12 +106,12 @@ impl State {
                 Write::Put { key, value, .. } => {
                     self.head += 1;
                     self.keys.insert(key.clone(), (value.clone(), self.head));
-                    note(key, Some(value), self.head);
+                    record_change(key, Some(value), self.head);
                 }
                 Write::Delete { key, .. } => {
                     self.head += 1;
                     self.keys.remove(key);
-                    note(key, None, self.head);
+                    record_change(key, None, self.head);
                 }
                 Write::Check { .. } => {}
             }
@@ -133,7 +134,7 @@ impl State {
         }
     }
 
-    /// Cuts a tenant's log.
+    /// Removes a tenant's log entries up to and including `floor`.
     pub fn trim(&mut self, tenant: TenantId, floor: u64) {
         let trimmed = self.trimmed.entry(tenant).or_default();
         if floor <= *trimmed {
@@ -143,7 +144,7 @@ impl State {
         self.log.retain(|seq, append| *seq > floor || append.message.tenant != tenant);
     }
 
-    /// Reads by filters; nothing above `upto` is looked at.
+    /// Reads a page of the entries that match the filters, up to sequence number `upto`.
     pub fn read(&self, read: &LogRead, upto: u64) -> LogPage {
         let first = Seq(self.trimmed.get(&read.tenant).copied().unwrap_or(0) + 1);
         let mut page =
@@ -153,7 +154,7 @@ impl State {
             return page;
         }
         for (seq, append) in self.log.range(read.after.0 + 1..=upto) {
-            let Some(spilled) = wanted(read, *seq, append) else { continue };
+            let Some(spilled) = match_entry(read, *seq, append) else { continue };
             bytes += append.message.size() as u64;
             page.entries.push(LogEntry { seq: Seq(*seq), message: Arc::clone(&append.message), spilled });
             if page.entries.len() >= read.max_entries.max(1) as usize || bytes > u64::from(read.max_bytes) {
@@ -164,7 +165,7 @@ impl State {
         page
     }
 
-    /// Messages by their sequences.
+    /// Reads the messages with the given sequence numbers, ignoring those after `upto`.
     pub fn at(&self, seqs: &[Seq], upto: u64) -> LogPage {
         let entries = seqs
             .iter()
@@ -193,12 +194,12 @@ impl State {
         records.map(|(key, (value, revision))| (key.clone(), value.clone(), Seq(*revision))).collect()
     }
 
-    /// How far a start must move so that the limits hold: (floor, messages, bytes dropped).
+    /// Computes how far a backlog's start must advance to fit the limits, and how much is dropped and kept.
     pub fn bound(&self, read: &LogRead, upto: u64, max_count: u64, max_bytes: u64) -> ReadResult {
         let matching: Vec<(u64, u64)> = self
             .log
             .range((Bound::Excluded(read.after.0.min(upto)), Bound::Included(upto)))
-            .filter(|(seq, append)| wanted(read, **seq, append).is_some())
+            .filter(|(seq, append)| match_entry(read, **seq, append).is_some())
             .map(|(seq, append)| (*seq, append.message.size() as u64))
             .collect();
         let (mut kept, mut kept_bytes) = (0, 0);
@@ -222,7 +223,7 @@ impl State {
         }
     }
 
-    /// What a starting node is told, without the end.
+    /// The records that a starting node restores, without the end marker.
     pub fn records(&self) -> Vec<Restored> {
         let keys = self.keys.iter().map(|(key, (value, revision))| Restored::Key {
             key: key.clone(),
@@ -237,14 +238,14 @@ impl State {
         keys.chain(retained).collect()
     }
 
-    /// Where a starting node begins.
+    /// The log position at which a starting node begins.
     pub fn position(&self) -> Position {
         Position::at(PARTITION, Seq(self.head))
     }
 }
 
-/// `Some(spilled)` if the reader wants this entry.
-fn wanted(read: &LogRead, seq: u64, append: &Append) -> Option<bool> {
+/// Returns `None` if the read does not match this entry, and otherwise whether the entry is a spilled message.
+fn match_entry(read: &LogRead, seq: u64, append: &Append) -> Option<bool> {
     let message = &append.message;
     if message.tenant != read.tenant || message.is_expired(read.now) {
         return None;
@@ -258,7 +259,7 @@ fn wanted(read: &LogRead, seq: u64, append: &Append) -> Option<bool> {
         .then_some(false)
 }
 
-/// The announcement of a commit: of its appends, and, where nodes share the store, of what it did to shared keys.
+/// Builds the announcement of a commit: its appends and, if nodes share the store, its changes to shared keys.
 pub fn announcement(applied: &Applied, shared: bool) -> Arc<Committed> {
     let records = if shared { applied.records.clone() } else { Vec::new() };
     let (entries, upto) = (applied.entries.clone(), Seq(applied.last));

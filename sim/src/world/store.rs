@@ -1,5 +1,5 @@
-//! The model of a node's store: one queue, applied in order, synced in batches; announced and answered in
-//! sequence order. It refuses, goes silent, is slow, and loses what was not synced, as it is told.
+//! The model store. It applies queued commits in order, syncs them in batches, and announces and completes them in sequence
+//! order. Injected faults make it refuse commits, stay silent, sync slowly or lose unsynced data.
 
 use super::state::{Applied, State, announcement};
 use crate::draw::Draw;
@@ -11,109 +11,111 @@ use mast_core::store::port::{CommitResult, Durability, Expect, LogEntry, Read, R
 use mast_core::store::position::Seq;
 use std::collections::{BTreeMap, VecDeque};
 
-/// A commit that waits.
+/// A queued commit or barrier.
 #[derive(Debug)]
-struct Waiting {
+struct QueuedCommit {
     shard: u16,
     op: OpId,
     writes: Vec<Write>,
     class: Durability,
-    /// It is no commit: the asker wants to know when all before it was told.
+    /// This is a barrier: it writes nothing and completes once all earlier commits are announced.
     barrier: bool,
 }
 
-/// A commit that was applied and is not answered.
+/// A commit of the current batch, whose result has not been sent yet.
 #[derive(Debug)]
-struct Open {
+struct BatchedCommit {
     shard: u16,
     op: OpId,
+    /// The shard will never get the result.
     silent: bool,
     barrier: bool,
-    /// Index in `tail`, to know whether it is durable; refused ones have none.
+    /// What the commit did, or why it was refused.
     outcome: Result<Applied, Refusal>,
 }
 
-/// How the store behaves now.
+/// The store's injected faults.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Mood {
-    /// Refuses appends until then, µs.
+pub struct StoreFaults {
+    /// The store refuses appends until this time, in µs.
     pub full_until: u64,
-    /// Refuses all until then, µs.
+    /// The store refuses everything until this time, in µs.
     pub down_until: u64,
-    /// Does not answer until then, µs.
+    /// The store leaves most commits without a response until this time, in µs.
     pub silent_until: u64,
-    /// The next sync takes at least so long, µs.
+    /// Extra time that the next sync takes, in µs.
     pub slow_sync: u64,
 }
 
-/// Something that the store tells a shard.
-pub struct Told {
-    /// Whom.
+/// An input addressed to a shard.
+pub struct ShardInput {
+    /// The receiving shard, numbered across all nodes.
     pub shard: u16,
-    /// What.
+    /// The input to deliver.
     pub input: Input<'static>,
 }
 
-/// See the module.
+/// An in-memory store with injectable faults.
 #[derive(Debug, Default)]
 pub struct SimStore {
-    /// Several nodes use it, and outlive each other.
+    /// The store is shared by a cluster and outlives its nodes.
     pub shared: bool,
-    /// All that was applied.
+    /// The state after all applied commits.
     pub state: State,
-    /// What surely survives a power cut.
+    /// The state that is certain to survive a power cut.
     durable: State,
     /// Applied commits that are not in `durable`.
-    tail: VecDeque<Vec<Write>>,
-    queue: VecDeque<Waiting>,
-    open: Vec<Open>,
-    /// Everything up to here was announced.
+    unsynced: VecDeque<Vec<Write>>,
+    queue: VecDeque<QueuedCommit>,
+    current_batch: Vec<BatchedCommit>,
+    /// The sequence number up to which commits have been announced.
     pub announced: u64,
     /// A batch is being applied or synced.
     pub busy: bool,
-    /// How it behaves.
-    pub mood: Mood,
+    /// The injected faults.
+    pub faults: StoreFaults,
     /// A watermark was in the last batch.
     pub passed_watermark: bool,
-    /// Up to where each shard needs nothing; `None`: it needs nothing at all.
+    /// The low-water mark of each shard and tenant. `None` means that the shard needs none of the tenant's log.
     floors: BTreeMap<(u16, TenantId), Option<u64>>,
-    /// Commits refused or left without an answer by a fault.
+    /// The number of commits that a fault refused or left without a response.
     pub harmed: u64,
-    /// Deletes that were refused or not answered: what they should have removed may come back.
+    /// How many of the `harmed` commits contained a delete. The keys that they should have removed may remain.
     pub harmed_deletes: u64,
-    /// Commits of QoS 2 publishes whose outcome stayed unknown.
+    /// The number of commits of QoS 2 publishes whose outcome stayed unknown.
     pub unknown_qos2: u64,
-    /// Commits refused for their conditions.
+    /// The number of commits refused because a condition failed.
     pub conflicts: u64,
-    /// Commits that were applied and lost in a crash.
+    /// The number of commits that were applied and then lost in a crash.
     pub lost: u64,
-    /// Commits that a crash met before their answer.
-    pub cut_off: u64,
+    /// The number of commits that a crash interrupted before their response.
+    pub interrupted: u64,
 }
 
 impl SimStore {
-    /// An empty one; `shared` = several nodes use it.
+    /// Creates an empty store. `shared` means that several nodes use it.
     #[must_use]
     pub fn new(shared: bool) -> SimStore {
         SimStore { shared, ..SimStore::default() }
     }
 
-    /// Takes a commit in.
+    /// Queues a commit.
     pub fn submit(&mut self, shard: u16, op: OpId, writes: Vec<Write>, class: Durability) {
-        self.queue.push_back(Waiting { shard, op, writes, class, barrier: false });
+        self.queue.push_back(QueuedCommit { shard, op, writes, class, barrier: false });
     }
 
-    /// Takes a barrier in.
+    /// Queues a barrier.
     pub fn barrier(&mut self, shard: u16, op: OpId) {
         let (writes, class) = (Vec::new(), Durability::Synced);
-        self.queue.push_back(Waiting { shard, op, writes, class, barrier: true });
+        self.queue.push_back(QueuedCommit { shard, op, writes, class, barrier: true });
     }
 
-    /// A node died: what it had asked for last never reached the store; what did is applied all the same.
+    /// Discards a random number of a dead node's latest commits, as if they had never reached the store. The others are
+    /// still applied.
     pub fn forget(&mut self, shards: std::ops::Range<u16>, draw: &mut Draw) {
         let own = self.queue.iter().filter(|w| shards.contains(&w.shard)).count() as u64;
         let mut left = draw.below(own + 1);
-        self.cut_off += own;
+        self.interrupted += own;
         self.queue.retain(|w| {
             let sent = !shards.contains(&w.shard) || left > 0;
             left = left.saturating_sub(u64::from(shards.contains(&w.shard)));
@@ -126,7 +128,7 @@ impl SimStore {
         !self.busy && !self.queue.is_empty()
     }
 
-    /// Applies what waits (or a part of it); returns whether it must be synced before it is answered.
+    /// Applies all queued commits or a random prefix. Returns whether the batch must be synced before it completes.
     pub fn apply_batch(&mut self, now: u64, draw: &mut Draw) -> bool {
         let n =
             if draw.chance(50) { self.queue.len() } else { 1 + draw.below(self.queue.len() as u64) as usize };
@@ -136,24 +138,24 @@ impl SimStore {
             let Some(commit) = self.queue.pop_front() else { break };
             sync |= commit.class == Durability::Synced;
             self.passed_watermark |= commit.writes.iter().any(is_watermark);
-            let silent = now < self.mood.silent_until && draw.chance(70);
+            let silent = now < self.faults.silent_until && draw.chance(70);
             let applies = !silent || draw.chance(50);
             let outcome = match (applies, commit.barrier) {
-                (true, true) => self.pass(now),
+                (true, true) => self.apply_barrier(now),
                 (true, false) => self.apply(now, &commit.writes),
                 (false, _) => Err(Refusal::Unavailable),
             };
             if silent || outcome.as_ref().is_err_and(|e| !matches!(e, Refusal::Conflict { .. })) {
-                self.note_harm(&commit.writes, silent);
+                self.count_failed_commit(&commit.writes, silent);
             }
             self.conflicts += u64::from(matches!(outcome, Err(Refusal::Conflict { .. })));
             let (shard, op, barrier) = (commit.shard, commit.op, commit.barrier);
-            self.open.push(Open { shard, op, silent, barrier, outcome });
+            self.current_batch.push(BatchedCommit { shard, op, silent, barrier, outcome });
         }
         sync
     }
 
-    fn note_harm(&mut self, writes: &[Write], silent: bool) {
+    fn count_failed_commit(&mut self, writes: &[Write], silent: bool) {
         self.harmed += 1;
         let deletes = writes.iter().any(|w| matches!(w, Write::Delete { .. }));
         self.harmed_deletes += u64::from(deletes);
@@ -163,9 +165,9 @@ impl SimStore {
         self.unknown_qos2 += u64::from(silent && qos2);
     }
 
-    /// A barrier takes a number in the order, as its marker would.
-    fn pass(&mut self, now: u64) -> Result<Applied, Refusal> {
-        if now < self.mood.down_until {
+    /// Applies a barrier. It consumes a sequence number, like the marker that the real store writes.
+    fn apply_barrier(&mut self, now: u64) -> Result<Applied, Refusal> {
+        if now < self.faults.down_until {
             return Err(Refusal::Unavailable);
         }
         self.state.head += 1;
@@ -173,38 +175,44 @@ impl SimStore {
     }
 
     fn apply(&mut self, now: u64, writes: &[Write]) -> Result<Applied, Refusal> {
-        if now < self.mood.down_until {
+        if now < self.faults.down_until {
             return Err(Refusal::Unavailable);
         }
-        if now < self.mood.full_until && writes.iter().any(|w| matches!(w, Write::Append(_))) {
+        if now < self.faults.full_until && writes.iter().any(|w| matches!(w, Write::Append(_))) {
             return Err(Refusal::Full);
         }
         self.state.check(writes)?;
-        self.tail.push_back(writes.to_vec());
+        self.unsynced.push_back(writes.to_vec());
         Ok(self.state.apply(writes))
     }
 
-    /// The batch is done: `synced` tells whether it is on the disk. Appends are announced to all shards,
-    /// then each commit is answered.
-    pub fn finish_batch(&mut self, synced: bool, shards: u16) -> Vec<Told> {
+    /// Completes the batch and returns the inputs for the shards. Each commit is announced to all shards before its result
+    /// is sent. `synced` says whether the batch is on disk.
+    pub fn finish_batch(&mut self, synced: bool, shards: u16) -> Vec<ShardInput> {
         if synced {
-            for writes in self.tail.drain(..) {
+            for writes in self.unsynced.drain(..) {
                 self.durable.apply(&writes);
             }
         }
-        let mut told = Vec::new();
-        for open in std::mem::take(&mut self.open) {
-            let result = match open.outcome {
-                Ok(applied) if open.barrier => {
+        let mut inputs = Vec::new();
+        for commit in std::mem::take(&mut self.current_batch) {
+            let result = match commit.outcome {
+                Ok(applied) if commit.barrier => {
                     let result = ReadResult::Barrier { at: Seq(applied.last) };
-                    if !open.silent {
-                        told.push(Told { shard: open.shard, input: Input::ReadDone { op: open.op, result } });
+                    if !commit.silent {
+                        inputs.push(ShardInput {
+                            shard: commit.shard,
+                            input: Input::ReadDone { op: commit.op, result },
+                        });
                     }
                     continue;
                 }
-                Err(refusal) if open.barrier => {
+                Err(refusal) if commit.barrier => {
                     let result = ReadResult::Failed(refusal);
-                    told.push(Told { shard: open.shard, input: Input::ReadDone { op: open.op, result } });
+                    inputs.push(ShardInput {
+                        shard: commit.shard,
+                        input: Input::ReadDone { op: commit.op, result },
+                    });
                     continue;
                 }
                 Ok(applied) => {
@@ -213,35 +221,38 @@ impl SimStore {
                     if !applied.entries.is_empty() || records {
                         let batch = announcement(&applied, self.shared);
                         for shard in 0..shards {
-                            told.push(Told { shard, input: Input::Committed(batch.clone()) });
+                            inputs.push(ShardInput { shard, input: Input::Committed(batch.clone()) });
                         }
                     }
                     CommitResult::Done { last: Seq(applied.last) }
                 }
                 Err(refusal) => CommitResult::Refused(refusal),
             };
-            if !open.silent {
-                told.push(Told { shard: open.shard, input: Input::CommitDone { op: open.op, result } });
+            if !commit.silent {
+                inputs.push(ShardInput {
+                    shard: commit.shard,
+                    input: Input::CommitDone { op: commit.op, result },
+                });
             }
         }
-        told
+        inputs
     }
 
-    /// Removes, on the disk too, all keys under a tenant's name.
+    /// Durably removes all keys of a tenant.
     pub fn remove_keys_of(&mut self, tenant: &str) {
         let of = self.state.keys.keys().filter(|key| key.split().is_some_and(|(_, name, _)| name == tenant));
         let writes: Vec<Write> =
             of.map(|key| Write::Delete { key: key.clone(), expect: Expect::Any }).collect();
         self.state.apply(&writes);
-        self.tail.push_back(writes);
-        for writes in self.tail.drain(..) {
+        self.unsynced.push_back(writes);
+        for writes in self.unsynced.drain(..) {
             self.durable.apply(&writes);
         }
     }
 
-    /// Answers a read as of what is announced.
+    /// Executes a read. Log reads see only announced commits.
     pub fn read(&self, now: u64, read: &Read) -> ReadResult {
-        if now < self.mood.down_until {
+        if now < self.faults.down_until {
             return ReadResult::Failed(Refusal::Unavailable);
         }
         match read {
@@ -251,7 +262,7 @@ impl SimStore {
                 self.state.bound(read, self.announced, *max_count, *max_bytes)
             }
             Read::Client { tenant, client, .. } if self.shared => {
-                // As the world names its tenants.
+                // The world names each tenant after its ID.
                 ReadResult::Client { records: self.state.of_client(&format!("tenant{}", tenant.0), client) }
             }
             Read::Partitioned(query) if let Query::Payloads { tenant, wanted } = &**query => {
@@ -265,44 +276,44 @@ impl SimStore {
                 });
                 Response::Retained { entries: entries.collect(), next: None }.into()
             }
-            // A barrier goes its own way; a store with one node is asked for no client.
+            // Barriers go through the commit queue, and a single node never reads a client's records.
             Read::Client { .. } | Read::Barrier | Read::Partitioned(_) => {
                 ReadResult::Failed(Refusal::Unavailable)
             }
         }
     }
 
-    /// A shard needs nothing of a tenant up to `floor` (`None`: nothing at all); what no shard needs is
-    /// gone at once. Nothing goes before all shards have told.
+    /// Sets a shard's low-water mark for a tenant (`None` if it needs nothing), and immediately trims what no shard needs.
+    /// Nothing is trimmed until every shard has reported.
     pub fn floor(&mut self, shard: u16, shards: u16, tenant: TenantId, floor: Option<u64>) {
         self.floors.insert((shard, tenant), floor);
-        let mut least = self.announced;
+        let mut lowest_floor = self.announced;
         for shard in 0..shards {
             match self.floors.get(&(shard, tenant)) {
-                Some(Some(floor)) => least = least.min(*floor),
+                Some(Some(floor)) => lowest_floor = lowest_floor.min(*floor),
                 Some(None) => {}
                 None => return,
             }
         }
-        self.state.trim(tenant, least);
-        self.durable.trim(tenant, least);
+        self.state.trim(tenant, lowest_floor);
+        self.durable.trim(tenant, lowest_floor);
     }
 
-    /// The node dies. What was applied and not synced survives up to a drawn point of the commit order;
-    /// without a power cut all that was announced survives.
+    /// Simulates a crash of the node. A random prefix of the unsynced commits survives. Without a power cut, that prefix
+    /// includes every announced commit.
     pub fn crash(&mut self, power: bool, draw: &mut Draw) {
-        self.cut_off += (self.queue.len() + self.open.len()) as u64;
+        self.interrupted += (self.queue.len() + self.current_batch.len()) as u64;
         self.queue.clear();
-        self.open.clear();
+        self.current_batch.clear();
         self.floors.clear();
         self.busy = false;
-        self.mood = Mood::default();
-        let mut kept = draw.below(self.tail.len() as u64 + 1) as usize;
+        self.faults = StoreFaults::default();
+        let mut kept = draw.below(self.unsynced.len() as u64 + 1) as usize;
         if !power {
-            // The process died, the kernel did not: written is written.
+            // Only the process died, so the kernel still has everything that was written.
             let mut head = self.durable.head;
             let announced = self
-                .tail
+                .unsynced
                 .iter()
                 .take_while(|writes| {
                     head += writes.iter().filter(|w| !matches!(w, Write::Check { .. })).count() as u64;
@@ -311,13 +322,13 @@ impl SimStore {
                 .count();
             kept = kept.max(announced);
         }
-        self.lost += (self.tail.len() - kept) as u64;
-        for writes in self.tail.drain(..).take(kept) {
+        self.lost += (self.unsynced.len() - kept) as u64;
+        for writes in self.unsynced.drain(..).take(kept) {
             self.durable.apply(&writes);
         }
-        // Sessions that messages are spilled for end with the process, and their messages with them.
+        // Messages are spilled only for clean sessions, which end with the process.
         self.durable.log.retain(|_, append| append.spill.is_none());
-        // Sequences that are lost are given again: nothing of them was trimmed.
+        // Lost sequence numbers are reused, so they must not count as trimmed.
         let head = self.durable.head;
         self.durable.trimmed.values_mut().for_each(|floor| *floor = head.min(*floor));
         self.state = self.durable.clone();

@@ -191,7 +191,7 @@ const DAMAGES: [(&str, &str, Damage); 16] = [
         let uid = &mut history.delivery(at).uid;
         *uid = uid.map(|uid| uid - 1);
     }),
-    ("a retained message does not arrive", "retained messages that are owed", |history| {
+    ("a retained message does not arrive", "retained replay", |history| {
         let at = history.deliveries(PUBLISHER, "a/kept")[0];
         history.0.remove(at);
     }),

@@ -6,8 +6,8 @@ use crate::facts::{Fact, parse_payload};
 use crate::jetstream::LinkId;
 use crate::world::World;
 use crate::world::event::Event;
-use crate::world::node::{LEASE_MS, WALL_START};
-use crate::world::store::Told;
+use crate::world::node::{LEASE_MS, WALL_START_MS};
+use crate::world::store::ShardInput;
 use futures_util::FutureExt as _;
 use mast::driver::mailbox::{Mail, Mailbox, StoreSink};
 use mast::nats::bus::Bus;
@@ -67,7 +67,7 @@ impl World {
         }
         let (knobs, started, shift) = (&joint.knobs, joint.started, Arc::clone(&joint.wall_shift));
         let clock = move || {
-            Wall((WALL_START + started.elapsed().as_millis() as u64).saturating_add_signed(*lock(&shift)))
+            Wall((WALL_START_MS + started.elapsed().as_millis() as u64).saturating_add_signed(*lock(&shift)))
         };
         let options = NatsOptions {
             replicas: 1,
@@ -114,7 +114,7 @@ impl World {
             Err(error) => {
                 self.remark(format!("edge {node} could not open the store: {error}"));
                 self.stop_edge(node);
-                return self.add(self.now + RESTART_DELAY, Event::Restart { node });
+                return self.schedule(self.now + RESTART_DELAY, Event::Restart { node });
             }
         };
         let admin = Arc::clone(&self.edge(node).admin);
@@ -140,7 +140,7 @@ impl World {
         self.restore_shards(node, &restored);
         admin.start(store);
         if self.now > self.started {
-            self.note(Fact::Restarted);
+            self.record(Fact::Restarted);
         }
     }
 
@@ -152,7 +152,7 @@ impl World {
         let Some(edge) = joint.edges[node].take() else { return };
         edge.admin.stop();
         self.store.harmed_deletes += u64::from(edge.is_deleting());
-        self.store.cut_off += edge.pending_operations() as u64;
+        self.store.interrupted += edge.pending_operations() as u64;
     }
 
     fn edge(&mut self, node: usize) -> &mut Edge {
@@ -212,10 +212,15 @@ impl World {
             let shard = node as u16 * self.scenario.topology.shards + local;
             match mail {
                 Mail::Store(event) => self.store_event(shard, event),
-                Mail::Cast(from, cast) => self.tell(Told { shard, input: Input::Cast { from, cast } }),
+                Mail::Cast(from, cast) => {
+                    self.send_input(ShardInput { shard, input: Input::Cast { from, cast } })
+                }
                 Mail::Letter(from, sender, letter) => {
                     letter.msg.iter().for_each(|message| self.marks.peer(message));
-                    self.tell(Told { shard, input: Input::Letter { from, shard: sender, letter } });
+                    self.send_input(ShardInput {
+                        shard,
+                        input: Input::Letter { from, shard: sender, letter },
+                    });
                 }
                 other => unreachable!("neither the store nor the bus sends {other:?}"),
             }
@@ -259,7 +264,7 @@ impl World {
                 Input::ReadDone { op, result }
             }
         };
-        self.tell(Told { shard, input });
+        self.send_input(ShardInput { shard, input });
     }
 
     /// Notes the messages that can only have come from an offline queue.
@@ -275,7 +280,7 @@ impl World {
         joint.last_token += 1;
         let token = joint.last_token;
         joint.requests.insert(token, response);
-        self.tell(Told {
+        self.send_input(ShardInput {
             shard: node as u16 * self.scenario.topology.shards + local,
             input: Input::Ask { token, ask },
         });

@@ -118,7 +118,7 @@ impl World {
             }
             Fault::StandStill { .. } => {
                 // The store's threads stop with the shards.
-                if let Some((node, until)) = self.still.filter(|(_, until)| *until > now) {
+                if let Some((node, until)) = self.stalled.filter(|(_, until)| *until > now) {
                     self.disturb_link(node, LinkFault::Stall, (until - now) / 1000);
                 }
             }
@@ -158,7 +158,7 @@ impl World {
         let until = self.now + ms * 1000;
         let faults = &mut self.joint().faults;
         faults.over_at = faults.over_at.max(until);
-        self.add(until, Event::FaultEnds);
+        self.schedule(until, Event::FaultEnds);
         self.apply_faults();
     }
 
@@ -166,21 +166,21 @@ impl World {
     pub(in crate::world) fn fault_changed(&mut self) {
         self.apply_faults();
         self.ledger.harm();
-        self.limits_unsettled();
+        self.suspend_limit_check();
     }
 
     /// Sets the model and the links to the faults that are in effect now.
     pub(super) fn apply_faults(&mut self) {
-        let (now, mood, processing_us) = (self.now, self.store.mood, self.scenario.world.store_delay_us);
+        let (now, faults, processing_us) = (self.now, self.store.faults, self.scenario.world.store_delay_us);
         let joint = self.joint.as_ref().expect("only a joint run gets here");
         let (active, mut server) = (&joint.faults, joint.model.edit());
         server.faults = Faults {
             processing_us: if now < active.slow_until { LEASE_MS * 1000 } else { processing_us },
             replica_lag_us: joint.knobs.replica_lag_us,
             lose_one_in: if now < active.lossy_until { LOSE_ONE_IN } else { 0 },
-            silent: now < mood.silent_until,
-            full: now < mood.full_until,
-            down: now < mood.down_until,
+            silent: now < faults.silent_until,
+            full: now < faults.full_until,
+            down: now < faults.down_until,
         };
         for (node, fault) in active.links.iter().enumerate() {
             let state = match fault.filter(|(_, until)| now < *until).map(|(fault, _)| fault) {
@@ -214,7 +214,7 @@ impl World {
 
     pub(super) fn write_seen(&mut self, node: usize, write: Write) {
         match write {
-            Write::Commit => self.crash_between(self.scenario.world.store_delay_us),
+            Write::Commit => self.trigger_pending_crash(self.scenario.world.store_delay_us),
             Write::Eviction => self.ledger.log_was_cut = true,
             Write::ReaderRemoved => {
                 self.marks.hit("the log was trimmed without an edge");

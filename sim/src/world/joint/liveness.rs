@@ -13,7 +13,7 @@ const CHECK_INTERVAL: u64 = 1_000_000;
 impl World {
     /// Runs every second. Unless a fault was recent, every running edge must accept writes.
     pub(in crate::world) fn check_ready(&mut self) {
-        self.add(self.now + CHECK_INTERVAL, Event::CheckReady);
+        self.schedule(self.now + CHECK_INTERVAL, Event::CheckReady);
         let now = self.now;
         let joint = self.joint();
         if now < joint.faults.over_at + RECOVERY {

@@ -169,7 +169,7 @@ impl World {
             self.fail("liveness", "an edge did not start on a healthy cluster");
         }
         self.apply_faults();
-        self.add(self.now, Event::CheckReady);
+        self.schedule(self.now, Event::CheckReady);
     }
 
     /// Handles everything that the store has produced.

@@ -1,6 +1,6 @@
-//! What the rules forbid is neither accepted nor delivered: no denied publish reaches anybody, no denied
-//! topic anybody who may not read it, and rights that were taken away during a session are gone for what is
-//! published after that. What they allow is not refused.
+//! Checks authorization. A denied publish is neither accepted nor delivered, and no client receives a topic that it may not
+//! read. A permission revoked during a session no longer applies to later publishes. Anything that the rules allow is not
+//! refused.
 
 use super::{Oracle, Rest};
 use crate::facts::{Delivery, Fact, Uid};
@@ -11,19 +11,19 @@ use mast_core::authz::Access;
 use mast_core::topic::naive::naive_matches;
 use std::collections::BTreeMap;
 
-/// Not authorized.
+/// The reason code Not authorized.
 const DENIED: u8 = 0x87;
 
-/// See the module.
+/// Compares deliveries and acknowledgements with the rules that were active at the time.
 #[derive(Debug, Default)]
-pub struct RightsOracle {
-    /// When a will was given to the server, µs.
+pub struct Permissions {
+    /// When each will's CONNECT was sent, in µs.
     wills: BTreeMap<Uid, u64>,
-    /// Unanswered SUBSCRIBEs: when, and their filters.
-    asked: BTreeMap<(usize, u16), (u64, Vec<String>)>,
+    /// Unacknowledged SUBSCRIBEs by client and packet ID: when they were sent, and their filters.
+    pending: BTreeMap<(usize, u16), (u64, Vec<String>)>,
 }
 
-impl Oracle for RightsOracle {
+impl Oracle for Permissions {
     fn name(&self) -> &'static str {
         "rights"
     }
@@ -34,22 +34,27 @@ impl Oracle for RightsOracle {
         }
         match fact {
             Fact::ConnectSent { client, will, .. } => {
-                self.asked.retain(|(of, _), _| of != client);
+                self.pending.retain(|(of, _), _| of != client);
                 if let Some(uid) = will {
                     self.wills.insert(*uid, ledger.now);
                 }
                 Ok(())
             }
             Fact::Delivered(delivery) => self.delivered(delivery, ledger),
-            Fact::PublishAcked { client, uid, reason, .. } => acked(*client, *uid, *reason, ledger),
+            Fact::PublishAcked { client, uid, reason, .. } => {
+                check_publish_ack(*client, *uid, *reason, ledger)
+            }
             Fact::SubscribeSent { client, packet_id, filters, .. } => {
                 let filters = filters.iter().map(|f| f.filter.clone()).collect();
-                self.asked.insert((*client, *packet_id), (ledger.now, filters));
+                self.pending.insert((*client, *packet_id), (ledger.now, filters));
                 Ok(())
             }
             Fact::Subscribed { client, packet_id, codes } => {
-                let Some((at, filters)) = self.asked.remove(&(*client, *packet_id)) else { return Ok(()) };
-                filters.iter().zip(codes).try_for_each(|(f, code)| granted(*client, f, *code, at, ledger))
+                let Some((at, filters)) = self.pending.remove(&(*client, *packet_id)) else { return Ok(()) };
+                filters
+                    .iter()
+                    .zip(codes)
+                    .try_for_each(|(f, code)| check_suback(*client, f, *code, at, ledger))
             }
             Fact::Connected { .. }
             | Fact::Refused { .. }
@@ -80,32 +85,32 @@ impl Oracle for RightsOracle {
     }
 }
 
-impl RightsOracle {
+impl Permissions {
     fn delivered(&self, delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
         let Some(uid) = delivery.uid else { return Ok(()) };
         let publication = &ledger.publications[uid as usize];
         let from = self.wills.get(&uid).copied().or(publication.sent_at).unwrap_or(0);
-        let judge = |client: usize, access| {
+        let verdict_for = |client: usize, access| {
             let user = &ledger.clients[client].name;
             ledger.rights.verdict(user, access, &publication.topic, from, ledger.now)
         };
-        if judge(publication.client, Access::Publish) == Known::No {
+        if verdict_for(publication.client, Access::Publish) == Known::No {
             return Err(format!(
                 "{publication:?} may not be published, and client {} got it",
                 delivery.client
             ));
         }
-        if judge(delivery.client, Access::Receive) == Known::No {
+        if verdict_for(delivery.client, Access::Receive) == Known::No {
             return Err(format!("client {} may not receive {publication:?}", delivery.client));
         }
         Ok(())
     }
 }
 
-fn acked(client: usize, uid: Uid, reason: u8, ledger: &Ledger) -> Result<(), String> {
+fn check_publish_ack(client: usize, uid: Uid, reason: u8, ledger: &Ledger) -> Result<(), String> {
     let publication = &ledger.publications[uid as usize];
     let spec = &ledger.clients[client];
-    // 3.1.1 has no code: a forbidden publish is acknowledged and dropped.
+    // MQTT 3.1.1 has no reason code, so a denied publish is acknowledged and dropped.
     let Some(sent) = publication.sent_at.filter(|_| spec.v5) else { return Ok(()) };
     let verdict = ledger.rights.verdict(&spec.name, Access::Publish, &publication.topic, sent, ledger.now);
     match verdict {
@@ -115,17 +120,17 @@ fn acked(client: usize, uid: Uid, reason: u8, ledger: &Ledger) -> Result<(), Str
     }
 }
 
-/// A filter must be refused if a denial names it and nothing behind it can be read, and must not be
-/// refused for its rights if something behind it can.
-fn granted(client: usize, filter: &str, code: u8, at: u64, ledger: &Ledger) -> Result<(), String> {
+/// A filter must be refused if a deny rule names it and none of its topics is readable. It must not be refused as
+/// unauthorized if one of its topics is readable.
+fn check_suback(client: usize, filter: &str, code: u8, at: u64, ledger: &Ledger) -> Result<(), String> {
     let spec = &ledger.clients[client];
     let filter = inner(filter);
     let known =
         PROTECTED.iter().chain(&crate::scenario::generate::TOPICS).filter(|t| naive_matches(filter, t));
-    let judge = |t: &&&str| ledger.rights.verdict(&spec.name, Access::Receive, t, at, ledger.now);
-    let readable = known.clone().any(|t| judge(&t) == Known::Yes);
-    let hopeless = ledger.rights.always(at, ledger.now, |rules| {
-        // What allows something may stand before the denial: those are left to `readable`.
+    let verdict_for = |t: &&&str| ledger.rights.verdict(&spec.name, Access::Receive, t, at, ledger.now);
+    let readable = known.clone().any(|t| verdict_for(&t) == Known::Yes);
+    let always_denied = ledger.rights.always(at, ledger.now, |rules| {
+        // An ordered allow rule may precede the deny rule. Only `readable` checks that case.
         !ledger.rights.is_superuser(&spec.name)
             && rules.ordered.iter().all(|r| !r.allow)
             && rules.rules.iter().any(|r| {
@@ -133,11 +138,11 @@ fn granted(client: usize, filter: &str, code: u8, at: u64, ledger: &Ledger) -> R
             })
     });
     let refused = if spec.v5 { code == DENIED } else { code >= 0x80 };
-    if hopeless && !refused {
+    if always_denied && !refused {
         return Err(format!("client {client}: {filter} is granted with {code:#x}, though it is denied"));
     }
     if readable && spec.v5 && refused {
-        return Err(format!("client {client}: {filter} is refused, though something behind it may be read"));
+        return Err(format!("client {client}: {filter} is refused, though it matches a readable topic"));
     }
     Ok(())
 }

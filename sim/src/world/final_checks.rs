@@ -1,5 +1,5 @@
-//! The end of a run: faults stop, everybody comes back and drains, oracles judge what is at rest; then all
-//! leave for good, and nothing may remain.
+//! The end of a run. Faults stop, all clients reconnect and drain their backlogs, and the oracles check the idle system.
+//! Then all clients end their sessions, and no state may remain.
 
 use super::World;
 use super::event::Event;
@@ -10,18 +10,18 @@ use crate::scenario::{FilterSpec, Role};
 use mast_core::store::key::Space;
 use mast_core::sys::{Drop, Refused};
 
-/// Time to come back, µs.
-const DRAIN: u64 = 60_000_000;
-/// So long nothing must have happened to call it rest, µs.
-const QUIET: u64 = 20_000_000;
-/// Slow networks may need so long to drain, µs.
-const PATIENCE: u64 = 1_200_000_000;
-/// Time for the observers' last look, and for leaving, µs.
-const LOOK: u64 = 20_000_000;
+/// The time that clients get to reconnect and drain.
+const DRAIN_US: u64 = 60_000_000;
+/// The system is at rest when no fact has been recorded for this long.
+const IDLE_US: u64 = 20_000_000;
+/// The longest wait for the system to come to rest. Slow networks can need this long.
+const DRAIN_TIMEOUT_US: u64 = 1_200_000_000;
+/// The time that observers get to read the retained messages, and that clients get to leave.
+const FINAL_STEP_US: u64 = 20_000_000;
 
-/// What the shards counted in this life of the node, for the marks.
+/// Sums of the running shards' counters, which become coverage points.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct CoverageCounts {
     spilled: u64,
     replayed: u64,
     refused: u64,
@@ -31,64 +31,66 @@ pub(super) struct Seen {
 }
 
 impl World {
-    /// The safety phase is over.
-    pub(super) fn become_calm(&mut self) {
-        self.calm = true;
-        self.store.mood = Default::default();
-        self.note(Fact::Calm);
-        self.send_nobody_away();
+    /// Ends the fault phase.
+    pub(super) fn begin_recovery(&mut self) {
+        self.faults_over = true;
+        self.store.faults = Default::default();
+        self.record(Fact::Calm);
+        self.stop_moving_clients();
         if self.joint.is_some() {
             self.end_joint_faults();
             // Traffic could hide an edge that does not recover by itself, so the readiness check comes first.
-            return self.add(self.now + joint::RECOVERY + 2_000_000, Event::Recovered);
+            return self.schedule(self.now + joint::RECOVERY + 2_000_000, Event::Recovered);
         }
         self.reconnect_all();
     }
 
+    /// Makes all model clients read, acknowledge and reconnect, disconnects raw clients, and schedules the final checks.
     pub(super) fn reconnect_all(&mut self) {
         for client in 0..self.clients.len() {
             let state = &mut self.clients[client];
             state.deaf_until = 0;
             state.mute_until = 0;
             if state.is_stranger() {
-                self.add(self.now, Event::Listen { client });
-                self.strangers_hang_up(client);
+                self.schedule(self.now, Event::ResumeReading { client });
+                self.disconnect_raw_client(client);
                 continue;
             }
             state.spec.reconnect_ms = 300;
-            self.add(self.now, Event::Listen { client });
-            self.add(self.now, Event::Unmute { client });
-            self.add(self.now + 10_000, Event::Reconnect { client });
+            self.schedule(self.now, Event::ResumeReading { client });
+            self.schedule(self.now, Event::ResumeAcking { client });
+            self.schedule(self.now + 10_000, Event::Reconnect { client });
         }
-        self.add(self.now + if self.joint.is_some() { QUIET } else { DRAIN }, Event::Final(0));
+        self.schedule(self.now + if self.joint.is_some() { IDLE_US } else { DRAIN_US }, Event::Final(0));
     }
 
     pub(super) fn final_step(&mut self, step: u8) {
         match step {
-            0 => self.look_around(),
-            1 => self.say_goodbye(),
-            2 => self.sweep(),
+            0 => self.check_at_rest(),
+            1 => self.end_sessions(),
+            2 => self.disconnect_all(),
             _ => {
-                self.inspect();
+                self.check_nothing_remains();
                 self.done = true;
             }
         }
     }
 
-    /// Two clients of 3.1.1 with full sessions: each publishes to the other first thing, and is disconnected for it
-    /// because the other, disconnected for the same, has no room (docs/offline-queues.md, "refuse-new").
+    /// Whether two MQTT 3.1.1 clients with full sessions block each other. Each publishes to the other right after
+    /// connecting, and is disconnected because the other's offline queue is full (docs/offline-queues.md, "refuse-new").
     fn are_deadlocked(&self) -> bool {
         let stuck = |c: &&crate::client::Client| !c.online() && !c.idle() && !c.spec.v5;
         self.scenario.knobs.offline_refuse_new && self.clients.iter().filter(stuck).count() > 1
     }
 
-    /// Everybody must be there and idle. Then the observers look at what is retained.
-    fn look_around(&mut self) {
+    /// Waits for the system to come to rest and checks it: every client must be connected and idle. Then the observers
+    /// subscribe to all retained messages.
+    fn check_at_rest(&mut self) {
         let last = self.facts.last().map_or(0, |(at, _)| *at);
         let calm_at = self.scenario.calm_at_ms * 1000;
-        let patience = if self.are_deadlocked() { DRAIN + 4 * QUIET } else { PATIENCE };
-        if self.now < last + QUIET && self.now < calm_at + patience {
-            self.add(self.now + QUIET, Event::Final(0));
+        let timeout = if self.are_deadlocked() { DRAIN_US + 4 * IDLE_US } else { DRAIN_TIMEOUT_US };
+        if self.now < last + IDLE_US && self.now < calm_at + timeout {
+            self.schedule(self.now + IDLE_US, Event::Final(0));
             return;
         }
         if self.are_deadlocked() {
@@ -102,7 +104,7 @@ impl World {
                 continue;
             }
             if !state.online() {
-                self.fail("liveness", &format!("client {client} could not come back"));
+                self.fail("liveness", &format!("client {client} could not reconnect"));
                 return;
             }
             if !state.idle() {
@@ -119,8 +121,8 @@ impl World {
         if self.joint.is_some() {
             self.check_store_at_rest();
         }
-        self.recount();
-        self.judge_places();
+        self.check_usage_counters();
+        self.check_group_membership();
         let all =
             FilterSpec { filter: "#".to_owned(), qos: 1, no_local: false, rap: false, retain_handling: 0 };
         for client in 0..self.clients.len() {
@@ -128,9 +130,10 @@ impl World {
                 self.with_client(client, |client, ctx| client.subscribe(ctx, std::slice::from_ref(&all), 0));
             }
         }
-        self.add(self.now + LOOK, Event::Final(1));
+        self.schedule(self.now + FINAL_STEP_US, Event::Final(1));
     }
 
+    /// Collects the drop counts and retained messages for the oracles.
     fn rest(&mut self) -> Rest {
         self.collect_drops();
         let retained = self
@@ -139,7 +142,7 @@ impl World {
             .retained
             .iter()
             .filter(|((_, topic), _)| !topic.starts_with('$'))
-            .filter(|((tenant, _), _)| !self.is_strange(tenant.0 as u8))
+            .filter(|((tenant, _), _)| !self.has_raw_client(tenant.0 as u8))
             .map(|((tenant, topic), (_, message))| {
                 let uid = crate::facts::parse_payload(message.payload()).map(|(_, _, uid)| uid);
                 (tenant.0 as u8, topic.clone(), uid)
@@ -154,13 +157,14 @@ impl World {
         }
     }
 
-    fn say_goodbye(&mut self) {
+    /// Runs the oracles again, and ends the sessions that a DISCONNECT cannot end.
+    fn end_sessions(&mut self) {
         let rest = self.rest();
         self.judges.at_rest(&self.ledger, &rest);
         for client in 0..self.clients.len() {
             if self.clients[client].is_stranger() {
                 if self.is_served(self.clients[client].spec.tenant) {
-                    self.forget_stranger(client);
+                    self.end_raw_sessions(client);
                 }
                 continue;
             }
@@ -170,25 +174,26 @@ impl World {
                 self.connect(client, true, None);
             }
         }
-        self.add(self.now + LOOK / 2, Event::Final(2));
+        self.schedule(self.now + FINAL_STEP_US / 2, Event::Final(2));
     }
 
-    fn sweep(&mut self) {
+    /// Disconnects all clients permanently.
+    fn disconnect_all(&mut self) {
         for client in 0..self.clients.len() {
             self.clients[client].gone = true;
             self.disconnect(client, false, true);
         }
-        self.note(Fact::AllGone);
-        self.add(self.now + LOOK, Event::Final(3));
+        self.record(Fact::AllGone);
+        self.schedule(self.now + FINAL_STEP_US, Event::Final(3));
     }
 
-    /// Nothing may remain of anybody.
-    fn inspect(&mut self) {
+    /// Checks that neither the shards nor the store keep any client state.
+    fn check_nothing_remains(&mut self) {
         for shard in 0..self.shards() {
             self.settle(shard);
         }
-        self.judge_ledgers();
-        self.nothing_of_ended();
+        self.check_drop_statistics();
+        self.check_deleted_tenants_are_empty();
         if self.joint.is_some() {
             self.check_log_is_trimmed();
         }
@@ -202,7 +207,7 @@ impl World {
                 }
             }
             if shard.counters().canary != 0 {
-                self.fail("tenant canary", "a shard stopped a foreign delivery");
+                self.fail("tenant canary", "a shard blocked a delivery to another tenant");
                 return;
             }
         }
@@ -227,29 +232,29 @@ impl World {
         }
     }
 
-    /// Adds the counters of the present shards to what earlier lives of the node dropped.
+    /// Recomputes the totals from the running shards' counters and the drops of earlier lives.
     pub(super) fn collect_drops(&mut self) {
         let mut sum = self.drops_before;
-        let mut seen = Seen::default();
+        let mut counts = CoverageCounts::default();
         for shard in self.nodes.iter().flatten().flat_map(|n| &n.shards) {
             let counters = shard.counters();
             for (total, n) in sum.iter_mut().zip(counters.drops) {
                 *total += n;
             }
-            seen.spilled += counters.spilled;
-            seen.replayed += counters.replayed;
-            seen.refused += counters.refusals[Refused::OfflineFull as usize];
-            seen.parked += counters.scans_parked;
-            seen.moved += counters.moved;
-            seen.replaying += counters.takeovers_replaying;
+            counts.spilled += counters.spilled;
+            counts.replayed += counters.replayed;
+            counts.refused += counters.refusals[Refused::OfflineFull as usize];
+            counts.parked += counters.scans_parked;
+            counts.moved += counters.moved;
+            counts.replaying += counters.takeovers_replaying;
         }
         self.drops = sum;
-        self.seen = seen;
+        self.coverage_counts = counts;
     }
 
-    /// The node is about to die: what it dropped is kept.
-    pub(super) fn bank_drops(&mut self, node: usize) {
-        self.judge_ledgers();
+    /// Checks and saves the counters of a node that is about to crash.
+    pub(super) fn save_counters(&mut self, node: usize) {
+        self.check_drop_statistics();
         let mut gaps = std::mem::take(&mut self.gaps_before);
         self.add_gaps(node, &mut gaps);
         self.gaps_before = gaps;
@@ -259,33 +264,34 @@ impl World {
             }
         }
         self.collect_drops();
-        self.bank_marks();
+        self.save_coverage_counts();
     }
 
-    fn bank_marks(&mut self) {
-        let seen = std::mem::take(&mut self.seen);
-        self.marks.many("a message was spilled", seen.spilled);
-        self.marks.many("messages were replayed", seen.replayed);
-        self.marks.many("a publish was refused for a full session", seen.refused);
-        self.marks.many("a scan of retained messages was parked", seen.parked);
-        self.marks.many("a client was sent to another node", seen.moved);
-        self.marks.many("takeover during retained replay", seen.replaying);
+    fn save_coverage_counts(&mut self) {
+        let counts = std::mem::take(&mut self.coverage_counts);
+        self.marks.many("a message was spilled", counts.spilled);
+        self.marks.many("messages were replayed", counts.replayed);
+        self.marks.many("a publish was refused for a full session", counts.refused);
+        self.marks.many("a scan of retained messages was parked", counts.parked);
+        self.marks.many("a client was sent to another node", counts.moved);
+        self.marks.many("takeover during retained replay", counts.replaying);
     }
 
+    /// Records the coverage points that follow from counters and facts.
     pub(super) fn final_marks(&mut self) {
-        self.bank_marks();
+        self.save_coverage_counts();
         let drops = self.drops;
-        self.marks.many("offline limit bound", drops[Drop::OfflineLimit as usize]);
+        self.marks.many("the offline limit dropped a message", drops[Drop::OfflineLimit as usize]);
         self.marks.many("QoS 0 was dropped for a slow consumer", drops[Drop::SlowConsumerQos0 as usize]);
         self.marks.many("a message expired", drops[Drop::Expired as usize]);
         self.marks.many("a message was too large for its client", drops[Drop::TooLargeForClient as usize]);
         self.marks.many("the log was trimmed under a reader", drops[Drop::LogTrimmed as usize]);
-        self.marks.many("something was withheld for lack of rights", drops[Drop::NotAuthorized as usize]);
+        self.marks.many("an unauthorized message was dropped", drops[Drop::NotAuthorized as usize]);
         self.marks.many("a power cut lost what was not synced", self.store.lost);
-        self.marks.many("a crash met an open commit", self.store.cut_off);
-        self.marks.many("a commit met a conflict", self.store.conflicts);
+        self.marks.many("a crash interrupted a commit", self.store.interrupted);
+        self.marks.many("a commit had a write conflict", self.store.conflicts);
         self.marks.many("commit refused", self.store.harmed);
-        self.marks.many("a QoS 2 append stayed unknown", self.store.unknown_qos2);
+        self.marks.many("a QoS 2 append had an unknown outcome", self.store.unknown_qos2);
         let mut resumed = 0;
         let mut wills = 0;
         for (_, fact) in &self.facts {
@@ -298,6 +304,6 @@ impl World {
         self.marks.many("session resumed", resumed);
         self.marks.many("a will was delivered", wills);
         self.marks.many("session expired", self.ledger.expired);
-        self.marks.many("topic alias was used towards a client", self.ledger.aliased);
+        self.marks.many("a client received a topic alias", self.ledger.aliased);
     }
 }

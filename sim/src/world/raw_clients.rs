@@ -1,4 +1,4 @@
-//! Strangers in the world: connections that carry whatever bytes, and the clearing up behind them.
+//! Drives raw clients ("strangers"), which send arbitrary bytes, and removes the sessions that they leave behind.
 
 use super::World;
 use super::event::Event;
@@ -8,13 +8,13 @@ use mast_core::codec::{Connect, Disconnect, Packet, Props, Reason, Version};
 use mast_core::store::key::Space;
 
 impl World {
-    /// Whether a tenant is a stranger's: nobody knows what is kept there.
-    pub(super) fn is_strange(&self, tenant: u8) -> bool {
+    /// Whether a tenant has a raw client. The oracles cannot predict what such a tenant stores.
+    pub(super) fn has_raw_client(&self, tenant: u8) -> bool {
         self.clients.iter().any(|c| c.is_stranger() && c.spec.tenant == tenant)
     }
 
-    /// A stranger does what it is told; what only others can do it leaves.
-    pub(super) fn strange_op(&mut self, client: usize, op: &Op) {
+    /// Executes an operation for a raw client. Operations that need a model client are ignored.
+    pub(super) fn execute_raw_op(&mut self, client: usize, op: &Op) {
         match op {
             Op::Raw { bytes, anew } => {
                 let link = match self.clients[client].wire.as_ref().map(|w| w.link) {
@@ -25,18 +25,18 @@ impl World {
                         link
                     }
                 };
-                self.marks.hit("a stranger sent bytes");
+                self.marks.hit("a raw client sent bytes");
                 self.clients[client].observe_strange(bytes);
                 self.send(link, bytes);
             }
             Op::Cut | Op::Disconnect { .. } => {
                 if let Some(link) = self.clients[client].wire.as_ref().map(|w| w.link) {
-                    self.leave(client, link, End::Cut);
+                    self.close_client_end(client, link, End::Cut);
                 }
             }
             Op::StopReading { ms } => {
                 self.clients[client].deaf_until = self.now + ms * 1000;
-                self.add(self.now + ms * 1000, Event::Listen { client });
+                self.schedule(self.now + ms * 1000, Event::ResumeReading { client });
             }
             Op::Connect { .. }
             | Op::Reauthenticate
@@ -52,17 +52,17 @@ impl World {
         }
     }
 
-    /// All its connections end.
-    pub(super) fn strangers_hang_up(&mut self, client: usize) {
+    /// Closes all connections of a raw client.
+    pub(super) fn disconnect_raw_client(&mut self, client: usize) {
         for link in 0..self.links.len() {
             if self.links[link].client == client {
-                self.leave(client, link, End::Cut);
+                self.close_client_end(client, link, End::Cut);
             }
         }
     }
 
-    /// Takes over every session that the store has of it and ends it.
-    pub(super) fn forget_stranger(&mut self, client: usize) {
+    /// Ends every stored session in a raw client's tenant, by taking it over with Clean Start and disconnecting.
+    pub(super) fn end_raw_sessions(&mut self, client: usize) {
         let username = format!("t{}/{}", self.clients[client].spec.tenant, self.clients[client].spec.name);
         let tenant = format!("tenant{}", self.clients[client].spec.tenant);
         let ids: Vec<String> = self
@@ -86,12 +86,12 @@ impl World {
                 username: Some(&username),
                 password: Some(b"right"),
             });
-            let goodbye = Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, props: Props::EMPTY });
+            let disconnect = Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, props: Props::EMPTY });
             let mut bytes = Vec::new();
             let encoded =
-                connect.encode(Version::V5, &mut bytes).and(goodbye.encode(Version::V5, &mut bytes));
+                connect.encode(Version::V5, &mut bytes).and(disconnect.encode(Version::V5, &mut bytes));
             if let Err(error) = encoded {
-                self.fail("stranger", &format!("could not be taken over: {error:?}"));
+                self.fail("raw client", &format!("could not encode the takeover: {error:?}"));
             }
             let link = self.open(client);
             self.clients[client].begin_strange(link);

@@ -1,5 +1,5 @@
-//! What is retained when a client subscribes is owed to its session (QoS 1 and 2), whatever becomes of its
-//! connections and of the node meanwhile [MQTT-3.3.1-9].
+//! Checks that a QoS 1 or 2 subscription receives the messages that were retained when it was made, even if the client
+//! reconnects or the node restarts in between [MQTT-3.3.1-9].
 
 use super::{Oracle, Rest};
 use crate::facts::{Fact, Publication, Uid};
@@ -8,44 +8,45 @@ use crate::scenario::FilterSpec;
 use mast_core::topic::naive::naive_matches;
 use std::collections::BTreeMap;
 
-/// See the module.
+/// Tracks the retained messages that each subscription must receive.
 #[derive(Debug, Default)]
-pub struct RetainedOwed {
-    /// SUBSCRIBEs on their way: when they were sent, and their filters.
-    asked: BTreeMap<(usize, u16), (u64, Vec<FilterSpec>)>,
-    /// By client and filter: the session's incarnation, and what it is owed.
-    owed: BTreeMap<(usize, String), (u32, Vec<Uid>)>,
+pub struct RetainedReplay {
+    /// Unacknowledged SUBSCRIBEs by client and packet ID: when they were sent, and their filters.
+    pending: BTreeMap<(usize, u16), (u64, Vec<FilterSpec>)>,
+    /// By client and filter: the session's incarnation, and the messages that it must receive.
+    expected: BTreeMap<(usize, String), (u32, Vec<Uid>)>,
 }
 
-impl Oracle for RetainedOwed {
+impl Oracle for RetainedReplay {
     fn name(&self) -> &'static str {
-        "retained messages that are owed"
+        "retained replay"
     }
 
     fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
         match fact {
-            Fact::ConnectSent { client, .. } => self.asked.retain(|(of, _), _| of != client),
+            Fact::ConnectSent { client, .. } => self.pending.retain(|(of, _), _| of != client),
             Fact::SubscribeSent { client, packet_id, filters, .. } => {
                 for spec in filters {
-                    // One that wants none leaves the replay of the one before alone, unless it takes QoS 0 alone.
+                    // A SUBSCRIBE that requests no retained messages leaves the previous replay running, unless it lowers
+                    // the QoS to 0.
                     if spec.qos == 0 || spec.retain_handling == 0 {
-                        self.end(*client, &spec.filter);
+                        self.cancel_replay(*client, &spec.filter);
                     }
                 }
-                self.asked.insert((*client, *packet_id), (ledger.now, filters.clone()));
+                self.pending.insert((*client, *packet_id), (ledger.now, filters.clone()));
             }
             Fact::Subscribed { client, packet_id, codes } => {
-                let Some((at, filters)) = self.asked.remove(&(*client, *packet_id)) else { return Ok(()) };
+                let Some((at, filters)) = self.pending.remove(&(*client, *packet_id)) else { return Ok(()) };
                 for (spec, code) in filters.iter().zip(codes) {
                     let plain = !spec.filter.starts_with("$share/");
                     if plain && spec.retain_handling == 0 && (1..=2).contains(code) {
-                        self.begin(*client, spec, at, ledger);
+                        self.expect_replay(*client, spec, at, ledger);
                     }
                 }
             }
             Fact::UnsubscribeSent { client, filters, .. } => {
                 for filter in filters {
-                    self.end(*client, filter);
+                    self.cancel_replay(*client, filter);
                 }
             }
             _ => {}
@@ -57,13 +58,15 @@ impl Oracle for RetainedOwed {
         if ledger.store_harmed || ledger.crash_excuses && ledger.crashes > 0 {
             return Ok(());
         }
-        for ((client, filter), (incarnation, owed)) in &self.owed {
+        for ((client, filter), (incarnation, expected)) in &self.expected {
             let session = &ledger.sessions[*client];
             let known = session.incarnation == *incarnation && session.alive == Known::Yes && !session.blind;
             if !known || ledger.clients[*client].max_packet > 0 {
                 continue;
             }
-            for uid in owed.iter().filter(|uid| stands(&ledger.publications[**uid as usize], ledger)) {
+            for uid in
+                expected.iter().filter(|uid| is_still_retained(&ledger.publications[**uid as usize], ledger))
+            {
                 let received = session.received.get(uid).copied().unwrap_or_default();
                 if received.retained == 0 && received.plain == 0 {
                     return Err(format!(
@@ -76,19 +79,19 @@ impl Oracle for RetainedOwed {
     }
 }
 
-impl RetainedOwed {
-    /// Of what an earlier SUBSCRIBE began nothing is owed any more, whether it was answered or not.
-    fn end(&mut self, client: usize, filter: &str) {
-        self.owed.remove(&(client, filter.to_owned()));
-        let asked =
-            self.asked.iter_mut().filter(|((of, _), _)| *of == client).flat_map(|(_, (_, specs))| specs);
-        asked.filter(|spec| spec.filter == filter).for_each(|spec| spec.retain_handling = 2);
+impl RetainedReplay {
+    /// Stops expecting the retained messages of earlier SUBSCRIBEs with this filter, acknowledged or not.
+    fn cancel_replay(&mut self, client: usize, filter: &str) {
+        self.expected.remove(&(client, filter.to_owned()));
+        let pending =
+            self.pending.iter_mut().filter(|((of, _), _)| *of == client).flat_map(|(_, (_, specs))| specs);
+        pending.filter(|spec| spec.filter == filter).for_each(|spec| spec.retain_handling = 2);
     }
 
-    /// A SUBSCRIBE that was sent at `at` is in effect.
-    fn begin(&mut self, client: usize, spec: &FilterSpec, at: u64, ledger: &Ledger) {
+    /// Records the retained messages that a granted SUBSCRIBE, sent at `at`, must receive.
+    fn expect_replay(&mut self, client: usize, spec: &FilterSpec, at: u64, ledger: &Ledger) {
         let tenant = ledger.clients[client].tenant;
-        let owed: Vec<Uid> = ledger
+        let expected: Vec<Uid> = ledger
             .publications
             .iter()
             .filter(|p| p.retain && p.qos > 0 && !p.clear && !p.will && p.expiry_secs == 0)
@@ -99,12 +102,12 @@ impl RetainedOwed {
             .map(|p| p.uid)
             .collect();
         let incarnation = ledger.sessions[client].incarnation;
-        self.owed.insert((client, spec.filter.clone()), (incarnation, owed));
+        self.expected.insert((client, spec.filter.clone()), (incarnation, expected));
     }
 }
 
-/// Nothing can have taken its place on its topic since it was stored.
-fn stands(publication: &Publication, ledger: &Ledger) -> bool {
+/// Whether a retained message is certainly still its topic's current value, and no rule restricts that topic.
+fn is_still_retained(publication: &Publication, ledger: &Ledger) -> bool {
     let sent = publication.sent_at.unwrap_or(0);
     let before = |q: &Publication| q.sends == 1 && q.acked_at.is_some_and(|acked| acked < sent);
     publication.sends == 1

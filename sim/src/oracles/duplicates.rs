@@ -1,0 +1,79 @@
+//! Checks for duplicates: QoS 0 and 2 messages arrive at most once, and QoS 1 messages repeat only after a disruption.
+
+use super::{Oracle, Rest};
+use crate::facts::{Delivery, Fact};
+use crate::ledger::Ledger;
+
+/// Compares the number of copies of each message with the number that its subscriptions allow.
+#[derive(Debug, Default)]
+pub struct Duplicates;
+
+impl Oracle for Duplicates {
+    fn name(&self) -> &'static str {
+        "exactly once"
+    }
+
+    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+        let Fact::Delivered(delivery) = fact else { return Ok(()) };
+        check_delivery(delivery, ledger)
+    }
+
+    fn at_rest(&mut self, _: &Ledger, _: &Rest) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+fn check_delivery(delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
+    let Some(uid) = delivery.uid.filter(|_| !delivery.repeated) else { return Ok(()) };
+    let session = &ledger.sessions[delivery.client];
+    let Some(received) = session.received.get(&uid) else { return Ok(()) };
+    let publication = &ledger.publications[uid as usize];
+    let subscribes = session.subscribes_matching(&delivery.topic) as u32;
+    // Each shared subscription adds its own copy.
+    let copies = session.copies(&delivery.topic);
+    let retained_copies = if publication.retain { subscribes } else { 0 };
+    let total = received.plain + received.retained;
+    let violation = |what: &str| {
+        Err(format!("client {}: {what}: {received:?} of {publication:?} by {delivery:?}", delivery.client))
+    };
+    if session.blind || publication.doubtful {
+        return Ok(());
+    }
+    let sent = publication.sent_at.unwrap_or(0);
+    let crashed = ledger.crashed_at.iter().any(|at| *at >= sent);
+    // A stored QoS 0 message can be redelivered like a QoS 1 message: after a crash, or by another node.
+    let may_redeliver = ledger.keeps_qos0 && (crashed || ledger.clustered && session.changed_at >= sent);
+    // A stalled node may still lead a group that has a new leader. Both then deliver the messages that waited in its
+    // sockets.
+    let two_leaders = ledger.clustered && crashed && session.has_shared(&delivery.topic);
+    if publication.qos == 0 && !may_redeliver && !two_leaders && total > copies + retained_copies {
+        return violation("QoS 0 more than once");
+    }
+    // A group's cursor and its members' windows are written separately, so a crash may repeat a group delivery. And if the
+    // store refuses a node's heartbeats, the other nodes declare it dead and take over its groups.
+    let leader_may_change = ledger.clustered && ledger.is_near_harm(sent);
+    let group_may_repeat = (crashed || leader_may_change) && session.has_shared(&delivery.topic);
+    if publication.qos == 2
+        && delivery.qos == 2
+        && !group_may_repeat
+        && received.qos2 > copies + retained_copies
+    {
+        return violation("QoS 2 more than once");
+    }
+    // A subscription that has changed since may match a message that it did not match when the message was live.
+    let changed =
+        session.subs.values().any(|s| s.matches(&delivery.topic) && s.since.is_none_or(|at| at >= sent));
+    let undisturbed = publication.sends <= 1
+        && !changed
+        && !group_may_repeat
+        && ledger.crashed_at.iter().all(|at| *at < sent);
+    if undisturbed
+        && session.changed_at < sent
+        && copies <= 1
+        && total > copies + retained_copies
+        && !publication.will
+    {
+        return violation("twice without a cause");
+    }
+    Ok(())
+}
