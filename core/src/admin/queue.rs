@@ -4,7 +4,7 @@ use crate::ask::Answer;
 use crate::ask::inspect::Inspected;
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
-use crate::delivery::{offline, pages, reads};
+use crate::delivery::{offline, pages};
 use crate::ids::{OpId, SessionId};
 use crate::pending::ops::{AdminRead, Op};
 use crate::persistence::Persistence;
@@ -12,6 +12,7 @@ use crate::quota::Quotas;
 use crate::session::feed::Source;
 use crate::store::port::{CommitResult, LogEntry, ReadResult, Refusal};
 use crate::store::position::Position;
+use crate::store::reads;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 

@@ -115,3 +115,120 @@ impl Owed {
         !self.floor.covers(last.partition(), last) || self.inflight.range(first..=last).next().is_some()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::SubOptions;
+    use crate::ids::{SessionUid, ShardIx};
+    use crate::session::record::StoredInflight;
+    use crate::store::position::Partition;
+    use bytes::Bytes;
+
+    const UID: SessionUid = SessionUid(7);
+    /// The last message before the subscription.
+    const START: u64 = 10;
+
+    fn session(persistent: bool) -> Bytes {
+        let record = SessionRecord {
+            uid: UID,
+            epoch: 1,
+            owner: 0,
+            node: NodeId(1),
+            persistent,
+            expiry_secs: 60,
+            away_since: None,
+            moved: false,
+            principal: None,
+            claims: Default::default(),
+            will: None,
+            kind: 0,
+        };
+        record.encode()
+    }
+
+    fn filter(owner: SessionUid, qos: QoS) -> Bytes {
+        let options = SubOptions { qos, no_local: false, retain_as_published: false, retain_handling: 0 };
+        let start = Position::from_iter([seq(START)]);
+        FilterRecord { owner, options, id: 0, start, replay: 0, own_from: None, written: None }.encode()
+    }
+
+    const fn seq(in_stream: u64) -> Seq {
+        Seq::through(Partition(1), in_stream)
+    }
+
+    fn cursor(owner: SessionUid, base: u64, in_flight: u64) -> CursorRecord {
+        let entry = StoredInflight {
+            packet_id: 1,
+            pos: seq(in_flight).located(),
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            released: false,
+            apart: false,
+            sub_ids: Vec::new(),
+            name: None,
+        };
+        let base = Position::from_iter([seq(base)]);
+        CursorRecord { owner, base, inflight: [entry].into(), ..CursorRecord::default() }
+    }
+
+    /// Which of the messages 9 to 16 a persistent QoS 1 subscription is owed.
+    fn owed(cursor: Option<CursorRecord>, group: Option<&[u8]>) -> Vec<u64> {
+        let (session, filter) = (session(true), filter(UID, QoS::AtLeastOnce));
+        let cursor = cursor.map(|cursor| cursor.encode());
+        let stored = StoredSubscription {
+            client: "c",
+            session: &session,
+            filter: &filter,
+            cursor: cursor.as_deref(),
+            group,
+        };
+        let owed = stored.owed(&[]).expect("it has an offline queue");
+        (9..=16).filter(|n| owed.includes(seq(*n), seq(*n))).collect()
+    }
+
+    #[test]
+    fn a_subscription_is_owed_messages_after_its_cursor_and_those_in_flight() {
+        assert_eq!(owed(None, None), [11, 12, 13, 14, 15, 16]);
+        assert_eq!(owed(Some(cursor(UID, 14, 12)), None), [12, 15, 16]);
+    }
+
+    #[test]
+    fn the_cursor_of_an_earlier_session_is_ignored() {
+        assert_eq!(owed(Some(cursor(SessionUid(6), 14, 9)), None), [11, 12, 13, 14, 15, 16]);
+    }
+
+    #[test]
+    fn a_shared_subscription_follows_the_cursor_of_its_group() {
+        let group =
+            GroupRecord { leader: NodeId(1), shard: ShardIx(0), cursor: cursor(UID, 14, 11) }.encode();
+        assert_eq!(owed(Some(cursor(UID, 16, 13)), Some(&group)), [11, 13, 15, 16]);
+        assert_eq!(owed(Some(cursor(UID, 16, 9)), Some(&[])), [9, 11, 12, 13, 14, 15, 16]);
+    }
+
+    #[test]
+    fn clean_sessions_qos_0_and_stale_filters_are_owed_nothing() {
+        for (session, filter) in [
+            (session(false), filter(UID, QoS::AtLeastOnce)),
+            (session(true), filter(UID, QoS::AtMostOnce)),
+            (session(true), filter(SessionUid(6), QoS::AtLeastOnce)),
+        ] {
+            let stored = StoredSubscription {
+                client: "c",
+                session: &session,
+                filter: &filter,
+                cursor: None,
+                group: None,
+            };
+            assert_eq!(stored.owed(&[]), None);
+        }
+    }
+
+    #[test]
+    fn an_unreadable_record_is_owed_everything() {
+        let filter = filter(UID, QoS::AtLeastOnce);
+        let stored =
+            StoredSubscription { client: "c", session: &[0xff], filter: &filter, cursor: None, group: None };
+        assert!(stored.owed(&[]).is_some_and(|owed| owed.includes(seq(1), seq(1))));
+    }
+}

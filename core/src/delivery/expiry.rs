@@ -3,7 +3,6 @@
 
 use crate::context::Context;
 use crate::delivery::pages;
-use crate::delivery::reads::{self, Page};
 use crate::ids::{SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::Message;
@@ -13,6 +12,7 @@ use crate::session::Session;
 use crate::slab::Slab;
 use crate::store::port::ReadResult;
 use crate::store::position::{EMBEDDED, Position, Seq};
+use crate::store::reads::{self, Page};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use crate::time::Wall;

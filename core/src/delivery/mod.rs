@@ -6,5 +6,4 @@ pub(crate) mod offline;
 pub(crate) mod pages;
 pub(crate) mod permissions;
 pub(crate) mod qos;
-pub(crate) mod reads;
 pub(crate) mod sharing;

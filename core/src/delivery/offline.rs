@@ -8,7 +8,7 @@
 
 use crate::codec::SubOptions;
 use crate::context::Context;
-use crate::delivery::{pages, reads};
+use crate::delivery::pages;
 use crate::ids::{OpId, SessionId, SessionUid, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::Message;
@@ -21,6 +21,7 @@ use crate::settings::{Settings, WhenFull};
 use crate::store::partitioned::Measured;
 use crate::store::port::ReadResult;
 use crate::store::position::Seq;
+use crate::store::reads;
 use crate::tenant::mount::TenantTopic;
 use crate::tenant_state::{FullSession, Tenants};
 use alloc::boxed::Box;

@@ -2,7 +2,6 @@
 
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
-use crate::delivery::reads::{self, Page, Reader};
 use crate::delivery::{permissions, qos};
 use crate::ids::{OpId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
@@ -20,6 +19,7 @@ use crate::settings::WhenFull;
 use crate::store::partitioned::Measured;
 use crate::store::port::{Append, CommitResult, Durability, LogRead, ReadResult, Write};
 use crate::store::position::{EMBEDDED, Partition, Seq};
+use crate::store::reads::{self, Page, Reader};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use crate::topic;
@@ -84,7 +84,7 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
     }
     let retry_at = cx.clients.now.mono.after_millis(RETRY_MS);
     let Some(session) = cx.clients.live_session(id) else { return };
-    let ReadResult::Page(page) = result else {
+    let Some(page) = reads::page(result) else {
         // The session stays marked as reloading, so the retry starts the reload again.
         cx.set_timer(retry_at, Timer::Retry(id));
         return;

@@ -3,7 +3,6 @@
 
 use crate::clients::Clients;
 use crate::context::Context;
-use crate::delivery::reads::{self, Reader};
 use crate::group::{Group, Groups};
 use crate::ids::{OpId, SessionUid, TenantId};
 use crate::invariant::DebugExpect;
@@ -14,6 +13,7 @@ use crate::session::record::{CursorRecord, StoredInflight};
 use crate::store::key::Space;
 use crate::store::port::{Append, CommitResult, Durability, Expect, LogFilter, LogRead, ReadResult, Write};
 use crate::store::position::{EMBEDDED, Position, Seq};
+use crate::store::reads::{self, Reader};
 use crate::sys::Drop;
 use crate::sys::drops::Lost;
 use alloc::sync::Arc;

@@ -9,6 +9,7 @@ pub mod key;
 pub mod partitioned;
 pub mod port;
 pub mod position;
+pub(crate) mod reads;
 
 // Released path.
 pub use crate::session::record::rewritten;

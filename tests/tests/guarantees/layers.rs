@@ -116,3 +116,19 @@ fn only_the_shard_module_extends_the_shard() {
     assert!(extending.iter().all(|file| file.starts_with(root.join("shard"))), "{extending:?}");
     assert!(extending.len() <= 20, "put new state in a component: {extending:?}");
 }
+
+#[test]
+fn the_core_reads_the_log_through_one_interface() {
+    let root = Path::new(ROOT).join("core/src");
+    let messages = ["Read::Log", "Read::At", "Read::Bound", "Query::Log", "Query::At", "Query::Bound"];
+    let messages =
+        [&messages[..], &["ReadResult::Page", "ReadResult::Bound", "Response::Log", "Response::Bound"]]
+            .concat();
+    for file in sources(root.clone()) {
+        if !["store", "recording"].iter().any(|module| file.starts_with(root.join(module))) {
+            let code = code_of(&std::fs::read_to_string(&file).expect("a source file"));
+            let used = Vec::from_iter(messages.iter().filter(|message| code.contains(**message)));
+            assert!(used.is_empty(), "{} names {used:?}; use store::reads", file.display());
+        }
+    }
+}

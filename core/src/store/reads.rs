@@ -1,4 +1,5 @@
-//! Log reads and their results in one form for both kinds of store, with one partition or with several.
+//! The core's only interface for reading the log. It translates each read and its result to the messages of the store in use:
+//! [`Read`] for a single node's store, and [`Query`] for the partitioned store.
 
 use crate::store::partitioned::{Measured, Query, Response};
 use crate::store::port::LogFilter;
