@@ -69,11 +69,19 @@ impl World {
             0 => self.check_at_rest(),
             1 => self.end_sessions(),
             2 => self.disconnect_all(),
+            // Lease renewals and low-water reports never stop, so wait for a moment without one.
+            3..100 if self.joint.is_some() && self.has_operations() => {
+                self.schedule(self.now + 37_000, Event::Final(step + 1));
+            }
             _ => {
                 self.check_nothing_remains();
                 self.done = true;
             }
         }
+    }
+
+    fn has_operations(&self) -> bool {
+        self.nodes.iter().flatten().flat_map(|node| &node.shards).any(|shard| shard.census().operations > 0)
     }
 
     /// Whether two MQTT 3.1.1 clients with full sessions block each other. Each publishes to the other right after
