@@ -1,4 +1,5 @@
-//! Whatever happens to a shard, its recorded life can be played again from any moment on, and is the same.
+//! Tests that a shard's recording replays with identical results from any starting point, whatever faults the shard
+//! met.
 
 use mast_core::codec::cut;
 use mast_core::ids::TenantId;
@@ -6,32 +7,32 @@ use mast_core::recording::{End, Payloads, Played, Player};
 use mast_sim::scenario::generate::generate;
 use mast_sim::world::{Probe, run_probed};
 
-/// Seeds with one box and with three nodes.
-fn seeds(one: u64, three: u64) -> impl Iterator<Item = (u64, u16)> {
-    (0..one).map(|seed| (seed, 1)).chain((0..three).map(|seed| (seed, 3)))
+/// Pairs of seed and node count: `single_node` seeds with one node, then `cluster` seeds with three.
+fn seeds(single_node: u64, cluster: u64) -> impl Iterator<Item = (u64, u16)> {
+    (0..single_node).map(|seed| (seed, 1)).chain((0..cluster).map(|seed| (seed, 3)))
 }
 
-/// Plays all of a recording; returns its steps, and whether another follows it.
+/// Replays a whole recording. Returns its number of steps, and whether another recording follows it.
 fn play(name: &str, recording: &[u8]) -> (u64, bool) {
     let mut rest = recording;
-    let mut player = Player::new(&mut rest).unwrap_or_else(|| panic!("{name}: no beginning"));
+    let mut player = Player::new(&mut rest).unwrap_or_else(|| panic!("{name}: cannot read the header"));
     for present in player.present() {
         assert!(cut(present.received, u32::MAX).is_ok(), "{name}: {present:?} does not begin with a packet");
     }
-    let mut follows = false;
+    let mut has_next = false;
     while !rest.is_empty() {
         let mut last = String::new();
         let played = player.step(&mut rest, &mut |_, seen| last = format!("{seen:?}"));
-        let goes_on = matches!(played, Some(Played::Step | Played::End(End::Next)));
-        assert!(goes_on, "{name}, step {}, {played:?}: {last}", player.steps());
+        let is_valid = matches!(played, Some(Played::Step | Played::End(End::Next)));
+        assert!(is_valid, "{name}, step {}, {played:?}: {last}", player.steps());
         assert_eq!(player.difference(), None, "{name}, step {}: {last}", player.steps());
-        follows = played == Some(Played::End(End::Next));
+        has_next = played == Some(Played::End(End::Next));
     }
-    (player.steps(), follows)
+    (player.steps(), has_next)
 }
 
-/// No payload is in a recording but those that it is to have. Each begins with `M|`, its tenant's number, and `|`.
-fn assert_discreet(name: &str, recording: &[u8], payloads: Payloads) {
+/// Asserts that a recording contains only the payloads that `payloads` allows. A payload starts with `M|<tenant>|`.
+fn assert_no_unwanted_payloads(name: &str, recording: &[u8], payloads: Payloads) {
     for rest in recording.split(|byte| *byte == b'M').skip(1) {
         let [b'|', digit @ b'0'..=b'9', b'|', ..] = rest else { continue };
         let tenant = TenantId(u32::from(digit - b'0'));
@@ -40,50 +41,54 @@ fn assert_discreet(name: &str, recording: &[u8], payloads: Payloads) {
     }
 }
 
-/// Payloads as a seed has them recorded.
+/// The payloads to record for a seed.
 fn payloads(seed: u64) -> Payloads {
     [Payloads::All, Payloads::None, Payloads::Of(TenantId(0))][seed as usize % 3]
 }
 
 #[test]
-fn recorded_lives_of_all_shards_are_the_same_when_they_are_played_again() {
+fn recordings_of_all_shards_replay_identically() {
     for (seed, nodes) in seeds(30, 15) {
         let scenario = generate(seed, nodes, 3);
         let probe = Probe { record: Some(payloads(seed)), ..Probe::NONE };
-        let (report, lives) = run_probed(&scenario, probe);
+        let (report, shard_runs) = run_probed(&scenario, probe);
         let plain = run_probed(&scenario, Probe::NONE).0;
-        assert_eq!(report.hash, plain.hash, "seed {seed}: recording changes nothing");
-        assert!(lives.len() >= usize::from(nodes * scenario.topology.shards));
-        for (number, recording) in lives.iter().flatten().enumerate() {
+        assert_eq!(report.hash, plain.hash, "seed {seed}: recording must not change the run");
+        assert!(shard_runs.len() >= usize::from(nodes * scenario.topology.shards));
+        for (number, recording) in shard_runs.iter().flatten().enumerate() {
             let name = format!("seed {seed} of {nodes} nodes, recording {number}, {probe:?}");
             assert!(play(&name, recording).0 > 10, "{name}");
-            assert_discreet(&name, recording, payloads(seed));
+            assert_no_unwanted_payloads(&name, recording, payloads(seed));
         }
     }
 }
 
 #[test]
-fn recordings_that_begin_at_any_moment_are_played_one_by_one_and_one_after_the_other() {
+fn recording_segments_replay_both_separately_and_concatenated() {
     let (mut segments, mut steps) = (0, 0);
     for (seed, nodes) in seeds(12, 6) {
         let scenario = generate(seed, nodes, 3);
         let probe = Probe { record: Some(payloads(seed)), segment: 500, ..Probe::NONE };
-        let (report, lives) = run_probed(&scenario, probe);
-        assert_eq!(report.hash, run_probed(&scenario, Probe::NONE).0.hash, "seed {seed}: nobody notices");
-        for (life, recordings) in lives.iter().enumerate() {
-            let name = format!("seed {seed} of {nodes} nodes, life {life}, {probe:?}");
+        let (report, shard_runs) = run_probed(&scenario, probe);
+        assert_eq!(
+            report.hash,
+            run_probed(&scenario, Probe::NONE).0.hash,
+            "seed {seed}: segments must not change the run"
+        );
+        for (shard_run, recordings) in shard_runs.iter().enumerate() {
+            let name = format!("seed {seed} of {nodes} nodes, shard run {shard_run}, {probe:?}");
             let mut sum = 0;
             for (number, recording) in recordings.iter().enumerate() {
-                let (steps, follows) = play(&format!("{name}, recording {number}"), recording);
-                assert_eq!(follows, number + 1 < recordings.len(), "{name}, recording {number}");
+                let (steps, has_next) = play(&format!("{name}, recording {number}"), recording);
+                assert_eq!(has_next, number + 1 < recordings.len(), "{name}, recording {number}");
                 sum += steps;
-                assert_discreet(&name, recording, payloads(seed));
+                assert_no_unwanted_payloads(&name, recording, payloads(seed));
             }
             if !recordings.is_empty() {
                 assert_eq!(
                     play(&name, &recordings.concat()).0,
                     sum,
-                    "{name}: no step is missing between them"
+                    "{name}: no step may be missing between segments"
                 );
             }
             segments += recordings.len();
@@ -94,32 +99,32 @@ fn recordings_that_begin_at_any_moment_are_played_one_by_one_and_one_after_the_o
 }
 
 #[test]
-fn shards_that_are_written_down_and_read_back_all_the_time_live_the_same_life() {
+fn repeatedly_saving_and_restoring_shard_state_does_not_change_a_run() {
     for (seed, nodes) in seeds(12, 6) {
         let scenario = generate(seed, nodes, 3);
         let plain = run_probed(&scenario, Probe::NONE).0;
-        // Its recording knows nothing of it, and is the same life, too.
+        // The snapshots do not appear in the recording, which must still replay identically.
         let probe = Probe { reread: 20, record: Some(Payloads::None), segment: 0 };
-        let (report, lives) = run_probed(&scenario, probe);
+        let (report, shard_runs) = run_probed(&scenario, probe);
         assert!(report.failure.is_none(), "seed {seed} of {nodes} nodes: {:?}", report.failure);
         assert_eq!((report.hash, report.events), (plain.hash, plain.events), "seed {seed} of {nodes} nodes");
-        for recording in lives.iter().flatten() {
+        for recording in shard_runs.iter().flatten() {
             play(&format!("seed {seed} of {nodes} nodes"), recording);
         }
     }
 }
 
-/// A recording from the first moment on, and one that begins later.
+/// One recording from the start of a shard, and one that may start later.
 fn two_recordings() -> [Vec<u8>; 2] {
     [0, 2_000].map(|segment| {
         let probe = Probe { record: Some(Payloads::None), segment, ..Probe::NONE };
-        let (_, lives) = run_probed(&generate(3, 1, 2), probe);
-        lives.into_iter().flatten().max_by_key(Vec::len).expect("a recording")
+        let (_, shard_runs) = run_probed(&generate(3, 1, 2), probe);
+        shard_runs.into_iter().flatten().max_by_key(Vec::len).expect("a recording")
     })
 }
 
 #[test]
-fn any_part_of_a_recording_is_played_or_refused_and_nothing_panics() {
+fn a_truncated_recording_is_replayed_or_rejected_without_a_panic() {
     for recording in two_recordings() {
         for cut in (0..recording.len()).step_by(recording.len() / 50) {
             let mut rest = &recording[..cut];
@@ -131,16 +136,16 @@ fn any_part_of_a_recording_is_played_or_refused_and_nothing_panics() {
 }
 
 #[test]
-fn a_damaged_beginning_is_read_or_refused_and_nothing_panics() {
+fn a_corrupted_recording_header_is_read_or_rejected_without_a_panic() {
     for recording in two_recordings() {
         let mut rest = &recording[..];
         assert!(Player::new(&mut rest).is_some());
-        let beginning = recording.len() - rest.len();
-        for at in (0..beginning).step_by(beginning / 2_000 + 1) {
+        let header_len = recording.len() - rest.len();
+        for at in (0..header_len).step_by(header_len / 2_000 + 1) {
             for bit in [0x01, 0x10, 0x80] {
-                let mut damaged = recording[..beginning].to_vec();
+                let mut damaged = recording[..header_len].to_vec();
                 damaged[at] ^= bit;
-                // Whether it is refused depends on what the byte meant.
+                // Either result is valid, depending on which byte was changed.
                 drop(Player::new(&mut &damaged[..]));
             }
         }

@@ -1,5 +1,5 @@
-//! The broker's host: the engine of the shell as `mast` runs it, on a machine that is simulated. Each life of the process takes
-//! its configuration and its disk from the [`Ward`].
+//! The broker's host: runs the same engine as the `mast` binary on a simulated machine. Each start of the process takes
+//! its configuration and its disk from the [`BrokerHost`].
 
 use crate::platform::Simulated;
 use crate::stream::SimStream;
@@ -22,12 +22,12 @@ use std::sync::Arc;
 use tokio::sync::{Notify, mpsc};
 use turmoil::net::TcpListener;
 
-/// Where the broker listens.
+/// The broker's MQTT port.
 pub const PORT: u16 = 1883;
-/// Bytes of its disk.
-const DISK: u64 = 1 << 30;
+/// Size of the broker's disk.
+const DISK_BYTES: u64 = 1 << 30;
 
-/// What every broker here is set to, as environment.
+/// The settings of every broker in these tests, as environment variables.
 const SETTINGS: [(&str, &str); 8] = [
     ("MAST__NODE__DATA_DIR", "/no/such/directory"),
     ("MAST__NODE__SHARDS", "2"),
@@ -39,49 +39,49 @@ const SETTINGS: [(&str, &str); 8] = [
     ("MAST__LIMITS__MEMORY_BUDGET", "1TiB"),
 ];
 
-/// What a signal would tell the process.
+/// Stands in for the Unix signals that the process handles.
 pub enum Signal {
     Reload,
     Drain,
 }
 
-/// What outlives the process, and the way to it.
-pub struct Ward {
-    /// The text of its configuration file; [`SETTINGS`] stand over it.
+/// The state that survives restarts of the broker process, and the means to signal it.
+pub struct BrokerHost {
+    /// The text of the configuration file. [`SETTINGS`] override it.
     pub settings: RefCell<String>,
     pub disk: RefCell<FaultFiles>,
-    /// Of the present process.
+    /// The metrics of the current process.
     pub metrics: RefCell<Metrics>,
     signals: RefCell<VecDeque<Signal>>,
-    bell: Notify,
+    signal_ready: Notify,
     draw: RefCell<Draw>,
 }
 
-impl Ward {
-    pub fn new(settings: &str, draw: Draw) -> Ward {
-        Ward {
+impl BrokerHost {
+    pub fn new(settings: &str, draw: Draw) -> BrokerHost {
+        BrokerHost {
             settings: RefCell::new(settings.to_owned()),
-            disk: RefCell::new(FaultFiles::new(DISK)),
+            disk: RefCell::new(FaultFiles::new(DISK_BYTES)),
             metrics: RefCell::default(),
             signals: RefCell::default(),
-            bell: Notify::new(),
+            signal_ready: Notify::new(),
             draw: RefCell::new(draw),
         }
     }
 
     pub fn signal(&self, signal: Signal) {
         self.signals.borrow_mut().push_back(signal);
-        self.bell.notify_one();
+        self.signal_ready.notify_one();
     }
 
-    /// The process died with its machine: what was not synced may be gone.
+    /// Simulates a power failure: data that was not synced may be lost.
     pub fn cut_power(&self) {
         let mut draw = self.draw.borrow_mut();
-        let left = {
+        let surviving = {
             let disk = self.disk.borrow();
             disk.crash(disk.ops(), &mut |n| draw.below(n))
         };
-        self.disk.replace(left);
+        self.disk.replace(surviving);
     }
 
     fn config(&self) -> Result<Arc<Config>, String> {
@@ -92,7 +92,7 @@ impl Ward {
         read.map(|(config, _)| Arc::new(config)).map_err(|e| e.to_string())
     }
 
-    fn split(&self) -> Draw {
+    fn fork_draw(&self) -> Draw {
         Draw::new(self.draw.borrow_mut().bits(), 0)
     }
 
@@ -101,19 +101,19 @@ impl Ward {
             if let Some(signal) = self.signals.borrow_mut().pop_front() {
                 return signal;
             }
-            self.bell.notified().await;
+            self.signal_ready.notified().await;
         }
     }
 }
 
-/// One life of the process. It ends well only by a drain.
-pub async fn live(ward: Rc<Ward>) -> turmoil::Result {
-    let config = ward.config()?;
+/// Runs the broker process once. It returns `Ok` only after a drain.
+pub async fn run_process(broker: Rc<BrokerHost>) -> turmoil::Result {
+    let config = broker.config()?;
     let (accepted, sockets) = mpsc::channel(16);
-    tokio::task::spawn_local(accept(Rc::clone(&ward), accepted));
+    tokio::task::spawn_local(accept(Rc::clone(&broker), accepted));
     let settings = config.listeners[0].clone();
     let metrics = Metrics::default();
-    ward.metrics.replace(metrics.clone());
+    broker.metrics.replace(metrics.clone());
     let auth = AuthState::new(Checked::read(&config)?)?;
     let context = Context {
         config: Arc::clone(&config),
@@ -123,18 +123,18 @@ pub async fn live(ward: Rc<Ward>) -> turmoil::Result {
         health: Health::default(),
         admin: Door::default(),
     };
-    let machine = Simulated { disk: ward.disk.borrow().clone(), draw: RefCell::new(ward.split()) };
+    let machine = Simulated { disk: broker.disk.borrow().clone(), draw: RefCell::new(broker.fork_draw()) };
     let mut engine = AllInOne::start_on(context, &machine)?;
     engine.ready().await?;
     loop {
         let signal = tokio::select! {
-            signal = ward.next_signal() => signal,
+            signal = broker.next_signal() => signal,
             reason = engine.failed() => return Err(reason.into()),
         };
         match signal {
             Signal::Reload => {
-                let remarks = engine.reload(&ward.config()?);
-                assert!(remarks.is_empty(), "{remarks:?}");
+                let warnings = engine.reload(&broker.config()?);
+                assert!(warnings.is_empty(), "{warnings:?}");
             }
             Signal::Drain => {
                 tokio::time::timeout(config.node.drain_timeout, engine.drain()).await?;
@@ -144,16 +144,16 @@ pub async fn live(ward: Rc<Ward>) -> turmoil::Result {
     }
 }
 
-/// Accepts for as long as the engine takes connections.
-async fn accept(ward: Rc<Ward>, to: mpsc::Sender<(Box<dyn Stream>, SocketAddr)>) {
+/// Accepts connections and passes them to the engine until the engine stops taking them.
+async fn accept(broker: Rc<BrokerHost>, to: mpsc::Sender<(Box<dyn Stream>, SocketAddr)>) {
     let any = IpAddr::from(Ipv4Addr::UNSPECIFIED);
     let listener = TcpListener::bind((any, PORT)).await.expect("the port is free");
     loop {
         let (tcp, from) = tokio::select! {
-            accepted = listener.accept() => accepted.expect("the listener stands"),
+            accepted = listener.accept() => accepted.expect("accept must succeed"),
             () = to.closed() => return,
         };
-        let stream = Box::new(SimStream::new(tcp, ward.split()));
+        let stream = Box::new(SimStream::new(tcp, broker.fork_draw()));
         if to.send((stream, from)).await.is_err() {
             return;
         }

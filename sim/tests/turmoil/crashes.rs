@@ -1,30 +1,30 @@
-//! Machines that crash and come back.
+//! Tests of client and broker machines that crash and restart.
 
 use crate::each_seed;
 use crate::run::{Run, client, filter, publish};
-use crate::traffic::{burst, chatter, crowd, gather};
+use crate::traffic::{connect_and_subscribe_all, mixed_clients, publish_bursts, random_burst};
 use mast_sim::facts::Fact;
 
 #[test]
-fn a_client_whose_machine_crashed_goes_on_with_its_session() {
+fn a_client_resumes_its_session_after_its_machine_crashes() {
     each_seed(6, |seed| {
         let mut run = Run::new(seed, "", &[client("mortal", 3600), client("friend", 0)]);
         run.connect(0);
         run.connect(1);
-        run.pass(500);
+        run.advance(500);
         run.subscribe(0, &[filter("news", 2)]);
-        run.pass(500);
+        run.advance(500);
         for qos in [1, 2, 1] {
-            run.tell(0, publish("diary", 2, 5));
-            run.tell(1, publish("news", qos, 20));
-            let soon = run.draw.below(200);
-            run.pass(soon);
+            run.command(0, publish("diary", 2, 5));
+            run.command(1, publish("news", qos, 20));
+            let delay_ms = run.draw.below(200);
+            run.advance(delay_ms);
             let silent = run.draw.chance(50);
             run.crash_client(0, silent);
-            run.tell(1, publish("news", qos, 20));
-            run.pass(3_000);
+            run.command(1, publish("news", qos, 20));
+            run.advance(3_000);
             run.restart_client(0);
-            run.until("it is back", |book, _| book.clients[0].online());
+            run.wait_until("the client has reconnected", |book, _| book.clients[0].online());
         }
         run.settle();
         let resumed = run.count(|fact| matches!(fact, Fact::Connected { client: 0, present: true, .. }));
@@ -38,42 +38,46 @@ fn a_client_whose_machine_crashed_goes_on_with_its_session() {
 fn nothing_acknowledged_is_lost_when_the_broker_crashes() {
     each_seed(8, |seed| {
         const CLIENTS: usize = 8;
-        let mut run = Run::new(seed, "", &crowd(CLIENTS));
-        gather(&mut run);
+        let mut run = Run::new(seed, "", &mixed_clients(CLIENTS));
+        connect_and_subscribe_all(&mut run);
         for _ in 0..3 {
-            chatter(&mut run, 15);
+            publish_bursts(&mut run, 15);
             for _ in 0..4 {
-                let (who, op) = burst(&mut run.draw, CLIENTS);
-                run.tell(who, op);
+                let (publisher, op) = random_burst(&mut run.draw, CLIENTS);
+                run.command(publisher, op);
             }
-            // In the middle of it.
-            let soon = run.draw.below(60);
-            run.pass(soon);
+            // Crash while those messages are in flight.
+            let delay_ms = run.draw.below(60);
+            run.advance(delay_ms);
             let power = run.draw.chance(50);
             run.crash_broker(power);
-            let down = run.draw.below(3_000);
-            run.pass(down);
+            let down_ms = run.draw.below(3_000);
+            run.advance(down_ms);
             run.restart_broker();
-            run.until("all are back", |book, _| book.clients.iter().all(|client| client.online()));
+            run.wait_until("all clients have reconnected", |book, _| {
+                book.clients.iter().all(|client| client.online())
+            });
         }
         run.finish()
     });
 }
 
 #[test]
-fn a_broker_that_does_not_wait_for_the_disk_starts_after_any_crashes() {
+fn a_broker_without_synced_durability_restarts_after_crashes_and_power_failures() {
     each_seed(8, |seed| {
         let class = ["memory", "stored"][seed as usize % 2];
-        let mut run = Run::new(seed, &format!("[store]\ndurability = \"{class}\""), &crowd(4));
-        // A power cut may take what was acknowledged.
+        let mut run = Run::new(seed, &format!("[store]\ndurability = \"{class}\""), &mixed_clients(4));
+        // With these durability classes, a power failure may lose acknowledged messages.
         run.book.borrow_mut().ledger.crash_excuses = true;
-        gather(&mut run);
+        connect_and_subscribe_all(&mut run);
         for power in [false, true, false, true] {
-            chatter(&mut run, 5);
+            publish_bursts(&mut run, 5);
             run.crash_broker(power);
-            run.pass(100);
+            run.advance(100);
             run.restart_broker();
-            run.until("all are back", |book, _| book.clients.iter().all(|client| client.online()));
+            run.wait_until("all clients have reconnected", |book, _| {
+                book.clients.iter().all(|client| client.online())
+            });
         }
         run.finish()
     });

@@ -1,42 +1,43 @@
-//! The shell itself, from accept to drain, on a simulated network, clock and disk (docs/simulation.md, "Turmoil"). Each test is a
-//! scenario with several seeds; each seed is run twice, and both runs must be the same to the byte.
+//! Tests of the real shell, from accept to drain, on a simulated network, clock and disk (docs/simulation.md,
+//! "Turmoil"). Each test runs a scenario with several seeds. Each seed runs twice, and clients must receive identical
+//! bytes both times.
 
-mod book;
 mod broker;
-mod life;
+mod client_host;
 mod platform;
 mod run;
+mod shared;
 mod stream;
 
 mod crashes;
-mod doors;
-mod ending;
+mod drain_and_reload;
+mod handshakes;
 mod links;
 mod traffic;
 
 use run::Run;
 
-/// Names the one seed to run.
-const SEED: &str = "MAST_TURMOIL_SEED";
+/// Environment variable that selects a single seed.
+const SEED_VARIABLE: &str = "MAST_TURMOIL_SEED";
 
-/// Runs a scenario with its seeds, or with the one that is asked for.
+/// Runs a scenario with the seeds `0..seeds`, or only with the seed from the environment.
 fn each_seed(seeds: u64, scenario: fn(u64) -> Run) {
-    let wanted = std::env::var(SEED).ok().map(|text| text.parse().expect("a number"));
+    let wanted = std::env::var(SEED_VARIABLE).ok().map(|text| text.parse().expect("a number"));
     let seeds = wanted.map_or(0..seeds, |seed| seed..seed + 1);
     for seed in seeds {
-        let _told = Told(seed);
+        let _hint = ReproductionHint(seed);
         let first = scenario(seed).hash();
-        assert_eq!(first, scenario(seed).hash(), "the second run went another way");
+        assert_eq!(first, scenario(seed).hash(), "two runs with the same seed differ");
     }
 }
 
-/// Says how to repeat what fails.
-struct Told(u64);
+/// Prints how to reproduce a failure if it is dropped during a panic.
+struct ReproductionHint(u64);
 
-impl Drop for Told {
+impl Drop for ReproductionHint {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("repeat it with {SEED}={}", self.0);
+            eprintln!("reproduce with {SEED_VARIABLE}={}", self.0);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The machine of the simulated broker: no threads, the clock of the simulation, a disk in memory that loses in a crash what was
-//! not synced. The embedded store is the real one, and works when its task says so.
+//! The broker's simulated machine: no threads, the simulation's clock, and an in-memory disk that can lose unsynced
+//! data in a crash. The embedded store is the real one, driven by a task instead of its own threads.
 
 use mast::driver::Life;
 use mast::driver::clock::Clock;
@@ -16,12 +16,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// The wall clock when the simulation begins, ms.
-const EPOCH: u64 = 1_800_000_000_000;
-/// Longest time of a write with its sync, ms.
-const SYNC_MS: u64 = 12;
+/// The wall clock at the start of the simulation.
+const EPOCH_MS: u64 = 1_800_000_000_000;
+/// Maximum duration of a write and its sync.
+const MAX_SYNC_MS: u64 = 12;
 
-/// The machine in one life of the broker.
+/// The platform for one run of the broker process.
 pub struct Simulated {
     pub disk: FaultFiles,
     pub draw: RefCell<Draw>,
@@ -30,7 +30,7 @@ pub struct Simulated {
 impl Platform for Simulated {
     fn clock(&self) -> Clock {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default();
-        Clock::simulated(Wall(EPOCH + elapsed.as_millis() as u64))
+        Clock::simulated(Wall(EPOCH_MS + elapsed.as_millis() as u64))
     }
 
     fn entropy(&self) -> io::Result<u64> {
@@ -53,22 +53,22 @@ impl Platform for Simulated {
         let (store, restored) = InlineStore::open_with(options, files, tenants, sinks)?;
         let client = store.client();
         let store = Arc::new(Mutex::new(Some(store)));
-        let pace = Draw::new(self.draw.borrow_mut().bits(), 0);
-        tokio::task::spawn_local(work(Arc::clone(&store), pace));
-        Ok((Box::new(Worked { store, client }), restored))
+        let delays = Draw::new(self.draw.borrow_mut().bits(), 0);
+        tokio::task::spawn_local(drive_store(Arc::clone(&store), delays));
+        Ok((Box::new(StoreHandle { store, client }), restored))
     }
 }
 
-type Held = Arc<Mutex<Option<InlineStore>>>;
+type SharedStore = Arc<Mutex<Option<InlineStore>>>;
 
-fn lock(store: &Held) -> MutexGuard<'_, Option<InlineStore>> {
+fn lock(store: &SharedStore) -> MutexGuard<'_, Option<InlineStore>> {
     store.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Does the store's work, until it is shut down.
-async fn work(store: Held, mut pace: Draw) {
+/// Performs the store's pending work at random intervals, until the store is shut down.
+async fn drive_store(store: SharedStore, mut delays: Draw) {
     loop {
-        tokio::time::sleep(Duration::from_millis(1 + pace.delay(SYNC_MS))).await;
+        tokio::time::sleep(Duration::from_millis(1 + delays.delay(MAX_SYNC_MS))).await;
         let mut store = lock(&store);
         let Some(store) = store.as_mut() else { return };
         store.pump();
@@ -76,13 +76,13 @@ async fn work(store: Held, mut pace: Draw) {
     }
 }
 
-/// The store as the engine has it.
-struct Worked {
-    store: Held,
+/// The engine's handle to the store.
+struct StoreHandle {
+    store: SharedStore,
     client: StoreClient,
 }
 
-impl RunningStore for Worked {
+impl RunningStore for StoreHandle {
     fn client(&self) -> StoreClient {
         self.client.clone()
     }

@@ -1,8 +1,8 @@
-//! One run: a simulated network with a broker and its clients, driven from outside step by step.
+//! The test harness: a simulated network with a broker and its clients, which a test advances step by step.
 
-use crate::book::{Book, Order, Shared};
-use crate::broker::{self, Signal, Ward};
-use crate::life;
+use crate::broker::{self, BrokerHost, Signal};
+use crate::client_host;
+use crate::shared::{Book, Command, Shared};
 use mast_sim::draw::Draw;
 use mast_sim::facts::{End, Fact};
 use mast_sim::oracles::Rest;
@@ -12,15 +12,15 @@ use std::rc::Rc;
 use std::time::Duration;
 use turmoil::{Builder, Sim};
 
-/// Virtual time that everybody gets to come back and finish when the faults are over, ms.
-const PATIENCE_MS: u64 = 120_000;
-/// So long nothing must have happened to call it rest, ms.
-const REST_MS: u64 = 5_000;
+/// Maximum simulated time that a test waits for a condition.
+const WAIT_TIMEOUT_MS: u64 = 120_000;
+/// The system counts as idle after this long without a new fact.
+const IDLE_MS: u64 = 5_000;
 
-/// The reason of a DISCONNECT at the broker's end.
+/// The DISCONNECT reason code "Server shutting down".
 const SHUTTING_DOWN: u8 = 0x8B;
 
-/// Draws of a seed, by purpose.
+/// The independent random streams of a seed.
 #[derive(Clone, Copy)]
 enum Purpose {
     Links,
@@ -29,21 +29,21 @@ enum Purpose {
     Test,
 }
 
-/// See the module.
+/// One run of a scenario with one seed.
 pub struct Run {
     pub sim: Sim<'static>,
     pub book: Shared,
-    pub ward: Rc<Ward>,
-    /// For the scenario's own draws.
+    pub broker: Rc<BrokerHost>,
+    /// Random numbers for the test itself.
     pub draw: Draw,
 }
 
-/// The host of a client.
+/// The host name of a client.
 pub fn host(client: usize) -> String {
     format!("client-{client}")
 }
 
-/// A client of MQTT 5 with a session that lives for so long, seconds.
+/// An MQTT 5 client with the given Session Expiry Interval.
 pub fn client(name: &str, expiry_secs: u32) -> ClientSpec {
     ClientSpec {
         tenant: 0,
@@ -60,12 +60,12 @@ pub fn client(name: &str, expiry_secs: u32) -> ClientSpec {
     }
 }
 
-/// A filter without options.
+/// A filter with default options.
 pub fn filter(filter: &str, qos: u8) -> FilterSpec {
     FilterSpec { filter: filter.to_owned(), qos, no_local: false, rap: false, retain_handling: 0 }
 }
 
-/// Some messages to a topic.
+/// An operation that publishes `count` messages to a topic.
 pub fn publish(topic: &str, qos: u8, count: u32) -> Op {
     Op::Publish {
         topic: topic.to_owned(),
@@ -80,7 +80,7 @@ pub fn publish(topic: &str, qos: u8, count: u32) -> Op {
 }
 
 impl Run {
-    /// A broker with this configuration beside the usual one, and its clients, who do nothing yet.
+    /// Starts a broker with `settings` in addition to the common ones, and clients that are not connected yet.
     pub fn new(seed: u64, settings: &str, clients: &[ClientSpec]) -> Run {
         let draw = |purpose: Purpose| Draw::new(seed, purpose as u64);
         let mut links = draw(Purpose::Links);
@@ -91,25 +91,25 @@ impl Run {
             .enable_random_order()
             .simulation_duration(Duration::from_secs(86_400))
             .build();
-        let ward = Rc::new(Ward::new(settings, draw(Purpose::Broker)));
-        let warded = Rc::clone(&ward);
-        sim.host("broker", move || broker::live(Rc::clone(&warded)));
+        let broker = Rc::new(BrokerHost::new(settings, draw(Purpose::Broker)));
+        let shared_broker = Rc::clone(&broker);
+        sim.host("broker", move || broker::run_process(Rc::clone(&shared_broker)));
         let book = Rc::new(RefCell::new(Book::new(clients)));
-        let mut each = draw(Purpose::Clients);
+        let mut client_seeds = draw(Purpose::Clients);
         for index in 0..clients.len() {
-            let (book, draws) = (Rc::clone(&book), RefCell::new(Draw::new(each.bits(), 0)));
+            let (book, draws) = (Rc::clone(&book), RefCell::new(Draw::new(client_seeds.bits(), 0)));
             sim.host(host(index), move || {
-                life::live(Rc::clone(&book), index, Draw::new(draws.borrow_mut().bits(), 0))
+                client_host::run_client(Rc::clone(&book), index, Draw::new(draws.borrow_mut().bits(), 0))
             });
         }
-        let mut run = Run { sim, book, ward, draw: draw(Purpose::Test) };
-        // The broker starts.
-        run.pass(100);
+        let mut run = Run { sim, book, broker, draw: draw(Purpose::Test) };
+        // Give the broker time to start.
+        run.advance(100);
         run
     }
 
-    /// Lets so many ms pass.
-    pub fn pass(&mut self, ms: u64) {
+    /// Advances the simulation by `ms` milliseconds, and panics if a host or an oracle fails.
+    pub fn advance(&mut self, ms: u64) {
         for _ in 0..ms {
             if let Err(error) = self.sim.step() {
                 panic!("{error}\n{}", self.book.borrow().tail());
@@ -120,38 +120,42 @@ impl Run {
         }
     }
 
-    /// Now, µs.
+    /// The simulated time, µs.
     pub fn now(&self) -> u64 {
         self.sim.elapsed().as_micros() as u64
     }
 
-    /// Tells a client what to do.
-    pub fn tell(&self, client: usize, op: Op) {
-        self.book.borrow_mut().tell(client, Order::Do(op));
+    /// Queues an operation for a client.
+    pub fn command(&self, client: usize, op: Op) {
+        self.book.borrow_mut().command(client, Command::Do(op));
     }
 
-    /// Connects a client, clean only if it keeps no session.
+    /// Connects a client, with Clean Start only if its session is not persistent.
     pub fn connect(&self, client: usize) {
         let clean = self.book.borrow().clients[client].spec.expiry_secs == 0;
-        self.tell(client, Op::Connect { clean, will: None });
+        self.command(client, Op::Connect { clean, will: None });
     }
 
-    /// Subscribes a client.
+    /// Makes a client subscribe.
     pub fn subscribe(&self, client: usize, filters: &[FilterSpec]) {
-        self.tell(client, Op::Subscribe { filters: filters.to_vec(), id: 0 });
+        self.command(client, Op::Subscribe { filters: filters.to_vec(), id: 0 });
     }
 
-    /// Lets time pass until something holds.
-    pub fn until(&mut self, what: &str, holds: impl Fn(&Book, u64) -> bool) {
+    /// Advances the simulation until `holds` is true. `what` describes the condition in the timeout message.
+    pub fn wait_until(&mut self, what: &str, holds: impl Fn(&Book, u64) -> bool) {
         let from = self.now();
         while !holds(&self.book.borrow(), self.now()) {
-            assert!(self.now() < from + PATIENCE_MS * 1000, "never: {what}\n{}", self.book.borrow().tail());
-            self.pass(10);
+            assert!(
+                self.now() < from + WAIT_TIMEOUT_MS * 1000,
+                "timed out waiting until {what}\n{}",
+                self.book.borrow().tail()
+            );
+            self.advance(10);
         }
     }
 
-    /// The machine of a client goes down, with or without its network, and comes back later. What the client keeps on its
-    /// disk stays.
+    /// Crashes a client's machine. With `silent`, its link fails first, so the broker does not notice. The client's
+    /// session state survives.
     pub fn crash_client(&mut self, client: usize, silent: bool) {
         if silent {
             self.sim.partition(host(client), "broker");
@@ -162,30 +166,31 @@ impl Run {
         self.sim.crash(host(client));
     }
 
-    /// And up again.
+    /// Repairs a client's link and restarts its machine.
     pub fn restart_client(&mut self, client: usize) {
         self.sim.repair(host(client), "broker");
         self.sim.bounce(host(client));
     }
 
-    /// The broker dies; with its machine, if the power fails.
+    /// Crashes the broker process. With `power`, the machine also loses power.
     pub fn crash_broker(&mut self, power: bool) {
         let at = self.now();
         self.book.borrow_mut().note(at, Fact::Crashed { power });
         self.sim.crash("broker");
         if power {
-            self.ward.cut_power();
+            self.broker.cut_power();
         }
     }
 
-    /// The broker starts again.
+    /// Restarts the broker.
     pub fn restart_broker(&mut self) {
         self.sim.bounce("broker");
         let at = self.now();
         self.book.borrow_mut().note(at, Fact::Restarted);
     }
 
-    /// Faults are over: everybody comes back and finishes what it has begun, and every promise must have been kept.
+    /// Ends all faults, waits until every client has reconnected and finished its work, and runs the oracles' final
+    /// checks.
     pub fn settle(&mut self) {
         let (at, clients) = (self.now(), self.book.borrow().clients.len());
         {
@@ -194,13 +199,13 @@ impl Run {
             for index in 0..clients {
                 let client = &mut book.clients[index];
                 (client.deaf_until, client.mute_until, client.spec.reconnect_ms) = (0, 0, 300);
-                book.tell(index, Order::Return);
+                book.command(index, Command::Reconnect);
             }
         }
-        self.until("everybody is back and idle, and nothing moves", |book, now| {
+        self.wait_until("all clients are connected and idle", |book, now| {
             let last = book.facts.last().map_or(0, |(at, _)| *at);
             let idle = book.clients.iter().all(|client| client.online() && client.idle());
-            idle && now > last + REST_MS * 1000
+            idle && now > last + IDLE_MS * 1000
         });
         let mut book = self.book.borrow_mut();
         book.at_rest(&Rest::default());
@@ -209,48 +214,50 @@ impl Run {
         }
     }
 
-    /// The broker says goodbye and ends.
+    /// Drains the broker and waits for its process to exit.
     pub fn drain(&mut self) {
-        self.ward.signal(Signal::Drain);
+        self.broker.signal(Signal::Drain);
         let from = self.now();
         while self.sim.is_host_running("broker") {
-            assert!(self.now() < from + PATIENCE_MS * 1000, "the broker does not end");
-            self.pass(10);
+            assert!(self.now() < from + WAIT_TIMEOUT_MS * 1000, "the broker did not exit after the drain");
+            self.advance(10);
         }
     }
 
-    /// A counter or gauge of the broker, over all its labels.
+    /// The value of a broker counter or gauge, summed over all its labels.
     pub fn metric(&self, name: &str) -> u64 {
-        let text = self.ward.metrics.borrow().render();
-        let of_name = |line: &&str| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' ']));
+        let text = self.broker.metrics.borrow().render();
+        let has_name = |line: &&str| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' ']));
         let value = |line: &str| line.rsplit(' ').next().and_then(|value| value.parse().ok());
-        let values: Vec<u64> = text.lines().filter(of_name).filter_map(value).collect();
-        assert!(!values.is_empty(), "there is no {name}:\n{text}");
+        let values: Vec<u64> = text.lines().filter(has_name).filter_map(value).collect();
+        assert!(!values.is_empty(), "metric {name} not found:\n{text}");
         values.iter().sum()
     }
 
-    /// How many facts there are of a kind.
-    pub fn count(&self, of_kind: impl Fn(&Fact) -> bool) -> usize {
-        self.book.borrow().facts.iter().filter(|(_, fact)| of_kind(fact)).count()
+    /// Counts the facts that match a predicate.
+    pub fn count(&self, predicate: impl Fn(&Fact) -> bool) -> usize {
+        self.book.borrow().facts.iter().filter(|(_, fact)| predicate(fact)).count()
     }
 
-    /// The end of every scenario: all settles, the broker says goodbye to everybody, and nothing of them is left.
+    /// Ends a scenario: settles, drains the broker, and checks that every MQTT 5 client got DISCONNECT and no
+    /// connection remains.
     pub fn finish(mut self) -> Run {
         self.settle();
         let clients = self.book.borrow().clients.len();
-        let goodbyes = |fact: &Fact| matches!(fact, Fact::Goodbye { reason: SHUTTING_DOWN, .. });
-        let before = self.count(goodbyes);
+        let is_shutdown_disconnect =
+            |fact: &Fact| matches!(fact, Fact::Goodbye { reason: SHUTTING_DOWN, .. });
+        let before = self.count(is_shutdown_disconnect);
         self.drain();
-        self.pass(1_000);
+        self.advance(1_000);
         let v5 = self.book.borrow().clients.iter().filter(|client| client.spec.v5).count();
-        assert_eq!(self.count(goodbyes) - before, v5, "of {clients} clients");
+        assert_eq!(self.count(is_shutdown_disconnect) - before, v5, "of {clients} clients");
         assert_eq!(self.metric("mast_connections_open"), 0);
         assert_eq!(self.metric("mast_handshakes_open"), 0);
         assert_eq!(self.metric("mast_tenant_canary_total"), 0);
         self
     }
 
-    /// Of all that clients received.
+    /// The hash of everything that clients received.
     pub fn hash(&self) -> u64 {
         self.book.borrow().hash.value()
     }

@@ -1,4 +1,5 @@
-//! Streams of the simulated network, for both ends. What is read and written at once is drawn: packets are split anywhere.
+//! A TCP stream on the simulated network, used by both the broker and the clients. Reads and writes are randomly
+//! shortened, so packets are split at arbitrary points.
 
 use mast::driver::socket::{Got, Stream};
 use mast_sim::draw::Draw;
@@ -9,12 +10,12 @@ use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::TcpStream;
 
-/// One call in so many, in percent, takes only a few bytes.
-const SPLITS: u64 = 25;
-/// That few.
-const FEW: u64 = 24;
+/// Percentage of reads and writes that transfer only a few bytes.
+const SHORT_IO_PERCENT: u64 = 25;
+/// Maximum bytes in such a short read or write.
+const SHORT_IO_MAX_BYTES: u64 = 24;
 
-/// See the module.
+/// A turmoil TCP stream that implements the shell's [`Stream`] trait.
 #[derive(Debug)]
 pub struct SimStream(Mutex<Inner>);
 
@@ -25,7 +26,7 @@ struct Inner {
 }
 
 impl SimStream {
-    /// A connection that stands.
+    /// Wraps an established connection.
     pub fn new(tcp: TcpStream, draw: Draw) -> SimStream {
         SimStream(Mutex::new(Inner { tcp, draw }))
     }
@@ -36,9 +37,13 @@ impl SimStream {
 }
 
 impl Inner {
-    /// How many of `n` bytes go through in this call.
-    fn part(&mut self, n: usize) -> usize {
-        if self.draw.chance(SPLITS) { n.min(self.draw.range(1, FEW) as usize) } else { n }
+    /// How many of `n` bytes this call transfers.
+    fn transfer_len(&mut self, n: usize) -> usize {
+        if self.draw.chance(SHORT_IO_PERCENT) {
+            n.min(self.draw.range(1, SHORT_IO_MAX_BYTES) as usize)
+        } else {
+            n
+        }
     }
 }
 
@@ -53,11 +58,11 @@ impl Stream for SimStream {
         pin!(inner.tcp.writable()).poll(cx)
     }
 
-    fn read(&self, room: &mut [u8]) -> io::Result<Got> {
+    fn read(&self, buffer: &mut [u8]) -> io::Result<Got> {
         let mut inner = self.inner();
-        let part = inner.part(room.len());
-        let mut buf = ReadBuf::new(&mut room[..part]);
-        // Whoever wants to be woken asks whether it is readable.
+        let len = inner.transfer_len(buffer.len());
+        let mut buf = ReadBuf::new(&mut buffer[..len]);
+        // No waker is needed: a caller that wants to be woken uses `poll_readable`.
         match Pin::new(&mut inner.tcp).poll_read(&mut Context::from_waker(Waker::noop()), &mut buf) {
             Poll::Pending => Ok(Got::Nothing),
             Poll::Ready(Err(error)) => Err(error),
@@ -69,8 +74,8 @@ impl Stream for SimStream {
     fn write(&self, chunks: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut inner = self.inner();
         let bytes: Vec<u8> = chunks.iter().flat_map(|chunk| chunk.iter().copied()).collect();
-        let part = inner.part(bytes.len());
-        inner.tcp.try_write(&bytes[..part])
+        let len = inner.transfer_len(bytes.len());
+        inner.tcp.try_write(&bytes[..len])
     }
 
     fn is_dead(&self) -> bool {
