@@ -1,5 +1,5 @@
-//! The book of a run whose connections are not those of [`crate::world`]: the model clients, the facts about them, the
-//! ledger and the judges. Whoever runs the clients brings the bytes and says what time it is.
+//! The state of a run that does not use the connections of [`crate::world`], such as a turmoil or chaos test: the model
+//! clients, the recorded facts, the delivery tracker and the oracles. The caller moves the bytes and supplies the time.
 
 use crate::client::{Client, Ctx};
 use crate::facts::{End, Fact, Uid};
@@ -9,27 +9,27 @@ use crate::scenario::{ClientSpec, Role};
 use mast_core::sys::DROPS;
 use std::collections::BTreeMap;
 
-/// Facts that a failure shows.
-const TAIL: usize = 60;
+/// Number of recent facts that a failure report shows.
+const TAIL_FACTS: usize = 60;
 
-/// See the module.
-#[expect(missing_debug_implementations, reason = "its judges have none, and its tail is what one reads")]
+/// Runs model clients, records their facts and checks each fact against the oracles.
+#[expect(missing_debug_implementations, reason = "the oracles do not implement Debug; use `tail`")]
 pub struct Book {
-    /// By number.
+    /// The model clients, by index.
     pub clients: Vec<Client>,
-    /// What happened so far, with times in µs.
+    /// All facts so far, with their times in µs.
     pub facts: Vec<(u64, Fact)>,
-    /// What follows from it.
+    /// The delivery tracker, which derives the expected broker state from the facts.
     pub ledger: Ledger,
-    /// They judge each fact as it comes.
+    /// The oracles, which check each fact as it is recorded.
     pub judges: Judges,
-    /// The first rule of the wire that the broker broke.
-    broken: Option<String>,
-    links: usize,
+    /// The first protocol violation by the broker that a client detected.
+    wire_violation: Option<String>,
+    next_link: usize,
 }
 
 impl Book {
-    /// Of clients that have never connected.
+    /// Creates the state for clients that have never connected.
     #[must_use]
     pub fn new(specs: &[ClientSpec]) -> Book {
         let client = |(index, spec): (usize, &ClientSpec)| Client::new(index, spec.clone(), true);
@@ -38,18 +38,19 @@ impl Book {
             facts: Vec::new(),
             ledger: Ledger::new(specs),
             judges: Judges::default(),
-            broken: None,
-            links: 0,
+            wire_violation: None,
+            next_link: 0,
         }
     }
 
-    /// Numbers a new connection.
+    /// Allocates the number of a new connection.
     pub fn new_link(&mut self) -> usize {
-        self.links += 1;
-        self.links - 1
+        self.next_link += 1;
+        self.next_link - 1
     }
 
-    /// Runs a client's code at a time in µs. Gives the bytes that it wants to send, and whether it closes.
+    /// Calls `f` on a client at time `at` (µs). Returns the bytes to send, and whether the client closes its
+    /// connection.
     pub fn with_client(
         &mut self,
         index: usize,
@@ -68,12 +69,12 @@ impl Book {
         f(&mut self.clients[index], &mut ctx);
         let Ctx { out, broken, close, .. } = ctx;
         if let Some(rule) = broken {
-            self.broken.get_or_insert(format!("client {index}: {rule}"));
+            self.wire_violation.get_or_insert(format!("client {index}: {rule}"));
         }
         (out, close)
     }
 
-    /// Notes what no client's code does: what befell a host.
+    /// Records a fact that does not come from a client's code, such as a crash of a host.
     pub fn note(&mut self, at: u64, fact: Fact) {
         self.ledger.now = at;
         self.ledger.take(&fact);
@@ -81,7 +82,7 @@ impl Book {
         self.facts.push((at, fact));
     }
 
-    /// A client's connection is over.
+    /// Records the end of a client's connection, if it has one.
     pub fn ended(&mut self, index: usize, at: u64, end: End) {
         let client = &mut self.clients[index];
         let Some(wire) = &client.wire else { return };
@@ -90,22 +91,23 @@ impl Book {
         self.note(at, Fact::Ended { client: index, link, end, was_online });
     }
 
-    /// Faults are over, everybody is there, and nothing moves.
+    /// Runs the final checks. Call it once faults have stopped, all clients are connected and there is no traffic.
     pub fn at_rest(&mut self, rest: &Rest) {
         self.judges.at_rest(&self.ledger, rest);
     }
 
-    /// What clients alone can tell of a broker at rest: what is retained is what observers that asked for everything got.
-    /// `drops` is what it says that it dropped, by reason.
+    /// Builds the broker's final state from what clients observed. The retained messages are those that observers
+    /// received after the first of them subscribed to `#`. `drops` is the broker's count of dropped messages, by
+    /// reason.
     #[must_use]
     pub fn rest_as_seen(&self, drops: &BTreeMap<String, u64>) -> Rest {
         let is_observer = |client: usize| self.ledger.clients[client].role == Role::Observer;
-        let asks_all = |fact: &Fact| {
+        let subscribes_to_all = |fact: &Fact| {
             matches!(fact, Fact::SubscribeSent { client, filters, .. }
                 if is_observer(*client) && filters.iter().any(|f| f.filter == "#"))
         };
-        let looked = self.facts.iter().skip_while(|(_, fact)| !asks_all(fact));
-        let retained: BTreeMap<(u8, String), Option<Uid>> = looked
+        let after_subscribe = self.facts.iter().skip_while(|(_, fact)| !subscribes_to_all(fact));
+        let retained: BTreeMap<(u8, String), Option<Uid>> = after_subscribe
             .filter_map(|(_, fact)| match fact {
                 Fact::Delivered(d) if d.retain && is_observer(d.client) => {
                     Some(((self.ledger.clients[d.client].tenant, d.topic.clone()), d.uid))
@@ -118,23 +120,24 @@ impl Book {
         Rest { drops, retained, ..Rest::default() }
     }
 
-    /// The first promise that was broken, and how.
+    /// The first violation: the name of the oracle and its message.
     #[must_use]
     pub fn breach(&self) -> Option<(&'static str, &str)> {
-        let judged = self.judges.failure.as_ref().map(|(oracle, how)| (*oracle, how.as_str()));
-        self.broken.as_deref().map(|rule| ("wire", rule)).or(judged)
+        let oracle_failure =
+            self.judges.failure.as_ref().map(|(oracle, message)| (*oracle, message.as_str()));
+        self.wire_violation.as_deref().map(|rule| ("wire", rule)).or(oracle_failure)
     }
 
-    /// The same with what came before it.
+    /// The first violation as text, followed by the most recent facts.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
-        self.breach().map(|(promise, how)| format!("{promise}: {how}\n{}", self.tail()))
+        self.breach().map(|(oracle_name, message)| format!("{oracle_name}: {message}\n{}", self.tail()))
     }
 
-    /// The last facts.
+    /// The most recent facts, one per line.
     #[must_use]
     pub fn tail(&self) -> String {
-        let facts = self.facts[self.facts.len().saturating_sub(TAIL)..].iter();
+        let facts = self.facts[self.facts.len().saturating_sub(TAIL_FACTS)..].iter();
         facts.map(|(at, fact)| format!("{:>10} ms {fact:?}\n", at / 1000)).collect()
     }
 }

@@ -1,12 +1,12 @@
-//! Draws: numbers that follow from a seed and from nothing else.
+//! Deterministic random numbers that depend only on a seed.
 
 use mast_core::rng::Rng;
 
-/// What a scenario's seed is drawn for. Each purpose has a stream of its own, so that something new, with a number that nobody has,
-/// leaves all seeds as they were: one more draw from an old stream would change every one.
+/// The independent random streams of a scenario's seed, one per purpose. Give a new feature a new stream with an unused
+/// number: an extra draw from an existing stream would change the run of every seed.
 #[derive(Clone, Copy, Debug)]
 #[repr(u64)]
-#[expect(missing_docs, reason = "named as what is drawn")]
+#[expect(missing_docs, reason = "each is named after its purpose")]
 pub enum Stream {
     World = 1,
     Ties = 2,
@@ -14,69 +14,69 @@ pub enum Stream {
     Probes = 5,
     Garbage = 9,
     Scenario = 77,
-    Later = 78,
+    Extras = 78,
     RefuseNew = 79,
     Replays = 80,
     OrderedRules = 81,
     KeepQos0 = 83,
     Foreign = 84,
-    Moments = 85,
+    CrashMoments = 85,
     CrashUnderLoad = 86,
     Limits = 90,
-    Guests = 91,
+    TenantDeletion = 91,
     SendAway = 92,
-    ReceiveStill = 93,
-    StandStill = 94,
+    StallAfterReceive = 93,
+    Stall = 94,
     Busy = 95,
     Joint = 96,
     Quiet = 100,
     QuietKeepQos0 = 101,
 }
 
-/// A stream of draws for one purpose.
+/// A stream of random numbers for one purpose.
 #[derive(Clone, Debug)]
 pub struct Draw(Rng);
 
 impl Draw {
-    /// The stream `purpose` of a seed.
+    /// The stream with the number `purpose` for a seed.
     #[must_use]
     pub fn new(seed: u64, purpose: u64) -> Draw {
         let mut mixed = Rng::new(seed ^ purpose.wrapping_mul(0xD6E8_FEB8_6659_FD93));
         Draw(Rng::new(mixed.next_u64()))
     }
 
-    /// The stream of a scenario's seed for `what`.
+    /// The named stream `what` for a scenario's seed.
     #[must_use]
     pub fn of(seed: u64, what: Stream) -> Draw {
         Draw::new(seed, what as u64)
     }
 
-    /// 64 bits.
+    /// Returns 64 random bits.
     pub fn bits(&mut self) -> u64 {
         self.0.next_u64()
     }
 
-    /// Below `bound`; 0 if that is 0.
+    /// Returns a number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.0.below(bound)
     }
 
-    /// From `low` to `high`, both possible.
+    /// Returns a number from `low` to `high`, inclusive.
     pub fn range(&mut self, low: u64, high: u64) -> u64 {
         low + self.0.below(high - low + 1)
     }
 
-    /// True in `percent` of 100.
+    /// Returns true with a probability of `percent` percent.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.0.below(100) < percent
     }
 
-    /// One of `items`, which is not empty.
+    /// Returns one of `items`, which must not be empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len() as u64) as usize]
     }
 
-    /// A delay up to `max`: usually short, sometimes long.
+    /// Returns a delay of at most `max`: usually short, sometimes long.
     pub fn delay(&mut self, max: u64) -> u64 {
         match self.below(8) {
             0 => 0,
@@ -85,7 +85,7 @@ impl Draw {
         }
     }
 
-    /// The generator itself, for what takes one.
+    /// The underlying generator, for functions that take an [`Rng`].
     pub fn rng(&mut self) -> &mut Rng {
         &mut self.0
     }

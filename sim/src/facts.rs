@@ -1,10 +1,10 @@
-//! Facts: what clients did and saw, and what befell the node. Oracles judge by them alone; the tail of a
-//! failed run is a list of them.
+//! Facts: the events that clients cause or observe, and the faults of the node. They are the oracles' only input. The
+//! report of a failed run lists the most recent ones.
 
 use crate::scenario::FilterSpec;
 use serde::{Deserialize, Serialize};
 
-/// Number of a publication; unique in a run, and part of its payload.
+/// Identifies a publication. It is unique within a run and is part of the payload.
 pub type Uid = u32;
 
 /// How a connection ended, as its client saw it.
@@ -14,41 +14,41 @@ pub enum End {
     Clean,
     /// DISCONNECT 0x04.
     WithWill,
-    /// The client closed without a word, or sent garbage.
+    /// The client closed the socket without DISCONNECT, or sent malformed bytes.
     Cut,
-    /// The client vanished; the server knows nothing.
+    /// The client disappeared without closing the socket, so the server has not noticed.
     Vanished,
-    /// The server closed.
+    /// The server closed the connection.
     ByServer,
-    /// The client left it for a newer connection of its own.
+    /// The client opened a newer connection and stopped using this one.
     Abandoned,
-    /// The node died.
+    /// The node crashed.
     Crash,
 }
 
-/// What authentication said.
+/// The authenticator's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuthVerdict {
-    /// Known.
+    /// The client is authenticated.
     Accept,
-    /// Another step.
+    /// The exchange needs another step.
     Continue,
-    /// Refused with this reason.
+    /// The client is refused with this reason code.
     Refuse(u8),
-    /// Nothing, ever.
+    /// The authenticator never responds.
     Silence,
 }
 
-/// What a PUBLISH was when it reached a client.
+/// A PUBLISH as a client received it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Delivery {
-    /// Receiver.
+    /// Index of the receiving client.
     pub client: usize,
-    /// Its connection.
+    /// Number of the connection on which it arrived.
     pub link: usize,
-    /// Number in the payload; `None` for an empty payload or one of the broker's own.
+    /// The publication named in the payload; `None` if the payload is empty or the broker generated it.
     pub uid: Option<Uid>,
-    /// Topic, alias resolved.
+    /// Topic name, after resolving any alias.
     pub topic: String,
     /// QoS of the packet.
     pub qos: u8,
@@ -62,13 +62,13 @@ pub struct Delivery {
     pub ids: Vec<u32>,
     /// Message Expiry Interval, seconds.
     pub expiry: Option<u32>,
-    /// A QoS 2 packet whose id the client has as received: the application does not see it again.
+    /// A QoS 2 retransmission of a packet ID that the client already holds. The application does not see it again.
     pub repeated: bool,
 }
 
-/// One fact.
+/// An event in a run. `client` is the index of a client, and `link` is the number of a connection.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "fields are the packets' own")]
+#[expect(missing_docs, reason = "most fields are named after MQTT packet fields")]
 pub enum Fact {
     ConnectSent {
         client: usize,
@@ -86,7 +86,7 @@ pub enum Fact {
         link: usize,
         reason: u8,
     },
-    /// The server's DISCONNECT.
+    /// The server sent DISCONNECT.
     Goodbye {
         client: usize,
         reason: u8,
@@ -102,14 +102,14 @@ pub enum Fact {
         client: usize,
         link: usize,
     },
-    /// The server has read the client's end, and has to wait before it can handle what came before it: for a rate, or
-    /// the store.
+    /// The server has read the end of the connection, but the packets before it must first wait for a rate limit or the
+    /// store.
     EndWaits {
         client: usize,
         link: usize,
     },
-    /// A connection that the client gave up was admitted after a newer one: the session has gone through
-    /// hands that nobody watches.
+    /// A connection that the client had abandoned was accepted after a newer one. No client observed what that did to
+    /// the session.
     LateConnect {
         client: usize,
         link: usize,
@@ -141,42 +141,42 @@ pub enum Fact {
         packet_id: u16,
         dup: bool,
     },
-    /// PUBACK, or PUBREC.
+    /// The client received PUBACK or PUBREC.
     PublishAcked {
         client: usize,
         uid: Uid,
         packet_id: u16,
         reason: u8,
     },
-    /// PUBCOMP.
+    /// The client received PUBCOMP.
     PublishDone {
         client: usize,
         uid: Uid,
     },
-    /// The client forgot it with its session.
+    /// The client discarded an unfinished publish together with its session state.
     PublishForgotten {
         client: usize,
         uid: Uid,
     },
     Delivered(Delivery),
-    /// Authentication has decided about a connection.
+    /// The authenticator has responded for a connection.
     AuthDecided {
         client: usize,
         link: usize,
         verdict: AuthVerdict,
     },
-    /// The client breaks the rules of the exchange; the server must refuse with this reason.
+    /// The client violates the rules of enhanced authentication; the server must refuse it with the reason code `due`.
     AuthSpoiled {
         client: usize,
         link: usize,
         due: u8,
     },
-    /// AUTH 0x18 came.
+    /// The client received AUTH 0x18 (Continue authentication).
     AuthContinued {
         client: usize,
         link: usize,
     },
-    /// AUTH 0x00 came: authenticated again.
+    /// The client received AUTH 0x00: re-authentication succeeded.
     Reauthenticated {
         client: usize,
         link: usize,
@@ -189,15 +189,16 @@ pub enum Fact {
         power: bool,
     },
     Restarted,
-    /// Faults are over.
+    /// Fault injection has stopped.
     Calm,
-    /// Every client has left for good.
+    /// Every client has disconnected permanently.
     AllGone,
 }
 
-/// A publication, will or not, as its publisher knows it. What the ledger finds out about it is not written to histories.
+/// A published message or a will, as its publisher knows it. The fields that the delivery tracker fills in are not
+/// written to histories.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "fields are the packets' own")]
+#[expect(missing_docs, reason = "most fields are named after MQTT packet fields")]
 pub struct Publication {
     pub uid: Uid,
     pub client: usize,
@@ -205,39 +206,39 @@ pub struct Publication {
     pub topic: String,
     pub qos: u8,
     pub retain: bool,
-    /// Number in (publisher, topic, QoS).
+    /// Sequence number among the publications with the same publisher, topic and QoS.
     pub seq: u32,
     pub expiry_secs: u32,
-    /// Payload bytes.
+    /// Payload size, bytes.
     pub size: usize,
     /// The payload is empty.
     pub clear: bool,
     pub will: bool,
     /// Will Delay Interval, seconds.
     pub delay_secs: u32,
-    /// First sent, µs.
+    /// When it was first sent, µs.
     #[serde(skip)]
     pub sent_at: Option<u64>,
-    /// On which connection.
+    /// The connection on which it was sent.
     #[serde(skip)]
     pub link: Option<usize>,
-    /// Acknowledged with success, µs.
+    /// When it was successfully acknowledged, µs.
     #[serde(skip)]
     pub acked_at: Option<u64>,
     #[serde(skip)]
     pub refused: bool,
-    /// PUBLISH packets sent.
+    /// Number of PUBLISH packets sent for it.
     #[serde(skip)]
     pub sends: u32,
-    /// Sent again on a session that may not be the one that it was sent on first.
+    /// It was retransmitted in a session that may differ from the one in which it was first sent.
     #[serde(skip)]
     pub doubtful: bool,
-    /// Its publisher began a clean session before it was acknowledged: what is on its way may come behind what follows.
+    /// Its publisher started a clean session before the acknowledgement, so it may be delivered after later messages.
     #[serde(skip)]
     pub forgotten: bool,
 }
 
-/// The payload of a publication.
+/// Builds the payload of a publication, followed by `pad` bytes of padding.
 #[must_use]
 pub fn payload(p: &Publication, pad: usize) -> Vec<u8> {
     let text = format!("M|{}|{}|{}|{}|{}|{}|", p.tenant, p.client, p.topic, p.qos, p.seq, p.uid);
@@ -246,7 +247,7 @@ pub fn payload(p: &Publication, pad: usize) -> Vec<u8> {
     bytes
 }
 
-/// What a payload says: tenant, topic, uid. `None` if it isn't one of ours.
+/// Extracts the tenant, topic and uid from a payload. Returns `None` if [`payload`] did not build it.
 #[must_use]
 pub fn parse_payload(raw: &[u8]) -> Option<(u8, String, Uid)> {
     let text = std::str::from_utf8(raw).ok()?;

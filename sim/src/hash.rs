@@ -1,4 +1,5 @@
-//! The hash of a run: of every byte that moved and every write that was asked for. Equal runs, equal hash.
+//! A hash of every byte transferred and every store write requested in a run. Equal hashes show that a run was repeated
+//! exactly.
 
 use mast_core::store::port::Write;
 
@@ -13,12 +14,12 @@ impl Default for RunHash {
 }
 
 impl RunHash {
-    /// Takes a number in.
+    /// Adds a number to the hash.
     pub fn number(&mut self, n: u64) {
         self.0 = (self.0 ^ n).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
     }
 
-    /// Takes bytes in.
+    /// Adds bytes to the hash.
     pub fn mix(&mut self, bytes: &[u8]) {
         let mut chunks = bytes.chunks_exact(8);
         for chunk in &mut chunks {
@@ -32,7 +33,7 @@ impl RunHash {
         self.number(bytes.len() as u64);
     }
 
-    /// Takes a write in.
+    /// Adds a store write to the hash.
     pub fn write(&mut self, write: &Write) {
         match write {
             Write::Append(append) => {

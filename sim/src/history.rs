@@ -1,7 +1,9 @@
-//! Histories: what clients of a broker did and saw, written down line by line, so that it can be judged by the oracles of
-//! the simulation wherever it came from. A line is a JSON array of the time in µs and an [`Entry`]; the first says who took
-//! part. Times are those of one clock, and lines are in its order. What a client does is written down before its bytes
-//! leave, and what it gets after they came: so what stands first in a history was first in the world.
+//! Histories: logs of what a broker's clients did and observed. They let the simulator's oracles check any run,
+//! including one with real processes.
+//!
+//! Each line is a JSON array of a time in µs and an [`Entry`]; the first line lists the clients. All times come from
+//! one clock, and lines are in time order. A client logs an action before sending its bytes, and a packet after
+//! receiving it, so a cause always precedes its effect in the history.
 
 use crate::book::Book;
 use crate::facts::{Fact, Publication, Uid};
@@ -11,58 +13,59 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, BufRead, Write};
 
-/// Lines that a broken promise shows.
-const SHOWN: usize = 40;
+/// Maximum number of history lines in the report of a violation.
+const MAX_REPORTED_LINES: usize = 40;
 
-/// Who took part, and what the broker was.
+/// The clients of a run and the kind of broker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Setup {
-    /// What repeats the run, as far as real processes repeat anything.
+    /// Seed that reproduces the run, apart from the timing of real processes.
     pub seed: u64,
-    /// By number.
+    /// The clients, by index.
     pub clients: Vec<ClientSpec>,
     /// Several nodes share a store.
     pub clustered: bool,
 }
 
-/// What a line tells.
+/// The content of one history line.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Entry {
     /// The first line.
     Run(Setup),
-    /// A publication that facts will name; its uid is the number of those before it.
+    /// Declares a publication that later facts refer to. Its uid is the number of publications before it.
     Publication(Publication),
-    /// What a client did or saw, or what befell a node.
+    /// An event at a client or a node.
     Fact(Fact),
-    /// What was done to the broker or its network, for the reader.
+    /// Describes a fault injected into the broker or its network. The oracles ignore it.
     Fault(String),
-    /// From now on the store may refuse, or not answer in time: what it is asked may happen or not.
+    /// From now on the store may refuse requests or time out, so a request may or may not take effect.
     StoreTrouble(String),
-    /// A client noticed at once that a promise was broken: which, and how. Of the rules of the wire only it can tell.
+    /// A violation that a client detected itself: the oracle's name and a message. Only clients can check protocol
+    /// rules.
     Broken(String, String),
-    /// Faults are over, everybody is connected and has nothing unfinished, and nothing moves: what is owed must have come,
-    /// but for what the broker says that it dropped, by reason.
+    /// Faults have stopped, all clients are connected and idle, and there is no traffic. Every required message must
+    /// have been delivered, except for those that the broker reports as dropped, counted here by reason.
     AtRest(BTreeMap<String, u64>),
 }
 
-/// A line with its time, µs.
+/// A history line: the time in µs and the entry.
 pub type Line = (u64, Entry);
 
-/// A promise that was not kept.
+/// A violated guarantee.
 #[derive(Clone, Debug)]
 pub struct Breach {
-    /// The oracle that says so.
+    /// Name of the oracle that reported it.
     pub promise: String,
-    /// What it says.
+    /// The oracle's message.
     pub how: String,
-    /// The line that it was looking at, counted from 0.
+    /// Zero-based index of the line at which it was detected.
     pub line: usize,
-    /// Lines about the same publications or, if there are none, the same client, and the faults between them.
+    /// Indexes of the related lines: those about the same publications or clients, and the faults between them.
     pub concerned: Vec<usize>,
 }
 
-/// What a history has of things that can be judged: one without them proves nothing.
+/// Counts of the checkable events in a history. A history without such events passes but proves nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "named for what they count")]
 pub struct Tally {
@@ -71,16 +74,16 @@ pub struct Tally {
     pub resumed: usize,
     pub crashes: u32,
     pub wills: usize,
-    /// Sessions of which everything is known at the end, so that all that is owed to them can be named.
+    /// Sessions whose state is fully known at the end, so that all their required deliveries can be checked.
     pub whole_sessions: usize,
-    /// How often the broker was judged at rest.
+    /// Number of times that the final checks ran ([`Entry::AtRest`]).
     pub rests: usize,
 }
 
-/// Writes a line.
+/// Writes one history line.
 ///
 /// # Errors
-/// Of the writer.
+/// If the writer fails.
 pub fn write(to: &mut impl Write, line: &Line) -> io::Result<()> {
     serde_json::to_writer(&mut *to, line)?;
     to.write_all(b"\n")
@@ -89,7 +92,7 @@ pub fn write(to: &mut impl Write, line: &Line) -> io::Result<()> {
 /// Reads a history.
 ///
 /// # Errors
-/// Of the reader, and which line is none.
+/// If the reader fails, or a line cannot be parsed; the message then has the line number.
 pub fn read(from: impl BufRead) -> Result<Vec<Line>, String> {
     let parse = |(at, text): (usize, io::Result<String>)| {
         let text = text.map_err(|e| e.to_string())?;
@@ -98,13 +101,13 @@ pub fn read(from: impl BufRead) -> Result<Vec<Line>, String> {
     from.lines().enumerate().map(parse).collect()
 }
 
-/// Judges a history by all promises.
+/// Checks a history against all oracles.
 ///
 /// # Errors
-/// The first promise that was broken.
+/// The first violation.
 pub fn judge(lines: &[Line]) -> Result<Tally, Breach> {
     let Some((_, Entry::Run(setup))) = lines.first() else {
-        return Err(breach(lines, 0, "history", "the first line does not say who took part"));
+        return Err(breach(lines, 0, "history", "the first line is not a `run` entry"));
     };
     let mut book = Book::new(&setup.clients);
     book.ledger.clustered = setup.clustered;
@@ -112,19 +115,19 @@ pub fn judge(lines: &[Line]) -> Result<Tally, Breach> {
     let mut time = 0;
     for (number, (at, entry)) in lines.iter().enumerate().skip(1) {
         if *at < time {
-            return Err(breach(lines, number, "history", "time goes back"));
+            return Err(breach(lines, number, "history", "the time is earlier than on the previous line"));
         }
         time = *at;
         match entry {
-            Entry::Run(_) => return Err(breach(lines, number, "history", "a second run begins")),
+            Entry::Run(_) => return Err(breach(lines, number, "history", "unexpected second `run` entry")),
             Entry::Publication(publication) => {
                 if publication.uid as usize != book.ledger.publications.len() {
-                    return Err(breach(lines, number, "history", "a publication has another's number"));
+                    return Err(breach(lines, number, "history", "publication uid is out of sequence"));
                 }
                 book.ledger.publications.push(publication.clone());
             }
             Entry::Fact(fact) => {
-                if let Err(how) = is_known(fact, &book) {
+                if let Err(how) = check_references(fact, &book) {
                     return Err(breach(lines, number, "history", how));
                 }
                 book.note(*at, fact.clone());
@@ -155,8 +158,8 @@ impl Tally {
         let ledger = &book.ledger;
         self.acknowledged = ledger.publications.iter().filter(|p| p.acked_at.is_some()).count();
         self.crashes = ledger.crashes;
-        let whole = |s: &&crate::ledger::SessionFacts| s.online && !s.blind;
-        self.whole_sessions = ledger.sessions.iter().filter(whole).count();
+        let fully_known = |s: &&crate::ledger::SessionFacts| s.online && !s.blind;
+        self.whole_sessions = ledger.sessions.iter().filter(fully_known).count();
         for (_, fact) in &book.facts {
             match fact {
                 Fact::Delivered(d) => {
@@ -171,21 +174,21 @@ impl Tally {
     }
 }
 
-/// A history that was written by somebody else may name what is not there.
-fn is_known(fact: &Fact, book: &Book) -> Result<(), &'static str> {
+/// Checks that a fact refers only to declared clients and publications, because a history can come from any source.
+fn check_references(fact: &Fact, book: &Book) -> Result<(), &'static str> {
     let subject = Subject::of(fact);
     if subject.client.is_some_and(|client| client >= book.clients.len()) {
-        return Err("nobody knows this client");
+        return Err("unknown client");
     }
-    // What was delivered is for an oracle to judge.
+    // A delivery of an unknown publication is a broker bug, which an oracle reports.
     let delivered = matches!(fact, Fact::Delivered(_));
     if !delivered && subject.uid.is_some_and(|uid| uid as usize >= book.ledger.publications.len()) {
-        return Err("nobody knows this publication");
+        return Err("unknown publication");
     }
     Ok(())
 }
 
-/// Whom and what a fact is about.
+/// The client and publication that a fact refers to.
 #[derive(Clone, Copy, Debug, Default)]
 struct Subject {
     client: Option<usize>,
@@ -224,17 +227,18 @@ impl Subject {
     }
 }
 
+/// Builds the report of a violation at index `line`, and collects the related lines up to it.
 fn breach(lines: &[Line], line: usize, promise: &str, how: &str) -> Breach {
     let mut concerned = Vec::new();
     let mut uids = uids_in(how);
-    let mut clients = numbers_behind("client ", how);
+    let mut clients = numbers_after("client ", how);
     if let Some((_, Entry::Fact(fact))) = lines.get(line) {
         let subject = Subject::of(fact);
         uids.extend(subject.uid);
         clients.extend(subject.client.map(|client| client as u32));
     }
     for (number, (_, entry)) in lines.iter().enumerate().take(line + 1) {
-        let about = match entry {
+        let is_related = match entry {
             Entry::Publication(publication) => uids.contains(&publication.uid),
             Entry::Fact(fact @ (Fact::Crashed { .. } | Fact::Restarted)) => {
                 !concerned.is_empty() && Subject::of(fact).client.is_none()
@@ -242,43 +246,44 @@ fn breach(lines: &[Line], line: usize, promise: &str, how: &str) -> Breach {
             Entry::Fact(fact) => {
                 let subject = Subject::of(fact);
                 let of_client = subject.client.is_some_and(|client| clients.contains(&(client as u32)));
-                // Of a client that lost a message one wants to know where it was meanwhile.
-                let moves = subject.uid.is_none() || matches!(fact, Fact::ConnectSent { .. });
-                subject.uid.is_some_and(|uid| uids.contains(&uid)) || of_client && moves
+                // Connection and subscription events show what a client was doing when it missed a message.
+                let is_session_event = subject.uid.is_none() || matches!(fact, Fact::ConnectSent { .. });
+                subject.uid.is_some_and(|uid| uids.contains(&uid)) || of_client && is_session_event
             }
             Entry::StoreTrouble(_) => !concerned.is_empty(),
             Entry::Run(_) | Entry::Fault(_) | Entry::Broken(..) | Entry::AtRest(_) => number == line,
         };
-        if about {
+        if is_related {
             concerned.push(number);
         }
     }
     Breach { promise: promise.to_owned(), how: how.to_owned(), line, concerned }
 }
 
-/// Publications that an oracle names.
+/// The publications that an oracle's message mentions.
 fn uids_in(how: &str) -> Vec<Uid> {
     ["uid: ", "uid: Some(", "will ", "publication "]
         .iter()
-        .flat_map(|name| numbers_behind(name, how))
+        .flat_map(|name| numbers_after(name, how))
         .collect()
 }
 
-fn numbers_behind(name: &str, text: &str) -> Vec<u32> {
+/// The numbers that directly follow each occurrence of `name` in `text`.
+fn numbers_after(name: &str, text: &str) -> Vec<u32> {
     let digits = |rest: &str| rest.chars().take_while(char::is_ascii_digit).collect::<String>();
     text.split(name).skip(1).filter_map(|rest| digits(rest).parse().ok()).collect()
 }
 
 impl Breach {
-    /// Readable, with the lines concerned: the last ones, if there are many.
+    /// Formats the violation with its related history lines, or the last of them if there are many.
     #[must_use]
     pub fn story(&self, lines: &[Line]) -> String {
         let mut story = format!("{self}\n");
-        let left_out = self.concerned.len().saturating_sub(SHOWN);
-        if left_out > 0 {
-            story.push_str(&format!("({left_out} earlier lines about it)\n"));
+        let omitted = self.concerned.len().saturating_sub(MAX_REPORTED_LINES);
+        if omitted > 0 {
+            story.push_str(&format!("({omitted} earlier related lines omitted)\n"));
         }
-        for number in &self.concerned[left_out..] {
+        for number in &self.concerned[omitted..] {
             let (at, entry) = &lines[*number];
             story.push_str(&format!("line {:>7} {:>10.3} s {entry:?}\n", number + 1, *at as f64 / 1e6));
         }

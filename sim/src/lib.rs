@@ -1,6 +1,6 @@
-//! mast-sim: deterministic simulation of the broker. Real shards and handshakes run in a world of events
-//! with model clients and a model store; oracles judge what comes out. A run is repeated by its scenario,
-//! a scenario by its seed.
+//! mast-sim: deterministic simulation of the broker. Real shards and handshakes run in a discrete-event simulation with
+//! model clients and a model store, and oracles check the results. A seed determines a scenario, and a scenario
+//! determines a run.
 #![warn(missing_docs)]
 
 pub mod book;

@@ -1,21 +1,22 @@
-//! The reference broker: what the specification makes of the clients' packets, written down in the plainest way. Lists
-//! are searched from end to end, topics are split and compared level by level, and nothing is shared with the core. It
-//! knows no fault and no haste: whoever asks it must know in which order the packets were handled.
+//! The reference broker: the simplest implementation of the MQTT specification that predicts which messages each client
+//! receives. It searches lists linearly, compares topics level by level, and shares no code with `mast-core`. It models
+//! neither faults nor concurrency, so the caller must know the order in which the packets were handled.
 //!
-//! Where the specification leaves a choice, it takes mast's: one copy for all ordinary subscriptions that match, nothing
-//! of QoS 0 for a session without connection, unless `keeps_qos0` and its subscription has more.
+//! Where the specification leaves a choice, it follows mast. All matching non-shared subscriptions of a session produce
+//! one copy. An offline session gets no QoS 0 messages, unless `keeps_qos0` is set and its subscription has a higher
+//! QoS.
 
 use crate::facts::{Delivery, Uid};
 use crate::scenario::FilterSpec;
 
 /// An application message.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "fields are the packet's own")]
+#[expect(missing_docs, reason = "fields are named after MQTT packet fields")]
 pub struct Post {
     pub tenant: u8,
     /// The client that published it.
     pub from: usize,
-    /// Its number; `None` if the payload is empty.
+    /// The publication's ID; `None` if the payload is empty.
     pub uid: Option<Uid>,
     pub topic: String,
     pub qos: u8,
@@ -29,10 +30,10 @@ pub struct Post {
 /// A will, and its delay in µs.
 pub type Will = (Post, u64);
 
-/// One way in which a message may reach a client.
+/// An acceptable delivery of a message: the receiving client and the fields of its PUBLISH.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(missing_docs, reason = "fields are the packet's own")]
-pub struct Way {
+#[expect(missing_docs, reason = "fields are named after MQTT packet fields")]
+pub struct Candidate {
     pub client: usize,
     pub qos: u8,
     pub retain: bool,
@@ -40,16 +41,16 @@ pub struct Way {
     pub ids: Vec<u32>,
 }
 
-/// A delivery that has to come once, in one of these ways: several for a shared subscription, else one.
+/// A message that must be delivered exactly once.
 #[derive(Clone, Debug)]
-pub struct Due {
-    /// The ways.
-    pub ways: Vec<Way>,
+pub struct ExpectedDelivery {
+    /// The acceptable deliveries: one per member for a shared subscription, otherwise only one.
+    pub candidates: Vec<Candidate>,
     /// The message.
     pub post: Post,
-    /// Since when nothing is in its way, µs.
+    /// When the message became deliverable, µs.
     pub since: u64,
-    /// It may also stay out.
+    /// The broker may omit this delivery.
     pub optional: bool,
 }
 
@@ -63,23 +64,23 @@ struct Subscription {
 struct Session {
     tenant: u8,
     client: usize,
-    began: u64,
+    created_at: u64,
     online: bool,
     /// Session Expiry Interval, µs.
     expiry: u64,
     /// When its connection ended, µs.
-    left: u64,
+    disconnected_at: u64,
     will: Option<Will>,
     subscriptions: Vec<Subscription>,
 }
 
-/// See the module.
+/// The reference broker's sessions, retained messages and expected deliveries.
 #[derive(Debug, Default)]
 pub struct Reference {
     sessions: Vec<Session>,
     retained: Vec<Post>,
-    due: Vec<Due>,
-    /// What is published with QoS 0 waits for sessions that subscribed with more.
+    due: Vec<ExpectedDelivery>,
+    /// Whether QoS 0 messages are queued for offline sessions that subscribed with a higher QoS.
     pub keeps_qos0: bool,
 }
 
@@ -102,14 +103,14 @@ pub fn matches(filter: &str, topic: &str) -> bool {
     filter.len() == topic.len()
 }
 
-/// The filter of a shared subscription without share name; `None` for an ordinary one.
-fn shared(filter: &str) -> Option<&str> {
+/// The filter of a shared subscription without `$share/group/`; `None` for a non-shared one.
+fn strip_share_prefix(filter: &str) -> Option<&str> {
     let (_, inner) = filter.strip_prefix("$share/")?.split_once('/')?;
     Some(inner)
 }
 
 impl Reference {
-    /// CONNECT. Says whether there is a session to go on with [MQTT-3.1.2-4], [MQTT-3.1.2-5].
+    /// Handles CONNECT from `who`, a tenant and client index. Returns Session Present [MQTT-3.1.2-4], [MQTT-3.1.2-5].
     pub fn connect(
         &mut self,
         now: u64,
@@ -124,40 +125,53 @@ impl Reference {
             let taken_over = self.sessions[at].online;
             let old_will = self.sessions[at].will.take();
             if clean {
-                self.end(at);
+                self.end_session(at);
             }
-            // [MQTT-3.1.3-9] A will with a delay goes out only if its session ends here.
+            // [MQTT-3.1.3-9] A delayed will is published only if its session ends here.
             if let Some((post, _)) = old_will.filter(|(_, delay)| clean || *delay == 0) {
                 let before = self.due.len();
                 self.publish(now, &post);
                 for due in &mut self.due[before..] {
-                    // It may fall between the client's connections.
-                    let own = due.ways.iter().all(|way| way.client == client && way.qos == 0);
+                    // A client may miss its own will at QoS 0 if it is published between the two connections.
+                    let own = due
+                        .candidates
+                        .iter()
+                        .all(|candidate| candidate.client == client && candidate.qos == 0);
                     due.optional = taken_over && own;
                 }
             }
         }
         if known.is_none() || clean {
             let subscriptions = Vec::new();
-            let session =
-                Session { tenant, client, began: now, online: true, expiry, left: now, will, subscriptions };
+            let session = Session {
+                tenant,
+                client,
+                created_at: now,
+                online: true,
+                expiry,
+                disconnected_at: now,
+                will,
+                subscriptions,
+            };
             self.sessions.push(session);
             return false;
         }
         for session in self.sessions.iter_mut().filter(|s| s.client == client) {
             (session.online, session.expiry, session.will) = (true, expiry, will.clone());
         }
-        for due in self.due.iter_mut().filter(|d| d.ways.iter().any(|way| way.client == client)) {
+        for due in
+            self.due.iter_mut().filter(|d| d.candidates.iter().any(|candidate| candidate.client == client))
+        {
             due.since = now;
         }
         true
     }
 
-    /// The connection ends, with DISCONNECT 0x00 or in any other way.
+    /// Ends a client's connection. `clean` means that it sent DISCONNECT 0x00.
     pub fn leave(&mut self, now: u64, client: usize, clean: bool) {
         let Some(session) = self.sessions.iter_mut().find(|s| s.client == client) else { return };
         session.online = false;
-        session.left = now;
+        session.disconnected_at = now;
         if clean {
             // [MQTT-3.14.4-3]
             session.will = None;
@@ -165,46 +179,50 @@ impl Reference {
         self.pass(now);
     }
 
-    /// Time goes on: wills are due, sessions and messages are over.
+    /// Advances the time: publishes the wills that are due, and removes expired sessions and messages.
     pub fn pass(&mut self, now: u64) {
         loop {
-            let over = |s: &Session| !s.online && now >= s.left + s.expiry;
-            let sends = |s: &Session| {
-                !s.online && s.will.as_ref().is_some_and(|(_, delay)| now >= s.left + delay.min(&s.expiry))
+            let is_expired = |s: &Session| !s.online && now >= s.disconnected_at + s.expiry;
+            let will_is_due = |s: &Session| {
+                !s.online
+                    && s.will
+                        .as_ref()
+                        .is_some_and(|(_, delay)| now >= s.disconnected_at + delay.min(&s.expiry))
             };
-            let Some(at) = self.sessions.iter().position(|s| over(s) || sends(s)) else { break };
-            let (left, expiry) = (self.sessions[at].left, self.sessions[at].expiry);
+            let Some(at) = self.sessions.iter().position(|s| is_expired(s) || will_is_due(s)) else { break };
+            let (disconnected_at, expiry) = (self.sessions[at].disconnected_at, self.sessions[at].expiry);
             let will = self.sessions[at].will.take();
-            if over(&self.sessions[at]) {
-                self.end(at);
+            if is_expired(&self.sessions[at]) {
+                self.end_session(at);
             }
             if let Some((post, delay)) = will {
-                self.publish(left + delay.min(expiry), &post);
+                self.publish(disconnected_at + delay.min(expiry), &post);
             }
         }
         self.retained.retain(|post| now < post.until);
         let sessions = &self.sessions;
-        let is_online = |way: &Way| sessions.iter().any(|s| s.client == way.client && s.online);
-        self.due.retain(|due| now < due.post.until || due.ways.iter().any(is_online));
+        let is_online =
+            |candidate: &Candidate| sessions.iter().any(|s| s.client == candidate.client && s.online);
+        self.due.retain(|due| now < due.post.until || due.candidates.iter().any(is_online));
     }
 
-    /// A session is over, and nothing is due to it.
-    fn end(&mut self, at: usize) {
+    /// Removes the session at index `at` and the deliveries expected for it.
+    fn end_session(&mut self, at: usize) {
         let client = self.sessions.remove(at).client;
         for due in &mut self.due {
-            due.ways.retain(|way| way.client != client);
+            due.candidates.retain(|candidate| candidate.client != client);
         }
-        self.due.retain(|due| !due.ways.is_empty());
+        self.due.retain(|due| !due.candidates.is_empty());
     }
 
-    /// The will that waits for the end of a client's connection, or for its delay.
+    /// A client's pending will, which waits for the connection to end or for its delay.
     #[must_use]
     pub fn will_of(&self, client: usize) -> Option<&Post> {
         let session = self.sessions.iter().find(|s| s.client == client)?;
         session.will.as_ref().map(|(post, _)| post)
     }
 
-    /// SUBSCRIBE.
+    /// Handles SUBSCRIBE.
     pub fn subscribe(&mut self, now: u64, client: usize, filters: &[FilterSpec], id: u32) {
         let Some(session) = self.sessions.iter_mut().find(|s| s.client == client) else { return };
         for spec in filters {
@@ -214,31 +232,39 @@ impl Reference {
             session.subscriptions.push(Subscription { spec: spec.clone(), id });
             // [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11]
             let wanted = spec.retain_handling == 0 || spec.retain_handling == 1 && !known;
-            if !wanted || shared(&spec.filter).is_some() {
+            if !wanted || strip_share_prefix(&spec.filter).is_some() {
                 continue;
             }
             for post in &self.retained {
-                // [MQTT-3.8.3-3]. For mast, what an earlier session published is not the client's own any more.
+                // [MQTT-3.8.3-3]. mast does not apply No Local to messages from the client's earlier sessions.
                 let own = spec.no_local && post.from == client;
-                let before = post.sent < session.began;
-                if post.tenant == session.tenant && (!own || before) && matches(&spec.filter, &post.topic) {
+                let from_earlier_session = post.sent < session.created_at;
+                if post.tenant == session.tenant
+                    && (!own || from_earlier_session)
+                    && matches(&spec.filter, &post.topic)
+                {
                     // [MQTT-3.3.1-8], [MQTT-3.8.4-8]
                     let (qos, ids) = (post.qos.min(spec.qos), if id > 0 { vec![id] } else { Vec::new() });
-                    let ways = vec![Way { client, qos, retain: true, ids }];
-                    self.due.push(Due { ways, post: post.clone(), since: now, optional: own });
+                    let candidates = vec![Candidate { client, qos, retain: true, ids }];
+                    self.due.push(ExpectedDelivery {
+                        candidates,
+                        post: post.clone(),
+                        since: now,
+                        optional: own,
+                    });
                 }
             }
         }
     }
 
-    /// UNSUBSCRIBE.
+    /// Handles UNSUBSCRIBE.
     pub fn unsubscribe(&mut self, client: usize, filters: &[String]) {
         for session in self.sessions.iter_mut().filter(|s| s.client == client) {
             session.subscriptions.retain(|s| !filters.contains(&s.spec.filter));
         }
     }
 
-    /// PUBLISH, or a will.
+    /// Handles a PUBLISH or a will.
     pub fn publish(&mut self, now: u64, post: &Post) {
         if post.retain {
             // [MQTT-3.3.1-5], [MQTT-3.3.1-6], [MQTT-3.3.1-7]
@@ -247,18 +273,18 @@ impl Reference {
                 self.retained.push(post.clone());
             }
         }
-        let mut groups: Vec<(&str, Vec<Way>)> = Vec::new();
-        let (mut due, mut kept) = (Vec::new(), Vec::new());
+        let mut groups: Vec<(&str, Vec<Candidate>)> = Vec::new();
+        let (mut due, mut keeping_qos0) = (Vec::new(), Vec::new());
         for session in self.sessions.iter().filter(|s| s.tenant == post.tenant) {
-            let mut all: Option<Way> = None;
+            let mut merged: Option<Candidate> = None;
             for sub in &session.subscriptions {
-                let inner = shared(&sub.spec.filter);
+                let inner = strip_share_prefix(&sub.spec.filter);
                 // [MQTT-3.8.3-3]
                 let own = sub.spec.no_local && post.from == session.client;
                 if own || !matches(inner.unwrap_or(&sub.spec.filter), &post.topic) {
                     continue;
                 }
-                let mut way = Way {
+                let mut candidate = Candidate {
                     client: session.client,
                     qos: post.qos.min(sub.spec.qos),
                     // [MQTT-3.3.1-12], [MQTT-3.3.1-13]
@@ -266,65 +292,80 @@ impl Reference {
                     ids: if sub.id > 0 { vec![sub.id] } else { Vec::new() },
                 };
                 if self.keeps_qos0 && sub.spec.qos > 0 {
-                    kept.push(session.client);
+                    keeping_qos0.push(session.client);
                 }
                 if inner.is_some() {
                     match groups.iter_mut().find(|(filter, _)| *filter == sub.spec.filter) {
-                        Some((_, members)) => members.push(way),
-                        None => groups.push((&sub.spec.filter, vec![way])),
+                        Some((_, members)) => members.push(candidate),
+                        None => groups.push((&sub.spec.filter, vec![candidate])),
                     }
                     continue;
                 }
                 // [MQTT-3.3.4-2], [MQTT-3.3.4-4]: the highest QoS, and all identifiers.
-                if let Some(other) = all {
-                    way.qos = way.qos.max(other.qos);
-                    way.retain |= other.retain;
-                    way.ids.extend(other.ids);
-                    way.ids.sort_unstable();
+                if let Some(other) = merged {
+                    candidate.qos = candidate.qos.max(other.qos);
+                    candidate.retain |= other.retain;
+                    candidate.ids.extend(other.ids);
+                    candidate.ids.sort_unstable();
                 }
-                all = Some(way);
+                merged = Some(candidate);
             }
-            due.extend(all.map(|way| vec![way]));
+            due.extend(merged.map(|candidate| vec![candidate]));
         }
         due.extend(groups.into_iter().map(|(_, members)| members));
-        for mut ways in due {
-            let is_online = |way: &Way| self.sessions.iter().any(|s| s.client == way.client && s.online);
-            // Whoever is there has the work of those who are not.
-            if ways.iter().any(is_online) {
-                ways.retain(is_online);
+        for mut candidates in due {
+            let is_online = |candidate: &Candidate| {
+                self.sessions.iter().any(|s| s.client == candidate.client && s.online)
+            };
+            // A shared group delivers to an online member if it has one.
+            if candidates.iter().any(is_online) {
+                candidates.retain(is_online);
             }
-            if ways.iter().any(|way| way.qos > 0 || is_online(way) || kept.contains(&way.client)) {
-                self.due.push(Due { ways, post: post.clone(), since: now, optional: false });
+            if candidates.iter().any(|candidate| {
+                candidate.qos > 0 || is_online(candidate) || keeping_qos0.contains(&candidate.client)
+            }) {
+                self.due.push(ExpectedDelivery {
+                    candidates,
+                    post: post.clone(),
+                    since: now,
+                    optional: false,
+                });
             }
         }
     }
 
-    /// A client got a message. False if it was not due.
+    /// Records a delivery. Returns false if it was not expected.
     pub fn arrived(&mut self, delivery: &Delivery) -> bool {
         let mut ids = delivery.ids.clone();
         ids.sort_unstable();
-        let way = Way { client: delivery.client, qos: delivery.qos, retain: delivery.retain, ids };
-        let is_it = |due: &Due| {
-            due.post.uid == delivery.uid && due.post.topic == delivery.topic && due.ways.contains(&way)
+        let candidate =
+            Candidate { client: delivery.client, qos: delivery.qos, retain: delivery.retain, ids };
+        let is_match = |due: &ExpectedDelivery| {
+            due.post.uid == delivery.uid
+                && due.post.topic == delivery.topic
+                && due.candidates.contains(&candidate)
         };
-        // One that only this client can get first, then those of groups.
-        let found =
-            (0..self.due.len()).filter(|at| is_it(&self.due[*at])).min_by_key(|at| self.due[*at].ways.len());
+        // Prefer an expected delivery that only this client can receive over one for a shared group.
+        let found = (0..self.due.len())
+            .filter(|at| is_match(&self.due[*at]))
+            .min_by_key(|at| self.due[*at].candidates.len());
         found.map(|at| self.due.remove(at)).is_some()
     }
 
-    /// A message that had nothing in its way since before `until` and did not come. What may stay out does so then.
-    pub fn missing(&mut self, until: u64) -> Option<&Due> {
+    /// Returns a message that became deliverable before `until` but has not arrived. Discards optional deliveries of
+    /// that age.
+    pub fn missing(&mut self, until: u64) -> Option<&ExpectedDelivery> {
         self.due.retain(|due| !due.optional || due.since >= until);
-        let is_online = |way: &Way| self.sessions.iter().any(|s| s.client == way.client && s.online);
-        self.due.iter().find(|due| due.since < until && due.ways.iter().any(is_online))
+        let is_online =
+            |candidate: &Candidate| self.sessions.iter().any(|s| s.client == candidate.client && s.online);
+        self.due.iter().find(|due| due.since < until && due.candidates.iter().any(is_online))
     }
 
-    /// What is due of a message, for those who want to know why another way is wrong.
+    /// The acceptable deliveries of a message, to explain why an actual delivery is wrong.
     #[must_use]
-    pub fn due_of(&self, uid: Option<Uid>, topic: &str) -> Vec<&Way> {
+    pub fn due_of(&self, uid: Option<Uid>, topic: &str) -> Vec<&Candidate> {
         let of = self.due.iter().filter(|due| due.post.uid == uid && due.post.topic == topic);
-        of.flat_map(|due| &due.ways).collect()
+        of.flat_map(|due| &due.candidates).collect()
     }
 }
 
@@ -333,7 +374,7 @@ mod tests {
     use super::matches;
 
     #[test]
-    fn the_examples_of_the_specification() {
+    fn topic_matching_agrees_with_the_examples_in_the_specification() {
         for (filter, topic, expected) in [
             ("sport/tennis/player1/#", "sport/tennis/player1", true),
             ("sport/tennis/player1/#", "sport/tennis/player1/score/wimbledon", true),

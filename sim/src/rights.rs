@@ -1,6 +1,6 @@
-//! Who may do what at which time, by the rules of the scenario: judged in the most obvious way, apart from
-//! the code that is on trial. Rules that were changed reach the shards a moment later, so what was asked
-//! around that time may be judged by the old ones or the new.
+//! A simple model of a scenario's permissions over time, independent of the authorization code under test. A rule
+//! change reaches the shards after a delay, so a request near that time may be decided by either the old or the new
+//! rules.
 
 use crate::ledger::Known;
 use crate::scenario::{AboutSpec, GrantSpec, OrderedSpec, RuleSpec, TimedRules};
@@ -13,40 +13,41 @@ use mast_core::tenant::rules::Rules;
 use mast_core::topic::naive::naive_matches;
 use std::sync::Arc;
 
-/// Rules reach every shard within this time, µs.
+/// Maximum time for a rule change to reach every shard, µs.
 pub const SPREAD: u64 = 150_000;
 
-/// Topics that only rules of [`GrantSpec`] open, and that oracles of other promises leave alone.
+/// Topics that are accessible only through randomly generated rules ([`GrantSpec`]). The oracles of other guarantees
+/// ignore them.
 pub const PROTECTED: [&str; 4] = ["p/0", "p/1", "p/c0/x", "p/c1/x"];
 
-/// All rules of a run.
+/// All rule sets of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Rights {
-    /// From when, µs; ascending.
+    /// Each rule set with the time from which it applies, µs, in ascending order.
     sets: Vec<(u64, TimedRules)>,
-    /// A user for whom the rules of tenants don't count.
+    /// A user who is exempt from tenant rules.
     superuser: Option<&'static str>,
-    /// A node that stands still hears of them so much later, µs.
-    late: u64,
+    /// Additional time that a stalled node may need to apply a rule change, µs.
+    stall_delay_us: u64,
 }
 
 impl Rights {
-    /// Of a scenario that begins at `start`, µs.
+    /// Creates the model for a scenario that starts at `start`, µs.
     #[must_use]
     pub fn new(rules: &[TimedRules], start: u64, seed: u64) -> Rights {
         let sets: Vec<_> = rules.iter().map(|r| (start + r.at_ms * 1000, r.clone())).collect();
         let ordered = sets.iter().any(|(_, set)| !set.ordered.is_empty());
-        Rights { superuser: (ordered && seed.is_multiple_of(4)).then_some("c2"), sets, late: 0 }
+        Rights { superuser: (ordered && seed.is_multiple_of(4)).then_some("c2"), sets, stall_delay_us: 0 }
     }
 
-    /// What the proof of a user says.
+    /// The claims that authentication returns for a user.
     #[must_use]
     pub fn claims(&self, user: &str) -> Claims {
         if !self.any_ordered() {
             return Claims::default();
         }
-        let home = raw_home(user).map(|home| Arc::new([(Box::from("home"), Box::from(home))].into()));
-        let even = is_even(user).then(|| [Box::from("even")].into());
+        let home = home_attribute(user).map(|home| Arc::new([(Box::from("home"), Box::from(home))].into()));
+        let even = is_in_even_group(user).then(|| [Box::from("even")].into());
         Claims { superuser: self.is_superuser(user), attributes: home, groups: even, source: None }
     }
 
@@ -56,48 +57,50 @@ impl Rights {
         self.sets.iter().any(|(_, set)| !set.ordered.is_empty())
     }
 
-    /// Whether tenants' rules don't count for a user.
+    /// Whether a user is exempt from tenant rules.
     #[must_use]
     pub fn is_superuser(&self, user: &str) -> bool {
         self.superuser == Some(user)
     }
 
-    /// Whether anything is ever forbidden about a topic that is not the protected ones' business alone.
+    /// Whether access to a topic may be denied at any time: it is a protected topic, or a deny rule or an ordered rule
+    /// matches it.
     #[must_use]
     pub fn is_restricted(&self, topic: &str) -> bool {
         !self.sets.is_empty()
             && (topic.starts_with("p/")
                 || self.sets.iter().any(|(_, set)| {
                     set.rules.iter().any(|r| r.grant == GrantSpec::Deny && naive_matches(&r.filter, topic))
-                        || set.ordered.iter().any(|r| naive_matches(&widest(&r.filter), topic))
+                        || set.ordered.iter().any(|r| naive_matches(&widen_placeholders(&r.filter), topic))
                 }))
     }
 
-    /// Whether a user may do `access` to a topic, whenever between two times it was judged.
+    /// Whether `access` to a topic is allowed if it is checked at any time between `from` and `to`. Returns `Maybe` if
+    /// that depends on the exact time.
     #[must_use]
     pub fn verdict(&self, user: &str, access: Access, topic: &str, from: u64, to: u64) -> Known {
         if self.sets.is_empty() {
             return Known::Yes;
         }
-        let (mut yes, mut no) = (false, false);
-        for rules in self.in_use(from, to) {
-            let allowed = ordered(&rules.ordered, user, access, topic, self.is_superuser(user));
-            if allowed.unwrap_or_else(|| allows(&rules.rules, user, access, topic)) {
-                yes = true;
+        let (mut ever_allowed, mut ever_denied) = (false, false);
+        for rules in self.active_between(from, to) {
+            let allowed = evaluate_ordered(&rules.ordered, user, access, topic, self.is_superuser(user));
+            if allowed.unwrap_or_else(|| acl_allows(&rules.rules, user, access, topic)) {
+                ever_allowed = true;
             } else {
-                no = true;
+                ever_denied = true;
             }
         }
-        match (yes, no) {
+        match (ever_allowed, ever_denied) {
             (true, false) => Known::Yes,
             (false, _) => Known::No,
             (true, true) => Known::Maybe,
         }
     }
 
-    /// From now on a node may be so late, µs.
+    /// Allows for nodes that apply rule changes up to `by` µs late.
     pub fn may_be_late(&mut self, by: u64) {
-        self.late = self.late.max(by);
+        self.stall_delay_us = self.stall_delay_us.max(by);
     }
 
     /// Whether there are rules.
@@ -106,30 +109,33 @@ impl Rights {
         !self.sets.is_empty()
     }
 
-    /// Whether something holds of all rules that may have been in use between two times.
+    /// Whether there are rules, and `holds` is true for every rule set that may have been active between `from` and
+    /// `to`.
     #[must_use]
     pub fn always(&self, from: u64, to: u64, holds: impl Fn(&TimedRules) -> bool) -> bool {
-        self.any() && self.in_use(from, to).all(holds)
+        self.any() && self.active_between(from, to).all(holds)
     }
 
-    fn in_use(&self, from: u64, to: u64) -> impl Iterator<Item = &TimedRules> {
+    /// The rule sets that some shard may have used between `from` and `to`.
+    fn active_between(&self, from: u64, to: u64) -> impl Iterator<Item = &TimedRules> {
         self.sets.iter().enumerate().filter_map(move |(i, (since, rules))| {
-            let until = self.sets.get(i + 1).map_or(u64::MAX, |(next, _)| next + SPREAD + self.late);
-            // The first ones hold from the beginning.
-            let may = (i == 0 || *since <= to) && until >= from;
-            may.then_some(rules)
+            let until =
+                self.sets.get(i + 1).map_or(u64::MAX, |(next, _)| next + SPREAD + self.stall_delay_us);
+            // The first rule set applies from the start of the run.
+            let may_be_active = (i == 0 || *since <= to) && until >= from;
+            may_be_active.then_some(rules)
         })
     }
 
-    /// The rules in use at a time, as shards take them.
+    /// The rules that are active at `now`, in the form that shards use.
     #[must_use]
     pub fn rules(&self, now: u64, registry: &Registry) -> Rules {
         let set = self.sets.iter().rev().find(|(since, _)| *since <= now).or(self.sets.first());
         let Some((_, set)) = set else { return Rules::default() };
-        let mut rules = Rules::shared(Some(acl(&set.rules)));
+        let mut rules = Rules::shared(Some(to_acl(&set.rules)));
         let list = |node| {
-            let of = set.ordered.iter().filter(|r| r.node == node).map(made).collect();
-            Arc::new(RuleList::new(of))
+            let selected = set.ordered.iter().filter(|r| r.node == node).map(to_ordered_rule).collect();
+            Arc::new(RuleList::new(selected))
         };
         if !set.ordered.is_empty() {
             rules.set_node(Some(list(true)));
@@ -141,8 +147,8 @@ impl Rights {
     }
 }
 
-/// The list as core takes it.
-fn acl(rules: &[RuleSpec]) -> Arc<Acl> {
+/// Converts ACL rules to their `mast-core` form.
+fn to_acl(rules: &[RuleSpec]) -> Arc<Acl> {
     let rules = rules.iter().map(|r| Rule {
         subject: r.user.clone().map_or(Subject::Pattern, Subject::User),
         grant: match r.grant {
@@ -157,8 +163,8 @@ fn acl(rules: &[RuleSpec]) -> Arc<Acl> {
     Arc::new(Acl::new(rules.collect()))
 }
 
-/// An ordered rule as core takes it.
-fn made(spec: &OrderedSpec) -> OrderedRule {
+/// Converts an ordered rule to its `mast-core` form.
+fn to_ordered_rule(spec: &OrderedSpec) -> OrderedRule {
     let template = |text: &str| Template::parse(text).unwrap_or_else(|e| panic!("{text}: {e}"));
     OrderedRule {
         name: Box::from("r"),
@@ -181,13 +187,13 @@ fn made(spec: &OrderedSpec) -> OrderedRule {
     }
 }
 
-/// What a filter can match whoever it is for.
-fn widest(filter: &str) -> String {
+/// Replaces the placeholders of a filter with `+`, so that it matches what it could match for any user.
+fn widen_placeholders(filter: &str) -> String {
     filter.replace("%c", "+").replace("%u", "+").replace("${home}", "+")
 }
 
-/// Users who have the attribute `home`; one of them one that may not get into a filter.
-fn raw_home(user: &str) -> Option<&str> {
+/// The value of a user's `home` attribute. One value is a wildcard, which must not be substituted into a filter.
+fn home_attribute(user: &str) -> Option<&str> {
     match user {
         "c0" => Some("c0"),
         "c1" => Some("+"),
@@ -196,30 +202,37 @@ fn raw_home(user: &str) -> Option<&str> {
     }
 }
 
-/// Who is in the group "even".
-fn is_even(user: &str) -> bool {
+/// Whether a user is in the group "even".
+fn is_in_even_group(user: &str) -> bool {
     matches!(user, "c0" | "c2")
 }
 
-/// The node's rules in their order, then the tenant's, but those not for a superuser. `None`: none matches.
-fn ordered(rules: &[OrderedSpec], user: &str, access: Access, topic: &str, superuser: bool) -> Option<bool> {
+/// Evaluates the node's ordered rules and then the tenant's; a superuser is allowed without the tenant's. Returns
+/// `None` if no rule matches.
+fn evaluate_ordered(
+    rules: &[OrderedSpec],
+    user: &str,
+    access: Access,
+    topic: &str,
+    superuser: bool,
+) -> Option<bool> {
     for node in [true, false] {
         if !node && superuser {
             return Some(true);
         }
         for rule in rules.iter().filter(|r| r.node == node) {
             let for_user = rule.user.as_deref().is_none_or(|u| u == user);
-            let for_group = rule.group.as_deref().is_none_or(|g| g == "even" && is_even(user));
+            let for_group = rule.group.as_deref().is_none_or(|g| g == "even" && is_in_even_group(user));
             let about = match rule.about {
                 AboutSpec::Publish => access == Access::Publish,
                 AboutSpec::Subscribe => access != Access::Publish,
                 AboutSpec::Receive => access == Access::Receive,
                 AboutSpec::All => true,
             };
-            // In a run, a client's user name is its client id.
+            // In a simulation, a client's user name equals its client ID.
             let mut filter = rule.filter.replace("%c", user).replace("%u", user);
             if filter.contains("${home}") {
-                match raw_home(user).filter(|home| *home != "+") {
+                match home_attribute(user).filter(|home| *home != "+") {
                     Some(home) => filter = filter.replace("${home}", home),
                     None if rule.allow => continue,
                     None => filter = filter.replace("${home}", "+"),
@@ -233,15 +246,16 @@ fn ordered(rules: &[OrderedSpec], user: &str, access: Access, topic: &str, super
     None
 }
 
-/// Own denials, own grants, denials for all, grants for all: the first that matches decides; none, no.
-fn allows(rules: &[RuleSpec], user: &str, access: Access, topic: &str) -> bool {
+/// Evaluates the ACL in this order: the user's denials, the user's grants, general denials, general grants. The first
+/// match decides. Without a match, access is denied.
+fn acl_allows(rules: &[RuleSpec], user: &str, access: Access, topic: &str) -> bool {
     for (own, denials) in [(true, true), (true, false), (false, true), (false, false)] {
         for rule in rules {
-            let mine = rule.user.as_deref() == Some(user) || rule.user.is_none();
-            if !mine || rule.user.is_some() != own || (rule.grant == GrantSpec::Deny) != denials {
+            let applies_to_user = rule.user.as_deref() == Some(user) || rule.user.is_none();
+            if !applies_to_user || rule.user.is_some() != own || (rule.grant == GrantSpec::Deny) != denials {
                 continue;
             }
-            // In a run, a client's user name is its client id.
+            // In a simulation, a client's user name equals its client ID.
             let matches = naive_matches(&rule.filter.replace("%c", user), topic);
             let decides = match (access, rule.grant) {
                 (_, GrantSpec::Deny | GrantSpec::ReadWrite)

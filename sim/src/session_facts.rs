@@ -1,96 +1,106 @@
-//! What is known of one session: of its client's connection, its subscriptions, and what came.
+//! What the delivery tracker knows about one session: its connection, its subscriptions and the messages that it
+//! received.
 
 use crate::facts::Uid;
 use crate::subscription::{SubFacts, inner};
 use mast_core::topic::naive::naive_matches;
 use std::collections::BTreeMap;
 
-/// What is known of something that may be there.
+/// The answer to a question that the facts may not decide, such as whether a session exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Known {
-    /// It is not there.
+    /// Certainly false.
     No,
-    /// It is there.
+    /// Certainly true.
     Yes,
-    /// Nobody can tell.
+    /// The facts allow both.
     Maybe,
 }
 
-/// How often a publication reached a session.
+/// How many times a session received one publication, by kind of delivery.
 #[derive(Clone, Copy, Debug, Default)]
-#[expect(missing_docs, reason = "named for what they count")]
 pub struct Received {
+    /// Deliveries without the RETAIN flag.
     pub plain: u32,
+    /// Deliveries with the RETAIN flag.
     pub retained: u32,
+    /// Deliveries at QoS 2.
     pub qos2: u32,
+    /// Deliveries at QoS 0.
     pub qos0: u32,
+    /// QoS 2 retransmissions that arrived after the client had discarded its state. They are not counted above.
     pub forgotten: u32,
 }
 
-/// Whether a connection that its client gave up may hold the session.
+/// Whether a connection that the client abandoned may still own the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Haunted {
-    /// It does not.
+    /// No abandoned connection owns it.
     No,
-    /// Since the present CONNECT was sent.
+    /// An abandoned connection took it over after the latest CONNECT was sent.
     Now,
-    /// Until the CONNECT under way takes over.
+    /// An abandoned connection took it over before the pending CONNECT, which will take it back.
     Before,
 }
 
-/// The session of a client id, from one creation to the next.
+/// One incarnation of a client's session. An incarnation lasts from one creation of the session to the next.
 #[derive(Clone, Debug)]
 pub struct SessionFacts {
-    /// Grows with each creation.
+    /// Increases each time that the session is created.
     pub incarnation: u32,
-    /// Whether the server has it.
+    /// Whether the session exists on the server.
     pub alive: Known,
-    /// It was resumed from something that nobody knows: its subscriptions are unknown.
+    /// The session was resumed from an unknown state, so its subscriptions are unknown.
     pub blind: bool,
     /// Its client is connected (CONNACK seen).
     pub online: bool,
-    /// The present connection.
+    /// Number of the current connection.
     pub link: Option<usize>,
     /// Subscriptions by filter as sent.
     pub subs: BTreeMap<String, SubFacts>,
-    /// SUBSCRIBE filters sent in this incarnation: how many retained copies may come.
+    /// Every filter subscribed in this incarnation, with repeats. It bounds the number of retained copies.
     pub subscribes: Vec<String>,
-    /// Shared filters of this incarnation, without repetition.
+    /// The distinct shared filters subscribed in this incarnation.
     pub ever_shared: Vec<String>,
-    /// What came.
+    /// Delivery counts by publication.
     pub received: BTreeMap<Uid, Received>,
-    /// When it last came online or lost a connection, µs.
+    /// When the client last connected or lost its connection, µs.
     pub changed_at: u64,
-    /// It was without connection in this incarnation.
+    /// The client was offline at some time in this incarnation.
     pub was_away: bool,
-    /// The end of the last connection: when, and whether the server must have noticed soon.
+    /// When the last connection ended (µs), and whether the server must have noticed promptly.
     pub left: Option<(u64, bool)>,
-    /// What Session Present had to be in the last CONNACK.
+    /// The Session Present flag that the last CONNACK was required to have.
     pub expected_present: Known,
-    /// Subscription identifiers that subscriptions of this incarnation had before.
+    /// Subscription identifiers that were replaced in this incarnation.
     pub changed_ids: Vec<u32>,
-    /// Filters of this incarnation that were unsubscribed: what waited under them may still come.
+    /// Filters unsubscribed in this incarnation. Messages already queued for them may still arrive.
     pub former: Vec<String>,
-    /// Refused while the store was in trouble: its write may be applied all the same, and come back with a restart.
+    /// Subscriptions refused during a store fault. Their writes may still have been applied, and reappear after a
+    /// restart.
     pub refused: Vec<SubFacts>,
-    /// Highest QoS that each filter of this incarnation was ever asked with.
+    /// Highest QoS ever requested for each filter in this incarnation.
     pub ever_qos: BTreeMap<String, u8>,
     /// When this incarnation began, µs.
     pub began_at: u64,
-    /// Session Expiry Interval that holds, seconds.
+    /// The effective Session Expiry Interval, seconds.
     pub expiry: u32,
-    /// Authentication refused the connection that is tried.
+    /// The authenticator refused the current connection attempt.
     pub(crate) auth_refused: bool,
     /// When its last CONNECT was sent, µs.
     pub(crate) asked_at: u64,
+    /// Clean Start of the last CONNECT.
     pub(crate) connect_clean: bool,
+    /// Session Expiry Interval of the last CONNECT, seconds.
     pub(crate) connect_expiry: u32,
-    /// A connection that its client gave up took the session over, and may hold it.
+    /// Whether an abandoned connection took the session over and may still own it.
     pub(crate) haunted: Haunted,
-    /// The client gave its own state up for a clean CONNECT that was not accepted.
+    /// The client discarded its session state for a Clean Start CONNECT that was then not accepted.
     pub(crate) gave_up: bool,
-    /// Unanswered SUBSCRIBE (true) and UNSUBSCRIBE, with their order of sending.
+    /// Unacknowledged SUBSCRIBE and UNSUBSCRIBE packets by packet ID: the filters, true for SUBSCRIBE, and the send
+    /// order.
     pub(crate) pending: BTreeMap<u16, (Vec<String>, bool, u64)>,
+    /// Counter that gives the send order in `pending`.
     pub(crate) sent: u64,
 }
 
@@ -127,13 +137,14 @@ impl SessionFacts {
         }
     }
 
-    /// What was refused while the store was in trouble may hold all the same.
+    /// Treats the subscriptions refused during a store fault as possibly active.
     pub(crate) fn doubt_refusals(&mut self) {
         for sub in std::mem::take(&mut self.refused) {
             self.subs.entry(sub.spec.filter.clone()).or_insert(sub);
         }
     }
 
+    /// Starts a new incarnation, keeping only the state of the current connection attempt.
     pub(crate) fn begin(&mut self, blind: bool, now: u64) {
         let incarnation = self.incarnation + 1;
         let (link, connect_clean, connect_expiry) = (self.link, self.connect_clean, self.connect_expiry);
@@ -152,7 +163,7 @@ impl SessionFacts {
         self.alive = Known::Yes;
     }
 
-    /// Copies of one live message that may come: one for all ordinary subscriptions, one for each group.
+    /// Maximum copies of one live message: one for all non-shared subscriptions, and one for each shared group.
     #[must_use]
     pub fn copies(&self, topic: &str) -> u32 {
         let plain = self.subscribes.iter().any(|f| naive_matches(f, topic));
@@ -160,13 +171,13 @@ impl SessionFacts {
         (u32::from(plain) + groups).max(1)
     }
 
-    /// A shared subscription of this incarnation matched.
+    /// Whether any shared subscription of this incarnation matches `topic`.
     #[must_use]
     pub fn has_shared(&self, topic: &str) -> bool {
         self.ever_shared.iter().any(|f| naive_matches(inner(f), topic))
     }
 
-    /// SUBSCRIBEs of this incarnation that may have brought a retained message of `topic`.
+    /// Number of subscribe requests in this incarnation that may have delivered a retained message on `topic`.
     #[must_use]
     pub fn subscribes_matching(&self, topic: &str) -> usize {
         self.subscribes.iter().filter(|f| naive_matches(f, topic)).count()

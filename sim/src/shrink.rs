@@ -1,19 +1,19 @@
-//! Making a failing scenario small: operations, faults, rules, limits and clients are left out, in ever smaller groups, as long
-//! as the same oracle still fails.
+//! Minimizes a failing scenario. Operations, faults, rules, limits and clients are removed in ever smaller chunks, as
+//! long as the same oracle still fails.
 
 use crate::scenario::Scenario;
 use crate::world::run;
 
-/// The smallest failing scenario that was found with at most `budget` runs.
+/// Returns the smallest scenario found within `budget` runs that still fails `oracle`.
 #[must_use]
 pub fn shrink(scenario: &Scenario, oracle: &str, budget: u32) -> Scenario {
     let mut best = scenario.clone();
-    let mut left = budget;
-    let mut fails = |candidate: &Scenario, left: &mut u32| {
-        if *left == 0 {
+    let mut runs_left = budget;
+    let mut still_fails = |candidate: &Scenario, runs_left: &mut u32| {
+        if *runs_left == 0 {
             return false;
         }
-        *left -= 1;
+        *runs_left -= 1;
         run(candidate).failure.is_some_and(|f| f.oracle == oracle)
     };
     let size = |s: &Scenario| {
@@ -21,32 +21,33 @@ pub fn shrink(scenario: &Scenario, oracle: &str, budget: u32) -> Scenario {
     };
     loop {
         let before = size(&best);
-        cut(&mut best, &mut left, &mut fails, |s| &mut s.ops);
-        cut(&mut best, &mut left, &mut fails, |s| &mut s.faults);
-        cut(&mut best, &mut left, &mut fails, |s| &mut s.rights);
-        cut(&mut best, &mut left, &mut fails, |s| &mut s.limits);
-        narrow(&mut best, &mut left, &mut fails);
-        if left == 0 || size(&best) == before {
+        remove_chunks(&mut best, &mut runs_left, &mut still_fails, |s| &mut s.ops);
+        remove_chunks(&mut best, &mut runs_left, &mut still_fails, |s| &mut s.faults);
+        remove_chunks(&mut best, &mut runs_left, &mut still_fails, |s| &mut s.rights);
+        remove_chunks(&mut best, &mut runs_left, &mut still_fails, |s| &mut s.limits);
+        simplify(&mut best, &mut runs_left, &mut still_fails);
+        if runs_left == 0 || size(&best) == before {
             return best;
         }
     }
 }
 
-fn cut<T: Clone>(
+/// Tries to remove chunks from one list of the scenario, halving the chunk size after each pass.
+fn remove_chunks<T: Clone>(
     best: &mut Scenario,
-    left: &mut u32,
-    fails: &mut impl FnMut(&Scenario, &mut u32) -> bool,
+    runs_left: &mut u32,
+    still_fails: &mut impl FnMut(&Scenario, &mut u32) -> bool,
     list: impl Fn(&mut Scenario) -> &mut Vec<T>,
 ) {
     let mut size = list(best).len().div_ceil(2);
-    while size > 0 && *left > 0 {
+    while size > 0 && *runs_left > 0 {
         let mut at = 0;
         while at < list(best).len() {
             let mut candidate = best.clone();
             let all = list(&mut candidate);
             let end = (at + size).min(all.len());
             all.drain(at..end);
-            if fails(&candidate, left) {
+            if still_fails(&candidate, runs_left) {
                 *best = candidate;
             } else {
                 at += size;
@@ -56,11 +57,15 @@ fn cut<T: Clone>(
     }
 }
 
-/// Fewer clients, fewer publishes per operation, fewer shards.
-fn narrow(best: &mut Scenario, left: &mut u32, fails: &mut impl FnMut(&Scenario, &mut u32) -> bool) {
+/// Tries fewer clients, one message per publish operation, and fewer shards.
+fn simplify(
+    best: &mut Scenario,
+    runs_left: &mut u32,
+    still_fails: &mut impl FnMut(&Scenario, &mut u32) -> bool,
+) {
     for client in (0..best.topology.clients.len()).rev() {
         let candidate = best.without(client);
-        if fails(&candidate, left) {
+        if still_fails(&candidate, runs_left) {
             *best = candidate;
         }
     }
@@ -70,7 +75,7 @@ fn narrow(best: &mut Scenario, left: &mut u32, fails: &mut impl FnMut(&Scenario,
             && *count > 1
         {
             *count = 1;
-            if fails(&candidate, left) {
+            if still_fails(&candidate, runs_left) {
                 *best = candidate;
             }
         }
@@ -78,7 +83,7 @@ fn narrow(best: &mut Scenario, left: &mut u32, fails: &mut impl FnMut(&Scenario,
     while best.topology.shards > 1 {
         let mut candidate = best.clone();
         candidate.topology.shards -= 1;
-        if !fails(&candidate, left) {
+        if !still_fails(&candidate, runs_left) {
             return;
         }
         *best = candidate;

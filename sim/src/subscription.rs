@@ -1,4 +1,4 @@
-//! A subscription as its client knows it: what was asked for, what was granted, and since when.
+//! A subscription from its client's point of view: what was requested, what was granted, and when.
 
 use crate::scenario::FilterSpec;
 use mast_core::topic::naive::naive_matches;
@@ -6,23 +6,23 @@ use mast_core::topic::naive::naive_matches;
 /// A subscription as its client knows it.
 #[derive(Clone, Debug)]
 pub struct SubFacts {
-    /// As sent.
+    /// The filter and options as sent.
     pub spec: FilterSpec,
     /// Subscription identifier.
     pub id: u32,
     /// When its first SUBSCRIBE was sent, µs.
     pub asked: u64,
-    /// Since when it is granted without a change that matters for what is owed, µs.
+    /// Since when it has been granted without any change that affects the required deliveries, µs.
     pub since: Option<u64>,
     /// Granted QoS.
     pub granted: u8,
-    /// Number of the SUBSCRIBE that granted it: answers may come in another order than they were asked for.
+    /// Send order of the SUBSCRIBE that granted it. SUBACKs may arrive in a different order than their requests.
     pub granted_to: u64,
     /// It was granted at some time, or may have been.
     pub ever: bool,
     /// An UNSUBSCRIBE was sent.
     pub leaving: bool,
-    /// A SUBSCRIBE or UNSUBSCRIBE is unanswered, or was never answered.
+    /// A SUBSCRIBE or UNSUBSCRIBE for it has not been acknowledged, and may never be.
     pub unsure: bool,
 }
 
@@ -33,13 +33,13 @@ impl SubFacts {
         inner(&self.spec.filter)
     }
 
-    /// Whether it matches.
+    /// Whether the filter matches `topic`.
     #[must_use]
     pub fn matches(&self, topic: &str) -> bool {
         naive_matches(self.inner(), topic)
     }
 
-    /// It belongs to a shared group.
+    /// Whether this is a shared subscription.
     #[must_use]
     pub fn shared(&self) -> bool {
         self.spec.filter.starts_with("$share/")

@@ -1,12 +1,13 @@
-//! A model client: speaks MQTT 3.1.1 or 5 through the codec, keeps the state machines that the
-//! specification asks of a client, and notes facts. Its session state outlives its connections.
+//! A model client. It speaks MQTT 3.1.1 or 5 through mast's codec, implements the client state machines of the
+//! specification, and records facts for the oracles. Its session state outlives its connections.
 
 mod exchange;
+pub mod raw;
 pub mod receive;
 pub mod send;
-pub mod strange;
 
 pub use self::exchange::{AuthStart, Exchange, METHOD, Spoil};
+pub use self::raw as strange;
 use crate::facts::{Fact, Publication, Uid};
 use crate::ledger::Ledger;
 use crate::oracles::Judges;
@@ -16,7 +17,7 @@ use crate::scenario::{ClientSpec, FilterSpec};
 use mast_core::codec::Version;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// How far a publish of ours is.
+/// Progress of an outgoing QoS 1 or 2 publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OutStage {
     /// PUBLISH sent.
@@ -25,55 +26,55 @@ pub enum OutStage {
     Released,
 }
 
-/// A publish of ours that is not finished.
+/// An outgoing QoS 1 or 2 publish that is in flight.
 #[derive(Clone, Debug)]
 pub struct OutPublish {
     /// Its packet id.
     pub packet_id: u16,
-    /// Which publication.
+    /// The publication that it carries.
     pub uid: Uid,
-    /// How far it is.
+    /// Progress of its acknowledgement flow.
     pub stage: OutStage,
-    /// Padding of its payload.
+    /// Payload padding, bytes.
     pub pad: usize,
 }
 
-/// A publish that waits for the server's Receive Maximum.
+/// A publish that waits for a connection, or for room within the server's Receive Maximum.
 #[derive(Clone, Debug)]
 pub struct Queued {
-    /// Which publication.
+    /// The publication to send.
     pub uid: Uid,
-    /// Padding of its payload.
+    /// Payload padding, bytes.
     pub pad: usize,
-    /// Use an alias.
+    /// Whether to use a topic alias.
     pub alias: bool,
 }
 
-/// An acknowledgement that the client holds back.
+/// An acknowledgement that the client may delay, with its packet ID.
 #[derive(Clone, Copy, Debug)]
-#[expect(missing_docs, reason = "named as the packets")]
-pub enum HeldAck {
+#[expect(missing_docs, reason = "named after the packets")]
+pub enum DelayedAck {
     PubAck(u16),
     PubRec(u16),
     PubComp(u16),
 }
 
-/// A connection as its client has it.
+/// The client's state for one connection.
 #[derive(Debug)]
 pub struct Wire {
-    /// Number of the link.
+    /// Number of the connection.
     pub link: usize,
-    /// CONNACK with success came.
+    /// A successful CONNACK has arrived.
     pub online: bool,
-    /// Bytes of an incomplete packet.
+    /// Received bytes of an incomplete packet.
     pub buf: Vec<u8>,
-    /// Judges both directions.
+    /// Checks the packets in both directions against the protocol rules.
     pub judge: LinkWire,
-    /// Reads beside us, if this run has it.
+    /// A third-party decoder that also reads the received bytes, if the run enables it.
     pub foreign: Option<ForeignReader>,
-    /// Aliases that the server set.
+    /// Topic aliases that the server set.
     pub aliases_in: BTreeMap<u16, String>,
-    /// Aliases that we set.
+    /// Topic aliases that the client set.
     pub aliases_out: BTreeMap<String, u16>,
     /// The server's Topic Alias Maximum.
     pub alias_maximum: u16,
@@ -83,24 +84,24 @@ pub struct Wire {
     pub exchange: Option<Exchange>,
 }
 
-/// What a call needs of its surroundings.
+/// The context of a call into a client: the run's shared state, and the call's results.
 pub struct Ctx<'a> {
     /// Facts so far, with their times in µs.
     pub facts: &'a mut Vec<(u64, Fact)>,
-    /// Who judges them.
+    /// The oracles, which check each fact.
     pub judges: &'a mut Judges,
-    /// Publications are numbered here.
+    /// The delivery tracker, which also holds all publications.
     pub ledger: &'a mut Ledger,
-    /// Bytes for the server.
+    /// Bytes to send to the server.
     pub out: Vec<u8>,
-    /// The rule that the server broke, if it did.
+    /// The protocol violation that the call detected, if any.
     pub broken: Option<String>,
-    /// The server said goodbye: close.
+    /// The client must close the connection, because the server sent DISCONNECT or refused the CONNECT.
     pub close: bool,
 }
 
 impl Ctx<'_> {
-    /// Notes a fact.
+    /// Records a fact, and passes it to the delivery tracker and then to the oracles.
     pub fn note(&mut self, fact: Fact) {
         self.ledger.take(&fact);
         self.judges.take(&fact, self.ledger);
@@ -108,42 +109,42 @@ impl Ctx<'_> {
     }
 }
 
-/// See the module.
+/// A model MQTT client. It performs no I/O; the caller moves its bytes.
 #[derive(Debug)]
 pub struct Client {
-    /// Its number.
+    /// Its index in the scenario's list of clients.
     pub index: usize,
-    /// What it is like.
+    /// Its configuration.
     pub spec: ClientSpec,
-    /// Its connection.
+    /// The current connection.
     pub wire: Option<Wire>,
-    /// Unfinished publishes, in order of sending.
+    /// Outgoing publishes in flight, in send order.
     pub out: Vec<OutPublish>,
-    /// Publishes that wait.
+    /// Publishes that have not been sent yet.
     pub queue: VecDeque<Queued>,
-    /// Received QoS 2 ids that are not released.
+    /// Packet IDs of received QoS 2 messages that await PUBREL.
     pub inbound: BTreeSet<u16>,
-    /// Acknowledgements held back.
-    pub held: Vec<HeldAck>,
-    /// Until when it does not acknowledge, µs.
+    /// Acknowledgements delayed by `mute_until`, in order.
+    pub held: Vec<DelayedAck>,
+    /// The client sends no acknowledgements until this time, µs.
     pub mute_until: u64,
-    /// Until when it does not read, µs.
+    /// The client does not read from its socket until this time, µs.
     pub deaf_until: u64,
-    /// Filters of unanswered SUBSCRIBE and UNSUBSCRIBE, by packet id.
+    /// Number of filters in each unacknowledged SUBSCRIBE and UNSUBSCRIBE, by packet ID.
     pub pending: BTreeMap<u16, usize>,
-    /// Order of publishes.
+    /// The last sequence number used for each topic and QoS.
     pub numbers: BTreeMap<(String, u8), u32>,
-    /// Has left for good.
+    /// The client has disconnected permanently.
     pub gone: bool,
-    /// Of a stranger: what it has told of itself.
-    pub strange: strange::Strange,
-    /// A foreign decoder reads all that it gets.
+    /// Additional state of a client with the role [`Stranger`](crate::scenario::Role::Stranger).
+    pub raw: raw::RawState,
+    /// Whether a third-party decoder also reads everything that the client receives.
     pub foreign: bool,
     next_id: u16,
 }
 
 impl Client {
-    /// A client that has never connected.
+    /// Creates a client that has never connected.
     #[must_use]
     pub fn new(index: usize, spec: ClientSpec, foreign: bool) -> Client {
         Client {
@@ -159,7 +160,7 @@ impl Client {
             pending: BTreeMap::new(),
             numbers: BTreeMap::new(),
             gone: false,
-            strange: strange::Strange::default(),
+            raw: raw::RawState::default(),
             foreign,
             next_id: 1,
         }
@@ -171,26 +172,27 @@ impl Client {
         if self.spec.v5 { Version::V5 } else { Version::V311 }
     }
 
-    /// CONNACK came and the connection stands.
+    /// Whether the client has a connection with a successful CONNACK.
     #[must_use]
     pub fn online(&self) -> bool {
         self.wire.as_ref().is_some_and(|w| w.online)
     }
 
-    /// Nothing of its own is unfinished.
+    /// Whether the client has no unfinished publishes, subscription requests or acknowledgements.
     #[must_use]
     pub fn idle(&self) -> bool {
         self.out.is_empty() && self.queue.is_empty() && self.pending.is_empty() && self.held.is_empty()
     }
 
-    /// The connection is gone: what belongs to it goes too.
+    /// Discards the state of the current connection. Session state is kept.
     pub fn lost(&mut self) {
         self.wire = None;
         self.held.clear();
         self.pending.clear();
     }
 
-    fn packet_id(&mut self) -> u16 {
+    /// Allocates a packet ID that is not in use.
+    fn next_packet_id(&mut self) -> u16 {
         loop {
             let id = self.next_id;
             self.next_id = if id == u16::MAX { 1 } else { id + 1 };
@@ -200,7 +202,7 @@ impl Client {
         }
     }
 
-    /// Makes a publication.
+    /// Registers a new publication with the delivery tracker, without sending it.
     pub fn publication(
         &mut self,
         ledger: &mut Ledger,
@@ -239,7 +241,7 @@ impl Client {
     }
 }
 
-/// Names of filters.
+/// The filter strings, without their options.
 #[must_use]
 pub fn names(filters: &[FilterSpec]) -> Vec<String> {
     filters.iter().map(|f| f.filter.clone()).collect()

@@ -1,11 +1,11 @@
-//! What a client does with the bytes of the server.
+//! How a model client decodes, checks and responds to the server's packets.
 
-use super::{Client, Ctx, HeldAck, OutStage};
+use super::{Client, Ctx, DelayedAck, OutStage};
 use crate::facts::{Delivery, Fact, parse_payload};
 use mast_core::codec::{self, Ack, ConnAck, Packet, Props, Publish, Reason, SubAck};
 use mast_core::message::QoS;
 
-/// An acknowledgement of a client.
+/// The type of an acknowledgement that a client sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(clippy::enum_variant_names, reason = "the names of the packets")]
 pub(super) enum AckPacket {
@@ -16,16 +16,16 @@ pub(super) enum AckPacket {
 }
 
 impl Client {
-    /// Takes bytes in.
+    /// Handles bytes received from the server. They may start or end inside a packet.
     pub fn receive(&mut self, ctx: &mut Ctx<'_>, bytes: &[u8]) {
         if self.is_stranger() {
-            self.receive_as_stranger(ctx, bytes);
+            self.receive_raw(ctx, bytes);
             return;
         }
         let Some(wire) = &mut self.wire else { return };
         wire.buf.extend_from_slice(bytes);
-        if let Some(Err(how)) = wire.foreign.as_mut().map(|foreign| foreign.feed(bytes)) {
-            ctx.broken = Some(how);
+        if let Some(Err(message)) = wire.foreign.as_mut().map(|foreign| foreign.feed(bytes)) {
+            ctx.broken = Some(message);
         }
         let buf = std::mem::take(&mut wire.buf);
         let mut at = 0;
@@ -34,13 +34,13 @@ impl Client {
             match codec::cut(&buf[at..], limit) {
                 Ok(None) => break,
                 Ok(Some(frame)) => {
-                    let whole = &buf[at..at + frame.total];
+                    let frame_bytes = &buf[at..at + frame.total];
                     at += frame.total;
                     match codec::decode(&frame, self.version()) {
                         Ok(packet) => {
-                            self.compare(ctx, whole, &packet);
+                            self.compare_with_foreign_decoder(ctx, frame_bytes, &packet);
                             if ctx.broken.is_none() {
-                                self.packet(ctx, &packet);
+                                self.on_packet(ctx, &packet);
                             }
                         }
                         Err(violation) => {
@@ -48,7 +48,7 @@ impl Client {
                         }
                     }
                 }
-                Err(violation) => ctx.broken = Some(format!("frame is refused: {violation}")),
+                Err(violation) => ctx.broken = Some(format!("invalid frame: {violation}")),
             }
         }
         if let Some(wire) = &mut self.wire {
@@ -56,15 +56,15 @@ impl Client {
         }
     }
 
-    /// The foreign decoder must see the same packet.
-    fn compare(&mut self, ctx: &mut Ctx<'_>, frame: &[u8], packet: &Packet<'_>) {
+    /// Checks that the third-party decoder reads the same packet from `frame`.
+    fn compare_with_foreign_decoder(&mut self, ctx: &mut Ctx<'_>, frame: &[u8], packet: &Packet<'_>) {
         let foreign = self.wire.as_mut().and_then(|wire| wire.foreign.as_mut());
-        if let Some(Err(how)) = foreign.map(|foreign| foreign.agrees(frame, packet)) {
-            ctx.broken = Some(how);
+        if let Some(Err(message)) = foreign.map(|foreign| foreign.agrees(frame, packet)) {
+            ctx.broken = Some(message);
         }
     }
 
-    fn packet(&mut self, ctx: &mut Ctx<'_>, packet: &Packet<'_>) {
+    fn on_packet(&mut self, ctx: &mut Ctx<'_>, packet: &Packet<'_>) {
         let version = self.version();
         if let Err(violation) = codec::check_from_server(packet, version) {
             ctx.broken = Some(format!("{violation}"));
@@ -76,30 +76,30 @@ impl Client {
             return;
         }
         match packet {
-            Packet::ConnAck(ack) => self.connack(ctx, ack),
-            Packet::Publish(publish) => self.published(ctx, publish),
-            Packet::PubAck(ack) => self.acked(ctx, ack, 1),
-            Packet::PubRec(ack) => self.acked(ctx, ack, 2),
+            Packet::ConnAck(ack) => self.on_connack(ctx, ack),
+            Packet::Publish(publish) => self.on_publish(ctx, publish),
+            Packet::PubAck(ack) => self.on_puback_or_pubrec(ctx, ack, 1),
+            Packet::PubRec(ack) => self.on_puback_or_pubrec(ctx, ack, 2),
             Packet::PubRel(ack) => {
                 self.inbound.remove(&ack.packet_id);
-                self.acknowledge(ctx, HeldAck::PubComp(ack.packet_id));
+                self.acknowledge(ctx, DelayedAck::PubComp(ack.packet_id));
             }
-            Packet::PubComp(ack) => self.completed(ctx, ack),
-            Packet::SubAck(ack) => self.suback(ctx, ack, true),
-            Packet::UnsubAck(ack) => self.suback(ctx, ack, false),
-            Packet::Disconnect(goodbye) => {
-                ctx.note(Fact::Goodbye { client: self.index, reason: goodbye.reason.0 });
+            Packet::PubComp(ack) => self.on_pubcomp(ctx, ack),
+            Packet::SubAck(ack) => self.on_suback_or_unsuback(ctx, ack, true),
+            Packet::UnsubAck(ack) => self.on_suback_or_unsuback(ctx, ack, false),
+            Packet::Disconnect(disconnect) => {
+                ctx.note(Fact::Goodbye { client: self.index, reason: disconnect.reason.0 });
                 ctx.close = true;
             }
             Packet::PingResp => {}
-            Packet::Auth(auth) => self.challenged(ctx, auth),
+            Packet::Auth(auth) => self.on_auth(ctx, auth),
             Packet::Connect(_) | Packet::Subscribe(_) | Packet::Unsubscribe(_) | Packet::PingReq => {
                 ctx.broken = Some(format!("server sent {packet:?}"));
             }
         }
     }
 
-    fn connack(&mut self, ctx: &mut Ctx<'_>, ack: &ConnAck<'_>) {
+    fn on_connack(&mut self, ctx: &mut Ctx<'_>, ack: &ConnAck<'_>) {
         let Some(wire) = &mut self.wire else { return };
         let link = wire.link;
         if ack.code != Reason::SUCCESS {
@@ -116,11 +116,11 @@ impl Client {
         if ack.session_present {
             self.resend(ctx);
         } else {
-            self.forget(ctx);
+            self.discard_session_state(ctx);
         }
     }
 
-    fn published(&mut self, ctx: &mut Ctx<'_>, publish: &Publish<'_>) {
+    fn on_publish(&mut self, ctx: &mut Ctx<'_>, publish: &Publish<'_>) {
         let Some(wire) = &mut self.wire else { return };
         let alias = publish.props.topic_alias();
         ctx.ledger.aliased += u64::from(alias.is_some());
@@ -159,41 +159,42 @@ impl Client {
         }));
         match publish.qos {
             QoS::AtMostOnce => {}
-            QoS::AtLeastOnce => self.acknowledge(ctx, HeldAck::PubAck(publish.packet_id)),
+            QoS::AtLeastOnce => self.acknowledge(ctx, DelayedAck::PubAck(publish.packet_id)),
             QoS::ExactlyOnce => {
                 self.inbound.insert(publish.packet_id);
-                self.acknowledge(ctx, HeldAck::PubRec(publish.packet_id));
+                self.acknowledge(ctx, DelayedAck::PubRec(publish.packet_id));
             }
         }
     }
 
-    fn acknowledge(&mut self, ctx: &mut Ctx<'_>, ack: HeldAck) {
+    /// Sends an acknowledgement, or delays it if the client is muted or earlier ones are still delayed.
+    fn acknowledge(&mut self, ctx: &mut Ctx<'_>, ack: DelayedAck) {
         if ctx.ledger.now < self.mute_until || !self.held.is_empty() {
             self.held.push(ack);
         } else {
-            self.put_held(ctx, ack);
+            self.send_delayed_ack(ctx, ack);
         }
     }
 
-    fn put_held(&mut self, ctx: &mut Ctx<'_>, ack: HeldAck) {
+    fn send_delayed_ack(&mut self, ctx: &mut Ctx<'_>, ack: DelayedAck) {
         match ack {
-            HeldAck::PubAck(id) => self.put_ack(ctx, AckPacket::PubAck, id),
-            HeldAck::PubRec(id) => self.put_ack(ctx, AckPacket::PubRec, id),
-            HeldAck::PubComp(id) => self.put_ack(ctx, AckPacket::PubComp, id),
+            DelayedAck::PubAck(id) => self.send_ack(ctx, AckPacket::PubAck, id),
+            DelayedAck::PubRec(id) => self.send_ack(ctx, AckPacket::PubRec, id),
+            DelayedAck::PubComp(id) => self.send_ack(ctx, AckPacket::PubComp, id),
         }
     }
 
-    /// Sends all acknowledgements that were held back.
+    /// Sends the delayed acknowledgements once `mute_until` has passed.
     pub fn unmute(&mut self, ctx: &mut Ctx<'_>) {
         if ctx.ledger.now < self.mute_until {
             return;
         }
         for ack in std::mem::take(&mut self.held) {
-            self.put_held(ctx, ack);
+            self.send_delayed_ack(ctx, ack);
         }
     }
 
-    pub(super) fn put_ack(&mut self, ctx: &mut Ctx<'_>, kind: AckPacket, packet_id: u16) {
+    pub(super) fn send_ack(&mut self, ctx: &mut Ctx<'_>, kind: AckPacket, packet_id: u16) {
         let ack = Ack { packet_id, reason: Reason::SUCCESS, props: Props::EMPTY };
         let packet = match kind {
             AckPacket::PubAck => Packet::PubAck(ack),
@@ -201,17 +202,17 @@ impl Client {
             AckPacket::PubRel => Packet::PubRel(ack),
             AckPacket::PubComp => Packet::PubComp(ack),
         };
-        self.put(ctx, &packet);
+        self.send_packet(ctx, &packet);
     }
 
-    /// PUBACK (`qos` 1) or PUBREC (2).
-    fn acked(&mut self, ctx: &mut Ctx<'_>, ack: &Ack<'_>, qos: u8) {
+    /// Handles PUBACK (`qos` 1) or PUBREC (`qos` 2).
+    fn on_puback_or_pubrec(&mut self, ctx: &mut Ctx<'_>, ack: &Ack<'_>, qos: u8) {
         let found = self
             .out
             .iter()
             .position(|o| o.packet_id == ack.packet_id && ctx.ledger.publications[o.uid as usize].qos == qos);
         let Some(at) = found else {
-            ctx.broken = Some(format!("acknowledgement of nothing: {ack:?}"));
+            ctx.broken = Some(format!("PUBACK or PUBREC for an unknown packet ID: {ack:?}"));
             return;
         };
         let uid = self.out[at].uid;
@@ -222,15 +223,15 @@ impl Client {
             self.send_queued(ctx);
         } else {
             self.out[at].stage = OutStage::Released;
-            self.put_ack(ctx, AckPacket::PubRel, ack.packet_id);
+            self.send_ack(ctx, AckPacket::PubRel, ack.packet_id);
         }
     }
 
-    fn completed(&mut self, ctx: &mut Ctx<'_>, ack: &Ack<'_>) {
+    fn on_pubcomp(&mut self, ctx: &mut Ctx<'_>, ack: &Ack<'_>) {
         let found =
             self.out.iter().position(|o| o.packet_id == ack.packet_id && o.stage == OutStage::Released);
         let Some(at) = found else {
-            ctx.broken = Some(format!("PUBCOMP of nothing: {ack:?}"));
+            ctx.broken = Some(format!("PUBCOMP for an unknown packet ID: {ack:?}"));
             return;
         };
         let uid = self.out.remove(at).uid;
@@ -238,15 +239,15 @@ impl Client {
         self.send_queued(ctx);
     }
 
-    fn suback(&mut self, ctx: &mut Ctx<'_>, ack: &SubAck<'_>, subscribe: bool) {
+    fn on_suback_or_unsuback(&mut self, ctx: &mut Ctx<'_>, ack: &SubAck<'_>, subscribe: bool) {
         let Some(filters) = self.pending.remove(&ack.packet_id) else {
-            ctx.broken = Some(format!("SUBACK or UNSUBACK of nothing: {ack:?}"));
+            ctx.broken = Some(format!("SUBACK or UNSUBACK for an unknown packet ID: {ack:?}"));
             return;
         };
         let codes = ack.codes.to_vec();
-        let due = if subscribe || self.spec.v5 { filters } else { 0 };
-        if codes.len() != due {
-            ctx.broken = Some(format!("{} codes for {due} filters", codes.len()));
+        let expected = if subscribe || self.spec.v5 { filters } else { 0 };
+        if codes.len() != expected {
+            ctx.broken = Some(format!("{} codes for {expected} filters", codes.len()));
             return;
         }
         let (client, packet_id) = (self.index, ack.packet_id);

@@ -1,4 +1,4 @@
-//! What a client sends of its own accord.
+//! The packets that a model client initiates: CONNECT, SUBSCRIBE, PUBLISH and so on.
 
 use super::{AuthStart, Client, Ctx, Exchange, OutPublish, OutStage, Queued, Spoil, Wire};
 use crate::facts::{Fact, Uid, payload};
@@ -12,16 +12,16 @@ use mast_core::codec::{
 use mast_core::message::QoS;
 use std::collections::BTreeMap;
 
-/// The server's Receive Maximum for 3.1.1, where it has none to tell.
-const V3_WINDOW: u16 = 20;
+/// Maximum publishes in flight for MQTT 3.1.1, where the server cannot announce a Receive Maximum.
+const V3_MAX_IN_FLIGHT: u16 = 20;
 
 fn qos(bits: u8) -> QoS {
     QoS::from_bits(bits).unwrap_or_default()
 }
 
 impl Client {
-    /// Encodes into the context and shows the packet to the judge.
-    pub(super) fn put(&mut self, ctx: &mut Ctx<'_>, packet: &Packet<'_>) {
+    /// Appends the encoded packet to `ctx.out`, and passes it to the connection's protocol checker.
+    pub(super) fn send_packet(&mut self, ctx: &mut Ctx<'_>, packet: &Packet<'_>) {
         let version = self.version();
         if packet.encode(version, &mut ctx.out).is_err() {
             ctx.broken = Some("model client could not encode its packet".to_owned());
@@ -31,7 +31,7 @@ impl Client {
         }
     }
 
-    /// Begins a connection on `link`.
+    /// Starts a connection with the number `link` and sends CONNECT.
     pub fn connect(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -42,7 +42,7 @@ impl Client {
     ) {
         self.lost();
         if clean {
-            // A client that starts clean gives its own state up with the CONNECT, whatever comes of it.
+            // With Clean Start, the client discards its session state even if the CONNECT is then refused.
             for entry in std::mem::take(&mut self.out) {
                 ctx.note(Fact::PublishForgotten { client: self.index, uid: entry.uid });
             }
@@ -57,14 +57,14 @@ impl Client {
             aliases_in: BTreeMap::new(),
             aliases_out: BTreeMap::new(),
             alias_maximum: 0,
-            receive_maximum: V3_WINDOW,
+            receive_maximum: V3_MAX_IN_FLIGHT,
             exchange: auth.map(Exchange::new),
         });
         let mut props = PropsBuf::new();
         if self.spec.v5 {
             self.connect_properties(&mut props, ctx);
         }
-        let will_uid = will.map(|w| self.will_of(ctx, w));
+        let will_uid = will.map(|w| self.register_will(ctx, w));
         let mut will_props = PropsBuf::new();
         let body = will_uid.map(|uid| payload(&ctx.ledger.publications[uid as usize], 0));
         if let (Some(w), true) = (will, self.spec.v5)
@@ -95,9 +95,9 @@ impl Client {
         });
         ctx.note(Fact::ConnectSent { client: self.index, link, clean, will: will_uid });
         if auth.is_some_and(|auth| auth.spoil == Spoil::Method) {
-            self.note_spoiled(ctx, link, Spoil::Method);
+            self.expect_refusal(ctx, link, Spoil::Method);
         }
-        self.put(ctx, &packet);
+        self.send_packet(ctx, &packet);
     }
 
     fn connect_properties(&self, props: &mut PropsBuf, ctx: &mut Ctx<'_>) {
@@ -126,7 +126,7 @@ impl Client {
         }
     }
 
-    fn will_of(&mut self, ctx: &mut Ctx<'_>, will: &WillSpec) -> Uid {
+    fn register_will(&mut self, ctx: &mut Ctx<'_>, will: &WillSpec) -> Uid {
         let topic = format!("will/{}", self.spec.name);
         let uid = self.publication(ctx.ledger, &topic, will.qos, will.retain, true);
         let publication = &mut ctx.ledger.publications[uid as usize];
@@ -135,10 +135,10 @@ impl Client {
         uid
     }
 
-    /// SUBSCRIBE.
+    /// Sends SUBSCRIBE. `id` is the Subscription Identifier, or 0 for none.
     pub fn subscribe(&mut self, ctx: &mut Ctx<'_>, filters: &[FilterSpec], id: u32) {
         let v5 = self.spec.v5;
-        let packet_id = self.packet_id();
+        let packet_id = self.next_packet_id();
         let mut list = FiltersBuf::new();
         let mut sent = Vec::new();
         for spec in filters {
@@ -166,12 +166,12 @@ impl Client {
         ctx.note(Fact::SubscribeSent { client: self.index, packet_id, filters: sent, id });
         let packet =
             Packet::Subscribe(Subscribe { packet_id, props: props.as_props(), filters: list.as_filters() });
-        self.put(ctx, &packet);
+        self.send_packet(ctx, &packet);
     }
 
-    /// UNSUBSCRIBE.
+    /// Sends UNSUBSCRIBE.
     pub fn unsubscribe(&mut self, ctx: &mut Ctx<'_>, filters: &[String]) {
-        let packet_id = self.packet_id();
+        let packet_id = self.next_packet_id();
         let mut list = NamesBuf::new();
         for filter in filters {
             if list.push(filter).is_err() {
@@ -182,7 +182,7 @@ impl Client {
         ctx.note(Fact::UnsubscribeSent { client: self.index, packet_id, filters: filters.to_vec() });
         let packet =
             Packet::Unsubscribe(Unsubscribe { packet_id, props: Props::EMPTY, filters: list.as_names() });
-        self.put(ctx, &packet);
+        self.send_packet(ctx, &packet);
     }
 
     /// Queues a publish and sends what the window allows.
@@ -202,7 +202,7 @@ impl Client {
                 return;
             }
             let Some(next) = self.queue.pop_front() else { return };
-            let packet_id = if level > 0 { self.packet_id() } else { 0 };
+            let packet_id = if level > 0 { self.next_packet_id() } else { 0 };
             if level > 0 {
                 let (uid, pad) = (next.uid, next.pad);
                 self.out.push(OutPublish { packet_id, uid, stage: OutStage::Sent, pad });
@@ -261,22 +261,22 @@ impl Client {
             payload: &body,
         });
         ctx.note(Fact::PublishSent { client: self.index, uid, packet_id, dup });
-        self.put(ctx, &packet);
+        self.send_packet(ctx, &packet);
     }
 
-    /// The session was resumed: what is unfinished is sent again, in order [MQTT-4.4.0-1].
+    /// Retransmits the unfinished publishes in order after the session was resumed [MQTT-4.4.0-1].
     pub(super) fn resend(&mut self, ctx: &mut Ctx<'_>) {
         for entry in self.out.clone() {
             match entry.stage {
                 OutStage::Sent => self.send_publish(ctx, entry.uid, entry.packet_id, entry.pad, false, true),
-                OutStage::Released => self.put_ack(ctx, super::receive::AckPacket::PubRel, entry.packet_id),
+                OutStage::Released => self.send_ack(ctx, super::receive::AckPacket::PubRel, entry.packet_id),
             }
         }
         self.send_queued(ctx);
     }
 
-    /// The server has no session: what was unfinished is forgotten with it.
-    pub(super) fn forget(&mut self, ctx: &mut Ctx<'_>) {
+    /// Discards the messages in flight in both directions, because the server has no session.
+    pub(super) fn discard_session_state(&mut self, ctx: &mut Ctx<'_>) {
         for entry in std::mem::take(&mut self.out) {
             ctx.note(Fact::PublishForgotten { client: self.index, uid: entry.uid });
         }
@@ -284,7 +284,7 @@ impl Client {
         self.send_queued(ctx);
     }
 
-    /// DISCONNECT.
+    /// Sends DISCONNECT. `for_good` also ends an MQTT 5 session, by setting its expiry to 0.
     pub fn disconnect(&mut self, ctx: &mut Ctx<'_>, with_will: bool, for_good: bool) {
         let mut props = PropsBuf::new();
         let expire = for_good && self.spec.v5 && self.spec.expiry_secs > 0;
@@ -293,11 +293,11 @@ impl Client {
         }
         let reason = if with_will && self.spec.v5 { Reason::DISCONNECT_WITH_WILL } else { Reason::SUCCESS };
         let packet = Packet::Disconnect(Disconnect { reason, props: props.as_props() });
-        self.put(ctx, &packet);
+        self.send_packet(ctx, &packet);
     }
 
-    /// PINGREQ.
+    /// Sends PINGREQ.
     pub fn ping(&mut self, ctx: &mut Ctx<'_>) {
-        self.put(ctx, &Packet::PingReq);
+        self.send_packet(ctx, &Packet::PingReq);
     }
 }

@@ -1,15 +1,16 @@
-//! Valid packets of every type, built by choices that come from bytes.
+//! Builds valid MQTT packets of every type from fuzzer input.
 
 use mast_core::codec::*;
 use mast_core::message::QoS;
 
-/// Choices from bytes; when they end, every choice is the first.
+/// Turns fuzzer bytes into choices. Once the bytes run out, every choice is the first option.
 pub struct Source<'a> {
     rest: &'a [u8],
 }
 
 const TEXTS: [&str; 8] =
     ["", "a", "a/b", "$share/g/a/+", "é\u{FEFF}\u{FFFF}", "sensors/+/temperature/#", "\u{1}", "x y"];
+// The valid MQTT 5 reason codes of each packet type.
 const CONNACK: &[u8] = &[
     0, 0, 0, 0x80, 0x81, 0x82, 0x83, 0x84, 0x85, 0x86, 0x87, 0x88, 0x89, 0x8A, 0x8C, 0x90, 0x95, 0x97, 0x99,
     0x9A, 0x9B, 0x9C, 0x9D, 0x9F,
@@ -23,19 +24,19 @@ const DISCONNECT: &[u8] = &[
 ];
 
 impl<'a> Source<'a> {
-    /// Choices from `bytes`.
+    /// Creates a source that reads `bytes`.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Source<'a> {
         Source { rest: bytes }
     }
 
-    /// Every byte was used.
+    /// Whether all bytes have been used.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// A byte; 0 at the end.
+    /// The next byte, or 0 if none is left.
     pub fn byte(&mut self) -> u8 {
         match self.rest.split_first() {
             Some((byte, rest)) => {
@@ -51,12 +52,12 @@ impl<'a> Source<'a> {
         self.byte() & 1 == 1
     }
 
-    /// One of `of`, which is not empty.
-    pub fn pick<T: Copy>(&mut self, of: &[T]) -> T {
-        of[self.byte() as usize % of.len()]
+    /// One of `options`, which must not be empty.
+    pub fn pick<T: Copy>(&mut self, options: &[T]) -> T {
+        options[self.byte() as usize % options.len()]
     }
 
-    /// A number, often an edge.
+    /// A number, often a boundary value.
     pub fn number(&mut self) -> u32 {
         match self.byte() % 6 {
             0 => u32::from(self.byte()),
@@ -68,7 +69,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Up to 255 bytes, rarely many more.
+    /// Fewer than 255 bytes, or rarely about 16 KiB.
     pub fn binary(&mut self) -> Vec<u8> {
         match self.byte() {
             255 => vec![0x55; 16_380 + usize::from(self.byte())],
@@ -99,25 +100,26 @@ impl<'a> Source<'a> {
         u16::from_be_bytes([self.byte(), self.byte()]).max(1)
     }
 
-    fn codes(&mut self, of: &[u8]) -> Vec<u8> {
-        (0..=self.byte() % 5).map(|_| self.pick(of)).collect()
+    fn codes(&mut self, options: &[u8]) -> Vec<u8> {
+        (0..=self.byte() % 5).map(|_| self.pick(options)).collect()
     }
 
-    /// Properties from the identifiers `of`, each once but user properties.
-    fn props(&mut self, of: &[u8]) -> PropsBuf {
+    /// Properties chosen from the identifiers in `options`. Only User Property may repeat.
+    fn props(&mut self, options: &[u8]) -> PropsBuf {
         let mut buf = PropsBuf::new();
         let count = self.byte() % 8;
         for _ in 0..count {
-            let id = self.pick(of);
+            let id = self.pick(options);
             if id == prop_id::AUTH_DATA {
-                self.put(prop_id::AUTH_METHOD, &mut buf);
+                self.add_property(prop_id::AUTH_METHOD, &mut buf);
             }
-            self.put(id, &mut buf);
+            self.add_property(id, &mut buf);
         }
         buf
     }
 
-    fn put(&mut self, id: u8, buf: &mut PropsBuf) {
+    /// Adds the property `id` with a generated value, unless it is already present and may not repeat.
+    fn add_property(&mut self, id: u8, buf: &mut PropsBuf) {
         if buf.as_props().has(id) && id != prop_id::USER_PROPERTY {
             return;
         }
@@ -156,8 +158,8 @@ impl<'a> Source<'a> {
         buf.push(&property).expect("every text is short enough");
     }
 
-    /// Builds a packet of `version` and calls `f` with it, in the form to which it decodes. AUTH, which only
-    /// MQTT 5 has, is PINGREQ before.
+    /// Builds a packet for `version` and calls `f` with it, in the form that the decoder would return. Before MQTT 5,
+    /// PINGREQ replaces AUTH.
     pub fn packet<R>(&mut self, version: Version, f: impl FnOnce(&Packet<'_>) -> R) -> R {
         match self.byte() % 15 {
             0 => self.publish(version, f),
@@ -218,7 +220,7 @@ impl<'a> Source<'a> {
 
     fn publish<R>(&mut self, version: Version, f: impl FnOnce(&Packet<'_>) -> R) -> R {
         let qos = self.qos();
-        let confirmed = qos != QoS::AtMostOnce;
+        let needs_ack = qos != QoS::AtMostOnce;
         let buf = self.props(&[1, 2, 3, 8, 9, 11, 35, 38]);
         let props = v5_only(&buf, version);
         let (mut topic, payload) = (self.text(), self.binary());
@@ -226,19 +228,19 @@ impl<'a> Source<'a> {
             topic.push('t');
         }
         f(&Packet::Publish(Publish {
-            dup: self.flag() && confirmed,
+            dup: self.flag() && needs_ack,
             qos,
             retain: self.flag(),
             topic: &topic,
-            packet_id: if confirmed { self.packet_id() } else { 0 },
+            packet_id: if needs_ack { self.packet_id() } else { 0 },
             props,
             payload: &payload,
         }))
     }
 
-    fn ack<R>(&mut self, version: Version, of: &[u8], f: impl FnOnce(Ack<'_>) -> R) -> R {
+    fn ack<R>(&mut self, version: Version, options: &[u8], f: impl FnOnce(Ack<'_>) -> R) -> R {
         let packet_id = self.packet_id();
-        let reason = Reason(if version.is_v5() { self.pick(of) } else { 0 });
+        let reason = Reason(if version.is_v5() { self.pick(options) } else { 0 });
         let buf = self.props(&[31, 38]);
         f(Ack { packet_id, reason, props: v5_only(&buf, version) })
     }
@@ -294,10 +296,10 @@ impl<'a> Source<'a> {
         let mut buf = PropsBuf::new();
         let short = reason == Reason::SUCCESS && self.flag();
         if !short {
-            self.put(prop_id::AUTH_METHOD, &mut buf);
+            self.add_property(prop_id::AUTH_METHOD, &mut buf);
             for id in [prop_id::AUTH_DATA, prop_id::REASON_STRING, prop_id::USER_PROPERTY] {
                 if self.flag() {
-                    self.put(id, &mut buf);
+                    self.add_property(id, &mut buf);
                 }
             }
         }

@@ -1,18 +1,18 @@
-//! Target `diff_codecs`: our codec against three foreign ones.
+//! Fuzz target `diff_codecs`: compares mast's codec with three third-party ("foreign") codecs.
 
 use super::build::Source;
 use super::foreign::{Foreign, Verdict};
 use mast_core::codec::*;
 
-/// A packet that ours accepts for a reason although the foreign codecs don't.
+/// A kind of packet that mast correctly accepts although the third-party codecs reject it.
 pub struct Exception {
-    /// What the packet is, and the clause that makes it valid or puts the check elsewhere.
+    /// Describes the packet, and cites the clause that makes it valid or says where else it is checked.
     pub clause: &'static str,
-    /// Is it this packet? The bytes are its body.
+    /// Whether a packet is of this kind, given also its first byte and its body.
     pub applies: fn(&Packet<'_>, first: u8, body: &[u8], Version) -> bool,
 }
 
-/// The reviewed list.
+/// The known, justified differences between the codecs.
 pub const EXCEPTIONS: &[Exception] = &[
     Exception {
         clause: "level with bit 0x80: Mosquitto's mark of a bridge, no clause; 3.x only",
@@ -69,68 +69,71 @@ pub const EXCEPTIONS: &[Exception] = &[
     },
 ];
 
-/// Accept oracle: of what ours accepts, a foreign decoder accepts some. Reject oracle: what ours alone refuses
-/// breaks a numbered statement. Encode oracle: what ours writes, two foreign decoders
-/// accept, and what they write back means the same to ours.
+/// Checks three properties:
+///
+/// - If mast accepts a packet, at least one third-party decoder does too.
+/// - If only mast rejects a packet, its error cites a numbered statement of the specification.
+/// - Two third-party decoders accept what mast encodes, and their re-encoding decodes to the same packet.
 pub fn diff_codecs(data: &[u8]) {
     let [mode, rest @ ..] = data else { return };
     let version = [Version::V5, Version::V311, Version::V5, Version::V31][usize::from(mode >> 1 & 3)];
-    if mode & 1 == 0 { accept(rest, version) } else { encode(rest, version) }
+    if mode & 1 == 0 { compare_decoding(rest, version) } else { compare_encoding(rest, version) }
 }
 
-fn accept(data: &[u8], version: Version) {
+fn compare_decoding(data: &[u8], version: Version) {
     let [first, body @ ..] = data else { return };
     let frame = Frame { first: *first, body, total: data.len() + 1 };
-    let (bytes, start) = whole(*first, body);
-    let ask = |version| Foreign::ALL.map(|foreign| foreign.ask(&bytes, start, version));
+    let (bytes, start) = with_fixed_header(*first, body);
+    let decode_with_all = |version| Foreign::ALL.map(|foreign| foreign.try_decode(&bytes, start, version));
     match decode(&frame, version) {
         Ok(packet) => {
             let version = if let Packet::Connect(connect) = &packet { connect.version } else { version };
-            let verdicts = ask(version);
-            let asked = verdicts.iter().any(|verdict| matches!(verdict, Verdict::Refused(_)));
-            if asked && accepted(&verdicts) == 0 && !excepted(&packet, *first, body, version) {
-                panic!("only ours accepts, as {version:?}, {packet:?} from {bytes:02x?}: {verdicts:?}");
+            let verdicts = decode_with_all(version);
+            let any_refused = verdicts.iter().any(|verdict| matches!(verdict, Verdict::Refused(_)));
+            if any_refused && count_accepted(&verdicts) == 0 && !is_exception(&packet, *first, body, version)
+            {
+                panic!("only mast accepts, as {version:?}, {packet:?} from {bytes:02x?}: {verdicts:?}");
             }
         }
         Err(violation) => {
-            let verdicts = ask(connect_version(&frame).unwrap_or(version));
+            let verdicts = decode_with_all(connect_version(&frame).unwrap_or(version));
             let all = verdicts.iter().all(|verdict| matches!(verdict, Verdict::Accepted(_)));
             if all && violation.statement.is_empty() {
-                panic!("only ours refuses, {violation:?}, as {version:?}, {bytes:02x?}");
+                panic!("only mast refuses, {violation:?}, as {version:?}, {bytes:02x?}");
             }
         }
     }
 }
 
-fn accepted(verdicts: &[Verdict]) -> usize {
+fn count_accepted(verdicts: &[Verdict]) -> usize {
     verdicts.iter().filter(|verdict| matches!(verdict, Verdict::Accepted(_))).count()
 }
 
-fn encode(data: &[u8], version: Version) {
+fn compare_encoding(data: &[u8], version: Version) {
     Source::new(data).packet(version, |packet| {
         let mut bytes = Vec::new();
         assert_eq!(packet.encode(version, &mut bytes), Ok(()));
         let start = header(&bytes).ok().flatten().expect("our header is readable").len;
-        let verdicts = Foreign::ALL.map(|foreign| foreign.ask(&bytes, start, version));
-        let accepted = accepted(&verdicts);
-        let silent = verdicts
+        let verdicts = Foreign::ALL.map(|foreign| foreign.try_decode(&bytes, start, version));
+        let accepted = count_accepted(&verdicts);
+        let abstained = verdicts
             .iter()
             .filter(|verdict| matches!(verdict, Verdict::NotAsked | Verdict::Panicked))
             .count();
-        let wanted = if silent == 0 { 2 } else { 1 };
-        if accepted < wanted && silent < 3 && !excepted(packet, bytes[0], &bytes[start..], version) {
-            panic!("{accepted} of {wanted} foreign decoders accept {packet:?}, {bytes:02x?}: {verdicts:?}");
+        let required = if abstained == 0 { 2 } else { 1 };
+        if accepted < required && abstained < 3 && !is_exception(packet, bytes[0], &bytes[start..], version) {
+            panic!("{accepted} of {required} foreign decoders accept {packet:?}, {bytes:02x?}: {verdicts:?}");
         }
         for (foreign, verdict) in Foreign::ALL.iter().zip(&verdicts) {
-            if let Verdict::Accepted(Some(again)) = verdict {
-                same_again(packet, again, *foreign, version);
+            if let Verdict::Accepted(Some(reencoded)) = verdict {
+                check_reencoding(packet, reencoded, *foreign, version);
             }
         }
     });
 }
 
-/// `first` and `body` as one packet, and where its body starts.
-fn whole(first: u8, body: &[u8]) -> (Vec<u8>, usize) {
+/// Builds a complete packet from its first byte and body. Also returns the offset of the body.
+fn with_fixed_header(first: u8, body: &[u8]) -> (Vec<u8>, usize) {
     let mut bytes = vec![first];
     let mut rest = body.len();
     while rest >= 0x80 {
@@ -143,25 +146,25 @@ fn whole(first: u8, body: &[u8]) -> (Vec<u8>, usize) {
     (bytes, start)
 }
 
-fn excepted(packet: &Packet<'_>, first: u8, body: &[u8], version: Version) -> bool {
+fn is_exception(packet: &Packet<'_>, first: u8, body: &[u8], version: Version) -> bool {
     EXCEPTIONS.iter().any(|exception| (exception.applies)(packet, first, body, version))
 }
 
-/// A foreign codec read our packet and wrote it; that must mean the same, up to the order of properties.
-fn same_again(packet: &Packet<'_>, again: &[u8], foreign: Foreign, version: Version) {
+/// Checks that a third-party codec's re-encoding of `packet` is equivalent to it, apart from the order of properties.
+fn check_reencoding(packet: &Packet<'_>, reencoded: &[u8], foreign: Foreign, version: Version) {
     if foreign == Foreign::Rmqtt && version == Version::V31 && matches!(packet, Packet::Connect(_)) {
         return; // it writes a 3.1 CONNECT with level 4
     }
-    let frame = cut(again, u32::MAX).ok().flatten();
+    let frame = cut(reencoded, u32::MAX).ok().flatten();
     let Some(Ok(theirs)) = frame.map(|frame| decode(&frame, version)) else {
-        panic!("{foreign:?} writes {packet:?} as {again:02x?}, which is not valid");
+        panic!("{foreign:?} writes {packet:?} as {reencoded:02x?}, which is not valid");
     };
     let (ours, theirs) = (canonical(packet), canonical(&theirs));
     assert!(ours == theirs, "{foreign:?} changed\n{ours}\ninto\n{theirs}");
 }
 
-/// A property whose value is that of its absence: rmqtt-codec leaves some of them out. (In a CONNACK, session
-/// expiry 0 is not such a value, but left out there too.)
+/// Whether a property has its default value, which rmqtt-codec sometimes omits. A Session Expiry Interval of 0 is not
+/// the default in CONNACK, but it omits that too.
 fn is_default(property: &Property<'_>) -> bool {
     matches!(
         property,
@@ -179,7 +182,7 @@ fn is_default(property: &Property<'_>) -> bool {
     )
 }
 
-/// The packet as text, its properties sorted by identifier, without those that say nothing.
+/// Formats a packet for comparison: properties are sorted by identifier, and those with default values are omitted.
 fn canonical(packet: &Packet<'_>) -> String {
     let (mut a, mut b) = (PropsBuf::new(), PropsBuf::new());
     let mut packet = *packet;
@@ -211,7 +214,7 @@ fn sorted<'b>(props: &Props<'_>, buf: &'b mut PropsBuf) -> Props<'b> {
     let mut list: Vec<_> = props.iter().filter(|property| !is_default(property)).collect();
     list.sort_by_key(Property::id);
     for property in &list {
-        buf.push(property).expect("it was encoded before");
+        buf.push(property).expect("the property has been encoded before");
     }
     buf.as_props()
 }

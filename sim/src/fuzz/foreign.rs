@@ -1,6 +1,7 @@
-//! Three foreign codecs behind one question: do you accept these bytes, and how would you write them?
+//! A common interface to three third-party ("foreign") MQTT codecs: each decodes a packet and, where possible, encodes
+//! it again.
 //!
-//! None of them checks everything, and none is right everywhere; each has one vote.
+//! None of them checks everything or is always right, so each counts as one vote.
 
 use bytes::BytesMut;
 use mast_core::codec::{PacketType, Version};
@@ -11,7 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 use tokio_util::codec::{Decoder, Encoder};
 
-/// A foreign codec.
+/// A third-party codec.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Foreign {
     /// mqttbytes 0.6, for 3.1.1 and 5.
@@ -22,45 +23,45 @@ pub enum Foreign {
     ProtocolCore,
 }
 
-/// What a foreign codec makes of one packet.
+/// The result of decoding one packet with a third-party codec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Accepted; with the packet as this codec writes it, where that is trusted.
+    /// Accepted. Contains the re-encoded packet if this codec's encoder is trusted.
     Accepted(Option<Vec<u8>>),
-    /// Refused, or waiting for more bytes of a complete packet.
+    /// Rejected, or the codec asked for more bytes although the packet is complete.
     Refused(String),
-    /// It panicked: no vote.
+    /// The codec panicked, so it has no vote.
     Panicked,
-    /// It doesn't speak this version or packet.
+    /// The codec does not support this version or packet type.
     NotAsked,
 }
 
 thread_local! {
-    static ASKING: Cell<bool> = const { Cell::new(false) };
+    static IN_FOREIGN_CODEC: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A fuzzer's panic hook aborts; while a foreign codec runs, its panics are only caught.
+/// Skips the panic hook while a third-party codec runs. The fuzzer's hook would abort before the panic could be caught.
 fn quiet_foreign_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let before = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            if !ASKING.get() {
-                before(info);
+            if !IN_FOREIGN_CODEC.get() {
+                previous_hook(info);
             }
         }));
     });
 }
 
 impl Foreign {
-    /// All of them.
+    /// All codecs.
     pub const ALL: [Foreign; 3] = [Foreign::MqttBytes, Foreign::Rmqtt, Foreign::ProtocolCore];
 
-    /// Asks about one whole packet, `packet`, whose body starts at `body`.
+    /// Decodes one complete packet, whose body starts at offset `body`.
     #[must_use]
-    pub fn ask(self, packet: &[u8], body: usize, version: Version) -> Verdict {
+    pub fn try_decode(self, packet: &[u8], body: usize, version: Version) -> Verdict {
         quiet_foreign_panics();
-        ASKING.set(true);
+        IN_FOREIGN_CODEC.set(true);
         let verdict = catch_unwind(AssertUnwindSafe(|| match (self, version) {
             (Foreign::MqttBytes, Version::V5) => mqttbytes_v5(packet),
             (Foreign::MqttBytes, Version::V311) => mqttbytes_v4(packet),
@@ -72,13 +73,13 @@ impl Foreign {
             (Foreign::ProtocolCore, Version::V311) => core_v311(packet[0], &packet[body..]),
             (Foreign::MqttBytes | Foreign::ProtocolCore, Version::V31) => Verdict::NotAsked,
         }));
-        ASKING.set(false);
+        IN_FOREIGN_CODEC.set(false);
         verdict.unwrap_or(Verdict::Panicked)
     }
 }
 
 fn mqttbytes_v5(packet: &[u8]) -> Verdict {
-    // No AUTH there, and a debug print to stderr on UNSUBSCRIBE.
+    // mqttbytes does not support AUTH, and prints to stderr when it decodes UNSUBSCRIBE.
     if matches!(PacketType::of_first_byte(packet[0]), Some(PacketType::Auth | PacketType::Unsubscribe)) {
         return Verdict::NotAsked;
     }
@@ -102,8 +103,8 @@ where
 {
     match codec.decode(&mut BytesMut::from(packet)) {
         Ok(Some((decoded, _))) => {
-            let mut again = BytesMut::new();
-            Verdict::Accepted(codec.encode(decoded, &mut again).ok().map(|()| again.to_vec()))
+            let mut reencoded = BytesMut::new();
+            Verdict::Accepted(codec.encode(decoded, &mut reencoded).ok().map(|()| reencoded.to_vec()))
         }
         Ok(None) => Verdict::Refused(String::from("waits for more")),
         Err(error) => Verdict::Refused(format!("{error:?}")),

@@ -1,4 +1,4 @@
-//! Bodies of the fuzz targets for the core: functions of bytes, so that tests replay the corpora on the stable toolchain.
+//! The fuzz targets for `mast-core`. They are plain functions of bytes, so tests can replay the corpora on stable Rust.
 
 mod build;
 mod decode;
@@ -22,7 +22,7 @@ pub use roundtrip::roundtrip;
 pub use session_script::{scenario_of, session_script};
 pub use topic_match::topic_match;
 
-/// A fuzz target by the name of its binary and corpus.
+/// A fuzz target: the name of its binary and corpus, and its function.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets of this crate.

@@ -1,5 +1,5 @@
-//! Scans of the retained index while it changes between their steps, against a plain list of what was there all the
-//! time and what was there at all.
+//! Fuzz target `retained_scan`: scans the retained index while it changes between scan steps. A scan must report every
+//! matching topic that existed throughout it, and no topic that does not exist.
 
 use super::topic_match::path;
 use mast_core::topic::naive::naive_matches;
@@ -7,11 +7,11 @@ use mast_core::topic::{Limits, RetainedCursor, RetainedIndex, ScanStep, check_fi
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-/// A scan under way, and what it may find.
+/// A scan in progress and its results so far.
 struct Scan {
     cursor: RetainedCursor,
-    /// Matches that were there since it began: each has to come.
-    steady: BTreeSet<String>,
+    /// Matching topics that have existed since the scan started. The scan must report each of them.
+    required: BTreeSet<String>,
     found: Vec<String>,
 }
 
@@ -22,10 +22,10 @@ struct Run {
     clock: u32,
 }
 
-/// Decodes `data` into topics that come and go, and scans that go on by small steps meanwhile.
+/// Interprets `data` as insertions and removals of topics, interleaved with small scan steps.
 ///
 /// # Panics
-/// When a scan misses a topic, reports one twice, out of order, or one that does not match.
+/// If a scan misses a topic, or reports one twice, out of order or without a match.
 pub fn retained_scan(data: &[u8]) {
     let Some((&seed, mut data)) = data.split_first() else { return };
     let index = RetainedIndex::new(u64::from(seed));
@@ -33,14 +33,14 @@ pub fn retained_scan(data: &[u8]) {
     while let Some((&op, rest)) = data.split_first() {
         data = rest;
         if op & 7 == 7 {
-            run.go_on(op >> 3);
+            run.step_oldest_scan(op >> 3);
             continue;
         }
         let Some(path) = path(&mut data, op >> 5) else { break };
         run.change(op & 7, path);
     }
     while !run.scans.is_empty() {
-        run.go_on(u8::MAX);
+        run.step_oldest_scan(u8::MAX);
     }
 }
 
@@ -55,44 +55,46 @@ impl Run {
             3 | 4 if check_name(&path, &limits).is_ok() => {
                 assert_eq!(self.index.remove(&path), self.topics.remove(&path));
                 for scan in &mut self.scans {
-                    scan.steady.remove(&path);
+                    scan.required.remove(&path);
                 }
             }
             5 | 6 if check_filter(&path, &limits).is_ok() && self.scans.len() < 8 => {
-                let steady =
+                let required =
                     self.topics.keys().filter(|topic| naive_matches(&path, topic)).cloned().collect();
-                self.scans.push(Scan { cursor: RetainedCursor::new(&path), steady, found: Vec::new() });
+                self.scans.push(Scan { cursor: RetainedCursor::new(&path), required, found: Vec::new() });
             }
             _ => {}
         }
     }
 
-    /// One step of the oldest scan. `how`: names it may visit, whether it stops at each match, and whether it goes on
-    /// from the last name that it reported, as after a restart.
-    fn go_on(&mut self, how: u8) {
+    /// Advances the oldest scan by one step. The bits of `options` choose how many names it may visit, whether it stops
+    /// at each match, and whether it then resumes with a new cursor from the last reported name, as after a restart.
+    fn step_oldest_scan(&mut self, options: u8) {
         if self.scans.is_empty() {
             return;
         }
-        let Scan { mut cursor, steady, mut found } = self.scans.remove(0);
-        let (filter, before) = (cursor.filter().to_owned(), found.len());
-        let (mut budget, stops, anew) = (u32::from(how & 7) + 1, how & 8 != 0, how & 16 != 0);
+        let Scan { mut cursor, required, mut found } = self.scans.remove(0);
+        let (filter, found_before) = (cursor.filter().to_owned(), found.len());
+        let (mut budget, stop_at_match, restart) =
+            (u32::from(options & 7) + 1, options & 8 != 0, options & 16 != 0);
         let topics = &self.topics;
         let step = self.index.scan_with(&mut cursor, &mut budget, |topic, value| {
             assert!(naive_matches(&filter, topic), "{filter:?} {topic:?}");
             assert_eq!(topics.get(topic), Some(value));
             assert!(found.last().is_none_or(|last: &String| **last < *topic), "{topic:?} after {found:?}");
             found.push(topic.to_owned());
-            if stops { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if stop_at_match { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         if step == ScanStep::Done {
-            let missed = steady.iter().find(|topic| !found.contains(topic));
+            let missed = required.iter().find(|topic| !found.contains(topic));
             assert_eq!(missed, None, "{filter:?}");
             return;
         }
-        // Only behind a name of this step: the names that were visited since are not known to a new cursor.
-        if let Some(last) = found.last().filter(|_| anew && found.len() > before) {
+        // Restart only after a name from this step. With an older name, the new cursor would repeat the work done
+        // since.
+        if let Some(last) = found.last().filter(|_| restart && found.len() > found_before) {
             cursor = RetainedCursor::new(&filter).behind(last);
         }
-        self.scans.push(Scan { cursor, steady, found });
+        self.scans.push(Scan { cursor, required, found });
     }
 }

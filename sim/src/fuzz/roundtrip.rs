@@ -1,9 +1,10 @@
-//! Target `roundtrip`: valid packets, encoded, cut and decoded again; both writers of PUBLISH agree.
+//! Fuzz target `roundtrip`: valid packets must survive encoding, framing and decoding, and both PUBLISH encoders must
+//! agree.
 
 use super::build::Source;
 use mast_core::codec::*;
 
-/// Encodes the packets that `data` chooses into one stream, which decodes to the same packets however it is cut.
+/// Builds a packet from `data` and encodes it. Checks that it decodes unchanged, and that a prefix of it is incomplete.
 pub fn roundtrip(data: &[u8]) {
     let mut source = Source::new(data);
     let version = source.pick(&[Version::V5, Version::V311, Version::V31]);
@@ -13,7 +14,7 @@ pub fn roundtrip(data: &[u8]) {
         assert_eq!(packet.encode(version, &mut stream), Ok(()));
         let len = stream.len();
         assert_eq!(packet.encoded_len(version), len);
-        // The same packet follows, and a part of it.
+        // Append a second copy of the packet and half of a third.
         stream.extend_from_within(..);
         stream.extend_from_within(..len / 2);
         let frame = cut(&stream, len as u32).expect("no violation").expect("a whole frame");
@@ -24,13 +25,13 @@ pub fn roundtrip(data: &[u8]) {
         assert_eq!(cut(&stream[..part], u32::MAX), Ok(None));
         assert_eq!(cut(&stream, len as u32 - 1).unwrap_err().reason, Reason::PACKET_TOO_LARGE);
         if let Packet::Publish(publish) = packet {
-            forward(publish, version);
+            check_forwarding(publish, version);
         }
     });
 }
 
-/// A received PUBLISH sent on: the hot path writes what the general encoder writes.
-fn forward(publish: &Publish<'_>, version: Version) {
+/// Checks that the fast encoder for forwarded PUBLISH packets preserves the packet's fields and properties.
+fn check_forwarding(publish: &Publish<'_>, version: Version) {
     let mut raw = Vec::new();
     publish.props.forwardable(&mut raw);
     let forwarded = Props::parse(&raw, Place::Publish).expect("a part of valid properties is valid");
@@ -57,12 +58,12 @@ fn forward(publish: &Publish<'_>, version: Version) {
     sent.extend_from_slice(publish.payload);
     assert_eq!(publish_len(&head, version), sent.len());
     let frame = cut(&sent, u32::MAX).expect("no violation").expect("a whole frame");
-    let Ok(Packet::Publish(again)) = decode(&frame, version) else { panic!("not a PUBLISH: {sent:?}") };
-    assert_eq!(Publish { props: Props::EMPTY, ..again }, Publish { props: Props::EMPTY, ..*publish });
-    assert_eq!(again.props.topic_alias(), head.alias);
-    assert_eq!(again.props.message_expiry(), head.expiry);
-    assert!(again.props.subscription_ids().eq(sub_ids.iter().copied()));
-    let mut kept = Vec::new();
-    again.props.forwardable(&mut kept);
-    assert_eq!(kept, raw);
+    let Ok(Packet::Publish(decoded)) = decode(&frame, version) else { panic!("not a PUBLISH: {sent:?}") };
+    assert_eq!(Publish { props: Props::EMPTY, ..decoded }, Publish { props: Props::EMPTY, ..*publish });
+    assert_eq!(decoded.props.topic_alias(), head.alias);
+    assert_eq!(decoded.props.message_expiry(), head.expiry);
+    assert!(decoded.props.subscription_ids().eq(sub_ids.iter().copied()));
+    let mut decoded_props = Vec::new();
+    decoded.props.forwardable(&mut decoded_props);
+    assert_eq!(decoded_props, raw);
 }

@@ -1,5 +1,5 @@
-//! The topic index, the direct matcher and the retained index against the reference matcher, on operations
-//! decoded from bytes.
+//! Fuzz target `topic_match`: compares the topic index, the direct matcher and the retained index with the naive
+//! reference matcher, on operations decoded from bytes.
 
 use mast_core::topic::naive::naive_matches;
 use mast_core::topic::{
@@ -21,11 +21,11 @@ impl Subscriber for Sub {
     }
 }
 
-/// Levels by number: few, so that paths meet, and on both sides of '/' in byte order.
+/// The possible topic levels. There are few, so that paths often overlap, and they sort both before and after '/'.
 const LEVELS: [&str; 16] =
     ["", "a", "b", "$x", "+", "#", "a", "+", "a-b", "a0", "$", "%", "#", "ü", "b", "seventeen-bytes-x"];
 
-/// A path of one to eight levels, two levels to a byte.
+/// Decodes a path of `levels + 1` levels (one to eight), two levels per byte. Returns `None` if `data` runs out.
 pub(super) fn path(data: &mut &[u8], levels: u8) -> Option<String> {
     let mut path = String::new();
     let mut pair = 0;
@@ -44,7 +44,7 @@ pub(super) fn path(data: &mut &[u8], levels: u8) -> Option<String> {
     Some(path)
 }
 
-/// Operations and what they should have left behind.
+/// The remaining input, the indexes under test, and plain maps with their expected contents.
 struct Run<'a> {
     data: &'a [u8],
     index: TopicIndex<Sub>,
@@ -55,11 +55,11 @@ struct Run<'a> {
     clock: u32,
 }
 
-/// Decodes `data` into subscriptions, cancellations, retained topics and lookups, and compares every
-/// answer with the reference.
+/// Interprets `data` as subscribes, unsubscribes, retained topic changes and lookups, and compares every result with
+/// the reference.
 ///
 /// # Panics
-/// When an index disagrees with the reference or leaves something behind.
+/// If an index disagrees with the reference, or is not empty after everything has been removed.
 pub fn topic_match(data: &[u8]) {
     let Some((&seed, data)) = data.split_first() else { return };
     let mut run = Run {
@@ -132,17 +132,17 @@ impl Run<'_> {
         self.index.matches(topic, &mut lists);
         let mut found: Vec<u32> = lists.iter().flat_map(|&id| self.index.list(id)).map(|s| s.value).collect();
         found.sort_unstable();
-        let mut wanted = Vec::new();
+        let mut expected = Vec::new();
         for ((filter, _), sub) in &self.subs {
             let hit = naive_matches(filter, topic);
             assert_eq!(matches(filter, topic), hit, "{filter:?} {topic:?}");
             if hit {
-                wanted.push(sub.value);
+                expected.push(sub.value);
             }
         }
-        wanted.sort_unstable();
-        assert_eq!(found, wanted, "{topic:?}");
-        assert!(wanted.is_empty() || self.interest.may_match(topic), "{topic:?}");
+        expected.sort_unstable();
+        assert_eq!(found, expected, "{topic:?}");
+        assert!(expected.is_empty() || self.interest.may_match(topic), "{topic:?}");
     }
 
     fn scan(&self, filter: &str, step: u32) {

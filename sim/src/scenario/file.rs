@@ -1,17 +1,17 @@
-//! Scenarios in files, as somebody wrote them or the simulator did.
+//! Reads and validates scenario files, whether written by hand or saved by the simulator.
 
 use super::{Fault, Op, Scenario};
 use mast_core::topic;
 use std::collections::BTreeSet;
 
-/// Longest run, ms: a week of virtual time.
-const LONGEST_MS: u64 = 7 * 24 * 3_600_000;
+/// Maximum length of a run, ms: one week of simulated time.
+const MAX_DURATION_MS: u64 = 7 * 24 * 3_600_000;
 
 impl Scenario {
-    /// Reads one.
+    /// Parses and validates a scenario in JSON.
     ///
     /// # Errors
-    /// What in it cannot be, or would have no effect.
+    /// If the scenario is invalid, or part of it would have no effect.
     pub fn read(text: &str) -> Result<Scenario, String> {
         let scenario: Scenario = serde_json::from_str(text).map_err(|e| e.to_string())?;
         let Scenario { topology, calm_at_ms, .. } = &scenario;
@@ -26,11 +26,11 @@ impl Scenario {
             .map(|(name, n)| (name, n > 0));
         let chunk =
             [("chunk", scenario.world.chunk > 0), ("socket_buffer", scenario.world.socket_buffer > 0)];
-        if let Some((name, _)) = counts.into_iter().chain(chunk).find(|(_, some)| !some) {
+        if let Some((name, _)) = counts.into_iter().chain(chunk).find(|(_, is_positive)| !is_positive) {
             return Err(format!("`{name}` is 0, and nothing can happen"));
         }
-        if *calm_at_ms > LONGEST_MS {
-            return Err(format!("`calm_at_ms` is {calm_at_ms}, and may be {LONGEST_MS} at most"));
+        if *calm_at_ms > MAX_DURATION_MS {
+            return Err(format!("`calm_at_ms` is {calm_at_ms}, and may be {MAX_DURATION_MS} at most"));
         }
         if let Some(joint) = &scenario.joint {
             if nodes < 2 || topology.partitions == 0 {
@@ -41,27 +41,29 @@ impl Scenario {
             }
         }
         let mut names = BTreeSet::new();
-        if let Some(twice) = topology.clients.iter().find(|spec| !names.insert((spec.tenant, &spec.name))) {
-            return Err(format!("there are two clients {:?} of tenant {}", twice.name, twice.tenant));
+        if let Some(duplicate) = topology.clients.iter().find(|spec| !names.insert((spec.tenant, &spec.name)))
+        {
+            return Err(format!("there are two clients {:?} of tenant {}", duplicate.name, duplicate.tenant));
         }
-        let nobody = |client: usize| format!("client {client} is named, and there are {clients}, from 0 on");
-        let late = |at_ms: u64| format!("nothing happens at {at_ms} ms: `calm_at_ms` is {calm_at_ms}");
+        let unknown_client =
+            |client: usize| format!("client {client} is named, and there are {clients}, from 0 on");
+        let too_late = |at_ms: u64| format!("nothing happens at {at_ms} ms: `calm_at_ms` is {calm_at_ms}");
         for op in &scenario.ops {
             if op.client >= clients {
-                return Err(nobody(op.client));
+                return Err(unknown_client(op.client));
             }
             if op.at_ms > *calm_at_ms {
-                return Err(late(op.at_ms));
+                return Err(too_late(op.at_ms));
             }
-            check(&op.op).map_err(|why| format!("at {} ms: {why}", op.at_ms))?;
+            validate_op(&op.op).map_err(|why| format!("at {} ms: {why}", op.at_ms))?;
         }
         for fault in &scenario.faults {
             if fault.at_ms > *calm_at_ms {
-                return Err(late(fault.at_ms));
+                return Err(too_late(fault.at_ms));
             }
             match fault.fault {
                 Fault::StandStill { client, .. } | Fault::Link { client, .. } if client >= clients => {
-                    return Err(nobody(client));
+                    return Err(unknown_client(client));
                 }
                 _ if fault.fault.needs_joint() && scenario.joint.is_none() => {
                     return Err(format!("{:?} needs `joint`", fault.fault));
@@ -75,23 +77,23 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// The same without a client, and without what it does.
+    /// A copy without one client and its operations and faults. Later clients are renumbered.
     #[must_use]
     pub fn without(&self, client: usize) -> Scenario {
         let mut scenario = self.clone();
         scenario.topology.clients.remove(client);
         scenario.ops.retain(|op| op.client != client);
         scenario.faults.retain_mut(|timed| timed.fault.client_mut().is_none_or(|of| *of != client));
-        let moved = |of: &mut usize| *of -= usize::from(*of > client);
-        scenario.ops.iter_mut().for_each(|op| moved(&mut op.client));
-        scenario.faults.iter_mut().filter_map(|timed| timed.fault.client_mut()).for_each(moved);
+        let renumber = |of: &mut usize| *of -= usize::from(*of > client);
+        scenario.ops.iter_mut().for_each(|op| renumber(&mut op.client));
+        scenario.faults.iter_mut().filter_map(|timed| timed.fault.client_mut()).for_each(renumber);
         scenario
     }
 }
 
-/// Refuses what model clients would send and the broker had to refuse: they count on an answer. What is no MQTT is an
-/// [`Op::Raw`] of a stranger.
-fn check(op: &Op) -> Result<(), String> {
+/// Rejects an operation that the broker would have to refuse, because model clients expect a response. To send invalid
+/// MQTT, use [`Op::Raw`] with a raw client.
+fn validate_op(op: &Op) -> Result<(), String> {
     let qos = |qos: u8| if qos > 2 { Err(format!("`qos` is {qos}")) } else { Ok(()) };
     match op {
         Op::Publish { topic, qos: of, .. } => {

@@ -1,19 +1,21 @@
-//! Scenarios from seeds. Whole features are drawn on or off per run (a swarm), so that each gets runs in
-//! which nothing else is in its way; small bounds are drawn often, so that the rare paths are walked.
+//! Generates scenarios from seeds. Each run enables a random subset of features (swarm testing), so every feature gets
+//! runs in which the others do not mask its bugs. Limits are often small, to exercise rare code paths.
 
 use super::{
     ClientSpec, Fault, FilterSpec, Knobs, Moment, Op, Role, Scenario, TimedFault, TimedOp, Topology,
     WillSpec, WorldKnobs,
 };
-use super::{cluster, guests, later, limits};
+use super::{cluster, extras, limits, tenant_deletion};
 use crate::draw::{Draw, Stream};
 
-/// What a run has.
+/// The features that a run enables.
 #[derive(Clone, Copy, Debug)]
 pub struct Swarm {
     crash: bool,
     store_trouble: bool,
+    /// Clients sometimes disappear without closing their sockets.
     vanish: bool,
+    /// Clients sometimes stop reading or acknowledging.
     slow: bool,
     shared: bool,
     retain: bool,
@@ -24,8 +26,11 @@ pub struct Swarm {
     takeover: bool,
     qos0: bool,
     qos2: bool,
+    /// Some clients use MQTT 3.1.1.
     old_version: bool,
+    /// Use small windows, queues and buffers.
     small: bool,
+    /// Use large payloads.
     big: bool,
 }
 
@@ -34,7 +39,7 @@ const FILTERS: [&str; 11] = ["a", "a/b", "a/+", "a/#", "#", "b/x", "+/x", "b/+/y
 const GROUPS: [&str; 4] = ["$share/g/s/#", "$share/g/a/#", "$share/h/a/+", "$share/g/b/x"];
 
 impl Swarm {
-    /// Draws one.
+    /// Chooses a random set of features.
     pub fn draw(d: &mut Draw) -> Swarm {
         Swarm {
             crash: d.chance(40),
@@ -56,35 +61,35 @@ impl Swarm {
         }
     }
 
-    /// What a client does before anything else, connecting included.
+    /// A client's initial operations, starting with CONNECT.
     pub fn beginning(self, d: &mut Draw, spec: &ClientSpec) -> Vec<Op> {
         let will = (self.wills && spec.role == Role::Any && d.chance(50)).then(|| will(d, self));
         let connect = Op::Connect { clean: !spec.v5 && spec.expiry_secs == 0, will };
         let more = match spec.role {
-            Role::Observer => vec![watch_wills()],
-            Role::Worker => vec![work(d, spec)],
+            Role::Observer => vec![subscribe_to_wills()],
+            Role::Worker => vec![join_group(d, spec)],
             Role::Any => vec![subscribe(d, self), subscribe(d, self)],
             Role::Stranger => Vec::new(),
         };
         std::iter::once(connect).chain(more).collect()
     }
 
-    /// What it does next; workers do not publish, and observers do nothing.
+    /// A client's next random operation. Workers never publish, and observers and raw clients do nothing.
     pub fn next(self, d: &mut Draw, spec: &ClientSpec) -> Option<Op> {
         match spec.role {
-            Role::Any => Some(op(d, self, spec)),
-            Role::Worker => Some(disturbance(d, self, spec)),
+            Role::Any => Some(random_op(d, self, spec)),
+            Role::Worker => Some(connection_op(d, self, spec)),
             Role::Observer | Role::Stranger => None,
         }
     }
 }
 
-/// The scenario of a seed, with at most `shards` shards a node; with more than one node, they share a store.
+/// Generates the scenario of a seed, with at most `shards` shards per node. Several nodes share a store.
 #[must_use]
 pub fn generate(seed: u64, nodes: u16, shards: u16) -> Scenario {
     let (mut scenario, _) = generate_with_guests(seed, shards);
     if nodes > 1 {
-        cluster::remove_guests(&mut scenario);
+        cluster::remove_tenant_deletion(&mut scenario);
         cluster::add_nodes(&mut scenario, nodes);
     }
     let calm_at_ms = scenario.calm_at_ms;
@@ -98,42 +103,42 @@ pub(super) fn generate_with_guests(seed: u64, shards: u16) -> (Scenario, Swarm) 
     let mut draw = Draw::of(seed, Stream::Scenario);
     let d = &mut draw;
     let swarm = Swarm::draw(d);
-    // What was added later has draws of its own, so that seeds mean what they meant.
-    let mut later = Draw::of(seed, Stream::Later);
+    // Optional features use separate streams, so that they do not change the rest of a seed's scenario.
+    let mut extras_draw = Draw::of(seed, Stream::Extras);
     let calm_at_ms = d.range(4_000, 30_000);
     let clients = clients(d, swarm);
     let ops = ops(d, swarm, &clients, calm_at_ms);
     let shards = d.range(1, u64::from(shards.max(1))) as u16;
     let mut knobs = knobs(d, swarm);
-    // Drawn apart, so that all else of a seed stays what it was before there was this choice.
+    // These settings have their own streams for the same reason.
     knobs.offline_refuse_new = knobs.offline_messages < 1_000 && Draw::of(seed, Stream::RefuseNew).chance(50);
     knobs.keep_qos0 = Draw::of(seed, Stream::KeepQos0).chance(30);
     let mut scenario = Scenario {
         seed,
         topology: Topology { nodes: 1, partitions: 0, shards, tenants: 3, one_shard: Vec::new(), clients },
         knobs,
-        world: world(d, &mut later, swarm),
+        world: world(d, &mut extras_draw, swarm),
         ops,
-        faults: faults(d, &mut Draw::of(seed, Stream::Moments), swarm, calm_at_ms),
+        faults: faults(d, &mut Draw::of(seed, Stream::CrashMoments), swarm, calm_at_ms),
         calm_at_ms,
         rights: Vec::new(),
         limits: Vec::new(),
         quiet: false,
         joint: None,
     };
-    // It costs a tenth of a run.
+    // The third-party decoder takes a tenth of a run's time, so only half of the runs use it.
     scenario.world.foreign = Draw::of(seed, Stream::Foreign).chance(50);
-    later::add(&mut scenario, &mut later);
-    scenario.world.resets = *later.pick(&[0, 0, 20, 100]);
+    extras::add(&mut scenario, &mut extras_draw);
+    scenario.world.resets = *extras_draw.pick(&[0, 0, 20, 100]);
     scenario.world.busy = *Draw::of(seed, Stream::Busy).pick(&[0, 0, 20, 80]);
     limits::add(&mut scenario, &mut Draw::of(seed, Stream::Limits));
-    guests::add(&mut scenario, &mut Draw::of(seed, Stream::Guests));
+    tenant_deletion::add(&mut scenario, &mut Draw::of(seed, Stream::TenantDeletion));
     (scenario, swarm)
 }
 
 fn knobs(d: &mut Draw, swarm: Swarm) -> Knobs {
-    let small = |d: &mut Draw, little: &[u64], usual: u64| {
-        if swarm.small && d.chance(70) { *d.pick(little) } else { usual }
+    let small = |d: &mut Draw, small_values: &[u64], default: u64| {
+        if swarm.small && d.chance(70) { *d.pick(small_values) } else { default }
     };
     Knobs {
         receive_maximum: small(d, &[1, 2, 5, 10], 64) as u16,
@@ -157,31 +162,31 @@ fn knobs(d: &mut Draw, swarm: Swarm) -> Knobs {
     }
 }
 
-fn world(d: &mut Draw, later: &mut Draw, swarm: Swarm) -> WorldKnobs {
+fn world(d: &mut Draw, extras_draw: &mut Draw, swarm: Swarm) -> WorldKnobs {
     WorldKnobs {
         net_delay_us: *d.pick(&[10, 1_000, 20_000, 200_000]),
         chunk: *d.pick(&[1, 7, 64, 1_000, 65_536]),
-        // Large messages through a tiny socket are millions of events and nothing new.
+        // Large messages through a tiny socket buffer would cause millions of events without adding coverage.
         socket_buffer: (*d.pick(&[64, 500, 4_096, 65_536])).max(if swarm.big { 4_096 } else { 0 }),
         partial_write: *d.pick(&[0, 10, 80]),
         peer_delay_us: *d.pick(&[0, 50, 2_000, 50_000]),
         store_delay_us: *d.pick(&[10, 500, 10_000, 100_000]),
         sync_us: *d.pick(&[10, 2_000, 20_000, 300_000]),
         auth_us: *d.pick(&[0, 1_000, 50_000]),
-        keeps_unneeded: later.chance(50),
+        keeps_unneeded: extras_draw.chance(50),
         foreign: true,
         resets: 0,
         busy: 0,
     }
 }
 
-/// Clients of three tenants.
+/// Generates the clients of three tenants.
 pub fn clients(d: &mut Draw, swarm: Swarm) -> Vec<ClientSpec> {
     let names = d.range(2, 4);
     let workers = if swarm.shared { d.range(1, 3) } else { 0 };
     let mut clients = Vec::new();
     for tenant in 0..3 {
-        // Equal names in all tenants.
+        // All tenants use the same client IDs, to test their isolation.
         for name in 0..names {
             clients.push(client(d, swarm, tenant, format!("c{name}"), Role::Any));
         }
@@ -236,16 +241,16 @@ fn ops(d: &mut Draw, swarm: Swarm, clients: &[ClientSpec], calm_at_ms: u64) -> V
         ops.push(TimedOp { at_ms: begin, client, op: Op::Connect { clean: false, will } });
         match spec.role {
             Role::Observer => {
-                ops.push(TimedOp { at_ms: 500, client, op: watch_wills() });
+                ops.push(TimedOp { at_ms: 500, client, op: subscribe_to_wills() });
             }
             Role::Worker => {
-                ops.push(TimedOp { at_ms: begin + 400, client, op: work(d, spec) });
+                ops.push(TimedOp { at_ms: begin + 400, client, op: join_group(d, spec) });
                 for _ in 0..d.range(0, 6) {
                     let at_ms = d.range(1_000, calm_at_ms);
-                    ops.push(TimedOp { at_ms, client, op: disturbance(d, swarm, spec) });
+                    ops.push(TimedOp { at_ms, client, op: connection_op(d, swarm, spec) });
                 }
             }
-            // None are generated: the fuzzer's.
+            // Raw clients get their operations from the fuzzer or from `tenant_deletion`.
             Role::Stranger => {}
             Role::Any => {
                 for at_ms in [begin + 300, begin + 900] {
@@ -253,7 +258,7 @@ fn ops(d: &mut Draw, swarm: Swarm, clients: &[ClientSpec], calm_at_ms: u64) -> V
                 }
                 for _ in 0..d.range(5, 40) {
                     let at_ms = d.range(1_000, calm_at_ms);
-                    ops.push(TimedOp { at_ms, client, op: op(d, swarm, spec) });
+                    ops.push(TimedOp { at_ms, client, op: random_op(d, swarm, spec) });
                 }
             }
         }
@@ -262,15 +267,15 @@ fn ops(d: &mut Draw, swarm: Swarm, clients: &[ClientSpec], calm_at_ms: u64) -> V
     ops
 }
 
-/// What an observer subscribes to.
-fn watch_wills() -> Op {
+/// An observer's subscription to all wills.
+fn subscribe_to_wills() -> Op {
     let filter = "will/#".to_owned();
     let filters = vec![FilterSpec { filter, qos: 2, no_local: false, rap: false, retain_handling: 2 }];
     Op::Subscribe { filters, id: 0 }
 }
 
-/// What a worker subscribes to.
-fn work(d: &mut Draw, spec: &ClientSpec) -> Op {
+/// A worker's shared subscription.
+fn join_group(d: &mut Draw, spec: &ClientSpec) -> Op {
     let name: u64 = spec.name.bytes().map(u64::from).sum();
     let filter = GROUPS[((name + u64::from(spec.tenant)) % 2) as usize].to_owned();
     let qos = d.range(1, 2) as u8;
@@ -324,8 +329,8 @@ fn publish(d: &mut Draw, swarm: Swarm) -> Op {
     }
 }
 
-/// Everything but publishing and subscribing.
-fn disturbance(d: &mut Draw, swarm: Swarm, spec: &ClientSpec) -> Op {
+/// A random operation that affects the connection, as opposed to publishing or subscribing.
+fn connection_op(d: &mut Draw, swarm: Swarm, spec: &ClientSpec) -> Op {
     let connect = |d: &mut Draw| Op::Connect {
         clean: (!spec.v5 && spec.expiry_secs == 0) || d.chance(10),
         will: (swarm.wills && spec.role == Role::Any && d.chance(50)).then(|| will(d, swarm)),
@@ -343,24 +348,24 @@ fn disturbance(d: &mut Draw, swarm: Swarm, spec: &ClientSpec) -> Op {
     }
 }
 
-fn op(d: &mut Draw, swarm: Swarm, spec: &ClientSpec) -> Op {
+fn random_op(d: &mut Draw, swarm: Swarm, spec: &ClientSpec) -> Op {
     match d.below(20) {
         0..=11 => publish(d, swarm),
         12 | 13 => subscribe(d, swarm),
         14 => Op::Unsubscribe { filters: vec![(*d.pick(&FILTERS)).to_owned()] },
-        _ => disturbance(d, swarm, spec),
+        _ => connection_op(d, swarm, spec),
     }
 }
 
-/// A process that dies at any time is mostly idle then.
-const MOMENTS: [Moment; 4] = [Moment::Any, Moment::Any, Moment::Commit, Moment::Watermark];
+/// A crash at a random time usually hits an idle node, so half of the crashes wait for a store write.
+const CRASH_MOMENTS: [Moment; 4] = [Moment::Any, Moment::Any, Moment::Commit, Moment::Watermark];
 
 fn faults(d: &mut Draw, moments: &mut Draw, swarm: Swarm, calm_at_ms: u64) -> Vec<TimedFault> {
     let mut faults = Vec::new();
     if swarm.crash {
         for _ in 0..d.range(1, 3) {
             let (power, down_ms) = (d.chance(50), d.range(1, 5_000));
-            let fault = Fault::Crash { power, down_ms, moment: *moments.pick(&MOMENTS) };
+            let fault = Fault::Crash { power, down_ms, moment: *moments.pick(&CRASH_MOMENTS) };
             faults.push(TimedFault { at_ms: d.range(1_500, calm_at_ms), fault });
         }
     }

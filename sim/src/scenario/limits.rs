@@ -1,25 +1,25 @@
-//! Limits of tenants in scenarios: drawn for some tenants, changed while running, lifted when the world becomes calm,
-//! because then everybody must be able to come back and finish.
+//! Adds tenant limits to scenarios. Some tenants get random limits that change during the run. The limits are lifted
+//! when faults stop, because every client must then be able to reconnect and finish.
 
 use super::Scenario;
 use crate::draw::Draw;
 use mast_core::tenant::limits::{Limit, TenantLimits};
 use serde::{Deserialize, Serialize};
 
-/// Limits of one tenant from some time on, in place of those that it had.
+/// Replaces all limits of one tenant at a given time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TimedLimits {
-    /// From when.
+    /// When the limits start to apply.
     pub at_ms: u64,
-    /// Whose.
+    /// Index of the tenant.
     pub tenant: u8,
-    /// Name, value, and whether it only counts.
+    /// For each limit: its name, its value, and whether it is only observed instead of enforced.
     pub rows: Vec<(String, u64, bool)>,
 }
 
 impl TimedLimits {
-    /// As the core takes them. A name that is none is left out.
+    /// Converts the limits to their `mast-core` form. An unknown name is skipped, or panics in a debug build.
     #[must_use]
     pub fn limits(&self) -> TenantLimits {
         let mut limits = TenantLimits::default();
@@ -31,8 +31,8 @@ impl TimedLimits {
     }
 }
 
-/// What may be drawn, with little and much of it.
-const DRAWN: [(&str, u64, u64); 11] = [
+/// The limits that a scenario may set, with their smallest and largest values.
+const LIMIT_RANGES: [(&str, u64, u64); 11] = [
     ("connections", 1, 5),
     ("persistent_sessions", 1, 5),
     ("subscriptions", 1, 12),
@@ -46,7 +46,7 @@ const DRAWN: [(&str, u64, u64); 11] = [
     ("delivery_bytes_per_second", 500, 10_000),
 ];
 
-/// Draws placements and limits into a scenario, or none.
+/// Adds random shard placements and tenant limits to some scenarios.
 pub(super) fn add(scenario: &mut Scenario, d: &mut Draw) {
     let (placed, limited) = (d.chance(40), d.chance(40));
     if placed {
@@ -63,16 +63,17 @@ pub(super) fn add(scenario: &mut Scenario, d: &mut Draw) {
         for change in 0..changes {
             let at_ms = if change == 0 { 0 } else { d.range(1_000, scenario.calm_at_ms) };
             let mut rows = Vec::new();
-            for (name, least, most) in DRAWN {
+            for (name, min, max) in LIMIT_RANGES {
                 if d.chance(35) {
-                    rows.push((name.to_owned(), d.range(least, most), d.chance(20)));
+                    rows.push((name.to_owned(), d.range(min, max), d.chance(20)));
                 }
             }
             scenario.limits.push(TimedLimits { at_ms, tenant, rows });
         }
-        // Where nothing is refused any more, the account may still be kept.
-        let kept = if d.chance(60) { &DRAWN[..5] } else { &[] };
-        let rows = kept.iter().map(|(name, ..)| ((*name).to_owned(), 1_000_000, false)).collect();
+        // Sometimes keep very high limits instead of none, so that quota accounting continues without refusing
+        // anything.
+        let still_counted = if d.chance(60) { &LIMIT_RANGES[..5] } else { &[] };
+        let rows = still_counted.iter().map(|(name, ..)| ((*name).to_owned(), 1_000_000, false)).collect();
         scenario.limits.push(TimedLimits { at_ms: scenario.calm_at_ms, tenant, rows });
     }
     scenario.limits.sort_by_key(|l| l.at_ms);

@@ -1,46 +1,46 @@
-//! A scenario: everything that a run is made from, as data. Producers are a seed ([`generate`]), a test,
-//! a fuzzer or a hand; the executor is [`crate::world::run`]. Times are milliseconds of virtual time.
+//! A scenario: the data that fully determines a run. It comes from a seed ([`generate`]), a test, a fuzzer or a file,
+//! and [`crate::world::run`] executes it. Times are milliseconds of simulated time.
 
 mod cluster;
+mod extras;
 mod file;
 pub mod generate;
-mod guests;
 pub mod joint;
-mod later;
 mod limits;
 pub mod new_groups;
 pub mod pipelined;
 pub mod quiet;
+mod tenant_deletion;
 
 pub use joint::{JointKnobs, LinkFault};
 pub use limits::TimedLimits;
 use serde::{Deserialize, Serialize};
 
-/// A whole run.
+/// The description of one run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// Draws of network, store and shards come from it.
+    /// Seeds the random choices of the network, the store and the shards.
     pub seed: u64,
-    /// Who takes part.
+    /// The nodes, tenants and clients.
     pub topology: Topology,
-    /// What an operator would have set.
+    /// The broker's settings.
     pub knobs: Knobs,
-    /// Temper of network and store.
+    /// The behaviour of the simulated network and store.
     pub world: WorldKnobs,
-    /// What clients do, by time.
+    /// Client operations, in time order.
     pub ops: Vec<TimedOp>,
-    /// What goes wrong, by time.
+    /// Injected faults, in time order.
     pub faults: Vec<TimedFault>,
-    /// When the safety phase ends: faults stop, everybody reconnects and drains.
+    /// When faults stop. All clients then reconnect and finish their work.
     pub calm_at_ms: u64,
-    /// Who may do what, from when on, by time; the first from the beginning. None: all is allowed.
+    /// Authorization rule sets, in time order; the first applies from the start. If empty, everything is allowed.
     #[serde(default)]
     pub rights: Vec<TimedRules>,
-    /// How much tenants may have, from when on, by time. None: as much as they like.
+    /// Changes of tenant limits, in time order. If empty, there are no limits.
     #[serde(default)]
     pub limits: Vec<TimedLimits>,
-    /// Nothing goes wrong and nobody is in a hurry: clients get exactly what the reference broker says.
+    /// Whether the run has only one correct outcome, so that deliveries must match the reference broker exactly.
     #[serde(default)]
     pub quiet: bool,
     /// If set, the nodes run on the real cluster store instead of the model store.
@@ -48,7 +48,7 @@ pub struct Scenario {
     pub joint: Option<JointKnobs>,
 }
 
-const fn one() -> u16 {
+const fn default_nodes() -> u16 {
     1
 }
 
@@ -56,32 +56,33 @@ const fn one() -> u16 {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topology {
-    /// Nodes; more than one share a store.
-    #[serde(default = "one")]
+    /// Number of nodes. Several nodes share a store.
+    #[serde(default = "default_nodes")]
     pub nodes: u16,
     /// Log partitions of a cluster's store; 0 for the single stream of format 1.
     #[serde(default)]
     pub partitions: u8,
-    /// Shards of each node.
+    /// Number of shards per node.
     pub shards: u16,
-    /// Tenants; their clients have equal names.
+    /// Number of tenants. Different tenants use the same client IDs.
     pub tenants: u8,
-    /// By tenant: it sits on one shard. Those beyond are spread over all, but for the third.
+    /// For each tenant, whether it is placed on a single shard. Without an entry, tenant 2 is on a single shard and
+    /// every other tenant is spread over all shards.
     #[serde(default)]
     pub one_shard: Vec<bool>,
-    /// All clients; a client's number is its place here.
+    /// All clients. Operations and facts refer to a client by its index here.
     pub clients: Vec<ClientSpec>,
 }
 
-/// A client, for the whole run.
+/// A client's configuration, which is fixed for the whole run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientSpec {
-    /// Its tenant.
+    /// Index of its tenant.
     pub tenant: u8,
     /// MQTT client id.
     pub name: String,
-    /// MQTT 5, or else 3.1.1.
+    /// True for MQTT 5, false for 3.1.1.
     pub v5: bool,
     /// Session Expiry Interval in seconds; for 3.1.1: 0 = clean session.
     pub expiry_secs: u32,
@@ -93,33 +94,33 @@ pub struct ClientSpec {
     pub max_packet: u32,
     /// Keep alive, seconds.
     pub keep_alive: u16,
-    /// What it is there for.
+    /// Its role in the run.
     pub role: Role,
-    /// Comes back by itself after its connection was lost, so many ms later; 0 = only when told.
+    /// Delay before it reconnects after losing its connection, ms; 0 = only on a `Connect` operation.
     pub reconnect_ms: u64,
-    /// Steps of enhanced authentication with which it connects (MQTT 5); 0 = with a password.
+    /// Number of enhanced authentication steps when it connects (MQTT 5); 0 = it uses a password.
     #[serde(default)]
     pub auth_steps: u8,
 }
 
-/// What a client does.
+/// The role of a client in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// Publishes and subscribes as it is told.
+    /// An ordinary client, which publishes and subscribes.
     Any,
-    /// Member of one shared group and of nothing else.
+    /// Subscribes to one shared group and nothing else.
     Worker,
-    /// Well-behaved witness of wills.
+    /// A well-behaved client that subscribes to all wills.
     Observer,
-    /// Sends the bytes that it is told and keeps no state. It is judged by the broker's staying whole and by
-    /// what others see; its tenant is its own.
+    /// A raw client: sends arbitrary bytes and keeps no session state. It has a separate tenant. The oracles check that
+    /// the broker survives and that other clients are unaffected.
     Stranger,
 }
 
-/// Settings drawn small on purpose; see `mast_core::settings`.
+/// Broker settings, often deliberately small; see `mast_core::settings`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[expect(missing_docs, reason = "named as the settings they set")]
+#[expect(missing_docs, reason = "named after the settings")]
 pub struct Knobs {
     pub receive_maximum: u16,
     pub max_inflight_out: u16,
@@ -135,7 +136,7 @@ pub struct Knobs {
     /// 0 memory, 1 stored, 2 synced.
     pub durability: u8,
     pub offline_messages: u64,
-    /// Beyond, publishes are refused instead of old messages dropped.
+    /// Refuse new publishes when an offline queue is full, instead of dropping its oldest messages.
     #[serde(default)]
     pub offline_refuse_new: bool,
     #[serde(default)]
@@ -146,7 +147,7 @@ pub struct Knobs {
     pub sys_interval_ms: u64,
 }
 
-/// Temper of what surrounds the shards.
+/// The behaviour of the simulated network, store and authenticator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WorldKnobs {
@@ -154,49 +155,50 @@ pub struct WorldKnobs {
     pub net_delay_us: u64,
     /// Largest chunk in which bytes arrive.
     pub chunk: usize,
-    /// Bytes that a socket takes before it would block.
+    /// Bytes that a socket accepts before a write would block.
     pub socket_buffer: usize,
-    /// Chance in 100 that a write takes only a part.
+    /// Percentage of socket writes that are partial.
     pub partial_write: u8,
-    /// Chance in 100 that a client's end is a reset, behind all that the server read.
+    /// Percentage of client closes that reach the server as a reset, after all the bytes that it has read.
     #[serde(default)]
     pub resets: u8,
-    /// Chance in 100 that a shard takes in what comes next before it has done all that follows from the last.
+    /// Probability, in percent, that a shard gets its next input before it has finished the work for the previous one.
     #[serde(default)]
     pub busy: u8,
     /// Largest delay between shards, µs.
     pub peer_delay_us: u64,
-    /// Largest time of a commit until it is applied, µs.
+    /// Largest delay until a commit is applied, µs.
     pub store_delay_us: u64,
-    /// Largest time of an fsync, µs.
+    /// Largest duration of an fsync, µs.
     pub sync_us: u64,
     /// Largest delay of authentication, µs.
     pub auth_us: u64,
-    /// The store keeps all of its log, as if its retention were long; otherwise what nobody needs goes at once.
-    #[serde(default = "yes")]
+    /// The store keeps its whole log, as with a long retention. Otherwise it immediately trims entries that no session
+    /// needs.
+    #[serde(default = "default_true")]
     pub keeps_unneeded: bool,
-    /// A foreign decoder reads every packet beside ours.
-    #[serde(default = "yes")]
+    /// A third-party decoder also reads every packet that clients receive.
+    #[serde(default = "default_true")]
     pub foreign: bool,
+}
+
+/// A client operation and its time.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TimedOp {
+    /// When it runs.
+    pub at_ms: u64,
+    /// Index of the client.
+    pub client: usize,
+    /// The operation.
+    pub op: Op,
 }
 
 /// An operation of a client.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct TimedOp {
-    /// When.
-    pub at_ms: u64,
-    /// Whose.
-    pub client: usize,
-    /// What.
-    pub op: Op,
-}
-
-/// What a client may do.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub enum Op {
-    /// Connect; over a connection that it has, this is a takeover.
+    /// Opens a connection and sends CONNECT. If the client is already connected, this is a takeover.
     Connect {
         /// Clean Start.
         clean: bool,
@@ -215,7 +217,7 @@ pub enum Op {
         /// Filters.
         filters: Vec<String>,
     },
-    /// Several PUBLISH in a row.
+    /// Sends one or more PUBLISH packets in a row.
     Publish {
         /// Topic name.
         topic: String,
@@ -229,45 +231,45 @@ pub enum Op {
         pad: usize,
         /// Use a topic alias (MQTT 5).
         alias: bool,
-        /// How many.
+        /// Number of messages.
         count: u32,
         /// Empty payload: removes the retained message.
         clear: bool,
     },
     /// DISCONNECT, then close.
     Disconnect {
-        /// Reason 0x04 (MQTT 5): the will shall go out.
+        /// Use reason code 0x04 (MQTT 5), which asks the server to publish the will.
         with_will: bool,
     },
-    /// The socket closes; what was on its way is cut at a random byte.
+    /// Closes the socket. Bytes in transit are truncated at a random point.
     Cut,
     /// The client vanishes without a FIN.
     Vanish,
-    /// Stops reading for so long.
+    /// Stops reading from the socket for a while.
     StopReading {
-        /// ms.
+        /// Duration.
         ms: u64,
     },
-    /// Stops acknowledging for so long.
+    /// Stops acknowledging messages for a while.
     StopAcking {
-        /// ms.
+        /// Duration.
         ms: u64,
     },
-    /// Sends bytes that are no MQTT.
+    /// Sends bytes that are not valid MQTT.
     Garbage {
-        /// They follow from it.
+        /// Seed that generates the bytes.
         seed: u64,
     },
     /// PINGREQ.
     Ping,
-    /// Bytes of a stranger, over the connection that it has or a new one.
+    /// Sends bytes from a raw client, on its current connection or a new one.
     Raw {
-        /// They need not be MQTT.
+        /// The bytes, which need not be valid MQTT.
         bytes: Vec<u8>,
-        /// Over a new connection; the old one stays open.
+        /// Use a new connection, and leave the old one open.
         anew: bool,
     },
-    /// AUTH 0x19, where the connection began with enhanced authentication.
+    /// Sends AUTH 0x19 (Re-authenticate) if the connection uses enhanced authentication.
     Reauthenticate,
     /// Several operations at one instant, without waiting for responses.
     Pipeline {
@@ -311,72 +313,72 @@ pub struct FilterSpec {
     pub retain_handling: u8,
 }
 
-/// A fault.
+/// A fault and its time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TimedFault {
-    /// When.
+    /// When it is injected.
     pub at_ms: u64,
-    /// What.
+    /// The fault.
     pub fault: Fault,
 }
 
-/// What may go wrong.
+/// A fault that the simulator can inject.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Fault {
-    /// The process dies and comes back.
+    /// The process crashes and restarts.
     Crash {
-        /// The power fails with it: what was not synced may be lost.
+        /// The power also fails, so unsynced writes may be lost.
         power: bool,
-        /// How long it is away, ms.
+        /// How long the node stays down.
         down_ms: u64,
-        /// The moment.
+        /// The event that triggers the crash.
         #[serde(default)]
         moment: Moment,
     },
-    /// Commits with appends are refused for so long.
+    /// The store refuses commits that append messages.
     StoreFull {
-        /// ms.
+        /// Duration.
         ms: u64,
     },
-    /// The store refuses all for so long.
+    /// The store refuses all requests.
     StoreDown {
-        /// ms.
+        /// Duration.
         ms: u64,
     },
-    /// Commits get no answer for so long; they may be applied or not.
+    /// Commits get no response; they may or may not be applied.
     StoreSilent {
-        /// ms.
+        /// Duration.
         ms: u64,
     },
-    /// The next fsync takes so long.
+    /// The next fsync is slow.
     SlowSync {
-        /// ms.
+        /// Duration of the fsync.
         ms: u64,
     },
-    /// A tenant of strangers ends.
+    /// A tenant of raw clients is deleted.
     EndTenant {
-        /// Which.
+        /// Index of the tenant.
         tenant: u8,
     },
-    /// A node of a cluster sends its clients to the others, or lets them in again.
+    /// A cluster node starts or stops redirecting its clients to other nodes.
     SendAway {
-        /// Which.
+        /// Index of the node.
         node: u16,
-        /// Whether it does.
+        /// True to start redirecting, false to accept clients again.
         on: bool,
     },
-    /// The node that has a client's connection stands still, and then goes on as if nothing had been.
+    /// The node that has a client's connection stalls, and then resumes without knowing that it stalled.
     StandStill {
-        /// Whose.
+        /// Index of the client.
         client: usize,
-        /// ms.
+        /// Duration.
         ms: u64,
     },
-    /// The wall clock is set forward or back; the monotonic clock does not notice.
+    /// The wall clock is set forward or back. The monotonic clock is unaffected.
     SetClock {
-        /// ms.
+        /// The step; negative sets the clock back.
         by_ms: i64,
     },
     /// Some streams have no leader for a while. This and the following faults need [`Scenario::joint`].
@@ -386,16 +388,16 @@ pub enum Fault {
         /// The old leader's server has failed, and the consumers with it.
         server_fails: bool,
     },
-    /// The cores lose some requests and responses.
+    /// The core nodes lose some requests and responses.
     LoseMessages {
-        /// For how long.
+        /// Duration.
         ms: u64,
     },
-    /// The link between an edge and the cores fails.
+    /// The link between an edge and the core nodes fails.
     Link {
-        /// It is the edge that has this client's connection.
+        /// Selects the edge that has this client's connection.
         client: usize,
-        /// For how long.
+        /// Duration.
         ms: u64,
         /// How it fails.
         fault: LinkFault,
@@ -423,7 +425,7 @@ impl Fault {
         }
     }
 
-    /// Whether only the real cluster store can have it.
+    /// Whether this fault requires the real cluster store ([`Scenario::joint`]).
     #[must_use]
     pub const fn needs_joint(&self) -> bool {
         matches!(
@@ -437,27 +439,27 @@ impl Fault {
     }
 }
 
-/// When a process dies.
+/// The trigger of a crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Moment {
-    /// At its time, whatever happens then: mostly nothing.
+    /// Exactly at the scheduled time, when the node is usually idle.
     #[default]
     Any,
-    /// When the store has next written something, and nobody knows yet.
+    /// After the store's next write, before the shards learn of it.
     Commit,
-    /// The same, with a watermark among it: cursors of sessions may be on their way.
+    /// Like `Commit`, but after a write that includes a watermark, when session cursors may be in flight.
     Watermark,
 }
 
-/// Rules that are in use from some time on, until the next.
+/// A set of authorization rules that applies until the next set replaces it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TimedRules {
-    /// From when.
+    /// When it starts to apply.
     pub at_ms: u64,
-    /// All of the list; what none allows is forbidden.
+    /// The ACL. Anything that it does not allow is denied.
     pub rules: Vec<RuleSpec>,
-    /// Ordered rules before the list.
+    /// Ordered rules, which are evaluated before the ACL.
     #[serde(default)]
     pub ordered: Vec<OrderedSpec>,
 }
@@ -466,23 +468,23 @@ pub struct TimedRules {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OrderedSpec {
-    /// Of the node, and not of each tenant.
+    /// True for a node rule, false for a rule of every tenant.
     pub node: bool,
-    /// What it says.
+    /// True to allow, false to deny.
     pub allow: bool,
-    /// About what.
+    /// The action that it applies to.
     pub about: AboutSpec,
-    /// For one user alone.
+    /// Restricts the rule to one user.
     pub user: Option<String>,
-    /// For users of one group alone.
+    /// Restricts the rule to the users in one group.
     pub group: Option<String>,
-    /// About which topics; with `%c`, `%u` and `${home}`.
+    /// Topic filter, which may contain `%c`, `%u` and `${home}`.
     pub filter: String,
 }
 
-/// What an ordered rule is about.
+/// The action that an ordered rule applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "named for what they are about")]
+#[expect(missing_docs, reason = "named after the actions")]
 pub enum AboutSpec {
     Publish,
     Subscribe,
@@ -490,19 +492,19 @@ pub enum AboutSpec {
     All,
 }
 
-/// A rule; see `mast_core::authz`.
+/// An ACL rule; see `mast_core::authz`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RuleSpec {
-    /// For one user, or for all, with `%c` for the client's id.
+    /// The user that it applies to. `None` means all users, with `%c` in the filter standing for the client ID.
     pub user: Option<String>,
-    /// What it says.
+    /// The access that it grants or denies.
     pub grant: GrantSpec,
-    /// About which topics.
+    /// Topic filter.
     pub filter: String,
 }
 
-/// What a rule says.
+/// The access that an ACL rule grants or denies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "named for what they grant")]
 pub enum GrantSpec {
@@ -512,7 +514,7 @@ pub enum GrantSpec {
     Deny,
 }
 
-/// For scenarios that were written down before a knob was there.
-fn yes() -> bool {
+/// Default for options that older scenario files do not contain.
+fn default_true() -> bool {
     true
 }

@@ -15,7 +15,7 @@ const PUBLISHERS: usize = 3;
 const STEP_MS: u64 = 5_000;
 const CRASH_MS: u64 = 3 * STEP_MS;
 
-/// The scenario of a seed, with the delays and settings of its quiet scenario.
+/// Generates the scenario of a seed. It reuses the delays and settings of the seed's quiet scenario.
 #[must_use]
 pub fn new_groups(seed: u64, nodes: u16, shards: u16) -> Scenario {
     let draw = &mut Draw::new(seed, 0x6772_6f75);
@@ -24,7 +24,7 @@ pub fn new_groups(seed: u64, nodes: u16, shards: u16) -> Scenario {
     let mut ops = Vec::new();
     let mut add = |at_ms, client, op| ops.push(TimedOp { at_ms, client, op });
     for group in 0..GROUPS {
-        // A group is persistent from its first member on, from its second, or never.
+        // The group becomes persistent with its first member, with its second, or never.
         let first_persistent = *draw.pick(&[0, 0, 1, MEMBERS]);
         for member in 0..MEMBERS {
             let index = clients.len();

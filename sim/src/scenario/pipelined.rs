@@ -16,7 +16,7 @@ const ROUNDS: usize = 12;
 /// Clients that stay connected. One more client per round connects, publishes and closes.
 const CONNECTED: usize = 4;
 
-/// The scenario of a seed, with the delays and settings of its quiet scenario.
+/// Generates the scenario of a seed. It reuses the delays and settings of the seed's quiet scenario.
 #[must_use]
 pub fn pipelined(seed: u64, nodes: u16, shards: u16) -> Scenario {
     let draw = &mut Draw::new(seed, 0x7069_7065);
@@ -45,7 +45,7 @@ pub fn pipelined(seed: u64, nodes: u16, shards: u16) -> Scenario {
         add(at, CONNECTED + round, Op::PublishAndClose { topic: PARTING.to_owned(), will });
     }
     ops.sort_by_key(|op| op.at_ms);
-    // QoS 0 must not be dropped for a legitimate reason here.
+    // Use large buffers, so that the broker has no valid reason to drop a QoS 0 message.
     scenario.knobs.out_high_water = 1 << 20;
     scenario.knobs.queue_messages = 1000;
     scenario.knobs.queue_bytes = 1 << 20;

@@ -1,6 +1,6 @@
-//! Quiet scenarios: nothing fails, nothing is limited, and clients act in rounds that are over long before the next begins.
-//! In a round, the clients of a tenant all publish, or all change their subscriptions, or one of them comes or goes. So
-//! it is certain what each of them has to get, and the reference broker says it.
+//! Quiet scenarios: nothing is lost or limited, and clients act in rounds that end long before the next one starts. In
+//! a round, either all clients of a tenant publish, or all change their subscriptions, or one connects or disconnects.
+//! Only one outcome is therefore correct, and the reference broker computes it.
 
 use super::{
     ClientSpec, Fault, FilterSpec, Knobs, Op, Role, Scenario, TimedFault, TimedOp, Topology, WillSpec,
@@ -8,10 +8,10 @@ use super::{
 };
 use crate::draw::{Draw, Stream};
 
-/// From one round to the next, ms.
-const ROUND: u64 = 20_000;
-/// In a round all begin within this time, ms.
-const TOGETHER: u64 = 500;
+/// Interval between rounds.
+const ROUND_MS: u64 = 20_000;
+/// The operations of a round start within this time.
+const ROUND_JITTER_MS: u64 = 500;
 
 const TOPICS: [&str; 12] =
     ["a", "a/b", "a/c", "a/b/c", "b/x", "b", "/a", "a//b", "a/", "$data/a", "s/1", "s/2"];
@@ -19,14 +19,14 @@ const FILTERS: [&str; 19] = [
     "a", "a/b", "a/+", "a/#", "#", "b/x", "+/x", "b/#", "+", "+/+", "/+", "/#", "a/+/b", "a//#", "$data/#",
     "$data/a", "+/a", "s/+", "a/b/#",
 ];
-/// For subscriptions that are made while something waits, each once for a client.
-const LATE: [&str; 8] = ["+/#", "a/+/#", "b/+", "+/b/#", "+/c", "s/+/#", "b/x/#", "a/c/#"];
+/// Filters for subscriptions made while other work is pending. A client uses each at most once.
+const LATE_FILTERS: [&str; 8] = ["+/#", "a/+/#", "b/+", "+/b/#", "+/c", "s/+/#", "b/x/#", "a/c/#"];
 const GROUPS: [&str; 2] = ["$share/g/s/#", "$share/h/s/1"];
 
-/// What a run has.
+/// The features that a run enables.
 #[derive(Clone, Copy, Debug)]
 struct Swarm {
-    /// Small bounds send much through the log. QoS 0 would be dropped there.
+    /// Use small queues, which send many messages through the log. QoS 0 is then not used, because it could be dropped.
     small: bool,
     retain: bool,
     expiry: bool,
@@ -41,32 +41,34 @@ impl Swarm {
     }
 }
 
-/// A client as the rounds know it.
-struct Guest {
+/// The state of a client while the rounds are generated.
+struct ClientState {
     client: usize,
     online: bool,
-    /// How many of `LATE` it has used.
-    late: usize,
+    /// How many of `LATE_FILTERS` it has used.
+    late_filters_used: usize,
     /// Its connection has a will.
     will: bool,
     /// Its session ends with its connection.
-    brief: bool,
+    ends_with_connection: bool,
 }
 
-impl Guest {
-    /// It connects.
+impl ClientState {
+    /// Returns a `Connect` operation and updates the state.
     fn connect(&mut self, d: &mut Draw, swarm: Swarm, spec: &ClientSpec, will: bool) -> Op {
-        // Whether a session goes on that ends with the connection it is taken from, nobody says.
-        let undecided = self.online && self.brief;
-        let clean = !spec.v5 && spec.expiry_secs == 0 || undecided || spec.role == Role::Any && d.chance(10);
+        // It is unspecified whether a takeover resumes a session that would end with its connection, so start clean.
+        let resume_is_unspecified = self.online && self.ends_with_connection;
+        let clean = !spec.v5 && spec.expiry_secs == 0
+            || resume_is_unspecified
+            || spec.role == Role::Any && d.chance(10);
         let will = if will { self::will(d, swarm, spec) } else { None };
         (self.online, self.will) = (true, will.is_some());
-        self.brief = if spec.v5 { spec.expiry_secs == 0 } else { clean };
+        self.ends_with_connection = if spec.v5 { spec.expiry_secs == 0 } else { clean };
         Op::Connect { clean, will }
     }
 }
 
-/// The quiet scenario of a seed.
+/// Generates the quiet scenario of a seed.
 #[must_use]
 pub fn quiet(seed: u64, nodes: u16, shards: u16) -> Scenario {
     let d = &mut Draw::of(seed, Stream::Quiet);
@@ -84,47 +86,55 @@ pub fn quiet(seed: u64, nodes: u16, shards: u16) -> Scenario {
     let (mut ops, mut faults) = (Vec::new(), Vec::new());
     for tenant in 0..tenants {
         let of_tenant = (0..clients.len()).filter(|client| clients[*client].tenant == tenant);
-        let mut guests: Vec<Guest> = of_tenant
-            .map(|client| Guest { client, online: false, late: 0, will: false, brief: false })
+        let mut states: Vec<ClientState> = of_tenant
+            .map(|client| ClientState {
+                client,
+                online: false,
+                late_filters_used: 0,
+                will: false,
+                ends_with_connection: false,
+            })
             .collect();
         for round in 0..rounds {
             let mut add = |d: &mut Draw, client: usize, op: Op| {
-                ops.push(TimedOp { at_ms: round * ROUND + d.below(TOGETHER), client, op });
+                ops.push(TimedOp { at_ms: round * ROUND_MS + d.below(ROUND_JITTER_MS), client, op });
             };
             match (round, d.below(10)) {
-                (0, _) => guests.iter_mut().for_each(|g| {
-                    let op = g.connect(d, swarm, &clients[g.client], true);
-                    add(d, g.client, op);
+                (0, _) => states.iter_mut().for_each(|s| {
+                    let op = s.connect(d, swarm, &clients[s.client], true);
+                    add(d, s.client, op);
                 }),
                 (1, _) | (_, 0 | 1) => {
-                    for guest in guests.iter().filter(|g| g.online) {
-                        if let Some(op) = change(d, swarm, &clients[guest.client], round == 1) {
-                            add(d, guest.client, op);
+                    for state in states.iter().filter(|s| s.online) {
+                        if let Some(op) = change_subscriptions(d, swarm, &clients[state.client], round == 1) {
+                            add(d, state.client, op);
                         }
                     }
                 }
-                (_, 2..=6) => publish(d, swarm, &clients, &guests, &mut add),
+                (_, 2..=6) => publish(d, swarm, &clients, &states, &mut add),
                 _ => {
-                    let at = d.below(guests.len() as u64) as usize;
-                    let guest = &mut guests[at];
-                    let (client, spec, begin) = (guest.client, &clients[guest.client], round * ROUND);
-                    let late =
-                        (spec.role == Role::Any && d.chance(60)).then(|| LATE.get(guest.late)).flatten();
+                    let at = d.below(states.len() as u64) as usize;
+                    let state = &mut states[at];
+                    let (client, spec, begin) = (state.client, &clients[state.client], round * ROUND_MS);
+                    let late = (spec.role == Role::Any && d.chance(60))
+                        .then(|| LATE_FILTERS.get(state.late_filters_used))
+                        .flatten();
                     match late {
-                        Some(late) if !guest.online => {
-                            guest.late += 1;
-                            let connect = guest.connect(d, swarm, spec, false);
-                            return_late(d, swarm, client, begin, (connect, late), &mut ops);
+                        Some(late) if !state.online => {
+                            state.late_filters_used += 1;
+                            let connect = state.connect(d, swarm, spec, false);
+                            subscribe_during_backlog(d, swarm, client, begin, (connect, late), &mut ops);
                         }
-                        // Only with MQTT 5 can it do without the retained messages, whose coming nobody can tell.
-                        Some(late) if nodes > 1 && spec.v5 && !guest.will && !guest.brief => {
-                            guest.late += 1;
+                        // Only MQTT 5 can subscribe without retained messages, whose delivery would be unpredictable
+                        // here.
+                        Some(late) if nodes > 1 && spec.v5 && !state.will && !state.ends_with_connection => {
+                            state.late_filters_used += 1;
                             let fault = Fault::StandStill { client, ms: 1_800 };
                             faults.push(TimedFault { at_ms: begin, fault });
-                            leave_still(client, begin, late, &mut ops);
+                            subscribe_on_stalled_node(client, begin, late, &mut ops);
                         }
                         Some(_) | None => {
-                            let op = come_or_go(d, swarm, spec, guest);
+                            let op = connect_or_disconnect(d, swarm, spec, state);
                             add(d, client, op);
                         }
                     }
@@ -143,7 +153,7 @@ pub fn quiet(seed: u64, nodes: u16, shards: u16) -> Scenario {
         world: world(d),
         ops,
         faults,
-        calm_at_ms: rounds * ROUND,
+        calm_at_ms: rounds * ROUND_MS,
         rights: Vec::new(),
         limits: Vec::new(),
         quiet: true,
@@ -163,7 +173,7 @@ fn clients(d: &mut Draw, swarm: Swarm, tenant: u8) -> Vec<ClientSpec> {
 
 fn client(d: &mut Draw, swarm: Swarm, tenant: u8, n: u64) -> ClientSpec {
     let v5 = !(swarm.old_version && d.chance(50));
-    // Over between two rounds, if at all.
+    // A session expires between two rounds, if at all.
     let expiries: &[u32] = if v5 { &[0, 50, 100_000, 100_000] } else { &[0, 604_800, 604_800] };
     ClientSpec {
         tenant,
@@ -188,23 +198,23 @@ fn will(d: &mut Draw, swarm: Swarm, spec: &ClientSpec) -> Option<WillSpec> {
     })
 }
 
-/// Another connection, or the end of the one that is there.
-fn come_or_go(d: &mut Draw, swarm: Swarm, spec: &ClientSpec, guest: &mut Guest) -> Op {
+/// Either opens a new connection or ends the current one.
+fn connect_or_disconnect(d: &mut Draw, swarm: Swarm, spec: &ClientSpec, state: &mut ClientState) -> Op {
     let op = match d.below(5) {
         0 => Op::Cut,
         1 | 2 => Op::Disconnect { with_will: d.chance(30) },
-        _ => return guest.connect(d, swarm, spec, true),
+        _ => return state.connect(d, swarm, spec, true),
     };
-    if !guest.online {
-        return guest.connect(d, swarm, spec, true);
+    if !state.online {
+        return state.connect(d, swarm, spec, true);
     }
-    guest.online = false;
+    state.online = false;
     op
 }
 
-/// A client comes back, and while it is slow to take what has waited for it, it subscribes to more: of that it gets what is
-/// published from then on, and not what the log has from before.
-fn return_late(
+/// A client reconnects and adds a subscription while its backlog is still being delivered. For the new filter it must
+/// get only later messages, not older ones from the log.
+fn subscribe_during_backlog(
     d: &mut Draw,
     swarm: Swarm,
     client: usize,
@@ -219,9 +229,9 @@ fn return_late(
     }
 }
 
-/// A client sends SUBSCRIBE to a node that stands still, goes to another, and takes it back there. Once the first node goes
-/// on, it must not write for a session that is not its own any more, which the session's next node would read.
-fn leave_still(client: usize, at_ms: u64, late: &str, ops: &mut Vec<TimedOp>) {
+/// A client sends SUBSCRIBE to a stalled node, moves to another node and unsubscribes there. When the first node
+/// resumes, it must not store the subscription: it no longer owns the session, and the next owner would load it.
+fn subscribe_on_stalled_node(client: usize, at_ms: u64, late: &str, ops: &mut Vec<TimedOp>) {
     let filter =
         FilterSpec { filter: late.to_owned(), qos: 1, no_local: false, rap: false, retain_handling: 2 };
     let subscribe = Op::Subscribe { filters: vec![filter], id: 0 };
@@ -231,15 +241,15 @@ fn leave_still(client: usize, at_ms: u64, late: &str, ops: &mut Vec<TimedOp>) {
         (100, subscribe),
         (200, connect()),
         (1_500, unsubscribe()),
-        // If it came to the same node again, it had to wait.
+        // Repeat it, because the client had to wait if it reconnected to the stalled node.
         (4_000, unsubscribe()),
         (5_000, connect()),
     ];
     ops.extend(steps.map(|(after, op)| TimedOp { at_ms: at_ms + after, client, op }));
 }
 
-/// What a client does about its subscriptions, if anything.
-fn change(d: &mut Draw, swarm: Swarm, spec: &ClientSpec, first: bool) -> Option<Op> {
+/// A random SUBSCRIBE or UNSUBSCRIBE for a client, or nothing.
+fn change_subscriptions(d: &mut Draw, swarm: Swarm, spec: &ClientSpec, first: bool) -> Option<Op> {
     if spec.role == Role::Worker {
         let name = spec.name.bytes().map(usize::from).sum::<usize>();
         let filter = GROUPS[name % 2].to_owned();
@@ -260,7 +270,7 @@ fn change(d: &mut Draw, swarm: Swarm, spec: &ClientSpec, first: bool) -> Option<
         }
     }
     if d.chance(15) {
-        // So many that they are no longer looked at one by one.
+        // Enough filters that the broker no longer searches them linearly.
         filters.extend((0..40).map(|n| self::filter(d, swarm, format!("many/{n}"))));
     }
     Some(Op::Subscribe { filters, id: if d.chance(50) { d.range(1, 300) as u32 } else { 0 } })
@@ -276,42 +286,43 @@ fn filter(d: &mut Draw, swarm: Swarm, filter: String) -> FilterSpec {
     }
 }
 
-/// Who is there publishes. No two of them write the same retained message.
+/// Adds publishes for the connected clients. No two clients write the same retained topic in a round.
 fn publish(
     d: &mut Draw,
     swarm: Swarm,
     clients: &[ClientSpec],
-    guests: &[Guest],
+    states: &[ClientState],
     add: &mut impl FnMut(&mut Draw, usize, Op),
 ) {
     let mut written: Vec<(&str, usize)> = Vec::new();
-    for guest in guests.iter().filter(|g| g.online && clients[g.client].role == Role::Any) {
+    for state in states.iter().filter(|s| s.online && clients[s.client].role == Role::Any) {
         for _ in 0..d.below(4) {
             let topic = *d.pick(&TOPICS);
-            let others = written.iter().any(|(of, client)| *of == topic && *client != guest.client);
-            let retain = swarm.retain && !topic.starts_with('$') && !others && d.chance(40);
+            let retained_by_other =
+                written.iter().any(|(of, client)| *of == topic && *client != state.client);
+            let retain = swarm.retain && !topic.starts_with('$') && !retained_by_other && d.chance(40);
             if retain {
-                written.push((topic, guest.client));
+                written.push((topic, state.client));
             }
             let op = Op::Publish {
                 topic: topic.to_owned(),
                 qos: swarm.qos(d),
                 retain,
-                // Over between two rounds.
+                // A message expires between two rounds.
                 expiry_secs: if swarm.expiry && d.chance(40) { *d.pick(&[10, 30, 50]) } else { 0 },
                 pad: d.below(60) as usize,
                 alias: d.chance(30),
                 count: if d.chance(30) { d.range(2, 20) } else { 1 } as u32,
                 clear: retain && d.chance(20),
             };
-            add(d, guest.client, op);
+            add(d, state.client, op);
         }
     }
 }
 
 fn knobs(d: &mut Draw, swarm: Swarm) -> Knobs {
-    let small = |d: &mut Draw, little: &[u64], usual: u64| {
-        if swarm.small && d.chance(70) { *d.pick(little) } else { usual }
+    let small = |d: &mut Draw, small_values: &[u64], default: u64| {
+        if swarm.small && d.chance(70) { *d.pick(small_values) } else { default }
     };
     Knobs {
         receive_maximum: *d.pick(&[1, 5, 64]),

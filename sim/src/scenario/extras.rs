@@ -1,5 +1,6 @@
-//! What was added to scenarios later: rights, enhanced authentication, clocks that are set, replays that are cut. Their draws are a
-//! stream of their own, so that a seed without them means what it meant before.
+//! Optional features of generated scenarios: permissions, enhanced authentication, wall clock changes, interrupted
+//! retained replays and crashes under load. They use separate random streams, so they do not change the rest of a
+//! seed's scenario.
 
 use super::{
     AboutSpec, ClientSpec, Fault, FilterSpec, GrantSpec, Moment, Op, OrderedSpec, Role, RuleSpec, Scenario,
@@ -8,42 +9,42 @@ use super::{
 use crate::draw::{Draw, Stream};
 use crate::rights::PROTECTED;
 
-/// Filters towards protected topics, and one that somebody may be denied as a whole.
+/// Filters that match protected topics, and `b`, which a rule may deny entirely.
 const FILTERS: [&str; 7] = ["p/#", "p/0", "p/+", "p/c0/#", "p/c1/x", "b", "#"];
-/// Users that rules name: the clients of every tenant.
+/// The users that rules refer to. Every tenant uses these client names.
 const USERS: [&str; 4] = ["c0", "c1", "c2", "observer"];
 
-/// Draws all of it, or none.
+/// Adds a random subset of the optional features.
 pub fn add(scenario: &mut Scenario, d: &mut Draw) {
-    // Always the same number of draws, so that one feature does not decide about another.
+    // Make all three choices first, so that the draws of one feature do not affect whether another is enabled.
     let (rights, auth, clock) = (d.chance(20), d.chance(20), d.chance(20));
     if rights {
-        add_rights(scenario, d);
+        add_permissions(scenario, d);
     }
     if auth {
-        add_auth(scenario, d);
+        add_enhanced_auth(scenario, d);
     }
     if clock {
-        add_clock(scenario, d);
+        add_clock_changes(scenario, d);
     }
-    let mut own = Draw::of(scenario.seed, Stream::Replays);
-    if own.chance(30) {
-        add_replays(scenario, &mut own);
+    let mut stream = Draw::of(scenario.seed, Stream::Replays);
+    if stream.chance(30) {
+        add_retained_replays(scenario, &mut stream);
     }
-    crash_under_load(scenario, &mut Draw::of(scenario.seed, Stream::CrashUnderLoad));
-    let mut own = Draw::of(scenario.seed, Stream::OrderedRules);
-    if own.chance(60) {
+    add_crash_under_load(scenario, &mut Draw::of(scenario.seed, Stream::CrashUnderLoad));
+    let mut stream = Draw::of(scenario.seed, Stream::OrderedRules);
+    if stream.chance(60) {
         for rights in &mut scenario.rights {
-            rights.ordered = (0..own.below(7)).map(|_| ordered(&mut own)).collect();
+            rights.ordered = (0..stream.below(7)).map(|_| ordered_rule(&mut stream)).collect();
         }
     }
     scenario.ops.sort_by_key(|op| op.at_ms);
     scenario.faults.sort_by_key(|fault| fault.at_ms);
 }
 
-/// In some scenarios a client reads nothing while it gets one message after the other, and the process dies under it: what it
-/// has not got is known from its cursor alone.
-fn crash_under_load(scenario: &mut Scenario, d: &mut Draw) {
+/// In some scenarios, the node crashes while a subscriber has stopped reading and messages keep arriving for it. Only
+/// its stored cursor then shows which messages it has not received.
+fn add_crash_under_load(scenario: &mut Scenario, d: &mut Draw) {
     let crash = |f: &&mut TimedFault| matches!(f.fault, Fault::Crash { .. });
     let Some(crash) = scenario.faults.iter_mut().find(crash).filter(|_| d.chance(30)) else { return };
     if let Fault::Crash { moment, .. } = &mut crash.fault {
@@ -51,8 +52,8 @@ fn crash_under_load(scenario: &mut Scenario, d: &mut Draw) {
     }
     let at_ms = crash.at_ms;
     let clients = &scenario.topology.clients;
-    let lasting = |spec: &ClientSpec| spec.role == Role::Any && spec.expiry_secs > 1_000;
-    let Some(client) = clients.iter().position(lasting) else { return };
+    let is_persistent = |spec: &ClientSpec| spec.role == Role::Any && spec.expiry_secs > 1_000;
+    let Some(client) = clients.iter().position(is_persistent) else { return };
     let of_tenant = |spec: &ClientSpec| spec.role == Role::Any && spec.tenant == clients[client].tenant;
     let Some(publisher) = clients.iter().rposition(of_tenant).filter(|other| *other != client) else {
         return;
@@ -78,13 +79,16 @@ fn crash_under_load(scenario: &mut Scenario, d: &mut Draw) {
     }
 }
 
-fn add_rights(scenario: &mut Scenario, d: &mut Draw) {
+/// Adds rule sets that change over time, and subscriptions and publishes that they affect.
+fn add_permissions(scenario: &mut Scenario, d: &mut Draw) {
     let calm_at_ms = scenario.calm_at_ms;
     let mut times: Vec<u64> = (0..d.range(0, 4)).map(|_| d.range(1_500, calm_at_ms)).collect();
     times.push(0);
     times.sort_unstable();
-    scenario.rights =
-        times.into_iter().map(|at_ms| TimedRules { at_ms, rules: rules(d), ordered: Vec::new() }).collect();
+    scenario.rights = times
+        .into_iter()
+        .map(|at_ms| TimedRules { at_ms, rules: acl_rules(d), ordered: Vec::new() })
+        .collect();
     for client in 0..scenario.topology.clients.len() {
         if scenario.topology.clients[client].role != Role::Any {
             continue;
@@ -111,12 +115,13 @@ fn add_rights(scenario: &mut Scenario, d: &mut Draw) {
     }
 }
 
-/// Topics that are written once, retained; subscriptions of all of them, and connections that end meanwhile.
-fn add_replays(scenario: &mut Scenario, d: &mut Draw) {
+/// Adds retained topics that are written once, subscriptions to all of them, and takeovers that interrupt their
+/// delivery.
+fn add_retained_replays(scenario: &mut Scenario, d: &mut Draw) {
     let calm_at_ms = scenario.calm_at_ms;
-    let of_role = |spec: &ClientSpec| spec.role == Role::Any;
+    let is_ordinary = |spec: &ClientSpec| spec.role == Role::Any;
     let clients: Vec<usize> = (0..scenario.topology.clients.len())
-        .filter(|client| of_role(&scenario.topology.clients[*client]))
+        .filter(|client| is_ordinary(&scenario.topology.clients[*client]))
         .collect();
     for topic in 0..d.range(4, 12) {
         for tenant in 0..scenario.topology.tenants {
@@ -168,8 +173,8 @@ fn filter(d: &mut Draw) -> FilterSpec {
     }
 }
 
-/// What the other promises need is open to all; the protected topics to whom the draws say.
-fn rules(d: &mut Draw) -> Vec<RuleSpec> {
+/// Generates an ACL. Topics that other oracles depend on are open to all users; access to protected topics is random.
+fn acl_rules(d: &mut Draw) -> Vec<RuleSpec> {
     let rule = |user: Option<&str>, grant, filter: &str| RuleSpec {
         user: user.map(str::to_owned),
         grant,
@@ -201,9 +206,9 @@ fn rules(d: &mut Draw) -> Vec<RuleSpec> {
     rules
 }
 
-/// A rule about protected topics, and now and then one that denies another. Who may only receive could not
-/// subscribe, so receiving alone is only ever denied.
-fn ordered(d: &mut Draw) -> OrderedSpec {
+/// Generates an ordered rule for protected topics, or occasionally one that denies topic `b`. A rule for receiving
+/// alone always denies, because a user who is only allowed to receive could not subscribe.
+fn ordered_rule(d: &mut Draw) -> OrderedSpec {
     let allow = d.chance(50);
     let about = match d.below(if allow { 3 } else { 4 }) {
         0 => AboutSpec::Publish,
@@ -224,10 +229,10 @@ fn ordered(d: &mut Draw) -> OrderedSpec {
     }
 }
 
-fn add_auth(scenario: &mut Scenario, d: &mut Draw) {
+fn add_enhanced_auth(scenario: &mut Scenario, d: &mut Draw) {
     let calm_at_ms = scenario.calm_at_ms;
     for (client, spec) in scenario.topology.clients.iter_mut().enumerate() {
-        // Observers are witnesses of wills: nobody keeps them out.
+        // Observers must see every will, so they never use an authentication that may refuse them.
         if !spec.v5 || spec.role == Role::Observer || d.chance(40) {
             continue;
         }
@@ -239,7 +244,7 @@ fn add_auth(scenario: &mut Scenario, d: &mut Draw) {
     }
 }
 
-fn add_clock(scenario: &mut Scenario, d: &mut Draw) {
+fn add_clock_changes(scenario: &mut Scenario, d: &mut Draw) {
     for _ in 0..d.range(1, 4) {
         let by_ms = *d.pick(&[300, 2_000, 10_000, 3_600_000]);
         let by_ms = if d.chance(50) { by_ms } else { -by_ms };

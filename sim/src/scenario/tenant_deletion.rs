@@ -1,5 +1,6 @@
-//! A tenant that ends while the node runs. Its clients send ordinary MQTT, but nobody expects anything of it: what
-//! counts is that others notice nothing, and that nothing of it stays.
+//! Adds a tenant that is deleted while the node runs. Its clients ("guests") are raw clients that send valid MQTT, and
+//! their deliveries are not checked. The oracles check that other tenants are unaffected and that none of its state
+//! remains.
 
 use super::{ClientSpec, Fault, Moment, Op, Role, Scenario, TimedFault, TimedOp};
 use crate::draw::Draw;
@@ -9,7 +10,7 @@ use mast_core::message::QoS;
 const FILTERS: [&str; 5] = ["#", "r/+", "$share/g/#", "$share/h/r/0", "a"];
 const TOPICS: [&str; 4] = ["r/0", "r/1", "r/2", "a"];
 
-/// Draws it into a scenario, or not.
+/// Adds the tenant, its clients and its deletion to a quarter of the scenarios.
 pub(super) fn add(scenario: &mut Scenario, d: &mut Draw) {
     if !d.chance(25) {
         return;
@@ -20,24 +21,24 @@ pub(super) fn add(scenario: &mut Scenario, d: &mut Draw) {
         scenario.topology.one_shard.push(d.chance(50));
     }
     let calm_at_ms = scenario.calm_at_ms;
-    let ends_at = d.range(calm_at_ms / 3, calm_at_ms - 500);
+    let deleted_at_ms = d.range(calm_at_ms / 3, calm_at_ms - 500);
     for guest in 0..d.range(1, 4) {
         let client = scenario.topology.clients.len();
-        scenario.topology.clients.push(spec(tenant, &format!("g{guest}")));
-        add_ops(scenario, d, client, ends_at);
+        scenario.topology.clients.push(guest_spec(tenant, &format!("g{guest}")));
+        add_ops(scenario, d, client, deleted_at_ms);
     }
     let fault = Fault::EndTenant { tenant };
-    scenario.faults.push(TimedFault { at_ms: ends_at, fault });
+    scenario.faults.push(TimedFault { at_ms: deleted_at_ms, fault });
     if d.chance(30) {
-        // Soon after it began.
+        // Crash shortly after the deletion has started.
         let fault = Fault::Crash { power: d.chance(50), down_ms: d.range(1, 500), moment: Moment::Any };
-        scenario.faults.push(TimedFault { at_ms: ends_at + d.range(0, 300), fault });
+        scenario.faults.push(TimedFault { at_ms: deleted_at_ms + d.range(0, 300), fault });
     }
     scenario.ops.sort_by_key(|op| op.at_ms);
     scenario.faults.sort_by_key(|fault| fault.at_ms);
 }
 
-fn spec(tenant: u8, name: &str) -> ClientSpec {
+fn guest_spec(tenant: u8, name: &str) -> ClientSpec {
     ClientSpec {
         tenant,
         name: name.to_owned(),
@@ -53,22 +54,27 @@ fn spec(tenant: u8, name: &str) -> ClientSpec {
     }
 }
 
-/// Connections one after the other until behind its tenant's end, most of the messages close to it.
-fn add_ops(scenario: &mut Scenario, d: &mut Draw, client: usize, ends_at: u64) {
+/// Adds a client's successive connections, which may continue after the deletion. Many publishes are timed just before
+/// it.
+fn add_ops(scenario: &mut Scenario, d: &mut Draw, client: usize, deleted_at_ms: u64) {
     let spec = scenario.topology.clients[client].clone();
-    let mut at_ms = d.range(100, ends_at);
+    let mut at_ms = d.range(100, deleted_at_ms);
     let mut add = |at_ms: u64, op: Op| scenario.ops.push(TimedOp { at_ms, client, op });
     for _ in 0..d.range(1, 4) {
         let version = if d.chance(50) { Version::V5 } else { Version::V311 };
-        let mut hello = connect(&spec, version, d);
+        let mut first_bytes = connect(&spec, version, d);
         for _ in 0..d.below(3) {
             let filter = *d.pick(&FILTERS);
-            subscribe(&mut hello, version, filter, d);
+            subscribe(&mut first_bytes, version, filter, d);
         }
-        add(at_ms, Op::Raw { bytes: hello, anew: true });
+        add(at_ms, Op::Raw { bytes: first_bytes, anew: true });
         for _ in 0..d.range(1, 12) {
-            at_ms += d.below(ends_at / 4 + 2);
-            let at_ms = if d.chance(50) { at_ms } else { (ends_at - d.below(30).min(ends_at)).max(at_ms) };
+            at_ms += d.below(deleted_at_ms / 4 + 2);
+            let at_ms = if d.chance(50) {
+                at_ms
+            } else {
+                (deleted_at_ms - d.below(30).min(deleted_at_ms)).max(at_ms)
+            };
             let mut bytes = Vec::new();
             for _ in 0..d.range(1, 6) {
                 publish(&mut bytes, version, &spec, d);
@@ -87,7 +93,7 @@ fn connect(spec: &ClientSpec, version: Version, d: &mut Draw) -> Vec<u8> {
     let expiry = *d.pick(&[0, 60, u32::MAX]);
     if version == Version::V5 {
         let pushed = props.push(&Property::SessionExpiry(expiry));
-        debug_assert!(pushed.is_ok(), "a property of a CONNECT");
+        debug_assert!(pushed.is_ok(), "the CONNECT property must encode");
     }
     let user = format!("t{}/{}", spec.tenant, spec.name);
     let will = d.chance(50).then(|| Will {
@@ -113,7 +119,7 @@ fn connect(spec: &ClientSpec, version: Version, d: &mut Draw) -> Vec<u8> {
     )
 }
 
-/// A SUBSCRIBE of one filter. Its filters are short, so its length is one byte.
+/// Appends a SUBSCRIBE with one filter. The filters are short, so the Remaining Length fits in one byte.
 fn subscribe(bytes: &mut Vec<u8>, version: Version, filter: &str, d: &mut Draw) {
     let mut body = vec![0, 1];
     if version == Version::V5 {
@@ -129,7 +135,7 @@ fn subscribe(bytes: &mut Vec<u8>, version: Version, filter: &str, d: &mut Draw) 
 fn publish(bytes: &mut Vec<u8>, version: Version, spec: &ClientSpec, d: &mut Draw) {
     let (props, topic) = (PropsBuf::new(), *d.pick(&TOPICS));
     let qos = QoS::from_bits(d.below(3) as u8).unwrap_or(QoS::AtMostOnce);
-    // As others write theirs, so that whoever else gets it sees whose it is.
+    // Use the payload format of model clients, so that a receiver in another tenant detects the leak.
     let payload = format!("M|{}|{}|{topic}|0|0|0|", spec.tenant, spec.name);
     let publish = Publish {
         dup: false,
@@ -143,7 +149,7 @@ fn publish(bytes: &mut Vec<u8>, version: Version, spec: &ClientSpec, d: &mut Dra
     bytes.extend(encode(&Packet::Publish(publish), version));
 }
 
-/// A packet of these few fields is never too large.
+/// Encodes a packet. This cannot fail, because these packets are small.
 fn encode(packet: &Packet<'_>, version: Version) -> Vec<u8> {
     let mut bytes = Vec::new();
     let encoded = packet.encode(version, &mut bytes);

@@ -1,5 +1,5 @@
-//! A stranger: a client that sends the bytes it is told. Of its connections it
-//! knows the version alone, to read what the broker answers.
+//! The raw client ([`Role::Stranger`]), which sends arbitrary bytes given by the scenario. It tracks only the protocol
+//! version of its connection, which it needs to decode the broker's responses.
 
 use super::{Client, Ctx, Wire};
 use crate::draw::{Draw, Stream};
@@ -9,7 +9,7 @@ use crate::scenario::Role;
 use mast_core::codec::{self, Packet, Version};
 use std::collections::BTreeMap;
 
-/// Starts of packets that no client may send.
+/// Prefixes of packets that a client must never send.
 const GARBAGE: [&[u8]; 6] = [
     &[0x00, 0x00],
     &[0x36, 0x02, 0x00],
@@ -19,7 +19,7 @@ const GARBAGE: [&[u8]; 6] = [
     &[0xFF; 5],
 ];
 
-/// Bytes that are no MQTT.
+/// Generates bytes that are not valid MQTT.
 #[must_use]
 pub fn garbage(seed: u64) -> Vec<u8> {
     let mut draw = Draw::of(seed, Stream::Garbage);
@@ -30,33 +30,33 @@ pub fn garbage(seed: u64) -> Vec<u8> {
     bytes
 }
 
-/// What a stranger has told of itself.
+/// What a raw client has inferred from the bytes that it sent.
 #[derive(Clone, Debug, Default)]
-pub struct Strange {
-    /// Bytes sent on the present connection until its first packet was whole.
-    first: Vec<u8>,
-    /// What that packet named.
+pub struct RawState {
+    /// Bytes sent on the current connection, collected until the protocol version is known.
+    sent_prefix: Vec<u8>,
+    /// The protocol version in the connection's CONNECT.
     version: Option<Version>,
 }
 
 impl Client {
-    /// Whether it is one.
+    /// Whether this is a raw client.
     #[must_use]
     pub fn is_stranger(&self) -> bool {
         self.spec.role == Role::Stranger
     }
 
-    /// Begins a connection on `link`.
+    /// Starts a raw connection with the number `link`.
     pub fn begin_strange(&mut self, link: usize) {
         self.lost();
-        self.strange.first.clear();
-        self.strange.version = None;
+        self.raw.sent_prefix.clear();
+        self.raw.version = None;
         self.wire = Some(Wire {
             link,
             online: false,
             buf: Vec::new(),
             judge: LinkWire::new(&self.spec),
-            // Whatever version its CONNECT turns out to have.
+            // The third-party decoder needs the protocol version, which is not known yet.
             foreign: None,
             aliases_in: BTreeMap::new(),
             aliases_out: BTreeMap::new(),
@@ -66,19 +66,19 @@ impl Client {
         });
     }
 
-    /// Looks at what it is about to send, for the version.
+    /// Inspects bytes that a raw client is about to send, to learn the protocol version.
     pub fn observe_strange(&mut self, bytes: &[u8]) {
-        let strange = &mut self.strange;
-        if strange.version.is_some() {
+        let raw = &mut self.raw;
+        if raw.version.is_some() {
             return;
         }
-        strange.first.extend_from_slice(bytes);
-        let Ok(Some(frame)) = codec::cut(&strange.first, u32::MAX) else { return };
-        strange.version = codec::connect_version(&frame);
+        raw.sent_prefix.extend_from_slice(bytes);
+        let Ok(Some(frame)) = codec::cut(&raw.sent_prefix, u32::MAX) else { return };
+        raw.version = codec::connect_version(&frame);
     }
 
-    /// Takes bytes in: they must be packets of a server, and nothing of another tenant.
-    pub(super) fn receive_as_stranger(&mut self, ctx: &mut Ctx<'_>, bytes: &[u8]) {
+    /// Handles received bytes. They must be valid server packets and contain no message of another tenant.
+    pub(super) fn receive_raw(&mut self, ctx: &mut Ctx<'_>, bytes: &[u8]) {
         let Some(wire) = &mut self.wire else { return };
         wire.buf.extend_from_slice(bytes);
         let buf = std::mem::take(&mut wire.buf);
@@ -88,9 +88,9 @@ impl Client {
                 Ok(None) => break,
                 Ok(Some(frame)) => {
                     at += frame.total;
-                    self.strange_frame(ctx, &frame);
+                    self.check_raw_frame(ctx, &frame);
                 }
-                Err(violation) => ctx.broken = Some(format!("frame is refused: {violation}")),
+                Err(violation) => ctx.broken = Some(format!("invalid frame: {violation}")),
             }
         }
         if let Some(wire) = &mut self.wire {
@@ -98,9 +98,9 @@ impl Client {
         }
     }
 
-    fn strange_frame(&mut self, ctx: &mut Ctx<'_>, frame: &codec::Frame<'_>) {
-        // Who names no version that there is gets an answer in one that there is.
-        let versions = self.strange.version.map_or_else(|| Version::ALL.to_vec(), |version| vec![version]);
+    fn check_raw_frame(&mut self, ctx: &mut Ctx<'_>, frame: &codec::Frame<'_>) {
+        // If the client sent no valid version, the server may respond in any version.
+        let versions = self.raw.version.map_or_else(|| Version::ALL.to_vec(), |version| vec![version]);
         let decoded = versions.iter().find_map(|v| codec::decode(frame, *v).ok().map(|p| (*v, p)));
         let Some((version, packet)) = decoded else {
             ctx.broken = Some(format!("packet does not decode: {frame:?}"));
