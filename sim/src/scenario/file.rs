@@ -18,7 +18,7 @@ impl Scenario {
         let (clients, tenants, nodes) = (topology.clients.len(), topology.tenants, topology.nodes);
         if let Some(spec) = topology.clients.iter().find(|spec| spec.tenant >= tenants) {
             return Err(format!(
-                "client {:?} is of tenant {}, and there are {tenants}",
+                "client {:?} belongs to tenant {}, but the scenario has {tenants} tenants",
                 spec.name, spec.tenant
             ));
         }
@@ -27,10 +27,10 @@ impl Scenario {
         let chunk =
             [("chunk", scenario.world.chunk > 0), ("socket_buffer", scenario.world.socket_buffer > 0)];
         if let Some((name, _)) = counts.into_iter().chain(chunk).find(|(_, is_positive)| !is_positive) {
-            return Err(format!("`{name}` is 0, and nothing can happen"));
+            return Err(format!("`{name}` must be greater than 0"));
         }
         if *calm_at_ms > MAX_DURATION_MS {
-            return Err(format!("`calm_at_ms` is {calm_at_ms}, and may be {MAX_DURATION_MS} at most"));
+            return Err(format!("`calm_at_ms` is {calm_at_ms}, but the maximum is {MAX_DURATION_MS}"));
         }
         if let Some(joint) = &scenario.joint {
             if nodes < 2 || topology.partitions == 0 {
@@ -43,11 +43,11 @@ impl Scenario {
         let mut names = BTreeSet::new();
         if let Some(duplicate) = topology.clients.iter().find(|spec| !names.insert((spec.tenant, &spec.name)))
         {
-            return Err(format!("there are two clients {:?} of tenant {}", duplicate.name, duplicate.tenant));
+            return Err(format!("duplicate client {:?} in tenant {}", duplicate.name, duplicate.tenant));
         }
         let unknown_client =
-            |client: usize| format!("client {client} is named, and there are {clients}, from 0 on");
-        let too_late = |at_ms: u64| format!("nothing happens at {at_ms} ms: `calm_at_ms` is {calm_at_ms}");
+            |client: usize| format!("unknown client {client}: there are {clients}, numbered from 0");
+        let too_late = |at_ms: u64| format!("the event at {at_ms} ms is after `calm_at_ms` ({calm_at_ms})");
         for op in &scenario.ops {
             if op.client >= clients {
                 return Err(unknown_client(op.client));
@@ -69,7 +69,7 @@ impl Scenario {
                     return Err(format!("{:?} needs `joint`", fault.fault));
                 }
                 Fault::SendAway { node, .. } if node >= nodes => {
-                    return Err(format!("node {node} is named, and there are {nodes}, from 0 on"));
+                    return Err(format!("unknown node {node}: there are {nodes}, numbered from 0"));
                 }
                 _ => {}
             }
@@ -94,7 +94,7 @@ impl Scenario {
 /// Rejects an operation that the broker would have to refuse, because model clients expect a response. To send invalid
 /// MQTT, use [`Op::Raw`] with a raw client.
 fn validate_op(op: &Op) -> Result<(), String> {
-    let qos = |qos: u8| if qos > 2 { Err(format!("`qos` is {qos}")) } else { Ok(()) };
+    let qos = |qos: u8| if qos > 2 { Err(format!("`qos` must be 0, 1 or 2, not {qos}")) } else { Ok(()) };
     match op {
         Op::Publish { topic, qos: of, .. } => {
             qos(*of)?;
