@@ -364,10 +364,10 @@ impl Shard {
                 }
             }
         }
-        let has_appends = self.cx.clients.conn(id).is_some_and(|c| c.publishes().appends() > 0);
-        let follows_append = has_appends && {
-            let key = self.order_key(parts.topic, parts.qos);
-            self.cx.clients.conn(id).is_some_and(|c| c.publishes().is_appending(key))
+        let has_stored_keys = self.cx.clients.conn(id).is_some_and(|c| c.publishes().has_stored_keys());
+        let follows_append = has_stored_keys && {
+            let (key, now) = (self.order_key(parts.topic, parts.qos), self.cx.clients.now.mono);
+            self.cx.clients.conn(id).is_some_and(|c| c.publishes_mut().must_be_stored(key, now))
         };
         let mut log = self.may_log(parts.qos) && self.wants_log(topic);
         if log && parts.qos == QoS::AtMostOnce && offline::is_offline_full(&mut self.cx, topic) {
@@ -479,8 +479,12 @@ impl Shard {
         {
             session.inbound_mut().end_write(packet_id, !reason.is_error());
         }
+        let (now, has_other_nodes) = (self.cx.clients.now.mono, self.cx.has_other_nodes());
         let Some(conn) = self.cx.clients.conn(id) else { return };
         conn.publishes_mut().end_append(key);
+        if number.is_none() && has_other_nodes && !matches!(result, CommitResult::Refused(_)) {
+            conn.publishes_mut().stored_in_cluster(key, now);
+        }
         let v5 = conn.version() == Version::V5;
         match number {
             None => {
