@@ -3,8 +3,8 @@
 
 use crate::client::{Client, Ctx};
 use crate::facts::{End, Fact, Uid};
-use crate::ledger::Ledger;
-use crate::oracles::{Judges, Rest};
+use crate::ledger::DeliveryTracker;
+use crate::oracles::{FinalState, Oracles};
 use crate::scenario::{ClientSpec, Role};
 use mast_core::sys::DROPS;
 use std::collections::BTreeMap;
@@ -14,30 +14,30 @@ const TAIL_FACTS: usize = 60;
 
 /// Runs model clients, records their facts and checks each fact against the oracles.
 #[expect(missing_debug_implementations, reason = "the oracles do not implement Debug; use `tail`")]
-pub struct Book {
+pub struct ClientHarness {
     /// The model clients, by index.
     pub clients: Vec<Client>,
     /// All facts so far, with their times in µs.
     pub facts: Vec<(u64, Fact)>,
     /// The delivery tracker, which derives the expected broker state from the facts.
-    pub ledger: Ledger,
+    pub ledger: DeliveryTracker,
     /// The oracles, which check each fact as it is recorded.
-    pub judges: Judges,
+    pub judges: Oracles,
     /// The first protocol violation by the broker that a client detected.
     wire_violation: Option<String>,
     next_link: usize,
 }
 
-impl Book {
+impl ClientHarness {
     /// Creates the state for clients that have never connected.
     #[must_use]
-    pub fn new(specs: &[ClientSpec]) -> Book {
+    pub fn new(specs: &[ClientSpec]) -> ClientHarness {
         let client = |(index, spec): (usize, &ClientSpec)| Client::new(index, spec.clone(), true);
-        Book {
+        ClientHarness {
             clients: specs.iter().enumerate().map(client).collect(),
             facts: Vec::new(),
-            ledger: Ledger::new(specs),
-            judges: Judges::default(),
+            ledger: DeliveryTracker::new(specs),
+            judges: Oracles::default(),
             wire_violation: None,
             next_link: 0,
         }
@@ -92,7 +92,7 @@ impl Book {
     }
 
     /// Runs the final checks. Call it once faults have stopped, all clients are connected and there is no traffic.
-    pub fn at_rest(&mut self, rest: &Rest) {
+    pub fn at_rest(&mut self, rest: &FinalState) {
         self.judges.at_rest(&self.ledger, rest);
     }
 
@@ -100,7 +100,7 @@ impl Book {
     /// received after the first of them subscribed to `#`. `drops` is the broker's count of dropped messages, by
     /// reason.
     #[must_use]
-    pub fn rest_as_seen(&self, drops: &BTreeMap<String, u64>) -> Rest {
+    pub fn observed_final_state(&self, drops: &BTreeMap<String, u64>) -> FinalState {
         let is_observer = |client: usize| self.ledger.clients[client].role == Role::Observer;
         let subscribes_to_all = |fact: &Fact| {
             matches!(fact, Fact::SubscribeSent { client, filters, .. }
@@ -117,7 +117,7 @@ impl Book {
             .collect();
         let retained = retained.into_iter().map(|((tenant, topic), uid)| (tenant, topic, uid)).collect();
         let drops = DROPS.map(|(_, reason)| drops.get(reason).copied().unwrap_or(0));
-        Rest { drops, retained, ..Rest::default() }
+        FinalState { drops, retained, ..FinalState::default() }
     }
 
     /// The first violation: the name of the oracle and its message.

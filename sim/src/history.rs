@@ -5,7 +5,7 @@
 //! one clock, and lines are in time order. A client logs an action before sending its bytes, and a packet after
 //! receiving it, so a cause always precedes its effect in the history.
 
-use crate::book::Book;
+use crate::book::ClientHarness;
 use crate::facts::{Fact, Publication, Uid};
 use crate::scenario::ClientSpec;
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,7 @@ pub type Line = (u64, Entry);
 
 /// A violated guarantee.
 #[derive(Clone, Debug)]
-pub struct Breach {
+pub struct GuaranteeViolation {
     /// Name of the oracle that reported it.
     pub promise: String,
     /// The oracle's message.
@@ -105,11 +105,11 @@ pub fn read(from: impl BufRead) -> Result<Vec<Line>, String> {
 ///
 /// # Errors
 /// The first violation.
-pub fn judge(lines: &[Line]) -> Result<Tally, Breach> {
+pub fn judge(lines: &[Line]) -> Result<Tally, GuaranteeViolation> {
     let Some((_, Entry::Run(setup))) = lines.first() else {
         return Err(breach(lines, 0, "history", "the first line is not a `run` entry"));
     };
-    let mut book = Book::new(&setup.clients);
+    let mut book = ClientHarness::new(&setup.clients);
     book.ledger.clustered = setup.clustered;
     let mut tally = Tally::default();
     let mut time = 0;
@@ -140,7 +140,7 @@ pub fn judge(lines: &[Line]) -> Result<Tally, Breach> {
             Entry::Broken(promise, how) => return Err(breach(lines, number, promise, how)),
             Entry::AtRest(drops) => {
                 book.ledger.now = *at;
-                let rest = book.rest_as_seen(drops);
+                let rest = book.observed_final_state(drops);
                 book.at_rest(&rest);
                 tally.rests += 1;
             }
@@ -154,11 +154,11 @@ pub fn judge(lines: &[Line]) -> Result<Tally, Breach> {
 }
 
 impl Tally {
-    fn count(&mut self, book: &Book) {
+    fn count(&mut self, book: &ClientHarness) {
         let ledger = &book.ledger;
         self.acknowledged = ledger.publications.iter().filter(|p| p.acked_at.is_some()).count();
         self.crashes = ledger.crashes;
-        let fully_known = |s: &&crate::ledger::SessionFacts| s.online && !s.blind;
+        let fully_known = |s: &&crate::ledger::SessionFacts| s.online && !s.subscriptions_unknown;
         self.whole_sessions = ledger.sessions.iter().filter(fully_known).count();
         for (_, fact) in &book.facts {
             match fact {
@@ -175,7 +175,7 @@ impl Tally {
 }
 
 /// Checks that a fact refers only to declared clients and publications, because a history can come from any source.
-fn check_references(fact: &Fact, book: &Book) -> Result<(), &'static str> {
+fn check_references(fact: &Fact, book: &ClientHarness) -> Result<(), &'static str> {
     let subject = Subject::of(fact);
     if subject.client.is_some_and(|client| client >= book.clients.len()) {
         return Err("unknown client");
@@ -228,7 +228,7 @@ impl Subject {
 }
 
 /// Builds the report of a violation at index `line`, and collects the related lines up to it.
-fn breach(lines: &[Line], line: usize, promise: &str, how: &str) -> Breach {
+fn breach(lines: &[Line], line: usize, promise: &str, how: &str) -> GuaranteeViolation {
     let mut concerned = Vec::new();
     let mut uids = uids_in(how);
     let mut clients = numbers_after("client ", how);
@@ -257,7 +257,7 @@ fn breach(lines: &[Line], line: usize, promise: &str, how: &str) -> Breach {
             concerned.push(number);
         }
     }
-    Breach { promise: promise.to_owned(), how: how.to_owned(), line, concerned }
+    GuaranteeViolation { promise: promise.to_owned(), how: how.to_owned(), line, concerned }
 }
 
 /// The publications that an oracle's message mentions.
@@ -274,7 +274,7 @@ fn numbers_after(name: &str, text: &str) -> Vec<u32> {
     text.split(name).skip(1).filter_map(|rest| digits(rest).parse().ok()).collect()
 }
 
-impl Breach {
+impl GuaranteeViolation {
     /// Formats the violation with its related history lines, or the last of them if there are many.
     #[must_use]
     pub fn story(&self, lines: &[Line]) -> String {
@@ -291,7 +291,7 @@ impl Breach {
     }
 }
 
-impl fmt::Display for Breach {
+impl fmt::Display for GuaranteeViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} (line {}): {}", self.promise, self.line + 1, self.how)
     }

@@ -7,18 +7,18 @@ pub use crate::subscription::{SubFacts, inner};
 use crate::facts::{AuthVerdict, Delivery, End, Fact, Publication};
 use crate::rights::Rights;
 use crate::scenario::{ClientSpec, FilterSpec};
-use crate::session_facts::Haunted;
+use crate::session_facts::AbandonedOwner;
 
 /// A session with a shorter expiry interval may expire before its client notices the disconnect.
 const SHORT_EXPIRY_SECS: u32 = 1_000;
 /// The time that the server may need to notice a client's action, in µs.
-pub const SLACK: u64 = 3_000_000;
+pub const NOTICE_DELAY_US: u64 = 3_000_000;
 /// How long a cluster node's death or a store failure may affect the clients of other nodes.
 const RECOVERY_US: u64 = 10_000_000;
 
 /// What is known about all publications, sessions and faults of a run.
 #[derive(Debug)]
-pub struct Ledger {
+pub struct DeliveryTracker {
     /// The current time, in µs.
     pub now: u64,
     /// All publications, indexed by UID.
@@ -34,7 +34,7 @@ pub struct Ledger {
     /// The fault phase is over.
     pub calm: bool,
     /// A crash occurred that the durability class does not cover, so acknowledged data may be lost.
-    pub crash_excuses: bool,
+    pub crash_may_lose_data: bool,
     /// The number of sessions that had expired when their client tried to resume them.
     pub expired: u64,
     /// The number of PUBLISH packets that clients received with a topic alias.
@@ -42,7 +42,7 @@ pub struct Ledger {
     /// Several nodes share the store.
     pub clustered: bool,
     /// The scenario makes nodes move their clients to other nodes.
-    pub sends_away: bool,
+    pub moves_clients: bool,
     /// The scenario is quiet: it has no faults and exactly one correct outcome.
     pub quiet: bool,
     /// QoS 0 messages are stored for QoS 1 and 2 subscriptions, like other messages.
@@ -52,7 +52,7 @@ pub struct Ledger {
     /// The shared filters that each client has ever subscribed to.
     worker_filters: Vec<Vec<String>>,
     /// The store has refused an operation or failed to respond.
-    pub store_harmed: bool,
+    pub store_failed: bool,
     /// The time of the last store failure, in µs.
     harmed_at: u64,
     /// A storage limit has deleted messages, or the log was trimmed without an edge.
@@ -68,11 +68,11 @@ pub struct Ledger {
     wall_clock_affects_expiry: bool,
 }
 
-impl Ledger {
+impl DeliveryTracker {
     /// Creates the tracker for a run that has not started.
     #[must_use]
-    pub fn new(clients: &[ClientSpec]) -> Ledger {
-        Ledger {
+    pub fn new(clients: &[ClientSpec]) -> DeliveryTracker {
+        DeliveryTracker {
             now: 0,
             publications: Vec::new(),
             sessions: clients.iter().map(|_| SessionFacts::new()).collect(),
@@ -80,16 +80,16 @@ impl Ledger {
             crashes: 0,
             crashed_at: Vec::new(),
             calm: false,
-            crash_excuses: false,
+            crash_may_lose_data: false,
             expired: 0,
             aliased: 0,
             clustered: false,
-            sends_away: false,
+            moves_clients: false,
             quiet: false,
             keeps_qos0: false,
             offline_limited: false,
             worker_filters: clients.iter().map(|_| Vec::new()).collect(),
-            store_harmed: false,
+            store_failed: false,
             harmed_at: 0,
             log_was_cut: false,
             rights: Rights::default(),
@@ -139,7 +139,7 @@ impl Ledger {
     fn alive_since(&self, client: usize, from: u64) -> Known {
         let session = &self.sessions[client];
         let expiry = u64::from(session.expiry) * 1_000_000;
-        if session.haunted != Haunted::No {
+        if session.abandoned_owner != AbandonedOwner::No {
             return Known::Maybe;
         }
         match (session.alive, session.left) {
@@ -149,9 +149,9 @@ impl Ledger {
                 } else {
                     (0, 0)
                 };
-                if self.now + SLACK + forward < left + expiry {
+                if self.now + NOTICE_DELAY_US + forward < left + expiry {
                     Known::Yes
-                } else if noticed && !self.store_harmed && from > left + expiry + SLACK + back {
+                } else if noticed && !self.store_failed && from > left + expiry + NOTICE_DELAY_US + back {
                     Known::No
                 } else {
                     Known::Maybe
@@ -175,14 +175,14 @@ impl Ledger {
                 };
                 let session = &mut self.sessions[*client];
                 session.alive = alive;
-                if session.haunted == Haunted::Now {
-                    session.haunted = Haunted::Before;
+                if session.abandoned_owner == AbandonedOwner::Now {
+                    session.abandoned_owner = AbandonedOwner::Before;
                 }
                 session.link = Some(*link);
                 session.asked_at = now;
                 session.auth_refused = false;
                 session.connect_clean = *clean;
-                session.gave_up |= *clean;
+                session.discarded_state |= *clean;
                 session.connect_expiry = expiry;
             }
             Fact::Connected { client, present, .. } => self.connected(*client, *present),
@@ -227,7 +227,8 @@ impl Ledger {
                 }
             }
             Fact::PublishSent { uid, client, dup, .. } => {
-                self.publications[*uid as usize].doubtful |= *dup && self.sessions[*client].blind;
+                self.publications[*uid as usize].doubtful |=
+                    *dup && self.sessions[*client].subscriptions_unknown;
                 let publication = &mut self.publications[*uid as usize];
                 if publication.sent_at.is_none() {
                     publication.sent_at = Some(now);
@@ -270,8 +271,8 @@ impl Ledger {
             Fact::LateConnect { client, .. } => {
                 let session = &mut self.sessions[*client];
                 session.alive = Known::Maybe;
-                session.blind = true;
-                session.haunted = Haunted::Now;
+                session.subscriptions_unknown = true;
+                session.abandoned_owner = AbandonedOwner::Now;
             }
             Fact::Calm => self.calm = true,
             Fact::Restarted => self.wall_clock_affects_expiry = self.clock_forward + self.clock_back > 0,
@@ -287,14 +288,14 @@ impl Ledger {
 
     /// Records that the store refused an operation or failed to respond.
     pub fn harm(&mut self) {
-        self.store_harmed = true;
+        self.store_failed = true;
         self.harmed_at = self.now;
     }
 
     /// Whether a store failure may have affected a message sent at `sent` µs: the last one came later or shortly before.
     #[must_use]
-    pub fn is_near_harm(&self, sent: u64) -> bool {
-        self.store_harmed && sent <= self.harmed_at + RECOVERY_US
+    pub fn is_near_store_failure(&self, sent: u64) -> bool {
+        self.store_failed && sent <= self.harmed_at + RECOVERY_US
     }
 
     fn connected(&mut self, client: usize, present: bool) {
@@ -315,10 +316,10 @@ impl Ledger {
         }
         session.alive = Known::Yes;
         // In a cluster, the abandoned CONNECT may still be loading the session on another node.
-        if session.haunted == Haunted::Before && !self.clustered {
-            session.haunted = Haunted::No;
+        if session.abandoned_owner == AbandonedOwner::Before && !self.clustered {
+            session.abandoned_owner = AbandonedOwner::No;
         }
-        session.blind |= session.haunted == Haunted::Now;
+        session.subscriptions_unknown |= session.abandoned_owner == AbandonedOwner::Now;
         session.expected_present = expected;
         session.expiry = session.connect_expiry;
         session.online = true;
@@ -366,14 +367,14 @@ impl Ledger {
         let session = &mut self.sessions[client];
         let expiry = session.expiry;
         session.online = false;
-        session.was_away = true;
+        session.was_offline = true;
         session.changed_at = now;
         let noticed = match end {
             End::Clean | End::WithWill | End::Cut | End::ByServer => true,
             End::Vanished | End::Abandoned | End::Crash => false,
         };
         session.left = Some((now, noticed));
-        if (end == End::ByServer || self.sends_away) && expiry < SHORT_EXPIRY_SECS {
+        if (end == End::ByServer || self.moves_clients) && expiry < SHORT_EXPIRY_SECS {
             // A client that was not reading learns late that the server disconnected it.
             session.alive = Known::Maybe;
         }
@@ -401,11 +402,11 @@ impl Ledger {
         }
         for client in 0..self.sessions.len() {
             let session = &mut self.sessions[client];
-            session.was_away = true;
+            session.was_offline = true;
             session.doubt_refusals();
-            if self.crash_excuses {
+            if self.crash_may_lose_data {
                 session.alive = Known::Maybe;
-                session.blind = true;
+                session.subscriptions_unknown = true;
             }
         }
     }
@@ -459,7 +460,7 @@ impl Ledger {
     }
 
     fn subscribed(&mut self, client: usize, packet_id: u16, codes: &[u8]) {
-        let (now, harmed) = (self.now, self.store_harmed);
+        let (now, harmed) = (self.now, self.store_failed);
         let session = &mut self.sessions[client];
         let Some((filters, _, order)) = session.pending.remove(&packet_id) else { return };
         for (filter, code) in filters.iter().zip(codes) {
@@ -503,9 +504,9 @@ impl Ledger {
             return;
         }
         // A QoS 2 resend with DUP is not a duplicate by the server if the client discarded its own session state.
-        let gave_up = self.sessions[delivery.client].gave_up;
+        let discarded_state = self.sessions[delivery.client].discarded_state;
         let received = self.sessions[delivery.client].received.entry(uid).or_default();
-        if gave_up && delivery.dup && delivery.qos == 2 && received.qos2 > 0 {
+        if discarded_state && delivery.dup && delivery.qos == 2 && received.qos2 > 0 {
             received.forgotten += 1;
             return;
         }

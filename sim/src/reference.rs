@@ -363,7 +363,7 @@ impl Reference {
 
     /// The acceptable deliveries of a message, to explain why an actual delivery is wrong.
     #[must_use]
-    pub fn due_of(&self, uid: Option<Uid>, topic: &str) -> Vec<&Candidate> {
+    pub fn candidates_for(&self, uid: Option<Uid>, topic: &str) -> Vec<&Candidate> {
         let of = self.due.iter().filter(|due| due.post.uid == uid && due.post.topic == topic);
         of.flat_map(|due| &due.candidates).collect()
     }

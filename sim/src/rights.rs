@@ -14,7 +14,7 @@ use mast_core::topic::naive::naive_matches;
 use std::sync::Arc;
 
 /// Maximum time for a rule change to reach every shard, µs.
-pub const SPREAD: u64 = 150_000;
+pub const RULE_PROPAGATION_US: u64 = 150_000;
 
 /// Topics that are accessible only through randomly generated rules ([`GrantSpec`]). The oracles of other guarantees
 /// ignore them.
@@ -99,7 +99,7 @@ impl Rights {
     }
 
     /// Allows for nodes that apply rule changes up to `by` µs late.
-    pub fn may_be_late(&mut self, by: u64) {
+    pub fn allow_stall_delay(&mut self, by: u64) {
         self.stall_delay_us = self.stall_delay_us.max(by);
     }
 
@@ -119,8 +119,10 @@ impl Rights {
     /// The rule sets that some shard may have used between `from` and `to`.
     fn active_between(&self, from: u64, to: u64) -> impl Iterator<Item = &TimedRules> {
         self.sets.iter().enumerate().filter_map(move |(i, (since, rules))| {
-            let until =
-                self.sets.get(i + 1).map_or(u64::MAX, |(next, _)| next + SPREAD + self.stall_delay_us);
+            let until = self
+                .sets
+                .get(i + 1)
+                .map_or(u64::MAX, |(next, _)| next + RULE_PROPAGATION_US + self.stall_delay_us);
             // The first rule set applies from the start of the run.
             let may_be_active = (i == 0 || *since <= to) && until >= from;
             may_be_active.then_some(rules)

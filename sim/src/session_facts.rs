@@ -34,7 +34,7 @@ pub struct Received {
 
 /// Whether a connection that the client abandoned may still own the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Haunted {
+pub(crate) enum AbandonedOwner {
     /// No abandoned connection owns it.
     No,
     /// An abandoned connection took it over after the latest CONNECT was sent.
@@ -51,7 +51,7 @@ pub struct SessionFacts {
     /// Whether the session exists on the server.
     pub alive: Known,
     /// The session was resumed from an unknown state, so its subscriptions are unknown.
-    pub blind: bool,
+    pub subscriptions_unknown: bool,
     /// Its client is connected (CONNACK seen).
     pub online: bool,
     /// Number of the current connection.
@@ -67,7 +67,7 @@ pub struct SessionFacts {
     /// When the client last connected or lost its connection, µs.
     pub changed_at: u64,
     /// The client was offline at some time in this incarnation.
-    pub was_away: bool,
+    pub was_offline: bool,
     /// When the last connection ended (µs), and whether the server must have noticed promptly.
     pub left: Option<(u64, bool)>,
     /// The Session Present flag that the last CONNACK was required to have.
@@ -94,9 +94,9 @@ pub struct SessionFacts {
     /// Session Expiry Interval of the last CONNECT, seconds.
     pub(crate) connect_expiry: u32,
     /// Whether an abandoned connection took the session over and may still own it.
-    pub(crate) haunted: Haunted,
+    pub(crate) abandoned_owner: AbandonedOwner,
     /// The client discarded its session state for a Clean Start CONNECT that was then not accepted.
-    pub(crate) gave_up: bool,
+    pub(crate) discarded_state: bool,
     /// Unacknowledged SUBSCRIBE and UNSUBSCRIBE packets by packet ID: the filters, true for SUBSCRIBE, and the send
     /// order.
     pub(crate) pending: BTreeMap<u16, (Vec<String>, bool, u64)>,
@@ -109,7 +109,7 @@ impl SessionFacts {
         SessionFacts {
             incarnation: 0,
             alive: Known::No,
-            blind: false,
+            subscriptions_unknown: false,
             online: false,
             link: None,
             subs: BTreeMap::new(),
@@ -117,7 +117,7 @@ impl SessionFacts {
             ever_shared: Vec::new(),
             received: BTreeMap::new(),
             changed_at: 0,
-            was_away: false,
+            was_offline: false,
             left: None,
             expected_present: Known::Maybe,
             changed_ids: Vec::new(),
@@ -130,8 +130,8 @@ impl SessionFacts {
             asked_at: 0,
             connect_clean: false,
             connect_expiry: 0,
-            haunted: Haunted::No,
-            gave_up: false,
+            abandoned_owner: AbandonedOwner::No,
+            discarded_state: false,
             pending: BTreeMap::new(),
             sent: 0,
         }
@@ -145,17 +145,17 @@ impl SessionFacts {
     }
 
     /// Starts a new incarnation, keeping only the state of the current connection attempt.
-    pub(crate) fn begin(&mut self, blind: bool, now: u64) {
+    pub(crate) fn begin(&mut self, subscriptions_unknown: bool, now: u64) {
         let incarnation = self.incarnation + 1;
         let (link, connect_clean, connect_expiry) = (self.link, self.connect_clean, self.connect_expiry);
-        let haunted = self.haunted;
+        let abandoned_owner = self.abandoned_owner;
         *self = SessionFacts {
             incarnation,
             link,
             connect_clean,
             connect_expiry,
-            haunted,
-            blind,
+            abandoned_owner,
+            subscriptions_unknown,
             changed_at: now,
             began_at: now,
             ..SessionFacts::new()

@@ -10,7 +10,7 @@ pub const METHOD: &str = "SIM";
 
 /// A deliberate protocol violation during the exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Spoil {
+pub enum AuthViolation {
     /// No violation.
     Nothing,
     /// CONNECT names a method that the node does not support.
@@ -25,13 +25,13 @@ pub enum Spoil {
 #[derive(Clone, Copy, Debug)]
 pub struct AuthStart {
     /// The violation to commit, if any.
-    pub spoil: Spoil,
+    pub spoil: AuthViolation,
 }
 
 /// The authentication state of one connection.
 #[derive(Debug)]
 pub struct Exchange {
-    spoil: Spoil,
+    spoil: AuthViolation,
     /// A re-authentication is in progress.
     pub reauthenticating: bool,
 }
@@ -46,19 +46,19 @@ impl Exchange {
     /// The method that CONNECT names.
     #[must_use]
     pub fn method(&self) -> &'static str {
-        if self.spoil == Spoil::Method { "ODD" } else { METHOD }
+        if self.spoil == AuthViolation::Method { "ODD" } else { METHOD }
     }
 }
 
 impl Client {
     /// Records that the server must refuse the packet that is about to be sent, and with which reason code.
-    pub(super) fn expect_refusal(&mut self, ctx: &mut Ctx<'_>, link: usize, spoil: Spoil) {
+    pub(super) fn expect_refusal(&mut self, ctx: &mut Ctx<'_>, link: usize, spoil: AuthViolation) {
         let due = match spoil {
-            Spoil::Nothing => return,
+            AuthViolation::Nothing => return,
             // [MQTT-4.12.0-1]
-            Spoil::Method => Reason::BAD_AUTHENTICATION_METHOD,
+            AuthViolation::Method => Reason::BAD_AUTHENTICATION_METHOD,
             // [MQTT-4.12.0-5], [MQTT-3.1.2-30]
-            Spoil::Answer | Spoil::Packet => Reason::PROTOCOL_ERROR,
+            AuthViolation::Answer | AuthViolation::Packet => Reason::PROTOCOL_ERROR,
         };
         ctx.note(Fact::AuthSpoiled { client: self.index, link, due: due.0 });
     }
@@ -81,16 +81,16 @@ impl Client {
             ctx.note(Fact::Reauthenticated { client, link });
             return;
         }
-        let spoil = if online { Spoil::Nothing } else { exchange.spoil };
+        let spoil = if online { AuthViolation::Nothing } else { exchange.spoil };
         ctx.note(Fact::AuthContinued { client, link });
         self.expect_refusal(ctx, link, spoil);
         let method = match spoil {
-            Spoil::Packet => {
+            AuthViolation::Packet => {
                 self.send_packet(ctx, &Packet::PingReq);
                 return;
             }
-            Spoil::Answer => "ODD",
-            Spoil::Nothing | Spoil::Method => METHOD,
+            AuthViolation::Answer => "ODD",
+            AuthViolation::Nothing | AuthViolation::Method => METHOD,
         };
         let data = auth.props.auth_data().unwrap_or_default();
         self.send_auth(ctx, Reason::CONTINUE_AUTHENTICATION, method, data);

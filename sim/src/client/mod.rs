@@ -6,13 +6,12 @@ pub mod raw;
 pub mod receive;
 pub mod send;
 
-pub use self::exchange::{AuthStart, Exchange, METHOD, Spoil};
-pub use self::raw as strange;
+pub use self::exchange::{AuthStart, AuthViolation, Exchange, METHOD};
 use crate::facts::{Fact, Publication, Uid};
-use crate::ledger::Ledger;
-use crate::oracles::Judges;
-use crate::oracles::foreign::ForeignReader;
-use crate::oracles::wire::LinkWire;
+use crate::ledger::DeliveryTracker;
+use crate::oracles::Oracles;
+use crate::oracles::foreign::IndependentDecoder;
+use crate::oracles::wire::ProtocolChecker;
 use crate::scenario::{ClientSpec, FilterSpec};
 use mast_core::codec::Version;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -69,9 +68,9 @@ pub struct Wire {
     /// Received bytes of an incomplete packet.
     pub buf: Vec<u8>,
     /// Checks the packets in both directions against the protocol rules.
-    pub judge: LinkWire,
+    pub judge: ProtocolChecker,
     /// A third-party decoder that also reads the received bytes, if the run enables it.
-    pub foreign: Option<ForeignReader>,
+    pub foreign: Option<IndependentDecoder>,
     /// Topic aliases that the server set.
     pub aliases_in: BTreeMap<u16, String>,
     /// Topic aliases that the client set.
@@ -89,9 +88,9 @@ pub struct Ctx<'a> {
     /// Facts so far, with their times in µs.
     pub facts: &'a mut Vec<(u64, Fact)>,
     /// The oracles, which check each fact.
-    pub judges: &'a mut Judges,
+    pub judges: &'a mut Oracles,
     /// The delivery tracker, which also holds all publications.
-    pub ledger: &'a mut Ledger,
+    pub ledger: &'a mut DeliveryTracker,
     /// Bytes to send to the server.
     pub out: Vec<u8>,
     /// The protocol violation that the call detected, if any.
@@ -124,12 +123,12 @@ pub struct Client {
     pub queue: VecDeque<Queued>,
     /// Packet IDs of received QoS 2 messages that await PUBREL.
     pub inbound: BTreeSet<u16>,
-    /// Acknowledgements delayed by `mute_until`, in order.
+    /// Acknowledgements delayed by `acks_paused_until`, in order.
     pub held: Vec<DelayedAck>,
     /// The client sends no acknowledgements until this time, µs.
-    pub mute_until: u64,
+    pub acks_paused_until: u64,
     /// The client does not read from its socket until this time, µs.
-    pub deaf_until: u64,
+    pub reading_paused_until: u64,
     /// Number of filters in each unacknowledged SUBSCRIBE and UNSUBSCRIBE, by packet ID.
     pub pending: BTreeMap<u16, usize>,
     /// The last sequence number used for each topic and QoS.
@@ -155,8 +154,8 @@ impl Client {
             queue: VecDeque::new(),
             inbound: BTreeSet::new(),
             held: Vec::new(),
-            mute_until: 0,
-            deaf_until: 0,
+            acks_paused_until: 0,
+            reading_paused_until: 0,
             pending: BTreeMap::new(),
             numbers: BTreeMap::new(),
             gone: false,
@@ -205,7 +204,7 @@ impl Client {
     /// Registers a new publication with the delivery tracker, without sending it.
     pub fn publication(
         &mut self,
-        ledger: &mut Ledger,
+        ledger: &mut DeliveryTracker,
         topic: &str,
         qos: u8,
         retain: bool,

@@ -4,7 +4,7 @@
 use super::{Client, Ctx, Wire};
 use crate::draw::{Draw, Stream};
 use crate::facts::parse_payload;
-use crate::oracles::wire::LinkWire;
+use crate::oracles::wire::ProtocolChecker;
 use crate::scenario::Role;
 use mast_core::codec::{self, Packet, Version};
 use std::collections::BTreeMap;
@@ -42,12 +42,12 @@ pub struct RawState {
 impl Client {
     /// Whether this is a raw client.
     #[must_use]
-    pub fn is_stranger(&self) -> bool {
+    pub fn is_raw(&self) -> bool {
         self.spec.role == Role::Stranger
     }
 
     /// Starts a raw connection with the number `link`.
-    pub fn begin_strange(&mut self, link: usize) {
+    pub fn start_raw_connection(&mut self, link: usize) {
         self.lost();
         self.raw.sent_prefix.clear();
         self.raw.version = None;
@@ -55,7 +55,7 @@ impl Client {
             link,
             online: false,
             buf: Vec::new(),
-            judge: LinkWire::new(&self.spec),
+            judge: ProtocolChecker::new(&self.spec),
             // The third-party decoder needs the protocol version, which is not known yet.
             foreign: None,
             aliases_in: BTreeMap::new(),
@@ -67,7 +67,7 @@ impl Client {
     }
 
     /// Inspects bytes that a raw client is about to send, to learn the protocol version.
-    pub fn observe_strange(&mut self, bytes: &[u8]) {
+    pub fn observe_raw_bytes(&mut self, bytes: &[u8]) {
         let raw = &mut self.raw;
         if raw.version.is_some() {
             return;

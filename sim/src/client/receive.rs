@@ -18,7 +18,7 @@ pub(super) enum AckPacket {
 impl Client {
     /// Handles bytes received from the server. They may start or end inside a packet.
     pub fn receive(&mut self, ctx: &mut Ctx<'_>, bytes: &[u8]) {
-        if self.is_stranger() {
+        if self.is_raw() {
             self.receive_raw(ctx, bytes);
             return;
         }
@@ -169,7 +169,7 @@ impl Client {
 
     /// Sends an acknowledgement, or delays it if the client is muted or earlier ones are still delayed.
     fn acknowledge(&mut self, ctx: &mut Ctx<'_>, ack: DelayedAck) {
-        if ctx.ledger.now < self.mute_until || !self.held.is_empty() {
+        if ctx.ledger.now < self.acks_paused_until || !self.held.is_empty() {
             self.held.push(ack);
         } else {
             self.send_delayed_ack(ctx, ack);
@@ -184,9 +184,9 @@ impl Client {
         }
     }
 
-    /// Sends the delayed acknowledgements once `mute_until` has passed.
-    pub fn unmute(&mut self, ctx: &mut Ctx<'_>) {
-        if ctx.ledger.now < self.mute_until {
+    /// Sends the delayed acknowledgements once `acks_paused_until` has passed.
+    pub fn send_delayed_acks(&mut self, ctx: &mut Ctx<'_>) {
+        if ctx.ledger.now < self.acks_paused_until {
             return;
         }
         for ack in std::mem::take(&mut self.held) {

@@ -1,9 +1,9 @@
 //! The packets that a model client initiates: CONNECT, SUBSCRIBE, PUBLISH and so on.
 
-use super::{AuthStart, Client, Ctx, Exchange, OutPublish, OutStage, Queued, Spoil, Wire};
+use super::{AuthStart, AuthViolation, Client, Ctx, Exchange, OutPublish, OutStage, Queued, Wire};
 use crate::facts::{Fact, Uid, payload};
-use crate::oracles::foreign::ForeignReader;
-use crate::oracles::wire::LinkWire;
+use crate::oracles::foreign::IndependentDecoder;
+use crate::oracles::wire::ProtocolChecker;
 use crate::scenario::{FilterSpec, WillSpec};
 use mast_core::codec::{
     Connect, Disconnect, FiltersBuf, NamesBuf, Packet, Property, Props, PropsBuf, Publish, Reason,
@@ -52,8 +52,8 @@ impl Client {
             link,
             online: false,
             buf: Vec::new(),
-            judge: LinkWire::new(&self.spec),
-            foreign: self.foreign.then(|| ForeignReader::new(self.spec.v5, self.spec.max_packet)),
+            judge: ProtocolChecker::new(&self.spec),
+            foreign: self.foreign.then(|| IndependentDecoder::new(self.spec.v5, self.spec.max_packet)),
             aliases_in: BTreeMap::new(),
             aliases_out: BTreeMap::new(),
             alias_maximum: 0,
@@ -94,8 +94,8 @@ impl Client {
             password: auth.is_none().then_some(b"right"),
         });
         ctx.note(Fact::ConnectSent { client: self.index, link, clean, will: will_uid });
-        if auth.is_some_and(|auth| auth.spoil == Spoil::Method) {
-            self.expect_refusal(ctx, link, Spoil::Method);
+        if auth.is_some_and(|auth| auth.spoil == AuthViolation::Method) {
+            self.expect_refusal(ctx, link, AuthViolation::Method);
         }
         self.send_packet(ctx, &packet);
     }

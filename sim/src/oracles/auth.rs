@@ -3,9 +3,9 @@
 //! re-authentication ends the connection [MQTT-4.12.1-2]. The Session Present oracle checks that a refusal leaves the
 //! session unchanged.
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::{AuthVerdict, Fact};
-use crate::ledger::Ledger;
+use crate::ledger::DeliveryTracker;
 use std::collections::BTreeMap;
 
 /// Reason codes with which the server may disconnect regardless of authentication: Keep Alive timeout, Session taken over
@@ -46,7 +46,7 @@ impl Oracle for Authentication {
         "authentication"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         match fact {
             Fact::ConnectSent { client, link, .. } => {
                 self.current.remove(client);
@@ -97,7 +97,7 @@ impl Oracle for Authentication {
                 let exchange = self.current.get(client).and_then(|link| self.links.get(link));
                 let expected_reason = exchange.and_then(|e| e.expected_reason);
                 // A publish that could not be stored ends the connection too.
-                let store_failed = ledger.store_harmed && *reason == 0x80;
+                let store_failed = ledger.store_failed && *reason == 0x80;
                 if expected_reason.is_some_and(|expected_reason| expected_reason != *reason)
                     && !UNRELATED_REASONS.contains(reason)
                     && !store_failed
@@ -127,7 +127,7 @@ impl Oracle for Authentication {
         Ok(())
     }
 
-    fn at_rest(&mut self, ledger: &Ledger, _: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, ledger: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         for (client, link) in &self.current {
             let refused = self.links.get(link).and_then(|e| e.expected_reason);
             if ledger.sessions[*client].link == Some(*link) && refused.is_some() {

@@ -1,8 +1,8 @@
 //! Checks for duplicates: QoS 0 and 2 messages arrive at most once, and QoS 1 messages repeat only after a disruption.
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact};
-use crate::ledger::Ledger;
+use crate::ledger::DeliveryTracker;
 
 /// Compares the number of copies of each message with the number that its subscriptions allow.
 #[derive(Debug, Default)]
@@ -13,17 +13,17 @@ impl Oracle for Duplicates {
         "exactly once"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
         check_delivery(delivery, ledger)
     }
 
-    fn at_rest(&mut self, _: &Ledger, _: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, _: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         Ok(())
     }
 }
 
-fn check_delivery(delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
+fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
     let Some(uid) = delivery.uid.filter(|_| !delivery.repeated) else { return Ok(()) };
     let session = &ledger.sessions[delivery.client];
     let Some(received) = session.received.get(&uid) else { return Ok(()) };
@@ -36,7 +36,7 @@ fn check_delivery(delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
     let violation = |what: &str| {
         Err(format!("client {}: {what}: {received:?} of {publication:?} by {delivery:?}", delivery.client))
     };
-    if session.blind || publication.doubtful {
+    if session.subscriptions_unknown || publication.doubtful {
         return Ok(());
     }
     let sent = publication.sent_at.unwrap_or(0);
@@ -51,7 +51,7 @@ fn check_delivery(delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
     }
     // A group's cursor and its members' windows are written separately, so a crash may repeat a group delivery. And if the
     // store refuses a node's heartbeats, the other nodes declare it dead and take over its groups.
-    let leader_may_change = ledger.clustered && ledger.is_near_harm(sent);
+    let leader_may_change = ledger.clustered && ledger.is_near_store_failure(sent);
     let group_may_repeat = (crashed || leader_may_change) && session.has_shared(&delivery.topic);
     if publication.qos == 2
         && delivery.qos == 2

@@ -3,9 +3,9 @@
 //! cannot see when a delivery started, so the receiver's CONNECT serves as a lower bound, which holds however slow the
 //! network is.
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact, Publication};
-use crate::ledger::Ledger;
+use crate::ledger::DeliveryTracker;
 use std::collections::BTreeMap;
 
 /// Checks the expiry of every delivery.
@@ -20,7 +20,7 @@ impl Oracle for Expiry {
         "message expiry"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         if let Fact::ConnectSent { link, .. } = fact {
             self.connects.insert(*link, ledger.now);
         }
@@ -51,7 +51,7 @@ impl Oracle for Expiry {
         }
     }
 
-    fn at_rest(&mut self, _: &Ledger, _: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, _: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         Ok(())
     }
 }
@@ -63,7 +63,7 @@ impl Expiry {
         &self,
         delivery: &Delivery,
         publication: &Publication,
-        ledger: &Ledger,
+        ledger: &DeliveryTracker,
     ) -> bool {
         // A delivery that started on an earlier connection must be completed.
         if publication.expiry_secs == 0 || delivery.dup || delivery.repeated {

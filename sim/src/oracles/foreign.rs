@@ -15,28 +15,31 @@ use std::collections::VecDeque;
 use std::fmt;
 
 /// The independent decoder of one connection.
-pub struct ForeignReader {
+pub struct IndependentDecoder {
     builder: PacketBuilder,
     v5: bool,
     /// Packets that it has framed and that have not been compared yet.
     frames: VecDeque<RawPacket>,
 }
 
-impl fmt::Debug for ForeignReader {
+impl fmt::Debug for IndependentDecoder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ForeignReader").field("v5", &self.v5).field("frames", &self.frames.len()).finish()
+        f.debug_struct("IndependentDecoder")
+            .field("v5", &self.v5)
+            .field("frames", &self.frames.len())
+            .finish()
     }
 }
 
-impl ForeignReader {
+impl IndependentDecoder {
     /// Creates the decoder for a client whose maximum packet size is `max_packet` bytes (0 for no limit).
     #[must_use]
-    pub fn new(v5: bool, max_packet: u32) -> ForeignReader {
+    pub fn new(v5: bool, max_packet: u32) -> IndependentDecoder {
         let builder = match max_packet {
             0 => PacketBuilder::new(),
             most => PacketBuilder::with_maximum_packet_size(most),
         };
-        ForeignReader { builder, v5, frames: VecDeque::new() }
+        IndependentDecoder { builder, v5, frames: VecDeque::new() }
     }
 
     /// Frames the next bytes from the server.
@@ -231,7 +234,7 @@ mod tests {
 
     fn verdict(v5: bool, bytes: &[u8], shown: &[u8]) -> Result<(), String> {
         let version = if v5 { Version::V5 } else { Version::V311 };
-        let mut foreign = ForeignReader::new(v5, 0);
+        let mut foreign = IndependentDecoder::new(v5, 0);
         for byte in bytes {
             foreign.feed(std::slice::from_ref(byte))?;
         }
@@ -279,7 +282,7 @@ mod tests {
     #[test]
     fn an_oversized_or_missing_frame_is_reported() {
         // A frame above the client's maximum packet size, then a packet that the independent decoder never received.
-        let mut foreign = ForeignReader::new(true, 4);
+        let mut foreign = IndependentDecoder::new(true, 4);
         assert!(foreign.feed(&[0x30, 9, 0, 1, b'a', 0]).is_err());
         assert!(verdict(true, &[], &[0x40, 2, 0, 9]).is_err());
     }

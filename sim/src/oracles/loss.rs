@@ -2,9 +2,9 @@
 //! before it was sent, as long as the session exists. A counted drop excuses a loss only for a session to which its policy
 //! can apply.
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::{Fact, Publication};
-use crate::ledger::{Known, Ledger, SessionFacts};
+use crate::ledger::{DeliveryTracker, Known, SessionFacts};
 use mast_core::authz::Access;
 use mast_core::sys::Drop;
 
@@ -20,14 +20,14 @@ impl Oracle for Loss {
         "no acknowledged loss"
     }
 
-    fn take(&mut self, _: &Fact, _: &Ledger) -> Result<(), String> {
+    fn take(&mut self, _: &Fact, _: &DeliveryTracker) -> Result<(), String> {
         Ok(())
     }
 
-    fn at_rest(&mut self, ledger: &Ledger, rest: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
         let (mut excused_by_limit, mut excused_by_store) = (0, 0);
         for (client, session) in ledger.sessions.iter().enumerate() {
-            if session.alive != Known::Yes || !session.online || session.blind {
+            if session.alive != Known::Yes || !session.online || session.subscriptions_unknown {
                 continue;
             }
             let spec = &ledger.clients[client];
@@ -41,13 +41,13 @@ impl Oracle for Loss {
                     trimmed -= u64::from(session.expiry > 0);
                     continue;
                 }
-                if session.was_away && rest.dropped(Drop::OfflineLimit) > excused_by_limit {
+                if session.was_offline && rest.dropped(Drop::OfflineLimit) > excused_by_limit {
                     excused_by_limit += 1;
                     continue;
                 }
                 // A slow clean session's overflow is spilled to the store after the publisher's acknowledgement, so the
                 // store may refuse it.
-                if !session.was_away
+                if !session.was_offline
                     && session.expiry == 0
                     && rest.dropped(Drop::StoreRefused) > excused_by_store
                 {
@@ -62,7 +62,12 @@ impl Oracle for Loss {
 }
 
 /// Whether the client must receive this publication and has not.
-fn is_missing(client: usize, session: &SessionFacts, publication: &Publication, ledger: &Ledger) -> bool {
+fn is_missing(
+    client: usize,
+    session: &SessionFacts,
+    publication: &Publication,
+    ledger: &DeliveryTracker,
+) -> bool {
     let (Some(sent), Some(acked)) = (publication.sent_at, publication.acked_at) else { return false };
     let spec = &ledger.clients[client];
     // A delivery is required only if the rules certainly allow it.
@@ -98,11 +103,11 @@ fn is_missing(client: usize, session: &SessionFacts, publication: &Publication, 
 /// Whether a publication may be lost for any receiver: it was not acknowledged, can expire, or was lost in an uncovered
 /// crash.
 #[must_use]
-pub fn is_excused(publication: &Publication, ledger: &Ledger) -> bool {
+pub fn is_excused(publication: &Publication, ledger: &DeliveryTracker) -> bool {
     let Some(acked) = publication.acked_at else { return true };
     let can_expire = publication.expiry_secs > 0;
     // An acknowledgement promises nothing about crashes that the durability class does not cover.
-    let crashed = ledger.crash_excuses
+    let crashed = ledger.crash_may_lose_data
         && ledger.crashed_at.iter().any(|at| *at >= publication.sent_at.unwrap_or(acked));
     can_expire || crashed
 }

@@ -1,9 +1,9 @@
 //! Checks that every delivery matches a subscription, and that its subscription identifiers belong to matching subscriptions
 //! [MQTT-3.3.4-3].
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact};
-use crate::ledger::{Ledger, SubFacts, inner};
+use crate::ledger::{DeliveryTracker, SubFacts, inner};
 use mast_core::topic::naive::naive_matches;
 
 /// Compares each delivery with the receiver's subscriptions.
@@ -15,21 +15,21 @@ impl Oracle for Matching {
         "no delivery without a subscription"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
         check_delivery(delivery, ledger)
     }
 
-    fn at_rest(&mut self, _: &Ledger, _: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, _: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         Ok(())
     }
 }
 
-fn check_delivery(delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
+fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
     let session = &ledger.sessions[delivery.client];
     // A resend, or a QoS 2 message with a reserved packet ID, completes a delivery that may predate an UNSUBSCRIBE
     // [MQTT-3.10.4-3].
-    if session.blind || delivery.dup || delivery.repeated || delivery.qos == 2 {
+    if session.subscriptions_unknown || delivery.dup || delivery.repeated || delivery.qos == 2 {
         return Ok(());
     }
     let matching: Vec<&SubFacts> = session.subs.values().filter(|s| s.matches(&delivery.topic)).collect();
@@ -79,7 +79,7 @@ fn check_delivery(delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
 
 /// Whether a live delivery was acknowledged to its publisher before any matching SUBSCRIBE was sent. Such a message may
 /// arrive only as a retained message.
-fn predates_subscriptions(delivery: &Delivery, matching: &[&SubFacts], ledger: &Ledger) -> bool {
+fn predates_subscriptions(delivery: &Delivery, matching: &[&SubFacts], ledger: &DeliveryTracker) -> bool {
     let session = &ledger.sessions[delivery.client];
     let Some(publication) = delivery.uid.map(|uid| &ledger.publications[uid as usize]) else { return false };
     let Some(acked) = publication.acked_at.filter(|_| publication.sends == 1 && !publication.refused) else {
@@ -91,7 +91,7 @@ fn predates_subscriptions(delivery: &Delivery, matching: &[&SubFacts], ledger: &
         return false;
     }
     // A node without access to the store still accepts subscriptions, but cannot know what other nodes have stored.
-    let cut_off = ledger.clustered && ledger.store_harmed;
+    let cut_off = ledger.clustered && ledger.store_failed;
     let was_unsubscribed = session.former.iter().any(|f| naive_matches(inner(f), &delivery.topic));
     !delivery.retain
         && !cut_off

@@ -1,4 +1,4 @@
-//! The oracles. Each checks the recorded facts against one guarantee. They share only the delivery tracker ([`Ledger`]).
+//! The oracles. Each checks the recorded facts against one guarantee. They share only the delivery tracker ([`DeliveryTracker`]).
 
 pub mod auth;
 pub mod duplicates;
@@ -19,7 +19,7 @@ pub mod wills;
 pub mod wire;
 
 use crate::facts::Fact;
-use crate::ledger::Ledger;
+use crate::ledger::DeliveryTracker;
 use mast_core::sys::Drop;
 
 /// Messages that were counted as trimmed from the log, by tenant and client ID or ShareName. The empty name has those whose
@@ -28,7 +28,7 @@ pub type Gaps = std::collections::BTreeMap<(u8, String), u64>;
 
 /// The broker's counters and stored data at rest, when faults and traffic have ended.
 #[derive(Clone, Debug, Default)]
-pub struct Rest {
+pub struct FinalState {
     /// Dropped messages by reason, summed over all shards and restarts.
     pub drops: [u64; mast_core::sys::DROPS.len()],
     /// The drops caused by log trimming, by receiver.
@@ -37,7 +37,7 @@ pub struct Rest {
     pub retained: Vec<(u8, String, Option<u32>)>,
 }
 
-impl Rest {
+impl FinalState {
     /// The number of messages dropped for this reason.
     #[must_use]
     pub fn dropped(&self, reason: Drop) -> u64 {
@@ -47,7 +47,7 @@ impl Rest {
     /// How many messages a client or group may have lost to a storage limit. A loss counts only if a limit did delete messages
     /// and the broker counted it for that receiver.
     #[must_use]
-    pub fn trimmed_for(&self, tenant: u8, name: &str, ledger: &Ledger) -> u64 {
+    pub fn trimmed_for(&self, tenant: u8, name: &str, ledger: &DeliveryTracker) -> u64 {
         let counted = [name, ""].map(|name| self.gaps.get(&(tenant, name.to_owned())).copied().unwrap_or(0));
         if ledger.log_was_cut { counted.iter().sum() } else { 0 }
     }
@@ -62,25 +62,25 @@ pub trait Oracle {
     ///
     /// # Errors
     /// Describes how the fact violates the guarantee.
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String>;
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String>;
 
     /// Checks the system at rest: faults have ended, and all clients are connected and idle.
     ///
     /// # Errors
     /// Describes the violation, such as a missing delivery.
-    fn at_rest(&mut self, ledger: &Ledger, rest: &Rest) -> Result<(), String>;
+    fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) -> Result<(), String>;
 }
 
 /// All oracles of a run.
-pub struct Judges {
+pub struct Oracles {
     oracles: Vec<Box<dyn Oracle + Send>>,
     /// The first violation: the oracle's name and a description.
     pub failure: Option<(&'static str, String)>,
 }
 
-impl Default for Judges {
-    fn default() -> Judges {
-        Judges {
+impl Default for Oracles {
+    fn default() -> Oracles {
+        Oracles {
             oracles: vec![
                 // This must come first: it checks that the UID exists, and the others index by it.
                 Box::new(origin::Origin),
@@ -106,9 +106,9 @@ impl Default for Judges {
     }
 }
 
-impl Judges {
+impl Oracles {
     /// Passes a fact to every oracle, until one has failed.
-    pub fn take(&mut self, fact: &Fact, ledger: &Ledger) {
+    pub fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) {
         for oracle in &mut self.oracles {
             if self.failure.is_none()
                 && let Err(how) = oracle.take(fact, ledger)
@@ -119,7 +119,7 @@ impl Judges {
     }
 
     /// Runs every oracle's check at rest, until one has failed.
-    pub fn at_rest(&mut self, ledger: &Ledger, rest: &Rest) {
+    pub fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) {
         for oracle in &mut self.oracles {
             if self.failure.is_none()
                 && let Err(how) = oracle.at_rest(ledger, rest)

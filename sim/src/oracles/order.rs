@@ -1,9 +1,9 @@
 //! Checks message order. Messages with the same publisher, topic and QoS reach a subscriber in the order they were sent
 //! [MQTT-4.6.0-5], [MQTT-4.6.0-6]. Only first deliveries count, and shared subscriptions are not ordered.
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact, Uid};
-use crate::ledger::{Known, Ledger, SubFacts};
+use crate::ledger::{DeliveryTracker, Known, SubFacts};
 use mast_core::authz::Access;
 use std::collections::BTreeMap;
 
@@ -22,25 +22,26 @@ impl Oracle for Order {
         "order"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
         self.check_delivery(delivery, ledger)
     }
 
-    fn at_rest(&mut self, _: &Ledger, _: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, _: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         Ok(())
     }
 }
 
 impl Order {
-    fn check_delivery(&mut self, delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
+    fn check_delivery(&mut self, delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
         let Some(uid) = delivery.uid.filter(|_| !delivery.repeated && !delivery.retain) else {
             return Ok(());
         };
         let session = &ledger.sessions[delivery.client];
         let publication = &ledger.publications[uid as usize];
         let first = session.received.get(&uid).is_some_and(|r| r.plain == 1 && r.forgotten == 0);
-        if publication.will || !first || session.blind || session.has_shared(&delivery.topic) {
+        if publication.will || !first || session.subscriptions_unknown || session.has_shared(&delivery.topic)
+        {
             return Ok(());
         }
         let topic = delivery.topic.clone();
@@ -93,7 +94,7 @@ impl Order {
             }
             // The store did not respond, so the message was refused or (retained QoS 0) dropped. It was stored anyway, after
             // the next one had been delivered.
-            if (publication.refused || publication.qos == 0) && ledger.store_harmed {
+            if (publication.refused || publication.qos == 0) && ledger.store_failed {
                 return Ok(());
             }
             // The first copy may have been dropped at QoS 0 for a slow consumer, so that only a resend arrives.
@@ -102,7 +103,7 @@ impl Order {
             }
             // Resends also arrive out of order if the store loses one write and accepts the next, if an offline limit drops
             // the first copies, or if it refuses one and that PUBACK is lost.
-            if (ledger.store_harmed || ledger.offline_limited) && (publication.sends > 1 || earlier.sends > 1)
+            if (ledger.store_failed || ledger.offline_limited) && (publication.sends > 1 || earlier.sends > 1)
             {
                 return Ok(());
             }

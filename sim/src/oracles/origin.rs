@@ -1,8 +1,8 @@
 //! Checks that every delivered message was published by a client of the receiver's tenant, to the topic on which it arrives.
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::Fact;
-use crate::ledger::Ledger;
+use crate::ledger::DeliveryTracker;
 
 /// Compares each delivery with the publication that its payload names.
 #[derive(Debug)]
@@ -13,7 +13,7 @@ impl Oracle for Origin {
         "origin"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
         let Some(uid) = delivery.uid else { return Ok(()) };
         let Some(publication) = ledger.publications.get(uid as usize) else {
@@ -29,7 +29,7 @@ impl Oracle for Origin {
         Ok(())
     }
 
-    fn at_rest(&mut self, _: &Ledger, _: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, _: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         Ok(())
     }
 }

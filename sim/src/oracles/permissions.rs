@@ -2,9 +2,9 @@
 //! read. A permission revoked during a session no longer applies to later publishes. Anything that the rules allow is not
 //! refused.
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact, Uid};
-use crate::ledger::{Known, Ledger, inner};
+use crate::ledger::{DeliveryTracker, Known, inner};
 use crate::rights::PROTECTED;
 use crate::scenario::GrantSpec;
 use mast_core::authz::Access;
@@ -28,7 +28,7 @@ impl Oracle for Permissions {
         "rights"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         if !ledger.rights.any() {
             return Ok(());
         }
@@ -80,13 +80,13 @@ impl Oracle for Permissions {
         }
     }
 
-    fn at_rest(&mut self, _: &Ledger, _: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, _: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         Ok(())
     }
 }
 
 impl Permissions {
-    fn delivered(&self, delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
+    fn delivered(&self, delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
         let Some(uid) = delivery.uid else { return Ok(()) };
         let publication = &ledger.publications[uid as usize];
         let from = self.wills.get(&uid).copied().or(publication.sent_at).unwrap_or(0);
@@ -107,7 +107,7 @@ impl Permissions {
     }
 }
 
-fn check_publish_ack(client: usize, uid: Uid, reason: u8, ledger: &Ledger) -> Result<(), String> {
+fn check_publish_ack(client: usize, uid: Uid, reason: u8, ledger: &DeliveryTracker) -> Result<(), String> {
     let publication = &ledger.publications[uid as usize];
     let spec = &ledger.clients[client];
     // MQTT 3.1.1 has no reason code, so a denied publish is acknowledged and dropped.
@@ -122,7 +122,13 @@ fn check_publish_ack(client: usize, uid: Uid, reason: u8, ledger: &Ledger) -> Re
 
 /// A filter must be refused if a deny rule names it and none of its topics is readable. It must not be refused as
 /// unauthorized if one of its topics is readable.
-fn check_suback(client: usize, filter: &str, code: u8, at: u64, ledger: &Ledger) -> Result<(), String> {
+fn check_suback(
+    client: usize,
+    filter: &str,
+    code: u8,
+    at: u64,
+    ledger: &DeliveryTracker,
+) -> Result<(), String> {
     let spec = &ledger.clients[client];
     let filter = inner(filter);
     let known =

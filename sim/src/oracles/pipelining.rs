@@ -1,8 +1,8 @@
 //! Oracles for [`crate::scenario::pipelined`], where no fault excuses a missing or reordered message.
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::{Fact, Uid};
-use crate::ledger::Ledger;
+use crate::ledger::DeliveryTracker;
 use crate::scenario::pipelined::{PARTING, VALUES};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ impl Oracle for LastValue {
         "last retained value"
     }
 
-    fn take(&mut self, fact: &Fact, _: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, _: &DeliveryTracker) -> Result<(), String> {
         if let Fact::Delivered(delivery) = fact
             && delivery.topic.starts_with(VALUES)
         {
@@ -27,7 +27,7 @@ impl Oracle for LastValue {
         Ok(())
     }
 
-    fn at_rest(&mut self, ledger: &Ledger, _: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, ledger: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         for ((client, topic), last) in &self.received {
             let current = ledger.publications.iter().rfind(|p| p.topic == *topic);
             let current = current.filter(|p| !p.clear).map(|p| p.uid);
@@ -48,7 +48,7 @@ impl Oracle for PacketOrder {
         "packet order"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
         let own = |uid: Uid| ledger.publications[uid as usize].client == delivery.client;
         if delivery.topic.starts_with(VALUES) && !delivery.retain && delivery.uid.is_some_and(own) {
@@ -57,7 +57,7 @@ impl Oracle for PacketOrder {
         Ok(())
     }
 
-    fn at_rest(&mut self, _: &Ledger, _: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, _: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         Ok(())
     }
 }
@@ -73,7 +73,7 @@ impl Oracle for SentBeforeClose {
         "sent before close"
     }
 
-    fn take(&mut self, fact: &Fact, _: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, _: &DeliveryTracker) -> Result<(), String> {
         if let Fact::Delivered(delivery) = fact
             && delivery.topic == PARTING
         {
@@ -82,7 +82,7 @@ impl Oracle for SentBeforeClose {
         Ok(())
     }
 
-    fn at_rest(&mut self, ledger: &Ledger, _: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, ledger: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         let lost =
             ledger.publications.iter().find(|p| p.topic == PARTING && !self.delivered.contains(&p.uid));
         lost.map_or(Ok(()), |p| {

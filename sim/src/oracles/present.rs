@@ -1,8 +1,8 @@
 //! Checks that Session Present is correct [MQTT-3.2.2-2], [MQTT-3.2.2-3].
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::Fact;
-use crate::ledger::{Known, Ledger};
+use crate::ledger::{DeliveryTracker, Known};
 
 /// Compares each CONNACK with the value that the delivery tracker expects.
 #[derive(Debug)]
@@ -13,7 +13,7 @@ impl Oracle for Present {
         "session present"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         let Fact::Connected { client, present, .. } = fact else { return Ok(()) };
         match (ledger.sessions[*client].expected_present, present) {
             (Known::Yes, false) => {
@@ -26,7 +26,7 @@ impl Oracle for Present {
         }
     }
 
-    fn at_rest(&mut self, _: &Ledger, _: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, _: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         Ok(())
     }
 }

@@ -1,9 +1,9 @@
 //! Checks that clients receive exactly what the reference broker delivers, with the same QoS, RETAIN flag and subscription
 //! identifiers. It applies only to quiet scenarios, in which the order of packets is unambiguous, and it verifies that too.
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::{Delivery, End, Fact};
-use crate::ledger::Ledger;
+use crate::ledger::DeliveryTracker;
 use crate::reference::{Post, Reference, Will};
 
 /// In a quiet scenario, all effects of a client's action occur within this time.
@@ -38,7 +38,7 @@ impl Oracle for MatchesReference {
         if self.ambiguity.is_some() { "ambiguous scenario" } else { "reference broker" }
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         // After the second check at rest, all clients leave at once, in no defined order.
         if !ledger.quiet || self.checks_at_rest > 1 {
             return Ok(());
@@ -53,7 +53,7 @@ impl Oracle for MatchesReference {
         }
     }
 
-    fn at_rest(&mut self, ledger: &Ledger, _: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, ledger: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         self.checks_at_rest += 1;
         if !ledger.quiet {
             return Ok(());
@@ -72,7 +72,7 @@ impl MatchesReference {
     }
 
     /// Applies a client's action to the reference broker.
-    fn apply_action(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn apply_action(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         let now = ledger.now;
         match fact {
             Fact::ConnectSent { client, clean, will, .. } => {
@@ -115,7 +115,7 @@ impl MatchesReference {
     }
 
     /// Compares a packet that a client received with the reference broker's result.
-    fn check_received(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn check_received(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         match fact {
             Fact::Connected { client, present, .. } if !self.present.contains(&(*client, *present)) => {
                 Err(format!("client {client}: Session Present is {present}"))
@@ -136,17 +136,17 @@ impl MatchesReference {
         }
     }
 
-    fn arrived(&mut self, delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
+    fn arrived(&mut self, delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
         if self.broker.arrived(delivery) {
             return Ok(());
         }
         let sent = delivery.uid.map(|uid| &ledger.publications[uid as usize]);
-        let expected = self.broker.due_of(delivery.uid, &delivery.topic);
+        let expected = self.broker.candidates_for(delivery.uid, &delivery.topic);
         Err(format!("{delivery:?} is unexpected; expected {expected:?} for {sent:?}"))
     }
 
     /// Records an action, and detects a concurrent one whose order relative to it matters.
-    fn record_action(&mut self, client: usize, kind: Action, ledger: &Ledger) {
+    fn record_action(&mut self, client: usize, kind: Action, ledger: &DeliveryTracker) {
         let now = ledger.now;
         self.recent_actions.retain(|(at, ..)| at + SETTLE_US > now);
         let tenant = |client: usize| ledger.clients[client].tenant;
@@ -173,7 +173,7 @@ impl MatchesReference {
     }
 
     /// Records a connect or disconnect, which may also publish the previous connection's will.
-    fn record_session_action(&mut self, client: usize, ledger: &Ledger) {
+    fn record_session_action(&mut self, client: usize, ledger: &DeliveryTracker) {
         self.record_action(client, Action::Session, ledger);
         if let Some(post) = self.broker.will_of(client) {
             let retained = post.retain.then(|| post.topic.clone());
@@ -182,11 +182,11 @@ impl MatchesReference {
     }
 }
 
-fn will(uid: usize, ledger: &Ledger) -> Will {
+fn will(uid: usize, ledger: &DeliveryTracker) -> Will {
     (post(uid, ledger), u64::from(ledger.publications[uid].delay_secs) * 1_000_000)
 }
 
-fn post(uid: usize, ledger: &Ledger) -> Post {
+fn post(uid: usize, ledger: &DeliveryTracker) -> Post {
     let p = &ledger.publications[uid];
     Post {
         tenant: p.tenant,

@@ -1,8 +1,8 @@
 //! Checks that the store keeps each topic's last retained message, and that a new subscriber receives all of them.
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::{Fact, Publication, Uid};
-use crate::ledger::Ledger;
+use crate::ledger::DeliveryTracker;
 use crate::scenario::Role;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ impl Oracle for Retained {
         "retained"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         match fact {
             Fact::SubscribeSent { client, filters, .. } => {
                 let is_final_subscribe =
@@ -40,7 +40,7 @@ impl Oracle for Retained {
         Ok(())
     }
 
-    fn at_rest(&mut self, ledger: &Ledger, rest: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
         if !self.observing {
             return Ok(());
         }
@@ -76,8 +76,12 @@ impl Oracle for Retained {
 }
 
 /// The stored value must not be older than an acknowledged publish that was sent after the stored one was acknowledged.
-fn check_last_write_wins(key: &(u8, String), stored: Option<Uid>, ledger: &Ledger) -> Result<(), String> {
-    if ledger.crash_excuses && ledger.crashes > 0 {
+fn check_last_write_wins(
+    key: &(u8, String),
+    stored: Option<Uid>,
+    ledger: &DeliveryTracker,
+) -> Result<(), String> {
+    if ledger.crash_may_lose_data && ledger.crashes > 0 {
         return Ok(());
     }
     let of_topic = |p: &&Publication| p.retain && p.tenant == key.0 && p.topic == key.1;

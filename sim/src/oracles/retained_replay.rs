@@ -1,9 +1,9 @@
 //! Checks that a QoS 1 or 2 subscription receives the messages that were retained when it was made, even if the client
 //! reconnects or the node restarts in between [MQTT-3.3.1-9].
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::{Fact, Publication, Uid};
-use crate::ledger::{Known, Ledger};
+use crate::ledger::{DeliveryTracker, Known};
 use crate::scenario::FilterSpec;
 use mast_core::topic::naive::naive_matches;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ impl Oracle for RetainedReplay {
         "retained replay"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         match fact {
             Fact::ConnectSent { client, .. } => self.pending.retain(|(of, _), _| of != client),
             Fact::SubscribeSent { client, packet_id, filters, .. } => {
@@ -54,13 +54,15 @@ impl Oracle for RetainedReplay {
         Ok(())
     }
 
-    fn at_rest(&mut self, ledger: &Ledger, _: &Rest) -> Result<(), String> {
-        if ledger.store_harmed || ledger.crash_excuses && ledger.crashes > 0 {
+    fn at_rest(&mut self, ledger: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
+        if ledger.store_failed || ledger.crash_may_lose_data && ledger.crashes > 0 {
             return Ok(());
         }
         for ((client, filter), (incarnation, expected)) in &self.expected {
             let session = &ledger.sessions[*client];
-            let known = session.incarnation == *incarnation && session.alive == Known::Yes && !session.blind;
+            let known = session.incarnation == *incarnation
+                && session.alive == Known::Yes
+                && !session.subscriptions_unknown;
             if !known || ledger.clients[*client].max_packet > 0 {
                 continue;
             }
@@ -89,7 +91,7 @@ impl RetainedReplay {
     }
 
     /// Records the retained messages that a granted SUBSCRIBE, sent at `at`, must receive.
-    fn expect_replay(&mut self, client: usize, spec: &FilterSpec, at: u64, ledger: &Ledger) {
+    fn expect_replay(&mut self, client: usize, spec: &FilterSpec, at: u64, ledger: &DeliveryTracker) {
         let tenant = ledger.clients[client].tenant;
         let expected: Vec<Uid> = ledger
             .publications
@@ -107,7 +109,7 @@ impl RetainedReplay {
 }
 
 /// Whether a retained message is certainly still its topic's current value, and no rule restricts that topic.
-fn is_still_retained(publication: &Publication, ledger: &Ledger) -> bool {
+fn is_still_retained(publication: &Publication, ledger: &DeliveryTracker) -> bool {
     let sent = publication.sent_at.unwrap_or(0);
     let before = |q: &Publication| q.sends == 1 && q.acked_at.is_some_and(|acked| acked < sent);
     publication.sends == 1

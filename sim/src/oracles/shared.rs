@@ -2,9 +2,9 @@
 //! or a node died. No message is lost while a member's session exists.
 
 use super::loss::{OVERHEAD, is_excused};
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::{AuthVerdict, Delivery, Fact, Uid};
-use crate::ledger::{Known, Ledger, SubFacts};
+use crate::ledger::{DeliveryTracker, Known, SubFacts};
 use crate::scenario::Role;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,7 @@ impl Oracle for SharedGroups {
         "shared groups"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         match fact {
             Fact::Delivered(delivery) => self.delivered(delivery, ledger),
             Fact::Ended { client, .. }
@@ -73,9 +73,12 @@ impl Oracle for SharedGroups {
         }
     }
 
-    fn at_rest(&mut self, ledger: &Ledger, rest: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
         for (client, session) in ledger.sessions.iter().enumerate() {
-            if ledger.clients[client].role != Role::Worker || session.alive != Known::Yes || session.blind {
+            if ledger.clients[client].role != Role::Worker
+                || session.alive != Known::Yes
+                || session.subscriptions_unknown
+            {
                 continue;
             }
             for sub in session.subs.values().filter(|s| s.shared() && !s.unsure && s.granted > 0) {
@@ -87,7 +90,7 @@ impl Oracle for SharedGroups {
 }
 
 impl SharedGroups {
-    fn membership_changed(&mut self, client: usize, ledger: &Ledger) {
+    fn membership_changed(&mut self, client: usize, ledger: &DeliveryTracker) {
         let spec = &ledger.clients[client];
         if spec.role == Role::Worker {
             // A worker subscribes to a single shared filter.
@@ -97,7 +100,7 @@ impl SharedGroups {
         }
     }
 
-    fn delivered(&mut self, delivery: &Delivery, ledger: &Ledger) -> Result<(), String> {
+    fn delivered(&mut self, delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
         let spec = &ledger.clients[delivery.client];
         let Some(uid) = delivery.uid.filter(|_| spec.role == Role::Worker && !delivery.repeated) else {
             return Ok(());
@@ -117,10 +120,10 @@ impl SharedGroups {
             ledger.clients[*other].tenant == spec.tenant && ledger.worker_filters(*other).contains(filter)
         });
         // The group may have a new leader, which does not know of the progress that the store failed to save.
-        let leader_may_change = ledger.clustered && ledger.is_near_harm(sent);
+        let leader_may_change = ledger.clustered && ledger.is_near_store_failure(sent);
         // A member that is moved to another node learns of that late.
         let undisturbed = !failed_auth
-            && !ledger.sends_away
+            && !ledger.moves_clients
             && !leader_may_change
             && changed_at < sent
             && ledger.crashed_at.iter().all(|at| *at < sent)
@@ -130,7 +133,7 @@ impl SharedGroups {
         }
         // If the end of a session could not be stored, the session is loaded again and its group restarts from the
         // beginning.
-        let may_restart = ledger.clustered && ledger.store_harmed;
+        let may_restart = ledger.clustered && ledger.store_failed;
         let settled = ledger.crashes == 0 && !may_restart;
         if receivers.qos2 > 1 && publication.qos == 2 && !publication.doubtful && settled {
             return Err(format!("QoS 2 {uid} went to {:?} of {filter}", receivers.members));
@@ -143,8 +146,8 @@ impl SharedGroups {
         &self,
         client: usize,
         sub: &SubFacts,
-        ledger: &Ledger,
-        rest: &Rest,
+        ledger: &DeliveryTracker,
+        rest: &FinalState,
     ) -> Result<(), String> {
         let tenant = ledger.clients[client].tenant;
         let mut trimmed =

@@ -1,8 +1,8 @@
 //! Checks that a will is published exactly once after an unclean disconnect, and never after a clean one.
 
-use super::{Oracle, Rest};
+use super::{FinalState, Oracle};
 use crate::facts::{AuthVerdict, End, Fact, Uid};
-use crate::ledger::{Ledger, SLACK};
+use crate::ledger::{DeliveryTracker, NOTICE_DELAY_US};
 use crate::scenario::Role;
 use mast_core::sys::Drop;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +50,7 @@ impl Oracle for Wills {
         "wills"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &Ledger) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
         match fact {
             Fact::ConnectSent { client, link, will: Some(uid), .. } => {
                 self.client_reconnects(*client, ledger);
@@ -136,7 +136,7 @@ impl Oracle for Wills {
         }
     }
 
-    fn at_rest(&mut self, ledger: &Ledger, rest: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
         // Observers are offline only briefly. But if their node stalled and then died, their offline queues may overflow.
         let queues_overflowed =
             ledger.clustered && ledger.crashes > 0 && rest.drops[Drop::OfflineLimit as usize] > 0;
@@ -150,10 +150,10 @@ impl Oracle for Wills {
             let publication = &ledger.publications[*uid as usize];
             let promised = publication.qos > 0
                 && is_watched(publication.tenant, will.sent_at, ledger)
-                && !ledger.store_harmed
-                && !ledger.crash_excuses
+                && !ledger.store_failed
+                && !ledger.crash_may_lose_data
                 // A client that is moved to another node and reconnects has no will published, even if its connection broke.
-                && !ledger.sends_away
+                && !ledger.moves_clients
                 && !queues_overflowed
                 && rest.trimmed_for(publication.tenant, "observer", ledger) == 0
                 && !ledger.rights.is_restricted(&publication.topic);
@@ -166,24 +166,24 @@ impl Oracle for Wills {
 }
 
 /// Whether the tenant's observer subscribed to wills before `since`.
-fn is_watched(tenant: u8, since: u64, ledger: &Ledger) -> bool {
+fn is_watched(tenant: u8, since: u64, ledger: &DeliveryTracker) -> bool {
     ledger.clients.iter().zip(&ledger.sessions).any(|(spec, session)| {
         spec.role == Role::Observer
             && spec.tenant == tenant
-            && !session.blind
+            && !session.subscriptions_unknown
             && session.subs.get("will/#").is_some_and(|s| s.since.is_some_and(|at| at < since))
     })
 }
 
 impl Wills {
     /// Makes the client's wills optional if their delay may not have ended yet.
-    fn client_reconnects(&mut self, client: usize, ledger: &Ledger) {
+    fn client_reconnects(&mut self, client: usize, ledger: &DeliveryTracker) {
         // A node that restores the session from its record does not count the time by which the clock was set back.
         let back = if ledger.crashes > 0 { ledger.clock_back } else { 0 };
         for (uid, will) in &mut self.wills {
             let delay = u64::from(ledger.publications[*uid as usize].delay_secs) * 1_000_000;
-            let early =
-                delay > 0 && (will.close_was_delayed || ledger.now < will.ended_at + delay + SLACK + back);
+            let early = delay > 0
+                && (will.close_was_delayed || ledger.now < will.ended_at + delay + NOTICE_DELAY_US + back);
             if will.client == client && will.required == Required::Yes && early {
                 will.required = Required::Maybe;
             }
@@ -214,15 +214,15 @@ impl Wills {
         };
     }
 
-    fn will_delivered(&mut self, uid: Option<Uid>, qos: u8, ledger: &Ledger) -> Result<(), String> {
+    fn will_delivered(&mut self, uid: Option<Uid>, qos: u8, ledger: &DeliveryTracker) -> Result<(), String> {
         let Some((uid, will)) = uid.and_then(|uid| self.wills.get_mut(&uid).map(|w| (uid, w))) else {
             return Ok(());
         };
         will.deliveries += 1;
         // An observer that is moved to another node may not have acknowledged the will, and then receives it again.
-        let settled = ledger.crashes == 0 && !ledger.store_harmed && !ledger.sends_away;
+        let settled = ledger.crashes == 0 && !ledger.store_failed && !ledger.moves_clients;
         will.after_clean_end |= will.required == Required::No && settled;
-        let lost_what_was_acked = ledger.crash_excuses && ledger.crashes > 0;
+        let lost_what_was_acked = ledger.crash_may_lose_data && ledger.crashes > 0;
         if will.deliveries > 1 && (qos == 2 || settled) && !lost_what_was_acked {
             return Err(format!(
                 "will {uid} of client {} was delivered {} times",

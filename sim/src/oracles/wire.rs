@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// Follows the packets of one connection in both directions.
 #[derive(Debug)]
-pub struct LinkWire {
+pub struct ProtocolChecker {
     connack: bool,
     present: bool,
     receive_maximum: usize,
@@ -24,12 +24,12 @@ pub struct LinkWire {
     pings: u32,
 }
 
-impl LinkWire {
+impl ProtocolChecker {
     /// Creates the checker for a client that announces the limits in `spec`.
     #[must_use]
-    pub fn new(spec: &ClientSpec) -> LinkWire {
+    pub fn new(spec: &ClientSpec) -> ProtocolChecker {
         let window = if spec.v5 && spec.receive_maximum > 0 { spec.receive_maximum } else { u16::MAX };
-        LinkWire {
+        ProtocolChecker {
             connack: false,
             present: false,
             receive_maximum: window as usize,

@@ -87,7 +87,7 @@ impl Swarm {
 /// Generates the scenario of a seed, with at most `shards` shards per node. Several nodes share a store.
 #[must_use]
 pub fn generate(seed: u64, nodes: u16, shards: u16) -> Scenario {
-    let (mut scenario, _) = generate_with_guests(seed, shards);
+    let (mut scenario, _) = generate_with_tenant_deletion(seed, shards);
     if nodes > 1 {
         cluster::remove_tenant_deletion(&mut scenario);
         cluster::add_nodes(&mut scenario, nodes);
@@ -99,7 +99,7 @@ pub fn generate(seed: u64, nodes: u16, shards: u16) -> Scenario {
 }
 
 /// A single-node scenario that may delete a tenant. It can still have operations and faults after `calm_at_ms`.
-pub(super) fn generate_with_guests(seed: u64, shards: u16) -> (Scenario, Swarm) {
+pub(super) fn generate_with_tenant_deletion(seed: u64, shards: u16) -> (Scenario, Swarm) {
     let mut draw = Draw::of(seed, Stream::Scenario);
     let d = &mut draw;
     let swarm = Swarm::draw(d);

@@ -1,6 +1,6 @@
 //! Scenarios of the joint simulation: a cluster scenario, plus settings and faults of the real store.
 
-use super::generate::{Swarm, generate_with_guests};
+use super::generate::{Swarm, generate_with_tenant_deletion};
 use super::new_groups::new_groups;
 use super::{ClientSpec, Fault, FilterSpec, Op, Role, Scenario, TimedFault, TimedOp, cluster};
 use crate::draw::{Draw, Stream};
@@ -83,7 +83,7 @@ pub fn joint(seed: u64, shards: u16) -> Scenario {
         let knobs = JointKnobs { link_delay_us: 0, replica_lag_us: 0, ..knobs };
         return Scenario { joint: Some(knobs), ..new_groups(seed, NODES, shards) };
     }
-    let (mut scenario, swarm) = generate_with_guests(seed, shards);
+    let (mut scenario, swarm) = generate_with_tenant_deletion(seed, shards);
     cluster::add_nodes(&mut scenario, NODES);
     scenario.topology.partitions = *draw.pick(&[1, 2, 4]);
     // A commit takes several requests, each of which waits this long.

@@ -4,7 +4,7 @@
 use super::World;
 use super::link::Server;
 use super::store::ShardInput;
-use crate::client::{AuthStart, METHOD, Spoil};
+use crate::client::{AuthStart, AuthViolation, METHOD};
 use crate::facts::{AuthVerdict, Fact};
 use mast_core::codec::Reason;
 use mast_core::conn::handshake::{AuthAnswer, AuthQuestion, Identity};
@@ -23,12 +23,12 @@ impl World {
             return None;
         }
         let spoil = match self.auth_draw.below(30) {
-            0 => Spoil::Method,
-            1 | 2 => Spoil::Answer,
-            3 => Spoil::Packet,
-            _ => Spoil::Nothing,
+            0 => AuthViolation::Method,
+            1 | 2 => AuthViolation::Answer,
+            3 => AuthViolation::Packet,
+            _ => AuthViolation::Nothing,
         };
-        Some(AuthStart { spoil: if self.faults_over { Spoil::Nothing } else { spoil } })
+        Some(AuthStart { spoil: if self.faults_over { AuthViolation::Nothing } else { spoil } })
     }
 
     fn identity(&self, client: usize) -> Identity {

@@ -5,7 +5,7 @@ use super::World;
 use super::event::Event;
 use super::joint;
 use crate::facts::Fact;
-use crate::oracles::Rest;
+use crate::oracles::FinalState;
 use crate::scenario::{FilterSpec, Role};
 use mast_core::store::key::Space;
 use mast_core::sys::{Drop, Refused};
@@ -49,9 +49,9 @@ impl World {
     pub(super) fn reconnect_all(&mut self) {
         for client in 0..self.clients.len() {
             let state = &mut self.clients[client];
-            state.deaf_until = 0;
-            state.mute_until = 0;
-            if state.is_stranger() {
+            state.reading_paused_until = 0;
+            state.acks_paused_until = 0;
+            if state.is_raw() {
                 self.schedule(self.now, Event::ResumeReading { client });
                 self.disconnect_raw_client(client);
                 continue;
@@ -108,7 +108,7 @@ impl World {
         }
         for client in 0..self.clients.len() {
             let state = &self.clients[client];
-            if state.is_stranger() {
+            if state.is_raw() {
                 continue;
             }
             if !state.online() {
@@ -142,7 +142,7 @@ impl World {
     }
 
     /// Collects the drop counts and retained messages for the oracles.
-    fn rest(&mut self) -> Rest {
+    fn rest(&mut self) -> FinalState {
         self.collect_drops();
         let retained = self
             .store
@@ -158,7 +158,7 @@ impl World {
             .collect();
         let mut gaps = self.gaps_before.clone();
         (0..self.nodes.len()).for_each(|node| self.add_gaps(node, &mut gaps));
-        Rest {
+        FinalState {
             drops: self.drops,
             gaps,
             retained: self.joint.as_ref().map_or(retained, joint::Joint::retained),
@@ -170,7 +170,7 @@ impl World {
         let rest = self.rest();
         self.judges.at_rest(&self.ledger, &rest);
         for client in 0..self.clients.len() {
-            if self.clients[client].is_stranger() {
+            if self.clients[client].is_raw() {
                 if self.is_served(self.clients[client].spec.tenant) {
                     self.end_raw_sessions(client);
                 }

@@ -126,7 +126,7 @@ impl World {
         // Other nodes adopt a dead node's sessions regardless of limits. And after the clock is set back, a client may
         // appear to have been connected a moment ago, so it keeps its quota slot.
         let goes_back = |f: &TimedFault| matches!(f.fault, Fault::SetClock { by_ms } if by_ms < 0);
-        if self.ledger.crashes > 0 || self.ledger.store_harmed || self.scenario.faults.iter().any(goes_back) {
+        if self.ledger.crashes > 0 || self.ledger.store_failed || self.scenario.faults.iter().any(goes_back) {
             return;
         }
         let propagation = PROPAGATION_US + 10 * self.scenario.world.peer_delay_us;
@@ -145,7 +145,7 @@ impl World {
             overshoot.held = held;
             if used[row] < limit[row] || fewer {
                 // A client that is moved to another node keeps its quota slot.
-                let peak = if self.ledger.sends_away { overshoot.peak.max(used[row]) } else { used[row] };
+                let peak = if self.ledger.moves_clients { overshoot.peak.max(used[row]) } else { used[row] };
                 *overshoot = Overshoot {
                     below_at: self.now,
                     held: core::mem::take(&mut overshoot.held),

@@ -28,9 +28,9 @@ use crate::client::{Client, METHOD};
 use crate::draw::{Draw, Stream};
 use crate::facts::Fact;
 use crate::hash::RunHash;
-use crate::ledger::Ledger;
+use crate::ledger::DeliveryTracker;
 use crate::marks::Marks;
-use crate::oracles::Judges;
+use crate::oracles::Oracles;
 use crate::rights::Rights;
 use crate::scenario::{Fault, Knobs, Scenario, TimedFault, Topology};
 use event::{Event, EventQueue};
@@ -114,8 +114,8 @@ struct World {
     joint: Option<joint::Joint>,
     links: Vec<Link>,
     clients: Vec<Client>,
-    ledger: Ledger,
-    judges: Judges,
+    ledger: DeliveryTracker,
+    judges: Oracles,
     facts: Vec<(u64, Fact)>,
     /// Trace lines: the number of facts recorded before the line, its time and its text.
     remarks: Vec<(usize, u64, String)>,
@@ -243,8 +243,8 @@ impl World {
                 .map(|knobs| joint::Joint::new(scenario.seed, knobs, scenario.topology.nodes.into())),
             links: Vec::new(),
             clients: clients.map(|(i, spec)| Client::new(i, spec, scenario.world.foreign)).collect(),
-            ledger: Ledger::new(&scenario.topology.clients),
-            judges: Judges::default(),
+            ledger: DeliveryTracker::new(&scenario.topology.clients),
+            judges: Oracles::default(),
             facts: Vec::new(),
             remarks: Vec::new(),
             marks: Marks::default(),
@@ -282,7 +282,7 @@ impl World {
         world.ledger.rights = Rights::new(&scenario.rights, world.now, scenario.seed);
         world.ledger.clustered = scenario.topology.nodes > 1;
         let moves_clients = |timed: &TimedFault| matches!(timed.fault, Fault::SendAway { .. });
-        world.ledger.sends_away = scenario.faults.iter().any(moves_clients);
+        world.ledger.moves_clients = scenario.faults.iter().any(moves_clients);
         world.ledger.quiet = scenario.quiet;
         world.ledger.keeps_qos0 = scenario.knobs.keep_qos0;
         world.ledger.offline_limited = scenario.knobs.offline_messages < 1_000;
@@ -387,7 +387,9 @@ impl World {
                     self.client_read(link);
                 }
             }
-            Event::ResumeAcking { client } => self.with_client(client, |client, ctx| client.unmute(ctx)),
+            Event::ResumeAcking { client } => {
+                self.with_client(client, |client, ctx| client.send_delayed_acks(ctx))
+            }
             Event::KeepAlive { client, link } => self.keep_alive(client, link),
             Event::Reconnect { client } => self.reconnect(client),
             Event::Apply { life } if life == self.store_life() => self.apply_batch(),

@@ -304,7 +304,7 @@ impl World {
         }
         let client = state.client;
         let current = self.clients[client].wire.as_ref().is_some_and(|w| w.link == link);
-        if current && self.now < self.clients[client].deaf_until {
+        if current && self.now < self.clients[client].reading_paused_until {
             return;
         }
         let n = std::mem::take(&mut state.unread).min(state.to_client.len());
@@ -422,7 +422,7 @@ impl World {
         }
         let was_online = wire.online;
         client.lost();
-        if client.is_stranger() {
+        if client.is_raw() {
             return;
         }
         self.record(Fact::Ended { client: index, link, end, was_online });

@@ -309,7 +309,7 @@ impl World {
         let state = &self.links[link];
         let client = state.client;
         let waits = !state.closing && matches!(state.server, Server::Shard { .. });
-        if waits && !self.clients[client].is_stranger() {
+        if waits && !self.clients[client].is_raw() {
             self.record(Fact::EndWaits { client, link });
         }
     }

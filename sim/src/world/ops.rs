@@ -4,7 +4,7 @@ use super::World;
 use super::event::Event;
 use super::store::ShardInput;
 use crate::client::Queued;
-use crate::client::strange::garbage;
+use crate::client::raw::garbage;
 use crate::facts::{End, Fact};
 use crate::scenario::{Fault, Moment, Op, WillSpec};
 use mast_core::cluster::moving::MoveOrder;
@@ -21,7 +21,7 @@ impl World {
         if self.faults_over || self.clients[client].gone {
             return;
         }
-        if self.clients[client].is_stranger() {
+        if self.clients[client].is_raw() {
             self.execute_raw_op(client, &timed.op);
             return;
         }
@@ -66,11 +66,11 @@ impl World {
                 self.drop_connection(client, End::Vanished);
             }
             Op::StopReading { ms } => {
-                self.clients[client].deaf_until = self.now + ms * 1000;
+                self.clients[client].reading_paused_until = self.now + ms * 1000;
                 self.schedule(self.now + ms * 1000, Event::ResumeReading { client });
             }
             Op::StopAcking { ms } => {
-                self.clients[client].mute_until = self.now + ms * 1000;
+                self.clients[client].acks_paused_until = self.now + ms * 1000;
                 self.schedule(self.now + ms * 1000, Event::ResumeAcking { client });
             }
             Op::Garbage { seed } if self.clients[client].online() => self.send_garbage(client, *seed),
@@ -271,7 +271,7 @@ impl World {
             }
             self.store.crash(power, &mut self.draw);
             // Acknowledged data may be lost if the durability class does not cover this kind of crash.
-            self.ledger.crash_excuses |= match self.scenario.knobs.durability {
+            self.ledger.crash_may_lose_data |= match self.scenario.knobs.durability {
                 0 => true,
                 1 => power,
                 _ => false,

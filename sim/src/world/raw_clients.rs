@@ -10,7 +10,7 @@ use mast_core::store::key::Space;
 impl World {
     /// Whether a tenant has a raw client. The oracles cannot predict what such a tenant stores.
     pub(super) fn has_raw_client(&self, tenant: u8) -> bool {
-        self.clients.iter().any(|c| c.is_stranger() && c.spec.tenant == tenant)
+        self.clients.iter().any(|c| c.is_raw() && c.spec.tenant == tenant)
     }
 
     /// Executes an operation for a raw client. Operations that need a model client are ignored.
@@ -21,12 +21,12 @@ impl World {
                     Some(link) if !anew => link,
                     Some(_) | None => {
                         let link = self.open(client);
-                        self.clients[client].begin_strange(link);
+                        self.clients[client].start_raw_connection(link);
                         link
                     }
                 };
                 self.marks.hit("a raw client sent bytes");
-                self.clients[client].observe_strange(bytes);
+                self.clients[client].observe_raw_bytes(bytes);
                 self.send(link, bytes);
             }
             Op::Cut | Op::Disconnect { .. } => {
@@ -35,7 +35,7 @@ impl World {
                 }
             }
             Op::StopReading { ms } => {
-                self.clients[client].deaf_until = self.now + ms * 1000;
+                self.clients[client].reading_paused_until = self.now + ms * 1000;
                 self.schedule(self.now + ms * 1000, Event::ResumeReading { client });
             }
             Op::Connect { .. }
@@ -94,7 +94,7 @@ impl World {
                 self.fail("raw client", &format!("could not encode the takeover: {error:?}"));
             }
             let link = self.open(client);
-            self.clients[client].begin_strange(link);
+            self.clients[client].start_raw_connection(link);
             self.send(link, &bytes);
         }
     }

@@ -17,7 +17,7 @@ impl World {
         let Some(link) = self.clients[client].wire.as_ref().map(|wire| wire.link) else { return };
         self.marks.hit("a node stalled");
         // A stalled node learns neither of new rules nor of the clients that other nodes accept.
-        self.ledger.rights.may_be_late(ms * 1000 + INPUT_LAG_US);
+        self.ledger.rights.allow_stall_delay(ms * 1000 + INPUT_LAG_US);
         self.suspend_limit_check();
         let until = self.now + ms * 1000;
         if ms > LEASE_MS / 2 {

@@ -113,7 +113,7 @@ impl ClientHost {
 
     /// Writes pending output, and reads input unless the client has stopped reading.
     fn poll_connection(&mut self, cx: &mut Context<'_>) -> Option<Event> {
-        let reading_paused = self.client(|client| client.deaf_until) > now();
+        let reading_paused = self.client(|client| client.reading_paused_until) > now();
         let conn = self.conn.as_mut()?;
         while !conn.out.is_empty() {
             match conn.stream.write(&[IoSlice::new(&conn.out)]) {
@@ -144,18 +144,20 @@ impl ClientHost {
 
     /// The time of the next timer: a ping, a timeout, a reconnect or the end of a pause.
     fn next_timer(&self) -> Option<u64> {
-        let reading_paused = self.client(|client| Some(client.deaf_until).filter(|until| *until > now()));
-        let acks_paused = self.client(|client| Some(client.mute_until).filter(|_| !client.held.is_empty()));
+        let reading_paused =
+            self.client(|client| Some(client.reading_paused_until).filter(|until| *until > now()));
+        let acks_paused =
+            self.client(|client| Some(client.acks_paused_until).filter(|_| !client.held.is_empty()));
         let conn = self.conn.as_ref().map(|conn| conn.ping_at.min(self.timeout_at(conn)));
         [reading_paused, acks_paused, conn, self.reconnect_at].into_iter().flatten().min()
     }
 
     /// The time at which the client gives up on a broker that has sent nothing.
     fn timeout_at(&self, conn: &Connection) -> u64 {
-        let (online, keep_alive, deaf_until) =
-            self.client(|c| (c.online(), u64::from(c.spec.keep_alive) * 1_000_000, c.deaf_until));
+        let (online, keep_alive, reading_paused_until) =
+            self.client(|c| (c.online(), u64::from(c.spec.keep_alive) * 1_000_000, c.reading_paused_until));
         let timeout = if online { keep_alive * 3 / 2 } else { CONNECT_TIMEOUT.as_micros() as u64 };
-        conn.last_received_at.max(deaf_until) + timeout
+        conn.last_received_at.max(reading_paused_until) + timeout
     }
 
     async fn on_timer(&mut self) {
@@ -165,7 +167,7 @@ impl ClientHost {
             self.connect(clean, None).await;
             return;
         }
-        self.with_client(|client, ctx| client.unmute(ctx));
+        self.with_client(|client, ctx| client.send_delayed_acks(ctx));
         let Some(conn) = &self.conn else { return };
         if self.timeout_at(conn) <= at {
             self.close_connection(End::Vanished);
@@ -271,10 +273,10 @@ impl ClientHost {
                 self.reconnect_at = None;
             }
             Op::StopReading { ms } => {
-                self.book.borrow_mut().clients[self.index].deaf_until = now() + ms * 1000
+                self.book.borrow_mut().clients[self.index].reading_paused_until = now() + ms * 1000
             }
             Op::StopAcking { ms } => {
-                self.book.borrow_mut().clients[self.index].mute_until = now() + ms * 1000
+                self.book.borrow_mut().clients[self.index].acks_paused_until = now() + ms * 1000
             }
             Op::Ping if online => self.with_client(|client, ctx| client.ping(ctx)),
             other => panic!("client {}, online: {online}: cannot do {other:?}", self.index),

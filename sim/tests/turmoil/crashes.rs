@@ -68,7 +68,7 @@ fn a_broker_without_synced_durability_restarts_after_crashes_and_power_failures(
         let class = ["memory", "stored"][seed as usize % 2];
         let mut run = Run::new(seed, &format!("[store]\ndurability = \"{class}\""), &mixed_clients(4));
         // With these durability classes, a power failure may lose acknowledged messages.
-        run.book.borrow_mut().ledger.crash_excuses = true;
+        run.book.borrow_mut().ledger.crash_may_lose_data = true;
         connect_and_subscribe_all(&mut run);
         for power in [false, true, false, true] {
             publish_bursts(&mut run, 5);

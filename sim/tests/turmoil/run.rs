@@ -2,10 +2,10 @@
 
 use crate::broker::{self, BrokerHost, Signal};
 use crate::client_host;
-use crate::shared::{Book, Command, Shared};
+use crate::shared::{ClientHarness, Command, Shared};
 use mast_sim::draw::Draw;
 use mast_sim::facts::{End, Fact};
-use mast_sim::oracles::Rest;
+use mast_sim::oracles::FinalState;
 use mast_sim::scenario::{ClientSpec, FilterSpec, Op, Role};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -94,7 +94,7 @@ impl Run {
         let broker = Rc::new(BrokerHost::new(settings, draw(Purpose::Broker)));
         let shared_broker = Rc::clone(&broker);
         sim.host("broker", move || broker::run_process(Rc::clone(&shared_broker)));
-        let book = Rc::new(RefCell::new(Book::new(clients)));
+        let book = Rc::new(RefCell::new(ClientHarness::new(clients)));
         let mut client_seeds = draw(Purpose::Clients);
         for index in 0..clients.len() {
             let (book, draws) = (Rc::clone(&book), RefCell::new(Draw::new(client_seeds.bits(), 0)));
@@ -142,7 +142,7 @@ impl Run {
     }
 
     /// Advances the simulation until `holds` is true. `what` describes the condition in the timeout message.
-    pub fn wait_until(&mut self, what: &str, holds: impl Fn(&Book, u64) -> bool) {
+    pub fn wait_until(&mut self, what: &str, holds: impl Fn(&ClientHarness, u64) -> bool) {
         let from = self.now();
         while !holds(&self.book.borrow(), self.now()) {
             assert!(
@@ -198,7 +198,8 @@ impl Run {
             book.note(at, Fact::Calm);
             for index in 0..clients {
                 let client = &mut book.clients[index];
-                (client.deaf_until, client.mute_until, client.spec.reconnect_ms) = (0, 0, 300);
+                (client.reading_paused_until, client.acks_paused_until, client.spec.reconnect_ms) =
+                    (0, 0, 300);
                 book.command(index, Command::Reconnect);
             }
         }
@@ -208,7 +209,7 @@ impl Run {
             idle && now > last + IDLE_MS * 1000
         });
         let mut book = self.book.borrow_mut();
-        book.at_rest(&Rest::default());
+        book.at_rest(&FinalState::default());
         if let Some(failure) = book.failure() {
             panic!("{failure}");
         }

@@ -23,39 +23,39 @@ pub struct CommandQueue {
     pub waker: Option<Waker>,
 }
 
-/// Extends [`book::Book`] with the clients' command queues and the hash of the run.
-pub struct Book {
-    book: book::Book,
+/// Extends [`book::ClientHarness`] with the clients' command queues and the hash of the run.
+pub struct ClientHarness {
+    book: book::ClientHarness,
     pub queues: Vec<CommandQueue>,
     /// Hash of every byte that clients received, and of its arrival time.
     pub hash: RunHash,
 }
 
-pub type Shared = Rc<RefCell<Book>>;
+pub type Shared = Rc<RefCell<ClientHarness>>;
 
 /// Time since the start of the simulation, µs.
 pub fn now() -> u64 {
     turmoil::sim_elapsed().unwrap_or_default().as_micros() as u64
 }
 
-impl Deref for Book {
-    type Target = book::Book;
+impl Deref for ClientHarness {
+    type Target = book::ClientHarness;
 
-    fn deref(&self) -> &book::Book {
+    fn deref(&self) -> &book::ClientHarness {
         &self.book
     }
 }
 
-impl DerefMut for Book {
-    fn deref_mut(&mut self) -> &mut book::Book {
+impl DerefMut for ClientHarness {
+    fn deref_mut(&mut self) -> &mut book::ClientHarness {
         &mut self.book
     }
 }
 
-impl Book {
-    pub fn new(specs: &[ClientSpec]) -> Book {
+impl ClientHarness {
+    pub fn new(specs: &[ClientSpec]) -> ClientHarness {
         let queues = specs.iter().map(|_| CommandQueue::default()).collect();
-        Book { book: book::Book::new(specs), queues, hash: RunHash::default() }
+        ClientHarness { book: book::ClientHarness::new(specs), queues, hash: RunHash::default() }
     }
 
     /// Queues a command for a client and wakes its task.

@@ -175,7 +175,7 @@ impl Driver<'_> {
     /// Returns whether the client is simulating a reader that has stalled.
     fn is_reading_paused(&self) -> bool {
         let log = self.state.log.lock();
-        log.book.clients[self.index].deaf_until > log.now()
+        log.book.clients[self.index].reading_paused_until > log.now()
     }
 
     /// Waits until the socket is readable, for at most `POLL_INTERVAL`.
@@ -268,17 +268,17 @@ impl Driver<'_> {
         if faults_stopped {
             let mut log = self.state.log.lock();
             let client = &mut log.book.clients[self.index];
-            (client.deaf_until, client.mute_until) = (0, 0);
+            (client.reading_paused_until, client.acks_paused_until) = (0, 0);
         }
         if self.client(|client| !client.held.is_empty()) {
-            self.run_client(|client, ctx| client.unmute(ctx));
+            self.run_client(|client, ctx| client.send_delayed_acks(ctx));
         }
         let (online, keep_alive, paused) = {
             let log = self.state.log.lock();
             let (client, now) = (&log.book.clients[self.index], log.now());
             // After a pause in reading, allow the broker a full timeout before treating it as silent.
-            let paused =
-                client.deaf_until + CONNECT_TIMEOUT.as_micros() as u64 > now && client.deaf_until > 0;
+            let paused = client.reading_paused_until + CONNECT_TIMEOUT.as_micros() as u64 > now
+                && client.reading_paused_until > 0;
             (client.online(), Duration::from_secs(client.spec.keep_alive.into()), paused)
         };
         let Some(conn) = &mut self.conn else {
@@ -411,15 +411,15 @@ impl Driver<'_> {
             Op::StopReading { ms } => {
                 let mut log = self.state.log.lock();
                 let until = log.now() + ms * 1000;
-                log.book.clients[self.index].deaf_until = until;
+                log.book.clients[self.index].reading_paused_until = until;
             }
             Op::StopAcking { ms } => {
                 let mut log = self.state.log.lock();
                 let until = log.now() + ms * 1000;
-                log.book.clients[self.index].mute_until = until;
+                log.book.clients[self.index].acks_paused_until = until;
             }
             Op::Garbage { seed } if online => {
-                let bytes = mast_sim::client::strange::garbage(seed);
+                let bytes = mast_sim::client::raw::garbage(seed);
                 if let Some(conn) = &mut self.conn {
                     conn.out.extend(bytes);
                 }

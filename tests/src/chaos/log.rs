@@ -1,7 +1,7 @@
 //! Records the events of a chaos run and writes them to a history file. All threads share one log behind a mutex, so
 //! the order of its entries is the order of the events.
 
-use mast_sim::book::Book;
+use mast_sim::book::ClientHarness;
 use mast_sim::client::{Client, Ctx};
 use mast_sim::facts::{End, Fact};
 use mast_sim::history::{self, Entry, Setup};
@@ -17,7 +17,7 @@ const BUFFER_BYTES: usize = 32 << 20;
 
 /// The simulator's record of clients and events (`book`), and the file that mirrors it.
 pub struct Log {
-    pub book: Book,
+    pub book: ClientHarness,
     file: BufWriter<File>,
     /// The numbers of publications and facts already written to the file.
     written: (usize, usize),
@@ -31,7 +31,7 @@ pub struct SharedLog(Mutex<Log>);
 
 impl SharedLog {
     pub fn new(path: &Path, setup: Setup) -> SharedLog {
-        let mut book = Book::new(&setup.clients);
+        let mut book = ClientHarness::new(&setup.clients);
         book.ledger.clustered = setup.clustered;
         let file = File::create(path).expect("a history can be written here");
         let file = BufWriter::with_capacity(BUFFER_BYTES, file);
@@ -91,7 +91,7 @@ impl Log {
 
     /// Records a fault after which the store is allowed to refuse commits.
     pub fn trouble(&mut self, why: String) {
-        self.book.ledger.store_harmed = true;
+        self.book.ledger.store_failed = true;
         let now = self.now();
         self.write(now, Entry::StoreTrouble(why));
     }
@@ -107,7 +107,7 @@ impl Log {
     pub fn at_rest(&mut self, drops: BTreeMap<String, u64>, last: bool) -> Option<String> {
         let now = self.now();
         self.book.ledger.now = now;
-        let rest = self.book.rest_as_seen(&drops);
+        let rest = self.book.observed_final_state(&drops);
         self.book.at_rest(&rest);
         let missing = self.book.judges.failure.take().map(|(oracle, detail)| format!("{oracle}: {detail}"));
         if missing.is_none() || last {

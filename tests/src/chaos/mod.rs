@@ -12,7 +12,7 @@ mod run;
 
 pub use run::{Options, Outcome, histories, run, script};
 
-use mast_sim::history::{self, Breach, Line, Tally};
+use mast_sim::history::{self, GuaranteeViolation, Line, Tally};
 use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
@@ -22,7 +22,7 @@ use std::path::Path;
 /// # Errors
 ///
 /// If the file cannot be read or parsed.
-pub fn judge(path: &Path) -> Result<(Vec<Line>, Result<Tally, Breach>), String> {
+pub fn judge(path: &Path) -> Result<(Vec<Line>, Result<Tally, GuaranteeViolation>), String> {
     let file = File::open(path).map_err(|e| format!("{}: {e}", path.display()))?;
     let lines = history::read(BufReader::new(file)).map_err(|e| format!("{}: {e}", path.display()))?;
     let verdict = history::judge(&lines);
