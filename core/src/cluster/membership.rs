@@ -91,6 +91,12 @@ impl Membership {
         self.departed.values().map(|departure| departure.grace_ends).min()
     }
 
+    /// Whether this node has not seen its own renewal for a whole lease period.
+    pub fn has_lapsed(&self, now: Mono) -> bool {
+        let own = self.leases.get(&self.config.node);
+        own.is_some_and(|lease| now.micros_since(lease.seen) > self.config.lease_ms * 1000)
+    }
+
     /// Records a lease renewal. Returns true if the node had no lease.
     pub fn renewed(&mut self, node: NodeId, revision: Seq, leaving: bool, now: Mono) -> bool {
         let before = self.leases.insert(node, Lease { revision, seen: now, leaving });

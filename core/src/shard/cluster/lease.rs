@@ -133,7 +133,11 @@ impl Shard {
                 cluster.heads.insert(node, head);
             }
             let leaving = value.get(1) == Some(&LEAVING);
+            let has_returned = own && membership.has_lapsed(self.cx.clients.now.mono);
             let joined = membership.renewed(node, seq, leaving, self.cx.clients.now.mono);
+            if has_returned {
+                self.claim_all_clients();
+            }
             if leaving && own {
                 self.begin_redirects();
             }
