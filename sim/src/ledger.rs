@@ -57,6 +57,8 @@ pub struct DeliveryTracker {
     harmed_at: u64,
     /// A storage limit has deleted messages, or the log was trimmed without an edge.
     pub log_was_cut: bool,
+    /// When the latest stall or slowness of an edge's link ends.
+    pub links_delayed_until: u64,
     /// The authorization rules over time.
     pub rights: Rights,
     /// The sum of all forward changes of the wall clock, in µs.
@@ -92,6 +94,7 @@ impl DeliveryTracker {
             store_failed: false,
             harmed_at: 0,
             log_was_cut: false,
+            links_delayed_until: 0,
             rights: Rights::default(),
             clock_forward: 0,
             clock_back: 0,

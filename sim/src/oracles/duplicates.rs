@@ -43,6 +43,8 @@ fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), S
     let crashed = ledger.crashed_at.iter().any(|at| *at >= sent);
     // A stored QoS 0 message can be redelivered like a QoS 1 message: after a crash, or by another node.
     let may_redeliver = ledger.keeps_qos0 && (crashed || ledger.clustered && session.changed_at >= sent);
+    // A message that a disturbed link delayed can follow its receiver to the other end (docs/cluster-failures.md).
+    let may_redeliver = may_redeliver || session.changed_at >= sent && sent < ledger.links_delayed_until;
     // A stalled node may still lead a group that has a new leader. Both then deliver the messages that waited in its
     // sockets.
     let two_leaders = ledger.clustered && crashed && session.has_shared(&delivery.topic);

@@ -60,7 +60,13 @@ impl Oracle for Retained {
                 }
             }
         }
-        if let Some(key) = self.found.keys().find(|key| !stored.contains_key(*key)) {
+        let may_expire =
+            |uid: &Option<Uid>| uid.is_some_and(|uid| ledger.publications[uid as usize].expiry_secs > 0);
+        // The cluster store deletes a retained message when it expires.
+        let is_missing = |(key, uid): &(&(u8, String), &Option<Uid>)| {
+            !stored.contains_key(*key) && !(ledger.clustered && may_expire(uid))
+        };
+        if let Some((key, _)) = self.found.iter().find(is_missing) {
             return Err(format!("{key:?} was delivered as retained, but is not in the store"));
         }
         let topics: BTreeSet<(u8, String)> = ledger

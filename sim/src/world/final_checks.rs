@@ -73,6 +73,10 @@ impl World {
             3..100 if self.joint.is_some() && self.has_operations() => {
                 self.schedule(self.now + 37_000, Event::Final(step + 1));
             }
+            // After a trim that waited for an edge, the janitor pauses for up to four minutes.
+            3..100 if self.joint.as_ref().is_some_and(joint::Joint::has_logged_messages) => {
+                self.schedule(self.now + 10_000_000, Event::Final(step + 3));
+            }
             _ => {
                 self.check_nothing_remains();
                 self.done = true;

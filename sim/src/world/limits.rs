@@ -55,7 +55,8 @@ impl World {
     pub(super) fn limits(&self) -> Limits {
         let mut limits = Limits::default();
         for timed in &self.scenario.limits {
-            if self.started + timed.at_ms * 1000 <= self.now {
+            // The edges of a joint run start before the scenario does.
+            if self.started + timed.at_ms * 1000 <= self.now.max(self.started) {
                 limits.give(TenantId(u32::from(timed.tenant)), timed.limits());
             }
         }

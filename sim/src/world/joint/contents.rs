@@ -48,6 +48,10 @@ impl Joint {
         self.bucket("state", |key, _| key.starts_with("outbox.").then(|| key.to_owned()))
     }
 
+    pub(in crate::world) fn has_logged_messages(&self) -> bool {
+        !self.logged().is_empty()
+    }
+
     /// The subjects of the MQTT messages in the log.
     pub(super) fn logged(&self) -> Vec<String> {
         let server = self.model.read();

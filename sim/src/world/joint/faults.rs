@@ -149,6 +149,9 @@ impl World {
             LinkFault::Slow { .. } => "a link was slow",
         });
         let until = self.now + ms * 1000;
+        if fault != LinkFault::Disconnect {
+            self.ledger.links_delayed_until = self.ledger.links_delayed_until.max(until);
+        }
         self.joint().faults.links[node] = Some((fault, until));
         self.disturb(ms);
     }
