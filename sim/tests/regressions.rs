@@ -1,11 +1,11 @@
 //! Replays the minimized scenarios in `sim/regressions/`, each of which once exposed a bug.
 
-use mast_sim::scenario::Scenario;
+use mast_sim::scenario::{JointKnobs, Scenario};
 use mast_sim::world::run;
 use std::path::Path;
 
-#[test]
-fn saved_regression_scenarios_pass() {
+/// The scenarios with their file names.
+fn saved() -> Vec<(String, Scenario)> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions");
     let mut paths: Vec<_> = std::fs::read_dir(&folder)
         .expect("sim/regressions exists")
@@ -13,12 +13,46 @@ fn saved_regression_scenarios_pass() {
         .filter(|path| path.extension().is_some_and(|e| e == "json"))
         .collect();
     paths.sort();
-    assert!(!paths.is_empty());
-    for path in paths {
-        let text = std::fs::read_to_string(&path).expect("the scenario file is readable");
-        let scenario = Scenario::read(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-        if let Some(failure) = run(&scenario).failure {
-            panic!("{}: {}: {}\n{}", path.display(), failure.oracle, failure.how, failure.tail.join("\n"));
-        }
+    let read = |path: &Path| {
+        let text = std::fs::read_to_string(path).expect("the scenario file is readable");
+        Scenario::read(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
+    };
+    paths.iter().map(|path| (path.display().to_string(), read(path))).collect()
+}
+
+fn clusters_with_four_partitions() -> Vec<(String, Scenario)> {
+    let mut all = saved();
+    all.retain(|(_, scenario)| scenario.topology.nodes > 1 && scenario.joint.is_none());
+    all.iter_mut().for_each(|(_, scenario)| scenario.topology.partitions = 4);
+    all
+}
+
+fn assert_all_pass(scenarios: &[(String, Scenario)]) {
+    assert!(!scenarios.is_empty());
+    let failures = scenarios.iter().filter_map(|(name, scenario)| {
+        run(scenario).failure.map(|failure| format!("{name}: {}: {}", failure.oracle, failure.how))
+    });
+    let failures = Vec::from_iter(failures);
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn saved_regression_scenarios_pass() {
+    assert_all_pass(&saved());
+}
+
+#[test]
+fn cluster_regressions_pass_with_four_partitions() {
+    assert_all_pass(&clusters_with_four_partitions());
+}
+
+#[test]
+fn cluster_regressions_pass_on_the_real_store() {
+    let mut all = clusters_with_four_partitions();
+    for (_, scenario) in &mut all {
+        scenario.joint = Some(JointKnobs::default());
+        // A commit takes several requests, each of which waits this long.
+        scenario.world.store_delay_us = scenario.world.store_delay_us.min(20_000);
     }
+    assert_all_pass(&all);
 }

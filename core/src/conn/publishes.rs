@@ -9,7 +9,7 @@ const LOG_DELAY_SECS: u32 = 15;
 /// The number of topics with such a message that a connection remembers. Beyond it, the oldest is forgotten.
 const MAX_RECENT: usize = 64;
 /// Marks an entry of [`Publishes::appends`] whose number is a deadline in seconds instead of a count. Both kinds share one
-/// list because that list is part of the recording format.
+/// list to keep a connection small.
 const RECENT: u32 = 1 << 31;
 
 fn recent_until(now: Mono, delay_secs: u32) -> u32 {
