@@ -236,6 +236,8 @@ impl Paused {
         let at = readers.iter().position(|(_, _, reader)| {
             (reader.position, reader.read.tenant, reader.stored) == (after, read.tenant, stored)
                 && reader.read.filters == read.filters
+                // Messages can be restricted to sessions, so what was read ahead suits only the same session.
+                && reader.read.spill_of == read.spill_of
         })?;
         readers.remove(at).map(|(_, _, reader)| reader)
     }
