@@ -36,6 +36,11 @@ pub(super) fn is_transient(error: &ApiError) -> bool {
     }
 }
 
+/// The server acknowledged a batch of another length than the one sent, so any part of it may be stored.
+pub(super) fn miscounted() -> ApiError {
+    ApiError::local("the server stored a batch with the wrong length")
+}
+
 /// One message to store.
 #[derive(Clone, Debug)]
 pub(super) struct Put {
@@ -126,7 +131,10 @@ pub(super) async fn send(api: &Api, puts: &[Put]) -> Result<u64, ApiError> {
             headers.insert("Nats-Batch-Commit", "1");
         }
         let ack = api.publish(subject, headers, body).await?;
-        return ack["seq"].as_u64().ok_or(ApiError::Silence);
+        let last = ack["seq"].as_u64().ok_or(ApiError::Silence)?;
+        // The acknowledgement of a single message has no count.
+        let is_complete = ack["count"].as_u64().unwrap_or(1) == puts.len() as u64;
+        return if is_complete { Ok(last) } else { Err(miscounted()) };
     }
     Ok(0)
 }

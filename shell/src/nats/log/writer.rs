@@ -269,7 +269,7 @@ impl Writer {
                 }
                 Err(error) => error,
             };
-            uncertain |= error == ApiError::Silence;
+            uncertain |= error == ApiError::Silence || error == batch::miscounted();
             incomplete += u32::from(matches!(error, ApiError::Refused { code: INCOMPLETE, .. }));
             match &error {
                 _ if is_conflict(&error) => {
