@@ -2,6 +2,8 @@
 //! records.
 
 use super::api::{ApiError, Backoff};
+use super::fault::Fault;
+use super::refusal::classify;
 use super::shared::Shared;
 use super::wire::{Entry, Stored, read};
 use bytes::Bytes;
@@ -19,8 +21,16 @@ const MAX_SUBJECT_BYTES: usize = 128 << 10;
 /// The most passes made to get a consistent snapshot of keys that keep changing.
 const MAX_PASSES: usize = 20;
 
+/// Whether the server rejected a request, and repeating it is not expected to help.
+fn is_permanent(error: &ApiError) -> bool {
+    matches!(error, ApiError::Refused { code, text } if classify(*code, text).is_some())
+}
+
 /// The last message of each of the literal `subjects` that has one. Responses from replicas behind [`Shared::known`] are
 /// retried, so the result includes every write that this node has seen.
+///
+/// The caller needs the result to learn a batch's outcome, so even a rejected read is repeated. The store is reported as not
+/// writable meanwhile.
 pub async fn last_of(shared: &Shared, subjects: &[&str]) -> HashMap<String, Stored> {
     let mut found = HashMap::new();
     let fence = shared.subjects.fence(&shared.options.node);
@@ -37,7 +47,14 @@ pub async fn last_of(shared: &Shared, subjects: &[&str]) -> HashMap<String, Stor
         requested.push(&fence);
         let known = shared.known.load(Ordering::Acquire);
         let request = json!({ "multi_last": requested, "batch": requested.len() });
-        let messages = read_at_least(shared, &request, known).await.unwrap_or_default();
+        let (mut backoff, mut fault) = (Backoff::default(), Fault::of(shared, "state"));
+        let messages = loop {
+            match read_at_least(shared, &request, known).await {
+                Ok(messages) => break messages,
+                Err(error) => fault.raise(format!("cannot read keys: {error}")),
+            }
+            backoff.wait().await;
+        };
         found.extend(messages.into_iter().map(|m| (m.subject.clone(), m)));
         rest = &rest[count..];
     }
@@ -47,7 +64,7 @@ pub async fn last_of(shared: &Shared, subjects: &[&str]) -> HashMap<String, Stor
 /// Repeats a direct get until the responding replica has reached the sequence `min_seq`.
 ///
 /// # Errors
-/// More subjects match than one response can hold.
+/// More subjects match than one response can hold, or the server rejects the request.
 async fn read_at_least(shared: &Shared, request: &Value, min_seq: u64) -> Result<Vec<Stored>, ApiError> {
     let mut backoff = Backoff::default();
     loop {
@@ -57,11 +74,9 @@ async fn read_at_least(shared: &Shared, request: &Value, min_seq: u64) -> Result
                 shared.advance_known(batch.upto);
                 return Ok(batch.messages);
             }
-            Err(ApiError::TooMany) => return Err(ApiError::TooMany),
-            Ok(_) | Err(ApiError::Silence | ApiError::Nobody | ApiError::Busy(_)) => {}
-            Err(error) => tracing::warn!(%error, "store: cannot read keys"),
+            Err(error) if error == ApiError::TooMany || is_permanent(&error) => return Err(error),
+            Ok(_) | Err(_) => backoff.wait().await,
         }
-        backoff.wait().await;
     }
 }
 
@@ -78,12 +93,14 @@ pub async fn client(shared: &Shared, tenant: &str, client: &str, at_least: u64) 
     let fence_subject = shared.subjects.fence(&shared.options.node);
     let request = json!({ "multi_last": [session, others, fence_subject], "batch": 1024 });
     let messages = match read_at_least(shared, &request, min_seq).await {
-        Ok(messages) => messages,
-        Err(_) => match read_paged(shared, &subjects).await {
-            Some(messages) => messages,
-            None => return ReadResult::Failed(Refusal::Unavailable),
-        },
+        Ok(messages) => Some(messages),
+        Err(ApiError::TooMany) => read_paged(shared, &subjects).await,
+        Err(error) => {
+            tracing::warn!(%error, "store: cannot read keys");
+            None
+        }
     };
+    let Some(messages) = messages else { return ReadResult::Failed(Refusal::Unavailable) };
     let registry = shared.registry.load();
     let mut records: BTreeMap<Key, (Bytes, Seq)> = BTreeMap::new();
     for stored in messages {
@@ -95,7 +112,7 @@ pub async fn client(shared: &Shared, tenant: &str, client: &str, at_least: u64) 
     ReadResult::Client { records: records.into_iter().map(|(k, (v, seq))| (k, v, seq)).collect() }
 }
 
-/// All keys of a tenant; `None` if they changed during every attempt to read them.
+/// All keys of a tenant; `None` if they changed during every attempt to read them, or the server rejects the read.
 pub async fn of_tenant(shared: &Shared, tenant: &str) -> Option<Vec<Key>> {
     let subjects = shared.subjects.keys_of(tenant);
     let messages = read_paged(shared, &subjects).await?;
@@ -110,7 +127,7 @@ pub async fn of_tenant(shared: &Shared, tenant: &str) -> Option<Vec<Key>> {
 }
 
 /// Reads more keys than one request can return. It pages through any replica, confirms the end with the leader, and repeats
-/// until a pass finds no change. Returns `None` after [`MAX_PASSES`].
+/// until a pass finds no change. Returns `None` after [`MAX_PASSES`], or if the server rejects a request.
 async fn read_paged(shared: &Shared, subjects: &[String; 2]) -> Option<Vec<Stored>> {
     let mut found: BTreeMap<u64, Stored> = BTreeMap::new();
     let mut next_seqs = [1, 1];
@@ -122,14 +139,20 @@ async fn read_paged(shared: &Shared, subjects: &[String; 2]) -> Option<Vec<Store
                 let request =
                     json!({ "seq": *from, "next_by_subj": subject, "batch": 1000, "max_bytes": 1 << 20 });
                 let page = match shared.api.direct(&request).await {
-                    Ok(page) if !page.messages.is_empty() => page.messages,
+                    Ok(page) if !page.messages.is_empty() => Ok(page.messages),
                     // A replica may lag, so only the leader can confirm the end.
                     Ok(_) => match shared.api.next_from_leader(*from, subject).await {
                         Ok(None) => break,
-                        Ok(Some(message)) => vec![message],
-                        Err(_) => Vec::new(),
+                        next => next.map(Vec::from_iter),
                     },
-                    Err(_) => Vec::new(),
+                    Err(error) => Err(error),
+                };
+                let page = match page {
+                    Err(error) if is_permanent(&error) => {
+                        tracing::warn!(%error, "store: cannot read keys");
+                        return None;
+                    }
+                    page => page.unwrap_or_default(),
                 };
                 if page.is_empty() {
                     backoff.wait().await;
