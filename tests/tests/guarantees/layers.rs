@@ -132,3 +132,36 @@ fn the_core_reads_the_log_through_one_interface() {
         }
     }
 }
+
+/// The binary never opens format 1, so the running cluster store must not come to depend on it.
+#[test]
+fn only_opening_migration_and_released_items_use_cluster_format_1() {
+    const MIGRATION: &str = "nats/log/migrate.rs";
+    /// The file and text of each use outside the re-exports of released paths.
+    const ALLOWED: [(&str, &str); 4] = [
+        ("nats/mod.rs", "mod format1;"),
+        // Opening without log settings.
+        ("nats/startup.rs", "super::format1::start("),
+        // The types of two released fields.
+        ("nats/shared.rs", "use super::format1::shelf::ScanCache;"),
+        ("nats/shared.rs", "use super::format1::usage::Usage;"),
+    ];
+    let root = Path::new(ROOT).join("shell/src");
+    for file in sources(root.clone()) {
+        let path = file.strip_prefix(&root).expect("below the root");
+        if path.starts_with("nats/format1") || path == Path::new(MIGRATION) {
+            continue;
+        }
+        let mut code = code_of(&std::fs::read_to_string(&file).expect("a source file"));
+        for (_, text) in ALLOWED.iter().filter(|(allowed, _)| path == Path::new(allowed)) {
+            assert!(code.contains(text), "remove the exception for `{text}`");
+            code = code.replacen(text, "", 1);
+        }
+        // The released paths are another way to name its modules.
+        let released = ["bound", "reader", "scan", "shelf", "stream", "usage"]
+            .map(|name| format!("crate::nats::{name}::"));
+        for name in released.iter().map(String::as_str).chain(["format1"]) {
+            assert!(!code.contains(name), "{path:?} uses format 1 through `{name}`");
+        }
+    }
+}
