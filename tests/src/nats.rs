@@ -1,5 +1,5 @@
-//! nats-servers as processes of the test: one, or a cluster on addresses of its own in 127/8, so that ports are fixed and
-//! no two tests can collide.
+//! Runs nats-server processes for a test, singly or as a cluster. Each gets its own address in 127.0.0.0/8, so that ports
+//! are fixed and tests cannot collide.
 
 use crate::broker::{fresh_ip, target_dir};
 use rustix::process::{Pid, Signal, kill_process};
@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long anything may take before a test fails: it decides about a hang, never about speed.
+/// How long to wait for a stream leader. It detects a hang, and is too generous to measure speed.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// As a number of servers for [`Servers::common`]: the model in [`crate::jetstream`].
+/// The server count for [`Servers::common`] that selects the model in [`crate::jetstream`] instead of nats-server.
 pub const MODEL: usize = 0;
 
 struct Server {
@@ -22,7 +22,7 @@ struct Server {
     child: Option<Child>,
 }
 
-/// Servers that know each other; killed when dropped.
+/// One server or a cluster. Dropping it kills the processes.
 pub struct Servers {
     dir: TempDir,
     servers: Mutex<Vec<Server>>,
@@ -57,7 +57,7 @@ impl Servers {
         servers
     }
 
-    /// Starts one that keeps nothing.
+    /// Starts one server with JetStream disabled.
     #[must_use]
     pub fn without_jetstream() -> Servers {
         let dir = TempDir::new().expect("a directory");
@@ -69,7 +69,7 @@ impl Servers {
         servers
     }
 
-    /// The same as [`Servers::start`], once for all tests that run at the same time.
+    /// Like [`Servers::start`], but shared by the tests that run at the same time.
     #[must_use]
     pub fn common(count: usize) -> Arc<Servers> {
         static RUNNING: Mutex<Vec<(usize, Weak<Servers>)>> = Mutex::new(Vec::new());
@@ -132,7 +132,7 @@ impl Servers {
         self.lock()[ix].child = Some(child);
     }
 
-    /// Addresses, as a client wants them.
+    /// The client URLs of the servers.
     #[must_use]
     pub fn urls(&self) -> Vec<String> {
         self.lock().iter().map(|s| format!("nats://{}:4222", s.ip)).collect()
@@ -140,27 +140,27 @@ impl Servers {
 
     fn pid(&self, ix: usize) -> Pid {
         let servers = self.lock();
-        let child = servers[ix].child.as_ref().expect("it runs");
-        Pid::from_raw(child.id() as i32).expect("a process has a number")
+        let child = servers[ix].child.as_ref().expect("the server is running");
+        Pid::from_raw(child.id() as i32).expect("a valid process ID")
     }
 
     /// Kills a server with signal 9.
     pub fn kill(&self, ix: usize) {
         let child = self.lock()[ix].child.take();
         if let Some(mut child) = child {
-            child.kill().expect("it runs");
-            child.wait().expect("it ends");
+            child.kill().expect("the server can be killed");
+            child.wait().expect("the server exits");
         }
     }
 
-    /// Stops a server's clock, as it were: it keeps its connections and does nothing.
+    /// Suspends a server with SIGSTOP. Its connections stay open.
     pub fn freeze(&self, ix: usize) {
-        kill_process(self.pid(ix), Signal::STOP).expect("it runs");
+        kill_process(self.pid(ix), Signal::STOP).expect("the server is running");
     }
 
     /// Puts a server into lame duck mode.
     pub fn lame_duck(&self, ix: usize) {
-        kill_process(self.pid(ix), Signal::USR2).expect("it runs");
+        kill_process(self.pid(ix), Signal::USR2).expect("the server is running");
     }
 
     /// The directory of the servers' files.
@@ -168,37 +168,37 @@ impl Servers {
         self.dir.path()
     }
 
-    /// Lets a frozen server go on.
+    /// Resumes a frozen server.
     pub fn thaw(&self, ix: usize) {
-        kill_process(self.pid(ix), Signal::CONT).expect("it runs");
+        kill_process(self.pid(ix), Signal::CONT).expect("the server is running");
     }
 
-    /// Asks a server's JetStream, once; `None` = no answer.
+    /// Sends one request to `$JS.API.<verb>` on a server. Returns `None` if there is no response.
     #[must_use]
     pub fn ask(&self, ix: usize, verb: &str) -> Option<serde_json::Value> {
         self.tell(ix, verb, "")
     }
 
-    /// The same, with a request body.
+    /// Like [`Servers::ask`], with a request body.
     #[must_use]
     pub fn tell(&self, ix: usize, verb: &str, body: &str) -> Option<serde_json::Value> {
         let ip = self.lock()[ix].ip;
         let mut stream = TcpStream::connect((ip, 4222)).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(2))).ok()?;
-        let ask = format!(
+        let request = format!(
             "CONNECT {{\"verbose\":false}}\r\nSUB answer 1\r\nPUB $JS.API.{verb} answer {}\r\n{body}\r\n",
             body.len()
         );
-        stream.write_all(ask.as_bytes()).ok()?;
+        stream.write_all(request.as_bytes()).ok()?;
         let mut lines = BufReader::new(stream).lines();
         lines.by_ref().map_while(Result::ok).find(|line| line.starts_with("MSG answer"))?;
         serde_json::from_str(&lines.next()?.ok()?).ok()
     }
 
-    /// The server that leads a stream, once there is one.
+    /// Waits until a stream has a leader, and returns that server's index.
     #[must_use]
     pub fn leader(&self, stream: &str) -> usize {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let count = self.lock().len();
             for ix in (0..count).filter(|ix| self.lock()[*ix].child.is_some()) {
@@ -208,7 +208,7 @@ impl Servers {
                     return leader;
                 }
             }
-            assert!(begun.elapsed() < DEADLINE, "{stream} has no leader");
+            assert!(started.elapsed() < DEADLINE, "{stream} has no leader");
             std::thread::sleep(Duration::from_millis(50));
         }
     }

@@ -1,4 +1,6 @@
-//! Random histories against a model of the log that scans a list.
+//! Rules that run random operations, and compare every read with a naive log that scans a list.
+
+#![allow(missing_docs, reason = "the name of each rule states it")]
 
 use super::{ACME, Bench, SHARDS, StoreUnderTest, TENANTS, ZETA, log_read, put};
 use mast_core::ids::{SessionUid, ShardIx, TenantId};
@@ -10,23 +12,24 @@ use mast_core::time::Wall;
 use mast_core::topic::naive::naive_matches;
 use std::sync::Arc;
 
-/// The log as a list.
+/// A reference implementation of the log, as a list.
 #[derive(Default)]
 pub struct NaiveLog {
     entries: Vec<(u64, Append)>,
     head: u64,
+    /// By tenant: the messages up to this sequence are trimmed.
     floors: [u64; TENANTS.len()],
 }
 
 impl NaiveLog {
-    /// What a read wants, without limits.
+    /// All messages that match a read, ignoring its limits.
     #[must_use]
-    pub fn wanted(&self, read: &LogRead) -> Vec<(u64, Arc<Message>)> {
+    pub fn matching(&self, read: &LogRead) -> Vec<(u64, Arc<Message>)> {
         let floor = self.floors[read.tenant.0 as usize];
         let hits = self.entries.iter().filter(|(seq, append)| {
             let m = &append.message;
             let spilled = append.spill.is_some();
-            let for_me =
+            let spilled_for_reader =
                 append.spill.as_ref().is_some_and(|s| read.spill_of.is_some_and(|uid| s.contains(&uid)));
             let by_filter = !spilled
                 && append.log
@@ -36,17 +39,17 @@ impl NaiveLog {
                     .any(|f| naive_matches(&f.filter, m.topic()) && !f.start.covers(Partition(0), Seq(*seq)));
             m.tenant == read.tenant
                 && *seq > read.after.0.max(floor)
-                && (for_me || by_filter)
+                && (spilled_for_reader || by_filter)
                 && !m.is_expired(read.now)
         });
         hits.map(|(seq, append)| (*seq, append.message.clone())).collect()
     }
 
-    /// The entries and `upto` of the page that answers a read.
+    /// The entries and `upto` of the page that a read returns.
     #[must_use]
     pub fn page(&self, read: &LogRead) -> (Vec<(u64, Arc<Message>)>, u64) {
         let (mut page, mut bytes) = (Vec::new(), 0);
-        for (seq, message) in self.wanted(read) {
+        for (seq, message) in self.matching(read) {
             bytes += message.size() as u64;
             page.push((seq, message));
             if page.len() >= read.max_entries.max(1) as usize || bytes > u64::from(read.max_bytes) {
@@ -56,29 +59,31 @@ impl NaiveLog {
         (page, self.head.max(read.after.0))
     }
 
-    /// The answer to a bound.
+    /// The last sequence to drop so that a backlog fits the limits, and the number and size of the dropped messages.
     #[must_use]
     pub fn bound(&self, read: &LogRead, max_count: u64, max_bytes: u64) -> (u64, u64, u64) {
-        let wanted = self.wanted(read);
+        let matching = self.matching(read);
         let (mut kept, mut kept_bytes) = (0, 0);
-        let mut rest = wanted.len();
-        for (_, message) in wanted.iter().rev() {
+        let mut dropped_count = matching.len();
+        for (_, message) in matching.iter().rev() {
             if kept + 1 > max_count || kept_bytes + message.size() as u64 > max_bytes {
                 break;
             }
             kept += 1;
             kept_bytes += message.size() as u64;
-            rest -= 1;
+            dropped_count -= 1;
         }
-        let gone = &wanted[..rest];
-        let bytes = gone.iter().map(|(_, m)| m.size() as u64).sum();
-        (gone.last().map_or(0, |g| g.0), rest as u64, bytes)
+        let dropped = &matching[..dropped_count];
+        let bytes = dropped.iter().map(|(_, m)| m.size() as u64).sum();
+        (dropped.last().map_or(0, |g| g.0), dropped_count as u64, bytes)
     }
 }
 
+/// Generates random operations, and tracks their expected effect.
 struct History {
     rng: Rng,
     log: NaiveLog,
+    mix: Mix,
 }
 
 impl History {
@@ -106,8 +111,8 @@ impl History {
 
     fn append(&mut self) -> Append {
         let topic = self.topic();
-        let most = if self.rng.below(20) == 0 { 3000 } else { 60 };
-        let size = self.rng.below(most);
+        let max_size = if self.rng.below(20) == 0 { 3000 } else { 60 };
+        let size = self.rng.below(max_size);
         let payload: Vec<u8> = (0..size).map(|_| self.rng.next_u64() as u8).collect();
         let expires = (self.rng.below(3) == 0).then(|| Wall(self.rng.below(2000)));
         let message = Message::new(&MessageParts {
@@ -121,8 +126,8 @@ impl History {
             payload: &payload,
         });
         let kind = self.rng.below(10);
-        let spill =
-            (kind < 2).then(|| (0..=self.rng.below(2)).map(|_| SessionUid(self.rng.below(3))).collect());
+        let spill = (kind < 2 && self.mix != Mix::Basic)
+            .then(|| (0..=self.rng.below(2)).map(|_| SessionUid(self.rng.below(3))).collect());
         Append { message, partition: Partition(0), log: kind != 9, retain: kind >= 8, spill }
     }
 
@@ -147,69 +152,83 @@ impl History {
     }
 }
 
-fn write_some<S: StoreUnderTest>(b: &mut Bench<S>, h: &mut History) {
-    let count = 1 + h.rng.below(4);
-    let appends: Vec<Append> = (0..count).map(|_| h.append()).collect();
+fn commit_random_writes<S: StoreUnderTest>(bench: &mut Bench<S>, history: &mut History) {
+    let count = if history.mix == Mix::Basic { 1 } else { 1 + history.rng.below(4) };
+    let appends: Vec<Append> = (0..count).map(|_| history.append()).collect();
     let mut writes: Vec<Write> = appends.iter().cloned().map(Write::Append).collect();
-    if h.rng.below(2) == 0 {
+    if history.rng.below(2) == 0 {
         writes.push(put("cursor", "x", Expect::Any));
     }
     let parts = writes.len() as u64;
-    let last = b.done(writes);
+    let last = bench.done(writes);
     for (i, append) in appends.into_iter().enumerate() {
         if append.log || append.spill.is_some() {
-            h.log.entries.push((last + 1 - parts + i as u64, append));
+            history.log.entries.push((last + 1 - parts + i as u64, append));
         }
     }
-    h.log.head = last;
+    history.log.head = last;
 }
 
-fn compare<S: StoreUnderTest>(b: &mut Bench<S>, h: &mut History) {
-    let read = h.read();
-    let (entries, upto) = h.log.page(&read);
-    let page = b.log(read.clone());
+fn compare_random_read<S: StoreUnderTest>(bench: &mut Bench<S>, history: &mut History) {
+    let read = history.read();
+    let (entries, upto) = history.log.page(&read);
+    let page = bench.log(read.clone());
     let got: Vec<_> = page.entries.iter().map(|e| (e.seq.0, e.message.clone())).collect();
     assert_eq!(got, entries, "{read:?}");
     assert_eq!(page.upto.0, upto, "{read:?}");
-    let (count, bytes) = (h.rng.below(10), h.rng.below(500));
-    assert_eq!(b.bound(read.clone(), count, bytes), h.log.bound(&read, count, bytes), "{read:?}");
+    let (count, bytes) = (history.rng.below(10), history.rng.below(500));
+    assert_eq!(bench.bound(read.clone(), count, bytes), history.log.bound(&read, count, bytes), "{read:?}");
 }
 
-/// Rule.
-pub fn random_histories_read_like_a_naive_model<S: StoreUnderTest>(store: S) {
-    histories(store, 1500, true);
+/// The operations that a random history uses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mix {
+    /// One message per commit, and none is spilled.
+    Basic,
+    /// Several messages per commit. Some are spilled, and survive reopening because other nodes keep running.
+    Cluster,
+    /// Several messages per commit, and trimming. Some messages are spilled, and are lost on reopening.
+    SingleNode,
 }
 
-/// Rule. Nor do spilled messages end with a process: other nodes go on.
-pub fn random_histories_without_trimming_read_like_a_naive_model<S: StoreUnderTest>(store: S) {
-    histories(store, 500, false);
+pub fn random_reads_match_a_naive_log<S: StoreUnderTest>(store: S) {
+    run_history(store, 500, Mix::Basic);
 }
 
-fn histories<S: StoreUnderTest>(store: S, steps: u32, one_node: bool) {
-    let mut b = Bench::new(store);
-    let mut h = History { rng: Rng::new(0x5EED), log: NaiveLog::default() };
+pub fn random_reads_match_a_naive_log_with_spills_and_trimming<S: StoreUnderTest>(store: S) {
+    run_history(store, 1500, Mix::SingleNode);
+}
+
+pub fn random_reads_match_a_naive_log_with_spills_that_survive_reopening<S: StoreUnderTest>(store: S) {
+    run_history(store, 500, Mix::Cluster);
+}
+
+fn run_history<S: StoreUnderTest>(store: S, steps: u32, mix: Mix) {
+    let single_node = mix == Mix::SingleNode;
+    let mut bench = Bench::new(store);
+    let mut history = History { rng: Rng::new(0x5EED), log: NaiveLog::default(), mix };
     for step in 0..steps {
-        match h.rng.below(100) {
-            0..50 => write_some(&mut b, &mut h),
-            50..97 => compare(&mut b, &mut h),
+        match history.rng.below(100) {
+            0..50 => commit_random_writes(&mut bench, &mut history),
+            50..97 => compare_random_read(&mut bench, &mut history),
             97 => {
-                b.store.reopen();
-                // The sessions that messages were spilled for end with the process.
-                h.log.entries.retain(|(_, a)| !one_node || a.spill.is_none());
+                bench.store.reopen();
+                // On a single node, the sessions with spilled messages end with the process.
+                history.log.entries.retain(|(_, a)| !single_node || a.spill.is_none());
             }
-            _ if !one_node => {}
+            _ if !single_node => {}
             _ => {
-                let tenant = TenantId(h.rng.below(2) as u32);
-                let floor = h.rng.below(h.log.head + 1);
+                let tenant = TenantId(history.rng.below(2) as u32);
+                let floor = history.rng.below(history.log.head + 1);
                 for shard in 0..SHARDS {
                     let position = Position::at(Partition(0), Seq(floor));
-                    b.store.set_floor(ShardIx(shard), tenant, Some(position));
+                    bench.store.set_floor(ShardIx(shard), tenant, Some(position));
                 }
-                b.store.trim();
-                let mark = &mut h.log.floors[tenant.0 as usize];
+                bench.store.trim();
+                let mark = &mut history.log.floors[tenant.0 as usize];
                 *mark = (*mark).max(floor);
             }
         }
-        assert!(h.log.entries.len() < 100_000, "step {step}");
+        assert!(history.log.entries.len() < 100_000, "step {step}");
     }
 }

@@ -1,6 +1,5 @@
-//! Compares what the store reported to one edge with the state bucket, and with the log as it is read in the end.
+//! The simulation's oracle: compares the results that one edge received with the final state bucket and log.
 
-use super::stream::Stream;
 use mast::store::Event;
 use mast_core::ids::OpId;
 use mast_core::ids::ShardIx;
@@ -9,11 +8,13 @@ use mast_core::store::port::LogEntry;
 use mast_core::store::port::{CommitResult, CommittedEntry, ReadResult, Write};
 use mast_core::store::position::{Position, Seq};
 use mast_core::topic::matches;
+use mast_sim::jetstream::Stream;
 use std::collections::BTreeMap;
 
+/// An operation that the simulation submitted.
 pub(super) enum Request {
     Commit(ShardIx, Vec<Write>),
-    /// Replays a filter, which is then followed until the next such request.
+    /// Reads a filter's backlog. The edge then subscribes to that filter until the next `Resume`.
     Resume {
         filter: &'static str,
         from: Position,
@@ -22,6 +23,7 @@ pub(super) enum Request {
     Other,
 }
 
+/// One edge's requests, their results, and the announcements that it received.
 #[derive(Default)]
 pub(super) struct History {
     /// Each request with the feed's position at that time, by operation.
@@ -29,9 +31,11 @@ pub(super) struct History {
     commits: BTreeMap<u32, CommitResult>,
     reads: BTreeMap<u32, ReadResult>,
     announced: Vec<CommittedEntry>,
+    /// How far the feed has announced the log.
     pub position: Position,
     /// The latest request for low-water marks, until it has a reply.
     pub low_water: Option<u64>,
+    /// An announcement went back behind an earlier one.
     rewound: bool,
 }
 
@@ -73,7 +77,7 @@ impl History {
         self.reads.get(&op.idx).cloned()
     }
 
-    /// `log` is sorted by sequence.
+    /// Returns the first violated guarantee. `log` must be sorted by sequence.
     pub fn check(&self, state: &Stream, log: &[LogEntry], retained: &[LogEntry]) -> Result<(), String> {
         self.check_commits(state, log)?;
         self.check_replays(log)?;
@@ -108,7 +112,7 @@ impl History {
                         .map(|entry| entry.seq)
                         .collect(),
                     Write::Put { value, .. } => state
-                        .view(1, state.head())
+                        .messages(1)
                         .filter(|(_, message)| message.body == *value)
                         .map(|(seq, _)| Seq(seq))
                         .collect(),
@@ -121,7 +125,7 @@ impl History {
                         ensure(from_end > 0 || stored == [*last], "a write is misnumbered")?;
                     }
                     CommitResult::Refused(_) => ensure(stored.is_empty(), "a refused write is stored")?,
-                    // Another edge can cancel a message that is only checked.
+                    // Another edge can cancel a commit of a message and a check.
                     CommitResult::Unknown => ensure(
                         matches!(writes[..], [_, Write::Check { .. }]),
                         "a commit's outcome is unknown",
@@ -139,7 +143,8 @@ impl History {
         Ok(())
     }
 
-    /// A page has exactly the matching messages up to its end, and the feed has all that were announced after the request.
+    /// Checks that each replay returned exactly the matching messages up to its end, and that the feed announced all matching
+    /// messages from the request until the next one.
     fn check_replays(&self, log: &[LogEntry]) -> Result<(), String> {
         let mut followed_until = &self.position;
         for (op, result) in self.reads.iter().rev() {
@@ -148,7 +153,7 @@ impl History {
             let Response::Log { entries, upto, trimmed: 0 } = &**response else {
                 return Err("a replay lost messages".to_owned());
             };
-            let owed = |from: &Position, upto: &Position| -> Vec<Seq> {
+            let matching_between = |from: &Position, upto: &Position| -> Vec<Seq> {
                 let matching =
                     log.iter().filter(|entry| matches(filter, entry.message.topic())).map(|entry| entry.seq);
                 matching
@@ -158,13 +163,13 @@ impl History {
             let (mut seqs, mut latest) =
                 (Vec::from_iter(entries.iter().map(|entry| entry.seq)), BTreeMap::new());
             seqs.sort_unstable();
-            ensure(owed(from, upto) == seqs, "a replay is incomplete")?;
+            ensure(matching_between(from, upto) == seqs, "a replay is incomplete")?;
             ensure(
                 entries.iter().all(|entry| latest.insert(entry.message.topic(), entry.seq) < Some(entry.seq)),
                 "a replay is out of order",
             )?;
             ensure(
-                owed(position, followed_until)
+                matching_between(position, followed_until)
                     .iter()
                     .all(|seq| self.announced.iter().any(|entry| entry.seq == *seq)),
                 "the feed skipped a message",

@@ -1,9 +1,8 @@
-//! Two edges with eight lanes each run the real NATS store against the faulty model, on one thread and a paused clock.
-//! Meanwhile the log is trimmed and gets more partitions, and each edge forwards the other's outbox.
+//! Two edges run the real cluster store against the JetStream model with faults, on one thread and a paused clock.
+//! While they commit and read, the log is trimmed and gets more partitions, and each edge forwards the other's outbox.
 
 use super::oracle::{History, Request};
-use super::protocol::serve;
-use super::server::Server;
+use super::protocol::BatchIds;
 use crate::contract::{ACME, TENANTS, log_read, message, put};
 use mast::nats::LogSettings;
 use mast::nats::shared::lock;
@@ -20,16 +19,19 @@ use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
 use mast_core::topic::Shapes;
 use mast_sim::draw::Draw;
+use mast_sim::jetstream::{Faults, Model};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const SHARDS: u16 = 8;
 const ROUNDS: u64 = 12;
+/// How long an idle edge may stay unwritable after the faults have ended.
 const RECOVERY_SECS: u64 = 10;
 const TOPICS: [&str; 4] = ["a", "a/1", "a/2", "b/1"];
 const FILTERS: [&str; 5] = ["#", "a/#", "a/2", "+/1", "none"];
 
+/// A shard's sink, which adds its events to the edge's history.
 struct Recorder(ShardIx, Arc<Mutex<History>>);
 
 impl Sink for Recorder {
@@ -158,7 +160,7 @@ impl Edge {
         Some((log, entries))
     }
 
-    /// Changes the edge's interest and replays the new filter, as a session does that moves here.
+    /// Changes the edge's interest and replays the new filter, as happens when a session moves to this edge.
     fn resume(&self, draw: &mut Draw) {
         let filter = *draw.pick(&FILTERS);
         self.store.set_interest(ShardIx(0), ACME, Shapes::from_iter([filter]));
@@ -177,17 +179,37 @@ impl Edge {
     }
 }
 
+/// Gives every stream a new leader after an election of `election_us`.
+fn change_leaders(model: &Model, election_us: u64, lose_consumers: bool) {
+    let mut server = model.edit();
+    for stream in Vec::from_iter(server.streams().keys().cloned()) {
+        server.change_leader(&stream, model.now() + election_us, lose_consumers);
+    }
+}
+
+/// Loses and delays messages, lets replicas lag and changes the leaders, until the task is aborted.
+async fn inject_faults(model: Model, mut draw: Draw) {
+    loop {
+        // Now and then a request takes longer than the edges' timeout.
+        let processing_us = if draw.chance(2) { 250_000 } else { 1000 };
+        model.edit().faults =
+            Faults { processing_us, replica_lag_us: 30_000, lose_one_in: 70, ..Faults::default() };
+        if draw.below(500) == 0 {
+            change_leaders(&model, draw.below(50_000), draw.chance(25));
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
 async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let url = format!("nats://{}", listener.local_addr().expect("bound"));
-    let (server, mut draw) = (Arc::new(Mutex::new(Server::new(seed))), Draw::new(seed, 1));
-    tokio::spawn(serve(listener, Arc::clone(&server)));
+    let (model, mut draw) = (Model::spawn(seed), Draw::new(seed, 1));
+    let batch_ids = if colliding_batch_ids { BatchIds::Colliding } else { BatchIds::Unchanged };
+    let url = super::listen(model.clone(), batch_ids).await;
     let edges = [Edge::open(&url, "a", 1 << 20).await, Edge::open(&url, "b", 2 << 10).await];
     for edge in &edges {
         tokio::spawn(edge.clone().report_low_water());
     }
-    lock(&server).faulty = true;
-    lock(&server).colliding_batch_ids = colliding_batch_ids;
+    let faults = tokio::spawn(inject_faults(model.clone(), Draw::new(seed, 2)));
     for round in 0..ROUNDS {
         for edge in &edges {
             for shard in (0..SHARDS).map(ShardIx) {
@@ -218,12 +240,14 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
         }
         tokio::time::sleep(Duration::from_millis(draw.below(500))).await;
     }
-    lock(&server).faulty = false;
+    faults.abort();
+    model.edit().faults = Faults::default();
     if seed.is_multiple_of(10) {
         // Sessions move here as soon as an outage ends, while the feed still waits to retry.
-        lock(&server).set_down(true);
+        model.edit().faults.down = true;
+        change_leaders(&model, 0, true);
         tokio::time::sleep(Duration::from_secs(4)).await;
-        lock(&server).set_down(false);
+        model.edit().faults.down = false;
         edges[0].resume(&mut draw);
     }
     while !edges.iter().all(|edge| lock(&edge.history).is_complete()) {
@@ -231,7 +255,7 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
     }
     for edge in &edges {
         let (log, retained) = edge.contents().await.ok_or("the final read failed")?;
-        lock(&edge.history).check(&lock(&server).streams["KV_mast_state"].stream, &log, &retained)?;
+        lock(&edge.history).check(&model.read().streams()["KV_mast_state"], &log, &retained)?;
         if let Some(reason) = edge.store.health().reason.filter(|reason| reason.starts_with("feed")) {
             return Err(format!("a working feed is reported as failed: {reason}"));
         }
@@ -246,7 +270,7 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
     Err(format!("an idle edge stays unwritable: {:?}", edges.map(|edge| edge.store.health().reason)))
 }
 
-/// Runs one seed. `colliding_batch_ids` injects a bug.
+/// Runs one seed. `colliding_batch_ids` injects a bug: the commit queues of an edge use the same batch IDs.
 ///
 /// # Errors
 /// The guarantee that was violated.

@@ -1,16 +1,16 @@
-//! A directory that goes away with its owner.
+//! A temporary directory that is deleted when it is dropped.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A fresh directory below the system's place for temporary files.
+/// A new directory in the system's temporary directory.
 #[derive(Debug)]
 pub struct TempDir(PathBuf);
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
 impl TempDir {
-    /// Creates it.
+    /// Creates the directory.
     ///
     /// # Panics
     /// If it cannot be created.
@@ -22,7 +22,7 @@ impl TempDir {
         TempDir(path)
     }
 
-    /// Where it is.
+    /// The directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
@@ -37,7 +37,7 @@ impl Default for TempDir {
 
 impl Drop for TempDir {
     fn drop(&mut self) {
-        // Left behind at worst; a test's result does not hang on it.
-        let _gone: std::io::Result<()> = std::fs::remove_dir_all(&self.0);
+        // A failure only leaves the directory behind, which must not fail the test.
+        let _ignored: std::io::Result<()> = std::fs::remove_dir_all(&self.0);
     }
 }

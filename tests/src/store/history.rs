@@ -1,5 +1,5 @@
-//! Random histories for crash tests: what was committed in which order, and whether a store that came back holds a
-//! prefix of it that contains everything acknowledged.
+//! Random commit histories for crash tests. After a crash, the store must hold a prefix of the history that includes every
+//! acknowledged commit.
 
 use super::{Inline, TestClock, options};
 use crate::contract::{
@@ -14,7 +14,7 @@ use mast_core::store::position::{Partition, Position, Seq};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Keys, retained messages and the log, as after some commit.
+/// A store's keys, retained messages and log after some commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image {
     /// Value and revision by key.
@@ -61,15 +61,15 @@ impl Image {
     }
 }
 
-/// A history under way.
+/// A store, and the expected contents after each of its commits.
 pub struct History {
-    /// The store.
+    /// The store under test.
     pub under: Inline,
-    /// The image after each commit that was done, in order; the first is empty.
+    /// The image after each successful commit, in order. The first is that of the empty store.
     pub images: Vec<Image>,
     /// Everything up to here may be trimmed.
     pub floor: u64,
-    /// Trims and cleans on the way.
+    /// Whether the history raises the low-water mark, so that the store trims and cleans segments.
     pub trims: bool,
     rng: Rng,
     next_op: u32,
@@ -87,7 +87,7 @@ pub fn crash_options(clock: &TestClock) -> StoreOptions {
 }
 
 impl History {
-    /// On an empty disk that records.
+    /// Starts on an empty disk that records its operations.
     #[must_use]
     pub fn start(seed: u64, trims: bool) -> History {
         let clock = TestClock::at(1000);
@@ -116,21 +116,21 @@ impl History {
         writes
     }
 
-    /// One batch of commits, and perhaps some housekeeping. Acknowledged commits are noted on the disk
-    /// by their number, once their class is synced.
+    /// Submits one batch of random commits, and sometimes runs maintenance. The number of each acknowledged commit of class
+    /// `Synced` is noted in the disk's recording.
     pub fn step(&mut self) {
-        let mut asked = BTreeMap::new();
+        let mut submitted = BTreeMap::new();
         for _ in 0..=self.rng.below(4) {
             self.next_op += 1;
             let op = OpId { idx: self.next_op, generation: 0 };
             let writes = self.writes(op.idx);
             let class = if self.rng.below(3) == 0 { Durability::Stored } else { Durability::Synced };
             self.under.commit(ShardIx(0), op, writes.clone(), class);
-            asked.insert(op, (writes, class));
+            submitted.insert(op, (writes, class));
         }
-        for told in self.under.told(ShardIx(0)) {
-            let Told::Commit(op, CommitResult::Done { last }) = told else { continue };
-            let (writes, class) = asked.remove(&op).expect("it was asked for");
+        for event in self.under.told(ShardIx(0)) {
+            let Told::Commit(op, CommitResult::Done { last }) = event else { continue };
+            let (writes, class) = submitted.remove(&op).expect("the commit was submitted");
             let mut image = self.images.last().cloned().unwrap_or_default();
             image.apply(&writes, last.0);
             self.images.push(image);
@@ -153,57 +153,57 @@ impl History {
         }
     }
 
-    /// Goes on with what a crash left on `disk`.
+    /// Reopens the store on `disk`, the state after a crash.
     pub fn go_on(&mut self, disk: FaultFiles) {
         let (options, clock) = (self.under.options.clone(), self.under.clock.clone());
-        // The old store ends on its own disk, which is gone.
+        // Dropping the old store writes only to the old disk, which is discarded.
         self.under = Inline::on(disk, options, clock, true);
     }
 
-    /// Opens the store on `disk` and judges what it holds, given that the commits up to number `acked` had been
+    /// Opens the store on `disk` and checks its contents, given that the commits up to number `acked` were
     /// acknowledged.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The store cannot be read, or its contents are not a valid prefix of the history.
     pub fn judge(&self, disk: &FaultFiles, acked: u64) -> Result<(), String> {
         let image = read_image(disk, &self.under.options, &self.under.clock).map_err(|e| e.to_string())?;
         self.judge_image(&image, acked)
     }
 
-    /// The same for what an opened store held.
+    /// Like [`History::judge`], for contents that have already been read.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The contents are not a valid prefix of the history.
     pub fn judge_image(&self, image: &Image, acked: u64) -> Result<(), String> {
-        // A commit without parts of its own has the head of the one before.
+        // A commit without writes has the same head as the previous one.
         let Some(n) = self.images.iter().rposition(|i| i.head == image.head) else {
-            return Err(format!("head {} is no end of a commit", image.head));
+            return Err(format!("head {} is not the end of a commit", image.head));
         };
-        let wanted = &self.images[n];
+        let expected = &self.images[n];
         if (n as u64) < acked && self.images[acked as usize].head > image.head {
-            return Err(format!("commit {acked} was acknowledged, but only {n} are there"));
+            return Err(format!("commit {acked} was acknowledged, but only {n} are stored"));
         }
-        if (&image.keys, &image.retained) != (&wanted.keys, &wanted.retained) {
-            return Err(format!("keys or retained messages differ: {image:?} instead of {wanted:?}"));
+        if (&image.keys, &image.retained) != (&expected.keys, &expected.retained) {
+            return Err(format!("keys or retained messages differ: {image:?} instead of {expected:?}"));
         }
-        for (seq, message) in &wanted.log {
-            let there = image.log.get(seq);
-            let must = *seq > self.floor;
-            if there != Some(message) && (must || there.is_some()) {
-                return Err(format!("message {seq} is {there:?}"));
+        for (seq, message) in &expected.log {
+            let stored = image.log.get(seq);
+            let required = *seq > self.floor;
+            if stored != Some(message) && (required || stored.is_some()) {
+                return Err(format!("message {seq} is {stored:?}"));
             }
         }
-        match image.log.keys().find(|seq| !wanted.log.contains_key(seq)) {
+        match image.log.keys().find(|seq| !expected.log.contains_key(seq)) {
             Some(seq) => Err(format!("message {seq} was never committed")),
             None => Ok(()),
         }
     }
 }
 
-/// What a store on `disk` holds.
+/// Opens the store on `disk` and reads its contents.
 ///
 /// # Errors
-/// It cannot be opened, or not be read.
+/// The store cannot be opened or read.
 pub fn read_image(disk: &FaultFiles, options: &StoreOptions, clock: &TestClock) -> Result<Image, StoreError> {
     let mut options = options.clone();
     options.clock = clock.clock();
@@ -227,8 +227,8 @@ pub fn read_image(disk: &FaultFiles, options: &StoreOptions, clock: &TestClock) 
     let op = OpId { idx: 0, generation: 0 };
     store.client().read(ShardIx(0), op, Read::Log(read)).expect("the store runs");
     store.pump();
-    for told in ears.take(ShardIx(0)) {
-        match told {
+    for event in ears.take(ShardIx(0)) {
+        match event {
             Told::Read(_, ReadResult::Page(page)) => {
                 assert_eq!(seqs(&page).len(), page.entries.len());
                 for entry in page.entries {
@@ -237,7 +237,7 @@ pub fn read_image(disk: &FaultFiles, options: &StoreOptions, clock: &TestClock) 
                 }
             }
             Told::Read(_, result) => {
-                let reason = format!("a read ended with {result:?}");
+                let reason = format!("expected a page, got {result:?}");
                 return Err(StoreError::State { place: "log".to_owned(), reason });
             }
             Told::Commit(..) | Told::Committed(_) => {}

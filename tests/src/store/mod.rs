@@ -1,14 +1,15 @@
-//! The embedded store as a store under test: with its threads on real files, and without threads on the
-//! fault model. And the one on JetStream, in [`shared`].
+//! Adapts the embedded store to the contract: [`Threaded`] runs it with its threads on real files, and [`Inline`] without
+//! threads on a simulated disk. [`shared`] and [`relative`] adapt the cluster store.
 
+mod collector;
 pub mod dir;
-pub mod ears;
 pub mod history;
+pub mod relative;
 pub mod shared;
 
 use crate::contract::{StoreUnderTest, TENANTS, Told};
+pub use collector::Ears;
 use dir::TempDir;
-pub use ears::Ears;
 use mast::store::files::Files;
 use mast::store::files::fault::FaultFiles;
 use mast::store::files::os::OsFiles;
@@ -22,12 +23,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A clock that tests set.
+/// A clock that moves only when a test sets it.
 #[derive(Clone, Default)]
 pub struct TestClock(Arc<AtomicU64>);
 
 impl TestClock {
-    /// Standing at `ms`.
+    /// A clock that shows `ms` milliseconds since the Unix epoch.
     #[must_use]
     pub fn at(ms: u64) -> TestClock {
         let clock = TestClock::default();
@@ -35,12 +36,12 @@ impl TestClock {
         clock
     }
 
-    /// Sets it.
+    /// Sets the time, in milliseconds since the Unix epoch.
     pub fn set(&self, ms: u64) {
         self.0.store(ms, Ordering::SeqCst);
     }
 
-    /// As the store wants it.
+    /// The clock in the form that the store options take.
     #[must_use]
     pub fn clock(&self) -> mast::store::Clock {
         let clock = self.0.clone();
@@ -48,7 +49,7 @@ impl TestClock {
     }
 }
 
-/// Options for tests: small segments, nothing waits for time.
+/// Options for tests: small segments, and no delay before checkpoints or trimming.
 #[must_use]
 pub fn options(clock: &TestClock) -> StoreOptions {
     let mut options = StoreOptions::new(clock.clock(), 0x5A17);
@@ -67,17 +68,18 @@ pub fn options(clock: &TestClock) -> StoreOptions {
 /// The tenants of the contract.
 #[must_use]
 pub fn registry() -> Registry {
-    Registry::new(&TENANTS).expect("the names are good")
+    Registry::new(&TENANTS).expect("the tenant names are valid")
 }
 
 /// The store with its threads, on real files.
 pub struct Threaded {
     /// The running store.
     pub store: Option<Store>,
-    /// A handle to it.
+    /// The handle of the running store.
     pub client: StoreClient,
     ears: Ears,
-    asked: u64,
+    /// The number of operations submitted so far.
+    submitted: u64,
     dir: TempDir,
     clock: TestClock,
 }
@@ -86,13 +88,13 @@ pub struct Threaded {
 const BARRIER: u32 = u32::MAX;
 
 impl Threaded {
-    /// In a fresh directory.
+    /// Opens an empty store in a new directory.
     #[must_use]
     pub fn start() -> Threaded {
         let (dir, clock, ears) = (TempDir::new(), TestClock::at(1000), Ears::default());
         let (store, _) = Threaded::open(&dir, &clock, &ears);
         let client = store.client();
-        Threaded { store: Some(store), client, ears, asked: 0, dir, clock }
+        Threaded { store: Some(store), client, ears, submitted: 0, dir, clock }
     }
 
     fn open(dir: &TempDir, clock: &TestClock, ears: &Ears) -> (Store, Vec<Restored>) {
@@ -103,13 +105,13 @@ impl Threaded {
 
 impl StoreUnderTest for Threaded {
     fn commit(&mut self, shard: ShardIx, op: OpId, writes: Vec<Write>, class: Durability) {
-        self.asked += 1;
+        self.submitted += 1;
         self.client.commit(shard, op, writes, class).expect("the queue has room");
     }
 
     fn read(&mut self, shard: ShardIx, op: OpId, read: Read) {
-        self.asked += 1;
-        self.client.read(shard, op, read).expect("the store runs");
+        self.submitted += 1;
+        self.client.read(shard, op, read).expect("the store is open");
     }
 
     fn set_floor(&mut self, shard: ShardIx, tenant: TenantId, floor: Option<Position>) {
@@ -117,7 +119,7 @@ impl StoreUnderTest for Threaded {
     }
 
     fn trim(&mut self) {
-        // Two rounds: the first may have begun before the call.
+        // Wait for two maintenance rounds, because the first may have started before this call.
         let rounds = self.client.stats().keeper_rounds + 2;
         while self.client.stats().keeper_rounds < rounds {
             self.client.wake_keeper();
@@ -126,13 +128,13 @@ impl StoreUnderTest for Threaded {
     }
 
     fn told(&mut self, shard: ShardIx) -> Vec<Told> {
-        self.ears.wait(self.asked);
-        // The last batch may still be on its way to the other shards: what comes after it is not.
+        self.ears.wait(self.submitted);
+        // The last batch may not have reached the other shards yet. It has once a later, empty commit completes.
         let op = OpId { idx: BARRIER, generation: BARRIER };
         self.commit(shard, op, Vec::new(), Durability::Synced);
-        self.ears.wait(self.asked);
-        let told = self.ears.take(shard).into_iter();
-        told.filter(|t| !matches!(t, Told::Commit(o, _) if o.idx == BARRIER)).collect()
+        self.ears.wait(self.submitted);
+        let events = self.ears.take(shard).into_iter();
+        events.filter(|t| !matches!(t, Told::Commit(o, _) if o.idx == BARRIER)).collect()
     }
 
     fn reopen(&mut self) -> Vec<Restored> {
@@ -146,26 +148,26 @@ impl StoreUnderTest for Threaded {
     }
 }
 
-/// The store without threads, on the fault model.
+/// The store without threads, on a simulated disk that can inject faults.
 pub struct Inline {
     /// The running store.
     pub store: Option<InlineStore>,
-    /// A handle to it.
+    /// The handle of the running store.
     pub client: StoreClient,
-    /// Its disk.
+    /// The simulated disk.
     pub files: FaultFiles,
-    /// What its shards hear.
+    /// Collects the events that the store sends to the shards.
     pub ears: Ears,
-    /// Its clock.
+    /// The store's clock.
     pub clock: TestClock,
-    /// Its options.
+    /// The store's options.
     pub options: StoreOptions,
-    /// How it is closed before it is opened again.
+    /// Whether reopening shuts the store down cleanly. If not, it simulates a kill.
     pub clean: bool,
 }
 
 impl Inline {
-    /// On an empty disk.
+    /// Opens a store on an empty disk.
     #[must_use]
     pub fn start(clean: bool) -> Inline {
         let files = FaultFiles::new(256 << 20);
@@ -174,7 +176,7 @@ impl Inline {
         Inline::on(files, options(&clock), clock, clean)
     }
 
-    /// On a given disk.
+    /// Opens the store on `files`.
     #[must_use]
     pub fn on(files: FaultFiles, options: StoreOptions, clock: TestClock, clean: bool) -> Inline {
         let ears = Ears::default();
@@ -187,7 +189,7 @@ impl Inline {
 
     /// The running store.
     pub fn running(&mut self) -> &mut InlineStore {
-        self.store.as_mut().expect("the store runs")
+        self.store.as_mut().expect("the store is open")
     }
 }
 
@@ -197,7 +199,7 @@ impl StoreUnderTest for Inline {
     }
 
     fn read(&mut self, shard: ShardIx, op: OpId, read: Read) {
-        self.client.read(shard, op, read).expect("the store runs");
+        self.client.read(shard, op, read).expect("the store is open");
     }
 
     fn set_floor(&mut self, shard: ShardIx, tenant: TenantId, floor: Option<Position>) {
@@ -206,7 +208,7 @@ impl StoreUnderTest for Inline {
 
     fn trim(&mut self) {
         self.running().tick();
-        // What was trimmed may come back after a kill until the next checkpoint, which this one is.
+        // This tick writes a checkpoint. Without one, trimmed messages could reappear after a kill.
         self.running().tick();
     }
 
@@ -220,7 +222,7 @@ impl StoreUnderTest for Inline {
             if self.clean {
                 store.shutdown();
             } else {
-                // As after a kill: what was written stays, nothing more is.
+                // Simulate a kill: continue on a copy of the disk, which the old store can no longer write to.
                 self.files = self.files.copy();
                 self.files.set_recording(false);
             }

@@ -1,43 +1,53 @@
-//! The store on JetStream as a store under test.
+//! Adapts a node of the cluster store to the contract.
 //!
-//! Its stream holds more than the parts of commits, and others write there too, so numbers are skipped: the rules' numbers, which
-//! count parts alone, are translated. And it lets messages expire by the clock of its servers: the rules' times count from an hour
-//! after the start.
+//! The contract uses the reads of a store with a single log. For the partitioned store, [`Node`] does what shards do: it
+//! turns those reads into queries, declares its interest in topics, responds to low-water requests, and queries the sessions
+//! and retained messages that opening does not return. Its log has one partition, so that a position is a single sequence.
 
-use super::ears::Ears;
+use super::Ears;
 use crate::contract::shared::SharedStore;
-use crate::contract::{SHARDS, StoreUnderTest, TENANTS, Told};
+use crate::contract::{ACME, SHARDS, StoreUnderTest, TENANTS, Told, ZETA, log_read};
 use crate::nats::Servers;
-use mast::nats::{NatsClient, NatsOptions, NatsStore};
-use mast_core::ids::{OpId, ShardIx, TenantId};
-use mast_core::message::{Message, MessageParts};
+use mast::nats::{LogSettings, NatsClient, NatsOptions, NatsStore};
+use mast_core::ids::{OpId, SessionUid, ShardIx, TenantId};
+use mast_core::store::key::Space;
+use mast_core::store::partitioned::{ALL_TOPICS, Measured, Notice, Query, Response};
 use mast_core::store::port::{
-    Append, CommitResult, Committed, Durability, Expect, LogFilter, LogPage, LogRead, Read, ReadResult,
-    Refusal, Restored, Write,
+    CommitResult, Committed, Durability, LogEntry, LogPage, LogRead, Read, ReadResult, Refusal, Restored,
+    Write,
 };
 use mast_core::store::position::{Partition, Position, Seq};
-use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use mast_core::topic::Shapes;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// The time.
+/// The partition that holds the messages of a partitioned [`Node`]. Partition 0 orders its keys.
+pub const LOG_PARTITION: Partition = Partition(1);
+/// The generation of the operations that a [`Node`] submits by itself.
+const INTERNAL: u32 = u32::MAX;
+/// Reads on behalf of a session for which nothing was spilled.
+const OTHER_SESSION: SessionUid = SessionUid(u64::MAX);
+/// A trim interval that no test reaches.
+const NEVER: Duration = Duration::from_secs(3600);
+
+/// The wall-clock time.
 #[must_use]
 pub fn now() -> Wall {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Wall(since.as_millis() as u64)
 }
 
-/// A root that no other test has, so that each has a stream of its own.
+/// A subject root that no other test uses, so that each test has its own streams.
 #[must_use]
 pub fn fresh_root() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     format!("t{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Options for tests.
+/// Options for a node that keeps one replica on each of `servers`.
 #[must_use]
 pub fn options(servers: &Servers, root: &str, node: &str) -> NatsOptions {
     let urls = servers.urls();
@@ -50,85 +60,355 @@ pub fn options(servers: &Servers, root: &str, node: &str) -> NatsOptions {
     options
 }
 
-/// A node of the store.
+/// Settings for a log with one partition, which is trimmed only when it is large.
+#[must_use]
+pub fn log_settings() -> LogSettings {
+    LogSettings { partitions: 1, shards: SHARDS.into(), trim_interval: NEVER, ..LogSettings::default() }
+}
+
+/// The names of the streams that a partitioned [`Node`] writes commits to: its log partition and the state bucket.
+#[must_use]
+pub fn commit_streams(root: &str) -> [String; 2] {
+    [format!("{}_LOG_{}", root.to_ascii_uppercase(), LOG_PARTITION.0), format!("KV_{root}_state")]
+}
+
+/// The storage format of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Buckets and log partitions, which the binary uses.
+    Partitioned,
+    /// Format 1, a single stream, which only the released library API opens.
+    One,
+}
+
+/// One node's cluster store.
 pub struct Node {
-    running: Option<(NatsStore, NatsClient)>,
-    /// What its shards hear.
-    pub ears: Ears,
-    asked: u64,
+    format: Format,
     options: NatsOptions,
-    servers: Arc<Servers>,
+    running: Option<(NatsStore, NatsClient)>,
+    /// Collects the events that the store sends to the shards.
+    pub collector: Ears,
+    /// The number of operations that were submitted, and of those whose results were collected.
+    submitted: u64,
+    completed: u64,
+    /// The collected events of each shard that the test has not taken yet.
+    pending: Vec<Vec<Told>>,
+    /// The result of the latest internal read.
+    internal_result: Option<ReadResult>,
+    /// How far the log partition has been announced.
+    head: Seq,
+    /// The low-water marks. A shard without an entry needs all messages of the tenant.
+    floors: BTreeMap<(ShardIx, TenantId), Option<Position>>,
+    low_water_requests: BTreeSet<u64>,
+    /// Keeps the servers running. Declared last, so that the store closes first.
+    _servers: Arc<Servers>,
 }
 
 impl Node {
-    /// Opens the store; returns what it held as well.
+    /// Opens the partitioned store.
     #[must_use]
-    pub fn open(servers: &Arc<Servers>, options: NatsOptions) -> (Node, Vec<Restored>) {
-        let ears = Ears::default();
-        let mut node = Node { running: None, ears, asked: 0, options, servers: servers.clone() };
-        let restored = node.reopen();
-        (node, restored)
+    pub fn open(servers: &Arc<Servers>, options: NatsOptions) -> Node {
+        Node::open_as(Format::Partitioned, servers, options)
     }
 
-    /// A handle to it.
+    /// Opens a store of either format.
+    #[must_use]
+    pub fn open_as(format: Format, servers: &Arc<Servers>, options: NatsOptions) -> Node {
+        let mut node = Node {
+            format,
+            options,
+            running: None,
+            collector: Ears::default(),
+            submitted: 0,
+            completed: 0,
+            pending: vec![Vec::new(); SHARDS.into()],
+            internal_result: None,
+            head: Seq(0),
+            floors: BTreeMap::new(),
+            low_water_requests: BTreeSet::new(),
+            _servers: servers.clone(),
+        };
+        node.restart(NEVER);
+        node
+    }
+
+    /// The handle of the running store.
     #[must_use]
     pub fn client(&self) -> &NatsClient {
-        &self.running.as_ref().expect("it runs").1
+        &self.running.as_ref().expect("the store is open").1
     }
 
-    /// Its servers.
-    #[must_use]
-    pub fn servers(&self) -> &Servers {
-        &self.servers
+    /// Waits until one more operation has completed, and returns the events of all shards.
+    pub fn next_events(&mut self) -> Vec<Told> {
+        self.collect(self.completed + 1);
+        self.pending.iter_mut().flat_map(std::mem::take).collect()
     }
+
+    /// Sends a query to the partitioned store and waits for the response.
+    ///
+    /// # Errors
+    /// The store could not read.
+    pub fn query(&mut self, query: Query) -> Result<Response, Refusal> {
+        match self.read_and_wait(query.into())? {
+            ReadResult::Partitioned(response) => Ok(*response),
+            other => panic!("a query returned {other:?}"),
+        }
+    }
+
+    /// Closes the store if it is open, opens it, and returns the records that opening restores.
+    fn restart(&mut self, trim_interval: Duration) -> Vec<Restored> {
+        if let Some((store, _)) = self.running.take() {
+            self.collect(self.submitted);
+            // Replies to the low-water requests that were just collected.
+            self.collector.wait(self.submitted);
+            store.shutdown();
+        }
+        let (options, sinks) = (self.options.clone(), self.collector.sinks());
+        let opened = match self.format {
+            Format::Partitioned => {
+                let settings = LogSettings { trim_interval, ..log_settings() };
+                NatsStore::open_partitioned(options, settings, &mut |_| Ok(super::registry()), sinks)
+            }
+            Format::One => NatsStore::open(options, &mut |_| Ok(super::registry()), sinks),
+        };
+        let (store, restored) = opened.unwrap_or_else(|e| panic!("the store does not open: {e}"));
+        let client = store.client();
+        if let (Format::Partitioned, Some(Restored::End { head })) = (self.format, restored.last()) {
+            self.head = head.get(LOG_PARTITION);
+            for tenant in [ACME, ZETA] {
+                client.set_interest(ShardIx(0), tenant, Shapes::from_iter(["#"]));
+            }
+        }
+        self.running = Some((store, client));
+        restored
+    }
+
+    /// Waits until `count` operations have completed in total, and moves the events that concern the test to `pending`.
+    fn collect(&mut self, count: u64) {
+        self.collector.wait(count);
+        for shard in (0..SHARDS).map(ShardIx) {
+            for event in self.collector.take(shard) {
+                self.completed += u64::from(!matches!(event, Told::Committed(_)));
+                match event {
+                    Told::Read(OpId { generation: INTERNAL, idx: 0 }, result) => {
+                        self.internal_result = Some(result);
+                    }
+                    Told::Read(OpId { generation: INTERNAL, .. }, _) => {}
+                    Told::Committed(committed) => self.handle_announcement(shard, &committed),
+                    event => self.pending[usize::from(shard.0)].push(event),
+                }
+            }
+        }
+    }
+
+    /// Handles the notices in an announcement, and passes on the rest.
+    fn handle_announcement(&mut self, shard: ShardIx, committed: &Committed) {
+        let mut committed = committed.clone();
+        if committed.partition == LOG_PARTITION {
+            self.head = self.head.max(committed.upto);
+        }
+        for record in committed.records.extract_if(.., |record| Notice::parse(record).is_some()) {
+            if let Some(Notice::ReportLowWater(request)) = Notice::parse(&record) {
+                self.report_low_water(shard, request);
+            }
+        }
+        self.pending[usize::from(shard.0)].push(Told::Committed(Arc::new(committed)));
+    }
+
+    fn report_low_water(&mut self, shard: ShardIx, request: u64) {
+        let Some((_, client)) = &self.running else { return };
+        let floor_of = |tenant| self.floors.get(&(shard, tenant)).cloned().unwrap_or(Some(Position::start()));
+        let floors = [ACME, ZETA].map(|tenant| Some(((tenant, ALL_TOPICS.into()), floor_of(tenant)?)));
+        let query = Query::LowWater { request, floors: floors.into_iter().flatten().collect() };
+        client.read(shard, OpId { idx: 1, generation: INTERNAL }, query.into()).expect("the store is open");
+        self.submitted += 1;
+        self.low_water_requests.insert(request);
+    }
+
+    fn submit_read(&mut self, shard: ShardIx, op: OpId, read: Read) {
+        self.submitted += 1;
+        self.client().read(shard, op, read).expect("the store is open");
+    }
+
+    fn read_and_wait(&mut self, read: Read) -> Result<ReadResult, Refusal> {
+        self.submit_read(ShardIx(0), OpId { idx: 0, generation: INTERNAL }, read);
+        self.collect(self.submitted);
+        match self.internal_result.take().expect("every read has a result") {
+            ReadResult::Failed(refusal) => Err(refusal),
+            result => Ok(result),
+        }
+    }
+
+    /// [`Read::Log`] as queries. A slow query ends its page early, so this continues up to a limit or the head.
+    fn read_page(&mut self, read: LogRead) -> Result<ReadResult, Refusal> {
+        let mut page = LogPage { upto: read.after, ..LogPage::default() };
+        let (mut read, head) = (for_session(read), self.head);
+        loop {
+            let query =
+                Query::Log { read: read.clone(), from: Position::from_iter([page.upto]), stored: false };
+            let Response::Log { entries, upto, .. } = self.query(query)? else { panic!("expected a page") };
+            let (count, bytes) =
+                (entries.len() as u32, entries.iter().map(|e| e.message.size() as u32).sum::<u32>());
+            page.entries.extend(entries);
+            page.upto = upto.get(LOG_PARTITION);
+            if page.upto >= head || count >= read.max_entries.max(1) || bytes > read.max_bytes {
+                return Ok(ReadResult::Page(page));
+            }
+            read.max_entries -= count;
+            read.max_bytes -= bytes;
+        }
+    }
+
+    /// [`Read::At`] as one query per tenant.
+    fn read_at(&mut self, seqs: &[Seq]) -> Result<ReadResult, Refusal> {
+        let mut page = LogPage::default();
+        for tenant in [ACME, ZETA] {
+            let read = LogRead { tenant, now: Wall(0), ..log_read(&["#"], 0) };
+            let ReadResult::Page(found) =
+                self.read_and_wait(Query::At { read, seqs: seqs.to_vec() }.into())?
+            else {
+                panic!("expected a page")
+            };
+            page.entries.extend(found.entries);
+        }
+        page.entries.sort_by_key(|entry| entry.seq);
+        Ok(ReadResult::Page(page))
+    }
+
+    /// [`Read::Bound`] as two queries. The response lacks the dropped bytes, so the second measures the whole backlog.
+    fn read_bound(&mut self, read: &LogRead, max_count: u64, max_bytes: u64) -> Result<ReadResult, Refusal> {
+        let mut measure = |max_count, max_bytes| {
+            let (from, read) = (Position::from_iter([read.after]), for_session(read.clone()));
+            match self.query(Query::Bound { read, from, max_count, max_bytes })? {
+                Response::Bound(measured) => Ok(measured),
+                other => panic!("expected a measurement, got {other:?}"),
+            }
+        };
+        let Measured { floor, dropped, kept, kept_bytes, upto } = measure(max_count, max_bytes)?;
+        let dropped_bytes = measure(u64::MAX, u64::MAX)?.kept_bytes - kept_bytes;
+        let (floor, upto) = (floor.get(LOG_PARTITION), upto.get(LOG_PARTITION));
+        Ok(ReadResult::Bound { floor, dropped, dropped_bytes, kept, kept_bytes, upto })
+    }
+
+    /// The session records of a tenant, in key order.
+    fn stored_sessions(&mut self, tenant: TenantId) -> Vec<Restored> {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let keys = runtime.block_on(self.client().keys_of(TENANTS[tenant.0 as usize]));
+        let mut sessions = Vec::new();
+        for key in BTreeSet::from_iter(keys.expect("the keys can be listed")) {
+            let Some((Space::Session, _, client)) = key.split() else { continue };
+            let read =
+                Read::Client { tenant, client: String::from_utf8_lossy(client).into(), at_least: Seq(0) };
+            let Ok(ReadResult::Client { records }) = self.read_and_wait(read) else {
+                panic!("cannot read the records of {key:?}")
+            };
+            let session = records.into_iter().filter(|(found, ..)| *found == key);
+            sessions.extend(session.map(|(key, value, revision)| Restored::Key { key, value, revision }));
+        }
+        sessions
+    }
+
+    /// The retained messages of a tenant, in topic order.
+    fn retained_messages(&mut self, tenant: TenantId) -> Vec<Restored> {
+        let (mut updates, mut after) = (Vec::<LogEntry>::new(), None);
+        loop {
+            let response = self.query(Query::Retained { tenant, filter: ALL_TOPICS.into(), after });
+            let Ok(Response::Retained { entries, next }) = response else {
+                panic!("expected retained messages, got {response:?}")
+            };
+            updates.extend(entries);
+            after = next;
+            if after.is_none() {
+                break;
+            }
+        }
+        // The highest sequence of a topic applies, and an empty payload is a deletion.
+        updates.sort_by_key(|entry| entry.seq);
+        let latest = BTreeMap::from_iter(updates.into_iter().map(|e| (e.message.topic().to_owned(), e)));
+        let kept = latest.into_values().filter(|entry| !entry.message.payload().is_empty());
+        kept.map(|e| Restored::Retained { partition: LOG_PARTITION, seq: e.seq, message: e.message })
+            .collect()
+    }
+}
+
+/// Names a session in a read. Without one, the partitioned store returns the spilled messages of all sessions.
+fn for_session(read: LogRead) -> LogRead {
+    LogRead { spill_of: read.spill_of.or(Some(OTHER_SESSION)), ..read }
 }
 
 impl StoreUnderTest for Node {
     fn commit(&mut self, shard: ShardIx, op: OpId, writes: Vec<Write>, class: Durability) {
-        self.asked += 1;
-        self.client().commit(shard, op, writes, class).expect("the queue has room");
+        match self.client().commit(shard, op, writes, class) {
+            Ok(()) => self.submitted += 1,
+            // No event follows an immediate refusal.
+            Err(refusal) => {
+                self.pending[usize::from(shard.0)].push(Told::Commit(op, CommitResult::Refused(refusal)))
+            }
+        }
     }
 
     fn read(&mut self, shard: ShardIx, op: OpId, read: Read) {
-        self.asked += 1;
-        self.client().read(shard, op, read).expect("the store runs");
+        let result = match (self.format, read) {
+            (Format::Partitioned, Read::Log(read)) => self.read_page(read),
+            (Format::Partitioned, Read::At { seqs, .. }) => self.read_at(&seqs),
+            (Format::Partitioned, Read::Bound { read, max_count, max_bytes }) => {
+                self.read_bound(&read, max_count, max_bytes)
+            }
+            (_, read) => return self.submit_read(shard, op, read),
+        };
+        self.pending[usize::from(shard.0)].push(Told::Read(op, result.unwrap_or_else(ReadResult::Failed)));
     }
 
-    fn set_floor(&mut self, _: ShardIx, _: TenantId, _: Option<Position>) {
-        // Messages leave by age alone.
+    fn set_floor(&mut self, shard: ShardIx, tenant: TenantId, floor: Option<Position>) {
+        self.floors.insert((shard, tenant), floor);
     }
 
-    fn trim(&mut self) {}
+    /// The janitor cannot be started on request, so the store runs with a short trim interval for a while.
+    fn trim(&mut self) {
+        assert_eq!(self.format, Format::Partitioned, "format 1 deletes messages only by age");
+        self.restart(Duration::ZERO);
+        self.low_water_requests.clear();
+        // One request may belong to an earlier trim. A trim makes two, and the next request shows that it has finished.
+        let started = Instant::now();
+        while self.low_water_requests.len() < 4 {
+            assert!(started.elapsed() < crate::broker::DEADLINE, "the log was not trimmed");
+            std::thread::sleep(Duration::from_millis(5));
+            self.collect(self.submitted);
+        }
+        self.restart(NEVER);
+    }
 
     fn told(&mut self, shard: ShardIx) -> Vec<Told> {
-        self.ears.wait(self.asked);
-        self.ears.take(shard)
+        self.collect(self.submitted);
+        std::mem::take(&mut self.pending[usize::from(shard.0)])
     }
 
     fn reopen(&mut self) -> Vec<Restored> {
-        if let Some((store, _)) = self.running.take() {
-            store.shutdown();
+        let mut restored = self.restart(NEVER);
+        if self.format == Format::Partitioned {
+            let end = restored.pop();
+            // These are the store's own totals of retained messages.
+            restored.retain(|record| !matches!(record, Restored::Key { key, .. } if matches!(key.split(), Some((Space::Watermark, ..)))));
+            restored.extend([ACME, ZETA].into_iter().flat_map(|tenant| self.stored_sessions(tenant)));
+            restored.extend([ACME, ZETA].into_iter().flat_map(|tenant| self.retained_messages(tenant)));
+            restored.extend(end);
         }
-        let registry = Registry::new(&TENANTS).expect("the names are good");
-        let opened = NatsStore::open(self.options.clone(), &mut |_| Ok(registry.clone()), self.ears.sinks());
-        let (store, restored) = opened.unwrap_or_else(|e| panic!("the store does not open: {e}"));
-        let client = store.client();
-        self.running = Some((store, client));
         restored
     }
 }
 
-/// Nodes on one stream.
+/// A cluster store that several nodes can open.
 pub struct Nodes {
+    format: Format,
     servers: Arc<Servers>,
     root: String,
 }
 
 impl Nodes {
-    /// On a stream of their own.
+    /// An empty store on the given number of shared servers.
     #[must_use]
-    pub fn on(servers: usize) -> Nodes {
-        Nodes { servers: Servers::common(servers), root: fresh_root() }
+    pub fn on(format: Format, servers: usize) -> Nodes {
+        Nodes { format, servers: Servers::common(servers), root: fresh_root() }
     }
 }
 
@@ -136,232 +416,6 @@ impl SharedStore for Nodes {
     type Node = Node;
 
     fn join(&mut self, name: &str) -> Node {
-        Node::open(&self.servers, options(&self.servers, &self.root, name)).0
-    }
-}
-
-/// The store on JetStream, with the numbers and times of the rules.
-pub struct Relative {
-    node: Node,
-    /// The stream's number of each part, by the rules' number less one.
-    numbers: Vec<u64>,
-    /// Parts of the commits whose end was not heard yet.
-    parts: HashMap<OpId, u64>,
-    told: Vec<VecDeque<Told>>,
-    epoch: u64,
-}
-
-impl Relative {
-    /// On a stream of its own, with one lane: then commits of all shards apply in the order in which they came.
-    #[must_use]
-    pub fn start(servers: usize) -> Relative {
-        let servers = Servers::common(servers);
-        let mut options = options(&servers, &fresh_root(), "a");
-        options.lanes = 1;
-        options.ring_bytes = 4 << 10;
-        Relative {
-            node: Node::open(&servers, options).0,
-            numbers: Vec::new(),
-            parts: HashMap::new(),
-            told: (0..SHARDS).map(|_| VecDeque::new()).collect(),
-            epoch: now().0 + 3_600_000,
-        }
-    }
-
-    fn stream_number(&self, seq: Seq) -> Seq {
-        match seq.0 {
-            0 => Seq(0),
-            n => Seq(self.numbers.get(n as usize - 1).copied().unwrap_or(u64::MAX / 2 + n)),
-        }
-    }
-
-    /// The number of the last part that is not above `seq`.
-    fn rule_number(&self, seq: Seq) -> Seq {
-        if seq.0 > u64::MAX / 2 {
-            return Seq(seq.0 - u64::MAX / 2);
-        }
-        Seq(self.numbers.partition_point(|n| *n <= seq.0) as u64)
-    }
-
-    fn shifted(message: &Arc<Message>, by: impl Fn(u64) -> u64) -> Arc<Message> {
-        Message::new(&MessageParts {
-            tenant: message.tenant,
-            qos: message.qos,
-            retain: message.retain,
-            expires: message.expires.map(|at| Wall(by(at.0))),
-            publisher: message.publisher,
-            topic: message.topic(),
-            props: message.props(),
-            payload: message.payload(),
-        })
-    }
-
-    fn later(&self, message: &Arc<Message>) -> Arc<Message> {
-        Relative::shifted(message, |at| at + self.epoch)
-    }
-
-    fn earlier(&self, message: &Arc<Message>) -> Arc<Message> {
-        Relative::shifted(message, |at| at - self.epoch)
-    }
-
-    fn expect(&self, expect: Expect) -> Expect {
-        match expect {
-            Expect::Revision(seq) => Expect::Revision(self.stream_number(seq)),
-            Expect::Any | Expect::Absent => expect,
-        }
-    }
-
-    fn write(&self, write: Write) -> Write {
-        match write {
-            Write::Append(append) => Write::Append(Append { message: self.later(&append.message), ..append }),
-            Write::Put { key, value, expect } => Write::Put { key, value, expect: self.expect(expect) },
-            Write::Delete { key, expect } => Write::Delete { key, expect: self.expect(expect) },
-            Write::Check { key, expect } => Write::Check { key, expect: self.expect(expect) },
-        }
-    }
-
-    fn log_read(&self, read: LogRead) -> LogRead {
-        let filter = |f: &LogFilter| {
-            let start = self.stream_number(f.start.get(Partition(0)));
-            LogFilter { filter: f.filter.clone(), start: Position::at(Partition(0), start) }
-        };
-        LogRead {
-            filters: read.filters.iter().map(filter).collect(),
-            after: self.stream_number(read.after),
-            now: Wall(read.now.0 + self.epoch),
-            ..read
-        }
-    }
-
-    fn page(&self, page: LogPage) -> LogPage {
-        let entry = |mut entry: mast_core::store::port::LogEntry| {
-            entry.seq = self.rule_number(entry.seq);
-            entry.message = self.earlier(&entry.message);
-            entry
-        };
-        LogPage {
-            entries: page.entries.into_iter().map(entry).collect(),
-            upto: self.rule_number(page.upto),
-            first: self.rule_number(page.first),
-            ..page
-        }
-    }
-
-    fn result(&self, result: ReadResult) -> ReadResult {
-        match result {
-            ReadResult::Page(page) => ReadResult::Page(self.page(page)),
-            ReadResult::Bound { floor, dropped, dropped_bytes, kept, kept_bytes, upto } => {
-                let (floor, upto) = (self.rule_number(floor), self.rule_number(upto));
-                ReadResult::Bound { floor, dropped, dropped_bytes, kept, kept_bytes, upto }
-            }
-            ReadResult::Client { records } => {
-                let record = |(key, value, seq)| (key, value, self.rule_number(seq));
-                ReadResult::Client { records: records.into_iter().map(record).collect() }
-            }
-            ReadResult::Barrier { at } => ReadResult::Barrier { at: self.rule_number(at) },
-            other @ (ReadResult::Failed(_) | ReadResult::Partitioned(_)) => other,
-        }
-    }
-
-    fn heard(&self, told: Told) -> Told {
-        match told {
-            Told::Commit(op, CommitResult::Done { last }) => {
-                Told::Commit(op, CommitResult::Done { last: self.rule_number(last) })
-            }
-            Told::Commit(op, CommitResult::Refused(Refusal::Conflict { part, current })) => {
-                let current = current.map(|seq| self.rule_number(seq));
-                Told::Commit(op, CommitResult::Refused(Refusal::Conflict { part, current }))
-            }
-            Told::Commit(op, result) => Told::Commit(op, result),
-            Told::Read(op, result) => Told::Read(op, self.result(result)),
-            Told::Committed(committed) => {
-                let mut committed = Committed::clone(&committed);
-                for entry in &mut committed.entries {
-                    entry.seq = self.rule_number(entry.seq);
-                    entry.append.message = self.earlier(&entry.append.message);
-                }
-                for record in &mut committed.records {
-                    record.seq = self.rule_number(record.seq);
-                }
-                committed.upto = self.rule_number(committed.upto);
-                Told::Committed(Arc::new(committed))
-            }
-        }
-    }
-
-    /// Waits for all answers, and learns the numbers of what was done.
-    fn settle(&mut self) {
-        let mut done: BTreeMap<u64, u64> = BTreeMap::new();
-        for shard in 0..SHARDS {
-            for told in self.node.told(ShardIx(shard)) {
-                if let Told::Commit(op, result) = &told {
-                    let parts = self.parts.remove(op).unwrap_or(0);
-                    if let (CommitResult::Done { last }, true) = (result, parts > 0) {
-                        done.insert(last.0, parts);
-                    }
-                }
-                self.told[shard as usize].push_back(told);
-            }
-        }
-        for (last, parts) in done {
-            self.numbers.extend(last + 1 - parts..=last);
-        }
-    }
-}
-
-impl StoreUnderTest for Relative {
-    fn commit(&mut self, shard: ShardIx, op: OpId, writes: Vec<Write>, class: Durability) {
-        let parts = writes.iter().filter(|w| !matches!(w, Write::Check { .. })).count();
-        self.parts.insert(op, parts as u64);
-        let writes = writes.into_iter().map(|w| self.write(w)).collect();
-        self.node.commit(shard, op, writes, class);
-    }
-
-    fn read(&mut self, shard: ShardIx, op: OpId, read: Read) {
-        let read = match read {
-            Read::Log(read) => Read::Log(self.log_read(read)),
-            Read::At { partition, seqs } => {
-                Read::At { partition, seqs: seqs.into_iter().map(|seq| self.stream_number(seq)).collect() }
-            }
-            Read::Bound { read, max_count, max_bytes } => {
-                Read::Bound { read: self.log_read(read), max_count, max_bytes }
-            }
-            Read::Client { tenant, client, at_least } => {
-                Read::Client { tenant, client, at_least: self.stream_number(at_least) }
-            }
-            other @ (Read::Barrier | Read::Partitioned(_)) => other,
-        };
-        self.node.read(shard, op, read);
-    }
-
-    fn set_floor(&mut self, _: ShardIx, _: TenantId, _: Option<Position>) {
-        // Messages leave by age alone.
-    }
-
-    fn trim(&mut self) {}
-
-    fn told(&mut self, shard: ShardIx) -> Vec<Told> {
-        self.settle();
-        let told = std::mem::take(&mut self.told[shard.0 as usize]);
-        told.into_iter().map(|told| self.heard(told)).collect()
-    }
-
-    fn reopen(&mut self) -> Vec<Restored> {
-        self.settle();
-        let restored = self.node.reopen();
-        let restored = restored.into_iter().map(|restored| match restored {
-            Restored::Key { key, value, revision } => {
-                Restored::Key { key, value, revision: self.rule_number(revision) }
-            }
-            Restored::Retained { partition, seq, message } => {
-                let (seq, message) = (self.rule_number(seq), self.earlier(&message));
-                Restored::Retained { partition, seq, message }
-            }
-            Restored::End { head } => {
-                let head = self.rule_number(head.get(Partition(0)));
-                Restored::End { head: Position::at(Partition(0), head) }
-            }
-        });
-        restored.collect()
+        Node::open_as(self.format, &self.servers, options(&self.servers, &self.root, name))
     }
 }

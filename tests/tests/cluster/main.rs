@@ -7,6 +7,7 @@ mod cluster_log;
 mod cluster_members;
 mod cluster_roles;
 mod cluster_tenants;
+mod nats_bad_responses;
 mod nats_failures;
 mod nats_simulation;
 mod nats_stream;

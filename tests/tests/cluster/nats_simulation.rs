@@ -1,4 +1,4 @@
-//! The NATS store against the JetStream model. `MAST_NATS_SEEDS=500..1500` selects other seeds.
+//! Simulates the cluster store on the JetStream model. `MAST_NATS_SEEDS=500..1500` selects other seeds.
 
 use mast::nats::{LogSettings, NatsOptions, open_on_current_runtime};
 use mast_core::ids::{OpId, ShardIx};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[test]
-fn commits_the_feed_and_replays_survive_faults() {
+fn commits_announcements_and_reads_stay_correct_under_random_faults() {
     let seeds = std::env::var("MAST_NATS_SEEDS").unwrap_or_else(|_| "0..25".to_owned());
     let (first, end) = seeds.split_once("..").expect("a range");
     let failures: Vec<_> = (first.parse().unwrap()..end.parse().unwrap())
@@ -23,11 +23,12 @@ fn commits_the_feed_and_replays_survive_faults() {
 }
 
 #[test]
-fn colliding_batch_ids_are_found_to_lose_an_acknowledged_write() {
+fn the_oracle_detects_a_write_lost_to_colliding_batch_ids() {
     assert!((0..1000).any(|seed| run(seed, true).is_err_and(|violation| violation.contains("is lost"))));
 }
 
-/// Whether 600 kB of messages fill the 1 MiB that a partitioned store has for them, before it measures its streams again.
+/// Whether a store with 1 MiB for messages reports that it is full after one message of 600 kB, before it measures its
+/// streams again.
 async fn fills_the_log(retain: bool) -> bool {
     let url = jetstream::spawn().await;
     let options = NatsOptions {
@@ -36,9 +37,10 @@ async fn fills_the_log(retain: bool) -> bool {
         reserve: 50,
         ..NatsOptions::new(&[&url], "a", Arc::new(|| Wall(1)))
     };
-    let (log, ears) = (LogSettings { partitions: 1, shards: 1, ..LogSettings::default() }, Ears::default());
+    let (log, collector) =
+        (LogSettings { partitions: 1, shards: 1, ..LogSettings::default() }, Ears::default());
     let registry = Registry::new(&TENANTS).unwrap();
-    let store = open_on_current_runtime(options, Some(log), registry, ears.sinks()).await.unwrap();
+    let store = open_on_current_runtime(options, Some(log), registry, collector.sinks()).await.unwrap();
     // Lets the tasks that measure at startup finish.
     tokio::time::sleep(Duration::from_millis(500)).await;
     let mut message = message(ACME, "t", &vec![7; 600_000]);
@@ -49,7 +51,10 @@ async fn fills_the_log(retain: bool) -> bool {
         .unwrap();
     for _ in 0..1000 {
         tokio::time::sleep(Duration::from_millis(1)).await;
-        if ears.take(ShardIx(0)).iter().any(|told| matches!(told, Told::Commit(_, CommitResult::Done { .. })))
+        if collector
+            .take(ShardIx(0))
+            .iter()
+            .any(|event| matches!(event, Told::Commit(_, CommitResult::Done { .. })))
         {
             return store.health().full;
         }

@@ -1,123 +1,191 @@
-//! The stream of the shared store: what opening makes of it or says about it, and what happens when it is full or comes
-//! faster than shards take it in.
+//! The streams of the cluster store: how opening creates and repairs them, and what happens when they are full, when
+//! messages are old, or when shards fall behind.
 
-use mast::nats::{NatsError, NatsStore};
+use mast::nats::{NatsError, NatsOptions, NatsStore};
 use mast_core::ids::ShardIx;
-use mast_core::store::port::Restored;
-use mast_core::store::port::{CommitResult, Expect, Refusal};
+use mast_core::store::partitioned::{Query, Response};
+use mast_core::store::port::{CommitResult, Expect, Refusal, Restored};
+use mast_core::store::position::Position;
 use mast_core::tenant::registry::Registry;
+use mast_tests::broker::DEADLINE;
 use mast_tests::contract::{
-    ACME, Bench, StoreUnderTest, Told, log_read, logged, message, put, retained, seqs,
+    ACME, Bench, SHARDS, StoreUnderTest, Told, log_read, logged, message, put, retained, seqs,
 };
 use mast_tests::nats::Servers;
 use mast_tests::store::Ears;
-use mast_tests::store::shared::{Node, fresh_root, options};
-use std::time::Duration;
+use mast_tests::store::shared::{Format, Node, commit_streams, fresh_root, log_settings, options};
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The two formats create and measure their streams with separate code.
+const FORMATS: [Format; 2] = [Format::Partitioned, Format::One];
+
+fn streams_of(format: Format, options: &NatsOptions) -> Vec<String> {
+    let buckets = ["retained", "queues"].map(|name| format!("KV_{}_{name}", options.root));
+    match format {
+        Format::Partitioned => [commit_streams(&options.root), buckets].concat(),
+        Format::One => vec![options.stream()],
+    }
+}
+
+fn stream_info(servers: &Servers, stream: &str) -> Value {
+    servers.ask(0, &format!("STREAM.INFO.{stream}")).expect("the server responds")
+}
+
+/// Options for a store with 1 MiB for messages and a reserve of 1 MiB for keys.
+fn small_store(servers: &Servers) -> NatsOptions {
+    NatsOptions { max_bytes: 2 << 20, reserve: 50, ..options(servers, &fresh_root(), "a") }
+}
+
+/// Opens a store whose shards need none of the logged messages.
+fn open_without_readers(format: Format, servers: &Arc<Servers>, options: NatsOptions) -> Bench<Node> {
+    let mut node = Node::open_as(format, servers, options);
+    (0..SHARDS).for_each(|shard| node.set_floor(ShardIx(shard), ACME, None));
+    Bench::new(node)
+}
 
 #[test]
-fn settings_that_others_changed_are_repaired() {
+fn opening_repairs_stream_settings_that_were_changed_externally() {
     let servers = Servers::common(1);
-    let options = options(&servers, &fresh_root(), "a");
-    let stream = options.stream();
-    let mut bench = Bench::new(Node::open(&servers, options).0);
-    let first = bench.done(vec![logged(message(ACME, "t", b"1"))]);
-    let config = || servers.ask(0, &format!("STREAM.INFO.{stream}")).expect("an answer")["config"].clone();
-    let good = config();
-    assert_eq!((&good["discard"], &good["allow_atomic"]), (&"new".into(), &true.into()));
-    let mut bad = good.clone();
-    bad["discard"] = "old".into();
-    bad["allow_direct"] = false.into();
-    bad["max_age"] = 3_600_000_000_000_u64.into();
-    let update = format!("STREAM.UPDATE.{stream}");
-    let answer = servers.tell(0, &update, &bad.to_string()).expect("an answer");
-    assert!(answer.get("error").is_none(), "{answer}");
-    assert_ne!(config(), good);
-    bench.store.reopen();
-    assert_eq!(config(), good);
-    assert_eq!(seqs(&bench.log(log_read(&["t"], 0))), [first]);
-}
-
-/// One edge that was told of fewer would take them from all.
-#[test]
-fn copies_that_are_there_stay() {
-    let servers = Servers::common(3);
-    let root = fresh_root();
-    let open = |replicas: u8, node: &str| {
-        let options = mast::nats::NatsOptions { replicas, ..options(&servers, &root, node) };
-        let stream = options.stream();
-        drop(Node::open(&servers, options));
-        let info = servers.ask(0, &format!("STREAM.INFO.{stream}")).expect("an answer");
-        info["config"]["num_replicas"].clone()
-    };
-    assert_eq!([open(1, "a"), open(3, "b"), open(1, "c")], [1, 3, 3]);
-}
-
-#[test]
-fn a_server_without_jetstream_is_named_as_the_cause() {
-    let servers = Servers::without_jetstream();
-    let mut options = options(&servers, "mast", "a");
-    options.start_patience = Duration::from_millis(200);
-    let opened = NatsStore::open(options, &mut |_| Ok(Registry::default()), Ears::default().sinks());
-    let Err(error) = opened else { panic!("it opened") };
-    assert!(matches!(error, NatsError::NoJetStream(_)), "{error}");
-}
-
-#[test]
-fn a_full_stream_refuses_messages_and_takes_keys() {
-    let servers = Servers::common(1);
-    let mut options = options(&servers, &fresh_root(), "a");
-    (options.max_bytes, options.reserve) = (2 << 20, 50);
-    let info = format!("STREAM.INFO.{}", options.stream());
-    let mut bench = Bench::new(Node::open(&servers, options).0);
-    let payload = vec![7; 20_000];
-    let mut done = Vec::new();
-    let refused = loop {
-        // Retained messages, because the store deletes logged ones in the background to make room.
-        match bench.commit(vec![retained(message(ACME, &format!("t/{:03}", done.len()), &payload))]) {
-            CommitResult::Done { last } => done.push(last.0),
-            other => break other,
+    for format in FORMATS {
+        let options = options(&servers, &fresh_root(), "a");
+        let streams = streams_of(format, &options);
+        let mut bench = Bench::new(Node::open_as(format, &servers, options));
+        let first = bench.done(vec![logged(message(ACME, "t", b"1"))]);
+        for stream in streams {
+            let config = || stream_info(&servers, &stream)["config"].take();
+            let good = config();
+            assert_eq!((&good["discard"], &good["allow_atomic"]), (&"new".into(), &true.into()));
+            let mut bad = good.clone();
+            bad["discard"] = "old".into();
+            bad["allow_direct"] = false.into();
+            bad["max_age"] = 3_600_000_000_000_u64.into();
+            let update = format!("STREAM.UPDATE.{stream}");
+            let response = servers.tell(0, &update, &bad.to_string()).expect("the server responds");
+            assert!(response.get("error").is_none(), "{response}");
+            assert_ne!(config(), good);
+            bench.store.reopen();
+            assert_eq!(config(), good);
+            assert_eq!(seqs(&bench.log(log_read(&["t"], 0))), [first]);
         }
-    };
-    assert_eq!(refused, CommitResult::Refused(Refusal::Full));
-    assert!(done.len() > 10);
-    // The last message, which is stored twice, may reach into the reserve.
-    let used = servers.ask(0, &info).expect("an answer")["state"]["bytes"].as_u64().expect("a size");
-    assert!(used < (1 << 20) + 50_000, "messages took {used} bytes");
-    for i in 0..20 {
-        bench.done(vec![put(&format!("s{i}"), &"x".repeat(1000), Expect::Absent)]);
     }
-    let retained = bench.store.reopen().into_iter().filter_map(|record| match record {
-        Restored::Retained { seq, .. } => Some(seq.0),
-        _ => None,
-    });
-    assert_eq!(retained.collect::<Vec<_>>(), done);
 }
 
+/// Otherwise one misconfigured edge would reduce the replication of the whole cluster.
 #[test]
-fn a_full_stream_is_full_as_soon_as_it_is_open() {
-    let servers = Servers::common(1);
-    let mut options = options(&servers, &fresh_root(), "a");
-    (options.max_bytes, options.reserve) = (2 << 20, 50);
-    let mut bench = Bench::new(Node::open(&servers, options).0);
-    bench.done(vec![retained(message(ACME, "t", &vec![7; 600_000]))]);
-    for _ in 0..5 {
-        bench.store.reopen();
-        assert!(bench.store.client().health().full);
+fn opening_raises_the_replica_count_but_never_lowers_it() {
+    let servers = Servers::common(3);
+    for format in FORMATS {
+        let root = fresh_root();
+        for (node, replicas, expected) in [("a", 1, 1), ("b", 3, 3), ("c", 1, 3)] {
+            let options = NatsOptions { replicas, ..options(&servers, &root, node) };
+            let streams = streams_of(format, &options);
+            drop(Node::open_as(format, &servers, options));
+            for stream in streams {
+                assert_eq!(stream_info(&servers, &stream)["config"]["num_replicas"], expected, "{stream}");
+            }
+        }
     }
 }
 
 #[test]
-fn old_messages_leave_and_readers_are_told() {
+fn opening_reports_a_server_without_jetstream() {
+    let servers = Servers::without_jetstream();
+    let options =
+        NatsOptions { start_patience: Duration::from_millis(200), ..options(&servers, "mast", "a") };
+    let (tenants, sinks) = (&mut |_: &[_]| Ok(Registry::default()), || Ears::default().sinks());
+    let partitioned = NatsStore::open_partitioned(options.clone(), log_settings(), tenants, sinks());
+    for opened in [partitioned, NatsStore::open(options, tenants, sinks())] {
+        let Err(error) = opened else { panic!("the store opened") };
+        assert!(matches!(error, NatsError::NoJetStream(_)), "{error}");
+    }
+}
+
+#[test]
+fn a_full_store_refuses_messages_but_accepts_keys() {
     let servers = Servers::common(1);
-    let mut options = options(&servers, &fresh_root(), "a");
-    options.max_age = Duration::from_secs(1);
-    let mut bench = Bench::new(Node::open(&servers, options).0);
+    for format in FORMATS {
+        let options = small_store(&servers);
+        let streams = streams_of(format, &options);
+        let mut bench = open_without_readers(format, &servers, options);
+        let payload = vec![7; 20_000];
+        let mut stored = Vec::new();
+        let refused = loop {
+            // Retained messages, because the store deletes logged ones in the background to make room.
+            match bench.commit(vec![retained(message(ACME, &format!("t/{:03}", stored.len()), &payload))]) {
+                CommitResult::Done { last } => stored.push(last.0),
+                other => break other,
+            }
+        };
+        assert_eq!(refused, CommitResult::Refused(Refusal::Full));
+        assert!(stored.len() > 10);
+        // The last message, which is stored twice, may reach into the reserve. The partitioned store writes the second
+        // copy later, so only each stream by itself is certain to be within the limit.
+        for stream in streams {
+            let used = stream_info(&servers, &stream)["state"]["bytes"].as_u64().expect("a size");
+            assert!(used < (1 << 20) + 50_000, "messages use {used} bytes of {stream}");
+        }
+        for i in 0..20 {
+            bench.done(vec![put(&format!("s{i}"), &"x".repeat(1000), Expect::Absent)]);
+        }
+        let retained = bench.store.reopen().into_iter().filter_map(|record| match record {
+            Restored::Retained { seq, .. } => Some(seq.0),
+            _ => None,
+        });
+        assert_eq!(retained.collect::<Vec<_>>(), stored);
+    }
+}
+
+#[test]
+fn a_full_store_reports_that_immediately_after_opening() {
+    let servers = Servers::common(1);
+    // Format 1 stores a retained message twice. The partitioned store may hold only one copy at a time.
+    for (format, sizes) in [(Format::Partitioned, &[200_000, 900_000][..]), (Format::One, &[600_000])] {
+        let mut bench = open_without_readers(format, &servers, small_store(&servers));
+        for size in sizes {
+            bench.done(vec![retained(message(ACME, &format!("t/{size}"), &vec![7; *size]))]);
+        }
+        for _ in 0..5 {
+            bench.store.reopen();
+            assert!(bench.store.client().health().full);
+        }
+    }
+}
+
+#[test]
+fn old_messages_are_deleted_and_readers_get_their_number() {
+    let servers = Servers::common(1);
+    let options = NatsOptions { max_age: Duration::from_secs(1), ..options(&servers, &fresh_root(), "a") };
+    let mut bench = Bench::new(Node::open(&servers, options));
+    let last = bench.done(vec![logged(message(ACME, "t", b"x")), put("s", "kept", Expect::Any)]);
+    assert_eq!(seqs(&bench.log(log_read(&["t"], 0))).len(), 1);
+    let started = Instant::now();
+    loop {
+        let query = Query::Log { read: log_read(&["#"], 0), from: Position::start(), stored: false };
+        let Ok(Response::Log { entries, trimmed, .. }) = bench.store.query(query) else {
+            panic!("the read failed")
+        };
+        assert_eq!(entries.len() as u64 + trimmed, 1, "the message is either read or counted as lost");
+        if entries.is_empty() {
+            break;
+        }
+        assert!(started.elapsed() < DEADLINE, "the message was not deleted");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    assert_eq!(bench.reopened_keys(), [("s".to_owned(), "kept".to_owned(), last)]);
+}
+
+#[test]
+fn format1_deletes_old_messages_and_reports_the_first_remaining_sequence() {
+    let servers = Servers::common(1);
+    let options = NatsOptions { max_age: Duration::from_secs(1), ..options(&servers, &fresh_root(), "a") };
+    let mut bench = Bench::new(Node::open_as(Format::One, &servers, options));
     let last = bench.done(vec![logged(message(ACME, "t", b"x")), put("s", "kept", Expect::Any)]);
     assert_eq!(seqs(&bench.log(log_read(&["t"], 0))), [last - 1]);
-    // The server drops them when it comes to it; a node looks when it opens.
+    // The server deletes expired messages in the background, and a node reads the first sequence when it opens.
     loop {
-        let kept = bench.reopened_keys();
-        assert_eq!(kept, [("s".to_owned(), "kept".to_owned(), last)]);
+        assert_eq!(bench.reopened_keys(), [("s".to_owned(), "kept".to_owned(), last)]);
         let page = bench.log(log_read(&["#"], 0));
         if page.entries.is_empty() && page.first.0 > last {
             break;
@@ -127,24 +195,24 @@ fn old_messages_leave_and_readers_are_told() {
 }
 
 #[test]
-fn shards_that_are_behind_are_told_later_and_miss_nothing() {
+fn announcements_pause_while_shards_are_behind_and_none_is_lost() {
     let servers = Servers::common(1);
     let root = fresh_root();
-    let mut writer = Bench::new(Node::open(&servers, options(&servers, &root, "a")).0);
-    let mut slow = Bench::new(Node::open(&servers, options(&servers, &root, "b")).0);
-    let heard = |told: Vec<Told>| -> Vec<u64> {
-        let entries = told.into_iter().flat_map(|told| match told {
+    let mut writer = Bench::new(Node::open(&servers, options(&servers, &root, "a")));
+    let mut slow = Bench::new(Node::open(&servers, options(&servers, &root, "b")));
+    let announced = |node: &mut Node| -> Vec<u64> {
+        let entries = node.told(ShardIx(1)).into_iter().flat_map(|event| match event {
             Told::Committed(committed) => committed.entries.iter().map(|entry| entry.seq.0).collect(),
             Told::Commit(..) | Told::Read(..) => Vec::new(),
         });
         entries.collect()
     };
-    slow.store.ears.set_behind(true);
+    slow.store.collector.set_behind(true);
     let mut written: Vec<u64> =
         (0..20).map(|n| writer.done(vec![logged(message(ACME, "t", &[n]))])).collect();
-    assert!(heard(slow.store.ears.take(ShardIx(1))).is_empty());
-    slow.store.ears.set_behind(false);
-    // The answer to this comes behind all that was written before.
+    assert!(announced(&mut slow.store).is_empty());
+    slow.store.collector.set_behind(false);
+    // This commit completes only after all earlier messages have been announced.
     written.push(slow.done(vec![logged(message(ACME, "t", b"last"))]));
-    assert_eq!(heard(slow.store.ears.take(ShardIx(1))), written);
+    assert_eq!(announced(&mut slow.store), written);
 }

@@ -1,16 +1,16 @@
-//! The contract of the store port, on the embedded store.
+//! The store contract on the embedded store: on real files, and on a simulated disk with and without clean shutdowns.
 
 mod threads_on_real_files {
     use mast_tests::store::Threaded;
-    mast_tests::contract_suite!(Threaded::start());
+    mast_tests::contract_suite!(single_node: Threaded::start());
 }
 
-mod inline_on_the_fault_model {
+mod simulated_disk {
     use mast_tests::store::Inline;
-    mast_tests::contract_suite!(Inline::start(true));
+    mast_tests::contract_suite!(single_node: Inline::start(true));
 }
 
-mod inline_killed_instead_of_closed {
+mod simulated_disk_killed_before_reopening {
     use mast_tests::store::Inline;
-    mast_tests::contract_suite!(Inline::start(false));
+    mast_tests::contract_suite!(single_node: Inline::start(false));
 }

@@ -1,5 +1,5 @@
-//! The contract of the store port, on the simulator's model: what the core is tried against in the
-//! simulation promises the same as what it runs on.
+//! The store contract on the simulator's model store, so that simulations test `mast-core` against the same behaviour that
+//! the real stores have.
 
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::shard::input::Input;
@@ -11,39 +11,45 @@ use mast_sim::world::store::SimStore;
 use mast_tests::contract::{SHARDS, StoreUnderTest, Told};
 use std::collections::VecDeque;
 
-/// The model with all its batches cut as the draws say.
+/// The model store, which groups commits into batches at random.
 struct Model {
     store: SimStore,
     draw: Draw,
     reads: VecDeque<(u16, OpId, Read)>,
-    told: Vec<Vec<Told>>,
-    /// How it ends before it is opened again.
-    power: bool,
+    events: Vec<Vec<Told>>,
+    /// Whether reopening simulates a power cut. If not, it simulates a kill.
+    power_cut: bool,
 }
 
 impl Model {
-    fn start(power: bool) -> Model {
-        let told = (0..SHARDS).map(|_| Vec::new()).collect();
-        Model { store: SimStore::default(), draw: Draw::new(11, 3), reads: VecDeque::new(), told, power }
+    fn start(power_cut: bool) -> Model {
+        let events = (0..SHARDS).map(|_| Vec::new()).collect();
+        Model {
+            store: SimStore::default(),
+            draw: Draw::new(11, 3),
+            reads: VecDeque::new(),
+            events,
+            power_cut,
+        }
     }
 
-    /// Works until nothing is outstanding.
+    /// Processes all submitted commits and reads.
     fn pump(&mut self) {
         while self.store.can_begin() {
-            // Everything that is to survive a power cut is synced, whatever class it was asked with.
+            // Sync every batch, whatever its durability class, because the rules expect commits to survive a power cut.
             self.store.apply_batch(0, &mut self.draw);
-            for told in self.store.finish_batch(true, SHARDS) {
-                let event = match told.input {
+            for output in self.store.finish_batch(true, SHARDS) {
+                let event = match output.input {
                     Input::Committed(committed) => Told::Committed(committed),
                     Input::CommitDone { op, result } => Told::Commit(op, result),
-                    other => panic!("a store does not say {other:?}"),
+                    other => panic!("a store never sends {other:?}"),
                 };
-                self.told[told.shard as usize].push(event);
+                self.events[output.shard as usize].push(event);
             }
         }
         for (shard, op, read) in std::mem::take(&mut self.reads) {
             let result = self.store.read(0, &read);
-            self.told[shard as usize].push(Told::Read(op, result));
+            self.events[shard as usize].push(Told::Read(op, result));
         }
     }
 }
@@ -63,17 +69,17 @@ impl StoreUnderTest for Model {
     }
 
     fn trim(&mut self) {
-        // It trims when it is told a floor.
+        // The model trims as soon as a low-water mark is set.
     }
 
     fn told(&mut self, shard: ShardIx) -> Vec<Told> {
         self.pump();
-        std::mem::take(&mut self.told[shard.0 as usize])
+        std::mem::take(&mut self.events[shard.0 as usize])
     }
 
     fn reopen(&mut self) -> Vec<Restored> {
         self.pump();
-        self.store.crash(self.power, &mut self.draw);
+        self.store.crash(self.power_cut, &mut self.draw);
         let mut records = self.store.state.records();
         records.push(Restored::End { head: self.store.state.position() });
         records
@@ -82,10 +88,10 @@ impl StoreUnderTest for Model {
 
 mod killed {
     use super::Model;
-    mast_tests::contract_suite!(Model::start(false));
+    mast_tests::contract_suite!(single_node: Model::start(false));
 }
 
 mod after_a_power_cut {
     use super::Model;
-    mast_tests::contract_suite!(Model::start(true));
+    mast_tests::contract_suite!(single_node: Model::start(true));
 }
