@@ -9,7 +9,12 @@ use mast_core::store::port::{CommitResult, CommittedEntry, ReadResult, Write};
 use mast_core::store::position::{Position, Seq};
 use mast_core::topic::matches;
 use mast_sim::jetstream::Stream;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The edges' minimum request timeout.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// An operation that the simulation submitted.
 pub(super) enum Request {
@@ -28,7 +33,10 @@ pub(super) enum Request {
 pub(super) struct History {
     /// Each request with the feed's position at that time, by operation.
     requests: Vec<(Request, Position)>,
+    submitted_at: Vec<Instant>,
     commits: BTreeMap<u32, CommitResult>,
+    /// The commits that took long enough for a request to time out.
+    slow_commits: BTreeSet<u32>,
     reads: BTreeMap<u32, ReadResult>,
     announced: Vec<CommittedEntry>,
     /// How far the feed has announced the log.
@@ -46,12 +54,18 @@ fn ensure(holds: bool, violation: &str) -> Result<(), String> {
 impl History {
     pub fn request(&mut self, request: Request) -> OpId {
         self.requests.push((request, self.position.clone()));
+        self.submitted_at.push(Instant::now());
         OpId { idx: self.requests.len() as u32 - 1, generation: 0 }
     }
 
     pub fn event(&mut self, shard: ShardIx, event: Event) {
         match event {
-            Event::CommitDone { op, result } => self.commits.extend([(op.idx, result)]),
+            Event::CommitDone { op, result } => {
+                if self.submitted_at[op.idx as usize].elapsed() >= REQUEST_TIMEOUT {
+                    self.slow_commits.insert(op.idx);
+                }
+                self.commits.insert(op.idx, result);
+            }
             Event::ReadDone { op, result } => self.reads.extend([(op.idx, result)]),
             Event::Committed(batch) if batch.partition.0 == 0 => {
                 if let Some(Notice::ReportLowWater(request)) = batch.records.first().and_then(Notice::parse) {
@@ -125,9 +139,11 @@ impl History {
                         ensure(from_end > 0 || stored == [*last], "a write is misnumbered")?;
                     }
                     CommitResult::Refused(_) => ensure(stored.is_empty(), "a refused write is stored")?,
-                    // Another edge can cancel a commit of a message and a check.
+                    // Another edge can cancel a commit of a message and a check. After a timeout, a single message's
+                    // outcome is lost if a trim has meanwhile deleted the marker that would show it.
                     CommitResult::Unknown => ensure(
-                        matches!(writes[..], [_, Write::Check { .. }]),
+                        matches!(writes[..], [_, Write::Check { .. }])
+                            || matches!(writes[..], [Write::Append(_)]) && self.slow_commits.contains(op),
                         "a commit's outcome is unknown",
                     )?,
                 }

@@ -1,7 +1,7 @@
 //! Two edges run the real cluster store against the JetStream model with faults, on one thread and a paused clock.
 //! While they commit and read, the log is trimmed and gets more partitions, and each edge forwards the other's outbox.
 
-use super::oracle::{History, Request};
+use super::oracle::{History, REQUEST_TIMEOUT, Request};
 use super::protocol::BatchIds;
 use crate::contract::{ACME, TENANTS, log_read, message, put};
 use mast::nats::LogSettings;
@@ -50,7 +50,7 @@ impl Edge {
     async fn open(url: &str, name: &str, ring_bytes: usize) -> Edge {
         let history = Arc::default();
         let options = NatsOptions {
-            patience: Duration::from_millis(100),
+            patience: REQUEST_TIMEOUT,
             ring_bytes,
             replicas: 1,
             ..NatsOptions::new(&[url], name, Arc::new(|| Wall(1)))
