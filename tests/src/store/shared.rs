@@ -159,8 +159,6 @@ impl Node {
     fn restart(&mut self, trim_interval: Duration) -> Vec<Restored> {
         if let Some((store, _)) = self.running.take() {
             self.collect(self.submitted);
-            // Replies to the low-water requests that were just collected.
-            self.collector.wait(self.submitted);
             store.shutdown();
         }
         let (options, sinks) = (self.options.clone(), self.collector.sinks());
@@ -216,6 +214,7 @@ impl Node {
     }
 
     fn report_low_water(&mut self, shard: ShardIx, request: u64) {
+        // A store that is closing needs no reply.
         let Some((_, client)) = &self.running else { return };
         let floor_of = |tenant| self.floors.get(&(shard, tenant)).cloned().unwrap_or(Some(Position::start()));
         let floors = [ACME, ZETA].map(|tenant| Some(((tenant, ALL_TOPICS.into()), floor_of(tenant)?)));
