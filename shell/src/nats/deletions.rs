@@ -40,6 +40,11 @@ impl Deletions {
         self.ids.contains(&tenant)
     }
 
+    /// Whether a tenant with this name has ever been deleted.
+    pub fn includes_name(&self, name: &str) -> bool {
+        self.recreated.contains_key(name)
+    }
+
     /// Whether an edge that has read the stream up to `position` still maps `name` to an earlier, deleted tenant.
     pub fn is_outdated(&self, name: &str, position: u64) -> bool {
         self.recreated.get(name).is_some_and(|recreated| Some(position) < *recreated)

@@ -208,7 +208,7 @@ impl Lane {
     /// Converts newly queued requests to commits, and refuses those that are invalid or lack space.
     fn prepare(&mut self) {
         let shared = self.shared.clone();
-        let requests = shared.lanes[self.ix].take();
+        let requests = shared.lanes[self.ix].take_with_tenants();
         if requests.is_empty() {
             return;
         }
@@ -223,7 +223,7 @@ impl Lane {
         let full = shared.is_full();
         let reserve_used = full && shared.health().free_bytes == 0;
         let mut refused = Vec::new();
-        for mut r in requests {
+        for (mut r, tenant) in requests {
             r.asker.place = self.response_order.assign_position();
             let commits = if full && r.writes.iter().any(|write| needs_space(write, reserve_used)) {
                 Err(Refusal::Full)
@@ -231,7 +231,10 @@ impl Lane {
                 build_commits(shared.format, r.asker, r.writes, &context)
             };
             match commits {
-                Ok(commits) => self.ready.extend(commits),
+                Ok(mut commits) => {
+                    commits.iter_mut().for_each(|commit| commit.adds_to = tenant.or(commit.adds_to));
+                    self.ready.extend(commits);
+                }
                 Err(refusal) => refused.push(refused_response(r.asker, refusal)),
             }
         }

@@ -17,11 +17,11 @@ use super::subjects::Subjects;
 use crate::store::{Event, Sink, StoreHealth};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use mast_core::ids::{OpId, ShardIx};
+use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Space;
-use mast_core::store::port::{CommitResult, Committed, ReadResult, Refusal, Write};
+use mast_core::store::port::{CommitResult, Committed, Expect, ReadResult, Refusal, Write};
 use mast_core::store::position::{Partition, Seq};
-use mast_core::tenant::registry::Registry;
+use mast_core::tenant::registry::{OWN, Registry};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -63,13 +63,18 @@ pub struct Request {
 /// The commits that a lane has not picked up yet.
 #[derive(Debug, Default)]
 pub struct Waiting {
-    queue: Mutex<VecDeque<Request>>,
+    /// Each commit with the tenant for which it creates a key, if any.
+    queue: Mutex<VecDeque<(Request, Option<TenantId>)>>,
     notify: Notify,
 }
 
 impl Waiting {
     /// Removes and returns all queued commits.
     pub fn take(&self) -> VecDeque<Request> {
+        self.take_with_tenants().into_iter().map(|(request, _)| request).collect()
+    }
+
+    pub(super) fn take_with_tenants(&self) -> VecDeque<(Request, Option<TenantId>)> {
         std::mem::take(&mut *lock(&self.queue))
     }
 
@@ -215,11 +220,29 @@ impl Shared {
         if shard >= self.sinks.len() {
             return Err(Refusal::Unavailable);
         }
+        let tenant = self.tenant_of_new_key(&request.writes)?;
         self.reserve(request.asker.bytes)?;
         let lane = &self.lanes[shard % self.lanes.len()];
-        lock(&lane.queue).push_back(request);
+        lock(&lane.queue).push_back((request, tenant));
         lane.notify.notify_one();
         Ok(())
+    }
+
+    /// The tenant for which a commit creates a key. Keys hold the tenant's name, so it has to be resolved on submission: by the
+    /// time that the commit is sent, another tenant may have that name.
+    fn tenant_of_new_key(&self, writes: &[Write]) -> Result<Option<TenantId>, Refusal> {
+        let name = writes.iter().find_map(|write| match write {
+            Write::Put { key, expect: Expect::Absent, .. } => key
+                .split()
+                .filter(|(space, name, _)| *space != Space::Admin && *name != OWN)
+                .map(|(_, name, _)| name),
+            _ => None,
+        });
+        let Some(name) = name else { return Ok(None) };
+        match self.registry.load().id(name) {
+            None if lock(&self.deletions).includes_name(name) => Err(Refusal::Unavailable),
+            tenant => Ok(tenant),
+        }
     }
 
     /// Counts a commit against the queue's bounds, until [`Shared::release`].
