@@ -49,6 +49,9 @@ pub(super) struct Chunk {
     /// When it was written, in milliseconds since 1970.
     time: u64,
     deleted: bool,
+    /// In a listing: the estimated number of messages before the reader's position, which `count` leaves out.
+    #[serde(skip)]
+    skipped: u64,
 }
 
 impl Chunk {
@@ -66,9 +69,9 @@ impl Chunk {
     }
 
     /// The number of messages to report as lost if it is deleted. A reader's share of a tenant-wide chunk is unknown, so
-    /// that counts as one.
+    /// that counts as one. A partly read chunk counts in full, because an estimate could hide a loss.
     pub fn lost(&self) -> u64 {
-        if self.queue.ends_with(".all") { 1 } else { self.count }
+        if self.queue.ends_with(".all") { 1 } else { self.count + self.skipped }
     }
 
     const fn stored_size(&self) -> u64 {
@@ -117,8 +120,10 @@ pub(super) async fn list(
     let unread = |chunk: Chunk| {
         let after = starts.get(&chunk.queue).filter(|after| **after < chunk.last && chunk.last <= end.0)?;
         let share = ((chunk.last - after) as f64 / (chunk.last - chunk.first + 1) as f64).min(1.0);
+        let count = (chunk.count as f64 * share).ceil() as u64;
         Some(Chunk {
-            count: (chunk.count as f64 * share).ceil() as u64,
+            count,
+            skipped: chunk.count - count,
             bytes: (chunk.bytes as f64 * share) as u64,
             ..chunk
         })
