@@ -107,7 +107,8 @@ impl Groups {
             self.records.insert(name.clone(), known);
             let inherited = before.is_some();
             let before = before.filter(|known| known.cursor != CursorRecord::default());
-            if before.is_some() {
+            // A join that arrives during an election starts another, after which the group already exists here.
+            if before.is_some() && !self.by_name.contains_key(&name) {
                 self.restored.insert(name.clone(), cursor);
             }
             let taken_over = before.is_some_and(|known| known.leader != own);

@@ -247,6 +247,13 @@ impl Groups {
         if cx.restoring || !cx.restoring_shards.is_empty() || self.restored.is_empty() {
             return;
         }
+        if let Some(own) = cx.node() {
+            // Here the cursors come from elections, and a record is deleted only by its leader's conditional write.
+            let (records, me) = (&self.records, cx.me);
+            self.restored
+                .retain(|name, _| records.get(name).is_some_and(|r| (r.leader, r.shard) == (own, me)));
+            return;
+        }
         let restored = core::mem::take(&mut self.restored);
         let writes = restored
             .into_keys()
