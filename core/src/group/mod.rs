@@ -270,6 +270,12 @@ impl Groups {
         self.joins.values().filter(|join| join.member.session == session).map(|join| join.token).collect()
     }
 
+    /// The token and session of each of a tenant's joins that have no response yet.
+    pub fn pending_joins_of(&self, tenant: TenantId) -> Vec<(u64, SessionId)> {
+        let joins = self.joins.values().filter(|join| join.tenant == tenant);
+        joins.map(|join| (join.token, join.member.session)).collect()
+    }
+
     pub fn forget_tenant(&mut self, cx: &mut Context, tenant: TenantId) {
         let groups = self.slab.iter().filter(|(_, _, group)| group.tenant == tenant);
         for (idx, generation) in groups.map(|(idx, generation, _)| (idx, generation)).collect::<Vec<_>>() {

@@ -5,6 +5,7 @@
 
 use crate::codec::Reason;
 use crate::ids::{SessionId, TenantId};
+use crate::peer::GroupRef;
 use crate::pending::ops::AdminCommit;
 use crate::shard::Shard;
 use crate::store::key::{Key, Space};
@@ -105,6 +106,11 @@ impl Shard {
     }
 
     pub(super) fn forget_tenant(&mut self, tenant: TenantId) {
+        // No leader will respond to these any more.
+        let no_group = GroupRef { leader: self.cx.me, idx: u32::MAX, generation: u32::MAX };
+        for (token, session) in self.groups.pending_joins_of(tenant) {
+            self.join_answered(token, session, no_group, false);
+        }
         self.groups.forget_tenant(&mut self.cx, tenant);
         self.quotas.forget_tenant(tenant);
         self.cx.links.forget_tenant(tenant);
