@@ -66,6 +66,12 @@ impl<T> Pipe<T> {
         self.busy_until = 0;
     }
 
+    /// The bandwidth has become unlimited, so the queued messages arrive by this time.
+    fn speed_up(&mut self, latest: u64) {
+        self.queue.iter_mut().for_each(|(at, _)| *at = latest.min(*at));
+        self.busy_until = 0;
+    }
+
     fn next_arrival(&self) -> Option<u64> {
         self.queue.front().map(|(at, _)| *at)
     }
@@ -88,8 +94,14 @@ impl Link {
         matches!(self.state, LinkState::Up { .. })
     }
 
-    pub fn set_state(&mut self, state: LinkState) {
-        self.state = state;
+    pub fn set_state(&mut self, state: LinkState, now: u64) {
+        let previous = std::mem::replace(&mut self.state, state);
+        if let LinkState::Up { delay_us, kbit_per_sec: 0 } = state
+            && previous != state
+        {
+            self.to_server.speed_up(now + delay_us);
+            self.to_edge.speed_up(now + delay_us);
+        }
         if state == LinkState::Disconnected {
             self.to_server.truncate(|_| 0);
             self.to_edge.truncate(|_| 0);

@@ -67,6 +67,8 @@ struct Client {
     closed: bool,
 }
 
+type Subscriber = (ClientId, Arc<dyn Inbox>);
+
 /// The cores of a cluster, seen as one server.
 pub struct Server {
     /// May be changed at any time.
@@ -79,7 +81,7 @@ pub struct Server {
     consumers: BTreeMap<String, Consumer>,
     links: Vec<Link>,
     clients: Vec<Client>,
-    literals: BTreeMap<String, Vec<(ClientId, Arc<dyn Inbox>)>>,
+    literals: BTreeMap<String, Vec<Subscriber>>,
     wildcards: Vec<(String, ClientId, Arc<dyn Inbox>)>,
     /// By due time, then by the order of scheduling.
     agenda: BTreeMap<(u64, u64), Task>,
@@ -140,7 +142,7 @@ impl Server {
 
     /// Changes a link. Disconnecting loses the messages that are on it.
     pub fn set_link(&mut self, link: LinkId, state: LinkState) {
-        self.links[link.0].set_state(state);
+        self.links[link.0].set_state(state, self.now);
     }
 
     /// Whether messages cross a link.

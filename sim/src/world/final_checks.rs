@@ -74,7 +74,7 @@ impl World {
                 self.schedule(self.now + 37_000, Event::Final(step + 1));
             }
             // After a trim that waited for an edge, the janitor pauses for up to four minutes.
-            3..100 if self.joint.as_ref().is_some_and(joint::Joint::has_logged_messages) => {
+            3..100 if self.joint.as_ref().is_some_and(joint::Joint::has_stored_messages) => {
                 self.schedule(self.now + 10_000_000, Event::Final(step + 3));
             }
             _ => {
@@ -194,6 +194,14 @@ impl World {
         for client in 0..self.clients.len() {
             self.clients[client].gone = true;
             self.disconnect(client, false, true);
+        }
+        if self.joint.as_ref().is_some_and(joint::Joint::may_have_lost_claims) {
+            // An abandoned connection can then outlive its takeover (docs/cluster-failures.md), so close those too.
+            for link in 0..self.links.len() {
+                if !self.links[link].open && !self.links[link].dead {
+                    self.send_fin(link, true);
+                }
+            }
         }
         self.record(Fact::AllGone);
         self.schedule(self.now + FINAL_STEP_US, Event::Final(3));

@@ -40,16 +40,20 @@ impl Joint {
             let of_client = ["sessions.", "clients.", "owners."].iter().any(|kind| key.starts_with(kind));
             (of_client || key.starts_with("meta.") && key.contains(".group.")).then(|| key.to_owned())
         });
-        keys.extend(self.bucket("queues", |key, _| (key != "_sys.writer").then(|| key.to_owned())));
+        keys.extend(self.queue_keys());
         keys
+    }
+
+    fn queue_keys(&self) -> Vec<String> {
+        self.bucket("queues", |key, _| (key != "_sys.writer").then(|| key.to_owned()))
     }
 
     pub(super) fn outbox_entries(&self) -> Vec<String> {
         self.bucket("state", |key, _| key.starts_with("outbox.").then(|| key.to_owned()))
     }
 
-    pub(in crate::world) fn has_logged_messages(&self) -> bool {
-        !self.logged().is_empty()
+    pub(in crate::world) fn has_stored_messages(&self) -> bool {
+        !self.logged().is_empty() || !self.queue_keys().is_empty()
     }
 
     /// The subjects of the MQTT messages in the log.
