@@ -1,5 +1,9 @@
 //! Removes expired messages from the front of offline sessions' backlogs, so that they are counted as dropped and
 //! the log can be trimmed while the clients stay offline.
+//!
+//! A *pass* visits each offline session of the tenants in which a message has expired. It reads the session's
+//! oldest message, and goes on page by page for as long as it finds expired ones. Each timer tick allows a
+//! limited number of reads, so a pass can span several ticks.
 
 use crate::context::Context;
 use crate::delivery::pages;
@@ -25,7 +29,7 @@ const CLUSTER_READS_PER_TICK: u32 = 64;
 /// Schedules passes over the offline sessions of tenants whose logged messages expire. One read runs at a time.
 #[derive(Debug, Default)]
 pub(crate) struct ExpirySweep {
-    /// The earliest and latest expiry that no pass has covered yet.
+    /// For each tenant, the earliest and latest message expiry times that no pass has covered yet.
     pending: BTreeMap<TenantId, (Wall, Wall)>,
     /// The tenants of the current pass, and the session slot at which it continues.
     tenants: BTreeSet<TenantId>,
@@ -88,6 +92,7 @@ impl ExpirySweep {
         self.slot += u32::from(!again);
     }
 
+    /// Handles a timer tick: renews the read allowance, and starts or continues a pass.
     pub(crate) fn sweep_expired(&mut self, cx: &mut Context) {
         let reads = if cx.is_clustered() { CLUSTER_READS_PER_TICK } else { READS_PER_TICK };
         self.tick(cx.clients.now.wall, reads);
@@ -108,6 +113,8 @@ impl ExpirySweep {
         cx.read(Op::Expire { session: id, epoch }, if whole_page { read.page() } else { read.first() });
     }
 
+    /// Handles the result of a read and starts the next. The result is ignored if the client has connected
+    /// since, which changes the session's `epoch`.
     pub(crate) fn backlog_front_read(
         &mut self,
         cx: &mut Context,

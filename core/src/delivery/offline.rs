@@ -107,6 +107,8 @@ fn measure_backlog(cx: &mut Context, id: SessionId) {
     }
 }
 
+/// Handles the store's measurement of a backlog. Announces whether it is full, and schedules another
+/// measurement if it is or if the read failed.
 pub(crate) fn backlog_read(
     cx: &mut Context,
     quotas: &mut Quotas,

@@ -1,4 +1,9 @@
 //! Reads the log page by page for a session that has reconnected or fallen behind, until it is live again.
+//!
+//! A session is *live* while it receives messages as they are published, and *behind* while it reads them
+//! from the log. When a client reconnects, `resume_flow` takes these steps in order: it reloads the bodies of
+//! in-flight messages that a restart has lost, resends those messages, drops the oldest part of a backlog
+//! that exceeds the offline limits, and reads the rest.
 
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
@@ -126,7 +131,8 @@ fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     let limits = quotas.offline_limits(&cx.clients, id);
     let unchecked = quotas.unchecked_messages(&cx.clients, id);
     let Some(session) = cx.clients.live_session(id) else { return };
-    // Not `distance_to`: this has to be an upper bound even for packs.
+    // An upper bound on the number of unread messages. `Position::distance_to` would not be one, because it
+    // counts several messages that are stored together as one.
     let behind = head
         .iter()
         .map(|(partition, seq)| seq.0.saturating_sub(session.feed().read_pos().get(partition).0))
@@ -142,6 +148,8 @@ fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     }
 }
 
+/// Handles the store's response to `check_bound`: skips the oldest messages that exceed the offline limits,
+/// counts them as dropped and starts reading the rest.
 pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: SessionId, result: ReadResult) {
     if !take_read(&mut cx.clients, op, id) {
         return;
@@ -163,6 +171,8 @@ pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: Se
     read_next(cx, quotas, id);
 }
 
+/// Describes a read of the log with the session's filters, from its read position, sized to the room in its
+/// queue. `None` if the session has ended.
 pub(crate) fn log_read(clients: &mut Clients, id: SessionId) -> Option<Reader> {
     let (now, partitioned) = (clients.now.wall, clients.head.is_partitioned());
     let settings = &clients.settings;
@@ -304,13 +314,13 @@ fn grant_of(
     let session = cx.clients.session(id)?;
     let own = session.uid() == message.publisher;
     let mut grant: Option<Grant> = None;
-    let mut add = |qos: QoS, no_local: bool, rap: bool, sub_id: u32| {
+    let mut add = |qos: QoS, no_local: bool, retain_as_published: bool, sub_id: u32| {
         if no_local && own {
             return;
         }
         let grant = grant.get_or_insert(Grant { qos, retain: false, sub_ids: SmallVec::new() });
         grant.qos = grant.qos.max(qos);
-        grant.retain |= rap && message.retain;
+        grant.retain |= retain_as_published && message.retain;
         if sub_id != 0 {
             grant.sub_ids.push(sub_id);
         }
@@ -318,9 +328,9 @@ fn grant_of(
     // The index does not record where a subscription starts.
     let older = !spilled && session.may_predate_subscription(pos);
     if older || session.subscriptions().len() <= MATCH_ONE_BY_ONE {
-        let injected_bug = spilled || is_planted(Planted::FilterStartIgnored);
+        let ignores_start = spilled || is_planted(Planted::FilterStartIgnored);
         for (filter, s) in session.subscriptions() {
-            if (injected_bug || !s.start().covers(pos.0, pos.1)) && topic::matches(filter, message.topic()) {
+            if (ignores_start || !s.start().covers(pos.0, pos.1)) && topic::matches(filter, message.topic()) {
                 let no_local =
                     s.options().no_local || s.own_from().is_some_and(|from| from.covers(pos.0, pos.1));
                 add(s.options().qos, no_local, s.options().retain_as_published, s.id());
@@ -350,6 +360,7 @@ pub(crate) fn spill(cx: &mut Context, id: SessionId, message: Arc<Message>) {
     cx.commit(Op::Spill { session: id }, alloc::vec![Write::Append(append)], Durability::Memory);
 }
 
+/// Handles the result of a `spill`. Reading continues once no more spills are in flight.
 pub(crate) fn spill_stored(cx: &mut Context, quotas: &Quotas, id: SessionId, result: &CommitResult) {
     if !matches!(result, CommitResult::Done { .. }) {
         cx.clients.dropped_of(id, Role::Receiver, Drop::StoreRefused, &Lost::unseen(1, None));

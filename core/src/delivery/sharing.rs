@@ -1,4 +1,9 @@
 //! The member side of shared subscriptions: accepts a leader's deliveries into a session and returns them.
+//!
+//! One shard, the *leader*, assigns each message of a group to one member session, which may be on another
+//! shard. The member's shard later *settles* the delivery: it reports it as done, or returns it so that
+//! another member can receive it. It also reports the member's *presence*: how many unacknowledged messages
+//! it may hold (its window), which is 0 while it cannot receive.
 
 use crate::clients::Clients;
 use crate::context::Context;
@@ -82,11 +87,14 @@ pub(crate) fn return_inflight(cx: &mut Context, id: SessionId, only: Option<Grou
     });
 }
 
-/// Returns QoS 2 messages whose PUBLISH was never sent. `outcome` indicates whether they may be stored as started.
+/// Returns the QoS 2 messages whose PUBLISH was never sent to their leaders. `outcome` is `Unsure` if the
+/// session's stored cursor may list them as in flight, and `Returned` otherwise.
 pub(crate) fn return_unsent(cx: &mut Context, id: SessionId, outcome: Settled) {
     return_matching(cx, id, outcome, |entry, _| entry.stage == Stage::Reserving);
 }
 
+/// Removes the group deliveries that `which` selects from the session's window, and reports `outcome` to
+/// their leaders.
 fn return_matching(
     cx: &mut Context,
     id: SessionId,
@@ -117,7 +125,8 @@ pub(crate) fn window_of(clients: &mut Clients, id: SessionId) -> u16 {
     session.window().size().min(if widened { max_inflight_out } else { u16::MAX })
 }
 
-/// The revision of a session's record.
+/// The revision of a session's stored record; 0 if it has none. A leader uses it to tell which of two joins
+/// is newer.
 pub(crate) fn revision_of(clients: &mut Clients, id: SessionId) -> Seq {
     clients.session(id).and_then(|s| s.stored().revision()).unwrap_or_default()
 }
@@ -177,7 +186,8 @@ pub(crate) fn report_presence(cx: &mut Context, id: SessionId) {
     report_window(cx, id, (Bound::Unbounded, Bound::Unbounded));
 }
 
-/// Reports it to the group of one filter, so that joining many groups takes linear time.
+/// Reports a session's delivery window to the group of one filter only, so that joining many groups takes
+/// linear time.
 pub(crate) fn report_presence_for(cx: &mut Context, id: SessionId, filter: &str) {
     report_window(cx, id, (Bound::Included(filter), Bound::Included(filter)));
 }

@@ -62,6 +62,8 @@ pub(crate) fn rewrite(cx: &mut Context, id: SessionId) {
     persistence::commit_for(cx, id, Op::RewriteFilters { session: id, filters: written }, writes);
 }
 
+/// Handles the result of rewriting the filters in `written`, and schedules another attempt if any remain
+/// uncertain.
 pub(crate) fn rewritten(cx: &mut Context, id: SessionId, written: &[Box<str>], result: &CommitResult) {
     let Some(session) = cx.clients.session(id) else { return };
     // A conflict is retried too: it means that a reconnect has updated the session's record.

@@ -1,5 +1,13 @@
-//! Stores session cursors and in-flight windows: immediately if a packet depends on the write, otherwise in batches. Also
-//! writes the watermark, below which idle sessions no longer need the log.
+//! Stores the progress of persistent sessions, so that they can resume after a restart.
+//!
+//! A session's *cursor* is its position in the message log and its in-flight messages. It is written at once
+//! if a QoS 2 packet must not be sent before it is stored, and when the session goes offline. Otherwise the
+//! session is only marked as *moved*, and a periodic *flush* writes the cursors of all moved sessions.
+//!
+//! A connected session that receives nothing does not move, so its stored position grows old. Instead of
+//! rewriting all such cursors, a flush ends by writing one *watermark*: the end of the log when the flush
+//! began. After a restart, sessions that were connected and caught up resume from there. The watermark is
+//! therefore written only after every cursor of its flush is stored.
 
 pub(crate) mod filters;
 
@@ -79,6 +87,9 @@ impl Persistence {
         self.flushing.has_todo()
     }
 
+    /// Handles the result of the cursor write `version`: sends the packets that waited for it, or arranges a
+    /// retry. `flush` is true if the write was part of a flush. Returns `Fenced` if another owner has
+    /// rewritten the session's record.
     pub(crate) fn cursor_stored(
         &mut self,
         cx: &mut Context,
@@ -260,7 +271,8 @@ impl Persistence {
         cx.commit(Op::Offline { session: id, cursor: true }, writes, durability);
     }
 
-    /// Stores a cursor that the sweep has advanced, unless the session's record is being written.
+    /// Stores the cursor of an offline session that the expiry sweep has advanced, unless the session's
+    /// record is being written.
     pub(crate) fn store_swept(&mut self, cx: &mut Context, id: SessionId) {
         let idle = cx.clients.session(id).filter(|s| s.conn().is_none() && !s.is_busy() && s.is_stored());
         if idle.is_some_and(|session| session.stored_mut().take_swept()) {
@@ -272,12 +284,14 @@ impl Persistence {
 /// Builds the writes for a session's current cursor. Empty if the session is not stored.
 fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
     let head = cx.clients.head.clone();
+    // Identifies this run of the shard, as in the watermark. It is never 0, which marks a session that is not
+    // caught up.
     let run = cx.hash_seed | 1;
     let Some(session) = cx.clients.live_session(id) else { return Vec::new() };
     let Some(revision) = session.stored().revision() else { return Vec::new() };
     session.stored_mut().clear_moved();
 
-    let name_of = |entry: &Inflight| {
+    let retained_topic_of = |entry: &Inflight| {
         let retained = matches!(entry.source, Source::Retained { .. });
         if !retained || matches!(entry.stage, Stage::Releasing | Stage::Released) {
             return None;
@@ -300,7 +314,7 @@ fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
                 released: matches!(entry.stage, Stage::Releasing | Stage::Released),
                 apart: entry.source != Source::Log,
                 sub_ids: entry.sub_ids.to_vec(),
-                name: name_of(entry),
+                name: retained_topic_of(entry),
             })
         })
         .collect();
@@ -327,6 +341,8 @@ pub(crate) fn store_cursor(cx: &mut Context, id: SessionId) {
     write_cursor(cx, id, false);
 }
 
+/// Starts a cursor write, unless the session is not online or an earlier write is in flight or awaits its
+/// retry. `flush` is true if the current flush waits for this write.
 fn write_cursor(cx: &mut Context, id: SessionId, flush: bool) {
     let durability = cx.durability();
     if !cx.clients.is_attached(id) {
@@ -357,6 +373,7 @@ fn write_cursor(cx: &mut Context, id: SessionId, flush: bool) {
     cx.commit(Op::Cursor { session: id, version, flush }, writes, durability);
 }
 
+/// Repeats a failed cursor write when its retry timer fires.
 pub(crate) fn retry_store(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.clients.session(id) else { return };
     if session.stored_mut().take_retry() {

@@ -1,4 +1,7 @@
-//! The measured size of an offline session's backlog.
+//! The size of an offline session's backlog: the logged messages that it has yet to receive.
+//!
+//! Each new message is added to a running count. That count drifts upwards because messages expire, so it is
+//! corrected by *measurements*, in which the store counts the backlog. `delivery/offline.rs` drives both.
 
 use crate::ids::OpId;
 use crate::settings::OfflineLimits;
@@ -33,7 +36,8 @@ impl Backlog {
         self.full
     }
 
-    /// Returns true if this is a change, which has to be announced.
+    /// Records whether the backlog is full. Returns true if that is a change, which has to be announced to
+    /// all shards.
     pub const fn set_full(&mut self, full: bool) -> bool {
         core::mem::replace(&mut self.full, full) != full
     }

@@ -1,6 +1,11 @@
 //! The message queue of a receiver, which is a session or a shared group. A live receiver gets messages
 //! through a bounded queue. Once that is full, the receiver is behind and reads from the log until it catches
 //! up. The switch loses nothing, and the queue is the only memory that a slow receiver uses.
+//!
+//! The *log* is the store's ordered sequence of messages, and the *head* is the position up to which the
+//! shard has offered it to its receivers. A message that no persistent session needs is normally not logged.
+//! If it arrives while the receiver is behind, it can be *spilled*: appended to the log for this receiver
+//! only, which then reads it in turn.
 
 use crate::ids::OpId;
 use crate::message::{Message, QoS};
@@ -37,6 +42,7 @@ pub(crate) enum Source {
 #[derive(Clone, Debug)]
 pub(crate) struct Queued {
     pub message: Arc<Message>,
+    /// The message's place in the log; `None` if it is not logged.
     pub pos: Option<(Partition, Seq)>,
     pub source: Source,
     pub qos: QoS,
@@ -60,18 +66,21 @@ pub(crate) struct Feed {
     /// The last logged message that was offered live. A large fan-out reaches its receivers in several steps,
     /// so this may be ahead of the shard's head.
     offered: Option<(Partition, Seq)>,
-    /// The log has messages for the receiver up to here. It stays behind until it has read them.
+    /// The latest message that the receiver is known to need from the log. It stays behind until it has read
+    /// that far.
     due: Option<(Partition, Seq)>,
     /// Set once the receiver has spilled a message. Logged messages after this position are spilled too, to
     /// preserve arrival order: a spill is appended late, possibly after messages that arrived later.
     overflows_from: Option<(Partition, Seq)>,
+    /// The log read that is in flight, if any.
     reading: Option<OpId>,
     /// Number of spills whose append is in flight.
     spills: u32,
     /// Everything has been read except the spills in flight. Reading pauses until one completes, because it
     /// would otherwise loop on empty pages.
     waits: bool,
-    /// A hash bitmap of the topics whose QoS 0 messages were left in the log since the receiver fell behind.
+    /// The topics of the QoS 0 messages that the receiver has had to read from the log since it fell behind.
+    /// Each topic sets one of the 64 bits, chosen by hash.
     left_qos0: u64,
 }
 
@@ -82,6 +91,7 @@ crate::field::fields! {
     }
 }
 
+/// The bit that stands for `topic` in `Feed::left_qos0`.
 fn bit_of(topic: &str) -> u64 {
     1 << (foldhash::fast::FixedState::with_seed(0).hash_one(topic) % 64)
 }
@@ -220,15 +230,15 @@ impl Feed {
         if self.behind {
             return self.read_pos.clone();
         }
-        let mut edge = head.clone();
+        let mut upto = head.clone();
         if head.is_partitioned() {
             // A previous owner may have been ahead of this node.
-            edge.raise_to(&self.read_pos);
+            upto.raise_to(&self.read_pos);
         }
         if let Some((partition, seq)) = self.offered {
-            edge.raise(partition, seq);
+            upto.raise(partition, seq);
         }
-        edge
+        upto
     }
 
     /// Switches to reading from the log, starting after the last message that was offered.
@@ -266,7 +276,8 @@ impl Feed {
         }
     }
 
-    /// Whether a logged message reaches the receiver as a spill instead.
+    /// Whether the logged message at this position was also spilled for the receiver, which must then skip
+    /// the original.
     pub fn overflows(&self, (_, seq): (Partition, Seq)) -> bool {
         self.overflows_from.is_some_and(|(_, from)| seq > from)
     }
@@ -281,7 +292,8 @@ impl Feed {
         }
     }
 
-    /// Advances the read position to the end of a page.
+    /// Advances the read position to the end of a page. If the page made no progress while spills are in
+    /// flight, reading pauses until one of them completes.
     pub fn page_ended(&mut self, upto: &Position) {
         self.waits = self.spills > 0 && self.read_pos.covers_all(upto);
         self.read_pos.raise_to(upto);

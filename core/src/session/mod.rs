@@ -1,4 +1,9 @@
 //! Session state: everything that belongs to a client ID, whether the client is online or offline.
+//!
+//! `Session` (`state.rs`) combines several parts. A message first waits in the session's queue (`feed.rs`).
+//! At QoS 1 or 2 it then stays in the delivery window (`window.rs`) until the client acknowledges it.
+//! `replays.rs` tracks the retained messages that are due after a SUBSCRIBE. `record.rs` encodes the session
+//! for the store, and `stored.rs` tracks those writes.
 
 pub mod import;
 pub mod retained_summary;
@@ -66,7 +71,8 @@ impl OfflinePeriod {
     }
 }
 
-/// See [`Session::client_type`]. `applications` are client ID patterns.
+/// The client type that the credential's claims name. Without one, a client is an application if its ID
+/// matches one of the `applications` patterns, and a device otherwise.
 pub(crate) fn client_type(claims: &Claims, client_id: &str, applications: &[Box<str>]) -> ClientType {
     claims.attribute(ClientType::ATTRIBUTE).and_then(ClientType::parse).unwrap_or_else(|| {
         let matches = applications.iter().any(|pattern| crate::authz::glob_matches(pattern, client_id));

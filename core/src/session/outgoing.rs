@@ -11,9 +11,11 @@ use smallvec::SmallVec;
 #[derive(Debug)]
 pub(crate) struct Outgoing<'a> {
     pub parts: MountedMessage<'a>,
+    /// The message's place in the log; `None` if it is not logged.
     pub pos: Option<(Partition, Seq)>,
     /// It was committed but not logged, because no subscriber was known when it was accepted.
     pub passed: bool,
+    /// The reference-counted copy, once a receiver has needed one.
     pub shared: Option<Arc<Message>>,
 }
 
@@ -26,6 +28,7 @@ impl<'a> Outgoing<'a> {
         Outgoing { parts: MountedMessage::of(message), pos, passed: false, shared: Some(Arc::clone(message)) }
     }
 
+    /// The reference-counted copy of the message, which the first call allocates.
     pub fn message(&mut self) -> Arc<Message> {
         let parts = self.parts;
         Arc::clone(self.shared.get_or_insert_with(|| parts.to_shared()))

@@ -1,5 +1,10 @@
 //! The binary encoding of stored session state. Each value starts with a format number. A value in an unknown
 //! format is reported and left untouched.
+//!
+//! A session is stored under several keys: one `SessionRecord` (identity, expiry and will), one
+//! `FilterRecord` per subscription, and one `CursorRecord` (how far the session has got in the message log,
+//! and its unacknowledged messages). A shared subscription's group has a cursor too. A *position* names a
+//! point in the log, and a *replay* is the delivery of retained messages after a SUBSCRIBE.
 
 use crate::codec::SubOptions;
 use crate::identity::Claims;
@@ -26,15 +31,16 @@ const FORMAT_NODE: u8 = 3;
 /// Format of filters and cursors that hold multi-partition positions instead of single sequences.
 const FORMAT_PARTITIONS: u8 = 4;
 
-/// Value of [`crate::store::key::Space::Session`].
+/// A session's identity, owner, expiry and will. Stored in [`crate::store::key::Space::Session`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SessionRecord {
+    /// Distinguishes this session from earlier and later ones with the same client ID.
     pub uid: SessionUid,
     /// Increases with each connection. After a takeover, the previous owner can no longer write.
     pub epoch: u64,
-    /// The shard that owns it.
+    /// The index of the shard that serves the session.
     pub owner: u16,
-    /// The node that owns it; 0 on a single node.
+    /// The node that serves the session; 0 on a single node.
     pub node: NodeId,
     pub persistent: bool,
     pub expiry_secs: u32,
@@ -42,31 +48,39 @@ pub(crate) struct SessionRecord {
     pub away_since: Option<Wall>,
     /// Its client was redirected to another node.
     pub moved: bool,
+    /// The user that the session belongs to; `None` if anonymous.
     pub principal: Option<Box<str>>,
     /// Claims for evaluating permissions while the session is offline.
     pub claims: Claims,
     pub will: Option<Will>,
-    /// Client kind, for retention by kind.
+    /// Reserved for a client kind, for retention by kind. New sessions store 0, and nothing acts on the
+    /// value.
     pub kind: u8,
 }
 
-/// Value of [`crate::store::key::Space::Filter`].
+/// One subscription of a session. Stored in [`crate::store::key::Space::Filter`], with the filter in the key.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct FilterRecord {
-    /// The owning session. Distinguishes records left by an earlier session with the same client ID.
+    /// The session that made the subscription. It differs from the current session's `uid` in a record that
+    /// an earlier session with the same client ID left behind.
     pub owner: SessionUid,
     pub options: SubOptions,
+    /// The MQTT Subscription Identifier; 0 if there is none.
     pub id: u32,
+    /// The log position at which the subscription began. It receives only later messages.
     pub start: Position,
     /// The number of the retained replay that its SUBSCRIBE started; 0 if none.
     pub replay: u64,
-    /// See [`crate::session::Subscription::own_from`].
+    /// The log position at which a later SUBSCRIBE turned No Local off, if one did. The client receives its
+    /// own messages only after this position.
     pub own_from: Option<Box<Position>>,
-    /// The head of a partitioned log when the record was written. Otherwise its revision gives that position.
+    /// The end of the log when this record was written. A restored replay uses it as its fence if the cursor
+    /// has none. It is set only with a partitioned log; otherwise the record's revision is itself that
+    /// position.
     pub written: Option<Position>,
 }
 
-/// A message in flight, as stored.
+/// An outbound QoS 1 or 2 message whose exchange with the client has not finished.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct StoredInflight {
     pub packet_id: u16,
@@ -76,10 +90,13 @@ pub(crate) struct StoredInflight {
     pub retain: bool,
     /// PUBREC was received: PUBREL follows, never PUBLISH again.
     pub released: bool,
-    /// Sent by a group or a replay. The session may also be due its own copy from the log.
+    /// The message did not come from the log through one of the session's own subscriptions: a shared group
+    /// or a retained replay sent it, or it was never logged. It therefore does not replace the copy that
+    /// those subscriptions may be due.
     pub apart: bool,
     pub sub_ids: Vec<u32>,
-    /// The topic of a retained message sent by a replay, used to reload its body.
+    /// The topic, if this is a retained message that a replay sent. After a restart, the body is looked up by
+    /// this topic instead of in the log.
     pub name: Option<Box<str>>,
 }
 
@@ -87,10 +104,13 @@ pub(crate) struct StoredInflight {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct StoredReplay {
     pub filter: Box<str>,
+    /// Identifies the replay within its session. The filter's record holds the same number.
     pub number: u64,
-    /// See [`crate::session::replays::Replay::fence`].
+    /// The log position that separates the replay from the subscription: messages retained after it arrive
+    /// through the subscription instead. `None` until the SUBSCRIBE is acknowledged.
     pub fence: Option<Position>,
-    /// The last topic that left the queue; empty if none.
+    /// The last topic that left the session's queue, after which the replay resumes; empty if there is none
+    /// yet.
     pub after: Box<str>,
 }
 
@@ -100,11 +120,16 @@ pub(crate) struct StoredReplay {
 /// leave the window atomically with the cursor update that covers it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct CursorRecord {
-    /// The session that it belongs to. A group has 0, or the even ID under which a restore stored messages for it.
+    /// The `uid` of the session that the cursor belongs to. In a group's cursor it is normally 0. The
+    /// exception is a group restored from a backup (`transfer.rs`): some messages may be stored for that
+    /// group alone, under an ID that it has to remember. Such IDs are even, and those of sessions are odd.
     pub owner: SessionUid,
+    /// The log position after which the session resumes reading.
     pub base: Position,
-    /// If the session was live with nothing unsent, the ID of the shard's run; otherwise 0. A watermark from
-    /// the same run may advance `base`.
+    /// If the session had caught up with the log and had no logged message queued, the random ID of the
+    /// shard's run (its lifetime until a restart); otherwise 0. The cursor of such a session is not rewritten
+    /// while it is idle. Instead, the shard stores one position for all of them, the watermark, and a restore
+    /// advances `base` to the watermark that has the same run ID.
     pub live: u64,
     pub inflight: Vec<StoredInflight>,
     /// Every replay up to this number is either listed in `replays` or finished.
@@ -163,14 +188,16 @@ fn format(input: &mut In<'_>) -> Option<()> {
     (input.u8()? == FORMAT).then_some(())
 }
 
-fn either_format(input: &mut In<'_>) -> Option<u8> {
+/// Consumes and returns the format byte; `None` unless it is one of the three formats of filters and cursors.
+fn filter_or_cursor_format(input: &mut In<'_>) -> Option<u8> {
     input.u8().filter(|f| matches!(*f, FORMAT | FORMAT_REPLAYS | FORMAT_PARTITIONS))
 }
 
 impl SessionRecord {
     pub fn encode(&self) -> Bytes {
         let mut out = Out::default();
-        // Only the will needs the address of the last connection.
+        // Claims are stored in a cluster, or if they describe the user (superuser, attributes or groups). The
+        // address of the last connection is a claim too, but only a will needs it.
         let clustered = self.node != NodeId::default();
         let claims =
             clustered || self.claims.says_something() || self.will.is_some() && self.claims.source.is_some();
@@ -280,7 +307,7 @@ impl FilterRecord {
 
     pub fn decode(raw: &[u8]) -> Option<FilterRecord> {
         let mut input = In(raw);
-        let format = either_format(&mut input)?;
+        let format = filter_or_cursor_format(&mut input)?;
         let owner = SessionUid(input.u64()?);
         let options = SubOptions::from_bits(input.u8()?)?;
         let id = input.u32()?;
@@ -299,9 +326,9 @@ impl FilterRecord {
 impl CursorRecord {
     pub fn encode(&self) -> Bytes {
         let mut out = Out::default();
-        let vectors =
+        let multi_partition =
             self.replays.iter().flat_map(|replay| &replay.fence).any(|fence| fence.iter().count() > 1);
-        out.u8(if vectors { FORMAT_PARTITIONS } else { FORMAT_REPLAYS });
+        out.u8(if multi_partition { FORMAT_PARTITIONS } else { FORMAT_REPLAYS });
         out.u64(self.owner.0);
         out.u64(self.live);
         out.position(&self.base);
@@ -330,7 +357,7 @@ impl CursorRecord {
             out.u64(replay.number);
             // Sequences start at 1, so 0 encodes a missing fence.
             let fence = replay.fence.clone().unwrap_or_default();
-            if vectors {
+            if multi_partition {
                 out.position(&fence);
             } else {
                 let (partition, seq) = fence.iter().next().unwrap_or_default();
@@ -344,7 +371,7 @@ impl CursorRecord {
 
     pub fn decode(raw: &[u8]) -> Option<CursorRecord> {
         let mut input = In(raw);
-        let format = either_format(&mut input)?;
+        let format = filter_or_cursor_format(&mut input)?;
         let owner = SessionUid(input.u64()?);
         let live = input.u64()?;
         let base = input.position()?;

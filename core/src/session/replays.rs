@@ -1,4 +1,4 @@
-//! Tracks the retained messages that a session has yet to receive after its SUBSCRIBEs. They are sent in byte
+//! A *replay* sends the retained messages that match one filter of a SUBSCRIBE. They are sent in byte
 //! order of their topics, so a replay's progress is a topic name. It advances when a message leaves the queue
 //! and is stored with the cursor, so the replay resumes after a reconnect or a restart.
 //!
@@ -24,8 +24,8 @@ const REPLAYS_MAX: usize = 4 << 20;
 pub(crate) struct Replay {
     pub filter: Box<str>,
     pub number: u64,
-    /// Messages retained after this position arrive through the subscription. `None` until the SUBSCRIBE is
-    /// acknowledged.
+    /// The log position that separates the replay from the subscription: messages retained after it arrive
+    /// through the subscription instead. `None` until the SUBSCRIBE is acknowledged.
     pub fence: Option<Position>,
     /// The last topic that left the queue; empty if none.
     pub after: String,
@@ -215,8 +215,9 @@ impl Replays {
         (replays.last, replays.all.values().map(stored).collect())
     }
 
-    /// Restores a filter's unfinished replay after a restart. `revision` is that of the filter's record;
-    /// messages retained before the SUBSCRIBE precede it.
+    /// Restores the replay `number` of a filter after a restart, unless the stored cursor `known` shows that
+    /// it has finished or the subscription is QoS 0. `revision` is the log position at which the filter's
+    /// record was written, and serves as the fence if the cursor has none.
     pub fn restore(
         &mut self,
         filter: &str,

@@ -1,4 +1,7 @@
 //! Retained messages whose payloads stay in a single node's store. This is an interface between mast's own crates.
+//!
+//! At startup, the store hands a shard a short summary of each retained message instead of the message
+//! itself. Many summaries are packed into one restored record, under a reserved key.
 
 use crate::raw::{In, Out};
 use crate::store::key::{Key, Space};
@@ -16,7 +19,7 @@ pub struct Summary<'a> {
     pub topic: &'a str,
     /// Its sequence.
     pub seq: Seq,
-    /// See [`crate::message::Message::size`].
+    /// The total bytes of its topic, properties and payload.
     pub size: u32,
     /// When it expires.
     pub expires: Option<Wall>,
@@ -27,7 +30,7 @@ pub struct Summary<'a> {
 pub struct Summaries(Vec<u8>);
 
 impl Summaries {
-    /// Adds a summary, and returns the size of all.
+    /// Adds a summary, and returns the encoded size of all summaries so far, in bytes.
     pub fn push(&mut self, summary: &Summary<'_>) -> usize {
         let mut out = Out(core::mem::take(&mut self.0));
         out.bytes(summary.topic.as_bytes());

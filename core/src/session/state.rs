@@ -1,4 +1,9 @@
-//! [`Session`] and its transitions.
+//! [`Session`], the state that the broker keeps for one client ID, and the methods that change it.
+//!
+//! A session is *attached* while it has a connection, and offline (`away`) otherwise. If it is persistent or
+//! has a will, it also has a *record* in the store, and it is *busy* while that record is being written. Its
+//! *cursor* is the stored form of its progress in the message log. A *replay* is the delivery of retained
+//! messages after a SUBSCRIBE.
 
 use crate::authz::{Principal, Request};
 use crate::conn::disconnected::Disconnected;
@@ -36,9 +41,13 @@ use alloc::vec::Vec;
 #[derive(Debug)]
 pub(crate) struct Session {
     conn: Option<ConnId>,
+    /// The session's tenant, in the form that qualifies the client's topics with it.
     mount: Mount,
+    /// Distinguishes this session from earlier and later ones with the same client ID.
     uid: SessionUid,
+    /// The messages that wait to be sent, and the read position in the log.
     feed: Feed,
+    /// The outbound QoS 1 and 2 messages whose exchanges have not finished.
     window: DeliveryWindow,
     /// The session outlives its connection.
     persistent: bool,
@@ -53,9 +62,11 @@ pub(crate) struct Session {
     expiry_secs: u32,
     /// Increases with each connection.
     epoch: u64,
+    /// The state of the session's writes to the store.
     stored: Stored,
     /// Keyed by the filter as the client sent it, including any `$share/…` prefix. Ordered for determinism.
     subscriptions: BTreeMap<Box<str>, Subscription>,
+    /// The packet IDs of inbound QoS 2 messages that await PUBREL.
     inbound: InboundIds,
     will: Option<Box<Will>>,
     /// Set while the session is offline.
@@ -93,7 +104,8 @@ crate::field::fields! {
 /// What an accepted CONNECT sets in its session.
 pub(crate) struct Login {
     pub conn: ConnId,
-    /// See [`crate::conn::Conn::arrival`].
+    /// In a cluster, the position of the CONNECT in the store's order. It decides which of two CONNECTs with
+    /// the same client ID is the later one.
     pub arrival: Seq,
     /// The epoch of the session that this CONNECT resumes or replaces; 0 if there was none.
     pub previous_epoch: u64,

@@ -1,4 +1,11 @@
-//! What a session knows about its stored record, cursor and filters.
+//! Tracks a session's writes to the store: which are in flight, which are due and which have an unknown
+//! outcome.
+//!
+//! There are three kinds. The session *record* has a *revision*, which the store changes with each write. The
+//! session's other writes are conditional on it, so they fail once another owner has rewritten the record.
+//! The *cursor* (log position and in-flight messages) is written by the periodic *flush*, or at once if a QoS
+//! 2 packet has to wait for it; these writes are numbered by a *version*. Each subscription has a *filter*
+//! record, which becomes *uncertain* if a write of it times out.
 
 use crate::invariant::DebugExpect;
 use crate::store::port::{CommitResult, Refusal};
@@ -65,6 +72,7 @@ impl Stored {
         self.unsure
     }
 
+    /// Records the position of a CONNECT in the store's order.
     pub(super) fn connected_at(&mut self, at: Seq) {
         self.since = self.since.max(at);
     }
@@ -152,6 +160,7 @@ impl Stored {
         self.version
     }
 
+    /// Ends the cursor write `version`. `stored` is true if it succeeded.
     pub fn end_cursor_write(&mut self, version: u64, stored: bool) {
         debug_assert!(self.writing && version == self.version, "at most one cursor write is in flight");
         self.writing = false;
@@ -189,6 +198,7 @@ impl Stored {
         self.swept = true;
     }
 
+    /// Returns true, once, if the expiry sweep has advanced the cursor.
     pub fn take_swept(&mut self) -> bool {
         core::mem::take(&mut self.swept)
     }
@@ -200,6 +210,8 @@ impl Stored {
         self.uncertain.iter().flat_map(|uncertain| uncertain.filters.keys())
     }
 
+    /// Adds filters to the uncertain ones. One that is already uncertain and being rewritten will be
+    /// rewritten once more.
     pub fn mark_uncertain(&mut self, filters: Vec<Box<str>>) {
         let uncertain = self.uncertain.get_or_insert_default();
         let writing = uncertain.writing;

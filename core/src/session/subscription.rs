@@ -1,4 +1,5 @@
-//! One subscription of a session.
+//! One subscription of a session: its options, where in the message log it starts, and whether the store has
+//! confirmed it.
 
 use crate::codec::SubOptions;
 use crate::ids::SessionUid;
@@ -80,7 +81,8 @@ impl Subscription {
         }
     }
 
-    /// See [`FilterRecord`] for the arguments.
+    /// The stored form of the subscription. `owner` is its session, `replay` is the number of its retained
+    /// replay or 0, and `written` is the current end of the log if that is partitioned.
     pub fn to_record(&self, owner: SessionUid, replay: u64, written: Option<Position>) -> FilterRecord {
         let (start, own_from) = (self.start.clone(), self.own_from.clone());
         FilterRecord { owner, options: self.options, id: self.id, start, replay, own_from, written }

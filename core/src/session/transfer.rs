@@ -1,8 +1,14 @@
-//! Moves one tenant's stored sessions to another store. This is an interface between mast's own crates.
+//! Moves one tenant's stored sessions to another store, as when a backup is restored. This is an interface
+//! between mast's own crates.
 //!
-//! Sequences mean nothing in the other store, so the messages that are still owed are appended again, and each subscription
-//! starts just before its first one. Cursors over several partitions need not fit into one order: one session may have
-//! received the first message but not the second, and another the reverse. Such a message is appended for its receivers only.
+//! A message is *owed* to a subscription that has yet to receive it. Log sequences mean nothing in the other
+//! store, so the owed messages are appended again, and each subscription starts just before its first one.
+//! The caller passes each old message to [`Transfer::plan`], appends it as planned and reports its new
+//! sequence to [`Transfer::stored`]. [`Transfer::records`] then returns the session records with the new
+//! positions.
+//!
+//! Cursors over several partitions need not fit into one order: one session may have received the first
+//! message but not the second, and another the reverse. Such a message is appended for its receivers only.
 
 use super::record::{
     CursorRecord, FilterRecord, GroupRecord, SessionRecord, StoredInflight, decode_watermark, inbound_tail,
@@ -27,38 +33,41 @@ const UNLIMITED: topic::Limits =
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreadable(pub Key);
 
+/// One session's records from the old store.
 #[derive(Debug)]
 struct Session {
     client: Box<str>,
     record: SessionRecord,
     cursor: CursorRecord,
-    /// Each with the feed that it receives from, if any.
+    /// Its subscriptions, each with its index in `Transfer::feeds` if it can be owed messages.
     filters: Vec<(Box<str>, FilterRecord, Option<usize>)>,
     inbound: Vec<u16>,
     /// The new sequences of its in-flight messages, by packet ID.
     inflight: BTreeMap<u16, Seq>,
 }
 
-/// A subscription of QoS 1 or 2, or a shared group.
+/// Tracks which messages are owed to one reader of the log: a persistent session's QoS 1 or 2 subscription,
+/// or a shared group.
 #[derive(Debug, Default)]
 struct Feed {
     filter: Box<str>,
-    /// The session or group.
+    /// The ID of the session or group.
     reader: SessionUid,
-    /// Everything after this position is owed.
+    /// The matching messages after this position of the old log are owed.
     floor: Position,
-    /// The session's cursor, which alone applies to messages that are stored for it only.
+    /// The reader's cursor position. It replaces `floor` for messages that were stored for particular
+    /// readers, because the start of the subscription does not apply to those.
     base: Position,
-    /// Owed although `floor` covers them.
+    /// A group's unacknowledged messages. They are owed even though they are not after `floor`.
     unfinished: BTreeSet<Seq>,
-    /// Not owed, because they are in flight.
+    /// Messages that are not owed again, because they are in flight and move with the session's window.
     held: BTreeSet<Seq>,
     /// The session's own messages up to here are not owed.
     own_from: Position,
     no_local: bool,
     /// Its first message has been planned.
     started: bool,
-    /// The position before that message, once it is stored.
+    /// The position in the new log just before that message, once it is stored.
     start: Option<Position>,
 }
 
@@ -83,7 +92,8 @@ impl Subscriber for FeedIx {
     }
 }
 
-/// What depends on a message's new sequence. Pass it to [`Transfer::stored`].
+/// The subscriptions that start at a message and the in-flight entries that refer to it. They need its new
+/// sequence, so pass this to [`Transfer::stored`].
 #[derive(Debug, Default)]
 pub struct Dependents {
     feeds: Vec<usize>,
@@ -112,6 +122,7 @@ pub struct Transfer {
     inflight: BTreeMap<(Seq, bool), Vec<(usize, u16)>>,
 }
 
+/// Splits the rest of a key at its first NUL, into the client ID or group name and what follows it.
 fn split(rest: &[u8]) -> Option<(&str, &[u8])> {
     let end = rest.iter().position(|byte| *byte == 0).unwrap_or(rest.len());
     Some((core::str::from_utf8(&rest[..end]).ok()?, rest.get(end + 1..).unwrap_or_default()))
@@ -256,7 +267,8 @@ impl Transfer {
         let cursor = cursor.filter(|cursor| **cursor != CursorRecord::default());
         let name = (Box::from(shared.group), Box::from(shared.filter));
         let at = self.groups.get(&name).copied().unwrap_or_else(|| {
-            // Sessions have odd IDs, and a group of an earlier transfer has a lower one.
+            // Choose an even ID that is not in use: sessions have odd IDs, and the groups of earlier
+            // transfers have IDs up to `last_group`.
             let unused = SessionUid((records.last_group | 1).wrapping_add(1 + 2 * self.feeds.len() as u64));
             self.add_feed(Feed {
                 filter: shared.filter.into(),
@@ -304,12 +316,14 @@ impl Transfer {
         all
     }
 
-    /// With a single partition: no message up to this sequence is needed.
+    /// For a log with a single partition, the sequence up to which no message is needed. `None` if nothing
+    /// reads the log.
     pub fn oldest(&self) -> Option<Seq> {
         let floors = self.feeds.iter().map(|feed| feed.base.get(Partition(0)));
         floors.chain(self.in_flight().keys().next().map(|seq| Seq(seq.0.saturating_sub(1)))).min()
     }
 
+    /// The indexes of the feeds whose filters match `message`, except those for which No Local excludes it.
     fn matching(&self, message: &Message) -> Vec<usize> {
         let mut lists = Vec::new();
         self.index.matches(message.topic(), &mut lists);
@@ -340,12 +354,14 @@ impl Transfer {
         if owed.is_empty() && dependents.inflight.is_empty() {
             return None;
         }
+        // A subscription that has already started would read this message from the new log. If it is not owed
+        // the message, the message must be restricted to the readers that are.
         let conflict =
             matching.iter().map(|at| &self.feeds[*at]).any(|f| f.started && !owed.contains(&f.reader));
         Some(Planned { only: conflict.then(|| owed.into_iter().collect()), dependents })
     }
 
-    /// What depends on the new sequence of a retained message.
+    /// The in-flight entries that refer to the retained message with the old sequence `seq`.
     pub fn plan_retained(&self, seq: Seq) -> Dependents {
         Dependents {
             feeds: Vec::new(),
@@ -353,7 +369,8 @@ impl Transfer {
         }
     }
 
-    /// A message was stored as `seq`. `before` covers exactly the messages that were planned before it.
+    /// Records that a message was stored as `seq`. `before` must cover exactly the messages that were planned
+    /// before it.
     pub fn stored(&mut self, dependents: Dependents, before: &Position, seq: Seq) {
         for at in dependents.feeds {
             self.feeds[at].start = Some(before.clone());

@@ -37,7 +37,8 @@ pub(crate) struct Inflight {
     pub stage: Stage,
     /// Sent on the current connection.
     pub sent: bool,
-    /// The cursor version that must be durable before the next packet is sent.
+    /// In the `Reserving` and `Releasing` stages, the number of the cursor write that must be stored before
+    /// the next packet of this exchange is sent.
     pub needs: u64,
 }
 
@@ -57,6 +58,7 @@ pub(crate) struct DeliveryWindow {
     /// Window size: the lower of the client's Receive Maximum and the broker's limit [MQTT-3.3.4-9].
     size: u16,
     next_id: u16,
+    /// The number of packet IDs allocated so far. Unlike `next_id`, it does not wrap around.
     serial: u64,
     /// Number of entries inherited from an earlier connection. Only a hint that avoids a search when it is 0.
     left_over: usize,
@@ -151,11 +153,11 @@ impl DeliveryWindow {
     /// IDs increase and wrap around. They cannot collide until the oldest in-flight message is a full cycle
     /// old, so only then is the window searched.
     pub fn next_id(&mut self) -> (u16, u64) {
-        let turned = self.inflight.front().is_some_and(|f| self.serial - f.serial >= ID_CYCLE);
+        let may_collide = self.inflight.front().is_some_and(|f| self.serial - f.serial >= ID_CYCLE);
         loop {
             let id = self.next_id;
             self.next_id = if id == u16::MAX { 1 } else { id + 1 };
-            if !(turned && self.inflight.iter().any(|f| f.packet_id == id)) {
+            if !(may_collide && self.inflight.iter().any(|f| f.packet_id == id)) {
                 self.serial += 1;
                 return (id, self.serial);
             }
