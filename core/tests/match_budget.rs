@@ -1,4 +1,4 @@
-//! The match budget (H7) limits the topic index nodes that one publish may visit. A publish that exceeds it is refused
+//! The match budget limits the topic index nodes that one publish may visit. A publish that exceeds it is refused
 //! before it is stored or delivered.
 
 use crate::shard_support::{Client, Node};

@@ -1,4 +1,6 @@
-//! The topics that a shard needs from its cluster. The set widens at once and narrows periodically.
+//! The topics whose messages a shard needs to receive from the rest of its cluster. They are expressed as
+//! *shapes*: topic filters that each cover one or more subscriptions. A new filter widens the set at once,
+//! and shapes that are no longer needed are removed periodically.
 
 use crate::ids::TenantId;
 use crate::sys::is_local;
@@ -8,7 +10,8 @@ use alloc::collections::BTreeMap;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-/// Longer than a SUBSCRIBE normally waits for its barrier.
+/// The interval between removals of unused shapes, in ms. It is longer than a SUBSCRIBE normally waits for
+/// the store, so that a shape is not removed before its subscription exists.
 const NARROW_INTERVAL_MS: u64 = 30_000;
 
 #[derive(Debug, Default)]
@@ -18,12 +21,14 @@ pub(crate) struct Demand {
     recent: BTreeMap<TenantId, Shapes>,
     /// Tenants whose shapes the driver has not seen yet.
     changed: BTreeSet<TenantId>,
+    /// When unused shapes were last removed.
     narrowed: Mono,
 }
 
 crate::field::fields! { Demand { shapes, recent, changed, narrowed } }
 
 impl Demand {
+    /// Makes the shapes cover `filter`, unless its topics never leave a node.
     pub fn add(&mut self, tenant: TenantId, filter: &str) {
         if is_local(filter) {
             return;
@@ -54,6 +59,8 @@ impl Demand {
         });
     }
 
+    /// Replaces the contents of `changes` with the shapes of each tenant that has changed since the last
+    /// call.
     #[inline]
     pub fn take_changes(&mut self, changes: &mut Vec<(TenantId, Shapes)>) {
         changes.clear();

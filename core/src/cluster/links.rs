@@ -2,6 +2,10 @@
 //! order while both nodes live. After either side declares the other dead, both start a new epoch.
 //!
 //! Each link has a local shard number above this node's own, so senders need not know where a shard is.
+//!
+//! Messages travel as `Letter`s, which are numbered from 1 within an epoch. Each also acknowledges the last
+//! message that its sender has received in order. The receiver discards any message that is not the next one,
+//! and the sender retransmits all that are unacknowledged.
 
 use crate::effect::Effect;
 use crate::ids::{NodeId, ShardIx, TenantId};
@@ -24,12 +28,16 @@ const RESEND_MAX: usize = 64;
 struct Link {
     node: NodeId,
     shard: ShardIx,
+    /// This side's epoch: the time at which the link was opened, in µs, followed by the low 8 bits of the
+    /// link's index.
     run: u64,
     /// Messages sent but not yet acknowledged.
     out: VecDeque<Letter>,
     /// The last retransmitted sequence number if more messages were queued after it; otherwise 0.
     repeated: u64,
+    /// The sequence number of the last message sent.
     sent: u64,
+    /// The peer's epoch, and the sequence number of the last message received from it in order.
     heard: (u64, u64),
     /// A message has arrived since this side last sent an acknowledgement.
     ack_due: bool,
@@ -69,6 +77,7 @@ impl Link {
         if self.repeated > 0 && self.repeated == upto { self.retransmission() } else { Vec::new() }
     }
 
+    /// When the link was opened.
     fn begun(&self) -> Mono {
         Mono(self.run >> 8)
     }
@@ -135,6 +144,7 @@ pub(crate) const fn is_remote(shard: ShardIx) -> bool {
 
 /// The epoch of an incoming message, compared with its link's.
 pub(crate) enum Epoch {
+    /// The peer has not restarted the link, so the message can be processed.
     Current,
     /// Both sides have just restarted the link. The message is ignored and will be retransmitted.
     Contested,
@@ -178,6 +188,8 @@ impl Links {
         ShardIx(FIRST_REMOTE + known.unwrap_or_else(|| self.open(node, shard, now)))
     }
 
+    /// Opens a link and returns its index. If all indexes are taken, it reuses that of a closed link, and if
+    /// none is closed it first closes the links to the node with the oldest one.
     fn open(&mut self, node: NodeId, shard: ShardIx, now: Mono) -> u16 {
         let full = self.links.len() > usize::from(u16::MAX - FIRST_REMOTE);
         if full && self.closed.is_empty() {

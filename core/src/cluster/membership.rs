@@ -1,4 +1,8 @@
 //! Cluster membership: which nodes hold a lease, which have departed, and which node inherits a session.
+//!
+//! Each node renews a *lease*, a record in the store, to show that it is alive. A node whose lease is deleted
+//! has *departed*. Its connected clients get a *grace period* to return, after which the remaining nodes take
+//! their sessions over. The node is *gone* once it owns no sessions and a further grace period has passed.
 
 use super::ClusterConfig;
 use crate::ids::NodeId;
@@ -31,6 +35,7 @@ enum Remains {
     Unknown,
     /// The number of responses that are outstanding.
     Requested(u16),
+    /// No shard has known of any since this time.
     NoneSince(Mono),
 }
 

@@ -1,4 +1,8 @@
 //! What a partitioned store needs to know about stored records. This is an interface between mast's own crates.
+//!
+//! The store does not decode session records itself. It uses these functions to maintain the *owner index*,
+//! which lists the sessions of each node, and to find the messages that are still *owed* to a subscriber,
+//! which trimming the log must not lose.
 
 use crate::identity::ClientType;
 use crate::ids::NodeId;
@@ -16,7 +20,8 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The owner in a session record, and the value of its owner key.
+/// The node that a session record names as its owner, and the value for its entry in the owner index: online
+/// or offline. `None` if the record is unreadable.
 pub fn owner(record: &[u8]) -> Option<(NodeId, Bytes)> {
     let record = SessionRecord::decode(record)?;
     Some((record.node, Bytes::from_static(if record.away_since.is_some() { OFFLINE } else { ONLINE })))
@@ -55,16 +60,18 @@ pub struct StoredSubscription<'a> {
 /// The messages of a filter that subscribers are still owed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owed {
-    /// All messages after this position.
+    /// All matching messages after this position are owed.
     pub floor: Position,
-    /// And these, which are in flight.
+    /// These messages are owed too, because they were sent but not acknowledged.
     pub inflight: BTreeSet<Seq>,
-    /// A subscriber is an APPLICATION.
+    /// At least one subscriber has the client type `Application`, which has its own backlog limits.
     pub application: bool,
 }
 
 impl StoredSubscription<'_> {
-    /// `None` unless the subscription has an offline queue. `applications` are client ID patterns.
+    /// The messages that this subscription is owed. `None` if it has no offline queue: its session is not
+    /// persistent, its QoS is 0, or an earlier session left it behind. `applications` are the client ID
+    /// patterns that identify applications.
     pub fn owed(&self, applications: &[Box<str>]) -> Option<Owed> {
         let (Some(session), Some(filter)) =
             (SessionRecord::decode(self.session), FilterRecord::decode(self.filter))

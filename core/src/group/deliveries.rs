@@ -5,8 +5,10 @@ use alloc::collections::VecDeque;
 
 #[derive(Debug, Default)]
 pub(crate) struct Deliveries {
-    /// Ascending. The first is never a gap.
+    /// The deliveries in ascending order of their numbers. A finished one leaves a gap (`None`), except at
+    /// the front.
     entries: VecDeque<(u64, Option<Outstanding>)>,
+    /// The number of entries that are not gaps.
     len: usize,
 }
 
@@ -17,7 +19,7 @@ impl Deliveries {
         self.len
     }
 
-    /// `number` must exceed all earlier ones.
+    /// Adds a delivery. `number` must exceed all earlier ones.
     pub fn push(&mut self, number: u64, delivery: Outstanding) {
         // One stalled member must not make the queue grow.
         if self.entries.len() > 4 * self.len + 64 {
@@ -27,6 +29,8 @@ impl Deliveries {
         self.len += 1;
     }
 
+    /// Finds a delivery's entry. Numbers are usually consecutive, so its distance from the back is tried
+    /// before a binary search.
     fn slot(&mut self, number: u64) -> Option<&mut Option<Outstanding>> {
         let from_back = usize::try_from(self.entries.back()?.0.checked_sub(number)?).ok()?;
         let guess =

@@ -1,6 +1,11 @@
 //! Leader election for shared subscriptions in a cluster. A group's record names its one leader: the node that wrote it. The
 //! leader works as on a single node ([`crate::group`]); members stay on their sessions' nodes. If the leader's node dies or
 //! another node overwrites the record, the members rejoin and the new leader resumes from the record's cursor.
+//!
+//! An election is one conditional write of the record to the store: of several nodes that try, one succeeds,
+//! and the others forward their joins to it. Every shard follows the changes of all group records. A leader
+//! *resigns* by deleting the record when its group is empty, and *steps down* when the record names another
+//! leader.
 
 use crate::cluster::membership::Membership;
 use crate::context::Context;
@@ -37,6 +42,7 @@ pub(crate) struct LeaderRecord {
 #[derive(Debug, Default)]
 pub(crate) struct Candidacy {
     joins: Vec<GroupJoin>,
+    /// The write that would make this shard the leader is in flight.
     campaigning: bool,
 }
 
@@ -85,6 +91,8 @@ impl Groups {
         cx.commit(Op::Lead { name }, alloc::vec![Write::Put { key, value, expect }], durability);
     }
 
+    /// Handles the result of `campaign`. The winner creates the group from the record's cursor and adds the
+    /// waiting members. Otherwise the joins go to the node that won, or are retried later.
     pub(crate) fn election_stored(
         &mut self,
         cx: &mut Context,
@@ -195,6 +203,7 @@ impl Groups {
         cx.commit(Op::Resign { name }, alloc::vec![Write::Delete { key, expect }], durability);
     }
 
+    /// Handles the result of deleting a group's record, and repeats a failed deletion if it is still needed.
     pub(crate) fn resignation_stored(&mut self, cx: &mut Context, name: GroupName, result: &CommitResult) {
         let (own, here) = (cx.node(), self.by_name.contains_key(&name));
         let Some(known) = self.records.get_mut(&name) else { return };
@@ -349,8 +358,8 @@ impl Groups {
 /// The deadline for members to arrive from former leaders, for a group taken over at `since`. `None` once all have arrived.
 pub(super) fn rejoin_deadline(membership: &Membership, since: Mono, now: Mono) -> Option<Mono> {
     let soon = now.after_millis(RETRY_MS);
-    let heard = since.after_millis(membership.config().grace_ms);
+    let grace_ends = since.after_millis(membership.config().grace_ms);
     // Sessions of dead nodes join only after another node has taken them over.
-    let until = if membership.first_grace_end().is_none() { heard } else { heard.max(soon) };
+    let until = if membership.first_grace_end().is_none() { grace_ends } else { grace_ends.max(soon) };
     (until > now).then_some(until)
 }

@@ -1,4 +1,9 @@
 //! The leader's side of a shared subscription: adds and removes members, and assigns messages to them.
+//!
+//! A join is confirmed only when the group can no longer miss a message: the other shards must have learned
+//! of its filter, and some members also need its cursor to be stored (`first_cursor.rs`). Matching messages
+//! enter the group's queue in `offer`. `assign` passes them to members that have room, and `settled` handles
+//! a member's report that it has delivered or returned one.
 
 use crate::codec::SubOptions;
 use crate::context::Context;
@@ -187,6 +192,8 @@ impl Groups {
         self.assign(cx, id);
     }
 
+    /// Creates a group without members and returns its ID. It reads the log from its stored cursor if it has
+    /// one, or else from the start of a restored subscription. A new group receives only new messages.
     fn create(
         &mut self,
         cx: &mut Context,
@@ -273,6 +280,7 @@ impl Groups {
         true
     }
 
+    /// Handles a session's request to leave a group.
     pub(crate) fn leave(&mut self, cx: &mut Context, quotas: &Quotas, at: GroupRef, member: MemberRef) {
         let id = (at.idx, at.generation);
         // Identify the member by its handle, not its uid. A session that ended before its join was answered reports uid 0.
@@ -391,7 +399,9 @@ impl Groups {
         }
     }
 
-    /// Offers a message that matches the group's filter.
+    /// Queues a message that matches the group's filter, and assigns it if a member has room. If the queue is
+    /// full or the group is reading from the log, a logged message is left to be read later. An unlogged one
+    /// is then appended to the log for this group, or dropped if it is QoS 0.
     pub(crate) fn offer(&mut self, cx: &mut Context, id: (u32, u32), item: &mut Outgoing<'_>) {
         let settings = &cx.clients.settings;
         let (max_messages, max_bytes) = (settings.queue_messages, settings.queue_bytes);

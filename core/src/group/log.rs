@@ -1,5 +1,7 @@
-//! A group's use of the store: it reads the log while it is behind, spills unlogged messages that do not fit its queue, and
-//! writes its cursor.
+//! A group's use of the store. A group whose queue has filled up is *behind*: it reads its messages from the
+//! log page by page until it has caught up. Meanwhile it *spills* messages that are not in the log, by
+//! appending them for itself only. It also writes its *cursor*, the log position and unacknowledged messages
+//! from which it resumes after a restart or a change of leader.
 
 use crate::clients::Clients;
 use crate::context::Context;
@@ -45,7 +47,8 @@ impl Group {
 }
 
 impl Groups {
-    /// Makes all groups read the messages that will not be announced.
+    /// Makes all groups read from the log, after this node was cut off and missed the announcements of some
+    /// messages. A group that is not durable counts one message as lost, because the real number is unknown.
     pub(crate) fn read_missed(&mut self, cx: &mut Context) {
         for id in self.by_name.values().copied().collect::<Vec<_>>() {
             let Some(group) = self.live(id) else { continue };
@@ -97,6 +100,8 @@ impl Groups {
         }
     }
 
+    /// Queues the messages of a page, except those that are already delivered or assigned, and requests the
+    /// next page.
     pub(crate) fn page_read(&mut self, cx: &mut Context, op: OpId, id: (u32, u32), result: ReadResult) {
         let head = cx.clients.head.clone();
         let Some(group) = self.get(id) else { return };
@@ -143,6 +148,7 @@ impl Groups {
         self.read_next(cx, id);
     }
 
+    /// Appends a message to the log for this group only.
     pub(super) fn spill(&mut self, cx: &mut Context, id: (u32, u32), message: Arc<Message>) {
         let Some(group) = self.live(id) else { return };
         let uid = group.uid;
@@ -180,6 +186,7 @@ impl Groups {
         }
     }
 
+    /// Stores the group's log position and its outstanding messages.
     pub(super) fn write_cursor(&mut self, cx: &mut Context, id: (u32, u32)) {
         let Some(group) = self.live(id) else { return };
         let inflight = group
@@ -200,6 +207,8 @@ impl Groups {
             })
             .collect();
         let base = group.feed.floor(&cx.clients.head);
+        // An even ID was assigned when a backup was restored. It has to be kept, because messages may be
+        // stored under it.
         let owner = if group.uid.0.is_multiple_of(2) { group.uid } else { SessionUid(0) };
         let record = CursorRecord { owner, base, inflight, ..CursorRecord::default() };
         if cx.is_clustered() {

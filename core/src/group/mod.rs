@@ -1,6 +1,12 @@
 //! Shared subscriptions. Each group has one leader: the shard that owns its tenant, name and filter. The leader holds the
 //! group's cursor and reads messages like a session. It assigns each message to one member with room in its window, and to
 //! another member if the first returns it.
+//!
+//! A *member* is a subscribed session, on any shard or node, and its *window* is the number of unacknowledged
+//! messages that it may hold. An assigned QoS 1 or 2 message is *outstanding* until the member's shard
+//! *settles* it, as done or as returned. The *cursor* is the group's stored position in the message log, with
+//! its outstanding messages. A group's `id` is its index and generation in the leader's table. The member's
+//! side is in `delivery/sharing.rs`.
 
 mod deliveries;
 pub(crate) mod election;
@@ -30,6 +36,7 @@ use alloc::vec::Vec;
 /// A session in a group.
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
+    /// The member's session and the shard that it is on.
     pub at: MemberRef,
     pub qos: QoS,
     pub persistent: bool,
@@ -37,10 +44,14 @@ pub(crate) struct Member {
     pub window: u16,
     /// Number of unacknowledged messages that it holds.
     pub held: u32,
+    /// When the member went offline or became unreachable; `None` if it has reported a window or rejoined
+    /// since.
     pub away_since: Option<Mono>,
-    /// The revision of its session's record when it joined.
+    /// The revision of its session's record when it joined. A join with an older revision comes from the
+    /// session's previous node and is ignored.
     pub since: Seq,
-    /// The QoS 2 deliveries that it had started when it joined.
+    /// The log positions of the QoS 2 messages that its session had in flight when it joined. They must not
+    /// be assigned again.
     pub holds: Vec<(Partition, Seq)>,
 }
 
@@ -79,8 +90,10 @@ pub(crate) struct Group {
     pub tenant: TenantId,
     pub name: Box<str>,
     pub filter: Box<str>,
+    /// The ID under which messages are stored in the log for this group only.
     pub uid: SessionUid,
     pub members: Vec<Member>,
+    /// The messages that wait for a member, and the read position in the log.
     pub feed: Feed,
     pub outstanding: deliveries::Deliveries,
     pub next_delivery: u64,
@@ -90,11 +103,14 @@ pub(crate) struct Group {
     pub durable: bool,
     /// A member needs the group's position to survive a crash of this node.
     pub stores_cursor: bool,
+    /// What the stored cursor showed as delivered when the group was restored. Reads of the log skip these
+    /// messages.
     pub finished: Finished,
     /// The cursor moved since it was stored.
     pub moved: bool,
     /// When this shard took the group over from another leader's record.
     pub inherited: Option<Mono>,
+    /// Whether the group's cursor has been stored yet, and the joins that wait for that.
     pub start: first_cursor::FirstCursor,
 }
 
@@ -203,6 +219,7 @@ pub(crate) struct Waiting {
 pub(crate) struct Groups {
     slab: Slab<Group>,
     by_name: BTreeMap<GroupName, (u32, u32)>,
+    /// Joins of groups led here whose responses are held back, by token.
     waiting: BTreeMap<u64, Waiting>,
     /// Stored cursors of groups that no member has joined since startup.
     restored: BTreeMap<GroupName, CursorRecord>,
@@ -210,6 +227,7 @@ pub(crate) struct Groups {
     rejoining: BTreeMap<u64, Box<str>>,
     /// The records of all groups in the cluster.
     records: BTreeMap<GroupName, election::LeaderRecord>,
+    /// The groups that this shard is trying to become the leader of.
     candidacies: BTreeMap<GroupName, election::Candidacy>,
     /// Empty groups whose record could not be deleted yet.
     resigning: Vec<GroupName>,

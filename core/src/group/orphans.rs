@@ -1,6 +1,10 @@
 //! Group memberships whose session moved to another node. That node normally takes them over or leaves the group. If the
 //! session ended there before this node's join reached the leader, that node does not know of the membership, which would
 //! otherwise remain forever.
+//!
+//! This node therefore remembers each such membership as an *orphan*. It asks the leader to remove the
+//! membership when it sees that the session has ended, or after `ORPHAN_TTL_MS`. If the session has rejoined
+//! from its new node by then, the leader ignores the request.
 
 use crate::context::Context;
 use crate::group::Groups;
@@ -22,6 +26,7 @@ struct Orphan {
     session: SessionId,
     /// The group, once its leader has responded.
     group: Option<GroupRef>,
+    /// When the session left this node.
     left: Mono,
 }
 

@@ -1,5 +1,9 @@
 //! Messages between shards. They are small, ordered per pair of shards, and carry MQTT messages as shared
 //! pointers. Those for shared subscriptions are also sent between nodes.
+//!
+//! A shard's *interest* is the leading levels of its subscribers' filters, which tells the other shards what
+//! to forward to it. A tenant's *home shard* holds its retained messages and counts its quotas. A *group* is
+//! a shared subscription, and its *leader* is the shard that assigns its messages to the member sessions.
 
 pub(crate) mod batch;
 pub(crate) mod cast;

@@ -1,11 +1,16 @@
 //! Quota messages between a shard and a tenant's home shard, and the usage that nodes report to each other.
+//!
+//! A tenant whose clients are spread over several shards has its limits counted on one of them, its *home
+//! shard*. The other shards request quota from it and release quota to it. Each kind of limit, such as
+//! connections or publishes per second, is a [`Row`] of the table of tenant limits. Rates are handed out as
+//! *leases*: batches of tokens that a shard then spends on its own.
 
 use crate::ids::TenantId;
 use crate::tenant::limits::Row;
 use alloc::boxed::Box;
 use smallvec::SmallVec;
 
-/// The requested rows, one unit of each.
+/// The limits from which a request needs one unit each, such as one connection and one persistent session.
 #[derive(Clone, Debug, Default)]
 pub struct Wants(SmallVec<[Row; 3]>);
 
@@ -36,7 +41,8 @@ pub struct Ask {
     pub tenant: TenantId,
     /// Matches the response to this request.
     pub token: u64,
-    /// The requester's rules version.
+    /// The version of the tenant rules and limits on the requesting shard. If it has changed when the
+    /// response arrives, the request is repeated.
     pub era: u64,
     /// Rows that are granted together or not at all.
     pub wants: Wants,
@@ -53,9 +59,9 @@ pub struct Answer {
     pub tenant: TenantId,
     /// The request's token.
     pub token: u64,
-    /// The request's rules version.
+    /// The `era` of the request.
     pub era: u64,
-    /// The requested rows.
+    /// The `wants` of the request.
     pub wants: Wants,
     /// The number of subscriptions granted, out of [`Ask::partial`].
     pub granted: u32,
@@ -88,18 +94,18 @@ pub enum QuotaMsg {
         /// The number of units charged.
         n: u64,
     },
-    /// Reports the sender's full usage of the counted rows.
+    /// Reports the sender's full usage, which replaces what the home shard has counted for that shard.
     Use {
         /// The tenant that owns the quota.
         tenant: TenantId,
-        /// Usage per row, in the order of `COUNTED`.
+        /// The numbers of connections, persistent sessions, subscriptions and shared groups.
         used: [u64; 4],
     },
     /// Requests rate tokens.
     LeaseAsk {
         /// The tenant that owns the quota.
         tenant: TenantId,
-        /// The rate's index in `LEASED`.
+        /// Which rate: 0 for publishes, 1 for publish bytes, 2 for deliveries and 3 for delivery bytes.
         rate: u8,
         /// The number of tokens requested.
         want: u64,
@@ -108,7 +114,7 @@ pub enum QuotaMsg {
     Lease {
         /// The tenant that owns the quota.
         tenant: TenantId,
-        /// The rate's index in `LEASED`.
+        /// Which rate, numbered as in the request.
         rate: u8,
         /// The number of tokens granted.
         tokens: u64,

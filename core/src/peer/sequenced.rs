@@ -1,4 +1,7 @@
 //! Sequenced messages between shards of different nodes, used by shared subscriptions.
+//!
+//! Each such message travels as a [`Letter`], which adds a sequence number and an acknowledgement.
+//! `cluster/links.rs` uses them to retransmit lost messages and to deliver each once and in order.
 
 use crate::ids::{NodeId, ShardIx};
 use crate::peer::PeerMsg;
@@ -16,6 +19,7 @@ pub struct Letter {
     pub heard: (u64, u64),
     /// The shards that the message refers to. The shard numbers in `msg` are indexes into this list.
     pub places: Vec<(NodeId, ShardIx)>,
-    /// The payload. `None` in a bare acknowledgement, an epoch announcement or a voided message.
+    /// The payload. `None` in a bare acknowledgement, in an epoch announcement, and in a message that was
+    /// voided because its tenant was deleted.
     pub msg: Option<Box<PeerMsg>>,
 }

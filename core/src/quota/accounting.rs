@@ -29,6 +29,7 @@ pub(crate) const LEASED: [Row; 4] = [
     Row::DeliveryBytesPerSecond,
 ];
 
+/// The index of a limit in `COUNTED`, if it is there.
 fn counted(row: Row) -> Option<usize> {
     COUNTED.iter().position(|r| *r == row)
 }
@@ -36,8 +37,10 @@ fn counted(row: Row) -> Option<usize> {
 /// The home shard's accounting for one spread tenant.
 #[derive(Debug, Default)]
 pub(crate) struct Accounting {
+    /// Each shard's usage, in the order of `COUNTED`.
     held: BTreeMap<ShardIx, [u64; 4]>,
-    /// The rates that are leased.
+    /// The tenant's token buckets from which all shards get their leases (batches of tokens), in the order of
+    /// `LEASED`.
     pub masters: [Option<Rate>; 4],
     /// Lease requests waiting for tokens: requester, rate index and token count.
     leases: VecDeque<(ShardIx, u8, u64)>,
@@ -83,6 +86,8 @@ impl Quotas {
         }
     }
 
+    /// Handles a quota message from another shard or from this one. Returns the work that the caller can now
+    /// continue, if any.
     pub(crate) fn receive(&mut self, cx: &mut Context, from: ShardIx, msg: QuotaMsg) -> Option<Unblocked> {
         match msg {
             QuotaMsg::Ask(_) | QuotaMsg::RetainAsk { .. }
@@ -160,6 +165,7 @@ impl Quotas {
         }
     }
 
+    /// On the home shard: decides a request and sends the response.
     fn answer(&mut self, cx: &mut Context, from: ShardIx, msg: QuotaMsg) {
         let answer = match msg {
             QuotaMsg::Ask(ask) => QuotaMsg::Answer(self.decide(cx.clients.now.mono, from, ask)),
@@ -172,6 +178,8 @@ impl Quotas {
         cx.send(from, PeerMsg::Quota(Box::new(answer)));
     }
 
+    /// On the home shard: grants all of a request's `wants` or none, and as many of its `partial`
+    /// subscriptions as fit. What is granted is added to the usage of the shard `from`.
     fn decide(&mut self, now: Mono, from: ShardIx, ask: Ask) -> Answer {
         let Ask { tenant, token, era, wants, partial, moved } = ask;
         let mut answer = Answer { tenant, token, era, wants, granted: partial, refused: None };
@@ -214,6 +222,8 @@ impl Quotas {
         answer
     }
 
+    /// Continues the CONNECT, SUBSCRIBE or group join that waited for this response. Quota granted to a
+    /// connection that has closed meanwhile is released.
     fn answered(&mut self, cx: &mut Context, answer: &Answer) -> Option<Unblocked> {
         let request = self.pending.remove(&answer.token)?;
         // Grants from an earlier era are no longer accounted for.
@@ -317,6 +327,8 @@ impl Quotas {
         }
     }
 
+    /// Adds tokens from the home shard to this shard's bucket, and resumes the work that waited for them.
+    /// `over` of the tokens exceed a limit that is only observed.
     fn leased(
         &mut self,
         cx: &mut Context,

@@ -1,4 +1,6 @@
 //! The limits on an offline session's backlog, which depend on its tenant and client type.
+//!
+//! A `Row` names one kind of tenant limit. A limit that is *observed* only counts how often it is exceeded.
 
 use crate::clients::Clients;
 use crate::identity::ClientType;
@@ -18,6 +20,8 @@ fn rows(clients: &Clients, id: SessionId) -> Option<(TenantId, Option<Row>, Row)
 }
 
 impl Quotas {
+    /// The backlog limits of a session: its tenant's enforced limits, or else the node's. An application has
+    /// no limit on the number of messages.
     pub(crate) fn offline_limits(&self, clients: &Clients, id: SessionId) -> OfflineLimits {
         let node = clients.settings.offline;
         let Some((tenant, messages, bytes)) = rows(clients, id) else { return node };

@@ -1,4 +1,8 @@
 //! Checks a CONNECT against its tenant's limits, before the session is changed.
+//!
+//! A connection holds a *slot*, which is one unit of the tenant's connection limit. If it will create a
+//! persistent session, it also reserves a *session slot*. A client that takes over its own connection
+//! inherits that connection's slot, so it can reconnect while the tenant is at its limit.
 
 use crate::clients::Clients;
 use crate::codec::{Connect, Reason};

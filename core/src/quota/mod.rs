@@ -1,5 +1,9 @@
 //! Tracks tenant usage and enforces the active limits. A tenant on one shard is counted locally. For a tenant spread over
 //! several shards, its home shard does the accounting.
+//!
+//! Each kind of limit is a `Row` of the table in `tenant/limits/table.rs`. A *counted* row limits how many of
+//! something exist, such as connections; a *rate* is a token bucket. Exceeding a limit is a *hit*. An
+//! *enforced* limit then refuses or delays the operation, while an *observed* one only counts the hit.
 
 pub mod nodes;
 
@@ -95,6 +99,8 @@ impl Quota {
         !observe
     }
 
+    /// Applies new limits and adjusts the token buckets to them. `leased` is true for a spread tenant, whose
+    /// shards get their publish tokens from the home shard.
     fn take_limits(&mut self, limits: TenantLimits, leased: bool, now: Mono) {
         self.limits = limits;
         let limits = &self.limits;
@@ -229,7 +235,8 @@ impl Quotas {
         self.quota_ref(tenant)?.limits.get(row)
     }
 
-    /// See [`Quota::over`].
+    /// Counts a hit if `value` exceeds the tenant's limit for `row`. Returns true only if it does and the
+    /// limit is enforced.
     pub(crate) fn over(&mut self, tenant: TenantId, row: Row, value: u64) -> bool {
         self.quota(tenant).is_some_and(|q| q.over(row, value))
     }
@@ -327,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retained_message_reserves_its_quota_until_it_fails() {
+    fn a_retained_message_releases_its_reserved_quota_when_its_commit_fails() {
         let (mut quotas, mut cx) = limited(1, "retained_messages", Limit { value: 1, observe: false });
         assert_eq!(quotas.hold_retained(&mut cx.tenants, TENANT, "a", 1), (true, false));
         assert_eq!(quotas.hold_retained(&mut cx.tenants, TENANT, "b", 1), (false, true));

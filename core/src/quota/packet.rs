@@ -1,5 +1,8 @@
 //! Checks individual packets against their tenant's limits. Publishes over a rate wait in the socket.
 //! Anything that a limit forbids is refused with the reason code from the specification.
+//!
+//! Publishers that wait for the tokens of a rate are queued in arrival order. When tokens arrive, a *round*
+//! gives each of them a *turn*, in which it may send an equal share of publishes.
 
 use crate::clients::Clients;
 use crate::codec::{self, Packet, PacketType, Publish, Reason, SubOptions, Version, Violation};
@@ -18,6 +21,7 @@ use alloc::string::String;
 /// One pass over a tenant's throttled publishers.
 pub(crate) struct Round {
     tenant: TenantId,
+    /// The number of waiting connections that the round has yet to visit.
     left: usize,
     /// Number of publishes that each may send.
     share: u32,
@@ -138,6 +142,7 @@ impl Quotas {
         true
     }
 
+    /// Starts a round that divides the available publish tokens among the waiting connections.
     pub(crate) fn begin_round(&mut self, now: Mono, tenant: TenantId) -> Option<Round> {
         let quota = self.quota(tenant)?;
         let left = quota.waiting.len();
@@ -214,7 +219,8 @@ impl Quotas {
         true
     }
 
-    /// Acquires quota for a new filter. Returns false if none is left.
+    /// Acquires quota for a new filter. Returns false if none is left. `of_session` is the number of
+    /// subscriptions that the session already has.
     pub(crate) fn take_filter(
         &mut self,
         cx: &mut Context,

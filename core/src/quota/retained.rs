@@ -48,7 +48,9 @@ impl Quotas {
         !refused
     }
 
-    /// On the home shard: reserves quota for a retained message. Returns `(held, refused)`.
+    /// On the home shard: reserves quota for a retained message. Returns whether a reservation was made,
+    /// which must later be released, and whether a limit refuses the message. Both are false if the tenant
+    /// has no such limit.
     pub(super) fn hold_retained(
         &mut self,
         tenants: &mut Tenants,

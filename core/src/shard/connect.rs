@@ -1,5 +1,9 @@
 //! Takes an admitted CONNECT to its CONNACK: selects the session, checks its owner and stores what must be
 //! durable first.
+//!
+//! `admit` registers a connection that has passed authentication. In a cluster, `locate_session` then fetches
+//! its session from another node if necessary. `choose_session` resumes, replaces or creates the session and
+//! writes its record if it needs one. `go_online` sends the CONNACK once that write has completed.
 
 use crate::authz::{Access, Request};
 use crate::codec::{ConnAck, Connect, Packet, Property, Props, PropsBuf, Reason, Version};
@@ -30,6 +34,8 @@ use alloc::vec::Vec;
 const ANNOUNCED_PACKET_MAX: u32 = 268_435_455;
 
 impl Shard {
+    /// Registers a connection whose CONNECT has passed the handshake, and starts looking for its session.
+    /// Refuses it if its tenant is not served here or the node is shutting down or redirecting clients.
     pub(crate) fn admit(&mut self, id: ConnId, admission: Box<Admission>) {
         let mount = Mount::new(admission.identity.tenant);
         let mut conn = Conn::new(id, admission.version, mount, self.cx.clients.now);
@@ -176,7 +182,7 @@ impl Shard {
             }
         }
         let mut writes = Vec::new();
-        let mut fired = None;
+        let mut published_will = None;
         if let Some(old) = discarded {
             writes = self.end_session_writes(old);
         } else if let Some(old) = chosen
@@ -184,7 +190,7 @@ impl Shard {
         {
             // The previous connection ended and the will delay has passed, so reconnecting does not cancel
             // the will.
-            fired = self.cx.clients.session(old).and_then(|s| s.will().cloned().map(Box::new));
+            published_will = self.cx.clients.session(old).and_then(|s| s.will().cloned().map(Box::new));
             writes = self.fire_will(old, false);
         }
         let session_id = chosen.unwrap_or_else(|| {
@@ -221,7 +227,8 @@ impl Shard {
         let Some(session) = self.cx.clients.live_session(session_id) else { return };
         let persists = !session.is_persistent() && expiry > 0;
         let replaced = session.attach(login);
-        let previous = if writes.is_empty() { replaced } else { fired };
+        // The will to put back if the commit fails.
+        let previous = if writes.is_empty() { replaced } else { published_will };
         let must_store = session.needs_record();
         if must_store || !writes.is_empty() {
             session.begin_record_write();

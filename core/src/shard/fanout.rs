@@ -225,6 +225,8 @@ impl Shard {
         }
     }
 
+    /// Delivers a batch of stored messages from index `next`, and advances the shard's log position past
+    /// each. The rest of the batch is queued again if the budget runs out or a message needs a job.
     fn step_committed(&mut self, batch: Arc<Committed>, mut next: usize, budget: &mut u32) {
         let partition = batch.partition;
         while let Some(entry) = batch.entries.get(next) {

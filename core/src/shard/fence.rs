@@ -5,6 +5,9 @@
 //! live, and a retained one without its RETAIN flag. A SUBSCRIBE therefore waits at a fence until its shard has read the
 //! messages that were in its mailbox, and has delivered the commits among them. In a cluster, a CONNECT waits in the same
 //! way for session records.
+//!
+//! The *fence* is thus a point in the shard's own input. In a cluster it is preceded by a *barrier*: a store
+//! read that completes once every commit that any node had acknowledged has been announced to this shard.
 
 use crate::authz::Request;
 use crate::codec;
@@ -124,6 +127,7 @@ impl Shard {
         done
     }
 
+    /// Resumes a connection after the fan-outs that it waited for have finished.
     pub(crate) fn fanned_out(&mut self, id: ConnId) {
         if let Some(conn) = self.cx.clients.conn(id) {
             conn.fanouts_done();

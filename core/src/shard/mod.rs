@@ -86,8 +86,10 @@ pub struct Shard {
     pub(crate) cluster: Option<Box<Cluster>>,
     /// Pending SUBACKs and UNSUBACKs.
     pub(crate) pending_acks: Slab<PendingSubAck>,
-    /// The entry of `pending_acks` that waits for the response with a given token.
+    /// The entry of `pending_acks` that waits for the response with a given token. The responses come from
+    /// other shards and from group leaders.
     pub(crate) tokens: hashbrown::HashMap<u64, (u32, u32), foldhash::fast::FixedState>,
+    /// Fan-outs that are too large for one step or come from the store, and whatever has to wait behind them.
     pub(crate) work: VecDeque<Work>,
     pub(crate) commits: Commits,
     pub(crate) restored: Restoring,
@@ -96,6 +98,7 @@ pub struct Shard {
     /// The route cache for messages from other shards and from the log.
     pub(crate) routes: RouteTable,
     started: Mono,
+    /// A reused buffer for the timers that are due.
     fired: Vec<(Mono, Timer)>,
 }
 

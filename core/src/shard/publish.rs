@@ -1,4 +1,10 @@
 //! Handles a client's PUBLISH: refuses it, stores it before acknowledging it, or routes it immediately.
+//!
+//! `authorize_publish` validates the packet, detects QoS 2 duplicates and checks permissions. `accept` then
+//! applies the limits and decides whether to store the message. It does so if the message is retained, if a
+//! persistent subscriber may need it, if its QoS 2 packet ID has to be stored, or if it could otherwise
+//! overtake an earlier message that is being stored. A stored message is acknowledged in `publish_stored`,
+//! and delivered when the store announces it (`fanout.rs`).
 
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::{AckKind, Publish, Reason, Version, Violation};
@@ -137,6 +143,8 @@ impl Shard {
         outcome
     }
 
+    /// Validates a PUBLISH, enforces Receive Maximum, acknowledges a QoS 2 duplicate and checks the client's
+    /// permissions. A message that passes goes on to `accept`.
     fn authorize_publish(
         &mut self,
         id: ConnId,
@@ -448,7 +456,9 @@ impl Shard {
         if matched || !v5 { Reason::SUCCESS } else { Reason::NO_MATCHING_SUBSCRIBERS }
     }
 
-    /// Handles the result of a publish's commit.
+    /// Handles the result of a publish's commit. `number` identifies its queued acknowledgement and is `None`
+    /// at QoS 0. `key` is its `order_key`, `inbound` its QoS 2 packet ID, and `retained` the quota that it
+    /// has reserved.
     pub(crate) fn publish_stored(
         &mut self,
         id: ConnId,
@@ -520,6 +530,7 @@ impl Shard {
         hasher.finish()
     }
 
+    /// Whether messages of this QoS are kept for offline sessions.
     fn may_log(&self, qos: QoS) -> bool {
         qos > QoS::AtMostOnce || self.cx.clients.settings.keep_qos0
     }
@@ -588,6 +599,8 @@ impl Shard {
         })
     }
 
+    /// Handles the result of deleting a stored QoS 2 packet ID after its PUBREL, and sends the PUBCOMP if
+    /// that succeeded.
     pub(crate) fn release_stored(
         &mut self,
         conn: ConnId,

@@ -243,7 +243,8 @@ impl Shard {
         Some(id)
     }
 
-    /// Builds a session that this node has taken over. `claim_stored` is the revision of its record.
+    /// Builds a session that this node has taken over from its stored `records`. `claimed` is the revision at
+    /// which this node made itself the owner.
     pub(crate) fn rebuild_from(
         &mut self,
         client: &ClientKey,
@@ -281,6 +282,9 @@ impl Shard {
         id
     }
 
+    /// Adds an offline session with the log position and in-flight messages of its cursor. The bodies of
+    /// those messages are reloaded when the client connects. `watermark` is the run ID of the session's
+    /// previous shard, and the log position that the idle sessions there had reached.
     fn rebuild(
         &mut self,
         tenant: TenantId,
@@ -359,6 +363,8 @@ impl Shard {
         session.replays_mut().restore(filter, number, cursor, revision, &subscription);
     }
 
+    /// Restores one subscription. A shared one rejoins its group. For any other, the interest that the other
+    /// shards must learn of is added to `changes`.
     fn restore_filter(
         &mut self,
         id: SessionId,

@@ -12,6 +12,10 @@ use alloc::collections::BTreeSet;
 
 /// The number of objects of each kind in a shard. Timer wheel entries are not counted, because they are never
 /// cancelled and expire soon by themselves.
+///
+/// `gates` counts pending SUBACKs and UNSUBACKs, `tokens` requests that await a response, `scans` scans of
+/// retained messages, `work` entries of the fan-out queue, and `absences` the expiry and will deadlines of
+/// offline sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each is named for what it counts")]
 pub struct Census {

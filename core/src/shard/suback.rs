@@ -30,7 +30,8 @@ pub(crate) struct FilterWrite {
     pub filter: Box<str>,
     /// The index of its reason code in the acknowledgement.
     pub index: usize,
-    /// See [`crate::session::Subscription::serial`].
+    /// Identifies the SUBSCRIBE that last changed the subscription. If the subscription has another serial
+    /// number when the write completes, a later SUBSCRIBE has replaced it and it is not removed.
     pub serial: u64,
     /// No earlier SUBSCRIBE for it has been confirmed.
     pub new: bool,

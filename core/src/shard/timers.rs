@@ -14,10 +14,13 @@ use crate::store::position::Position;
 use crate::time::Mono;
 use alloc::vec::Vec;
 
-/// Interval at which the log's low-water marks are reported to the store, in ms.
+/// The interval of `Timer::Floor`, in ms. That timer is named after its first task, reporting the log's
+/// low-water marks (*floors*), but it runs all of the shard's periodic housekeeping.
 pub(crate) const FLOOR_MS: u64 = 5_000;
 
 impl Shard {
+    /// Starts the housekeeping timer and, if it is enabled, the `$SYS` timer. Each sets itself again when it
+    /// fires.
     pub(crate) fn arm_periodic(&mut self) {
         let now = self.cx.clients.now.mono;
         self.cx.wheel.insert(now.after_millis(FLOOR_MS), Timer::Floor);
@@ -26,6 +29,7 @@ impl Shard {
         }
     }
 
+    /// Starts storing the log positions of the sessions and groups that have made progress.
     pub(crate) fn flush_cursors(&mut self) {
         self.persistence.flush(&mut self.cx, |cx| self.groups.flush_cursors(cx));
     }
@@ -35,6 +39,7 @@ impl Shard {
         self.cx.wheel.next_wake().into_iter().chain(self.deadlines.next()).min()
     }
 
+    /// Handles the session deadlines and timers that are due.
     pub(crate) fn run_timers(&mut self) {
         let now = self.cx.clients.now.mono;
         if self.next_timer().is_none_or(|at| at > now) {
@@ -55,6 +60,8 @@ impl Shard {
         self.fired = fired;
     }
 
+    /// Stops requesting topics from the cluster that no subscription, group or cached retained filter needs
+    /// any more.
     fn narrow_demand(&mut self) {
         let subscribed = self.cx.clients.sessions.iter().flat_map(|(_, _, session)| {
             let own = session.subscriptions().keys().filter(|filter| !filter.starts_with("$share/"));
@@ -85,6 +92,8 @@ impl Shard {
             Timer::Flush => {
                 self.flush_cursors();
             }
+            // Periodic housekeeping: lets the store trim the log, and discards state that is unused or has
+            // expired.
             Timer::Floor => {
                 #[cfg(debug_assertions)]
                 self.cx.clients.check_invariants();
@@ -140,7 +149,8 @@ impl Shard {
         }
     }
 
-    /// Reports each tenant's low-water mark on this shard to the store.
+    /// Reports each tenant's low-water mark (its *floor*) to the store: the log position up to which no
+    /// session or group on this shard needs any message. The store uses it to trim the log.
     pub(crate) fn report_low_water_marks(&mut self) {
         self.groups.delete_memberless(&mut self.cx);
         let head = self.cx.clients.head.clone();

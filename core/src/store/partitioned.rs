@@ -66,9 +66,10 @@ pub enum Query {
 pub enum Response {
     /// `trimmed` more messages up to `upto` were deleted because of an age or size limit.
     Log { entries: Vec<LogEntry>, upto: Position, trimmed: u64 },
-    /// See [`Measured`].
+    /// The size of the backlog, and how much of it exceeds the limits.
     Bound(Measured),
-    /// `at` is as for [`ReadResult::Barrier`].
+    /// `stored` is true if the client has a stored session. `at` is a sequence above all key changes that
+    /// were announced before this response.
     Session { at: Seq, stored: bool },
     /// Each client with whether it is offline. `next` is `None` on the last page.
     Owned { sessions: Vec<((TenantId, Box<str>), bool)>, next: Option<Seq> },

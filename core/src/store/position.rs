@@ -1,4 +1,8 @@
 //! Log positions. A position holds one sequence per partition, even if the log has only one partition.
+//!
+//! A position *covers* a message if the message's sequence is not above the position's sequence for that
+//! partition. In a cluster, each partition is a JetStream stream, and one stream message may hold several
+//! MQTT messages (a *pack*).
 
 use smallvec::SmallVec;
 
@@ -57,6 +61,7 @@ impl Seq {
         Partition((self.0 >> PARTITION_SHIFT) as u16)
     }
 
+    /// This sequence together with its partition.
     pub(crate) const fn located(self) -> (Partition, Seq) {
         (self.partition(), self)
     }

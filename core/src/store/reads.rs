@@ -38,6 +38,8 @@ impl Reader {
         self.page()
     }
 
+    /// Measures the reader's backlog, and finds how many of its oldest messages must be dropped to fit these
+    /// limits.
     pub fn bound(self, max_count: u64, max_bytes: u64) -> Read {
         let read = self.read;
         match self.from {
@@ -46,7 +48,7 @@ impl Reader {
         }
     }
 
-    /// Reads single messages that a session received through these subscriptions.
+    /// Reads the messages with these sequences, which a session received through `subscriptions`.
     pub fn at<'a>(self, seqs: Vec<Seq>, subscriptions: impl Iterator<Item = &'a str>) -> Read {
         if self.from.is_none() {
             return Read::At { partition: self.read.partition, seqs };
@@ -60,12 +62,17 @@ impl Reader {
     }
 }
 
-/// See [`crate::store::port::LogPage`] and [`Response::Log`].
+/// One page of the log, in the same form for both stores.
 pub(crate) struct Page {
     pub entries: Vec<LogEntry>,
+    /// Matching messages that are damaged and can never be read. Only a single node's store reports these.
     pub lost: Vec<Seq>,
+    /// The position after which the next read starts.
     pub upto: Position,
+    /// The lowest sequence still in a single node's log; 0 for a partitioned store.
     pub first: Seq,
+    /// The number of messages up to `upto` that a partitioned store has deleted because of an age or size
+    /// limit.
     pub trimmed: u64,
 }
 

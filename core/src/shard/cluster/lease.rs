@@ -1,5 +1,9 @@
 //! Renews this node's lease and reacts when nodes join, drain or depart. The remaining nodes divide a departed node's
 //! sessions by hash: offline ones at once, the rest after a grace period.
+//!
+//! A *lease* is a record in the store that a node rewrites four times per lease period to show that it is
+//! alive. Any node deletes a lease that has expired, and all nodes treat that deletion as the node's
+//! departure.
 
 use crate::cluster::links::Epoch;
 use crate::cluster::moving::{MoveOrder, REDIRECT_INTERVAL_MS};
@@ -34,6 +38,8 @@ const TAKEOVER_INTERVAL_MS: u64 = 100;
 const IDLE_INTERVAL_MS: u64 = 1000;
 
 impl Shard {
+    /// Handles a sequenced message from a shard of another node. If that shard has restarted the link, the
+    /// group memberships that used it are renewed first.
     pub(crate) fn link_message(&mut self, from: NodeId, shard: ShardIx, letter: Letter) {
         let now = self.cx.clients.now.mono;
         match self.cx.links.check_epoch((from, shard), &letter, now) {
@@ -78,6 +84,7 @@ impl Shard {
         }
     }
 
+    /// Starts the grace period of a node that has no lease, and the search for its sessions.
     fn depart(&mut self, node: NodeId) {
         if let Some(cluster) = self.cluster.as_mut().filter(|_| self.cx.is_partitioned()) {
             cluster.owner_index.add(node);
@@ -161,6 +168,7 @@ impl Shard {
         }
     }
 
+    /// Reads the next page of each departed node's sessions, unless too many takeovers are in progress.
     fn read_owned(&mut self) {
         if let Some(cluster) =
             self.cluster.as_mut().filter(|cluster| cluster.takeovers.len() < MAX_CONCURRENT_TAKEOVERS)
@@ -234,7 +242,8 @@ impl Shard {
         }
     }
 
-    /// Offline sessions of departed nodes, and sessions that are being loaded here.
+    /// The number of offline sessions of departed nodes plus the number of takeovers in progress. An
+    /// unfinished search for such sessions counts as one more.
     pub(crate) fn orphans(&self) -> usize {
         let Some(cluster) = &self.cluster else { return 0 };
         let orphaned = cluster.remote_sessions.iter().filter(|(_, e)| e.offline && !self.cx.is_live(e.owner));
@@ -243,6 +252,7 @@ impl Shard {
             + usize::from(cluster.owner_index.is_busy())
     }
 
+    /// Tells the shard `from` whether this shard still knows of sessions that the departed `node` owns.
     pub(crate) fn report_remaining_sessions(&mut self, from: ShardIx, node: NodeId) {
         let any = self.cluster.as_ref().is_some_and(|c| {
             c.remote_sessions.values().any(|e| e.owner == node)

@@ -6,6 +6,11 @@
 //! with a conditional write of its record, and then reads the rest ([`takeover`]). The previous owner sees the
 //! new record and drops the session. Its writes in flight are refused, because they are conditional on the
 //! old record.
+//!
+//! A *watermark* is the log position that a shard's idle, connected sessions have reached; a node that takes
+//! such a session over resumes it from there. A shard's *run* is its lifetime until a restart. A session that
+//! needs no storage has no record, so its node broadcasts a *claim* instead, and other nodes drop their
+//! connection with that client ID.
 
 mod lease;
 mod owner_index;
@@ -45,6 +50,7 @@ pub(crate) struct RemoteSession {
     pub revision: Seq,
     /// Its client is disconnected, so a takeover need not wait for the grace period.
     pub offline: bool,
+    /// When this shard saw the record.
     pub seen: Mono,
 }
 

@@ -1,5 +1,6 @@
-//! Finds the sessions of departed nodes in a partitioned store's owner index. A node's index is read again until none of this
-//! shard's clients is left in it.
+//! Finds the sessions of departed nodes, so that they can be taken over. A partitioned store keeps an *owner
+//! index*, which lists each node's sessions. A *pass* reads one node's list page by page, and passes are
+//! repeated until none of this shard's clients is left in it.
 
 use crate::cluster::membership::Membership;
 use crate::context::Context;
@@ -16,19 +17,24 @@ use alloc::vec::Vec;
 /// What a pass over the index found.
 #[derive(Clone, Copy, Debug, Default)]
 struct Found {
+    /// The departed node still owns sessions of clients that belong to this shard.
     any: bool,
     /// Some are due for takeover, here or on another node.
     due: bool,
 }
 
+/// The progress of the passes over one departed node's sessions.
 #[derive(Debug, Default)]
 struct Sweep {
-    /// Earlier pages have none of this shard's clients.
+    /// Where each pass starts. Earlier pages have none of this shard's clients.
     first: Seq,
+    /// Where the next page starts.
     after: Seq,
     reading: bool,
+    /// What the pass in progress has found so far.
     current: Found,
-    /// `None` before the first pass ends.
+    /// What the last complete pass found. `None` before the first one ends, and after `add` has made the
+    /// result outdated.
     last: Option<Found>,
 }
 

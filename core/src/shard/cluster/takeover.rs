@@ -69,7 +69,8 @@ impl Shard {
         }
     }
 
-    /// Continues a CONNECT after its read barrier. If `found` is `None`, the read failed and only local
+    /// Continues a CONNECT after its store lookup. `found` holds the CONNECT's position in the store's order,
+    /// and whether the store reported a session. It is `None` if the read failed, so that only local
     /// knowledge is available.
     pub(crate) fn session_located(
         &mut self,
@@ -234,7 +235,8 @@ impl Shard {
         self.cluster.as_mut()?.takeovers.get_mut(client)
     }
 
-    /// Handles the result of reading a client's records.
+    /// Handles the result of reading a client's records. After the first read, this node claims the session
+    /// record. After the second, it builds the session, unless another node has changed the record again.
     pub(crate) fn takeover_read(&mut self, client: ClientKey, result: ReadResult) {
         // The takeover is gone if its tenant was deleted during the read.
         let Some(takeover) = self.takeover_mut(&client) else { return };

@@ -1,4 +1,6 @@
-//! A shard's part in trimming a partitioned log. The store finds stored cursors by itself.
+//! A shard's part in deleting old messages from a cluster's partitioned log. The store finds the stored
+//! cursors by itself, so a shard reports only the positions of readers that have none. A shard that was cut
+//! off during a trim also has to skip the messages that it missed.
 
 use crate::context::Context;
 use crate::delivery::pages;
