@@ -1,5 +1,9 @@
-//! The state of a run that does not use the connections of [`crate::world`], such as a turmoil or chaos test: the model
-//! clients, the recorded facts, the delivery tracker and the oracles. The caller moves the bytes and supplies the time.
+//! Runs the simulator's model clients and oracles over connections that the caller provides, as turmoil and chaos tests
+//! do, instead of those of [`crate::world`].
+//!
+//! A model client is an MQTT client without I/O: the caller moves its bytes and supplies the time. Whatever it sends or
+//! receives is recorded as a fact. Each fact updates the delivery tracker (`ledger`) and is then checked by the oracles
+//! (`judges`). Callers name the harness `book`.
 
 use crate::client::{Client, Ctx};
 use crate::facts::{End, Fact, Uid};
@@ -85,6 +89,7 @@ impl ClientHarness {
     /// Records the end of a client's connection, if it has one.
     pub fn ended(&mut self, index: usize, at: u64, end: End) {
         let client = &mut self.clients[index];
+        // `wire` is the client's current connection.
         let Some(wire) = &client.wire else { return };
         let (link, was_online) = (wire.link, wire.online);
         client.lost();
@@ -120,7 +125,8 @@ impl ClientHarness {
         FinalState { drops, retained, ..FinalState::default() }
     }
 
-    /// The first violation: the name of the oracle and its message.
+    /// The first violation: the name of the oracle and its message. A protocol violation that a client detected takes
+    /// precedence, and has the name "wire".
     #[must_use]
     pub fn breach(&self) -> Option<(&'static str, &str)> {
         let oracle_failure =

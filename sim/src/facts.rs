@@ -1,5 +1,7 @@
 //! Facts: the events that clients cause or observe, and the faults of the node. They are the oracles' only input. The
 //! report of a failed run lists the most recent ones.
+//!
+//! The names of variants and fields are part of the history file format, so they cannot change.
 
 use crate::scenario::FilterSpec;
 use serde::{Deserialize, Serialize};
@@ -52,7 +54,7 @@ pub struct Delivery {
     pub topic: String,
     /// QoS of the packet.
     pub qos: u8,
-    /// DUP.
+    /// The DUP flag, which the server sets on any resend.
     pub dup: bool,
     /// RETAIN.
     pub retain: bool,
@@ -63,6 +65,7 @@ pub struct Delivery {
     /// Message Expiry Interval, seconds.
     pub expiry: Option<u32>,
     /// A QoS 2 retransmission of a packet ID that the client already holds. The application does not see it again.
+    /// Unlike `dup`, this depends on what the client remembers.
     pub repeated: bool,
 }
 
@@ -70,124 +73,55 @@ pub struct Delivery {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "most fields are named after MQTT packet fields")]
 pub enum Fact {
-    ConnectSent {
-        client: usize,
-        link: usize,
-        clean: bool,
-        will: Option<Uid>,
-    },
-    Connected {
-        client: usize,
-        link: usize,
-        present: bool,
-    },
-    Refused {
-        client: usize,
-        link: usize,
-        reason: u8,
-    },
+    /// The client sent CONNECT. `clean` is Clean Start, and `will` identifies its will.
+    ConnectSent { client: usize, link: usize, clean: bool, will: Option<Uid> },
+    /// The client received a successful CONNACK. `present` is Session Present.
+    Connected { client: usize, link: usize, present: bool },
+    /// The client received a CONNACK that refuses the connection.
+    Refused { client: usize, link: usize, reason: u8 },
     /// The server sent DISCONNECT.
-    Goodbye {
-        client: usize,
-        reason: u8,
-    },
-    Ended {
-        client: usize,
-        link: usize,
-        end: End,
-        was_online: bool,
-    },
+    Goodbye { client: usize, reason: u8 },
+    /// The connection ended for the client. `was_online` means that it had received a successful CONNACK.
+    Ended { client: usize, link: usize, end: End, was_online: bool },
     /// The client's next connection took over before the server had read all of this one.
-    Overtaken {
-        client: usize,
-        link: usize,
-    },
+    Overtaken { client: usize, link: usize },
     /// The server has read the end of the connection, but the packets before it must first wait for a rate limit or the
     /// store.
-    EndWaits {
-        client: usize,
-        link: usize,
-    },
+    EndWaits { client: usize, link: usize },
     /// A connection that the client had abandoned was accepted after a newer one. No client observed what that did to
     /// the session.
-    LateConnect {
-        client: usize,
-        link: usize,
-    },
-    SubscribeSent {
-        client: usize,
-        packet_id: u16,
-        filters: Vec<FilterSpec>,
-        id: u32,
-    },
-    Subscribed {
-        client: usize,
-        packet_id: u16,
-        codes: Vec<u8>,
-    },
-    UnsubscribeSent {
-        client: usize,
-        packet_id: u16,
-        filters: Vec<String>,
-    },
-    Unsubscribed {
-        client: usize,
-        packet_id: u16,
-        codes: Vec<u8>,
-    },
-    PublishSent {
-        client: usize,
-        uid: Uid,
-        packet_id: u16,
-        dup: bool,
-    },
+    LateConnect { client: usize, link: usize },
+    /// The client sent SUBSCRIBE. `id` is the subscription identifier.
+    SubscribeSent { client: usize, packet_id: u16, filters: Vec<FilterSpec>, id: u32 },
+    /// The client received SUBACK.
+    Subscribed { client: usize, packet_id: u16, codes: Vec<u8> },
+    /// The client sent UNSUBSCRIBE.
+    UnsubscribeSent { client: usize, packet_id: u16, filters: Vec<String> },
+    /// The client received UNSUBACK.
+    Unsubscribed { client: usize, packet_id: u16, codes: Vec<u8> },
+    /// The client sent or resent PUBLISH.
+    PublishSent { client: usize, uid: Uid, packet_id: u16, dup: bool },
     /// The client received PUBACK or PUBREC.
-    PublishAcked {
-        client: usize,
-        uid: Uid,
-        packet_id: u16,
-        reason: u8,
-    },
+    PublishAcked { client: usize, uid: Uid, packet_id: u16, reason: u8 },
     /// The client received PUBCOMP.
-    PublishDone {
-        client: usize,
-        uid: Uid,
-    },
+    PublishDone { client: usize, uid: Uid },
     /// The client discarded an unfinished publish together with its session state.
-    PublishForgotten {
-        client: usize,
-        uid: Uid,
-    },
+    PublishForgotten { client: usize, uid: Uid },
+    /// The client received PUBLISH.
     Delivered(Delivery),
     /// The authenticator has responded for a connection.
-    AuthDecided {
-        client: usize,
-        link: usize,
-        verdict: AuthVerdict,
-    },
+    AuthDecided { client: usize, link: usize, verdict: AuthVerdict },
     /// The client violates the rules of enhanced authentication; the server must refuse it with the reason code `due`.
-    AuthSpoiled {
-        client: usize,
-        link: usize,
-        due: u8,
-    },
+    AuthSpoiled { client: usize, link: usize, due: u8 },
     /// The client received AUTH 0x18 (Continue authentication).
-    AuthContinued {
-        client: usize,
-        link: usize,
-    },
+    AuthContinued { client: usize, link: usize },
     /// The client received AUTH 0x00: re-authentication succeeded.
-    Reauthenticated {
-        client: usize,
-        link: usize,
-    },
+    Reauthenticated { client: usize, link: usize },
     /// The node's wall clock was set.
-    ClockSet {
-        by_ms: i64,
-    },
-    Crashed {
-        power: bool,
-    },
+    ClockSet { by_ms: i64 },
+    /// A node crashed. `power` means a power failure, as opposed to a killed process.
+    Crashed { power: bool },
+    /// A crashed node started again.
     Restarted,
     /// Fault injection has stopped.
     Calm,
@@ -211,8 +145,9 @@ pub struct Publication {
     pub expiry_secs: u32,
     /// Payload size, bytes.
     pub size: usize,
-    /// The payload is empty.
+    /// The payload is empty, so its deliveries carry no UID. With RETAIN, it clears the topic's retained message.
     pub clear: bool,
+    /// It is a will.
     pub will: bool,
     /// Will Delay Interval, seconds.
     pub delay_secs: u32,
@@ -225,12 +160,14 @@ pub struct Publication {
     /// When it was successfully acknowledged, µs.
     #[serde(skip)]
     pub acked_at: Option<u64>,
+    /// The publisher received an acknowledgement with an error code.
     #[serde(skip)]
     pub refused: bool,
     /// Number of PUBLISH packets sent for it.
     #[serde(skip)]
     pub sends: u32,
-    /// It was retransmitted in a session that may differ from the one in which it was first sent.
+    /// It was retransmitted in a session that may differ from the one in which it was first sent. The broker may then
+    /// treat the resend as a new message, even at QoS 2.
     #[serde(skip)]
     pub doubtful: bool,
     /// Its publisher started a clean session before the acknowledgement, so it may be delivered after later messages.

@@ -1,5 +1,10 @@
 //! The delivery tracker. It derives the state of publications and sessions from the recorded facts, for the oracles to check
 //! against. It claims only what a client can know for certain; an outcome that no client saw is [`Known::Maybe`].
+//!
+//! Clients cannot see inside the broker. After a lost CONNACK, a crash that loses data or a disconnect close to the
+//! session's expiry, a session may or may not exist. If the client resumes such a session, its subscriptions are
+//! unknown too. A subscription is `unsure` from a SUBSCRIBE or UNSUBSCRIBE until the response, and requires the
+//! delivery only of messages sent after its `since` time. The oracles skip whatever is uncertain.
 
 pub use crate::session_facts::{Known, Received, SessionFacts};
 pub use crate::subscription::{SubFacts, inner};
@@ -33,7 +38,7 @@ pub struct DeliveryTracker {
     pub crashed_at: Vec<u64>,
     /// The fault phase is over.
     pub calm: bool,
-    /// A crash occurred that the durability class does not cover, so acknowledged data may be lost.
+    /// A crash occurred that the configured durability does not protect against, so acknowledged data may be lost.
     pub crash_may_lose_data: bool,
     /// The number of sessions that had expired when their client tried to resume them.
     pub expired: u64,
@@ -55,9 +60,10 @@ pub struct DeliveryTracker {
     pub store_failed: bool,
     /// The time of the last store failure, in µs.
     harmed_at: u64,
-    /// A storage limit has deleted messages, or the log was trimmed without an edge.
+    /// Undelivered messages may have been deleted: by a storage limit, or because the cluster trimmed its log without
+    /// waiting for an edge node.
     pub log_was_cut: bool,
-    /// When the latest stall or slowness of an edge's link ends.
+    /// When the last injected stall or slowdown of an edge node's link to the cluster ends, in µs.
     pub links_delayed_until: u64,
     /// The authorization rules over time.
     pub rights: Rights,
@@ -146,6 +152,9 @@ impl DeliveryTracker {
             return Known::Maybe;
         }
         match (session.alive, session.left) {
+            // The client went offline at `left`. The session certainly exists until shortly before its expiry. It has
+            // certainly expired shortly after that only if the server must have `noticed` the disconnect promptly and
+            // the store has not failed. Changes of the wall clock widen the uncertain period.
             (Known::Yes, Some((left, noticed))) => {
                 let (forward, back) = if self.wall_clock_affects_expiry {
                     (self.clock_forward, self.clock_back)
@@ -171,6 +180,7 @@ impl DeliveryTracker {
             Fact::ConnectSent { client, link, clean, .. } => {
                 let alive = self.alive_now(*client);
                 let spec = &self.clients[*client];
+                // MQTT 3.1.1 has no expiry interval: a clean session ends with its connection, and others last a week.
                 let expiry = match (spec.v5, *clean) {
                     (true, _) => spec.expiry_secs,
                     (false, true) => 0,
@@ -230,6 +240,8 @@ impl DeliveryTracker {
                 }
             }
             Fact::PublishSent { uid, client, dup, .. } => {
+                // If the session was resumed from an unknown state, the broker may not recognize a resend as a
+                // duplicate.
                 self.publications[*uid as usize].doubtful |=
                     *dup && self.sessions[*client].subscriptions_unknown;
                 let publication = &mut self.publications[*uid as usize];
@@ -248,6 +260,8 @@ impl DeliveryTracker {
                     publication.refused = true;
                 }
             }
+            // Authentication failed, or the client violated the AUTH exchange (`AuthSpoiled`). Before CONNACK, that
+            // leaves the session untouched.
             Fact::AuthDecided { client, link, verdict: AuthVerdict::Refuse(_) }
             | Fact::AuthSpoiled { client, link, .. } => {
                 let session = &mut self.sessions[*client];
@@ -265,20 +279,26 @@ impl DeliveryTracker {
             }
             Fact::Delivered(delivery) => self.delivered(delivery),
             Fact::Crashed { .. } => self.crashed(),
+            // The server handles this disconnect only after earlier packets, so the expiry interval starts at an
+            // unknown later time.
             Fact::EndWaits { client, link } => {
                 let session = &mut self.sessions[*client];
                 if let Some((_, noticed)) = session.left.as_mut().filter(|_| session.link == Some(*link)) {
                     *noticed = false;
                 }
             }
+            // An older, abandoned CONNECT took the session over and may have replaced it.
             Fact::LateConnect { client, .. } => {
                 let session = &mut self.sessions[*client];
                 session.alive = Known::Maybe;
                 session.subscriptions_unknown = true;
                 session.abandoned_owner = AbandonedOwner::Now;
             }
+            // => Fault injection has stopped.
             Fact::Calm => self.calm = true,
             Fact::Restarted => self.wall_clock_affects_expiry = self.clock_forward + self.clock_back > 0,
+            // These facts change nothing here. For the server's DISCONNECT (`Goodbye`) and a takeover (`Overtaken`),
+            // `Ended` records the end of the connection.
             Fact::Goodbye { .. }
             | Fact::Overtaken { .. }
             | Fact::PublishDone { .. }
@@ -301,6 +321,7 @@ impl DeliveryTracker {
         self.store_failed && sent <= self.harmed_at + RECOVERY_US
     }
 
+    /// Handles a successful CONNACK.
     fn connected(&mut self, client: usize, present: bool) {
         let now = self.now;
         let expected = self.present_expected(client);
@@ -308,6 +329,8 @@ impl DeliveryTracker {
         if !present && !session.connect_clean && session.incarnation > 0 && session.expiry > 0 {
             self.expired += 1;
         }
+        // Start a new incarnation if the session is new, or if it was resumed although its existence was uncertain. In
+        // the second case, its subscriptions are unknown.
         if !present {
             session.begin(false, now);
         } else if expected != Known::Yes {
@@ -358,6 +381,7 @@ impl DeliveryTracker {
         }
     }
 
+    /// Handles the end of a connection, unless the client has already opened a newer one.
     fn ended(&mut self, client: usize, link: usize, end: End, was_online: bool) {
         let now = self.now;
         if self.sessions[client].link != Some(link) {
@@ -396,6 +420,7 @@ impl DeliveryTracker {
         }
     }
 
+    /// Handles a node's crash, which may have disconnected any client.
     fn crashed(&mut self) {
         if self.clustered {
             self.died(&[self.now]);
@@ -414,6 +439,7 @@ impl DeliveryTracker {
         }
     }
 
+    /// Handles a SUBSCRIBE. Its subscriptions are `unsure` until the SUBACK.
     fn subscribe_sent(&mut self, client: usize, packet_id: u16, filters: &[FilterSpec], id: u32) {
         let now = self.now;
         let session = &mut self.sessions[client];
@@ -462,8 +488,9 @@ impl DeliveryTracker {
         }
     }
 
+    /// Handles a SUBACK. A granted subscription becomes certain unless another request for its filter is pending.
     fn subscribed(&mut self, client: usize, packet_id: u16, codes: &[u8]) {
-        let (now, harmed) = (self.now, self.store_failed);
+        let (now, store_failed) = (self.now, self.store_failed);
         let session = &mut self.sessions[client];
         let Some((filters, _, order)) = session.pending.remove(&packet_id) else { return };
         for (filter, code) in filters.iter().zip(codes) {
@@ -477,7 +504,7 @@ impl DeliveryTracker {
                         sub.unsure = true;
                     }
                     Some(_) | None => {
-                        if let Some(sub) = session.subs.remove(filter).filter(|_| harmed) {
+                        if let Some(sub) = session.subs.remove(filter).filter(|_| store_failed) {
                             // The subscription was active until the store failed, so messages may be queued for it.
                             session.changed_ids.push(sub.id);
                             session.refused.push(SubFacts { unsure: true, ..sub });
@@ -488,6 +515,7 @@ impl DeliveryTracker {
             }
             let has_pending_request = session.pending.values().any(|(f, _, _)| f.contains(filter));
             if let Some(sub) = session.subs.get_mut(filter) {
+                // SUBACKs may be reordered, so keep the QoS granted to the latest SUBSCRIBE.
                 if order >= sub.granted_to {
                     (sub.granted, sub.granted_to) = (*code, order);
                 }
@@ -501,6 +529,7 @@ impl DeliveryTracker {
         }
     }
 
+    /// Counts a delivery for its session, unless it is a QoS 2 resend that the client discards (`repeated`).
     fn delivered(&mut self, delivery: &Delivery) {
         let Some(uid) = delivery.uid else { return };
         if delivery.repeated {

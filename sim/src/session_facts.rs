@@ -32,7 +32,8 @@ pub struct Received {
     pub forgotten: u32,
 }
 
-/// Whether a connection that the client abandoned may still own the session.
+/// Whether a connection that the client abandoned may still own the session. That happens when its CONNECT is delayed,
+/// and the server accepts it after the CONNECT of a newer connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AbandonedOwner {
     /// No abandoned connection owns it.
@@ -58,7 +59,7 @@ pub struct SessionFacts {
     pub link: Option<usize>,
     /// Subscriptions by filter as sent.
     pub subs: BTreeMap<String, SubFacts>,
-    /// Every filter subscribed in this incarnation, with repeats. It bounds the number of retained copies.
+    /// Every non-shared filter subscribed in this incarnation, with repeats. It bounds the number of retained copies.
     pub subscribes: Vec<String>,
     /// The distinct shared filters subscribed in this incarnation.
     pub ever_shared: Vec<String>,
@@ -95,7 +96,8 @@ pub struct SessionFacts {
     pub(crate) connect_expiry: u32,
     /// Whether an abandoned connection took the session over and may still own it.
     pub(crate) abandoned_owner: AbandonedOwner,
-    /// The client discarded its session state for a Clean Start CONNECT that was then not accepted.
+    /// The client discarded its session state for a Clean Start CONNECT that has not been accepted. The server may
+    /// still have the session, and resend QoS 2 messages that the client no longer recognizes.
     pub(crate) discarded_state: bool,
     /// Unacknowledged SUBSCRIBE and UNSUBSCRIBE packets by packet ID: the filters, true for SUBSCRIBE, and the send
     /// order.

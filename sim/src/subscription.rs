@@ -12,17 +12,20 @@ pub struct SubFacts {
     pub id: u32,
     /// When its first SUBSCRIBE was sent, µs.
     pub asked: u64,
-    /// Since when it has been granted without any change that affects the required deliveries, µs.
+    /// When the SUBACK arrived after which it has matched the same messages, µs. Only messages sent later must be
+    /// delivered. `None` before the first SUBACK, and after a request that may interrupt or change the deliveries.
     pub since: Option<u64>,
     /// Granted QoS.
     pub granted: u8,
-    /// Send order of the SUBSCRIBE that granted it. SUBACKs may arrive in a different order than their requests.
+    /// Which request `granted` belongs to, as its position among the session's SUBSCRIBE and UNSUBSCRIBE packets.
+    /// SUBACKs may arrive in a different order than their requests.
     pub granted_to: u64,
     /// It was granted at some time, or may have been.
     pub ever: bool,
     /// An UNSUBSCRIBE was sent.
     pub leaving: bool,
-    /// A SUBSCRIBE or UNSUBSCRIBE for it has not been acknowledged, and may never be.
+    /// Its existence and options on the server are uncertain, usually because a SUBSCRIBE or UNSUBSCRIBE for it has not
+    /// been acknowledged, and may never be.
     pub unsure: bool,
 }
 

@@ -2,6 +2,9 @@
 //! refusal carries its reason code [MQTT-4.12.0-2], a client that violates the exchange is refused, and a failed
 //! re-authentication ends the connection [MQTT-4.12.1-2]. The Session Present oracle checks that a refusal leaves the
 //! session unchanged.
+//!
+//! For each connection (`link`), the oracle records the authenticator's decisions (`AuthDecided`). Each CONNACK, AUTH
+//! and DISCONNECT that the client then receives must agree with them.
 
 use super::{FinalState, Oracle};
 use crate::facts::{AuthVerdict, Fact};
@@ -22,6 +25,7 @@ const BUSY: u8 = 0x89;
 /// The authentication state of one connection.
 #[derive(Debug, Default)]
 struct Exchange {
+    /// The client received a successful CONNACK.
     connected: bool,
     /// The authenticator accepted the CONNECT.
     accepted: bool,
@@ -36,6 +40,7 @@ struct Exchange {
 /// Compares what clients receive with the authenticator's decisions.
 #[derive(Debug, Default)]
 pub struct Authentication {
+    /// The state of each connection that uses enhanced authentication, by connection number.
     links: BTreeMap<usize, Exchange>,
     /// Each client's current link, if it uses enhanced authentication.
     current: BTreeMap<usize, usize>,
@@ -56,6 +61,7 @@ impl Oracle for Authentication {
                 }
             }
             Fact::AuthDecided { link, verdict, .. } => self.decided(*link, *verdict),
+            // The client deliberately violated the AUTH exchange, so the server must refuse it with this reason code.
             Fact::AuthSpoiled { link, due: reason, .. } => {
                 if let Some(exchange) = self.links.get_mut(link) {
                     exchange.expected_reason = Some(*reason);
@@ -70,6 +76,8 @@ impl Oracle for Authentication {
             }
             Fact::Refused { client, link, reason } => {
                 let Some(exchange) = self.links.get(link) else { return Ok(()) };
+                // A refusal must carry the expected code. If none is expected, the server may refuse for another
+                // reason, but only after the authenticator has accepted the client.
                 if exchange.expected_reason.is_some_and(|expected_reason| expected_reason != *reason)
                     || (exchange.expected_reason.is_none() && !exchange.accepted)
                 {
@@ -93,6 +101,7 @@ impl Oracle for Authentication {
                     ));
                 }
             }
+            // The server sent DISCONNECT. If authentication has failed, it must carry the expected reason code.
             Fact::Goodbye { client, reason } => {
                 let exchange = self.current.get(client).and_then(|link| self.links.get(link));
                 let expected_reason = exchange.and_then(|e| e.expected_reason);
@@ -141,11 +150,12 @@ impl Oracle for Authentication {
 }
 
 impl Authentication {
+    /// Records what the client must receive after a decision of the authenticator.
     fn decided(&mut self, link: usize, verdict: AuthVerdict) {
         let Some(exchange) = self.links.get_mut(&link) else { return };
         match verdict {
             AuthVerdict::Continue => exchange.unseen_challenges += 1,
-            // Before CONNACK the first acceptance is the one that counts.
+            // The first acceptance is for the CONNECT. Any later one is for a re-authentication.
             AuthVerdict::Accept if exchange.accepted => exchange.reauthenticated = true,
             AuthVerdict::Accept => exchange.accepted = true,
             AuthVerdict::Refuse(reason) if exchange.accepted && CONNACK_ONLY.contains(&reason) => {

@@ -1,4 +1,7 @@
 //! Checks for duplicates: QoS 0 and 2 messages arrive at most once, and QoS 1 messages repeat only after a disruption.
+//!
+//! A session may receive one copy of a message for all its ordinary subscriptions and one for each shared subscription.
+//! A retained message may also arrive once for each matching SUBSCRIBE. Each delivery is compared with that allowance.
 
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact};
@@ -23,7 +26,9 @@ impl Oracle for Duplicates {
     }
 }
 
+/// Checks that the session has not received more copies of this message than it may.
 fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
+    // A `repeated` delivery is a QoS 2 resend that the client recognizes by its packet ID and discards.
     let Some(uid) = delivery.uid.filter(|_| !delivery.repeated) else { return Ok(()) };
     let session = &ledger.sessions[delivery.client];
     let Some(received) = session.received.get(&uid) else { return Ok(()) };
@@ -36,6 +41,8 @@ fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), S
     let violation = |what: &str| {
         Err(format!("client {}: {what}: {received:?} of {publication:?} by {delivery:?}", delivery.client))
     };
+    // Without known subscriptions there is no allowance to compare with. A `doubtful` publication was resent in what
+    // may be a different session of its publisher, so the broker may have accepted it twice.
     if session.subscriptions_unknown || publication.doubtful {
         return Ok(());
     }
@@ -43,7 +50,8 @@ fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), S
     let crashed = ledger.crashed_at.iter().any(|at| *at >= sent);
     // A stored QoS 0 message can be redelivered like a QoS 1 message: after a crash, or by another node.
     let may_redeliver = ledger.keeps_qos0 && (crashed || ledger.clustered && session.changed_at >= sent);
-    // A message that a disturbed link delayed can follow its receiver to the other end (docs/cluster-failures.md).
+    // While an edge node's link to the cluster is stalled or slow, a message is delayed on it. A receiver that
+    // reconnects to a node at the link's other end can then get the message there too (docs/cluster-failures.md).
     let may_redeliver = may_redeliver || session.changed_at >= sent && sent < ledger.links_delayed_until;
     // A stalled node may still lead a group that has a new leader. Both then deliver the messages that waited in its
     // sockets.
@@ -51,8 +59,9 @@ fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), S
     if publication.qos == 0 && !may_redeliver && !two_leaders && total > copies + retained_copies {
         return violation("QoS 0 more than once");
     }
-    // A group's cursor and its members' windows are written separately, so a crash may repeat a group delivery. And if the
-    // store refuses a node's heartbeats, the other nodes declare it dead and take over its groups.
+    // A shared group's position in the log and its members' in-flight messages are stored separately, so a crash may
+    // repeat a group delivery. And if the store refuses a node's heartbeats, the other nodes declare it dead and take
+    // over its groups.
     let leader_may_change = ledger.clustered && ledger.is_near_store_failure(sent);
     let group_may_repeat = (crashed || leader_may_change) && session.has_shared(&delivery.topic);
     if publication.qos == 2
@@ -69,6 +78,8 @@ fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), S
         && !changed
         && !group_may_repeat
         && ledger.crashed_at.iter().all(|at| *at < sent);
+    // At any QoS, an extra copy needs a cause: a resend by the publisher, a changed subscription, a crash or a
+    // reconnect of the receiver. Wills have their own oracle.
     if undisturbed
         && session.changed_at < sent
         && copies <= 1

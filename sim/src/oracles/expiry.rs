@@ -31,17 +31,19 @@ impl Oracle for Expiry {
         if self.expired_before_connect(delivery, publication, ledger) {
             return Err(format!("{publication:?} had expired when client {} connected", delivery.client));
         }
-        let back = ledger.clock_back.div_ceil(1_000_000);
+        let clock_back_secs = ledger.clock_back.div_ceil(1_000_000);
         let sent = publication.sent_at.unwrap_or(0);
-        let passed = (ledger.now - sent + ledger.clock_forward).div_ceil(1_000_000);
+        let max_elapsed_secs = (ledger.now - sent + ledger.clock_forward).div_ceil(1_000_000);
+        // `left` is the interval in the delivered PUBLISH. It must be the original one minus at most the time since the
+        // publish, including forward changes of the clock. An MQTT 3.1.1 client receives no interval.
         match delivery.expiry {
             Some(left) if publication.expiry_secs == 0 => {
                 Err(format!("unexpected expiry interval of {left} s on {publication:?}"))
             }
-            Some(left) if u64::from(left) > u64::from(publication.expiry_secs) + back => {
+            Some(left) if u64::from(left) > u64::from(publication.expiry_secs) + clock_back_secs => {
                 Err(format!("{left} s are left of {publication:?}"))
             }
-            Some(left) if u64::from(left) + passed < u64::from(publication.expiry_secs) => {
+            Some(left) if u64::from(left) + max_elapsed_secs < u64::from(publication.expiry_secs) => {
                 Err(format!("only {left} s are left of {publication:?}"))
             }
             None if publication.expiry_secs > 0 && ledger.clients[delivery.client].v5 => {
@@ -65,7 +67,8 @@ impl Expiry {
         publication: &Publication,
         ledger: &DeliveryTracker,
     ) -> bool {
-        // A delivery that started on an earlier connection must be completed.
+        // A delivery that started on an earlier connection must be completed. Such a resend has the DUP flag, or a
+        // packet ID that the client already holds (`repeated`).
         if publication.expiry_secs == 0 || delivery.dup || delivery.repeated {
             return false;
         }

@@ -5,6 +5,8 @@
 //! The independent codec has no known deviation for packets that the broker sends. It is too lax in two ways: it accepts an
 //! MQTT 5 PUBLISH that ends before its property length (against section 3.3.2.3.1), and it checks fixed header flags only
 //! for PUBLISH (against [MQTT-2.1.3-1]). Each packet is therefore also re-encoded and compared byte by byte.
+//!
+//! In this file, `ours` is a packet as mast decoded it, and `theirs` is the same packet from the independent decoder.
 
 use mast_core::codec::{Ack, Packet, Publish, Reason, SubAck};
 use mqtt_protocol_core::mqtt::common::Cursor;

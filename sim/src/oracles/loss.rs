@@ -1,6 +1,9 @@
-//! Checks that no acknowledged QoS 1 or 2 message is lost. A message must reach every subscription that was acknowledged
-//! before it was sent, as long as the session exists. A counted drop excuses a loss only for a session to which its policy
-//! can apply.
+//! Checks that no acknowledged QoS 1 or 2 message is lost. A message must reach every subscription that was
+//! acknowledged before it was sent, as long as the session exists.
+//!
+//! The broker may drop messages at a limit, but must count them by reason. Each missing message uses up one counted
+//! drop whose reason can apply to that session: log trimming, a full offline queue or a refusal by the store. A missing
+//! message for which no such drop is left is a violation.
 
 use super::{FinalState, Oracle};
 use crate::facts::{Fact, Publication};
@@ -37,7 +40,8 @@ impl Oracle for Loss {
                     continue;
                 }
                 if trimmed > 0 {
-                    // A clean session's loss is counted as one, because its size is unknown.
+                    // For a session with expiry 0, the broker counts one drop however many messages were trimmed, so
+                    // that drop is never used up.
                     trimmed -= u64::from(session.expiry > 0);
                     continue;
                 }
@@ -78,6 +82,7 @@ fn is_missing(
     if may_publish != Known::Yes || may_receive != Known::Yes {
         return false;
     }
+    // A `clear` publication has an empty payload and hence no UID, so its delivery cannot be traced.
     if publication.tenant != spec.tenant
         || publication.qos == 0
         || publication.clear
@@ -86,10 +91,13 @@ fn is_missing(
     {
         return false;
     }
+    // The broker drops a message that exceeds the client's Maximum Packet Size.
     if spec.max_packet > 0 && publication.topic.len() + publication.size + OVERHEAD > spec.max_packet as usize
     {
         return false;
     }
+    // The message is required if an ordinary QoS 1 or 2 subscription matches it, was granted before it was sent
+    // (`since`), and has no unacknowledged SUBSCRIBE or UNSUBSCRIBE (`unsure`).
     session.subs.values().any(|sub| {
         !sub.shared()
             && !sub.unsure
@@ -100,8 +108,8 @@ fn is_missing(
     })
 }
 
-/// Whether a publication may be lost for any receiver: it was not acknowledged, can expire, or was lost in an uncovered
-/// crash.
+/// Whether a publication may be lost for any receiver: it was not acknowledged, can expire, or was followed by a crash
+/// that may lose acknowledged data.
 #[must_use]
 pub fn is_excused(publication: &Publication, ledger: &DeliveryTracker) -> bool {
     let Some(acked) = publication.acked_at else { return true };

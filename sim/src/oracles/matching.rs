@@ -1,5 +1,9 @@
 //! Checks that every delivery matches a subscription, and that its subscription identifiers belong to matching subscriptions
 //! [MQTT-3.3.4-3].
+//!
+//! It also checks that the QoS is not above the subscription's, that a new subscription receives no older live message,
+//! and that No Local is honoured. Messages stay queued when a subscription changes, so its earlier options are accepted
+//! too.
 
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact};
@@ -36,7 +40,8 @@ fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), S
     if matching.is_empty() {
         return Err(format!("client {}: no subscription matches {delivery:?}", delivery.client));
     }
-    // A message queued under an earlier subscription with a higher QoS may still arrive with that QoS.
+    // A message queued under an earlier subscription with a higher QoS may still arrive with that QoS. `ever_qos` has
+    // the highest QoS that the session has requested for each filter.
     let ever = session
         .ever_qos
         .iter()
@@ -44,6 +49,7 @@ fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), S
     if !ever && !matching.iter().any(|s| s.unsure) {
         return Err(format!("client {}: QoS above what was granted: {delivery:?}", delivery.client));
     }
+    // While a SUBSCRIBE or UNSUBSCRIBE is unacknowledged (`unsure`), the options that the broker applied are unknown.
     if matching.iter().any(|s| s.unsure) {
         return Ok(());
     }
@@ -91,10 +97,12 @@ fn predates_subscriptions(delivery: &Delivery, matching: &[&SubFacts], ledger: &
         return false;
     }
     // A node without access to the store still accepts subscriptions, but cannot know what other nodes have stored.
-    let cut_off = ledger.clustered && ledger.store_failed;
+    let may_lack_store_access = ledger.clustered && ledger.store_failed;
     let was_unsubscribed = session.former.iter().any(|f| naive_matches(inner(f), &delivery.topic));
+    // The last two conditions say that every matching filter ever requested is still subscribed, and that each was
+    // first requested (`asked`) after the message was acknowledged.
     !delivery.retain
-        && !cut_off
+        && !may_lack_store_access
         && !was_unsubscribed
         && publication.qos > 0
         && ever == matching.len()

@@ -1,4 +1,16 @@
-//! The oracles. Each checks the recorded facts against one guarantee. They share only the delivery tracker ([`DeliveryTracker`]).
+//! The oracles. Each checks one guarantee of the broker against the facts of a run: what the clients sent and received,
+//! and which faults were injected.
+//!
+//! An oracle checks each fact as it is recorded (`take`). It checks for missing messages "at rest" (`at_rest`), when
+//! faults have ended and all clients are connected and idle. Oracles share only the [`DeliveryTracker`], always named
+//! `ledger`, which derives the state of sessions and publications from the facts.
+//!
+//! An oracle may report only what is certainly wrong, so most of its code consists of exemptions: cases in which a
+//! fault or a race makes the outcome legitimate, or impossible for a client to know.
+//!
+//! A publication is one application message, however often it is resent; its payload carries a unique ID (`uid`). A
+//! link is the number of a client's connection. An incarnation of a session lasts from its creation until it is created
+//! again.
 
 pub mod auth;
 pub mod duplicates;
@@ -22,8 +34,8 @@ use crate::facts::Fact;
 use crate::ledger::DeliveryTracker;
 use mast_core::sys::Drop;
 
-/// Messages that were counted as trimmed from the log, by tenant and client ID or ShareName. The empty name has those whose
-/// receiver was not recorded.
+/// The number of undelivered messages that the broker reports as trimmed from its log, by tenant and receiver (a client
+/// ID or a ShareName). Messages whose receiver was not recorded are counted under the empty name.
 pub type Gaps = std::collections::BTreeMap<(u8, String), u64>;
 
 /// The broker's counters and stored data at rest, when faults and traffic have ended.

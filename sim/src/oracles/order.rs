@@ -1,5 +1,10 @@
 //! Checks message order. Messages with the same publisher, topic and QoS reach a subscriber in the order they were sent
 //! [MQTT-4.6.0-5], [MQTT-4.6.0-6]. Only first deliveries count, and shared subscriptions are not ordered.
+//!
+//! A publisher numbers its messages (`seq`) for each topic and QoS. A delivery with a lower number than the previous
+//! one is a violation unless one of the exemptions in `check_delivery` applies. Most of them concern a message that its
+//! publisher sent more than once (`sends > 1`): if the first copy did not reach the subscriber, the resend arrives
+//! late.
 
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact, Uid};
@@ -34,11 +39,14 @@ impl Oracle for Order {
 
 impl Order {
     fn check_delivery(&mut self, delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
+        // Skip QoS 2 resends that the client discards (`repeated`), and retained messages, which are not in live order.
         let Some(uid) = delivery.uid.filter(|_| !delivery.repeated && !delivery.retain) else {
             return Ok(());
         };
         let session = &ledger.sessions[delivery.client];
         let publication = &ledger.publications[uid as usize];
+        // This is the first delivery if it is the only one without RETAIN (`plain`), and no QoS 2 resend has arrived
+        // since the client discarded its state (`forgotten`).
         let first = session.received.get(&uid).is_some_and(|r| r.plain == 1 && r.forgotten == 0);
         if publication.will || !first || session.subscriptions_unknown || session.has_shared(&delivery.topic)
         {
@@ -82,7 +90,8 @@ impl Order {
             if publication.sends > 1 && allowed != Known::Yes {
                 return Ok(());
             }
-            // The rules withheld it at first, and after a crash it was read again under other rules.
+            // The authorization rules may have hidden it from the receiver at first. After a crash, the broker reads it
+            // from the log again, under rules that allow it.
             let user = &ledger.clients[delivery.client].name;
             let readable = ledger.rights.verdict(user, Access::Receive, &delivery.topic, sent, ledger.now);
             if ledger.crashes > 0 && readable != Known::Yes {
@@ -118,7 +127,8 @@ impl Order {
                 return Ok(());
             }
             // Order holds only within one connection of the publisher. The next connection does not wait for an
-            // unacknowledged message that is still being stored, such as a retained one.
+            // unacknowledged message that is still being stored, such as a retained one. `forgotten` means that the
+            // publisher started a clean session before the acknowledgement.
             let unconfirmed =
                 publication.forgotten || publication.sends <= 1 && publication.acked_at.is_none();
             if publication.link != earlier.link && unconfirmed {

@@ -1,6 +1,9 @@
 //! Checks authorization. A denied publish is neither accepted nor delivered, and no client receives a topic that it may not
 //! read. A permission revoked during a session no longer applies to later publishes. Anything that the rules allow is not
 //! refused.
+//!
+//! The rules change during a run, and a client cannot know when the broker applied them. `ledger.rights.verdict`
+//! therefore takes a period of time and returns `Yes`, `No` or `Maybe`. Only a certain verdict can lead to a violation.
 
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact, Uid};
@@ -56,6 +59,8 @@ impl Oracle for Permissions {
                     .zip(codes)
                     .try_for_each(|(f, code)| check_suback(*client, f, *code, at, ledger))
             }
+            // The remaining facts concern connections, authentication, faults and the phases of the run, or have no
+            // authorization result.
             Fact::Connected { .. }
             | Fact::Refused { .. }
             | Fact::Goodbye { .. }
@@ -86,9 +91,11 @@ impl Oracle for Permissions {
 }
 
 impl Permissions {
+    /// Checks that neither publishing nor receiving the message was denied for the whole time since it was sent.
     fn delivered(&self, delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
         let Some(uid) = delivery.uid else { return Ok(()) };
         let publication = &ledger.publications[uid as usize];
+        // A will counts as sent with its CONNECT.
         let from = self.wills.get(&uid).copied().or(publication.sent_at).unwrap_or(0);
         let verdict_for = |client: usize, access| {
             let user = &ledger.clients[client].name;
@@ -107,6 +114,7 @@ impl Permissions {
     }
 }
 
+/// Checks that a PUBACK or PUBREC says Not authorized if the rules deny the publish, and not if they allow it.
 fn check_publish_ack(client: usize, uid: Uid, reason: u8, ledger: &DeliveryTracker) -> Result<(), String> {
     let publication = &ledger.publications[uid as usize];
     let spec = &ledger.clients[client];
@@ -121,7 +129,7 @@ fn check_publish_ack(client: usize, uid: Uid, reason: u8, ledger: &DeliveryTrack
 }
 
 /// A filter must be refused if a deny rule names it and none of its topics is readable. It must not be refused as
-/// unauthorized if one of its topics is readable.
+/// unauthorized if one of its topics is readable. `at` is when the SUBSCRIBE was sent, in µs.
 fn check_suback(
     client: usize,
     filter: &str,
@@ -136,7 +144,8 @@ fn check_suback(
     let verdict_for = |t: &&&str| ledger.rights.verdict(&spec.name, Access::Receive, t, at, ledger.now);
     let readable = known.clone().any(|t| verdict_for(&t) == Known::Yes);
     let always_denied = ledger.rights.always(at, ledger.now, |rules| {
-        // An ordered allow rule may precede the deny rule. Only `readable` checks that case.
+        // In the ordered rule list, an allow rule may take precedence over the deny rule, so a refusal is required only
+        // if that list has no allow rule.
         !ledger.rights.is_superuser(&spec.name)
             && rules.ordered.iter().all(|r| !r.allow)
             && rules.rules.iter().any(|r| {

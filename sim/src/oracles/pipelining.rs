@@ -1,4 +1,7 @@
 //! Oracles for [`crate::scenario::pipelined`], where no fault excuses a missing or reordered message.
+//!
+//! In those scenarios, clients send several packets without waiting for responses. Topics under `VALUES` have a
+//! retained value that changes while clients subscribe. Clients publish to `PARTING` just before they close.
 
 use super::{FinalState, Oracle};
 use crate::facts::{Fact, Uid};
@@ -30,6 +33,7 @@ impl Oracle for LastValue {
     fn at_rest(&mut self, ledger: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         for ((client, topic), last) in &self.received {
             let current = ledger.publications.iter().rfind(|p| p.topic == *topic);
+            // A publication with an empty payload (`clear`) deletes the retained value.
             let current = current.filter(|p| !p.clear).map(|p| p.uid);
             if *last != current {
                 return Err(format!("client {client} last received {last:?} on {topic}, not {current:?}"));

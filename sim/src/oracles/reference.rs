@@ -1,5 +1,9 @@
 //! Checks that clients receive exactly what the reference broker delivers, with the same QoS, RETAIN flag and subscription
 //! identifiers. It applies only to quiet scenarios, in which the order of packets is unambiguous, and it verifies that too.
+//!
+//! The reference broker ([`crate::reference`]) is a simple model of MQTT. A quiet scenario has no faults and exactly
+//! one correct outcome. Each client action is applied to the model, which predicts the deliveries. Every real delivery
+//! must match a prediction, and every required one must arrive within `SETTLE_US`.
 
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, End, Fact};
@@ -14,8 +18,11 @@ const V3_SESSION_EXPIRY_US: u64 = 7 * 24 * 3600 * 1_000_000;
 /// The kind of a client's action, which determines whether its order relative to other actions matters.
 #[derive(Clone, Debug, PartialEq)]
 enum Action {
+    /// A connect or disconnect.
     Session,
+    /// A SUBSCRIBE or UNSUBSCRIBE.
     Subscriptions,
+    /// A PUBLISH or a will. `retained` is its topic if it has the RETAIN flag.
     Message { retained: Option<String> },
 }
 
@@ -29,12 +36,14 @@ pub struct MatchesReference {
     present: Vec<(usize, bool)>,
     /// Describes two concurrent actions whose order matters. That is an error in the scenario.
     ambiguity: Option<String>,
+    /// How often `at_rest` has been called.
     checks_at_rest: u32,
 }
 
 impl Oracle for MatchesReference {
     fn name(&self) -> &'static str {
-        // The names differ so that shrinking cannot turn a broker bug into an ambiguous scenario.
+        // The names differ so that shrinking (reducing a failed scenario while the same oracle still fails) cannot turn
+        // a broker bug into an ambiguous scenario.
         if self.ambiguity.is_some() { "ambiguous scenario" } else { "reference broker" }
     }
 
@@ -64,6 +73,7 @@ impl Oracle for MatchesReference {
 }
 
 impl MatchesReference {
+    /// Fails if a predicted delivery is overdue.
     fn check_missing(&mut self, now: u64) -> Result<(), String> {
         match self.broker.missing(now.saturating_sub(SETTLE_US)) {
             Some(expected) => Err(format!("never delivered: {expected:?}")),
@@ -88,6 +98,7 @@ impl MatchesReference {
                 self.present.retain(|(of, _)| of != client);
                 self.present.push((*client, present));
             }
+            // An abandoned connection stays open until the client's next CONNECT takes over, which is handled above.
             Fact::Ended { client, end, .. } if *end != End::Abandoned => {
                 self.record_session_action(*client, ledger);
                 self.broker.leave(now, *client, *end == End::Clean);
@@ -120,6 +131,7 @@ impl MatchesReference {
             Fact::Connected { client, present, .. } if !self.present.contains(&(*client, *present)) => {
                 Err(format!("client {client}: Session Present is {present}"))
             }
+            // Without faults, the server has no reason to refuse a CONNECT or to send DISCONNECT (`Goodbye`).
             Fact::Refused { .. } | Fact::Goodbye { .. } => {
                 Err(format!("unexpected refusal or disconnect: {fact:?}"))
             }
@@ -136,6 +148,7 @@ impl MatchesReference {
         }
     }
 
+    /// Checks that the reference broker predicted this delivery.
     fn arrived(&mut self, delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
         if self.broker.arrived(delivery) {
             return Ok(());
@@ -159,6 +172,7 @@ impl MatchesReference {
                 (Action::Session | Action::Subscriptions, Action::Session | Action::Subscriptions) => true,
                 // A client publishes only after its own CONNACK.
                 (Action::Session, Action::Message { .. }) => own,
+                // Two messages conflict only if different clients retain them on the same topic.
                 (Action::Message { retained: a }, Action::Message { retained: b }) => {
                     own || a.is_none() || a != b
                 }
@@ -182,10 +196,12 @@ impl MatchesReference {
     }
 }
 
+/// Converts a publication to the reference broker's will: the message and its delay in µs.
 fn will(uid: usize, ledger: &DeliveryTracker) -> Will {
     (post(uid, ledger), u64::from(ledger.publications[uid].delay_secs) * 1_000_000)
 }
 
+/// Converts a publication to the reference broker's message. An empty payload (`clear`) carries no UID.
 fn post(uid: usize, ledger: &DeliveryTracker) -> Post {
     let p = &ledger.publications[uid];
     Post {

@@ -1,4 +1,7 @@
 //! Checks that the store keeps each topic's last retained message, and that a new subscriber receives all of them.
+//!
+//! At the end of a run, the observers (well-behaved clients with the role `Observer`) subscribe to `#`. The retained
+//! messages that they receive must be those in the store, and each stored value must be its topic's latest.
 
 use super::{FinalState, Oracle};
 use crate::facts::{Fact, Publication, Uid};
@@ -50,6 +53,8 @@ impl Oracle for Retained {
             ledger.clients.iter().any(|spec| spec.role == Role::Observer && spec.tenant == tenant)
         };
         let restricted = |key: &(u8, String)| ledger.rights.is_restricted(&key.1);
+        // Every stored message must have reached an observer, unless it can expire, its tenant has no observer, or
+        // authorization rules may deny its topic.
         for (key, uid) in stored.iter().filter(|(key, _)| watched(key.0) && !restricted(key)) {
             let expires = uid.is_some_and(|u| ledger.publications[u as usize].expiry_secs > 0);
             match self.found.get(key) {
@@ -62,7 +67,8 @@ impl Oracle for Retained {
         }
         let may_expire =
             |uid: &Option<Uid>| uid.is_some_and(|uid| ledger.publications[uid as usize].expiry_secs > 0);
-        // The cluster store deletes a retained message when it expires.
+        // Conversely, every message that an observer received must be stored. The exception is that the cluster store
+        // deletes a retained message when it expires.
         let is_missing = |(key, uid): &(&(u8, String), &Option<Uid>)| {
             !stored.contains_key(*key) && !(ledger.clustered && may_expire(uid))
         };
@@ -81,7 +87,8 @@ impl Oracle for Retained {
     }
 }
 
-/// The stored value must not be older than an acknowledged publish that was sent after the stored one was acknowledged.
+/// Checks that no acknowledged, non-expiring retained publish is certainly newer than the stored value. A publish is
+/// certainly newer if it was sent after the stored one was acknowledged.
 fn check_last_write_wins(
     key: &(u8, String),
     stored: Option<Uid>,
@@ -96,7 +103,8 @@ fn check_last_write_wins(
             Some(at) => at,
             None => return Ok(()),
         },
-        // No value is stored. That is correct if a publish may have deleted it or expired.
+        // No value is stored. That is correct if a publish may have deleted it with an empty payload (`clear`), or may
+        // have expired.
         None if ledger.publications.iter().filter(of_topic).any(|p| p.clear || p.expiry_secs > 0) => {
             return Ok(());
         }

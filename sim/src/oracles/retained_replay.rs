@@ -1,5 +1,9 @@
 //! Checks that a QoS 1 or 2 subscription receives the messages that were retained when it was made, even if the client
 //! reconnects or the node restarts in between [MQTT-3.3.1-9].
+//!
+//! Sending those messages is called the replay. At each SUBACK, the oracle lists the matching retained messages that
+//! were acknowledged before the SUBSCRIBE was sent. At the end of the run, the session must have received each of them
+//! that was never replaced. Retain Handling 0 requests a replay, and 2 requests none.
 
 use super::{FinalState, Oracle};
 use crate::facts::{Fact, Publication, Uid};
@@ -55,11 +59,14 @@ impl Oracle for RetainedReplay {
     }
 
     fn at_rest(&mut self, ledger: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
+        // A store failure, or a crash that loses data, may have lost the subscription or the retained message.
         if ledger.store_failed || ledger.crash_may_lose_data && ledger.crashes > 0 {
             return Ok(());
         }
         for ((client, filter), (incarnation, expected)) in &self.expected {
             let session = &ledger.sessions[*client];
+            // The expectation holds only while the session that subscribed certainly still exists, and only if no
+            // Maximum Packet Size can make the broker drop a message.
             let known = session.incarnation == *incarnation
                 && session.alive == Known::Yes
                 && !session.subscriptions_unknown;
@@ -93,12 +100,14 @@ impl RetainedReplay {
     /// Records the retained messages that a granted SUBSCRIBE, sent at `at`, must receive.
     fn expect_replay(&mut self, client: usize, spec: &FilterSpec, at: u64, ledger: &DeliveryTracker) {
         let tenant = ledger.clients[client].tenant;
+        // Expect only messages whose delivery is guaranteed: QoS 1 or 2, not a deletion (`clear`), not a will and
+        // without expiry.
         let expected: Vec<Uid> = ledger
             .publications
             .iter()
             .filter(|p| p.retain && p.qos > 0 && !p.clear && !p.will && p.expiry_secs == 0)
             .filter(|p| p.tenant == tenant && p.acked_at.is_some_and(|acked| acked < at))
-            // [MQTT-3.8.3-3]
+            // No Local excludes the client's own messages [MQTT-3.8.3-3].
             .filter(|p| !spec.no_local || p.client != client)
             .filter(|p| !p.refused && naive_matches(&spec.filter, &p.topic))
             .map(|p| p.uid)
@@ -108,7 +117,9 @@ impl RetainedReplay {
     }
 }
 
-/// Whether a retained message is certainly still its topic's current value, and no rule restricts that topic.
+/// Whether a retained message is certainly still its topic's current value, and no rule restricts that topic. That
+/// requires every other retained publish on the topic to have been acknowledged before this one was sent, and none of
+/// them to have been resent.
 fn is_still_retained(publication: &Publication, ledger: &DeliveryTracker) -> bool {
     let sent = publication.sent_at.unwrap_or(0);
     let before = |q: &Publication| q.sends == 1 && q.acked_at.is_some_and(|acked| acked < sent);

@@ -1,5 +1,9 @@
 //! Checks shared subscriptions. Each message goes to exactly one member. A QoS 1 message may repeat only after a member left
 //! or a node died. No message is lost while a member's session exists.
+//!
+//! A group is identified by its tenant and its full `$share/name/filter`. Its members are the clients with the role
+//! `Worker`, which subscribe to nothing else. Each delivery is recorded under its group and checked for duplicates. At
+//! the end of the run, every message that the group had to deliver must have a recorded receiver.
 
 use super::loss::{OVERHEAD, is_excused};
 use super::{FinalState, Oracle};
@@ -8,10 +12,12 @@ use crate::ledger::{DeliveryTracker, Known, SubFacts};
 use crate::scenario::Role;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The members that received a message, and the number of its first QoS 2 deliveries.
+/// The deliveries of one message to one group.
 #[derive(Debug, Default)]
 struct Receivers {
+    /// The receiving client of each delivery.
     members: Vec<usize>,
+    /// The number of deliveries at QoS 2 without the DUP flag.
     qos2: u32,
 }
 
@@ -49,6 +55,10 @@ impl Oracle for SharedGroups {
                 self.failed_auth.remove(client);
                 Ok(())
             }
+            // These facts need no handling here. They include the server's DISCONNECT (`Goodbye`), a connection that
+            // the server has not read to its end (`Overtaken`, `EndWaits`) and a client's invalid AUTH exchange
+            // (`AuthSpoiled`), because `Ended` records the disconnect itself. `Calm` (faults stop) and `AllGone` (all
+            // clients have left) only mark phases of the run.
             Fact::Refused { .. }
             | Fact::Goodbye { .. }
             | Fact::SubscribeSent { .. }
@@ -75,12 +85,15 @@ impl Oracle for SharedGroups {
 
     fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
         for (client, session) in ledger.sessions.iter().enumerate() {
+            // Only a member whose session certainly exists, with known subscriptions, obliges its group to deliver.
             if ledger.clients[client].role != Role::Worker
                 || session.alive != Known::Yes
                 || session.subscriptions_unknown
             {
                 continue;
             }
+            // Skip a subscription with an unacknowledged SUBSCRIBE or UNSUBSCRIBE (`unsure`), which may not exist, and
+            // one granted at QoS 0, which may lose messages.
             for sub in session.subs.values().filter(|s| s.shared() && !s.unsure && s.granted > 0) {
                 self.check_nothing_lost(client, sub, ledger, rest)?;
             }
@@ -90,6 +103,7 @@ impl Oracle for SharedGroups {
 }
 
 impl SharedGroups {
+    /// Records the time at which a member connected, disconnected or unsubscribed.
     fn membership_changed(&mut self, client: usize, ledger: &DeliveryTracker) {
         let spec = &ledger.clients[client];
         if spec.role == Role::Worker {
@@ -100,8 +114,11 @@ impl SharedGroups {
         }
     }
 
+    /// Records a delivery to a group member, and checks that it is not an unexplained duplicate.
     fn delivered(&mut self, delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
         let spec = &ledger.clients[delivery.client];
+        // `repeated` marks a QoS 2 resend that the client recognizes by its packet ID and hides from its application,
+        // so it is not a delivery. `dup`, used below, is only the DUP flag, which any resend has.
         let Some(uid) = delivery.uid.filter(|_| spec.role == Role::Worker && !delivery.repeated) else {
             return Ok(());
         };
@@ -112,8 +129,9 @@ impl SharedGroups {
         let publication = &ledger.publications[uid as usize];
         let receivers = self.receivers.entry((key.0, key.1, uid)).or_default();
         receivers.members.push(delivery.client);
-        // Resends are not counted. A client that discarded its state for a clean CONNECT that was refused would take one as
-        // new.
+        // Do not count QoS 2 resends. A client forgets its packet IDs when it sends a Clean Start CONNECT. If that
+        // CONNECT is refused, the server keeps the session and resends later, and the client cannot recognize the
+        // resend: it has `dup` but not `repeated`.
         receivers.qos2 += u32::from(delivery.qos == 2 && !delivery.dup);
         let sent = publication.sent_at.unwrap_or(0);
         let failed_auth = self.failed_auth.iter().any(|other| {
@@ -121,7 +139,9 @@ impl SharedGroups {
         });
         // The group may have a new leader, which does not know of the progress that the store failed to save.
         let leader_may_change = ledger.clustered && ledger.is_near_store_failure(sent);
-        // A member that is moved to another node learns of that late.
+        // A second delivery is an error only if nothing can have caused it: no membership change or crash since the
+        // message was sent, and no resend by the publisher. Scenarios that move clients between nodes are exempt,
+        // because a moved member notices its disconnect late.
         let undisturbed = !failed_auth
             && !ledger.moves_clients
             && !leader_may_change
@@ -134,8 +154,10 @@ impl SharedGroups {
         // If the end of a session could not be stored, the session is loaded again and its group restarts from the
         // beginning.
         let may_restart = ledger.clustered && ledger.store_failed;
-        let settled = ledger.crashes == 0 && !may_restart;
-        if receivers.qos2 > 1 && publication.qos == 2 && !publication.doubtful && settled {
+        let no_crash_or_restart = ledger.crashes == 0 && !may_restart;
+        // QoS 2 must not repeat even after a membership change. The exception is a `doubtful` publication: its
+        // publisher resent it in what may be a different session, where the broker treats it as a new message.
+        if receivers.qos2 > 1 && publication.qos == 2 && !publication.doubtful && no_crash_or_restart {
             return Err(format!("QoS 2 {uid} went to {:?} of {filter}", receivers.members));
         }
         Ok(())
@@ -150,10 +172,15 @@ impl SharedGroups {
         rest: &FinalState,
     ) -> Result<(), String> {
         let tenant = ledger.clients[client].tenant;
-        let mut trimmed =
+        // The number of messages that the group may have lost to a storage limit. The filter's second level is the
+        // ShareName.
+        let mut trim_allowance =
             rest.trimmed_for(tenant, sub.spec.filter.split('/').nth(1).unwrap_or_default(), ledger);
         for publication in &ledger.publications {
             let Some(sent) = publication.sent_at else { continue };
+            // Skip messages that the group need not deliver or that cannot be traced: those of another tenant, at QoS
+            // 0, with an empty payload and hence no UID (`clear`), not matching, sent before the SUBACK (`since`), not
+            // guaranteed to any receiver (`is_excused`), or on a topic that authorization rules may deny.
             if publication.tenant != tenant
                 || publication.qos == 0
                 || publication.clear
@@ -170,11 +197,13 @@ impl SharedGroups {
                 continue;
             }
             let key = (tenant, sub.spec.filter.clone(), publication.uid);
+            // A QoS 2 message may be lost if a member's session may have ended after its delivery had begun
+            // (`may_hold_begun`), because it must not be sent to another member [MQTT-4.8.2-5].
             if !self.receivers.contains_key(&key)
                 && !ledger.may_hold_begun(&sub.spec.filter, tenant, publication)
             {
-                if trimmed > 0 {
-                    trimmed -= 1;
+                if trim_allowance > 0 {
+                    trim_allowance -= 1;
                     continue;
                 }
                 return Err(format!(

@@ -1,4 +1,9 @@
 //! Checks that a will is published exactly once after an unclean disconnect, and never after a clean one.
+//!
+//! Each tenant's observer, a well-behaved client, subscribes to `will/#`. When a connection (`link`) ends, its will
+//! becomes required, forbidden or optional. Later facts can make it optional: the server may not have read the
+//! DISCONNECT, or the client may have reconnected within the will delay. Duplicates are reported at once, and missing
+//! or forbidden wills at the end of the run.
 
 use super::{FinalState, Oracle};
 use crate::facts::{AuthVerdict, End, Fact, Uid};
@@ -18,9 +23,11 @@ enum Required {
     No,
 }
 
+/// What is known about the will of one connection.
 #[derive(Debug)]
 struct Will {
     client: usize,
+    /// When its CONNECT was sent, µs.
     sent_at: u64,
     /// When its connection ended, µs.
     ended_at: u64,
@@ -84,20 +91,23 @@ impl Oracle for Wills {
                 self.may_be_unread(*link);
                 Ok(())
             }
-            // The DISCONNECT may be among the unread bytes.
+            // The client's next connection took over before the server had read all of this one. The DISCONNECT may be
+            // among the unread bytes.
             Fact::Overtaken { link, .. } => {
                 self.ended_by_server.insert(*link);
                 self.may_be_unread(*link);
                 Ok(())
             }
-            // An abandoned CONNECT takes the session over from the current connection.
+            // The server accepted the CONNECT of an older, abandoned connection late. That takes the session over from
+            // the current connection.
             Fact::LateConnect { client, .. } => {
                 if let Some(link) = ledger.sessions[*client].link {
                     self.ended_by_server.insert(link);
                 }
                 Ok(())
             }
-            // The close waits behind rate-limited packets, and the client may reach another node before it is handled.
+            // The connection has ended, but the server handles that only after earlier packets that wait for a rate
+            // limit or the store. In a cluster, the client may reconnect to another node before then.
             Fact::EndWaits { link, .. } => {
                 if let Some(will) = self.of_link.get(link).and_then(|uid| self.wills.get_mut(uid)) {
                     will.close_was_delayed = true;
@@ -112,6 +122,9 @@ impl Oracle for Wills {
                 self.client_reconnects(*client, ledger);
                 Ok(())
             }
+            // These facts do not affect a will. For the server's DISCONNECT (`Goodbye`) and a client's invalid AUTH
+            // exchange (`AuthSpoiled`), `Ended` records how the connection ends. `Calm` and `AllGone` only mark phases
+            // of the run.
             Fact::Delivered(_)
             | Fact::Connected { .. }
             | Fact::Refused { .. }
@@ -148,7 +161,9 @@ impl Oracle for Wills {
                 ));
             }
             let publication = &ledger.publications[*uid as usize];
-            let promised = publication.qos > 0
+            // A required will must reach the observer only if it has QoS 1 or 2, the observer had subscribed, and no
+            // fault, limit or authorization rule can have lost it.
+            let delivery_guaranteed = publication.qos > 0
                 && is_watched(publication.tenant, will.sent_at, ledger)
                 && !ledger.store_failed
                 && !ledger.crash_may_lose_data
@@ -157,7 +172,7 @@ impl Oracle for Wills {
                 && !queues_overflowed
                 && rest.trimmed_for(publication.tenant, "observer", ledger) == 0
                 && !ledger.rights.is_restricted(&publication.topic);
-            if will.required == Required::Yes && will.deliveries == 0 && promised {
+            if will.required == Required::Yes && will.deliveries == 0 && delivery_guaranteed {
                 return Err(format!("will {uid} of client {} was never delivered", will.client));
             }
         }
@@ -198,6 +213,8 @@ impl Wills {
         }
     }
 
+    /// Decides from the way a connection ended whether its will is required. `was_online` means that the client had
+    /// received a successful CONNACK.
     fn ended(&mut self, link: usize, end: End, was_online: bool, now: u64) {
         let Some(will) = self.of_link.get(&link).and_then(|uid| self.wills.get_mut(uid)) else { return };
         if !was_online {
@@ -214,16 +231,18 @@ impl Wills {
         };
     }
 
+    /// Counts a delivery to an observer if it is a will. A will may repeat only after a fault or a move between nodes,
+    /// and at QoS 2 only after a crash that loses acknowledged data.
     fn will_delivered(&mut self, uid: Option<Uid>, qos: u8, ledger: &DeliveryTracker) -> Result<(), String> {
         let Some((uid, will)) = uid.and_then(|uid| self.wills.get_mut(&uid).map(|w| (uid, w))) else {
             return Ok(());
         };
         will.deliveries += 1;
         // An observer that is moved to another node may not have acknowledged the will, and then receives it again.
-        let settled = ledger.crashes == 0 && !ledger.store_failed && !ledger.moves_clients;
-        will.after_clean_end |= will.required == Required::No && settled;
+        let undisturbed = ledger.crashes == 0 && !ledger.store_failed && !ledger.moves_clients;
+        will.after_clean_end |= will.required == Required::No && undisturbed;
         let lost_what_was_acked = ledger.crash_may_lose_data && ledger.crashes > 0;
-        if will.deliveries > 1 && (qos == 2 || settled) && !lost_what_was_acked {
+        if will.deliveries > 1 && (qos == 2 || undisturbed) && !lost_what_was_acked {
             return Err(format!(
                 "will {uid} of client {} was delivered {} times",
                 will.client, will.deliveries

@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 /// Follows the packets of one connection in both directions.
 #[derive(Debug)]
 pub struct ProtocolChecker {
+    /// A CONNACK has been received.
     connack: bool,
+    /// Its Session Present flag.
     present: bool,
     receive_maximum: usize,
     alias_maximum: u16,
@@ -21,6 +23,7 @@ pub struct ProtocolChecker {
     pubrecs: VecDeque<u16>,
     /// The packet IDs of the client's PUBRELs that await PUBCOMP.
     pubcomps: VecDeque<u16>,
+    /// The number of PINGREQs that await PINGRESP.
     pings: u32,
 }
 
@@ -100,6 +103,8 @@ impl ProtocolChecker {
                     .map_or_else(|| Err("PUBCOMP without PUBREL".to_owned()), |_| Ok(()))
             }
             Packet::PubRel(a) => {
+                // A resumed session may resend PUBREL without its PUBLISH. That message also counts towards Receive
+                // Maximum.
                 self.inflight.insert(a.packet_id, true);
                 self.check_window()
             }
@@ -146,6 +151,7 @@ impl ProtocolChecker {
     }
 }
 
+/// Checks that an acknowledgement is for the oldest packet ID that awaits one.
 fn check_order(expected: &mut VecDeque<u16>, id: u16, what: &str) -> Result<(), String> {
     match expected.pop_front() {
         Some(first) if first == id => Ok(()),
