@@ -2,6 +2,11 @@
 //!
 //! The driver performs the client's operations over a TCP connection, sends keep alives, and reconnects when the
 //! connection is lost. The model client keeps its state across connections.
+//!
+//! Each client has its own thread, and connects through a proxy that injects network faults. The model client itself
+//! lives in the shared log (`log.book.clients`), which records what it sends and receives as facts for the oracles. A
+//! connection that the client has left is kept as an `OldConn` until the broker closes it. The oracles must know
+//! whether the broker may still read it, because a late CONNECT or an unread DISCONNECT changes the correct outcome.
 
 use super::log::SharedLog;
 use super::processes::Listeners;
@@ -86,12 +91,15 @@ struct Conn {
     stream: TcpStream,
     /// `None` for observers, which connect directly so that they miss nothing.
     proxy: Option<Arc<FaultProxy>>,
+    /// The number that identifies this connection in facts.
     link: usize,
     out: Vec<u8>,
     /// The number of bytes written to the socket.
     sent: u64,
+    /// When it was opened, in µs since the run began.
     opened_at: u64,
     last_received: Instant,
+    /// When the next PINGREQ is due.
     ping: Instant,
 }
 
@@ -105,9 +113,11 @@ struct OldConn {
     since: Instant,
 }
 
+/// The connections and timers of one client.
 struct Driver<'a> {
     state: &'a RunState,
     index: usize,
+    /// This client's random numbers.
     draw: Draw,
     conn: Option<Conn>,
     old_conns: Vec<OldConn>,
@@ -270,6 +280,7 @@ impl Driver<'_> {
             let client = &mut log.book.clients[self.index];
             (client.reading_paused_until, client.acks_paused_until) = (0, 0);
         }
+        // `held` has the acknowledgements that the client is deliberately delaying.
         if self.client(|client| !client.held.is_empty()) {
             self.run_client(|client, ctx| client.send_delayed_acks(ctx));
         }
@@ -303,7 +314,8 @@ impl Driver<'_> {
         let mut log = self.state.log.lock();
         log.ended(self.index, end);
         if conn.proxy.as_ref().is_some_and(|proxy| !proxy.is_broker_closed()) {
-            // It is unknown when the broker will notice the close.
+            // The broker has not closed its side yet, so tell the oracles that it handles the close at an unknown later
+            // time.
             log.note(Fact::EndWaits { client: self.index, link: conn.link });
         }
         drop(log);
@@ -351,10 +363,12 @@ impl Driver<'_> {
         };
         let mut log = self.state.log.lock();
         let link = log.book.new_link();
-        // If the broker reads this CONNECT first, it ignores anything still unread on the old connections.
+        // If the broker reads this CONNECT first, it ignores anything still unread on the old connections. `Overtaken`
+        // tells the oracles so.
         for old in self.old_conns.iter().filter(|old| old.is_pending()) {
             log.note(Fact::Overtaken { client: self.index, link: old.conn.link });
         }
+        // An earlier CONNECT that is still unanswered may be accepted after this one, and take the session over.
         let late_connects: Vec<usize> =
             self.old_conns.iter().filter(|f| pending(f)).map(|f| f.conn.link).collect();
         drop(log);
@@ -370,6 +384,7 @@ impl Driver<'_> {
         });
     }
 
+    /// Starts an operation. One that needs a connection is skipped while the client is offline.
     fn perform(&mut self, op: Op) {
         let online = self.client(Client::online);
         match op {
@@ -406,6 +421,7 @@ impl Driver<'_> {
                 let with_will = with_will && self.client(|client| client.spec.v5);
                 self.end_connection(if with_will { End::WithWill } else { End::Clean });
             }
+            // => `Cut` closes the socket without DISCONNECT. `Vanish` leaves it open and falls silent.
             Op::Cut => self.end_connection(End::Cut),
             Op::Vanish => self.end_connection(End::Vanished),
             Op::StopReading { ms } => {

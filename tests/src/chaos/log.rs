@@ -1,5 +1,13 @@
 //! Records the events of a chaos run and writes them to a history file. All threads share one log behind a mutex, so
 //! the order of its entries is the order of the events.
+//!
+//! The log wraps the simulator's `ClientHarness` (`book`), which holds the model clients and the facts: everything that
+//! they sent and received. The harness derives the expected broker state from the facts (`book.ledger`), and its
+//! oracles (`book.judges`) check each fact against that state. New facts are copied to the history file, so that the
+//! run can be checked again from the file alone.
+//!
+//! Three more kinds of entry are written only to the file: an injected fault (`fault`), a fault that may make the store
+//! fail (`trouble`), and a violation found outside the oracles (`broken`). The history ends at the first violation.
 
 use mast_sim::book::ClientHarness;
 use mast_sim::client::{Client, Ctx};
@@ -15,8 +23,9 @@ use std::time::{Duration, Instant};
 /// Large enough for most histories, so that no thread waits for the disk while it holds the lock.
 const BUFFER_BYTES: usize = 32 << 20;
 
-/// The simulator's record of clients and events (`book`), and the file that mirrors it.
+/// The state of a run, and the history file that mirrors it.
 pub struct Log {
+    /// The model clients, their facts, the delivery tracker and the oracles.
     pub book: ClientHarness,
     file: BufWriter<File>,
     /// The numbers of publications and facts already written to the file.
@@ -30,6 +39,7 @@ pub struct Log {
 pub struct SharedLog(Mutex<Log>);
 
 impl SharedLog {
+    /// Creates the history file at `path`, with `setup` as its first entry.
     pub fn new(path: &Path, setup: Setup) -> SharedLog {
         let mut book = ClientHarness::new(&setup.clients);
         book.ledger.clustered = setup.clustered;
@@ -83,32 +93,36 @@ impl Log {
         self.write_new_entries(now);
     }
 
-    /// Records an injected fault of the broker or its network.
+    /// Describes an injected fault of the broker or its network, for whoever reads the history. The oracles ignore it.
     pub fn fault(&mut self, what: String) {
         let now = self.now();
         self.write(now, Entry::Fault(what));
     }
 
-    /// Records a fault after which the store is allowed to refuse commits.
+    /// Records a fault that may make the store refuse commits or time out, such as a full disk. From then on, the
+    /// oracles accept the outcomes that a store failure can cause.
     pub fn trouble(&mut self, why: String) {
         self.book.ledger.store_failed = true;
         let now = self.now();
         self.write(now, Entry::StoreTrouble(why));
     }
 
-    /// Records a violation that the oracles do not check, and ends the history.
+    /// Records a violation that the caller found itself, such as a client that never becomes idle, and ends the
+    /// history. `oracle` is the name under which it is reported.
     pub fn broken(&mut self, oracle: &str, detail: String) {
         let now = self.now();
         self.finish(now, Entry::Broken(oracle.to_owned(), detail));
     }
 
-    /// Checks that everything has been delivered, and returns the violation if not. A failed check is written to the
-    /// history only on the `last` attempt.
+    /// Checks that everything has been delivered, and returns the violation if not. `drops` is the broker's count of
+    /// dropped messages, by reason. The caller repeats a failed check, so it is written to the history only on the
+    /// `last` attempt.
     pub fn at_rest(&mut self, drops: BTreeMap<String, u64>, last: bool) -> Option<String> {
         let now = self.now();
         self.book.ledger.now = now;
         let rest = self.book.observed_final_state(&drops);
         self.book.at_rest(&rest);
+        // Take the failure out of the oracles, so that a later attempt can still pass.
         let missing = self.book.judges.failure.take().map(|(oracle, detail)| format!("{oracle}: {detail}"));
         if missing.is_none() || last {
             self.write(now, Entry::AtRest(drops));
@@ -121,18 +135,20 @@ impl Log {
         self.failed
     }
 
-    /// Writes the book's new entries. Publications come first, because facts refer to them.
+    /// Writes the publications and facts that are not in the file yet, and ends the history if they revealed a
+    /// violation. Publications come first, because facts refer to them.
     fn write_new_entries(&mut self, now: u64) {
-        let (published, noted) = self.written;
+        let (publications_written, facts_written) = self.written;
         self.written = (self.book.ledger.publications.len(), self.book.facts.len());
-        for at in published..self.written.0 {
+        for at in publications_written..self.written.0 {
             let publication = self.book.ledger.publications[at].clone();
             self.write(now, Entry::Publication(publication));
         }
-        for at in noted..self.written.1 {
+        for at in facts_written..self.written.1 {
             let (at, fact) = self.book.facts[at].clone();
             self.write(at, Entry::Fact(fact));
         }
+        // `breach` returns the first violation of a guarantee, if there is one.
         match self.book.breach() {
             // A wire protocol error cannot be derived from the facts, so it needs its own entry for a later check of
             // the file.
@@ -145,6 +161,7 @@ impl Log {
         }
     }
 
+    /// Writes a violation as the last entry, unless the history has already ended.
     fn finish(&mut self, now: u64, entry: Entry) {
         if !self.failed {
             self.write(now, entry);

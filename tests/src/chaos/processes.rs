@@ -1,4 +1,8 @@
 //! Starts the processes of a chaos run (one broker, or three cores and two edges) and injects faults into them.
+//!
+//! In a cluster, the core nodes hold the store and the edge nodes accept clients. A fault kills a process, stalls it
+//! with SIGSTOP, partitions it from the others, or fills the single broker's disk. `Draw` is the run's seeded random
+//! source.
 
 use super::disk::Disk;
 use super::log::SharedLog;
@@ -34,7 +38,9 @@ impl Listeners {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FaultKinds {
     kills: bool,
+    /// Stalls with SIGSTOP.
     freezes: bool,
+    /// A full disk, which applies only to a single broker.
     fills: bool,
     /// Network partitions, which apply only to clusters.
     cuts: bool,
@@ -171,6 +177,7 @@ impl Processes {
         }
     }
 
+    /// Keeps the disk full for `time`, and tells the oracles that the store may fail.
     fn fill(&self, time: Duration, log: &SharedLog) {
         let Some(disk) = &self.disk else { return };
         log.lock().trouble(format!("the disk is full for {time:?}"));
@@ -196,6 +203,7 @@ impl Drop for Processes {
     }
 }
 
+/// Reads a broker's counts of dropped messages from its metrics, by reason.
 fn drops(broker: &Broker) -> BTreeMap<String, u64> {
     let (_, metrics) = broker.http("/metrics").expect("the metrics endpoint answers");
     let mut sum = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! Runs one chaos test. In the fault phase, only safety is checked. In the settling phase, faults stop and every
-//! pending message must arrive. Finally, the history is checked.
+//! Runs one chaos test. In the fault phase, the oracles check only that nothing wrong is delivered. In the settling
+//! phase, faults stop and every pending message must arrive. Finally, the history is checked.
 
 use super::client_driver::{RunState, drive_client};
 use super::judge;
@@ -86,6 +86,7 @@ pub fn run(options: &Options) -> Outcome {
 
 fn run_on_this_thread(options: &Options) -> Outcome {
     let mut draw = Draw::new(options.seed, 0xC4A05);
+    // The swarm is the random subset of MQTT features and client operations that this run uses.
     let swarm = Swarm::draw(&mut draw);
     let specs = client_specs(&mut draw, swarm);
     let faults = FaultKinds::draw(&mut draw);
@@ -114,6 +115,7 @@ fn run_on_this_thread(options: &Options) -> Outcome {
     verdict(history)
 }
 
+/// Checks the history file with the oracles, and deletes it if it passes.
 fn verdict(history: PathBuf) -> Outcome {
     let verdict = match judge(&history) {
         Ok((_, Ok(tally))) => {
@@ -129,6 +131,7 @@ fn verdict(history: PathBuf) -> Outcome {
 /// Stops the faults, and waits until all clients have reconnected and received their pending messages.
 fn settle(state: &RunState, processes: &Processes) {
     state.faults_stopped.store(true, SeqCst);
+    // Tell the oracles that fault injection has stopped.
     state.log.lock().note(Fact::Calm);
     if !wait_until_settled(state, processes) {
         return;
@@ -151,7 +154,8 @@ fn wait_until_settled(state: &RunState, processes: &Processes) -> bool {
         std::thread::sleep(Duration::from_millis(50));
         let busy = (0..state.idle.len()).find(|client| !state.is_idle(*client));
         let quiet = state.log.lock().quiet();
-        // While there is activity, missing messages may still arrive. The total wait is bounded too.
+        // While there is activity, missing messages may still arrive. This is the last attempt once there has been none
+        // for `DEADLINE`, or the total wait is too long.
         let last = quiet > DEADLINE || began.elapsed() > 10 * DEADLINE;
         if state.log.lock().has_failed() {
             return false;
