@@ -49,6 +49,7 @@ pub(crate) fn check_with_tail(
         free_bytes: files.free_bytes().map_err(|e| io_error("", "check the free space of", e))?,
         ..CheckReport::default()
     };
+    // Without a checkpoint, an index file or a segment, there is no store to check.
     if !names.iter().any(|n| n == state::FILE || n.ends_with(".idx") || segment::id_of(n).is_some()) {
         return Ok((report, None));
     }

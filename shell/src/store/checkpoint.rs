@@ -22,6 +22,7 @@ fn damaged(key: &[u8]) -> redb::Error {
     redb::Error::Corrupted(format!("the value of key \"{}\" is damaged", key.escape_ascii()))
 }
 
+/// Decodes an entry of the retained table into its sequence and message.
 fn message(tenant: TenantId, key: &[u8], raw: &[u8]) -> Result<(Seq, Arc<Message>), redb::Error> {
     let stored = decode_retained(key, raw).ok_or_else(|| damaged(key))?;
     let Some(Record::Append(view)) = decode(&stored.body) else { return Err(damaged(key)) };
@@ -33,6 +34,7 @@ impl Checkpoint {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = db;
     }
 
+    /// Runs `work` on the database. Fails if the file is not open, or if redb returns an error or panics.
     pub fn with<T>(&self, work: impl FnOnce(&Database) -> Result<T, redb::Error>) -> Result<T, String> {
         let db = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let db = db.as_ref().ok_or("not open")?;

@@ -111,7 +111,7 @@ impl Shared {
     pub(super) fn forget_damage(&self, segment: u64) {
         let known = {
             let mut locations = self.damage.locations();
-            locations.failed.retain(|place, _| place.0 != segment);
+            locations.failed.retain(|location, _| location.0 != segment);
             locations.damaged.remove(&segment).is_some()
         };
         if known {

@@ -1,5 +1,10 @@
 //! The writer thread: takes all queued commits, checks their conditions, writes them as one batch and notifies the
 //! shards.
+//!
+//! Each commit is admitted (size and space limits), then staged: its conditions are checked, and it is encoded into the
+//! journal's buffer as one group of records. A flush writes the buffer, adds the messages to the index and collects the
+//! changes for the next checkpoint. It then announces the messages to all shards and sends the results. Key revisions
+//! change during staging, so that later commits in the batch see them, and are rolled back if the write fails.
 
 use super::files::is_full;
 use super::index::NewMessage;
@@ -46,11 +51,13 @@ pub struct Engine {
 struct Batch {
     /// The journal's next sequence before this batch.
     first: u64,
+    /// Whether a commit in the batch requires a sync.
     sync: bool,
     /// The last sequence of the batch's last commit that changed access control.
     access_change: Option<u64>,
     results: Vec<(ShardIx, OpId, CommitResult)>,
     appends: Vec<StagedAppend>,
+    /// The keys written, each with its new value and revision, or `None` if it was deleted.
     keys: Vec<(Bytes, Option<(Bytes, u64)>)>,
     /// The keys that the batch changed, with their previous revisions, for rollback.
     undo: Vec<(Bytes, Option<u64>)>,
@@ -96,6 +103,7 @@ impl Engine {
     /// All keys of a tenant.
     fn keys_of(&self, tenant: &str) -> Vec<Key> {
         let keys = self.keys.keys().filter(|raw| {
+            // An encoded key starts with its key space, the length of the tenant's name, and that name.
             let name = raw.get(2..).and_then(|tail| tail.get(..tenant.len()));
             raw.get(1).is_some_and(|len| usize::from(*len) == tenant.len()) && name == Some(tenant.as_bytes())
         });
@@ -161,6 +169,7 @@ impl Engine {
         if appends && self.shared.low_space.load(Ordering::Relaxed) {
             return Err(Refusal::Full);
         }
+        // Checkpoints are failing or far behind, so stop the pending changes from growing without bound.
         if self.changes.bytes > 8 * self.shared.options.checkpoint_bytes {
             return Err(Refusal::Full);
         }
@@ -331,6 +340,7 @@ impl Engine {
         index.note_age(self.wall, self.journal.next - 1);
         for staged in &batch.appends {
             let Append { message, log, spill, .. } = &staged.append;
+            // No session reads this message from the log. It may still be a retained message.
             if !log && spill.is_none() {
                 continue;
             }
@@ -463,6 +473,7 @@ impl Engine {
     /// failure.
     pub fn move_records(&mut self, from: u64, records: &[MovedRecord]) -> bool {
         self.flush();
+        // A moved record adds up to 9 bytes to its body: a tag and its original sequence.
         let size: usize = records.iter().map(|r| align(RECORD_HEADER + 9 + r.1.len())).sum();
         let size = align(size + GROUP_HEADER + APPEND_FIXED);
         if self.journal.failed || (!self.journal.has_room(size) && self.make_room(size).is_err()) {

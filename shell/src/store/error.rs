@@ -2,7 +2,8 @@
 
 use std::io;
 
-/// Why a store could not be opened. Each message gives the location, the problem and, where there is one, the fix.
+/// Why a store could not be opened. Each message gives the location, the problem and, where there is one, the fix. In
+/// every variant, `place` is the path of the file or directory concerned.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// Another process uses the directory.

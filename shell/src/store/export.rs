@@ -1,4 +1,7 @@
 //! Reads one tenant's sessions and messages from a running store, for backups. The calls block.
+//!
+//! Keys and retained messages are read from the checkpoint file, so a backup first has the maintenance thread write a
+//! fresh checkpoint. Queued messages are read from the log.
 
 use super::client::StoreClient;
 use super::reader;
@@ -28,6 +31,7 @@ pub(crate) enum Logged {
     Lost(u64),
 }
 
+/// A callback that receives each exported item.
 pub(crate) type Each<'a, T> = &'a mut dyn FnMut(T) -> io::Result<()>;
 
 /// A store that can be backed up.

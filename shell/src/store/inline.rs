@@ -53,6 +53,7 @@ pub(super) fn open_parts(
     if let Some(discarded) = Discarded::find(&*files, &opened)? {
         discarded.log();
     }
+    // `link` describes the new segment and where the previous one ends. The head is the last sequence written.
     let head = opened.link.base - 1;
     let sinks = sinks.into_iter().map(|sink| Mutex::new(SinkState { sink, announced: head })).collect();
     let health = StoreHealth {
@@ -87,9 +88,10 @@ pub(super) fn open_parts(
         registry: ArcSwap::from_pointee(registry),
     });
     sync_last_segment(&*files, opened.link.prev_id)?;
-    let place = files.describe(&name(opened.link.id));
+    let path = files.describe(&name(opened.link.id));
     let start = Journal::start(shared.clone(), &opened.link);
-    let journal = start.map_err(|source| StoreError::Io { place, what: "start the segment", source })?;
+    let journal =
+        start.map_err(|source| StoreError::Io { place: path, what: "start the segment", source })?;
     truncate_last_segment(&*files, opened.link.prev_id, opened.link.prev_end)?;
     if opened.link.prev_id == 0 {
         // No other segment refers to the first, so its loss would look like a new store.
@@ -116,9 +118,9 @@ fn truncate_last_segment(files: &dyn Files, id: u64, end: u64) -> Result<(), Sto
     if id == 0 {
         return Ok(());
     }
-    let place = || files.describe(&name(id));
+    let path = || files.describe(&name(id));
     let cut = files.open(&name(id)).and_then(|f| if f.len()? > end { f.set_len(end) } else { Ok(()) });
-    cut.map_err(|source| StoreError::Io { place: place(), what: "shorten", source })
+    cut.map_err(|source| StoreError::Io { place: path(), what: "shorten", source })
 }
 
 /// Syncs the journal and writes a final checkpoint. If that fails, the next startup replays the journal.
@@ -137,10 +139,12 @@ pub struct InlineStore {
 }
 
 impl InlineStore {
-    /// See [`super::Store::open`].
+    /// Opens or creates the store in `files`, with one sink per shard, and starts no threads. Also returns the stored
+    /// state: keys and retained messages in order, then the head of the log.
     ///
     /// # Errors
-    /// See [`StoreError`].
+    /// The directory is in use, its data is damaged or has an unknown format, the options are inconsistent, or opening
+    /// fails with another [`StoreError`].
     pub fn open(
         options: StoreOptions,
         files: Arc<dyn Files>,
@@ -150,10 +154,11 @@ impl InlineStore {
         InlineStore::open_with(options, files, &mut |_| Ok(registry.clone()), sinks)
     }
 
-    /// See [`super::Store::open_with`].
+    /// Like [`InlineStore::open`], but `tenants` derives the registry from the stored admin records.
     ///
     /// # Errors
-    /// See [`StoreError`].
+    /// The directory is in use, its data is damaged or has an unknown format, the options are inconsistent, or opening
+    /// fails with another [`StoreError`].
     pub fn open_with(
         options: StoreOptions,
         files: Arc<dyn Files>,

@@ -3,6 +3,10 @@
 //! After a failed write or sync, nothing more is written to that file. The journal continues in a new segment whose
 //! header records where the old one ends, so the failed data can never reappear. Data that was written but not synced
 //! before the failure is read back, verified and copied into the new segment.
+//!
+//! A new segment is made from a *spare*: a file that is already preallocated, under a temporary name. The maintenance
+//! thread normally keeps one ready. The spare gets a header, is synced, and is then renamed to the segment's name. A
+//! *group* is one encoded commit. Groups are *staged* in a buffer until the next write.
 
 use super::files::{File, Files};
 use super::index::{Index, Segment};
@@ -161,6 +165,8 @@ impl Journal {
         Ok(journal)
     }
 
+    /// Adds the active segment, whose first sequence is `base`, to the index. `shift` is added to the offsets of
+    /// messages that recovery copied into it.
     fn add_active_to_index(&self, index: &mut Index, base: u64, shift: i64) {
         let wall = (self.shared.options.clock)();
         let segment = Segment {
@@ -193,7 +199,7 @@ impl Journal {
     /// Writes the staged groups, and syncs them if `sync` is set.
     ///
     /// # Errors
-    /// The active file must be abandoned; see [`Journal::recover`].
+    /// The write or sync failed. Nothing more may be written until [`Journal::recover`] has started a new segment.
     pub fn write(&mut self, sync: bool) -> io::Result<()> {
         if !self.buf.is_empty() {
             let written = self.active.file.write_at(&self.buf, self.active.end);
@@ -228,8 +234,8 @@ impl Journal {
         }
     }
 
-    /// Records that a synced commit changed access control. It needs no sync of its own: it only matters if that commit is
-    /// damaged later.
+    /// Records in the segment's header that the synced commit at `seq` changed access control. If that commit is
+    /// damaged later, startup then refuses to discard it silently. The mark needs no sync of its own.
     pub(super) fn mark_access_change(&self, seq: u64) {
         if let Err(error) = (Marks { size: self.active.bytes, access_change: seq }).write(&*self.active.file)
         {
@@ -238,6 +244,7 @@ impl Journal {
         }
     }
 
+    /// Takes the prepared spare file if it has at least `bytes`, or else creates one now.
     fn take_spare(&mut self, bytes: u64) -> io::Result<Spare> {
         let ready = self.shared.spare().take_if(|s| s.bytes >= bytes);
         if !self.failed {
@@ -288,6 +295,7 @@ impl Journal {
         Ok(())
     }
 
+    /// Marks the active segment as complete in the index. It ends before sequence `next`, at offset `end`.
     fn seal(&self, index: &mut Index, next: u64, end: u64) {
         index.blocks.seal();
         let wall = (self.shared.options.clock)();

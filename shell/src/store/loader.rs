@@ -18,6 +18,7 @@ use std::time::SystemTime;
 const BATCH_WRITES: usize = 4096;
 const BATCH_BYTES: usize = 1 << 20;
 
+/// A sink that forwards commit results to the loader.
 struct Results(Sender<CommitResult>);
 
 impl Sink for Results {
@@ -31,6 +32,7 @@ impl Sink for Results {
     }
 }
 
+/// Writes records to a new store in batches, on the calling thread.
 pub(crate) struct Loader {
     store: InlineStore,
     results: Receiver<CommitResult>,

@@ -1,5 +1,10 @@
 //! The maintenance thread, which works outside the commit path. It writes checkpoints and the index files of sealed
 //! segments, prepares spare segments, trims the log, and frees or compacts segments.
+//!
+//! A spare is a preallocated file from which the writer makes the next segment. Disk space is reclaimed in steps.
+//! Trimming removes messages from the index; those that remain are *live*. A sealed (completed) segment is freed once
+//! it has no live message and the checkpoint covers it. Compaction empties a segment with few live messages by having
+//! the writer copy them to the end of the journal.
 
 use super::files::is_full;
 use super::index::trim::TrimRules;
@@ -122,8 +127,8 @@ impl Maintenance {
         let requested = request > self.shared.checkpoints_served.load(Ordering::Relaxed);
         if urgent || requested || due(now, self.last_checkpoint, self.shared.options.checkpoint_interval) {
             self.last_checkpoint = now;
-            // A retried checkpoint is older than the request, and a broken journal yields no changes, so neither serves
-            // it.
+            // A backup requests a checkpoint of everything acknowledged so far. A retried checkpoint is older than the
+            // request, and a broken journal yields no changes, so neither fulfils it.
             let current = self.unwritten.is_none();
             if self.checkpoint(writer) && current && !self.shared.broken.load(Ordering::Relaxed) {
                 self.shared.checkpoints_served.store(request, Ordering::Release);
@@ -252,8 +257,9 @@ impl Maintenance {
     /// Advances the trim marks and removes the trimmed messages from the index.
     fn trim(&self, now: Wall) {
         let rules: &TrimRules = &self.shared.options.trim;
-        let spilled = self.shared.index().has_spilled();
-        let hurry = spilled
+        // Ignore the minimum retention (`hurry`) if the index no longer fits in memory or disk space is short.
+        let index_on_disk = self.shared.index().has_spilled();
+        let hurry = index_on_disk
             || self.journal_bytes() > rules.retention_bytes
             || self.shared.low_space.load(Ordering::Relaxed);
         let head = self.shared.head.load(Ordering::Acquire);
@@ -297,12 +303,12 @@ impl Maintenance {
             let Some(segment) = removed else { continue };
             add(&shared.counters.segments_freed, 1);
             // Durably remove the index file first: startup treats an index file without its segment as a lost segment.
-            let unlisted = match shared.files.remove(&index_name(id)) {
+            let index_removed = match shared.files.remove(&index_name(id)) {
                 Ok(()) => shared.files.sync_dir(),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 Err(error) => Err(error),
             };
-            if let Err(error) = unlisted {
+            if let Err(error) = index_removed {
                 // The segment file stays. The next startup loads it, and it is freed again then.
                 shared.health().reason = Some(format!("freeing {}: {error}", name(id)));
                 continue;

@@ -12,6 +12,19 @@
 //! A `Synced` commit waits for its batch to be synced. A `Stored` commit waits for the write, and also for the sync if
 //! its batch has a `Synced` commit, because events are delivered in sequence order. `Memory` is treated as `Stored`:
 //! the write takes microseconds and keeps all commits in one order.
+//!
+//! Terms used in this module and its children:
+//! - A *segment* is one preallocated file of the journal. Only the *active* segment is written; earlier ones are
+//!   *sealed*.
+//! - A *spare* is a file that is preallocated or recycled in advance, so that starting the next segment is fast.
+//! - A *group* is one commit as stored in a segment: a header and its records. It is unrelated to shared subscriptions.
+//! - A *sequence* is a record's number in the journal. A key's *revision* is the sequence of its last write.
+//! - The checkpoint *covers* the journal up to a sequence: it has the keys and retained messages as of that point.
+//! - The *log* consists of the journal's messages that sessions may still read. *Trimming* removes the oldest from it.
+//!   A message is *live* until it is trimmed.
+//! - A *spilled* message is stored only for specific sessions, such as a slow consumer whose queue overflowed.
+//! - *Compaction* copies the live messages of a mostly empty segment to the active one, so that it can be freed.
+//! - A *sink* is the callback through which a shard receives the store's events.
 
 pub mod check;
 mod checkpoint;
@@ -110,7 +123,8 @@ impl Store {
     /// messages in order, then the head of the log.
     ///
     /// # Errors
-    /// See [`StoreError`].
+    /// The directory is in use, its data is damaged or has an unknown format, the options are inconsistent, a file
+    /// operation fails, or a thread cannot be started.
     pub fn open(
         options: StoreOptions,
         files: Arc<dyn Files>,
@@ -123,7 +137,8 @@ impl Store {
     /// Like [`Store::open`], but `tenants` derives the registry from the stored admin records.
     ///
     /// # Errors
-    /// See [`StoreError`]. An error from `tenants` is passed on.
+    /// The directory is in use, its data is damaged or has an unknown format, the options are inconsistent, a file
+    /// operation fails, or a thread cannot be started. An error from `tenants` is passed on.
     pub fn open_with(
         options: StoreOptions,
         files: Arc<dyn Files>,

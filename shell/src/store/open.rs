@@ -1,4 +1,9 @@
 //! Opens a store: loads the checkpoint and the index files, then replays the journal's tail.
+//!
+//! The checkpoint has the keys and retained messages up to the sequence `covers`. The journal's segments are then
+//! loaded in order. A segment that the checkpoint covers is loaded from its index file, if it has one. Any other is
+//! read in full, and its records after `covers` are applied. An incomplete last write (a *torn* tail) is normal after a
+//! crash and is discarded. A missing segment or damage to synced data is an error.
 
 use super::error::StoreError;
 use super::files::{File, Files};
@@ -61,6 +66,7 @@ pub struct AdminRecord {
 /// Derives the node's tenants from the stored admin records. An error aborts opening the store.
 pub type TenantsOf<'a> = &'a mut dyn FnMut(&[AdminRecord]) -> Result<Registry, String>;
 
+/// The state that is built up while the journal is read.
 struct Opening<'a> {
     files: &'a Arc<dyn Files>,
     options: &'a StoreOptions,
@@ -88,8 +94,9 @@ pub(super) fn io_at<T>(
 /// Recovers a store, or creates one in an empty directory.
 ///
 /// # Errors
-/// See [`StoreError`]. After an error the disk is unchanged, except that temporary files from an earlier crash may be
-/// gone.
+/// The data is damaged or has an unknown format, a salvage into this directory was interrupted, a file operation fails,
+/// or `tenants` returns an error. After an error the disk is unchanged, except that temporary files from an earlier
+/// crash may be gone.
 pub fn open(
     files: &Arc<dyn Files>,
     options: &StoreOptions,
@@ -149,6 +156,8 @@ fn remove_temporary_files(files: &dyn Files, names: &[String]) -> Result<Vec<u64
             return Err(StoreError::Corrupt { place, offset: 0, reason });
         }
     }
+    // `spare-` files are preallocated future segments and the index's scratch files. The others are unfinished
+    // replacements of an index file or the checkpoint.
     for found in names {
         if found.starts_with("spare-") || found == "index.new" || found == state::NEW_FILE {
             io_at(files, found, "remove", files.remove(found))?;
@@ -177,6 +186,7 @@ fn open_segment(files: &dyn Files, id: u64) -> Result<(Arc<dyn File>, SegmentHea
     }
 }
 
+/// Converts a key to an admin record if it is in the broker's own namespace (`OWN`) and not a tenant's.
 fn admin_record((raw, value, revision): &(Bytes, Bytes, u64)) -> Option<AdminRecord> {
     let key = Key::from_bytes(raw.clone())?;
     let (space, owner, _) = key.split()?;
@@ -252,9 +262,10 @@ impl Opening<'_> {
         header: &SegmentHeader,
         successor: Option<&SegmentHeader>,
     ) -> Result<u64, StoreError> {
-        let recorded = successor.filter(|s| s.prev_id == header.id).map(|s| s.prev_end);
+        // The next segment's header records where this one ends. Use the index file only if it agrees.
+        let recorded_end = successor.filter(|s| s.prev_id == header.id).map(|s| s.prev_end);
         let cached = successor.and_then(|_| self.read_index_file(header));
-        let cached = cached.filter(|s| recorded.is_none_or(|end| end == s.end));
+        let cached = cached.filter(|s| recorded_end.is_none_or(|end| end == s.end));
         let (sealed, indexed) = match cached {
             Some(cached) if cached.next <= self.covers + 1 && !self.options.verify_at_open => {
                 let len = io_at(&**self.files, &name(header.id), "inspect", file.len())?;
@@ -269,7 +280,7 @@ impl Opening<'_> {
             }
             cached => {
                 let indexed = cached.is_some();
-                let end = recorded.or(cached.map(|s| s.end));
+                let end = recorded_end.or(cached.map(|s| s.end));
                 (self.walk_segment(&*file, header, end, successor.is_none())?, indexed)
             }
         };
@@ -325,6 +336,7 @@ impl Opening<'_> {
         Ok(collector.finish(&walked))
     }
 
+    /// Applies a commit's key changes and retained messages, unless the checkpoint already has them.
     fn replay(&mut self, group: &Group<'_>) {
         for (_, seq, record) in group.parts() {
             if seq <= self.covers {
@@ -356,6 +368,7 @@ impl Opening<'_> {
         }
     }
 
+    /// Merges the checkpoint with the replayed changes, determines the tenants and builds the state for the shards.
     fn finish(
         mut self,
         state: State,
@@ -404,6 +417,8 @@ impl Opening<'_> {
         all
     }
 
+    /// Adds the keys of registered tenants to `restored`, and counts those of other tenants in `unknown`. Returns the
+    /// revisions of the restored keys and the admin records.
     fn restore_keys(
         &mut self,
         all: Vec<(Bytes, Bytes, u64)>,
@@ -432,6 +447,8 @@ impl Opening<'_> {
         table
     }
 
+    /// Adds the retained messages to `restored`, preferring the journal's version to the checkpoint's. Expired ones are
+    /// deleted, and those of unregistered tenants are counted in `unknown`.
     fn restore_retained(
         &mut self,
         state: &State,

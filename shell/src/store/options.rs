@@ -30,9 +30,11 @@ pub struct StoreOptions {
     pub ring_bytes: usize,
     /// Bytes of the log's index that are kept in memory.
     pub index_bytes: usize,
-    /// With a limit, only so many bytes of retained messages are restored, and shards read the others when they need them.
+    /// The maximum bytes of retained messages that are loaded into the shards at startup, or `None` for all. Shards
+    /// read the others from the store on demand.
     pub retained_bytes: Option<usize>,
-    /// The store is also congested while its waiting commits take this much memory.
+    /// The memory use of queued commits, in bytes, from which reading from publishers pauses, even if the queue is less
+    /// than half full.
     pub congestion_bytes: usize,
     /// Keyed state goes to the checkpoint at least this often.
     pub checkpoint_interval: Duration,

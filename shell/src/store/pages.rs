@@ -3,6 +3,10 @@
 //! redb trusts a cleanly committed file. A damaged page can make it panic, skip entries or serve an outdated page, and it
 //! cannot read past one. This reader follows format 3 as redb's `docs/design.md` describes it: each page's checksum is stored
 //! in its parent, and that of a root in the commit slot.
+//!
+//! The file's header has two commit slots, of which a flag marks one as primary. A slot points to a B-tree that lists
+//! the tables, and each table is another B-tree of branch and leaf pages. Startup uses `verify` to check all of them. A
+//! salvage uses `Pages::repairing`, which also repairs a page by flipping each bit in turn until the checksum matches.
 
 use super::files::File;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,13 +24,14 @@ const BRANCH: u8 = 2;
 /// Bytes that one salvage may hash in search of flipped bits.
 const REPAIR_BUDGET: u64 = 16 << 30;
 
+/// A page's number and the checksum that it must have.
 #[derive(Clone, Copy)]
 struct Pointer {
     page: u64,
     checksum: u128,
 }
 
-/// A B-tree. A width is `None` if it varies.
+/// A B-tree. A width is the fixed size of its keys or values in bytes, or `None` if the size varies.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Tree {
     root: Option<Pointer>,
@@ -47,6 +52,7 @@ struct Slot {
 /// A key and its value.
 pub(super) type Entry<'a> = (&'a [u8], &'a [u8]);
 
+/// The entries of a leaf page, by whether the page matches its checksum.
 pub(super) enum Leaf<'a> {
     Intact(Vec<Entry<'a>>),
     /// `None` stands for any number of entries that cannot be located.
@@ -73,12 +79,14 @@ pub(super) enum PageError {
     Truncated(u64),
 }
 
+/// A reader of one checkpoint file.
 pub(super) struct Pages<'a> {
     file: &'a dyn File,
     len: u64,
     header: [u8; SLOTS_AT + 2 * SLOT_BYTES],
+    /// Bytes that may still be hashed in search of flipped bits; 0 disables repair.
     budget: u64,
-    /// Offsets of pages.
+    /// The offsets of the pages that did not match their checksums and could not be repaired.
     damaged: BTreeSet<u64>,
     repaired: BTreeSet<u64>,
 }
@@ -104,10 +112,12 @@ fn hash(raw: &[u8]) -> u128 {
 }
 
 impl Tree {
+    /// Reads the root of a list of tables from offset `at` of a commit slot, if the flag at offset `present` is set.
     fn of_tables(slot: &[u8], present: usize, at: usize) -> Tree {
         Tree { root: pointer_at(slot, at, at + 8).filter(|_| slot[present] != 0), ..Tree::default() }
     }
 
+    /// Decodes a table's definition, which is its value in the list of tables.
     fn of_definition(raw: &[u8]) -> Option<Tree> {
         let present = |at: usize| raw.get(at).is_some_and(|flag| *flag != 0);
         Some(Tree {
@@ -119,7 +129,9 @@ impl Tree {
     }
 }
 
-/// The layout of a page, which may be damaged.
+/// The layout of a page, which may be damaged. After its header, a leaf has the end offsets of its keys, those of its
+/// values, the keys and the values. A branch has its children's checksums and page numbers, the keys' end offsets and
+/// the keys. Offsets are omitted for a fixed width.
 struct Page<'a>(&'a [u8], &'a Tree);
 
 impl<'a> Page<'a> {
@@ -200,7 +212,7 @@ pub(super) fn verify(file: &dyn File) -> Result<(), PageError> {
     if pages.len == 0 {
         return Err(PageError::Empty);
     }
-    // The primary slot of any other commit may be torn, and redb verifies that case itself.
+    // If the last commit was not two-phase, its slot may be partly written. redb verifies that case itself.
     if pages.header[FLAGS_AT] & TWO_PHASE == 0 {
         return Ok(());
     }
@@ -208,7 +220,7 @@ pub(super) fn verify(file: &dyn File) -> Result<(), PageError> {
     if slot.format != FORMAT {
         return Ok(());
     }
-    // The page size, and the pages of a region's header.
+    // This reader requires 4 KiB pages, and regions without header pages.
     if (u32_at(&pages.header, 12), u32_at(&pages.header, 16)) != (Some(PAGE as usize), Some(0)) {
         return Err(PageError::Header);
     }
@@ -244,6 +256,7 @@ impl<'a> Pages<'a> {
         &self.repaired
     }
 
+    /// Decodes the primary or the other commit slot. Returns `None` if it is damaged and cannot be repaired.
     fn slot(&mut self, primary: bool) -> Option<Slot> {
         let second = (self.header[FLAGS_AT] & PRIMARY_SLOT != 0) == primary;
         let mut raw: [u8; SLOT_BYTES] = bytes_at(&self.header, SLOTS_AT + usize::from(second) * SLOT_BYTES)?;
@@ -258,6 +271,7 @@ impl<'a> Pages<'a> {
         Some(Slot { format: raw[0], transaction: u64_at(&raw, 104)?, tables, system_tables })
     }
 
+    /// Reads all tables of a commit, and returns the lowest offset of a damaged page.
     fn first_damage(&mut self, slot: &Slot) -> Option<u64> {
         for tables in [&slot.tables, &slot.system_tables] {
             for tree in self.tables(tables).into_iter().flat_map(BTreeMap::into_values) {
@@ -328,12 +342,15 @@ impl<'a> Pages<'a> {
         (offset, raw)
     }
 
+    /// Returns whether a page matches its checksum, after repairing one flipped bit if the budget allows.
     fn check(&mut self, offset: u64, raw: &mut [u8], tree: &Tree, checksum: u128, repair: Repair) -> bool {
         let is_valid = |raw: &[u8]| Page(raw, tree).used().is_some_and(|used| hash(used) == checksum);
         if is_valid(raw) {
             return true;
         }
-        // Each bound depends only on bytes before the previous one, so one flipped bit is always within them.
+        // Search up to the furthest of three bounds: the end of the offsets, of the keys and of the values. Each is
+        // computed from bytes before the previous one, so a flipped bit that falsifies a bound lies within an earlier
+        // bound.
         let page = Page(raw, tree);
         let values_end = page.used().filter(|_| repair == Repair::All).map_or(0, <[u8]>::len);
         let len = page.keys_at().max(page.keys_end(page.keys()).unwrap_or(0)).max(values_end).min(raw.len());

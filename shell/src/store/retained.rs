@@ -1,4 +1,8 @@
 //! Serves the retained messages that shards do not keep in memory.
+//!
+//! With a limit on retained memory, a shard keeps only a *summary* of some messages: topic, sequence, size and expiry.
+//! When it needs such a message, the store looks among the recent ones that no checkpoint has yet, and then in the
+//! checkpoint file. This file also decides at startup which messages the shards get whole and which as summaries.
 
 use super::record::{Record, decode};
 use super::shared::Shared;
@@ -13,7 +17,7 @@ use mast_core::store::position::{Partition, Seq};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A record of summaries ends at this size.
+/// Summaries are passed to the shards in records of about this many bytes.
 const SUMMARY_BYTES: usize = 32 << 10;
 
 /// The retained messages that no checkpoint has yet, in sequence order.
@@ -55,7 +59,7 @@ impl Recent {
     }
 }
 
-/// Responds to [`mast_core::store::partitioned::Query::Payloads`].
+/// Looks up retained messages by topic and sequence, in response to [`mast_core::store::partitioned::Query::Payloads`].
 pub(super) fn read(
     shared: &Shared,
     tenant: TenantId,
@@ -84,9 +88,12 @@ pub(super) fn read(
 
 /// Collects the retained messages to restore: whole up to a limit, and as summaries beyond it.
 pub(super) struct Restoring {
+    /// The bytes that are left for whole messages.
     room: usize,
     whole: BTreeMap<(Box<str>, Box<str>), Restored>,
+    /// Each tenant's unfinished record of summaries.
     summaries: BTreeMap<Box<str>, Summaries>,
+    /// The records of summaries that are full.
     complete: Vec<Restored>,
 }
 

@@ -1,4 +1,7 @@
 //! A journal segment file: its header format, and scanning its commit groups.
+//!
+//! A segment is a header page followed by groups, each of which is one commit. Every group starts with the segment's
+//! salt, a random number, so groups can be found after damage and told from the old contents of a recycled file.
 
 use super::files::File;
 use super::record::{GROUP_HEADER, Group, group_at, read_header};
@@ -150,8 +153,8 @@ pub fn read_next(file: &dyn File) -> io::Result<Option<u64>> {
     Ok((next > 0 && raw[..4] == crc32fast::hash(&raw[4..]).to_le_bytes()).then_some(next))
 }
 
-/// What a segment's header page says about the rest of the file, so that its loss can be detected. Earlier releases neither
-/// write nor read it.
+/// What a segment's header page says about the rest of the file, so that its loss can be detected. The marks are absent
+/// from segments of earlier releases, which also ignore them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Marks {
     /// The file's preallocated size.
@@ -258,6 +261,7 @@ impl Source for &[u8] {
     }
 }
 
+/// A file that is read through a buffer. `bytes` has its contents from offset `start`.
 struct Window<'a> {
     file: &'a dyn File,
     size: usize,

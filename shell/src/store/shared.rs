@@ -20,7 +20,7 @@ use std::time::Duration;
 // Released path.
 pub use WakeSignal as Bell;
 
-/// The memory of a commit from its request to its acknowledgement, without its bytes.
+/// The approximate memory that a commit uses until it is acknowledged, in bytes, excluding its data.
 const COMMIT_MEMORY: usize = 512;
 
 /// An event that the store delivers to a shard.
@@ -376,6 +376,7 @@ pub struct Shared {
     pub(super) maintenance_signal: WakeSignal,
     pub(super) sinks: Vec<Mutex<SinkState>>,
     pub(super) index: Mutex<Index>,
+    /// The preallocated file for the next segment, if one is ready.
     pub(super) spare: Mutex<Option<Spare>>,
     pub(super) health: Mutex<StoreHealth>,
     pub(super) damage: DamageTracker,
@@ -392,8 +393,9 @@ pub struct Shared {
     pub(super) counters: Arc<Counters>,
     pub(super) checkpoint: super::checkpoint::Checkpoint,
     pub(super) recent_retained: super::retained::Recent,
-    /// How often a checkpoint was requested, and the last request that one has served.
+    /// The number of checkpoints that backups have requested.
     pub(super) checkpoints_requested: AtomicU64,
+    /// The number of the last such request that a checkpoint has fulfilled.
     pub(super) checkpoints_served: AtomicU64,
     /// Why the last failed checkpoint failed.
     pub(super) checkpoint_failure: ArcSwap<String>,

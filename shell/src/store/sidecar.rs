@@ -43,7 +43,7 @@ pub struct SegmentIndex {
     pub topics: Vec<(Box<str>, Box<str>)>,
     /// The messages, in file order.
     pub entries: Vec<Logged>,
-    /// The sessions of the entries that belong to imported queues, by sequence.
+    /// For each message of an imported queue, by sequence, the sessions that may read it.
     pub owners: BTreeMap<u64, Vec<SessionUid>>,
 }
 
@@ -76,6 +76,8 @@ impl Collector {
     /// Adds one record.
     pub fn add(&mut self, offset: u64, seq: u64, record: &Record<'_>) {
         let Record::Append(view) = record else { return };
+        // Index ordinary log messages, and imported queues, which have a session list but no `log` flag. Skip a slow
+        // consumer's overflow, which has both, and messages that no session reads from the log.
         match (view.log, view.spill) {
             (true, None) => {}
             (false, Some(_)) => _ = self.index.owners.insert(seq, view.spill_uids().collect()),

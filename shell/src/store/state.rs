@@ -464,7 +464,7 @@ fn read_keys(db: &Database) -> Result<Result<Loaded, String>, redb::Error> {
     Ok(Ok(loaded))
 }
 
-/// The errors are as for [`read_keys`].
+/// Passes each retained message to `each`. The outer error comes from redb; the inner one describes the damage.
 fn read_retained(
     db: &Database,
     each: &mut dyn FnMut(StoredRetained),
@@ -491,12 +491,14 @@ fn checksum(key: &[u8], rest: &[u8]) -> u32 {
     hasher.finalize()
 }
 
+/// Fills the first four bytes of a value with the checksum of its key and its remaining bytes.
 fn seal(key: &[u8], mut raw: Vec<u8>) -> Vec<u8> {
     let sum = checksum(key, &raw[4..]);
     raw[..4].copy_from_slice(&sum.to_le_bytes());
     raw
 }
 
+/// Verifies a stored value's checksum. Returns its revision or sequence, and its content.
 pub(super) fn unseal<'a>(key: &[u8], raw: &'a [u8]) -> Option<(u64, &'a [u8])> {
     let sum = u32::from_le_bytes(raw.get(..4)?.try_into().ok()?);
     if sum != checksum(key, &raw[4..]) {

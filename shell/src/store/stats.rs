@@ -12,7 +12,7 @@ macro_rules! counters {
         #[derive(Debug, Default)]
         pub struct Counters {
             $($(#[$doc])* pub $name: AtomicU64,)*
-            /// Syncs of the journal by duration, see [`SYNC_BUCKETS`].
+            /// A histogram of the journal's sync times. [`SYNC_BUCKETS`] has the buckets' upper bounds.
             pub sync_buckets: [AtomicU64; 10],
         }
 
@@ -20,7 +20,7 @@ macro_rules! counters {
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct StoreStats {
             $($(#[$doc])* pub $name: u64,)*
-            /// Syncs of the journal by duration, see [`SYNC_BUCKETS`].
+            /// A histogram of the journal's sync times. [`SYNC_BUCKETS`] has the buckets' upper bounds.
             pub sync_buckets: [u64; 10],
         }
 

@@ -1,4 +1,8 @@
 //! Explains what follows the last valid commit of the journal, which startup discards.
+//!
+//! The bytes there show whether a crash interrupted one write, which is normal, or whether acknowledged commits may be
+//! lost. Every commit (a *group*) starts with the segment's random salt, so counting the salt's occurrences counts the
+//! commits. The result is reported to the operator.
 
 use super::error::StoreError;
 use super::files::{File, Files};
@@ -11,6 +15,7 @@ use std::io;
 
 const SCAN_BYTES: usize = 256 << 10;
 
+/// Why the valid part of a segment ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
     /// One commit whose end was never written.
@@ -26,10 +31,11 @@ pub(super) fn cause(file: &dyn File, salt: u64, end: u64) -> io::Result<Option<C
     let (len, mark) = (file.len()?, salt.to_le_bytes());
     let mut head = vec![0; len.saturating_sub(end).min(GROUP_HEADER as u64) as usize];
     file.read_at(&mut head, end)?;
-    let begun = head.iter().zip(mark).all(|(found, expected)| *found == expected);
+    // Whether the bytes at `end` start with the salt, as far as they exist.
+    let starts_with_salt = head.iter().zip(mark).all(|(found, expected)| *found == expected);
     if head.len() < GROUP_HEADER {
         let short = Marks::read(file)?.map_or(!len.is_multiple_of(HEADER), |marks| len < marks.size);
-        return Ok((short && begun).then_some(Cause::Truncated));
+        return Ok((short && starts_with_salt).then_some(Cause::Truncated));
     }
     // The damage may be in the salt itself.
     head[..mark.len()].copy_from_slice(&mark);
@@ -40,7 +46,9 @@ pub(super) fn cause(file: &dyn File, salt: u64, end: u64) -> io::Result<Option<C
     }
     let mut last = [0; 8];
     file.read_at(&mut last, group_end - 8)?;
-    let written = begun || header.is_some() || has_record(file, salt, end + GROUP_HEADER as u64, len)?;
+    let written =
+        starts_with_salt || header.is_some() || has_record(file, salt, end + GROUP_HEADER as u64, len)?;
+    // Newly preallocated space is zero, so a single commit that ends in zeros counts as an interrupted write.
     Ok(match (written, count_groups(file, mark, end + 8, len)?) {
         (false, 0) => None,
         (true, 0) if last == [0; 8] => Some(Cause::Interrupted),
@@ -61,6 +69,7 @@ fn has_record(file: &dyn File, salt: u64, at: u64, len: u64) -> io::Result<bool>
     Ok(body_of(&raw, salt, at).is_some())
 }
 
+/// Counts the aligned occurrences of the salt (`mark`) in a range of the file.
 fn count_groups(file: &dyn File, mark: [u8; 8], from: u64, to: u64) -> io::Result<u64> {
     let (mut buffer, mut count) = (vec![0; SCAN_BYTES], 0);
     for at in (from..to).step_by(SCAN_BYTES) {
@@ -74,6 +83,7 @@ fn count_groups(file: &dyn File, mark: [u8; 8], from: u64, to: u64) -> io::Resul
 /// The discarded end of the journal.
 #[derive(Clone, Debug)]
 pub(crate) struct Discarded {
+    /// The segment's path.
     place: String,
     offset: u64,
     cause: Cause,
@@ -83,6 +93,7 @@ pub(crate) struct Discarded {
 }
 
 impl Discarded {
+    /// Examines the end of the last segment. Returns `None` if startup discards nothing.
     pub(super) fn find(files: &dyn Files, opened: &Opened) -> Result<Option<Discarded>, StoreError> {
         let Some((&id, last)) = opened.index.segments.last_key_value() else { return Ok(None) };
         let place = files.describe(&segment::name(id));

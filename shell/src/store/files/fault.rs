@@ -251,6 +251,7 @@ struct Pending {
 /// Selects the lost sectors of a file's unsynced writes, as (write index, sector).
 type SelectLostSectors<'a> = dyn FnMut(&mut Vec<Pending>) -> BTreeSet<(usize, usize)> + 'a;
 
+/// Applies recorded operations, keeping what is durable apart from what is not yet synced.
 #[derive(Default)]
 struct Replay {
     /// Durable contents.
@@ -283,7 +284,7 @@ impl Replay {
                 }
             }
             Op::FailedSync { file } => {
-                // Sizes survive in this model, data does not.
+                // In this model, a failed sync keeps the changes of the file's size and loses the data.
                 for mut write in std::mem::take(&mut self.pending[*file]) {
                     let end = write.offset + write.data.len() as u64;
                     let size = self.files[*file].len() as u64;

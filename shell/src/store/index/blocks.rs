@@ -1,4 +1,8 @@
 //! Maps the sequence of each logged message to its location. Each segment has a dense table, stored in pages.
+//!
+//! A `Block` is one segment's table, indexed by the sequence minus the segment's first sequence. Its pages may be
+//! evicted to a scratch file. A `Place` is a decoded entry: where a message's record is, and what a read needs to
+//! select it. Messages that compaction has moved no longer fit this numbering, and are kept in a separate map.
 
 use super::pages::{PageId, Pages};
 use bytes::{Buf, BufMut};
@@ -67,6 +71,7 @@ pub struct Place {
     pub expires: Option<Wall>,
 }
 
+/// One segment's table. `base` is the sequence of its first entry.
 #[derive(Debug)]
 struct Block {
     base: u64,
@@ -82,6 +87,7 @@ impl Block {
         self.base + self.len as u64
     }
 
+    /// Decodes entry `ix`, if it is a live message.
     fn place(&self, pages: &EntryPages, ix: usize) -> Option<Place> {
         let page = (*self.pages.get(ix / PER_PAGE)?)?;
         let entry = pages.read(page, |bytes| Entry::read(&bytes[ix % PER_PAGE * ENTRY_BYTES..]))?;

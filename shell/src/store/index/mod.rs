@@ -1,5 +1,10 @@
 //! The log's index: logged messages by tenant and topic, their locations, and the segments that still hold live
 //! messages.
+//!
+//! It has two parts. `tenants` lists the sequences of each topic's messages, and `blocks` maps a sequence to its
+//! `Place`: the segment, offset and size of its record. A tenant is identified by its *slot*, an index into the tenant
+//! table. A message is *live* until it is trimmed. A *spilled* message is stored only for specific sessions, and is
+//! listed under those instead of its topic.
 
 pub mod blocks;
 mod pages;
@@ -169,6 +174,7 @@ impl Index {
         i.checked_sub(1).map_or(0, |i| self.ages[i].1)
     }
 
+    /// Adjusts a segment's live totals by `count` messages with `size` bytes.
     fn account(&mut self, segment: u64, size: i64, count: i64) {
         if let Some(segment) = self.segments.get_mut(&segment) {
             let bytes = size + if count == 0 { 0 } else { count.signum() * DISK_OVERHEAD as i64 };

@@ -1,5 +1,8 @@
-//! Pages of the log's index. Beyond a limit, those used least recently move to a scratch file, which is not needed after a
-//! restart because the index is built from the segments.
+//! A page cache that bounds the memory of the log's index. Beyond a limit, pages that were not used recently move to a
+//! scratch file. That file is not needed after a restart, because the index is rebuilt from the segments.
+//!
+//! Every page has a `Slot`, and a page in memory also has a `Frame` with its bytes. Eviction uses the clock algorithm:
+//! a hand cycles through the frames, clears their `used` flags and evicts the first whose flag was already clear.
 
 use crate::store::files::{File, Files};
 use std::fmt;
@@ -45,8 +48,8 @@ struct Cache<const SIZE: usize> {
     failed: bool,
 }
 
-/// Reading loads a page, so it needs interior mutability. A `RefCell` would cost the public types around it
-/// their `Sync`; the lock is never contended.
+/// A set of pages of `SIZE` bytes. Reading may load a page, so it needs interior mutability. A `RefCell` would make the
+/// public types that contain it lose `Sync`; the mutex is never contended.
 #[derive(Default)]
 pub(super) struct Pages<const SIZE: usize>(Mutex<Cache<SIZE>>);
 
@@ -72,7 +75,8 @@ impl<const SIZE: usize> Cache<SIZE> {
         frame
     }
 
-    /// Takes the buffer of a page that has not been used recently. If that cannot be written, it stays in memory.
+    /// If the cache is full, evicts a page and returns its buffer for reuse. A page that cannot be written to the
+    /// scratch file stays in memory.
     fn evict(&mut self) -> Option<Box<[u8; SIZE]>> {
         self.scratch.as_ref().filter(|scratch| self.frames.len() >= scratch.max_frames)?;
         loop {
@@ -145,7 +149,8 @@ impl<const SIZE: usize> Pages<SIZE> {
         cache.free.push(page);
     }
 
-    /// `None` if the page cannot be read back; see [`Pages::has_failed`].
+    /// Calls `read` with a page's bytes. If the page cannot be loaded from the scratch file, returns `None` and marks
+    /// the cache as failed.
     #[inline]
     pub fn read<T>(&self, page: PageId, read: impl FnOnce(&[u8; SIZE]) -> T) -> Option<T> {
         self.cache().frame(page).map(|frame| read(&frame.bytes))

@@ -1,6 +1,10 @@
 //! Selects the messages for a read by merging, in sequence order, the lists of the topics that its filters match.
 //!
 //! This runs under the index lock, so each call has a work budget and returns how far it got.
+//!
+//! A `Wanted` is one read's selection. `resolve` first turns its filters into topics. `slice` then merges those topics'
+//! lists with the messages that were spilled (stored separately) for the reading session. If a wildcard filter has too
+//! many candidate topics, `slice` scans the whole log instead and matches each message's topic.
 
 use super::Index;
 use super::blocks::Place;
@@ -24,11 +28,14 @@ const RESOLVE_LIMIT: usize = 4096;
 /// A read's filters, resolved against the topics that have messages.
 #[derive(Debug)]
 pub struct Wanted {
+    /// The tenant's index in the tenant table.
     slot: u32,
-    /// The matching topics, as (topic number, slot generation, sequence after which to read).
+    /// The matching topics, as (topic number, slot generation, sequence after which to read). The generation detects
+    /// that a topic's number was reused between calls.
     topics: Vec<(u32, u32, u64)>,
     /// Filters that match too many topics to list, each with the sequence after which to read.
     broad_filters: Vec<(Box<str>, u64)>,
+    /// The session whose spilled messages are included.
     spill_of: Option<SessionUid>,
     /// Whether to include the spilled messages of all sessions.
     all_spills: bool,
@@ -127,6 +134,8 @@ impl Wanted {
         }
     }
 
+    /// Adds the topics that match a wildcard filter, or records the filter as too broad to list. Returns the steps to
+    /// charge to the budget.
     fn resolve_wildcard(&mut self, index: &Index, filter: &str, start: u64) -> usize {
         let prefix = literal_prefix(filter);
         let mark = self.topics.len();

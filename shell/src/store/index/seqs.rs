@@ -1,4 +1,5 @@
-//! The older sequences of a topic, in pages.
+//! A topic's ascending list of message sequences. The newest are in an ordinary queue. Whenever that has a page's
+//! worth, they move to a page (`Older`), which can be evicted to disk. `Seqs` reads both parts as one list.
 
 use super::pages::{PageId, Pages};
 use std::collections::VecDeque;

@@ -1,4 +1,8 @@
 //! Tenants and topics of the index: for each topic the sequences of its logged messages.
+//!
+//! Tenants and topics are stored in vectors and identified by position: a tenant by its *slot*, a topic by its *number*
+//! (`ix`). A topic's number is reused once it has no messages. Spilled messages, which are stored only for specific
+//! sessions, are listed by session instead of by topic.
 
 use super::seqs::{Older, PER_PAGE, SeqPages, Seqs};
 use foldhash::fast::FixedState;
@@ -32,7 +36,9 @@ pub struct Topic {
     pub generation: u32,
     /// Sequences of its newest messages, ascending. Not empty while it has any.
     pub seqs: VecDeque<u64>,
+    /// The sequences before `seqs`, in pages that can be evicted to disk.
     older: Option<Box<Older>>,
+    /// Sequences were loaded out of order at startup, and must be sorted.
     unsorted: bool,
 }
 

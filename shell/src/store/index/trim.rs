@@ -1,5 +1,9 @@
 //! Trims the log: removes messages that no session needs, or that exceed a limit, from the index. The work is done in
 //! small steps, so that the lock is held only briefly.
+//!
+//! Each tenant has a *trim mark*, the sequence up to which its messages count as deleted. `raise_marks` advances it as
+//! far as the shards' low-water marks (`floors`) and the minimum retention allow, or further to enforce an age or size
+//! limit. `sweep` then removes the messages up to the marks.
 
 use super::Index;
 use super::tenants::Floor;
@@ -48,18 +52,18 @@ impl Index {
         if tenant.ended {
             return head;
         }
-        let mut need = head;
+        let mut unneeded_upto = head;
         for floor in &tenant.floors {
             match floor {
-                Floor::Unknown => need = 0,
+                Floor::Unknown => unneeded_upto = 0,
                 Floor::Nothing => {}
-                Floor::Above(seq) => need = need.min(*seq),
+                Floor::Above(seq) => unneeded_upto = unneeded_upto.min(*seq),
             }
         }
         if !hurry {
-            need = need.min(self.older_than(now, rules.min_retention));
+            unneeded_upto = unneeded_upto.min(self.older_than(now, rules.min_retention));
         }
-        let mut target = need.max(self.older_than(now, rules.max_age)).max(tenant.trimmed);
+        let mut target = unneeded_upto.max(self.older_than(now, rules.max_age)).max(tenant.trimmed);
         let enforced = tenant.limit.filter(|l| !l.observe).map_or(rules.tenant_bytes, |l| l.value);
         if tenant.bytes > enforced {
             target = target.max(self.over_limit(slot, enforced));

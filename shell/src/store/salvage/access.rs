@@ -1,7 +1,11 @@
-//! Keeps the loss of admin objects from granting access.
+//! Keeps a salvage from granting access when it loses admin objects, such as users, bans or authorization rules.
 //!
 //! Clients are locked out with a ban. Rules that deny everything would also discard the queue of each session that
 //! resumes.
+//!
+//! To *close* access is to assume the worst about each loss. A lost user is recreated with an unusable password. Lost
+//! rules, authenticators and similar objects ban all clients of their tenant, or of every tenant if it is unknown.
+//! Credentials that may have been revoked are removed. The report tells the operator how to undo each step.
 
 use super::checkpoint::Keys;
 use super::losses::{Findings, LostKeys, Range};
@@ -44,6 +48,7 @@ impl Object for Ban {
     }
 }
 
+/// The kind of an admin object and the parts of its name; `None` for any other key.
 fn admin_parts(key: &[u8]) -> Option<(String, Vec<String>)> {
     let key = Key::from_bytes(Bytes::copy_from_slice(key)).filter(|key| key.space() == Some(Space::Admin))?;
     parts_of(&key).map(|(kind, name)| (kind.to_owned(), name))
@@ -63,6 +68,7 @@ fn created(value: &[u8]) -> Option<u64> {
     text.rsplit_once("\"created\":")?.1.split([',', '}']).next()?.parse().ok()
 }
 
+/// Applies access restrictions to the salvaged keys. New objects get `revision`.
 struct Closing<'a> {
     keys: &'a mut Keys,
     findings: &'a mut Findings,
@@ -72,7 +78,7 @@ struct Closing<'a> {
     bans: BTreeMap<Option<String>, BTreeSet<String>>,
 }
 
-/// Adds and removes objects in `keys`, and returns whether it did.
+/// Restricts access to make up for the `lost` keys, by adding and removing objects in `keys`. Returns whether it did.
 pub(super) fn close(
     keys: &mut Keys,
     lost: &LostKeys,
@@ -106,13 +112,15 @@ impl Closing<'_> {
         Ok(())
     }
 
+    /// Notes that a tenant's clients (all clients for `None`) must be banned, because an object of `kind` was lost.
     fn ban(&mut self, tenant: Option<String>, kind: &str) {
-        // The node's rules are stored under a name that no tenant can have.
+        // The node's rules are stored under a name that no tenant can have. Their loss bans every tenant.
         let tenant = tenant.filter(|name| check_name(name).is_ok());
         self.bans.entry(tenant).or_default().insert(kind.to_owned());
     }
 
-    /// A ban's key lacks its tenant, and a damaged value cannot be trusted for it.
+    /// Finds a lost ban's tenant in the audit log. The ban's key does not include it, and its damaged value cannot be
+    /// trusted.
     fn tenant_of_ban(&self, id: &str) -> Option<String> {
         let (prefix, object) = (key_of(AuditObject::KIND, &[]), format!("ban/{id}"));
         let audit = self.keys.iter().filter(|(key, _)| key.starts_with(prefix.as_bytes()));
@@ -120,7 +128,7 @@ impl Closing<'_> {
         audit.find(|record| record.object == object)?.tenant
     }
 
-    /// Handles an object that is lost, or whose last change is.
+    /// Restricts access for one admin object that was lost, or whose last change was lost. `value` may be damaged.
     fn replace(&mut self, key: &Key, value: &[u8]) -> Result<(), StoreError> {
         let Some((kind, name)) = admin_parts(key.as_bytes()) else { return Ok(()) };
         let created = created(value).unwrap_or(self.now);

@@ -1,4 +1,9 @@
 //! Builds the new checkpoint from the intact entries of the old one and from the copied journal.
+//!
+//! Damaged entries leave *holes* in a table: key ranges between two intact entries. A damaged entry is *named* if its
+//! key is still readable and plausible, so that the report can say exactly what was lost. The journal is replayed from
+//! the sequence that the old checkpoint covers. Its earlier records are used only to fill holes, and only if no commit
+//! is missing between them and the checkpoint. Whatever remains is reported as lost.
 
 use super::io_at;
 use super::journal::Copied;
@@ -24,17 +29,20 @@ pub(super) type Keys = BTreeMap<Bytes, (Bytes, u64)>;
 /// The damaged parts of one checkpoint table.
 #[derive(Default)]
 struct Holes {
-    /// In key order, each with whether all of its entries are in `named`.
+    /// The damaged key ranges in order, each with whether all of its entries are in `named`.
     ranges: Vec<(Range, bool)>,
-    /// Damaged values, with the sequence after which a journal record supersedes them.
+    /// The damaged entries whose keys are known: the value as found, and the sequence after which a journal record
+    /// supersedes it.
     named: BTreeMap<Vec<u8>, (Vec<u8>, u64)>,
 }
 
 impl Holes {
+    /// One hole that spans the whole table, for a checkpoint that cannot be read.
     fn everything() -> Holes {
         Holes { ranges: vec![(Range::default(), false)], named: BTreeMap::new() }
     }
 
+    /// Adds a damaged range. Its entries count as named only if all their keys are plausible, in order and within it.
     fn add(
         &mut self,
         range: Range,
@@ -55,8 +63,9 @@ impl Holes {
             .is_some_and(|(range, _)| range.contains(key))
     }
 
-    /// Whether a journal record must be applied. `fills` says that it is the key's state as of the checkpoint, or is
-    /// followed by that state.
+    /// Whether the journal record at `seq` must be applied: it is newer than the checkpoint (`covers`), or its key is
+    /// in a hole and `fills` is set. `fills` means that no commit is missing between the record and the checkpoint. An
+    /// applied record also removes an older entry for its key from `named`.
     fn needs(&mut self, key: &[u8], seq: u64, covers: u64, fills: bool) -> bool {
         let needed = seq > covers || fills && self.contains(key);
         if needed && self.named.get(key).is_some_and(|(_, after)| seq > *after) {
@@ -91,18 +100,21 @@ fn read_table(
     take: &mut dyn FnMut(Entry<'_>),
 ) -> (Holes, u64) {
     let (mut holes, mut last, mut damaged, mut count) = (Holes::default(), None::<Vec<u8>>, Vec::new(), 0);
-    let is_sealed = |(key, value): &Entry<'_>| state::unseal(key, value).is_some();
+    let has_valid_checksum = |(key, value): &Entry<'_>| state::unseal(key, value).is_some();
     pages.walk(tree, Repair::Keys, &mut |leaf| {
         let entries = match leaf {
             Leaf::Intact(entries) => entries.into_iter().map(Some).collect(),
-            // A valid page with the wrong checksum is an outdated one.
-            Leaf::Damaged(entries) if entries.iter().all(|entry| entry.as_ref().is_some_and(is_sealed)) => {
+            // If the page fails its checksum although every entry passes its own, it is an outdated version of the
+            // page. None of its entries can be trusted.
+            Leaf::Damaged(entries)
+                if entries.iter().all(|entry| entry.as_ref().is_some_and(has_valid_checksum)) =>
+            {
                 vec![None]
             }
             Leaf::Damaged(entries) => entries,
         };
         for entry in entries {
-            let Some((key, value)) = entry.filter(is_sealed) else {
+            let Some((key, value)) = entry.filter(has_valid_checksum) else {
                 damaged.push(entry.map(|(key, value)| (key.to_vec(), value.to_vec())));
                 continue;
             };
@@ -124,6 +136,8 @@ fn number(raw: &[u8]) -> Option<u64> {
     raw.try_into().ok().map(u64::from_le_bytes)
 }
 
+/// The new checkpoint while it is being built. Keys stay in memory until the end; retained messages are written in
+/// batches.
 pub(super) struct Rebuild {
     state: State,
     batch: Changes,
@@ -139,6 +153,7 @@ pub(super) struct Rebuild {
 }
 
 impl Rebuild {
+    /// Creates the new checkpoint in `to`, and loads the readable entries of the one in `from`.
     pub fn from_checkpoint(
         from: &dyn Files,
         to: &Arc<dyn Files>,
@@ -192,7 +207,8 @@ impl Rebuild {
         Ok(rebuild)
     }
 
-    /// Returns the number of unreadable entries. Raises `covers` to the newest sequence, in case its own record is lost.
+    /// Loads the intact keys and retained messages, and returns the number of unreadable entries. Raises `covers` to
+    /// the newest sequence found, in case the stored value of `covers` is lost.
     fn read_entries(&mut self, pages: &mut Pages<'_>, keys: &Tree, retained: &Tree) -> u64 {
         let (key_holes, lost_keys) = read_table(pages, keys, is_plausible_key, &mut |(key, value)| {
             if let Some((revision, value)) = decode_value(key, value) {
@@ -258,7 +274,7 @@ impl Rebuild {
         holes.named.insert(key, (value.to_vec(), seq));
     }
 
-    /// Applies the journal beyond the old checkpoint, and its earlier part to the holes.
+    /// Applies the copied journal: all records after the old checkpoint, and the earlier ones that fill a hole.
     pub fn replay(&mut self, to: &dyn Files, copied: &Copied<'_>) -> Result<(), StoreError> {
         for header in copied.segments() {
             let name = segment::name(header.id);
@@ -294,6 +310,7 @@ impl Rebuild {
 
     /// Reports the damaged entries that the journal did not restore.
     pub fn losses(&mut self, copied: &Copied<'_>, findings: &mut Findings) -> LostKeys {
+        // If the journal is unbroken from its first record, the replay has filled every hole.
         let complete =
             if findings.report.state_lost { copied.is_complete() } else { copied.unbroken_from() == 1 };
         let mut lost = LostKeys { unknown_before: copied.unknown_admin_changes(), ..LostKeys::default() };

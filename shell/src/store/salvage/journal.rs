@@ -1,4 +1,12 @@
 //! Copies the intact commits of a journal to new segments, and identifies the others.
+//!
+//! Each old segment is scanned for groups (encoded commits). Every group starts with the segment's random salt, so the
+//! scan can resume after damage. A damaged span is handled in one of three ways. If only the group's header is damaged,
+//! it is rebuilt. If the records still decode, they are *identified*: not copied, but named in the report. Otherwise
+//! the span is reported as a loss of unknown content.
+//!
+//! A gap in the sequences starts a new segment in the copy. Each old segment's header records its last change of access
+//! control (`access_change`). If a gap of unknown content may include such a change, the salvage restricts access.
 
 use super::checkpoint::{Rebuild, is_plausible_key};
 use super::io_at;
@@ -25,7 +33,9 @@ pub(super) struct Copied<'a> {
     to: &'a dyn Files,
     /// The segment that is being built.
     header: SegmentHeader,
+    /// That segment's bytes so far.
     out: Vec<u8>,
+    /// The headers of the finished segments.
     written: Vec<SegmentHeader>,
     next: u64,
     wall: Wall,
@@ -49,7 +59,7 @@ impl Copied<'_> {
         &self.written
     }
 
-    /// From this sequence to the old checkpoint's, none is missing.
+    /// The sequence from which no commit is missing up to the end of the old checkpoint.
     pub const fn unbroken_from(&self) -> u64 {
         self.unbroken_from
     }
@@ -107,6 +117,7 @@ impl Copied<'_> {
     }
 }
 
+/// Reads the old journal and fills the new one.
 struct Copier<'a, 'b> {
     from: &'b dyn Files,
     copied: Copied<'a>,
@@ -119,6 +130,7 @@ struct Copier<'a, 'b> {
     access_change: u64,
 }
 
+/// Copies the journal in `from` to `to`. Reports damage in `findings`, and identified lost records to `rebuild`.
 pub(super) fn copy<'a>(
     from: &dyn Files,
     to: &'a dyn Files,
@@ -247,10 +259,12 @@ impl<'a> Copier<'a, '_> {
         self.copied.next.max(self.rebuild.covers() + 1) + self.identified
     }
 
+    /// Whether a known change of access control at this sequence lies beyond everything found so far.
     fn ends_before(&self, access_change: u64) -> bool {
         (self.known_end()..u64::MAX).contains(&access_change)
     }
 
+    /// Reports damage in segment `id`.
     fn note(&mut self, id: u64, what: &str) {
         self.findings.report.damaged.push(format!("{}: {what}", self.from.describe(&name(id))));
     }
@@ -298,6 +312,8 @@ impl<'a> Copier<'a, '_> {
             }
             return Ok(false);
         }
+        // Nothing records where this segment ends, so examine the bytes after its last intact group. They are harmless
+        // if they are empty or one interrupted write, unless the checkpoint or the header proves that more was written.
         let cause = tail::cause(&*file, salt, at as u64).unwrap_or(Some(Cause::Truncated));
         let was_longer =
             is_last && self.copied.next <= self.rebuild.covers() || self.ends_before(access_change);
@@ -398,12 +414,16 @@ impl<'a> Copier<'a, '_> {
         self.copied.write_out()
     }
 
+    /// Records that the gap from `first` up to `next` may have held a change of access control, unless the segments'
+    /// headers rule that out.
     fn suspect_admin_changes(&mut self, first: u64, next: u64) {
         if self.access_change >= first {
             self.copied.unknown_admin_changes = Some(next);
         }
     }
 
+    /// Reports the losses at the journal's end, and writes the last segment. `open_ended` means that an unknown number
+    /// of commits is missing there.
     fn finish(mut self, open_ended: bool) -> Result<Copied<'a>, StoreError> {
         let wall = self.copied.wall;
         self.advance(self.known_end())?;

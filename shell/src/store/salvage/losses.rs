@@ -30,6 +30,7 @@ pub(super) const ADMIN_KINDS: [&str; 16] = [
     "user",
 ];
 
+/// The name that the report uses for the records of each key space.
 const SPACES: [(Space, &str); 7] = [
     (Space::Session, "session"),
     (Space::Filter, "subscription"),
@@ -79,8 +80,9 @@ impl Range {
 /// The keyed records that neither the checkpoint nor the journal has.
 #[derive(Default)]
 pub(super) struct LostKeys {
-    /// With the value as it was found, which may be damaged.
+    /// The lost records whose keys are known, each with its value as found, which may be damaged.
     pub named: Vec<(Key, Vec<u8>)>,
+    /// The key ranges whose lost records are unknown.
     pub ranges: Vec<Range>,
     /// Admin changes of unknown content may be missing before this sequence.
     pub unknown_before: Option<u64>,
@@ -98,6 +100,7 @@ pub(super) fn identify(key: &[u8]) -> Option<(&'static str, String)> {
         ));
     }
     let kind = SPACES.iter().find(|(known, _)| *known == space)?.1;
+    // The number of zero-separated parts of the key that name the record.
     let parts = match space {
         Space::Watermark => 0,
         Space::Filter | Space::Group => 2,

@@ -1,7 +1,11 @@
 //! Copies the intact parts of a damaged store into a new directory, where it can be opened.
 //!
-//! A commit is copied whole or not at all, and a checkpoint entry by entry. The new checkpoint covers the whole journal, so
-//! that what [`access`] adds or removes is final.
+//! A salvage reads the intact entries of the old checkpoint, copies the intact commits of the journal, and replays them
+//! to bring the checkpoint up to date and fill its gaps. It then reports what is still lost, and restricts access
+//! wherever the loss of a record could otherwise grant it.
+//!
+//! A commit is copied whole or not at all, while the checkpoint is copied entry by entry. The new checkpoint covers the
+//! whole journal, so that startup replays nothing that could undo the access restrictions.
 
 mod access;
 mod checkpoint;
