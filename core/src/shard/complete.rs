@@ -404,21 +404,21 @@ fn name(op: &Op) -> &'static str {
             "offline limit"
         }
         Op::Reload { .. } => "messages in flight",
-        Op::Offline { .. } => "session going away",
+        Op::Offline { .. } => "session going offline",
         Op::End { .. } => "session end",
         Op::Event { .. } => "client event",
-        Op::RewriteFilters { .. } => "filters in doubt",
+        Op::RewriteFilters { .. } => "subscription rewrite",
         Op::Will { .. } => "will",
         Op::GroupCursor { .. } => "group cursor",
         Op::Owned { .. } | Op::Verify { .. } => "session lookup",
         Op::Retained { .. } | Op::Payloads(_) => "retained messages",
         Op::LowWater { .. } | Op::Watermark => "watermark",
         Op::ConnectBarrier { .. } | Op::Fence { .. } => "barrier",
-        Op::Takeover { .. } => "session on its way here",
+        Op::Takeover { .. } => "session takeover",
         Op::Lead { .. } | Op::Resign { .. } => "leader of a group",
         Op::LeaderCursor { .. } => "group cursor",
-        Op::Lease => "sign of life",
-        Op::Admin { .. } => "a change by administration",
+        Op::Lease => "lease",
+        Op::Admin { .. } => "admin change",
         Op::Auth { .. } => "authentication",
     }
 }

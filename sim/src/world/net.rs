@@ -64,7 +64,7 @@ impl World {
     }
 
     /// Sends a FIN, which arrives strictly after all earlier bytes in that direction.
-    fn send_fin(&mut self, link: usize, to_server: bool) {
+    pub(super) fn send_fin(&mut self, link: usize, to_server: bool) {
         let at = self.next_arrival(link, to_server) + 1;
         if to_server {
             self.links[link].to_server_until = at;
