@@ -20,10 +20,11 @@ pub use self::{Backoff as Pause, check_response as judge, parse_response as answ
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApiError {
-    /// The request timed out. It may have been executed.
+    /// No usable response arrived: the request timed out, the connection failed, or the response had a gap or came from
+    /// a replica that lags too far. The request may have been executed. Reads can simply be repeated.
     #[error("no response")]
     Silence,
-    /// No responders, because the stream has no leader at present. The request was not executed.
+    /// NATS reported "no responders", because the stream has no leader at present. The request was not executed.
     #[error("no leader at present")]
     Nobody,
     /// The server is overloaded. The request was not executed.
@@ -131,6 +132,7 @@ pub fn parse_response(message: &Message) -> Result<Value, ApiError> {
     check_response(&response).map(|()| response)
 }
 
+/// Converts one message of a direct get, whose original sequence and subject are in headers.
 fn stored(message: Message) -> Stored {
     let headers = message.headers.as_ref();
     Stored {
@@ -206,7 +208,7 @@ impl Api {
     /// Publishes a message once and waits for JetStream's response.
     ///
     /// # Errors
-    /// See [`ApiError`].
+    /// The request times out, the stream has no leader, or the server is busy or rejects the request.
     pub async fn publish(&self, subject: String, headers: HeaderMap, body: Bytes) -> Result<Value, ApiError> {
         let (timeout, sent) = (self.timeout.current(), Instant::now());
         let response = self.connection().request(self.address(subject), headers, body, timeout).await?;
@@ -224,7 +226,7 @@ impl Api {
     /// Sends one request to `$JS.API.<verb>`.
     ///
     /// # Errors
-    /// See [`ApiError`].
+    /// The request times out, the stream has no leader, or the server is busy or rejects the request.
     pub async fn request(&self, verb: &str, body: &Value) -> Result<Value, ApiError> {
         let body = if body.is_null() { Bytes::new() } else { Bytes::from(body.to_string()) };
         self.publish(format!("{}.{verb}", self.prefix), HeaderMap::new(), body).await
@@ -233,7 +235,7 @@ impl Api {
     /// Sends one request to `$JS.API.<verb>.<stream>`.
     ///
     /// # Errors
-    /// See [`ApiError`].
+    /// The request times out, the stream has no leader, or the server is busy or rejects the request.
     pub async fn stream_request(&self, verb: &str, body: &Value) -> Result<Value, ApiError> {
         self.request(&format!("{verb}.{}", self.stream), body).await
     }
@@ -241,7 +243,7 @@ impl Api {
     /// The first message at or above `seq` that matches `filter`, from the stream's leader.
     ///
     /// # Errors
-    /// See [`ApiError`].
+    /// The request times out, the stream has no leader, or the server is busy or rejects the request.
     pub async fn next_from_leader(&self, seq: u64, filter: &str) -> Result<Option<Stored>, ApiError> {
         self.get_from_leader(&json!({ "seq": seq, "next_by_subj": filter })).await
     }
@@ -249,7 +251,7 @@ impl Api {
     /// Gets the message that `selector` describes from the stream's leader.
     ///
     /// # Errors
-    /// See [`ApiError`].
+    /// The request times out, the stream has no leader, or the server is busy or rejects the request.
     pub async fn get_from_leader(&self, selector: &Value) -> Result<Option<Stored>, ApiError> {
         const NO_MESSAGE: u64 = 10037;
         match self.stream_request("STREAM.MSG.GET", selector).await {
@@ -264,7 +266,8 @@ impl Api {
     /// Gets several messages with a direct get. Any replica may respond, so the result may lag behind the leader.
     ///
     /// # Errors
-    /// See [`ApiError`]. A page with a missing message is reported as [`ApiError::Silence`].
+    /// No server responds in time, too many subjects match, or the server rejects the request. A page with a missing
+    /// message is reported like a timeout, as [`ApiError::Silence`].
     pub async fn direct(&self, selector: &Value) -> Result<Batch, ApiError> {
         let inbox = self.connection().new_inbox();
         let mut responses =
@@ -295,6 +298,7 @@ impl Api {
                     last_seq = message.seq;
                     batch.messages.push(message);
                 }
+                // Status 204 marks the end of the page.
                 Some(204) => {
                     if previous_seq != last_seq {
                         return Err(ApiError::Silence);

@@ -4,6 +4,23 @@
 //! Each batch ends with the lane's marker, which is conditional on the previous marker still being the last. A batch that
 //! is resent after a timeout therefore cannot apply twice, and an abandoned batch cannot apply late. If the condition
 //! fails, the stored marker's ID shows whether an earlier attempt succeeded.
+//!
+//! The units, from the request to the wire:
+//!
+//! - A *commit* is a list of writes that a shard requests together. It gets one result.
+//! - A commit that is too long for a batch is split into *portions*. Each is queued as a [`Commit`] of its own, and all
+//!   but the last have `asker.more` set. (`asker` identifies the request and says where its result goes.)
+//! - A *part* is the stream message for one write.
+//! - A [`Group`] is a run of queued commits that can be sent together.
+//! - A *batch* is a group's parts followed by the marker, which JetStream stores atomically.
+//!
+//! Results pass two waits. The lane releases them in arrival order, which `asker.place` records. [`Shared::report`]
+//! then holds each one until the feed has announced the stream sequence in its `behind` field, so that a shard has seen
+//! its own writes when it gets the result.
+//!
+//! An edge that deletes a tenant *fences* other edges' lanes by overwriting their markers, which makes their batches in
+//! transit fail. A lane that finds such a fence catches up with the stream, refuses the deleted tenant's commits and
+//! resends the rest.
 
 use super::api::{ApiError, Backoff, parse_response};
 use super::connection::Subscription;
@@ -43,9 +60,11 @@ struct ResponseOrder {
     next_position: u64,
     /// The position of the next response to release.
     next_to_release: u64,
+    /// Responses that wait for an earlier one, by position (`asker.place`).
     pending: BTreeMap<u64, CommitResponse>,
-    /// The highest [`CommitResponse::behind`] so far. Later responses inherit it, so that they cannot overtake earlier ones.
-    behind: u64,
+    /// The highest stream sequence whose announcement an earlier response waits for. Later responses wait for it too,
+    /// so that they cannot overtake that response.
+    required_announcement: u64,
 }
 
 impl ResponseOrder {
@@ -60,8 +79,8 @@ impl ResponseOrder {
         let mut out = Vec::with_capacity(self.pending.len());
         while let Some(mut response) = self.pending.remove(&self.next_to_release) {
             self.next_to_release += 1;
-            self.behind = self.behind.max(response.behind);
-            response.behind = self.behind;
+            self.required_announcement = self.required_announcement.max(response.behind);
+            response.behind = self.required_announcement;
             out.push(response);
         }
         out
@@ -105,23 +124,28 @@ fn build_commits(
 /// An ordered commit queue, and the task that sends its batches.
 pub struct Lane {
     shared: Arc<Shared>,
+    /// The lane's index on this edge.
     ix: usize,
+    /// The marker for the current batch: its ID, and the sequence of the previous marker, on which it is conditional.
     marker: Marker,
     /// A unique ID of this run of the store, which prefixes marker and batch IDs.
     run_id: String,
+    /// A counter that makes marker IDs, batch IDs and reply subjects unique. It never resets.
     attempt: u64,
     /// The number and send time of each attempt of the current batch.
     sent: Vec<(u64, Instant)>,
+    /// The prefix of the reply subjects, which are `<inbox>.<attempt>.begin` and `<inbox>.<attempt>.end`.
     inbox: String,
     responses: Subscription,
     tombstones: Tombstones,
+    /// Commits and portions that are encoded and wait for a batch, oldest first.
     ready: VecDeque<Commit>,
     response_order: ResponseOrder,
-    /// The position of the latest commit that has been stored only in part.
+    /// The position of the latest commit of which a portion other than the last has been stored.
     partly_stored: Option<u64>,
     /// The number of commits still to send singly, to find out which one caused their group to be refused.
     send_singly: usize,
-    /// Another edge has fenced this lane, and the lane has not caught up since.
+    /// Another edge has overwritten this lane's marker to delete a tenant, and the lane has not caught up since.
     fenced: bool,
 }
 
@@ -183,8 +207,10 @@ impl Lane {
         let mut due = Vec::with_capacity(responses.len());
         for mut response in responses {
             if response.asker.more {
+                // Only the last portion gets a response, which must also wait for this portion's announcement.
                 if matches!(response.result, CommitResult::Done { .. }) {
-                    self.response_order.behind = self.response_order.behind.max(response.behind);
+                    self.response_order.required_announcement =
+                        self.response_order.required_announcement.max(response.behind);
                     self.partly_stored = Some(response.asker.place);
                     continue;
                 }
@@ -275,13 +301,16 @@ impl Lane {
                 // Nothing to write, so the commits complete as soon as the earlier ones have.
                 return self.report_stored(group, self.marker.last, 0);
             }
+            // `first` is the index of the first commit's first part in the batch.
             let (batch, first) =
                 shared.format.compose(group, &self.marker, &|subject| self.tombstones.get(subject));
             let count = batch.len();
             let sent = Instant::now();
             match self.send(batch).await {
                 SendOutcome::Done(last) => {
-                    // Batches of only cursors are not measured, because a replay causes them itself.
+                    // Backlog reads are throttled when write latency rises. Only batches with a write that is announced
+                    // to all nodes (`told`) are measured: the others, such as cursor updates, can result from the
+                    // backlog read itself.
                     if group.commits.iter().any(|commit| commit.told.is_some()) {
                         self.shared.pace.stored(sent.elapsed());
                     }
@@ -385,11 +414,15 @@ impl Lane {
         self.shared.advance_known(last);
         let bytes: usize = group.commits.iter().map(Commit::stored_bytes).sum();
         self.shared.spend(bytes as u64);
+        // A batch has consecutive sequences, so counting back from the marker gives the sequence of the first part.
         let mut next = last + 1 - tail_len as u64;
         self.shared.format.stored(&self.shared, group, next);
         let mut responses = Vec::with_capacity(group.commits.len());
         for commit in std::mem::take(&mut group.commits) {
+            // `told` is the index of the commit's last part that the feed announces. The result waits for that part.
             let behind = commit.told.map_or(0, |part| next + part as u64);
+            // Update the tombstone cache: add the keys that the commit deleted, and drop those that it required to be
+            // absent and did not delete.
             for (seq, part) in (next..).zip(&commit.parts) {
                 if part.is_removal() {
                     self.tombstones.insert(part.subject.clone(), seq);
@@ -424,6 +457,7 @@ impl Lane {
                 None => remaining.push(commit),
             }
         }
+        // "Absent" is sent as the sequence of the key's tombstone, so a stale cache entry may have caused the conflict.
         for condition in remaining.iter().flat_map(|c| &c.conditions).filter(|c| c.expect == Expect::Absent) {
             match found.get(&condition.subject) {
                 Some(tombstone) => self.tombstones.insert(condition.subject.clone(), tombstone.seq),
@@ -446,7 +480,8 @@ impl Lane {
             return false;
         }
         if let Some((replaced, id)) = marker.and_then(super::deletions::replaced_by_fence) {
-            // If the batch was stored before the fence, the next batch meets the fence again.
+            // A fence quotes the marker that it replaced. If that is the current batch's marker, the batch was stored.
+            // The lane then continues from that marker, so that its next batch conflicts and handles the fence.
             self.fenced = id != self.marker.id;
             self.marker.last = if self.fenced { last } else { replaced };
             return !self.fenced;

@@ -3,6 +3,17 @@
 //! This module writes keys to the state bucket: [`plan`] turns commits into a batch, [`lane`] (an ordered commit queue)
 //! sends it until its outcome is known, [`feed`] announces every edge's writes to the shards, and [`records`] reads keys.
 //! Messages go to the partitioned `log`. [`bus`] carries QoS 0 and other inter-node messages over core NATS.
+//!
+//! Terms used throughout:
+//!
+//! - An *edge* is a node that serves MQTT clients. Its *shards* send commits and reads to this store.
+//! - The *state bucket* is the KV bucket that holds sessions, subscriptions, cursors and admin records.
+//! - A *feed* consumes a stream and *announces* its writes, that is, delivers them to all shards of the edge in order.
+//! - A *marker* is the last message of an atomic batch. It shows afterwards whether that batch was stored.
+//! - A *barrier* waits until this edge has announced everything that any edge stored earlier. To pass one, the edge
+//!   writes a small message, its *fence*, and waits until its feed reads that back.
+//! - To *fence* a writer is something else: to overwrite the subject on which its batches are conditional, so that they
+//!   fail.
 
 pub mod api;
 mod backend;
@@ -86,7 +97,7 @@ impl NatsStore {
     /// Waits at most `start_patience` for servers that are starting.
     ///
     /// # Errors
-    /// See [`NatsError`].
+    /// The servers cannot be reached, the streams cannot be created or used, or the store's threads cannot start.
     #[doc(hidden)]
     pub fn open_partitioned(
         options: NatsOptions,

@@ -47,7 +47,8 @@ pub struct CommitOrigin {
     pub bytes: usize,
     /// The commit's position in its lane, which orders the responses.
     pub place: u64,
-    /// More portions of this commit follow (see [`super::plan::portions`]). Only the last portion is responded to.
+    /// This is a portion of a commit that was too long for one batch, and more portions follow. Only the last portion
+    /// is responded to.
     pub more: bool,
 }
 
@@ -102,7 +103,8 @@ struct Announced {
     parked: BTreeMap<u64, Vec<CommitResponse>>,
 }
 
-/// The barrier requests that wait for a fence. Each receives the fence's sequence.
+/// The barrier requests that wait for this edge to write a fence message and read it back. Each receives the fence's
+/// sequence.
 pub type Fences = Vec<oneshot::Sender<u64>>;
 
 /// The shared state of a running store.
@@ -148,12 +150,16 @@ pub struct Shared {
     /// Takes the results of commits that include an outbox entry.
     pub(super) log: OnceLock<Weak<Log>>,
     pub(super) peers: Mutex<Peers>,
+    /// Notified when there is something new to tell the other edges, such as a change of this edge's interest.
     pub(super) notices_due: Notify,
     fences: Mutex<Fences>,
     fence_requested: Notify,
+    /// The event queue of each shard, by shard index.
     sinks: Vec<Mutex<Box<dyn Sink>>>,
     announced: Mutex<Announced>,
+    /// The number of accepted commits that have no result yet.
     count: AtomicUsize,
+    /// The total size of those commits.
     bytes: AtomicUsize,
     health: Mutex<StoreHealth>,
     /// The current fault of each failing component.
@@ -290,6 +296,7 @@ impl Shared {
         self.known.fetch_max(seq, Ordering::AcqRel);
     }
 
+    /// Sends an announcement to all shards, without advancing the state bucket's announced position.
     pub(super) fn broadcast(&self, committed: Committed) {
         let committed = Arc::new(committed);
         for sink in &self.sinks {

@@ -1,5 +1,13 @@
 //! Serves reads of the log. Messages are selected in short steps under the index lock, and their bodies are read from
 //! the segments without it. However long a read takes, commits wait less than a millisecond.
+//!
+//! Selection yields a [`Pick`] for each message: its sequence, its *place* (segment, offset and size) and, if the
+//! *ring* (the in-memory cache of the newest messages) has it, the message itself. The other picks are sorted by place,
+//! and each *run* of neighbouring records is fetched with one disk read.
+//!
+//! A message can be stored for specific sessions instead of for all subscribers. It is then called *spilled*. That is
+//! either the overflow of a slow consumer, or part of an imported queue. Only the latter keeps its *recipients* in an
+//! export.
 
 use super::export::Logged;
 use super::files::File;
@@ -25,7 +33,8 @@ const RECORD_MARGIN_BYTES: usize = 256;
 const RUN_BYTES: usize = 256 << 10;
 /// The largest gap between two records that are fetched together.
 const RUN_GAP_BYTES: u64 = 16 << 10;
-/// Continuous trimming must not hold a reader forever. After a failure, the session keeps its whole backlog.
+/// How often [`bound_backlog`] is tried while concurrent trims invalidate its result. After that the read fails, and
+/// the session keeps its whole backlog.
 const BOUND_ATTEMPTS: u32 = 3;
 
 /// Serves one read and delivers the result.
@@ -63,6 +72,8 @@ fn select(
 ) -> Result<Option<u64>, Refusal> {
     let slot = shared.index().tenants.slot_of(read.tenant).ok_or(Refusal::Unavailable)?;
     let mut wanted = Wanted::new(slot, read);
+    // First resolve the read's filters against the index, then walk the messages. Both loops release the lock
+    // regularly.
     let mut from = Some(0);
     while let Some(i) = from {
         from = wanted.resolve(&shared.index(), read, i, STEPS_PER_LOCK as usize);
@@ -81,6 +92,7 @@ fn select(
     }
 }
 
+/// Reads the next page of a session's or group's backlog, up to the sequence `announced`.
 fn read_log(shared: &Shared, read: &LogRead, announced: u64) -> Result<ReadResult, Refusal> {
     let mut picks: Vec<Pick> = Vec::new();
     let mut bytes = 0u64;
@@ -101,7 +113,8 @@ fn read_log(shared: &Shared, read: &LogRead, announced: u64) -> Result<ReadResul
     Ok(ReadResult::Page(LogPage { entries, lost, upto, first: Seq(first) }))
 }
 
-/// Reads a page of a tenant's log for all sessions. Also returns the sequence at which the page ends.
+/// Reads one page of a tenant's log for an export: the messages after `after` and up to `upto`, whatever their topic or
+/// session. Also returns the sequence at which the page ends, which the caller passes as the next `after`.
 pub(super) fn everything(
     shared: &Shared,
     tenant: TenantId,
@@ -111,7 +124,7 @@ pub(super) fn everything(
     let (mut picks, mut bytes, index) = (Vec::new(), 0, shared.index());
     let mut wanted = Wanted::everything(&index, index.tenants.slot_of(tenant).ok_or(Refusal::Unavailable)?);
     let mut take = |seq, place: &super::index::blocks::Place| {
-        // The ring does not know a message's readers.
+        // Always read from disk, because the ring does not hold a message's recipients.
         picks.push(Pick { seq, place: *place, message: None });
         bytes += place.size as usize + RECORD_MARGIN_BYTES;
         bytes < 2 * RUN_BYTES
@@ -124,15 +137,16 @@ pub(super) fn everything(
         return Err(Refusal::Unavailable);
     }
     drop(index);
-    let Fetched { found, lost, mut readers } = fetch_all(shared, picks, Some(tenant))?;
+    let Fetched { found, lost, mut recipients } = fetch_all(shared, picks, Some(tenant))?;
     let messages = found.into_values().filter_map(|LogEntry { seq, message, spilled }| {
-        // Skip a slow consumer's overflow. It has no stored readers, because it ends with the session's connection.
-        let only = if spilled { Some(readers.remove(&seq.0)?) } else { None };
+        // Skip a slow consumer's overflow. It has no stored recipients, because it ends with the session's connection.
+        let only = if spilled { Some(recipients.remove(&seq.0)?) } else { None };
         Some(Logged::Message(seq, message, only))
     });
     Ok((messages.chain((!lost.is_empty()).then_some(Logged::Lost(lost.len() as u64))).collect(), end))
 }
 
+/// Reads the messages with the given sequences, omitting those that are no longer in the log.
 fn read_sequences(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> {
     let mut picks = Vec::with_capacity(seqs.len());
     for chunk in seqs.chunks(STEPS_PER_LOCK as usize) {
@@ -161,7 +175,8 @@ fn bound_backlog(
         index.tenants.slot_of(read.tenant).map(|slot| index.tenants.trimmed(slot).max(read.after.0))
     };
     let before = trimmed();
-    // Two passes, so that memory does not grow with the backlog.
+    // Two passes, so that memory does not grow with the backlog. The first counts messages (`left`) and bytes
+    // (`total`). The second subtracts the oldest ones until the rest fits; `floor` is the last sequence that it drops.
     let (mut left, mut total) = (0u64, 0u64);
     select(shared, read, announced, &mut |pick| {
         (left, total) = (left + 1, total + u64::from(pick.place.size));
@@ -189,11 +204,12 @@ fn bound_backlog(
 struct Fetched {
     found: BTreeMap<u64, LogEntry>,
     lost: Vec<Seq>,
-    /// The readers of the messages from disk that belong to imported queues.
-    readers: BTreeMap<u64, Readers>,
+    /// The recipients of each message from disk that belongs to an imported queue, by sequence.
+    recipients: BTreeMap<u64, Recipients>,
 }
 
-type Readers = Arc<[SessionUid]>;
+/// The sessions for which a message was stored.
+type Recipients = Arc<[SessionUid]>;
 
 /// Loads the selected messages in sequence order. Messages that were trimmed meanwhile are omitted.
 fn fetch(
@@ -204,6 +220,7 @@ fn fetch(
     fetch_all(shared, picks, tenant).map(|fetched| (fetched.found.into_values().collect(), fetched.lost))
 }
 
+/// Like [`fetch`], but also returns the recipients. With `tenant`, a record of another tenant counts as damaged.
 fn fetch_all(shared: &Shared, picks: Vec<Pick>, tenant: Option<TenantId>) -> Result<Fetched, Refusal> {
     let mut fetched = Fetched::default();
     let mut on_disk: Vec<Pick> = Vec::new();
@@ -247,6 +264,7 @@ fn run_length(picks: &[Pick]) -> usize {
     picks.len()
 }
 
+/// Loads neighbouring records of one segment with a single read, and adds them to `fetched`.
 fn fetch_run(
     shared: &Shared,
     run: &[Pick],
@@ -271,8 +289,8 @@ fn fetch_run(
         let offset = u64::from(pick.place.offset);
         let part = raw.get((offset - start) as usize..).unwrap_or_default();
         match read_record(&*file, part, salt, offset, shared, tenant) {
-            Ok(Some((message, readers))) => {
-                fetched.readers.extend(readers.map(|readers| (pick.seq, readers)));
+            Ok(Some((message, recipients))) => {
+                fetched.recipients.extend(recipients.map(|sessions| (pick.seq, sessions)));
                 let spilled = pick.place.spilled;
                 fetched.found.insert(pick.seq, LogEntry { seq: Seq(pick.seq), message, spilled });
             }
@@ -345,7 +363,8 @@ fn read_up_to(file: &dyn File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     Ok(raw)
 }
 
-/// The message of a record; `None` if it is not intact.
+/// Decodes the record at `offset` into its message and, for an imported queue, its recipients; `None` if it is not
+/// intact. `part` holds the bytes already read from `offset` on. A longer record is read again in full.
 fn read_record(
     file: &dyn File,
     part: &[u8],
@@ -353,7 +372,7 @@ fn read_record(
     offset: u64,
     shared: &Shared,
     tenant: Option<TenantId>,
-) -> io::Result<Option<(Arc<Message>, Option<Readers>)>> {
+) -> io::Result<Option<(Arc<Message>, Option<Recipients>)>> {
     let Some(len) = claimed_len(part) else { return Ok(None) };
     let more;
     let raw = if len <= part.len() {

@@ -14,10 +14,11 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Limits on a batch, which leave room for its marker.
+/// The most messages in a batch. The server allows 1000, so this leaves room for the marker.
 pub(super) const MAX_PUTS: usize = 990;
+/// No further message joins a batch that has reached this size.
 pub(super) const MAX_BYTES: usize = 1 << 20;
-/// The server has lost the start of the batch, for example to a leader change.
+/// JetStream error: the server has lost the start of the batch, for example to a leader change.
 pub(super) const INCOMPLETE: u64 = 10176;
 /// A tombstone has to outlast a read from a lagging replica.
 const TOMBSTONE_SECS: u64 = 60;
@@ -69,6 +70,7 @@ impl Put {
         Put::new(subject, body).with(HEAD, REMOVED).with("KV-Operation", "DEL")
     }
 
+    /// A KV deletion whose tombstone expires after [`TOMBSTONE_SECS`].
     pub fn delete(subject: String) -> Put {
         Put::tombstone(subject, "").expiring(TOMBSTONE_SECS)
     }
@@ -103,7 +105,7 @@ impl Put {
         self.with("Nats-Expected-Last-Subject-Sequence", seq.to_string())
     }
 
-    /// Like [`Put::after`], for another subject.
+    /// Requires the last message of another subject to have the sequence `seq`.
     pub fn provided(self, subject: String, seq: u64) -> Put {
         self.after(seq).with("Nats-Expected-Last-Subject-Sequence-Subject", subject)
     }
@@ -144,8 +146,11 @@ pub(super) async fn send(api: &Api, puts: &[Put]) -> Result<u64, ApiError> {
 pub(super) struct Fenced {
     api: Api,
     key: String,
+    /// The fence key's revision, on which the next batch is conditional.
     revision: u64,
+    /// Data that each batch stores in the fence key, such as a checkpoint.
     value: Value,
+    /// The writes of the next batch, by subject. A later write to a subject replaces an earlier one.
     pending: BTreeMap<String, Put>,
     bytes: usize,
 }
@@ -178,6 +183,7 @@ impl Fenced {
         self.value = value;
     }
 
+    /// Adds a write to the next batch, first storing that batch if it is full.
     pub async fn push(&mut self, put: Put) -> Result<(), ApiError> {
         if self.pending.len() >= MAX_PUTS || self.bytes >= MAX_BYTES {
             self.flush().await?;

@@ -1,4 +1,8 @@
 //! Splits a commit between the state bucket and the log.
+//!
+//! A commit with only keys goes to a lane, and one with only a message goes to its partition's writer. JetStream cannot
+//! write to two streams atomically, so a commit with both stores the message with the keys, as an outbox entry, and the
+//! writer forwards it from there.
 
 use super::writer::Item;
 use super::{Log, pack, tenants};
@@ -41,7 +45,9 @@ impl Log {
             );
             return self.state.push(Request { asker, writes });
         };
-        // A cluster logs every message that could be spilled, so only a restore names readers.
+        // Refuse a second message, a deleted tenant's message, and a message for specific sessions (`spill`) if the
+        // cluster's format cannot store that yet. Only a restore from a backup writes those, because a cluster logs
+        // every message that could be spilled.
         if appends.next().is_some()
             || append.spill.is_some() && self.level() < crate::nats::cluster_record::RESTRICTED_MESSAGES
             || lock(&self.state.deletions).contains(append.message.tenant)
@@ -57,10 +63,11 @@ impl Log {
         }
         self.state.reserve(asker.bytes)?;
         // Without key writes, nothing is committed until the message is in the log.
-        let checked = writes.len() > 1
+        let only_checks = writes.len() > 1
             && writes.iter().all(|write| matches!(write, Write::Append(_) | Write::Check { .. }));
-        let dependent = checked && self.outbox.has_unstored(&append.message);
-        let _unstored = (dependent || !checked).then(|| self.outbox.track(&append.message));
+        // Such a message must not overtake an earlier one of its publisher and topic that is not stored yet.
+        let dependent = only_checks && self.outbox.has_unstored(&append.message);
+        let _unstored = (dependent || !only_checks).then(|| self.outbox.track(&append.message));
         let mut item = Item { token, append, reply: Reply::Shard(asker), entry: None, _unstored };
         if writes.len() > 1 {
             item.entry = Some(
@@ -75,17 +82,20 @@ impl Log {
     /// Whether a message can be stored in every form that it may take.
     fn fits(&self, token: &str, Append { message, retain, spill, .. }: &Append) -> bool {
         let (names, topic, max_subject) = (self.names(), message.topic(), self.state.options.max_subject);
+        // Escaping at most triples a topic, so the subjects of a short topic need not be built to know that they fit.
         let short = 3 * topic.len() + self.state.options.root.len() + 128 < max_subject;
         let named = short
             || names.messages(Partition::LAST, None, token, topic).is_some()
                 && (!retain || names.retained(token, topic).is_some());
-        // Properties in a header grow by a third.
+        // Properties in a header grow by a third (base64). Each session ID takes 16 hex digits and a comma, and 1024
+        // bytes are allowed for the other headers.
         let headers = message.props().len().min(crate::nats::wire::HEADER_PROPS_MAX) / 3
             + 1024
             + 17 * spill.as_ref().map_or(0, |readers| readers.len());
         named && message.size() + headers + pack::OVERHEAD <= self.state.api.connection().max_payload()
     }
 
+    /// Delivers commit results, and frees the queue space that the commits held.
     pub(super) fn complete(&self, completions: impl IntoIterator<Item = Completion>) {
         let mut events: BTreeMap<ShardIx, Vec<Event>> = BTreeMap::new();
         for (reply, result) in completions {

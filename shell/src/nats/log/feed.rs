@@ -1,4 +1,12 @@
 //! Announces the partitions to the shards. Each open partition has one consumer, filtered by this edge's interest.
+//!
+//! The *interest* is the set of topics that the edge's shards need. When it or the partition's epoch changes the
+//! subjects to consume, the feed discards what it has not announced yet and starts a new consumer at the announced
+//! position.
+//!
+//! The consumer also receives this edge's own batch markers, so the feed passes each batch that the edge wrote even if
+//! no local client subscribes to it. That completes the batch's commits. Announced messages are also kept in a *ring*,
+//! an in-memory cache that serves sessions which lag only slightly.
 
 use super::commit::Completion;
 use super::feed_filter::FeedFilter;
@@ -23,14 +31,16 @@ use tokio::time::Instant;
 /// The most stream messages per consumer read, and the number of MQTT messages at which an announcement ends.
 const BATCH: usize = 500;
 
+/// The state of all partitions' feeds on this edge.
 struct Progress {
+    /// How far each partition has been announced to the shards.
     announced: Position,
     /// The highest sequences that this edge has written.
     written: Position,
     interest: Interest,
     epochs: BTreeMap<Partition, Arc<Epoch>>,
     rings: BTreeMap<Partition, Ring>,
-    /// Commits that complete once their batch has been announced.
+    /// Commits that complete once their batch has been announced, by the sequence of the batch's marker.
     stored: BTreeMap<Seq, Vec<Completion>>,
     /// Counts the changes that can affect a consumer.
     version: u64,
@@ -39,7 +49,9 @@ struct Progress {
 /// One lock orders all announcements and changes of interest.
 pub(super) struct Feeds {
     progress: Mutex<Progress>,
+    /// Signals that the announced position has advanced.
     advanced: watch::Sender<()>,
+    /// Signals that `Progress::version` has increased.
     changed: watch::Sender<()>,
 }
 
@@ -59,6 +71,7 @@ impl Feeds {
         lock(&self.progress).announced.clone()
     }
 
+    /// Waits until everything up to `position` has been announced.
     pub async fn reach(&self, position: &Position) {
         let mut advanced = self.advanced.subscribe();
         while !lock(&self.progress).announced.covers_all(position) && advanced.changed().await.is_ok() {}
@@ -69,6 +82,7 @@ impl Feeds {
         lock(&self.progress).epochs.get(&partition).cloned().unwrap_or_default()
     }
 
+    /// Records a partition's epoch, unless the same or a newer one is known.
     pub fn set_epoch(&self, partition: Partition, epoch: Epoch) {
         let mut progress = lock(&self.progress);
         if progress.epochs.get(&partition).is_none_or(|known| known.seq < epoch.seq) {
@@ -82,6 +96,7 @@ impl Feeds {
         self.changed.send_replace(());
     }
 
+    /// Makes the feeds carry all retained updates of a tenant, even those without a subscriber here.
     pub fn follow_retained(&self, token: &str) {
         let mut progress = lock(&self.progress);
         if progress.interest.follow_retained(token) {
@@ -103,6 +118,7 @@ impl Feeds {
 }
 
 impl Progress {
+    /// Completes the commits of one partition whose batches end at or before `upto`.
     fn complete(&mut self, log: &Log, upto: Seq) {
         let passed = self.stored.extract_if(upto.partition().start()..=upto, |_, _| true);
         log.complete(passed.flat_map(|(_, completions)| completions));
@@ -145,6 +161,7 @@ impl Log {
         }
     }
 
+    /// Sends a notice to all shards, as an announcement that advances no position.
     pub(super) fn notify(&self, notice: &Notice) {
         self.state.broadcast(Committed {
             partition: Partition(0),
@@ -167,12 +184,14 @@ impl Log {
     }
 }
 
+/// The task that announces one partition.
 struct Feed {
     log: Arc<Log>,
     generation: Generation,
     partition: Partition,
     /// The consumer's subjects, and the version at which they were last checked.
     subjects: (BTreeSet<String>, u64),
+    /// The last sequence that this task has announced or skipped.
     position: Seq,
 }
 
@@ -254,6 +273,7 @@ impl Feed {
         filter: &mut FeedFilter,
         report_fault: &(dyn Fn(Option<String>) + Sync),
     ) {
+        // The stream sequence at which to start a new consumer; `None` while the current one can continue.
         let mut restart = Some(self.position.in_stream() + 1);
         loop {
             // Filters that the server rejects, for example because of their size, must not stop the feed.

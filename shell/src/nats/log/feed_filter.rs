@@ -11,7 +11,7 @@ use tokio::time::Instant;
 /// A sample ends after this time or this many sequences, whichever comes first.
 const SAMPLE_TIME: Duration = Duration::from_secs(1);
 const SAMPLE_SEQUENCES: u64 = 2000;
-/// A sample with fewer messages counts as idle.
+/// A sample with fewer messages than this is too small to judge the share of wanted messages.
 const BUSY: u64 = 500;
 /// How long an idle feed stays unfiltered, so that bursts do not recreate the consumer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -21,7 +21,9 @@ pub(super) struct FeedFilter {
     subjects: Vec<String>,
     /// When reading the whole stream last paid off; `None` while the server filters.
     unfiltered: Option<Instant>,
+    /// The time and stream sequence at which the current sample began.
     sample_start: (Instant, u64),
+    /// The messages in the current sample that match `subjects`.
     wanted: u64,
     /// The feed lagged at the end of the previous sample.
     lagged: bool,
@@ -72,6 +74,9 @@ impl FeedFilter {
         }
         let (wanted, lags) = (std::mem::take(&mut self.wanted), head > last + SAMPLE_SEQUENCES);
         self.sample_start = (now, last);
+        // Read the whole stream if the feed lagged in two samples in a row, or wants at least half of a busy stream. Go
+        // back to server filtering if it wants less than a quarter, or if neither reason has applied for
+        // `IDLE_TIMEOUT`.
         if std::mem::replace(&mut self.lagged, lags) && lags || wanted >= BUSY && 2 * wanted >= total {
             self.unfiltered = Some(now);
         } else {

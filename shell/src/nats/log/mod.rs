@@ -3,6 +3,19 @@
 //!
 //! [`commit`] splits a commit, [`writer`] appends to a partition and [`feed`] announces it. [`query`] responds to reads.
 //! [`janitor`] trims the log after moving undelivered messages to [`queues`]. The code calls such messages *owed*.
+//!
+//! Terms used throughout:
+//!
+//! - A *partition* is one JetStream stream of the log. The partitions that are open at the same time form a
+//!   *generation*.
+//! - A `Seq` identifies an MQTT message by partition, stream sequence and index in its *pack*, a stream message that
+//!   holds several MQTT messages. A `Position` has one `Seq` per partition.
+//! - A partition's *epoch* is a record in that partition which lists its writers. Rewriting it starts a new epoch and
+//!   makes all batches in transit fail.
+//! - A tenant's *token* stands for it in subjects. It is the name, plus a suffix once a tenant of that name has been
+//!   deleted.
+//! - A *floor*, or low-water mark, is the position up to which a subscriber needs no more messages.
+//! - A *shape* is a topic filter, possibly widened so that a few shapes cover many subscriptions.
 
 use self::names::{Names, Streams};
 use self::records::{Layout, Trim, parse};
@@ -100,8 +113,9 @@ impl LogSettings {
 /// What the tasks of one edge share.
 pub(crate) struct Log {
     state: Arc<Shared>,
-    /// Reads have their own connection, so that they do not delay acknowledgements.
+    /// The streams, through the connection for writes.
     writes: Streams,
+    /// The same streams through a second connection, so that reads do not delay acknowledgements.
     reads: Streams,
     settings: ArcSwap<LogSettings>,
     layout: watch::Sender<Layout>,
@@ -115,6 +129,7 @@ pub(crate) struct Log {
     copier: retained::Copier,
     paused: backlog::Paused,
     space: space::Accounts,
+    /// The cluster's format level, which determines the stored formats that this edge may write.
     level: std::sync::atomic::AtomicU64,
 }
 
@@ -186,6 +201,7 @@ impl Log {
         head
     }
 
+    /// The position up to which messages have left the log. Those still needed are in the offline queues.
     fn trimmed(&self) -> Position {
         records::position(&self.trim.borrow().trimmed)
     }
@@ -199,9 +215,13 @@ impl Log {
         self.state.barrier().await.ok_or_else(ApiError::closed)
     }
 
-    /// The matching keys of the state bucket, including tombstones, as of revision `least` or later.
-    async fn keys(&self, subjects: &[String], least: u64) -> Result<BTreeMap<String, Stored>, ApiError> {
-        latest(&self.reads.state, subjects, &self.names().state.fence(self.node()), least).await
+    /// The matching keys of the state bucket, including tombstones, as of revision `min_revision` or later.
+    async fn keys(
+        &self,
+        subjects: &[String],
+        min_revision: u64,
+    ) -> Result<BTreeMap<String, Stored>, ApiError> {
+        latest(&self.reads.state, subjects, &self.names().state.fence(self.node()), min_revision).await
     }
 
     /// Applies a changed record of the state bucket: the layout, the trim position, a reader's report or a tenant's token.

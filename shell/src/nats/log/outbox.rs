@@ -29,9 +29,10 @@ use tokio::time::sleep;
 
 /// Forwarded entries are deleted in batches at this interval.
 const CLEAN_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a sweep leaves an entry to its running edge.
+/// How long a sweep waits for a running edge to forward its own entries before the sweep forwards them.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Publishers and topics are hashed into this many slots.
+/// Unstored messages are tracked in this many slots, by a hash of publisher and topic. A collision only makes an entry
+/// dependent unnecessarily.
 const SLOTS: usize = 4096;
 /// The end of a dependent entry's key.
 const DEPENDENT: &str = "-dependent";
@@ -45,9 +46,11 @@ type KeysResult = Arc<OnceLock<CommitResult>>;
 /// A message's outbox entry.
 pub(super) struct Entry {
     subject: String,
-    /// The result of storing it.
+    /// The result of the commit that stores the entry and its keys. Empty until that commit completes.
     stored: KeysResult,
-    /// A partition and epoch during which the entry existed. Its receipt is not trimmed before that epoch ends.
+    /// The partition and the sequence of its epoch record when the entry was last known to be unforwarded. A receipt is
+    /// not trimmed before its epoch ends, so within this epoch the receipt's condition prevents duplicates. In a later
+    /// one, [`verify`] must check the entry again.
     verified: (Partition, u64),
 }
 
@@ -71,9 +74,12 @@ impl Entry {
 
 #[derive(Default)]
 pub(super) struct Outbox {
+    /// The commits whose entries are being written to the state bucket, and where to put each result.
     staged: Mutex<HashMap<(ShardIx, OpId), KeysResult>>,
+    /// The subjects of entries that have been forwarded and can be deleted.
     forwarded: Mutex<BTreeSet<String>>,
     changed: Notify,
+    /// A slot has unstored messages while clones of its guard exist.
     slots: OnceLock<Vec<Unstored>>,
 }
 
@@ -84,6 +90,7 @@ impl Outbox {
         &slots[(crc32fast::hash(message.topic().as_bytes()) as usize ^ message.publisher.0 as usize) % SLOTS]
     }
 
+    /// Counts the message as unstored until the returned guard is dropped.
     pub fn track(&self, message: &Message) -> Unstored {
         self.slot(message).clone()
     }
@@ -149,7 +156,9 @@ impl Log {
     }
 }
 
-/// Removes and returns the items that were forwarded before the current epoch of their partition.
+/// Removes and returns the items that have already been forwarded, in cases where the receipt's condition cannot detect
+/// that: the receipt is in a closed partition, or may have been trimmed. `epoch` is the target partition and the
+/// sequence of its current epoch record.
 pub(super) async fn verify(
     log: &Log,
     epoch: (Partition, u64),
@@ -230,7 +239,8 @@ pub(super) async fn forward(log: &Log, mut keys: Vec<Stored>) -> Result<(), ApiE
     delete(log, keys.into_iter().map(|stored| stored.subject).collect()).await
 }
 
-/// Waits until no entry has a revision in a range, and forwards those whose edges have stopped.
+/// Returns once no outbox entry has a revision after `after` and up to `upto`. Entries of stopped edges are forwarded
+/// immediately, and those of running edges after [`OWNER_TIMEOUT`].
 pub(super) async fn sweep(log: &Log, after: u64, upto: u64) -> Result<(), ApiError> {
     let deadline = tokio::time::Instant::now() + OWNER_TIMEOUT;
     loop {

@@ -1,5 +1,11 @@
-//! Each edge registers as a reader, and the log is trimmed only after all readers have passed that point. The janitor removes
-//! a reader that stops renewing. Before that can happen, the reader pauses its own feeds.
+//! Keeps the janitor from trimming messages that an edge has not read yet.
+//!
+//! Here a *reader* is an edge. Each keeps a [`Report`] in the state bucket and rewrites it periodically, like a lease.
+//! When the janitor writes the trim record, every edge catches up with the log, collects its shards' low-water marks
+//! (*floors*) and acknowledges the record's revision in its report. The janitor waits for all of them.
+//!
+//! The janitor may remove a reader that has not renewed for [`EXPIRY`]. An edge that cannot renew pauses its feeds and
+//! log reads earlier, after [`VALIDITY`], so it never misses trimmed messages without noticing.
 
 use super::batch::{Put, is_conflict};
 use super::records::{Amount, Report, largest, numbers, parse};
@@ -44,9 +50,13 @@ struct LowWater {
 
 #[derive(Default)]
 pub(super) struct Readers {
+    /// This edge's report, as the next renewal will store it.
     own: Mutex<Report>,
+    /// Requests an immediate renewal.
     changed: Notify,
+    /// Until this time, the janitor cannot have removed this edge's registration.
     valid_until: watch::Sender<Option<Instant>>,
+    /// Every edge's stored report, by node name.
     all: Mutex<BTreeMap<String, Seen>>,
     low_water: watch::Sender<LowWater>,
 }
@@ -109,6 +119,7 @@ impl Readers {
         drop(self.valid_until.subscribe().wait_for(|until| Some(Instant::now()) < *until).await);
     }
 
+    /// Records a shard's low-water marks, unless they respond to an outdated request.
     pub fn low_water(&self, shard: ShardIx, request: u64, floors: Floors) {
         self.low_water.send_modify(|replies| {
             replies.shards.extend((replies.request == request).then_some((shard, floors)))
@@ -210,6 +221,7 @@ async fn renew_once(log: &Log, revision: u64) -> Result<u64, ApiError> {
 
 /// Renews the registration periodically, and sooner when the report changes.
 pub(super) async fn renew(log: Arc<Log>, mut revision: u64) {
+    // When this edge was last not delaying an urgent trim.
     let mut last_current = Instant::now();
     loop {
         let acknowledged = lock(&log.readers.own).acknowledged;
@@ -228,6 +240,7 @@ pub(super) async fn renew(log: Arc<Log>, mut revision: u64) {
         }
         let (reported, started) = (lock(&log.readers.own).clone(), Instant::now());
         revision = log.insist("registration", || renew_once(&log, revision)).await;
+        // Wait until a renewal is requested or due, or the report has changed.
         while timeout(USAGE_INTERVAL, log.readers.changed.notified()).await.is_err()
             && started.elapsed() < RENEW_INTERVAL
             && *lock(&log.readers.own) == reported

@@ -26,11 +26,12 @@ pub(super) fn position(numbers: &[u64]) -> Position {
 /// The partitions that are written at the same time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Generation {
+    /// The number of the first partition. The others follow consecutively.
     pub first: u16,
     pub count: u16,
 }
 
-/// The first two levels, which select the partition.
+/// A topic's first two levels, which select its partition.
 fn partition_key(topic: &str) -> &str {
     topic.match_indices('/').nth(1).map_or(topic, |(end, _)| &topic[..end])
 }
@@ -47,7 +48,8 @@ impl Generation {
         let mut hash = crc32fast::Hasher::new();
         hash.update(token.as_bytes());
         hash.update(partition_key(topic).as_bytes());
-        // CRC-32 is linear, so its low bits spread similar names badly.
+        // CRC-32 is linear, so its low bits spread similar names badly. Multiply by 2^32 divided by the golden ratio,
+        // and scale the top 16 bits to the partition count.
         let mixed = hash.finalize().wrapping_mul(0x9E37_79B1) >> 16;
         Partition(self.first + ((mixed * u32::from(self.count)) >> 16) as u16)
     }
@@ -59,6 +61,7 @@ impl Generation {
             || self.partition_of(token, filter) == partition
     }
 
+    /// Whether `position` has reached the end of every partition of the generation.
     pub fn is_closed_at(self, position: &Position) -> bool {
         self.partitions().all(|partition| position.covers(partition, partition.end()))
     }
@@ -89,10 +92,14 @@ impl Layout {
     }
 }
 
-/// A partition's settings, stored in the partition. One message per writer follows them, on which that writer's batches
-/// are conditional. A shared subject would not do: nats-server locks it until each batch is replicated.
+/// A partition's settings, stored as a message in that partition. Each rewrite starts a new epoch.
+///
+/// The record is directly followed by one empty *guard* message per writer, in the order of `writers`. A writer's
+/// batches are conditional on its guard, so they fail once the epoch changes. They cannot all be conditional on the
+/// record itself, because nats-server locks a condition's subject until the batch is replicated.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Epoch {
+    /// The stream sequence of this record, which identifies the epoch.
     #[serde(skip)]
     pub seq: u64,
     /// No more messages follow.
@@ -144,7 +151,7 @@ impl Epoch {
     }
 }
 
-/// Messages of one tenant.
+/// A number of messages and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Amount {
     pub bytes: u64,
@@ -158,7 +165,8 @@ impl Amount {
     }
 }
 
-/// The largest tenants that fit into a record.
+/// The amounts of the largest tenants, as many as fit into a record: one per 512 bytes of the maximum payload, and at
+/// most 2048.
 pub(super) fn largest(amounts: &BTreeMap<String, Amount>, api: &Api) -> BTreeMap<String, Amount> {
     let mut all = Vec::from_iter(amounts);
     all.sort_by_key(|(_, amount)| std::cmp::Reverse(amount.bytes));
@@ -175,7 +183,7 @@ pub(super) struct Trim {
     pub revision: u64,
     /// Messages up to this position are read from the offline queues.
     pub trimmed: Vec<u64>,
-    /// The revision of the queue bucket that has all of them.
+    /// The revision from which the queue bucket holds every undelivered message up to `trimmed`.
     pub queues_revision: u64,
     /// The revision that began the last completed trim, and the share of the log that it removed.
     pub completed: (u64, f64),

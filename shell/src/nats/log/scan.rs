@@ -1,4 +1,12 @@
-//! Reads by subject, without a consumer. Any replica may respond and may lag, so only the leader can confirm an end.
+//! Reads a stream by subject with direct gets, without creating a consumer.
+//!
+//! [`latest`] returns the last message of each subject. [`Scan`] returns all messages of several subjects in stream
+//! order: it pages through each subject separately and merges the pages by sequence.
+//!
+//! Any replica may respond to a direct get, and a replica may lag, so "no more messages" from it proves nothing. There
+//! are two remedies. A scan asks the stream's leader to confirm the end. A `multi_last` response states how far the
+//! replica has got, but only if it contains a message, so such requests also name an *anchor*: a subject that is known
+//! to exist.
 
 use super::batch::is_transient;
 use crate::nats::api::{Api, ApiError, Backoff};
@@ -7,10 +15,13 @@ use futures_util::future::try_join_all;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A probe that finds more subjects than this is ignored.
-const LITERALS: usize = 16;
-/// Pages grow from the first size to the second.
-const PAGE_MESSAGES: (usize, usize) = (512, 4096);
+/// [`Scan::narrow`] gives up if more subjects than this have messages.
+const MAX_NARROWED_SUBJECTS: usize = 16;
+/// The number of messages that a scan requests for its first page. It doubles after each full page.
+const FIRST_PAGE_MESSAGES: usize = 512;
+/// The number of messages per page at which the doubling stops.
+const MAX_PAGE_MESSAGES: usize = 4096;
+/// The bytes requested for one page, which the scan's subjects share.
 const PAGE_BYTES: usize = 1 << 20;
 
 /// Repeats a request until it succeeds or fails permanently.
@@ -32,33 +43,39 @@ pub(super) async fn last_of(api: &Api, subject: &str) -> Result<Option<Stored>, 
     retry(|| api.get_from_leader(&request)).await
 }
 
-/// The last message of each matching subject, from a replica that has reached `least`. `anchor` must exist, because an empty
-/// response does not give the replica's position. Up to 500 literal subjects are read as of one moment.
+/// The last message of each matching subject, from a replica that has applied the stream up to at least `min_seq`.
+///
+/// `anchor` is a subject that must exist. It is added to each request so that the response is never empty and therefore
+/// states the replica's position. The result may include the anchor's message. Up to 500 literal subjects are read as
+/// of one moment.
 pub(super) async fn latest(
     api: &Api,
     mut subjects: &[String],
     anchor: &str,
-    least: u64,
+    min_seq: u64,
 ) -> Result<BTreeMap<String, Stored>, ApiError> {
     let mut found = BTreeMap::new();
     while !subjects.is_empty() {
+        // Take as many subjects as fit into half a NATS message. In JSON, each needs two quotes and a comma as well.
         let mut bytes = 0;
         let fitting = subjects.iter().take(500).take_while(|subject| {
             bytes += subject.len() + 3;
             bytes < api.connection().max_payload() / 2
         });
-        let some;
-        (some, subjects) = subjects.split_at(fitting.count().max(1));
-        let request = json!({ "multi_last": some.iter().map(String::as_str).chain([anchor]).collect::<BTreeSet<_>>(), "batch": 1024 });
-        let current = || async {
+        let chunk;
+        (chunk, subjects) = subjects.split_at(fitting.count().max(1));
+        let request = json!({ "multi_last": chunk.iter().map(String::as_str).chain([anchor]).collect::<BTreeSet<_>>(), "batch": 1024 });
+        // The response of a lagging replica is treated like a timeout, so the request is repeated.
+        let read_if_current = || async {
             api.direct(&request)
                 .await
-                .and_then(|page| if page.upto >= least { Ok(page) } else { Err(ApiError::Silence) })
+                .and_then(|page| if page.upto >= min_seq { Ok(page) } else { Err(ApiError::Silence) })
         };
-        let messages = match retry(current).await {
+        let messages = match retry(read_if_current).await {
             Ok(page) if page.pending == 0 => page.messages,
+            // The matches do not fit into one response, so page through them.
             Ok(_) | Err(ApiError::TooMany) => {
-                Scan::new(api, some.iter().map(|subject| (subject.clone(), 0)), u64::MAX).collect().await?
+                Scan::new(api, chunk.iter().map(|subject| (subject.clone(), 0)), u64::MAX).collect().await?
             }
             Err(error) => return Err(error),
         };
@@ -67,15 +84,20 @@ pub(super) async fn latest(
     Ok(found)
 }
 
+/// One subject of a scan, which may contain wildcards, and how far it has been read.
 #[derive(Debug)]
 struct Source {
     subject: String,
+    /// Every message of the subject up to this stream sequence has been fetched or is not wanted.
     covered: u64,
-    /// Its last message, if known.
+    /// The sequence of the subject's last message; `u64::MAX` if unknown. If known, the leader need not confirm the
+    /// end.
     last: u64,
 }
 
 impl Source {
+    /// Fetches the subject's next messages up to the sequence `upto`, and advances `covered`. `count` and `bytes` limit
+    /// the request.
     async fn fetch(
         &mut self,
         api: &Api,
@@ -86,6 +108,7 @@ impl Source {
         let request = json!({ "seq": self.covered + 1, "next_by_subj": self.subject, "batch": count, "max_bytes": bytes });
         let mut page = retry(|| api.direct(&request)).await?;
         let mut covered = page.messages.last().map_or(self.covered, |message| message.seq);
+        // The replica has no more messages, but it may lag. The leader either returns the next one or confirms the end.
         if covered < self.last.min(upto) && page.pending == 0 {
             let next = retry(|| api.next_from_leader(covered + 1, &self.subject)).await?;
             covered = next.as_ref().map_or(upto, |message| message.seq);
@@ -102,8 +125,11 @@ impl Source {
 pub(super) struct Scan {
     api: Api,
     sources: Vec<Source>,
-    ahead: BTreeMap<u64, Stored>,
+    /// Fetched messages by sequence. They are held back because another subject may still have earlier ones.
+    buffered: BTreeMap<u64, Stored>,
+    /// The last stream sequence to read.
     upto: u64,
+    /// The number of messages to request for the next page.
     count: usize,
 }
 
@@ -114,7 +140,7 @@ impl Scan {
             .into_iter()
             .map(|(subject, covered)| Source { subject, covered, last: u64::MAX })
             .collect();
-        Scan { api: api.clone(), sources, ahead: BTreeMap::new(), upto, count: PAGE_MESSAGES.0 }
+        Scan { api: api.clone(), sources, buffered: BTreeMap::new(), upto, count: FIRST_PAGE_MESSAGES }
     }
 
     /// Reads all matching keys of a bucket. A key that changes meanwhile can appear again.
@@ -122,7 +148,7 @@ impl Scan {
         Scan::new(api, [(subject, 0)], u64::MAX)
     }
 
-    /// All messages up to here were returned.
+    /// The sequence up to which all messages have been returned. The subject that is furthest behind determines it.
     pub fn covered(&self) -> u64 {
         self.sources.iter().map(|source| source.covered).fold(self.upto, u64::min)
     }
@@ -131,23 +157,29 @@ impl Scan {
         self.covered() == self.upto
     }
 
-    /// The size of the next page, once the scan has turned out to be long.
+    /// The number of messages in the next page, if pages have grown to their maximum size; otherwise `None`. Callers
+    /// use this to throttle only long scans.
     pub fn long_page(&self) -> Option<usize> {
-        (self.count == PAGE_MESSAGES.1).then_some(self.count)
+        (self.count == MAX_PAGE_MESSAGES).then_some(self.count)
     }
 
+    /// The approximate memory used by held-back messages, allowing 256 bytes each in addition to the body.
     pub fn buffered_bytes(&self) -> usize {
-        self.ahead.values().map(|message| message.body.len() + 256).sum()
+        self.buffered.values().map(|message| message.body.len() + 256).sum()
     }
 
-    /// Replaces the sources with the literal subjects that have messages, if those are few. The server finds them by index.
+    /// An optimization: replaces the scan's wildcard subjects with the literal subjects that have unread messages,
+    /// which the server can look up in its index. `anchor` is a subject that must exist.
+    ///
+    /// One `multi_last` request finds those subjects. The scan stays unchanged if that request fails, if the subjects
+    /// do not fit into its response, or if the replica has not reached the end of the scan.
     pub async fn narrow(&mut self, anchor: &str) {
         if self.is_done() || self.sources.len() > 500 {
             return;
         }
         let (subjects, covered): (Vec<&str>, _) =
             (self.sources.iter().map(|source| &*source.subject).chain([anchor]).collect(), self.covered());
-        let request = json!({ "multi_last": subjects, "seq": covered + 1, "batch": LITERALS + 1, "max_bytes": PAGE_BYTES / 4 });
+        let request = json!({ "multi_last": subjects, "seq": covered + 1, "batch": MAX_NARROWED_SUBJECTS + 1, "max_bytes": PAGE_BYTES / 4 });
         if let Ok(page) = self.api.direct(&request).await
             && page.pending == 0
             && page.upto >= self.upto
@@ -164,20 +196,25 @@ impl Scan {
         if self.is_done() {
             return Ok(None);
         }
-        let (behind, open) =
+        let (lowest_covered, unfinished) =
             (self.covered(), self.sources.iter().filter(|source| source.covered < self.upto).count());
-        let (count, bytes) = ((self.count / open).max(8), (PAGE_BYTES / open).max(PAGE_BYTES / 16));
-        let late = self.sources.iter_mut().filter(|source| source.covered == behind).take(64);
-        let pages: Vec<_> = late.map(|source| source.fetch(&self.api, self.upto, count, bytes)).collect();
+        // The unfinished subjects share the page, but each gets at least 8 messages and a sixteenth of the bytes.
+        let (count, bytes) =
+            ((self.count / unfinished).max(8), (PAGE_BYTES / unfinished).max(PAGE_BYTES / 16));
+        // Only the subjects that are furthest behind hold up the result. Fetch up to 64 of them concurrently.
+        let slowest = self.sources.iter_mut().filter(|source| source.covered == lowest_covered).take(64);
+        let pages: Vec<_> = slowest.map(|source| source.fetch(&self.api, self.upto, count, bytes)).collect();
         let pages = try_join_all(pages).await?;
         if pages.iter().any(|page| page.len() >= count) {
-            self.count = PAGE_MESSAGES.1.min(2 * self.count);
+            self.count = MAX_PAGE_MESSAGES.min(2 * self.count);
         }
-        self.ahead.extend(pages.into_iter().flatten().map(|message| (message.seq, message)));
-        let later = self.ahead.split_off(&self.covered().saturating_add(1));
-        Ok(Some(std::mem::replace(&mut self.ahead, later).into_values().collect()))
+        self.buffered.extend(pages.into_iter().flatten().map(|message| (message.seq, message)));
+        // Return the messages that every subject has now passed, and keep the rest.
+        let not_yet_due = self.buffered.split_off(&self.covered().saturating_add(1));
+        Ok(Some(std::mem::replace(&mut self.buffered, not_yet_due).into_values().collect()))
     }
 
+    /// Reads all remaining pages.
     pub async fn collect(mut self) -> Result<Vec<Stored>, ApiError> {
         let mut all = Vec::new();
         while let Some(page) = self.next().await? {

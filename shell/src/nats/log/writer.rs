@@ -1,5 +1,14 @@
-//! Appends an edge's messages to a partition, one atomic batch at a time. A batch is conditional on the edge's guard and
-//! on the edge's previous batch marker, so a retry cannot apply twice and an abandoned batch cannot apply late.
+//! Appends an edge's messages to a partition, one atomic batch at a time. A batch has three kinds of condition:
+//!
+//! - The edge's *guard* must be unchanged. It is an empty message that is rewritten with the partition's epoch record,
+//!   so a batch cannot apply after the epoch has changed, for example because the partition was closed.
+//! - The edge's previous *marker*, the message that ends each batch, must still be the last. A retry therefore cannot
+//!   apply twice, and an abandoned batch cannot apply late.
+//! - A message that comes from the [`outbox`] is written with a *receipt*, which must not exist yet, so only one edge
+//!   stores it.
+//!
+//! After a conflict, the writer reads the epoch, the marker and the receipts to learn which condition failed. Messages
+//! that match a configured telemetry filter are combined into *packs*, many to one stream message.
 
 use super::batch::{self, INCOMPLETE, MAX_BYTES, MAX_PUTS, Put, is_conflict, is_transient};
 use super::commit::{Completion, Reply};
@@ -21,23 +30,26 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// Queued messages that are considered for one batch.
+/// The most queued messages that are considered for one batch.
 const MAX_ITEMS: usize = 8192;
-/// A batch that is incomplete this often is refused.
+/// A batch is refused once the server has reported more often than this that it missed the batch's start.
 const MAX_INCOMPLETE: u32 = 40;
 
 /// A message on its way to the log.
 pub(super) struct Item {
+    /// The tenant's token.
     pub token: Arc<str>,
     pub append: Append,
     pub reply: Reply,
+    /// The message's outbox entry, if its commit also has keys.
     pub entry: Option<outbox::Entry>,
     /// Held while later outbox entries must not overtake this message.
     pub _unstored: Option<outbox::Unstored>,
 }
 
 impl Item {
-    /// Whether only its receipt is written, which stops its own edge from storing it.
+    /// Whether this is a dependent outbox entry that is being forwarded on behalf of its original commit. Its receipt
+    /// is then written without the message, which stops the original edge from storing the message too.
     fn is_cancelled(&self) -> bool {
         matches!(self.reply, Reply::Helper(_)) && self.entry.as_ref().is_some_and(outbox::Entry::is_dependent)
     }
@@ -109,6 +121,7 @@ impl Writers {
         ready
     }
 
+    /// Returns unfinished items to the front of the queue, in their original order.
     fn put_back(&self, partition: Partition, items: Vec<Item>) {
         let mut queues = lock(&self.queues);
         let queue = queues.items.entry(partition).or_default();
@@ -127,14 +140,16 @@ struct Batch {
     puts: Vec<Put>,
     /// For each item: the index of its stream message in the batch, and its index in that message's pack.
     places: Vec<(usize, usize)>,
+    /// The subjects of the receipts that the batch writes.
     receipts: Vec<String>,
+    /// The marker's body, which identifies this batch.
     id: String,
 }
 
 enum Outcome {
     /// The marker has this sequence.
     Stored(u64),
-    /// No attempt was or will be stored. These subjects exist.
+    /// No attempt was or will be stored. The map holds the receipts, marker and epoch record that exist, by subject.
     Conflict(BTreeMap<String, Stored>),
     Failed(CommitResult),
 }
@@ -154,6 +169,7 @@ struct Writer {
     log: Arc<Log>,
     partition: Partition,
     api: Api,
+    /// The subject of this edge's batch markers.
     marker: String,
     /// The sequence of the last marker; 0 for none.
     last: u64,
@@ -193,8 +209,9 @@ impl Writer {
             (self.log.names(), self.log.settings.load(), pack::max_bytes(&self.api));
         let (mut batch, mut parts, mut bytes) =
             (Batch { id: self.api.connection().unique_id(), ..Batch::default() }, Vec::new(), 0);
+        // For each tenant token and telemetry filter, the index in `parts` of the pack that can take more messages.
         let mut open: BTreeMap<(&str, &str), usize> = BTreeMap::new();
-        // A conflict is resolved with one request that names all receipts.
+        // A conflict is resolved with one request that names all receipts, so they must fit: allow 128 bytes for each.
         let max_receipts = (max_pack / 128).min(400);
         for item @ Item { token, append, entry, .. } in items {
             let receipt = entry.as_ref().map(|entry| entry.receipt(names, self.partition));
@@ -213,6 +230,7 @@ impl Writer {
                 continue;
             }
             bytes += append.message.size();
+            // The pack that the message belongs in; `None` if it is stored singly.
             let key = telemetry(&settings, item)
                 .filter(|filter| is_packed(epoch, token, filter))
                 .map(|filter| (&**token, &**filter));
@@ -259,6 +277,7 @@ impl Writer {
 
     /// Sends a batch until its outcome is known.
     async fn send(&mut self, epoch: &Epoch, batch: &Batch) -> Outcome {
+        // `uncertain` becomes true once an attempt may have been stored without this writer knowing.
         let (mut backoff, mut uncertain, mut incomplete) = (Backoff::default(), false, 0);
         loop {
             let started = Instant::now();
@@ -291,7 +310,8 @@ impl Writer {
         }
     }
 
-    /// Finds the condition that failed. `None` if the replica does not show it yet.
+    /// Finds the condition that failed, which may show that an earlier attempt was stored. Returns `None` if the read
+    /// fails or the replica does not show the cause yet; the batch is then sent again.
     async fn resolve(&mut self, epoch: &Epoch, batch: &Batch, uncertain: bool) -> Option<Outcome> {
         let (subjects, anchor) = (
             [&batch.receipts[..], std::slice::from_ref(&self.marker)].concat(),
@@ -373,6 +393,8 @@ impl Writer {
             Outcome::Stored(last) => {
                 self.last = last;
                 self.log.count_written(&items[..batch.places.len()], batch.puts.len());
+                // A batch has consecutive sequences that end at `last`, so an item's place in it gives its log
+                // sequence.
                 let seq = |(put, index): &(usize, usize)| {
                     Seq::packed(self.partition, last + 1 + *put as u64 - batch.puts.len() as u64, *index)
                 };
