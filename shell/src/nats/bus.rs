@@ -1,5 +1,9 @@
 //! Inter-node messages over core NATS, delivered at most once to one node or to all. When a receiving shard is overloaded,
 //! only QoS 0 messages are dropped.
+//!
+//! A `Mail` is either a `Cast`, which goes to every shard of the receiving node, or a `Letter`, a sequenced message for
+//! one shard. A QoS 0 publish is a `Cast::Route`. Messages for the same node are combined into *packs*, many to one
+//! NATS message.
 
 use super::NatsClient;
 use super::connection::Subscription;
@@ -267,6 +271,7 @@ impl Bus {
     /// Decodes a NATS message into the shards' batches.
     fn receive(&self, deletions: &Deletions, payload: &[u8], per_shard: &mut [Vec<Mail>]) {
         let ((position, messages), registry) = (unpack(payload), self.registry.load());
+        // The sender may not have learned yet that a tenant was deleted and its name reused.
         let outdated = |mail: &wire::Mail| {
             let (tenant, position) = tenant_of(mail, position)?;
             Some(deletions.is_outdated(registry.name(tenant)?, position))

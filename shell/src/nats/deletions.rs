@@ -1,7 +1,9 @@
 //! Keeps the late writes of a deleted tenant from reaching the next tenant of its name.
 //!
-//! An edge that was partitioned during the deletion still has batches in transit. Each is conditional on its lane's marker,
-//! so the deleting edge rewrites the markers. A lane that finds such a fence catches up with the stream before it continues.
+//! An edge that was cut off during the deletion may still have batches in transit. Each is conditional on the last
+//! marker of its lane (its commit queue). The deleting edge therefore overwrites those markers with a *fence*, which
+//! makes the batches fail. A lane that finds a fence catches up with the stream, and so learns of the deletion, before
+//! it continues.
 
 use super::api::ApiError;
 use super::plan::Marker;
@@ -11,6 +13,7 @@ use mast_core::ids::TenantId;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The start of a fence's body. The sequence and ID of the marker that it replaced follow.
 const FENCED: &str = "fenced ";
 
 /// The deletions that this edge has seen.

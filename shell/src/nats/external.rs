@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 /// The smallest `max_payload` that leaves room for a subject, headers and a small packet.
 const MIN_PAYLOAD: usize = 8 << 10;
+/// JetStream error: the batch has more messages than the server allows.
 const BATCH_TOO_LARGE: u64 = 10199;
 
 /// A configured credential cannot be used.
@@ -117,6 +118,8 @@ pub(super) async fn check_limits(api: &Api, subject: &str) -> Result<(), NatsErr
     }
 }
 
+/// Sends a batch of the maximum length that cannot be stored, and returns the server's error. A failed condition shows
+/// that the length was accepted.
 async fn probe(api: &Api, subject: &str) -> Option<ApiError> {
     let inbox = api.client.new_inbox();
     let mut responses = api.client.subscribe(inbox.clone()).await.ok()?;

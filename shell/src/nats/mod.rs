@@ -97,7 +97,8 @@ impl NatsStore {
     /// Waits at most `start_patience` for servers that are starting.
     ///
     /// # Errors
-    /// The servers cannot be reached, the streams cannot be created or used, or the store's threads cannot start.
+    /// The servers cannot be reached or are too old, the options, streams or admin records are unusable, or the threads
+    /// cannot start.
     #[doc(hidden)]
     pub fn open_partitioned(
         options: NatsOptions,

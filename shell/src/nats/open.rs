@@ -38,7 +38,7 @@ pub struct InitialState {
     pub api: (Api, Api),
     /// The sequence of each lane's last marker.
     pub markers: Vec<u64>,
-    /// The sequence of the fence up to which the state was read.
+    /// The sequence up to which the state was read: that of the fence message which this edge wrote at startup.
     pub head: u64,
     /// The latest record of each subject.
     pub kept: BTreeMap<String, Stored>,
@@ -161,7 +161,10 @@ pub(super) fn subjects_of(api: &Api, options: &NatsOptions) -> Subjects {
     }
 }
 
-/// Fences the batches of this edge's previous process, then reads the latest record of each subject of the given kinds.
+/// Reads the latest record of each subject of the given kinds.
+///
+/// It first overwrites this edge's lane markers, so that batches of its previous process that are still in transit
+/// fail. It then writes a fence message, and reads until that comes back.
 pub(super) async fn read_state(
     (api, feed): (Api, Api),
     options: &NatsOptions,

@@ -111,7 +111,8 @@ impl Ordered {
         self.running.is_some()
     }
 
-    /// JetStream may place a consumer on a server that has just failed, so further attempts start before the first times out.
+    /// JetStream may place a consumer on a server that has just failed, so further attempts start after 1/8, 1/4 and
+    /// 1/2 of the request timeout. The first attempt to finish decides the result.
     async fn create_consumer_hedged(&self) -> Result<Running, ApiError> {
         let attempt = async |eighths: u32| {
             if eighths > 0 {

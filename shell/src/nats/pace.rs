@@ -63,6 +63,8 @@ impl Pace {
         if state.baseline_secs == 0.0 {
             (state.latency_secs, state.baseline_secs) = (latency, latency);
         }
+        // Moving averages over about 32 and 256 writes. During a replay the baseline can only fall, so that it does not
+        // absorb the latency that the replay causes.
         state.latency_secs += (latency - state.latency_secs) / 32.0;
         if state.next_page.elapsed() > IDLE {
             state.baseline_secs += (latency - state.baseline_secs) / 256.0;

@@ -1,5 +1,8 @@
 //! The interest of the other edges, for routing QoS 0 messages. Each edge repeats its filters to every peer until the peer
 //! acknowledges them. A peer whose filters are unknown, such as an older release, receives everything.
+//!
+//! An edge's *interest* is a list of topic filters that covers its subscriptions. Its version increases with each
+//! change. A [`Notice`] both carries the sender's filters and acknowledges the receiver's.
 
 use mast_core::ids::NodeId;
 use mast_core::store::key::{Key, Space};
@@ -27,6 +30,7 @@ pub(super) struct Notice {
 
 #[derive(Debug, Default)]
 struct Peer {
+    /// The peer has a lease record in the state bucket.
     leased: bool,
     last_notice: Option<Instant>,
     filters: Vec<String>,
@@ -34,6 +38,7 @@ struct Peer {
     version: u64,
     /// The version of this edge's filters that the peer has applied.
     acknowledged: u64,
+    /// When this edge first sent filters to which the peer has not responded.
     waiting_since: Option<Instant>,
 }
 
@@ -55,7 +60,9 @@ pub(super) struct Peers {
     version: u64,
     filters: Vec<String>,
     peers: BTreeMap<NodeId, Peer>,
+    /// The peers' filters, with the tenant as their first level.
     index: TopicIndex<Route>,
+    /// Buffers that [`Peers::route`] reuses, so that it does not allocate.
     scratch: (String, Vec<ListId>),
 }
 
@@ -87,6 +94,7 @@ impl Peers {
         }
     }
 
+    /// A peer's state. A new peer receives all topics until its filters are known.
     fn peer(&mut self, node: NodeId) -> &mut Peer {
         self.peers.entry(node).or_insert_with(|| {
             self.index.insert("#", Route(node));

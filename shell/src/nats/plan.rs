@@ -136,7 +136,8 @@ pub struct Commit {
     pub(super) copies: Vec<(usize, Part)>,
     /// The conditions that must hold for it to apply.
     pub conditions: Vec<Condition>,
-    /// The index of the last part that is announced to all nodes.
+    /// The index in `parts` of the last write that the feed announces to all nodes, if any. The commit's result is held
+    /// back until that write has been announced on this node.
     pub told: Option<usize>,
     /// The tenant to which it adds a message or a new key. Other writes depend on a record that a deletion removes.
     pub(super) adds_to: Option<TenantId>,

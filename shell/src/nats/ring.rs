@@ -1,4 +1,5 @@
-//! An in-memory cache of the newest log messages, for readers that lag only slightly.
+//! The *ring*: an in-memory cache of the newest log messages, for readers that lag only slightly. A *spilled* message
+//! is one that is stored only for specific sessions.
 
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
@@ -115,6 +116,8 @@ impl Ring {
     /// The first `count` messages after `after` that `read` may want, or `None` if a scan is cheaper.
     pub(super) fn select(&self, read: &LogRead, after: u64, count: usize) -> Option<Vec<&CachedMessage>> {
         let Some(topics) = self.topics.get(&read.tenant) else { return Some(Vec::new()) };
+        // Collect the sequence lists of the spilled messages and of each matching topic. `a/#` also matches `a` itself,
+        // which is looked up directly, like a filter without wildcards.
         let (mut lists, mut visits) = (Vec::from_iter(topics.get("")), 0);
         for filter in read.filters.iter().map(|filter| &*filter.filter) {
             let prefix = filter.find(['+', '#']).map(|at| &filter[..at]);
@@ -136,6 +139,7 @@ impl Ring {
         let mut seqs: Vec<u64> = Vec::new();
         for list in &lists {
             seqs.extend(list.range(list.partition_point(|seq| *seq <= after)..).take(count));
+            // Sorting this many candidates would cost more than a scan.
             if seqs.len() > 16 * count {
                 return None;
             }

@@ -1,13 +1,13 @@
 //! Serves reads of the log. Messages are selected in short steps under the index lock, and their bodies are read from
 //! the segments without it. However long a read takes, commits wait less than a millisecond.
 //!
-//! Selection yields a [`Pick`] for each message: its sequence, its *place* (segment, offset and size) and, if the
+//! Selection yields a `Pick` for each message: its sequence, its *place* (segment, offset and size) and, if the
 //! *ring* (the in-memory cache of the newest messages) has it, the message itself. The other picks are sorted by place,
 //! and each *run* of neighbouring records is fetched with one disk read.
 //!
 //! A message can be stored for specific sessions instead of for all subscribers. It is then called *spilled*. That is
-//! either the overflow of a slow consumer, or part of an imported queue. Only the latter keeps its *recipients* in an
-//! export.
+//! either the overflow of a slow consumer, or part of an imported queue. An export skips the former, and includes the
+//! latter with its *recipients*.
 
 use super::export::Logged;
 use super::files::File;

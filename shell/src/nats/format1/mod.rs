@@ -37,7 +37,7 @@ pub mod usage;
 /// Connects, creates or repairs the stream, and reads the records that concern all nodes.
 ///
 /// # Errors
-/// See [`NatsError`].
+/// The store cannot be opened, for example because no server responds or the stream has incompatible settings.
 pub async fn open(options: &NatsOptions) -> Result<InitialState, NatsError> {
     let (api, feed) = connect_both(options).await?;
     let subjects = subjects_of(&api, options);
@@ -66,7 +66,7 @@ impl NatsStore {
     /// `start_patience` for servers that are starting.
     ///
     /// # Errors
-    /// See [`NatsError`].
+    /// The store cannot be opened, for example because no server responds or the stream has incompatible settings.
     pub fn open(
         options: NatsOptions,
         tenants: TenantsOf<'_>,

@@ -1,9 +1,13 @@
 //! Reads the part of a format 1 log that is no longer in memory.
 //!
-//! A scan merges several *sources*. If a probe finds that few literal subjects have new messages, those are the sources,
-//! because each is cheap to read. Otherwise the sources are the filters, for which the server scans the log. Filters are
-//! also used if much of the log matches, because one large page then replaces many small ones. Any replica may respond and
-//! may lag, so a source ends only once a message at or beyond its end was seen, or the leader confirms that there is none.
+//! A scan pages through several subjects, its *sources*, and merges them by sequence. It starts with a *probe*: one
+//! request for the last message of each subject that matches the reader's filters. If few literal subjects have new
+//! messages, those are the sources, because each is cheap to read. Otherwise the sources are the filters, for which the
+//! server scans the log. Filters are also used if much of the log matches, because one large page then replaces many
+//! small ones.
+//!
+//! Any replica may respond and may lag, so a source ends only once a message at or beyond its end was seen, or the
+//! leader confirms that there is none.
 
 use crate::nats::api::{ApiError, Backoff};
 use crate::nats::ring::CachedMessage;
@@ -144,6 +148,7 @@ impl Scan {
     ) -> Result<bool, Refusal> {
         let covered = |scan: &Scan| scan.sources.iter().map(|s| s.covered).min().unwrap_or(scan.upto);
         let (min_covered, upto) = (covered(self), self.upto);
+        // Fetch only when nothing more can be returned, and only from the sources that are furthest behind.
         if min_covered < upto && min_covered <= self.after {
             let count = (self.count / self.sources.len().max(1)).clamp(8, MAX_PAGE_MESSAGES);
             self.count = (2 * self.count).min(MAX_PAGE_MESSAGES);

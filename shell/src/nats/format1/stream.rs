@@ -67,6 +67,8 @@ pub async fn prepare(api: &Api, options: &NatsOptions, subjects: &Subjects) -> R
             Err(error @ (ApiError::Silence | ApiError::Nobody | ApiError::Busy(_))) => {
                 NatsError::NoJetStream(error.to_string())
             }
+            // The servers are not ready (10005: no suitable peers; 10008 and 10009: temporary cluster errors), or
+            // another edge has just created the stream.
             Err(error @ ApiError::Refused { code: 10005 | 10008 | 10009 | CREATED_MEANWHILE, .. }) => {
                 NatsError::Stream { name: api.stream().to_owned(), reason: error.to_string() }
             }

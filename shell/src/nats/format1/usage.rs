@@ -54,8 +54,11 @@ struct Account {
     bytes: u64,
     count: u64,
     limit: Option<Limit>,
+    /// How often a size limit has removed messages of the tenant.
     enforced: u64,
+    /// How often the tenant has started to exceed a limit that is only observed.
     observed: u64,
+    /// Whether it exceeded that limit at the last check.
     over: bool,
 }
 
@@ -72,6 +75,7 @@ impl Account {
 #[derive(Debug, Default)]
 pub struct Usage {
     accounts: BTreeMap<String, Account>,
+    /// The log's age limit, in milliseconds.
     max_age: u64,
     /// The default byte limit of a tenant.
     limit: u64,
@@ -120,6 +124,8 @@ impl Usage {
         self.count(tenant, Span { last: seq, since: now.0, until: now.0, bytes, count: 1 }, true);
     }
 
+    /// Adds `new` to a tenant's account, merging it into a neighbouring span if that stays small enough. With `own`, it
+    /// is also added to this edge's next report.
     fn count(&mut self, tenant: &str, new: Span, own: bool) {
         let account = entry(&mut self.accounts, tenant);
         // A limit that only observes removes nothing, so it needs no small spans.
@@ -182,6 +188,7 @@ impl Usage {
             }
             account.enforced += 1;
             let mut first = 0;
+            // Shrink to 95% of the limit, so that the next few messages do not exceed it again.
             while account.bytes > limit - limit / 20 {
                 let Some(span) = account.drop_oldest() else { break };
                 first = span.last + 1;

@@ -1,4 +1,9 @@
 //! Reads a session's or group's backlog from memory, from its offline queues or from the partitions.
+//!
+//! A [`Reader`] goes through one partition and picks a source for each stretch. The trimmed part comes from the offline
+//! queues, one *chunk* of messages at a time. The rest comes from the feed's in-memory cache if that holds it, and
+//! otherwise from a [`Scan`] of the partition's stream. A source usually yields more than one page, so the reader is
+//! then kept in [`Paused`] for the session's next request.
 
 use super::queues::{self, Chunk};
 use super::scan::{Scan, retry};
@@ -18,11 +23,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// More filters than this are read through a few shapes, because each subject costs requests.
+/// More filters than this are merged into a few wider ones (shapes), because each subject costs requests.
 const MAX_SUBJECTS: usize = 256;
-/// Limits on the readers that are kept between two pages.
+/// The most readers that are kept between two pages.
 const PAUSED_READERS: usize = 256;
+/// The most bytes that those readers may have read ahead, together.
 const PAUSED_BYTES: usize = 32 << 20;
+/// A reader whose next page is not requested within this time is dropped.
 const PAUSED_TIME: Duration = Duration::from_secs(10);
 
 /// One step of a read: a message, a count of lost messages, or both.
@@ -31,11 +38,13 @@ pub(super) struct Found {
     pub entry: Option<LogEntry>,
     /// The sessions that the message is restricted to, if any.
     pub only: Option<Arc<[mast_core::ids::SessionUid]>>,
-    /// Messages up to here that a limit has deleted.
+    /// The number of messages that a limit deleted from the offline queues at this point of the backlog.
     pub trimmed: u64,
 }
 
+/// Where a reader gets its next messages.
 enum Source {
+    /// No source is open; the next [`Reader::fill`] chooses one.
     None,
     /// The unread chunks, newest first, and the sequence at which the queues end.
     Queues(Vec<Chunk>, Seq),
@@ -46,14 +55,15 @@ enum Source {
 pub(super) struct Reader {
     token: Arc<str>,
     read: LogRead,
-    /// The filters that can match in this partition, with their starts.
+    /// The filters that can match in this partition, each with the sequence after which its messages are wanted.
     filters: Vec<(Box<str>, Seq)>,
     /// The reader has a stored cursor, so its filters have queues.
     stored: bool,
-    /// Everything up to here was returned.
+    /// Everything up to this sequence has been returned to the caller.
     position: Seq,
-    /// `found` is complete up to here.
+    /// Everything up to this sequence has been read from the sources.
     covered: Seq,
+    /// What has been read but not returned. Overlapping queues can add entries beyond `covered`, which have to wait.
     found: BTreeMap<Seq, Found>,
     source: Source,
 }
@@ -91,7 +101,7 @@ impl Reader {
             );
         }
         for (filter, start) in if merged.is_empty() { &self.filters } else { &merged } {
-            // A position can be inside a pack.
+            // A position can be inside a pack, so start before the stream message that holds the next MQTT message.
             let before = Seq((after.max(*start).0 + 1).min(partition.end().0)).in_stream().saturating_sub(1);
             for subject in log.feeds.epoch(partition).subjects(log.names(), partition, &self.token, filter) {
                 subjects.entry(subject).and_modify(|known| *known = before.min(*known)).or_insert(before);
@@ -104,6 +114,7 @@ impl Reader {
     pub async fn chunks(&self, log: &Log) -> Result<(Vec<Chunk>, Seq), ApiError> {
         let mut filters: Vec<(&str, Seq)> =
             self.filters.iter().map(|(filter, start)| (&**filter, self.covered.max(*start))).collect();
+        // A reader without a stored cursor may have its messages in the tenant-wide queue.
         filters.extend((!self.stored).then_some((ALL_TOPICS, self.covered)));
         queues::list(log, &self.token, self.position.partition(), &filters).await
     }
@@ -126,11 +137,12 @@ impl Reader {
         }
     }
 
-    /// Reads further towards `upto`.
+    /// Takes one step towards `upto`: opens a source, or reads the next chunk or page from the open one.
     async fn fill(&mut self, log: &Log, upto: Seq) -> Result<(), ApiError> {
         let partition = upto.partition();
         let source = std::mem::replace(&mut self.source, Source::None);
-        // Limits apply to the queues, so memory serves only the untrimmed log.
+        // The in-memory cache may still hold trimmed messages that a limit has deleted from the queues, so it serves
+        // only the untrimmed log.
         let is_trimmed = self.covered < log.trimmed().get(partition);
         if !is_trimmed
             && self.read.spill_of.is_some()
@@ -152,6 +164,8 @@ impl Reader {
                         None => self.found.entry(chunk.last()).or_default().trimmed += chunk.lost(),
                     }
                 }
+                // The chunks of different queues overlap, so the result is complete only up to the start of the next
+                // chunk.
                 self.covered = self.covered.max(chunks.last().map_or(end, |next| Seq(next.first().0 - 1)));
                 if !chunks.is_empty() {
                     self.source = Source::Queues(chunks, end);
@@ -207,6 +221,7 @@ impl Reader {
         }
     }
 
+    /// The approximate memory that the reader holds, allowing 128 bytes of overhead per message and 256 per chunk.
     fn bytes(&self) -> usize {
         let ahead = match &self.source {
             Source::Stream(scan) => scan.buffered_bytes(),
@@ -225,8 +240,9 @@ impl Reader {
 /// Readers that have read ahead and wait for their next page.
 #[derive(Default)]
 pub(super) struct Paused {
+    /// Oldest first, each with the time at which it was paused and its size in bytes.
     readers: Mutex<VecDeque<(Instant, usize, Reader)>>,
-    /// Rotates the partition at which a page starts.
+    /// Counts pages. Its hash picks the partition at which a page starts, so that no partition is starved.
     turn: AtomicUsize,
 }
 
@@ -259,7 +275,8 @@ impl Paused {
     }
 }
 
-/// The ranges between `from` and `head`, oldest partition first.
+/// For each partition with messages between `from` and `head`, the range as (exclusive start, inclusive end), oldest
+/// partition first.
 pub(super) fn ranges(from: &Position, head: &Position) -> Vec<(Seq, Seq)> {
     head.iter()
         .map(|(partition, upto)| (from.get(partition).max(partition.start()), upto))
@@ -267,7 +284,8 @@ pub(super) fn ranges(from: &Position, head: &Position) -> Vec<(Seq, Seq)> {
         .collect()
 }
 
-/// Responds to [`Query::Log`]. Older generations come first; the partitions of the newest take turns.
+/// Reads the next page of a backlog after `from`, for [`Query::Log`]. Older generations come first; the partitions of
+/// the newest take turns.
 pub(super) async fn page(
     log: &Log,
     read: &LogRead,
@@ -287,7 +305,8 @@ pub(super) async fn page(
             log.paused.take(read, after, stored).map_or_else(|| Reader::new(log, read, after, stored), Ok)?;
         let started = Instant::now();
         loop {
-            // A sparse reader of packs or chunks reports its progress before the shard times out.
+            // A reader that wants few of the messages in its packs or chunks can take long to fill a page. It returns a
+            // partial page, so that the shard does not time out.
             let slow = started.elapsed() > Duration::from_secs(1) && reader.position > after;
             if slow || entries.len() >= read.max_entries.max(1) as usize || bytes > read.max_bytes as usize {
                 upto.raise(end.partition(), reader.position);
@@ -309,7 +328,7 @@ pub(super) async fn page(
     Ok(Response::Log { entries, upto, trimmed })
 }
 
-/// Responds to [`Query::At`].
+/// Reads the messages with the given sequences, for [`Query::At`]. Those that no longer exist are omitted.
 pub(super) async fn at(log: &Log, read: &LogRead, seqs: &[Seq]) -> Result<Vec<LogEntry>, ApiError> {
     let (token, mut entries) = (&log.token(read.tenant)?, Vec::new());
     let read = &LogRead { spill_of: None, ..read.clone() };
@@ -331,6 +350,7 @@ pub(super) async fn at(log: &Log, read: &LogRead, seqs: &[Seq]) -> Result<Vec<Lo
         Ok::<_, ApiError>(entries)
     };
     let mut found = BTreeMap::new();
+    // Up to 16 requests run concurrently.
     for some in Vec::from_iter(stored).chunks(16) {
         let requests = Vec::from_iter(some.iter().copied().map(fetch));
         found.extend(

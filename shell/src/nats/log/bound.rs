@@ -1,5 +1,8 @@
-//! Compares a backlog with its limits. A short one is read. A long one is estimated from the server's counts, and only its end
-//! is read if the limits apply, so an estimate never decides which messages are dropped.
+//! Finds how much of a session's backlog has to be dropped to meet its count and byte limits. The result is a *floor*:
+//! the position up to which messages are dropped.
+//!
+//! A short backlog is read in full. A long one is estimated from the server's counts. If the estimate exceeds a limit,
+//! the newest part (the *tail*) is read to find the floor, so an estimate never decides which messages are dropped.
 
 use super::backlog::{Reader, ranges};
 use super::records::{Amount, Layout};
@@ -17,7 +20,8 @@ use std::collections::BTreeMap;
 const SHORT: Amount = Amount { count: 10_000, bytes: 16 << 20 };
 const UNLIMITED: Amount = Amount { count: u64::MAX, bytes: u64::MAX };
 
-/// The share of `limit` that `amount` uses.
+/// The share of `limit` that `amount` uses, by count or by bytes, whichever is higher. Above 1 means over the limit.
+/// Adding 0.5 avoids a division by zero.
 fn load(amount: Amount, limit: Amount) -> f64 {
     (amount.count as f64 / (limit.count as f64 + 0.5)).max(amount.bytes as f64 / (limit.bytes as f64 + 0.5))
 }
@@ -25,13 +29,14 @@ fn load(amount: Amount, limit: Amount) -> f64 {
 /// The messages in a range of one partition.
 #[derive(Default)]
 struct Sizes {
+    /// The sequence and size in bytes of each message that was read.
     messages: Vec<(Seq, u64)>,
     total: Amount,
-    /// Messages that were not read, each with a sequence after them.
+    /// Runs of messages that were deleted or not read, each as a sequence at or after its end, and its message count.
     skipped: Vec<(Seq, u64)>,
 }
 
-/// Reads a range, until it exceeds `stop`.
+/// Reads the sizes of a range's messages, stopping early once their total exceeds `stop`.
 async fn sizes(
     log: &Log,
     read: &LogRead,
@@ -61,6 +66,7 @@ async fn estimate(log: &Log, read: &LogRead, after: Seq) -> Result<(Amount, u64)
     for (subject, before) in
         if partition.0 == 0 { BTreeMap::new() } else { reader.subjects(log, after.max(end)) }
     {
+        // Sample the first 32 stream messages, and scale the result by the number that the server reports as remaining.
         let request =
             json!({ "seq": before + 1, "next_by_subj": subject, "batch": 32, "max_bytes": 1 << 20 });
         let page = retry(|| api.direct(&request)).await?;
@@ -77,7 +83,7 @@ async fn estimate(log: &Log, read: &LogRead, after: Seq) -> Result<(Amount, u64)
     Ok((total, chunks.iter().filter(|chunk| chunk.amount().is_none()).map(|chunk| chunk.lost()).sum()))
 }
 
-/// Reads the shortest tail of a range that exceeds the limit by itself, or the whole range if none does.
+/// Reads a tail of the range that is just long enough to exceed the limit by itself, or the whole range if none does.
 async fn tail(
     log: &Log,
     read: &LogRead,
@@ -85,9 +91,11 @@ async fn tail(
     limit: Amount,
 ) -> Result<Sizes, ApiError> {
     let (all, all_lost) = estimate(log, read, after).await?;
+    // `rest` is the estimate for the tail after `low`.
     let (mut low, mut high, mut rest) = (after, upto, (all, all_lost));
     // Binary search for a tail that is estimated at 1.2 to 1.5 times the limit.
     while load(rest.0, limit) > 1.5 && high.0 - low.0 > Seq::PACK as u64 {
+        // Round up to the end of a pack, because the server counts whole stream messages.
         let middle = Seq(low.0.midpoint(high.0) | (Seq::PACK as u64 - 1));
         if middle >= high {
             break;
@@ -126,6 +134,7 @@ fn cut(layout: &Layout, partitions: &[Sizes], limit: Amount) -> Measured {
         }
     }
     order.sort_unstable();
+    // Keep the newest messages while they fit. Those that remain in `order` are dropped.
     let mut kept = Amount::default();
     while let Some((.., bytes)) =
         order.pop_if(|(.., size)| kept.count < limit.count && kept.bytes + *size <= limit.bytes)
@@ -146,7 +155,7 @@ fn cut(layout: &Layout, partitions: &[Sizes], limit: Amount) -> Measured {
     }
 }
 
-/// Responds to [`Query::Bound`].
+/// Measures the backlog after `from` against `limit`, for [`Query::Bound`].
 pub(super) async fn measure(
     log: &Log,
     read: &LogRead,

@@ -46,7 +46,7 @@ impl Log {
             return self.state.push(Request { asker, writes });
         };
         // Refuse a second message, a deleted tenant's message, and a message for specific sessions (`spill`) if the
-        // cluster's format cannot store that yet. Only a restore from a backup writes those, because a cluster logs
+        // cluster's format cannot store that yet. Only a restore from a backup sets `spill`, because a cluster logs
         // every message that could be spilled.
         if appends.next().is_some()
             || append.spill.is_some() && self.level() < crate::nats::cluster_record::RESTRICTED_MESSAGES
@@ -65,7 +65,7 @@ impl Log {
         // Without key writes, nothing is committed until the message is in the log.
         let only_checks = writes.len() > 1
             && writes.iter().all(|write| matches!(write, Write::Append(_) | Write::Check { .. }));
-        // Such a message must not overtake an earlier one of its publisher and topic that is not stored yet.
+        // Forwarding its outbox entry must then not overtake an unstored message of the same publisher and topic.
         let dependent = only_checks && self.outbox.has_unstored(&append.message);
         let _unstored = (dependent || !only_checks).then(|| self.outbox.track(&append.message));
         let mut item = Item { token, append, reply: Reply::Shard(asker), entry: None, _unstored };

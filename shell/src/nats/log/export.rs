@@ -1,5 +1,9 @@
 //! Reads a tenant's sessions and messages for a backup. A cluster has no snapshot: each session is read as of one moment,
 //! and the log after all of them.
+//!
+//! The log is read through the sessions' filters, each from its *floor*: the position up to which its subscribers need
+//! nothing. The filters are sorted by floor and read in batches. A message can match several batches, so only the first
+//! of them exports it.
 
 use super::backlog::{self, Reader};
 use super::scan::Scan;
@@ -29,25 +33,26 @@ const TIMEOUT: Duration = Duration::from_secs(45);
 /// Sessions, filters or in-flight messages that are read together. Each filter may hold a chunk of its queue in memory.
 const BATCH: usize = 64;
 
+/// Runs one read of the export, for at most [`TIMEOUT`].
 async fn step<T>(work: impl Future<Output = Result<T, ApiError>>) -> io::Result<T> {
     let result = tokio::time::timeout(TIMEOUT, work).await.unwrap_or(Err(ApiError::Silence));
     result.map_err(|error| io::Error::other(format!("the cores did not complete a read: {error}")))
 }
 
-/// A filter's batch and floor.
+/// The number of the batch in which a filter is read, and the sequence after which it is read.
 #[derive(Clone, Copy, Debug)]
-struct Place(usize, Seq);
+struct FilterStart(usize, Seq);
 
-impl Subscriber for Place {
+impl Subscriber for FilterStart {
     type Key = ();
     fn key(&self) {}
 }
 
 /// The matching filter with the lowest floor. Its queue has all of the topic's undelivered messages.
-fn first_match(index: &TopicIndex<Place>, topic: &str) -> Option<Place> {
+fn first_match(index: &TopicIndex<FilterStart>, topic: &str) -> Option<FilterStart> {
     let mut lists = Vec::new();
     index.matches(topic, &mut lists);
-    lists.iter().flat_map(|list| index.list(*list)).copied().min_by_key(|place| (place.0, place.1))
+    lists.iter().flat_map(|list| index.list(*list)).copied().min_by_key(|start| (start.0, start.1))
 }
 
 fn read_of<'a>(tenant: TenantId, filters: impl Iterator<Item = (&'a str, Seq)>) -> LogRead {
@@ -117,7 +122,8 @@ impl Log {
         Ok(())
     }
 
-    /// Reads the partition that ends at `upto`.
+    /// Exports a tenant's undelivered messages in the partition that ends at `upto`. `in_flight` lists the
+    /// unacknowledged messages, each with the filters through which it was delivered.
     async fn export_partition(
         &self,
         tenant: TenantId,
@@ -132,7 +138,7 @@ impl Log {
         filters.sort_unstable();
         let mut index = TopicIndex::new(self.now().0);
         for (at, (floor, filter)) in filters.iter().enumerate() {
-            index.insert(filter, Place(at / BATCH, *floor));
+            index.insert(filter, FilterStart(at / BATCH, *floor));
         }
         for batch in Vec::from_iter(in_flight.range(partition.start()..=upto)).chunks(BATCH) {
             let through = BTreeSet::from_iter(batch.iter().flat_map(|(_, filters)| filters.iter().copied()));
@@ -141,7 +147,8 @@ impl Log {
             for entry in step(backlog::at(self, &read, &seqs)).await? {
                 // Export only in-flight messages below every floor here. They precede the rest of their topic, which is
                 // read below.
-                if first_match(&index, entry.message.topic()).is_none_or(|Place(_, floor)| entry.seq <= floor)
+                if first_match(&index, entry.message.topic())
+                    .is_none_or(|FilterStart(_, floor)| entry.seq <= floor)
                 {
                     each(Logged::Message(entry.seq, entry.message, None))?;
                 }
@@ -155,7 +162,9 @@ impl Log {
                     each(Logged::Lost(found.trimmed))?;
                 }
                 let Some(entry) = found.entry else { continue };
-                if first_match(&index, entry.message.topic()).is_some_and(|Place(first, _)| first == number) {
+                if first_match(&index, entry.message.topic())
+                    .is_some_and(|FilterStart(first, _)| first == number)
+                {
                     each(Logged::Message(entry.seq, entry.message, found.only))?;
                 }
             }

@@ -1,5 +1,9 @@
 //! Opens and closes partitions. Raising their number closes all current ones and opens a new *generation*. An edge uses the
 //! new one only after it has announced the previous one to its end, so each topic keeps its order.
+//!
+//! This file also serves the log's *barriers*, which wait until this edge has announced everything that was stored
+//! earlier. The edge writes an empty *fence* message to each open partition, and waits until its feeds have read them
+//! all back.
 
 use super::batch::{Put, is_conflict};
 use super::records::{Epoch, Generation, Layout, parse};
@@ -74,6 +78,8 @@ pub(super) async fn serve_barriers(log: Arc<Log>) {
     }
 }
 
+/// Reads a partition's epoch record (its writers, packed filters and whether it is closed) from the leader, and caches
+/// it.
 pub(super) async fn read_epoch(log: &Log, partition: Partition) -> Result<Arc<Epoch>, ApiError> {
     let stored = last_of(&log.reads.partition(partition), &log.names().epoch(partition)).await?;
     log.feeds.set_epoch(partition, Epoch::read(stored.as_ref())?);
@@ -93,6 +99,8 @@ pub(super) async fn change_epoch(
         }
         let (before, api) = (epoch.writers.clone(), log.writes.partition(partition));
         change(&mut epoch);
+        // Each writer's batches are conditional on its guard message. The current writers' guards directly follow the
+        // record, as `Epoch::guard_of` expects. Those of removed writers are rewritten too, so that their batches fail.
         let guards = epoch
             .writers
             .iter()

@@ -1,4 +1,8 @@
-//! The topics that this edge receives: the union of its shards' shapes, and since when the feed has carried them.
+//! The *interest* of this edge: the topics that its feeds must carry.
+//!
+//! Each shard reports *shapes* per tenant: a few topic filters that cover all of its subscriptions. Their union,
+//! widened if it gets too large, is the *selection*. Past selections are remembered, because the feed's in-memory cache
+//! can serve a filter only from the position at which the feed began to carry it.
 
 use super::names::{Names, tenant_name};
 use super::records::{Epoch, Generation};
@@ -41,7 +45,8 @@ struct TenantInterest {
     union: Shapes,
 }
 
-/// A change takes effect at the feed's current position: the feed discards what it has read with older filters.
+/// The shards' shapes and the resulting selections. A change takes effect at the feed's current position: the feed
+/// discards what it has read with older filters.
 #[derive(Debug)]
 pub(super) struct Interest {
     tenants: BTreeMap<TenantId, TenantInterest>,
@@ -79,6 +84,7 @@ impl Interest {
         position: &Position,
     ) -> bool {
         let tenant = self.tenants.entry(id).or_default();
+        // The union stays the same if the shard has dropped nothing and the union already covers its new shapes.
         let widened = tenant.shards.get(&shard).is_none_or(|before| shapes.covers_all(before));
         let unchanged = widened && !shapes.is_empty() && tenant.union.covers_all(&shapes);
         tenant.shards.insert(shard, shapes);

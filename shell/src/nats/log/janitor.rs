@@ -1,5 +1,13 @@
 //! Trims the log. One edge at a time, the *janitor*, copies undelivered messages to the offline queues and then purges the
 //! partitions. Every step is conditional, so another edge can take over if it stalls or dies.
+//!
+//! A trim goes as follows:
+//!
+//! 1. Choose the oldest part of the log.
+//! 2. Rewrite the trim record and wait until all edges (the *readers*) acknowledge it, reporting what they still need.
+//! 3. Copy that part's retained updates and undelivered messages to their buckets, and apply the limits.
+//! 4. Store the new trim position in the record, and wait for the edges again.
+//! 5. Purge the partitions up to that position.
 
 use super::batch::{Fenced, Put, is_conflict};
 use super::pack::{self, ANY_TENANT};
@@ -20,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
+/// How often an edge checks whether it should trim.
 const TICK: Duration = Duration::from_millis(250);
 /// An outbox entry that is older than this is forwarded by the janitor.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
@@ -27,6 +36,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 const READER_TIMEOUT: Duration = Duration::from_secs(600);
 /// The shortest time between trims that a tenant's limit can cause.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the partitions' leaders are spread over the core nodes.
 const BALANCE_INTERVAL: Duration = Duration::from_secs(300);
 
 fn is_over_limit(log: &Log) -> bool {
@@ -57,16 +67,18 @@ async fn publish(log: &Log, trim: &mut Trim) -> Result<(), ApiError> {
 
 /// The ranges that make up the oldest `share` of the log. A generation is trimmed only after all earlier ones.
 fn choose(log: &Log, trimmed: &Position, share: f64) -> Vec<(Seq, Seq)> {
-    let (layout, mut ranges, mut last_generation) =
+    let (layout, mut ranges, mut first_unfinished_generation) =
         (log.layout.borrow().clone(), backlog::ranges(trimmed, &log.feeds.announced()), u16::MAX);
     ranges.retain_mut(|(after, upto)| {
         let (partition, generation) = (upto.partition(), layout.generation_of(upto.partition()).first);
+        // A closed partition ends with its final epoch record.
         let last = if *upto == partition.end() { log.feeds.epoch(partition).seq } else { upto.in_stream() };
         let end = after.in_stream() + (last.saturating_sub(after.in_stream()) as f64 * share).ceil() as u64;
         if end < last {
-            (*upto, last_generation) = (Seq::through(partition, end), last_generation.min(generation));
+            (*upto, first_unfinished_generation) =
+                (Seq::through(partition, end), first_unfinished_generation.min(generation));
         }
-        generation <= last_generation
+        generation <= first_unfinished_generation
     });
     ranges
 }
@@ -110,6 +122,7 @@ async fn purge(log: &Log, trimmed: &Position) -> Result<(), ApiError> {
     outbox::sweep(log, 0, log.state_barrier().await?).await?;
     for (after, upto) in backlog::ranges(&Position::at(Partition(0), Partition(0).end()), trimmed) {
         let partition = after.partition();
+        // The new epoch record is beyond the purged range. It also drops the writers that are no longer registered.
         let readers = log.readers.all();
         generations::change_epoch(log, partition, |epoch| {
             epoch.writers.retain(|node| readers.contains_key(node))
@@ -194,7 +207,8 @@ async fn trim_when_due(log: &Log) {
     let (mut ended, mut took) = (Instant::now(), Duration::ZERO);
     loop {
         sleep(TICK).await;
-        // Unless space runs out, trimming takes a bounded share of the time.
+        // Unless space runs out, trimming takes a bounded share of the time: the pause lasts 4 times as long as the
+        // previous trim (up to 4 minutes), or 9 times for a trim that only a tenant's limit calls for.
         let interval = log
             .settings
             .load()
@@ -221,6 +235,7 @@ async fn trim_when_due(log: &Log) {
     }
 }
 
+/// Periodically forwards the outbox entries that their edges have left behind.
 async fn sweep_outbox(log: &Log) {
     let mut swept = 0;
     loop {

@@ -1,5 +1,9 @@
 //! Migrates a cluster of format 1, whose single stream held everything. The stream is sealed first, so copying it can be
 //! repeated after a crash. An empty sealed stream then takes its place, which keeps old edges from starting.
+//!
+//! One edge copies while the others watch its heartbeat key. Keys go to the state bucket, retained messages to the
+//! retained bucket, and undelivered messages to the offline queues. The last write stores the layout record, which
+//! marks the cluster as complete.
 
 use super::batch::{Fenced, Put};
 use super::names::Streams;
@@ -30,6 +34,7 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sequences that are reserved for writes in progress while the stream is sealed.
 const MARGIN: u64 = 1 << 20;
 
+/// The stream of format 1, and the buckets that replace it.
 pub(super) struct OldStream<'a> {
     api: Api,
     subjects: Subjects,
@@ -267,6 +272,7 @@ impl<'a> OldStream<'a> {
     /// Copies the sealed stream, or waits while another edge does. `complete` is stored with the last write.
     pub async fn migrate(&self, end: u64, settings: &LogSettings, complete: Put) -> Result<(), ApiError> {
         let (state, subject) = (&self.streams.state, self.streams.names.control("migrating"));
+        // The revision of the latest heartbeat, and when this edge first saw it.
         let mut seen = (0, Instant::now());
         while let Some(heartbeat) = last_of(state, &subject).await? {
             if heartbeat.seq != seen.0 {

@@ -15,7 +15,7 @@
 //! - A tenant's *token* stands for it in subjects. It is the name, plus a suffix once a tenant of that name has been
 //!   deleted.
 //! - A *floor*, or low-water mark, is the position up to which a subscriber needs no more messages.
-//! - A *shape* is a topic filter, possibly widened so that a few shapes cover many subscriptions.
+//! - A *shape* is a topic filter, widened if necessary so that a few shapes cover many subscriptions.
 
 use self::names::{Names, Streams};
 use self::records::{Layout, Trim, parse};
@@ -110,7 +110,7 @@ impl LogSettings {
     }
 }
 
-/// What the tasks of one edge share.
+/// The state that the log's tasks share on one edge.
 pub(crate) struct Log {
     state: Arc<Shared>,
     /// The streams, through the connection for writes.
@@ -118,7 +118,9 @@ pub(crate) struct Log {
     /// The same streams through a second connection, so that reads do not delay acknowledgements.
     reads: Streams,
     settings: ArcSwap<LogSettings>,
+    /// The latest known list of generations.
     layout: watch::Sender<Layout>,
+    /// The latest known trim record, which says how far the log has been trimmed.
     trim: watch::Sender<Trim>,
     tenants: Mutex<tenants::Tenants>,
     feeds: feed::Feeds,

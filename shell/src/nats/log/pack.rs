@@ -11,18 +11,24 @@ use mast_core::store::port::{Append, CommittedEntry};
 use mast_core::store::position::{Partition, Seq};
 use mast_core::time::Wall;
 
+/// The first byte of a pack. The constants below describe the flags byte that starts each message.
 const FORMAT: u8 = 1;
+/// The message is in the log that session cursors read.
 const LOG: u8 = 1;
+/// The message replaces the retained message of its topic.
 const RETAIN: u8 = 1 << 1;
+/// The message's own RETAIN flag.
 const RETAIN_FLAG: u8 = 1 << 2;
 const QOS_SHIFT: u32 = 3;
+/// An expiry time is stored.
 const EXPIRES: u8 = 1 << 5;
+/// The log sequence is stored, instead of following from the message's index in the pack.
 const NUMBERED: u8 = 1 << 6;
-/// From format level 3.
+/// The message is only for specific sessions, whose IDs are stored. Requires format level 3.
 const RESTRICTED: u8 = 1 << 7;
 /// The most bytes that a pack adds to each message.
 pub(super) const OVERHEAD: usize = 36;
-/// The tenant ID of messages that are only copied.
+/// A placeholder tenant ID, for messages that are decoded only to be stored again.
 pub(super) const ANY_TENANT: TenantId = TenantId(u32::MAX);
 
 /// The size above which no further message joins a pack.
@@ -65,6 +71,7 @@ pub(super) fn push(pack: &mut Vec<u8>, seq: Option<Seq>, append: &Append) {
         .for_each(|part| pack.put_slice(part));
 }
 
+/// Decodes the next message and advances `rest`. `seq` applies unless the message stores its own.
 fn take(rest: &mut &[u8], tenant: TenantId, seq: Seq) -> Option<CommittedEntry> {
     let flags = rest.try_get_u8().ok()?;
     let seq = if flags & NUMBERED == 0 { seq } else { Seq(rest.try_get_u64().ok()?) };

@@ -21,6 +21,8 @@ pub(crate) fn tag(core: &str) -> String {
 async fn cores_of(api: &Api) -> Option<Vec<String>> {
     let info = api.stream_request("STREAM.INFO", &Value::Null).await.ok()?;
     let replicas = info["cluster"]["replicas"].as_array().map_or(&[][..], Vec::as_slice);
+    // A busy replica is rarely reported as current. It also counts if it was active within 2 s and lags by fewer than
+    // 1000 operations.
     let following = |replica: &Value| {
         replica["offline"] != true
             && (replica["current"] == true
@@ -45,7 +47,8 @@ async fn until(api: &Api, holds: impl Fn(&[String]) -> bool) -> Vec<String> {
     }
 }
 
-/// The next leader change: a stream and a follower that leads at least two streams fewer than the stream's leader.
+/// The next leader change: a stream and a follower that leads at least two streams fewer than the stream's leader. Each
+/// element of `streams` lists a stream's core nodes, leader first.
 fn next_election(streams: &[Vec<String>]) -> Option<(usize, &String)> {
     let led = |core: &String| streams.iter().filter(|cores| cores[0] == *core).count();
     let candidates =

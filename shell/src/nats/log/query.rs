@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// By this time the shard has given up.
+/// A read is abandoned after this time, by which the requesting shard has stopped waiting.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn single_node_only() -> ApiError {

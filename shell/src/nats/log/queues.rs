@@ -1,6 +1,10 @@
 //! Offline queues hold the undelivered messages that were trimmed from the log. There is one queue per tenant and filter,
 //! so a broadcast is stored once. A queue consists of chunks, each with a small index key and a data key. When a limit
 //! deletes a chunk, its index key stays, so that its readers can count the loss.
+//!
+//! During a trim, the janitor opens [`Queues`], which deletes the chunks that no subscriber needs any more. It then
+//! copies each tenant's undelivered (*owed*) messages into new chunks, and applies the age and size limits. Sessions
+//! read the queues through [`list`] and [`Chunk::load`].
 
 use super::batch::{Fenced, Put};
 use super::names::{Names, Streams};
@@ -38,16 +42,20 @@ fn queue_key(token: &str, filter: &str) -> String {
     format!("{token}.{:032x}", hash.as_ref().first_chunk().copied().map_or(0, u128::from_be_bytes))
 }
 
-/// The value of an index key.
+/// Describes a run of one queue's messages from one partition. It is stored as the value of the chunk's index key.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Chunk {
+    /// The queue's key prefix.
     queue: String,
+    /// The log sequence of the first message.
     first: u64,
+    /// The log sequence of the last message.
     last: u64,
     count: u64,
     bytes: u64,
     /// When it was written, in milliseconds since 1970.
     time: u64,
+    /// A limit has deleted the messages, and only this record remains.
     deleted: bool,
     /// In a listing: the estimated number of messages before the reader's position, which `count` leaves out.
     #[serde(skip)]
@@ -63,7 +71,7 @@ impl Chunk {
         Seq(self.last)
     }
 
-    /// `None` if it was deleted.
+    /// The count and size of its messages; `None` if they were deleted.
     pub fn amount(&self) -> Option<Amount> {
         (!self.deleted).then_some(Amount { bytes: self.bytes, count: self.count })
     }
@@ -134,9 +142,11 @@ pub(super) async fn list(
 }
 
 /// The highest cap on individual `sizes` that keeps their sum within `budget`; `u64::MAX` if they already fit.
-fn level(sizes: impl Iterator<Item = u64>, mut budget: u64) -> u64 {
+fn fair_cap(sizes: impl Iterator<Item = u64>, mut budget: u64) -> u64 {
     let mut sizes = Vec::from_iter(sizes);
     sizes.sort_unstable();
+    // Smallest first: a size within an equal share of the remaining budget is kept whole. The first larger one, and all
+    // after it, get that share.
     for (left, size) in (1..=sizes.len() as u64).rev().zip(sizes) {
         if size > budget / left {
             return budget / left;
@@ -157,7 +167,7 @@ fn size_of_class(class: &Class, size: fn(&Chunk) -> u64) -> u64 {
 /// queue loses its oldest chunk.
 fn shrink(classes: &mut [Class; 2], budget: u64, size: fn(&Chunk) -> u64) -> Vec<Chunk> {
     let (allowed, mut removed) =
-        (level(classes.iter().map(|class| size_of_class(class, size)), budget), Vec::new());
+        (fair_cap(classes.iter().map(|class| size_of_class(class, size)), budget), Vec::new());
     for class in classes.iter_mut().filter(|_| allowed < u64::MAX) {
         let (mut total, mut queues) = (size_of_class(class, size), Vec::from_iter(class.values_mut()));
         let mut largest: std::collections::BinaryHeap<(u64, usize)> =
@@ -174,6 +184,7 @@ fn shrink(classes: &mut [Class; 2], budget: u64, size: fn(&Chunk) -> u64) -> Vec
     removed
 }
 
+/// The index of a filter in a list, as an entry of a topic index.
 #[derive(Clone, Copy, Debug)]
 struct FilterIx(usize);
 
@@ -185,11 +196,14 @@ impl Subscriber for FilterIx {
 /// One tenant's part of a trim.
 pub(super) struct Transfer<'a> {
     pub token: &'a str,
+    /// For each filter, the messages that its subscribers still need.
     pub filters: &'a BTreeMap<String, Owed>,
     /// The range of one partition that is trimmed: after the first sequence, up to the second.
     pub range: (Seq, Seq),
+    /// The size at which a chunk is finished.
     pub chunk_bytes: usize,
-    /// Overlapping filters multiply messages, so this size is enforced while copying.
+    /// The bytes that all tenants' queues may use together. A message is copied once per matching filter, so the queues
+    /// can outgrow the log, and this limit is enforced during the copy too.
     pub budget: u64,
 }
 
@@ -224,12 +238,13 @@ pub(super) struct Queues {
     bucket: Fenced,
     names: Names,
     now: Wall,
-    /// The chunks that hold messages, by token.
+    /// The chunks that hold messages, by tenant token: first the queues of DEVICE clients, then those of APPLICATION
+    /// clients.
     tenants: BTreeMap<String, [Class; 2]>,
     /// Bytes copied since the budget was last applied.
-    unchecked: usize,
+    bytes_since_check: usize,
     /// The tenants that lost messages to a size limit.
-    cut: BTreeSet<String>,
+    limited_tenants: BTreeSet<String>,
 }
 
 impl Queues {
@@ -246,8 +261,8 @@ impl Queues {
             names: streams.names.clone(),
             now,
             tenants: BTreeMap::new(),
-            unchecked: 0,
-            cut: BTreeSet::new(),
+            bytes_since_check: 0,
+            limited_tenants: BTreeSet::new(),
         };
         let (mut scan, mut index) =
             (Scan::keys(&streams.queues, streams.names.in_queues("*.*.index.>")), BTreeMap::new());
@@ -272,6 +287,7 @@ impl Queues {
                 Some((token, owed)) => queues.insert(token, owed, chunk),
             }
         }
+        // Merge a long list of deleted chunks into the newest one, so that their index keys do not pile up.
         for mut chunks in deleted.into_values() {
             let Some(mut merged) = (chunks.len() > MAX_DELETED).then(|| chunks.pop()).flatten() else {
                 continue;
@@ -329,11 +345,12 @@ impl Queues {
         }
         let (filters, mut index, mut lists) =
             (Vec::from_iter(copy.filters), TopicIndex::new(self.now.0), Vec::new());
-        // The empty filter sorts first.
+        // `ALL_TOPICS` is the empty filter, so it has index 0 if present. It matches without the topic index.
         let all_topics = copy.filters.contains_key(ALL_TOPICS).then_some(0);
         for (at, (filter, _)) in filters.iter().enumerate().skip(all_topics.iter().len()) {
             index.insert(filter, FilterIx(at));
         }
+        // The unfinished chunk of each filter, with its encoded messages.
         let mut open = BTreeMap::<usize, (Chunk, Vec<u8>)>::new();
         while let Some(page) = scan.next().await? {
             for CommittedEntry { seq, append } in decode(&page) {
@@ -348,6 +365,7 @@ impl Queues {
                 matching.retain(|at| append.log && seq > copy.range.0 && filters[*at].1.includes(seq, seq));
                 for at in matching {
                     let size = append.message.size();
+                    // A message for specific sessions also stores their IDs, at 8 bytes each.
                     let readers = 8 * append.spill.as_ref().map_or(0, |readers| readers.len());
                     if open.get(&at).is_some_and(|(_, body)| body.len() + size + readers > copy.chunk_bytes)
                         && let Some(full) = open.remove(&at)
@@ -360,10 +378,11 @@ impl Queues {
                     (chunk.last, chunk.count, chunk.bytes) =
                         (seq.0, chunk.count + 1, chunk.bytes + size as u64);
                     pack::push(body, Some(seq), &append);
-                    self.unchecked += size + pack::OVERHEAD;
+                    self.bytes_since_check += size + pack::OVERHEAD;
                 }
-                if self.unchecked > BUFFER_BYTES.min((copy.budget / 8) as usize) {
-                    self.unchecked = 0;
+                // Bound both the memory in use and the amount by which the queues can overshoot their budget.
+                if self.bytes_since_check > BUFFER_BYTES.min((copy.budget / 8) as usize) {
+                    self.bytes_since_check = 0;
                     for (at, chunk) in std::mem::take(&mut open) {
                         self.write(copy.token, filters[at], chunk).await?;
                     }
@@ -413,17 +432,18 @@ impl Queues {
         self.evict(expired).await?;
         for (token, amount) in &self.amounts() {
             let limit = limit_of(token);
+            // Shrink to 95% of the limit, so that the next few messages do not exceed it again.
             if amount.bytes > limit && self.enforce(token, limit - limit / 20, |chunk| chunk.bytes).await? {
-                self.cut.insert(token.clone());
+                self.limited_tenants.insert(token.clone());
             }
         }
         self.share(budget).await?;
-        Ok(std::mem::take(&mut self.cut))
+        Ok(std::mem::take(&mut self.limited_tenants))
     }
 
     /// Cuts the largest tenants to an equal share of `budget`.
     async fn share(&mut self, budget: u64) -> Result<(), ApiError> {
-        let share = level(
+        let share = fair_cap(
             self.tenants
                 .values()
                 .map(|classes| classes.iter().map(|class| size_of_class(class, Chunk::stored_size)).sum()),
@@ -435,7 +455,7 @@ impl Queues {
                     tenant = super::names::tenant_name(&token),
                     "store: the offline queues are full: removing the oldest messages of the largest; raise cluster.max_bytes, or limit log_bytes"
                 );
-                self.cut.insert(token);
+                self.limited_tenants.insert(token);
             }
         }
         Ok(())

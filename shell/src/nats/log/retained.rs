@@ -1,5 +1,8 @@
-//! Retained messages. The log entry is the commit; an edge that has written one copies it to the retained bucket shortly after.
-//! A reader combines the bucket with the log after the bucket's checkpoint.
+//! Retained messages in a cluster. A retained publish is committed by its log entry. Shortly afterwards, an edge that
+//! has written one copies the new updates to the retained bucket, which has one key per topic.
+//!
+//! The bucket's *checkpoint* key holds the log position up to which it is current, and keeps two edges from copying at
+//! once. A read combines the bucket with the updates that the log holds after the checkpoint.
 
 use super::Log;
 use super::batch::{Fenced, Put, is_conflict};
@@ -25,6 +28,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+/// The delay that collects updates into one copy, and the pause after a conflict with another edge's copy.
 const COPY_INTERVAL: Duration = Duration::from_millis(200);
 /// A tenant's totals are exact up to this many messages and bytes, and extrapolated beyond.
 const SAMPLE: (usize, usize) = (256, 256 << 10);
@@ -32,6 +36,7 @@ const SAMPLE: (usize, usize) = (256, 256 << 10);
 #[derive(Default)]
 pub(super) struct Copier {
     requested: Notify,
+    /// Held during a copy, so that this edge runs only one at a time.
     running: tokio::sync::Mutex<()>,
 }
 
@@ -45,6 +50,7 @@ fn checkpoint(value: &Value) -> Position {
     position(&Vec::deserialize(value).unwrap_or_default())
 }
 
+/// Decodes a key of the retained bucket. The entry has the sequence that the message had in the log.
 pub(super) fn entry(tenant: TenantId, stored: &Stored) -> Option<LogEntry> {
     let append =
         append_of(stored.head.as_deref()?, tenant, &Names::retained_topic(&stored.subject)?, &stored.body)?;
@@ -62,7 +68,8 @@ fn updates(log: &Log, token: &str, filter: &str, from: &Position, upto: Seq) -> 
     )
 }
 
-/// Responds to [`Query::Retained`].
+/// Reads a page of a filter's retained messages, for [`Query::Retained`]. The first page (`after` is `None`) includes
+/// the updates that are only in the log. Later pages continue in the bucket after the revision `after`.
 pub(super) async fn read(
     log: &Log,
     tenant: TenantId,

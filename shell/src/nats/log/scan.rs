@@ -90,8 +90,7 @@ struct Source {
     subject: String,
     /// Every message of the subject up to this stream sequence has been fetched or is not wanted.
     covered: u64,
-    /// The sequence of the subject's last message; `u64::MAX` if unknown. If known, the leader need not confirm the
-    /// end.
+    /// The sequence of the subject's last message, which saves asking the leader for the end; `u64::MAX` if unknown.
     last: u64,
 }
 

@@ -1,4 +1,7 @@
 //! Looks up sessions in the state bucket.
+//!
+//! An *owner key* records which node holds a session, and is named so that a node's sessions can be listed. A node has
+//! *departed* once its lease has been deleted; the other edges then take over its sessions.
 
 use super::batch::Put;
 use super::scan::Scan;

@@ -10,7 +10,9 @@ use crate::nats::{NatsError, NatsOptions, cluster_record};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+/// JetStream error: the stream does not exist.
 pub(super) const NOT_FOUND: u64 = 10059;
+/// JetStream error: the account requires each stream to have a size limit.
 const MAX_BYTES_REQUIRED: u64 = 10113;
 
 /// A stream's description, or `None` if it does not exist.
@@ -50,6 +52,7 @@ pub(super) async fn ensure(api: &Api, wanted: &Value, initial: Value, quota: u64
     Ok(config)
 }
 
+/// The stream settings that mast relies on, for a KV bucket or a partition.
 fn settings(subjects: &str, replicas: &Value, bucket: bool) -> Value {
     json!({
         "subjects": [subjects], "num_replicas": replicas, "storage": "file", "retention": "limits", "discard": "new",
@@ -101,6 +104,7 @@ async fn create_buckets(
     let [mut state, retained, queues] = [&streams.state, &streams.retained, &streams.queues]
         .map(|api| settings(&format!("$KV.{}.>", &api.stream()["KV_".len()..]), &replicas, true));
     state["metadata"] = metadata;
+    // If the account requires stream limits, the buckets get 15%, 15% and 44% of the cluster's, and the partitions 25%.
     let percent = cluster_record::max_bytes(&state).unwrap_or(0) / 100;
     tokio::try_join!(
         ensure(&streams.state, &state, json!({ "first_seq": migrated + 1 }), 15 * percent),
@@ -110,6 +114,7 @@ async fn create_buckets(
     .map(drop)
 }
 
+/// The stored list of partition generations; `None` until the cluster's setup or migration is complete.
 pub(super) async fn layout(streams: &Streams) -> Result<Option<Layout>, ApiError> {
     if info(&streams.state).await?.is_none() {
         return Ok(None);
@@ -169,7 +174,8 @@ pub(in crate::nats) async fn prepare(
         // Waiting for old edges, or copying, is not a failure.
         failing_since
             .take_if(|_| started.elapsed() > options.start_patience / 2 && error != ApiError::Silence);
-        // Servers may be starting, or another edge may be doing the same.
+        // Servers may be starting (10005: no suitable peers for a stream), or another edge may be creating the same
+        // streams (10058: the name is in use).
         let temporary = is_transient(&error)
             || is_conflict(&error)
             || matches!(error, ApiError::Refused { code: 10005 | 10058 | NOT_FOUND, .. });

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::sleep;
 
+/// How often the streams are measured. While a trim is urgent, they are measured eight times as often.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The log is trimmed immediately once it exceeds this percentage of the size limit.
 const TRIM_AT: u64 = 8;
@@ -25,11 +26,12 @@ const TRIM_STEP: u64 = 10;
 /// The percentage of the size limit that the buckets may use.
 const BUCKETS: u64 = 70;
 
+/// What the latest measurement means for trimming.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sizes {
     /// The log should be trimmed now.
     pub large: bool,
-    /// The share of the log that one trim may copy.
+    /// The share of the log that one trim may remove, from 0 to 1.
     pub step: f64,
     /// The bytes that offline queues may use.
     pub queue_budget: u64,
@@ -38,6 +40,7 @@ pub(super) struct Sizes {
 #[derive(Default)]
 pub(super) struct Accounts {
     sizes: Mutex<Sizes>,
+    /// The `log_bytes` limit of each tenant that has one, by name.
     limits: Mutex<BTreeMap<String, Limit>>,
     /// For each limit that is only observed: whether the tenant exceeds it now, and how often it has started to.
     observed: Mutex<BTreeMap<String, (bool, u64)>>,
@@ -128,8 +131,10 @@ pub(super) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
     log.level_seen(&state["config"])?;
     let limit = cluster_record::max_bytes(&state["config"]).unwrap_or(log.state.options.max_bytes);
     let (percent, logged) = (limit / 100, partitions.iter().map(bytes).sum::<u64>());
-    // A partition that reached its own limit could not take the writes that trim it.
+    // Messages are refused once only the reserve for keys is free.
     let reserve = percent * u64::from(log.state.options.reserve);
+    // A partition that reached its own limit could not take the writes that trim it, so messages are refused at three
+    // quarters of that limit. The reserve is added because `measured` subtracts it again.
     let room = partitions
         .iter()
         .map(|info| (own_limit(info) / 4 * 3).saturating_sub(bytes(info)).saturating_add(reserve));
@@ -148,6 +153,7 @@ pub(super) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
     Ok(sizes)
 }
 
+/// Measures the streams periodically, and counts how often tenants start to exceed a limit that is only observed.
 pub(super) async fn watch(log: Arc<Log>) {
     loop {
         sleep(if log.space.sizes().large { INTERVAL / 8 } else { INTERVAL }).await;

@@ -38,6 +38,8 @@ pub(super) async fn load(
         groups.into_iter().filter_map(|stored| Some((key_of(&names.state, &stored)?, stored.body))).collect();
     let mut scan = Scan::keys(&streams.state, names.in_state("clients.*.*.filter.*"));
     while let Some(page) = scan.next().await? {
+        // For each subscription in the page: its tenant, client and filter, the subjects of its session and cursor
+        // records, and its own record.
         let mut filters = Vec::new();
         for stored in page.iter().filter(|stored| !stored.is_removal()) {
             let key = key_of(&names.state, stored);

@@ -1,4 +1,6 @@
-//! Tenant tokens. Deleting a tenant changes the token of its name, so the next tenant of that name shares no subject with it.
+//! Tenant *tokens*, which stand for tenants in the subjects of the log. A token is the tenant's name, followed by `=`
+//! and a unique suffix once a tenant of that name has been deleted. The next tenant of that name therefore shares no
+//! subject with the deleted one.
 
 use super::names::tenant_name;
 use mast_core::ids::TenantId;
@@ -22,6 +24,7 @@ pub(super) fn new_generation(name: &str, id: String) -> Write {
 
 #[derive(Debug, Default)]
 pub(super) struct Tenants {
+    /// The current suffix of each name that has been deleted before. Unrelated to the generations of partitions.
     generations: BTreeMap<String, String>,
     /// An ID keeps the token that its name had when it was registered.
     tokens: BTreeMap<TenantId, Arc<str>>,
