@@ -236,11 +236,12 @@ impl Shard {
                 Some(session) if owned_here && !session.is_busy() && !session.is_stored() => {
                     session.stored_mut().assume_revision(Some(seq));
                 }
-                // Another node took the session over and ended it, and only the second write was seen.
+                // Another node took the session over and ended it, and only the second write was seen. That node
+                // has published the will.
                 Some(session)
                     if !owned_here
                         && !session.is_busy()
-                        && session.is_persistent()
+                        && (session.is_persistent() || session.will().is_some())
                         && session.stored().revision().is_some_and(|revision| revision < seq) =>
                 {
                     if let Some(id) = here {
