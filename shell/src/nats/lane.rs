@@ -332,9 +332,11 @@ impl Lane {
                         return self.report_stored(group, last, count - first);
                     }
                     if self.fenced {
+                        // No backoff: fences repeat until the deletion ends, and the batch has to fit between two.
                         self.refuse_deleted(group).await;
+                    } else {
+                        backoff.wait().await;
                     }
-                    backoff.wait().await;
                 }
                 SendOutcome::TimedOut => {
                     timed_out = true;

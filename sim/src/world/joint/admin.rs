@@ -24,6 +24,8 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The pause between two attempts to lead the deletion, as in the broker.
+const LEADER_PAUSE: Duration = Duration::from_secs(1);
 /// How long the leading edge waits for another edge.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than any delay between an edge's administration and its shards.
@@ -369,7 +371,11 @@ impl Admin {
                 Some(Record { created: FIRST, deleting: false, revision }) if requested => {
                     self.put(FIRST, true, Expect::Revision(revision)).await;
                 }
-                Some(Record { deleting: true, revision, .. }) => drop(self.lead(revision).await),
+                Some(Record { deleting: true, revision, .. }) => {
+                    if self.lead(revision).await.is_none() {
+                        sleep(LEADER_PAUSE - RETRY_INTERVAL).await;
+                    }
+                }
                 None if requested => self.put(SECOND, false, Expect::Absent).await,
                 Some(Record { created: SECOND, .. }) => return,
                 _ => {}
