@@ -70,7 +70,7 @@ impl Oracle for Retained {
         // Conversely, every message that an observer received must be stored. The exception is that the cluster store
         // deletes a retained message when it expires.
         let is_missing = |(key, uid): &(&(u8, String), &Option<Uid>)| {
-            !stored.contains_key(*key) && !(ledger.clustered && may_expire(uid))
+            !(stored.contains_key(*key) || ledger.clustered && may_expire(uid))
         };
         if let Some((key, _)) = self.found.iter().find(is_missing) {
             return Err(format!("{key:?} was delivered as retained, but is not in the store"));

@@ -372,9 +372,9 @@ impl Admin {
                     self.put(FIRST, true, Expect::Revision(revision)).await;
                 }
                 Some(Record { deleting: true, revision, .. }) => {
-                    if self.lead(revision).await.is_none() {
-                        sleep(LEADER_PAUSE - RETRY_INTERVAL).await;
-                    }
+                    let pause =
+                        self.lead(revision).await.map_or(LEADER_PAUSE - RETRY_INTERVAL, |()| Duration::ZERO);
+                    sleep(pause).await;
                 }
                 None if requested => self.put(SECOND, false, Expect::Absent).await,
                 Some(Record { created: SECOND, .. }) => return,

@@ -128,8 +128,8 @@ impl World {
         );
         let bus = bus.now_or_never().expect("in-memory subscriptions do not wait").expect("nor do they fail");
         edge.running = Some((store.clone(), bus));
-        for mailbox in edge.mailboxes.iter().cloned() {
-            let ready = Arc::clone(&ready);
+        for mailbox in &edge.mailboxes {
+            let (mailbox, ready) = (Arc::clone(mailbox), Arc::clone(&ready));
             tokio::spawn(async move {
                 loop {
                     mailbox.wait().await;
