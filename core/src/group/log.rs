@@ -62,15 +62,18 @@ impl Groups {
         }
     }
 
-    /// The positions of the lagging groups that store no cursor, or that would outlive their persistent members.
-    pub(crate) fn unstored_floors(&self) -> impl Iterator<Item = ((TenantId, &str), &Position)> {
-        self.slab
-            .iter()
-            .filter(|(_, _, group)| {
-                group.feed.is_behind()
-                    && (!group.durable || group.members.iter().any(|member| !member.persistent))
-            })
-            .map(|(_, _, group)| ((group.tenant, &*group.filter), group.feed.read_pos()))
+    /// The low-water marks of the groups with a backlog that have no persistent member, or that would outlive those members.
+    /// Messages in the leader's memory count too, because its successor has to read them again.
+    pub(crate) fn unstored_floors(
+        &self,
+        head: &Position,
+    ) -> impl Iterator<Item = ((TenantId, &str), Position)> {
+        self.slab.iter().filter_map(move |(_, _, group)| {
+            let is_unstored = !group.durable || group.members.iter().any(|member| !member.persistent);
+            let floor = is_unstored.then(|| group.floor(head))?;
+            let has_backlog = group.feed.is_behind() || floor != group.feed.offered_up_to(head);
+            has_backlog.then_some(((group.tenant, &*group.filter), floor))
+        })
     }
 
     /// Advances the cursors of groups of clean sessions before the log is trimmed. They have no offline queue, so a new leader

@@ -25,10 +25,11 @@ pub(crate) fn report_low_water(cx: &mut Context, groups: &mut Groups, request: u
         .sessions
         .iter()
         .filter(|(_, _, session)| !session.is_persistent() && session.feed().is_behind());
-    let sessions = lagging.map(|(_, _, session)| ((session.tenant(), ALL_TOPICS), session.feed().read_pos()));
+    let sessions =
+        lagging.map(|(_, _, session)| ((session.tenant(), ALL_TOPICS), session.feed().read_pos().clone()));
     let mut floors: BTreeMap<(TenantId, Box<str>), Position> = BTreeMap::new();
-    for ((tenant, filter), floor) in sessions.chain(groups.unstored_floors()) {
-        floors.entry((tenant, filter.into())).or_insert_with(|| floor.clone()).lower_to(floor);
+    for ((tenant, filter), floor) in sessions.chain(groups.unstored_floors(&cx.clients.head)) {
+        floors.entry((tenant, filter.into())).or_insert_with(|| floor.clone()).lower_to(&floor);
     }
     cx.read(
         Op::LowWater { request },
