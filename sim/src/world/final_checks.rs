@@ -84,7 +84,8 @@ impl World {
         }
     }
 
-    fn has_operations(&self) -> bool {
+    fn has_operations(&mut self) -> bool {
+        (0..self.shards()).for_each(|shard| self.settle(shard));
         self.nodes.iter().flatten().flat_map(|node| &node.shards).any(|shard| shard.census().operations > 0)
     }
 
