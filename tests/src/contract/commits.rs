@@ -3,8 +3,8 @@
 #![allow(missing_docs, reason = "the name of each rule states it")]
 
 use super::{
-    ACME, Bench, SHARDS, StoreUnderTest, Told, ZETA, check, delete, key, log_read, logged, message, put,
-    retained, seqs,
+    ACME, SHARDS, StoreDriver, StoreEvent, StoreUnderTest, ZETA, check, delete, key, log_read, logged,
+    message, put, retained, seqs,
 };
 use mast_core::ids::ShardIx;
 use mast_core::store::port::{CommitResult, Durability, Expect, LogRead, Refusal, Restored};
@@ -12,7 +12,7 @@ use mast_core::store::position::Seq;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub fn writes_are_numbered_consecutively_and_checks_get_no_number<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     assert_eq!(bench.done(vec![put("a", "1", Expect::Any)]), 1);
     let writes = vec![
         logged(message(ACME, "t", b"x")),
@@ -26,7 +26,7 @@ pub fn writes_are_numbered_consecutively_and_checks_get_no_number<S: StoreUnderT
 }
 
 pub fn a_commit_with_a_failed_condition_changes_nothing<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![put("owner", "n1", Expect::Absent)]);
     for append in [logged(message(ACME, "t", b"lost")), retained(message(ACME, "r", b"lost"))] {
         let writes = vec![
@@ -45,7 +45,7 @@ pub fn a_commit_with_a_failed_condition_changes_nothing<S: StoreUnderTest>(store
 }
 
 pub fn a_commit_with_several_messages_stores_all_or_none<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     let writes = |expect| {
         vec![
             logged(message(ACME, "t", b"1")),
@@ -68,15 +68,15 @@ pub fn a_commit_with_several_messages_stores_all_or_none<S: StoreUnderTest>(stor
 }
 
 pub fn messages_are_announced_to_every_shard_before_their_commit_completes<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     let op = bench.op();
     bench.store.commit(ShardIx(1), op, vec![logged(message(ACME, "t", b"x"))], Durability::Synced);
     for shard in 0..SHARDS {
-        let events = bench.store.told(ShardIx(shard));
+        let events = bench.store.take_events(ShardIx(shard));
         let announced = events
             .iter()
-            .position(|t| matches!(t, Told::Committed(c) if c.entries.iter().any(|e| e.seq == Seq(1))));
-        let done = events.iter().position(|t| matches!(t, Told::Commit(o, _) if *o == op));
+            .position(|t| matches!(t, StoreEvent::Committed(c) if c.entries.iter().any(|e| e.seq == Seq(1))));
+        let done = events.iter().position(|t| matches!(t, StoreEvent::Commit(o, _) if *o == op));
         assert!(announced.is_some(), "shard {shard} received no announcement");
         match shard {
             1 => assert!(announced < done),
@@ -86,7 +86,7 @@ pub fn messages_are_announced_to_every_shard_before_their_commit_completes<S: St
 }
 
 pub fn every_message_is_announced_once_in_sequence_order<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     for i in 0..20u16 {
         let op = bench.op();
         let topic = format!("t/{i}");
@@ -94,8 +94,8 @@ pub fn every_message_is_announced_once_in_sequence_order<S: StoreUnderTest>(stor
         bench.store.commit(ShardIx(i % SHARDS), op, writes, Durability::Synced);
     }
     let (mut seen, mut upto) = (Vec::new(), BTreeMap::new());
-    for event in bench.store.told(ShardIx(0)) {
-        if let Told::Committed(committed) = event {
+    for event in bench.store.take_events(ShardIx(0)) {
+        if let StoreEvent::Committed(committed) = event {
             let upto = upto.entry(committed.partition).or_insert(0);
             for entry in &committed.entries {
                 assert!(entry.seq.0 > *upto, "an earlier announcement already covered this message");
@@ -110,7 +110,7 @@ pub fn every_message_is_announced_once_in_sequence_order<S: StoreUnderTest>(stor
 }
 
 pub fn commits_without_messages_are_not_announced<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![put("a", "1", Expect::Any)]);
     assert!(bench.announcements.is_empty());
     bench.done(vec![retained(message(ACME, "r", b"x"))]);
@@ -118,13 +118,13 @@ pub fn commits_without_messages_are_not_announced<S: StoreUnderTest>(store: S) {
 }
 
 pub fn commits_of_every_durability_class_complete<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     for class in [Durability::Memory, Durability::Stored, Durability::Synced, Durability::Stored] {
         let op = bench.op();
         bench.store.commit(ShardIx(0), op, vec![logged(message(ACME, "t", b"x"))], class);
     }
-    let events = bench.store.told(ShardIx(0));
-    let completed = events.iter().filter(|t| matches!(t, Told::Commit(_, CommitResult::Done { .. })));
+    let events = bench.store.take_events(ShardIx(0));
+    let completed = events.iter().filter(|t| matches!(t, StoreEvent::Commit(_, CommitResult::Done { .. })));
     assert_eq!(completed.count(), 4);
     assert!(key("a").split().is_some());
 }

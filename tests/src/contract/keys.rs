@@ -2,7 +2,7 @@
 
 #![allow(missing_docs, reason = "the name of each rule states it")]
 
-use super::{Bench, StoreUnderTest, Told, check, delete, put};
+use super::{StoreDriver, StoreEvent, StoreUnderTest, check, delete, put};
 use mast_core::ids::ShardIx;
 use mast_core::store::port::{CommitResult, Durability, Expect, Refusal};
 use mast_core::store::position::Seq;
@@ -12,7 +12,7 @@ fn conflict(part: u32, current: Option<u64>) -> CommitResult {
 }
 
 pub fn a_key_keeps_its_value_and_revision_after_reopening<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![put("a", "1", Expect::Any), put("b", "2", Expect::Any)]);
     let revision = bench.done(vec![put("a", "3", Expect::Any)]);
     let expected = [("a".to_owned(), "3".to_owned(), 3), ("b".to_owned(), "2".to_owned(), 2)];
@@ -23,7 +23,7 @@ pub fn a_key_keeps_its_value_and_revision_after_reopening<S: StoreUnderTest>(sto
 }
 
 pub fn a_deleted_key_is_gone_after_reopening<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![put("a", "1", Expect::Any), put("b", "1", Expect::Any)]);
     assert_eq!(bench.reopened_keys().len(), 2);
     bench.done(vec![delete("a", Expect::Any)]);
@@ -33,7 +33,7 @@ pub fn a_deleted_key_is_gone_after_reopening<S: StoreUnderTest>(store: S) {
 }
 
 pub fn an_absent_condition_fails_while_the_key_exists<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     let first = bench.done(vec![put("a", "1", Expect::Absent)]);
     assert_eq!(bench.commit(vec![put("a", "2", Expect::Absent)]), conflict(0, Some(first)));
     bench.done(vec![delete("a", Expect::Any)]);
@@ -41,7 +41,7 @@ pub fn an_absent_condition_fails_while_the_key_exists<S: StoreUnderTest>(store: 
 }
 
 pub fn a_revision_condition_matches_only_the_latest_write<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     let first = bench.done(vec![put("a", "1", Expect::Any)]);
     let second = bench.done(vec![put("a", "2", Expect::Revision(Seq(first)))]);
     assert_eq!(bench.commit(vec![put("a", "3", Expect::Revision(Seq(first)))]), conflict(0, Some(second)));
@@ -51,7 +51,7 @@ pub fn a_revision_condition_matches_only_the_latest_write<S: StoreUnderTest>(sto
 }
 
 pub fn conditions_see_earlier_writes_of_the_same_commit<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![
         put("a", "1", Expect::Absent),
         check("a", Expect::Revision(Seq(1))),
@@ -63,18 +63,18 @@ pub fn conditions_see_earlier_writes_of_the_same_commit<S: StoreUnderTest>(store
 }
 
 pub fn conditions_see_earlier_commits_of_the_same_batch<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     let ops: Vec<_> = (0..3).map(|_| bench.op()).collect();
     for op in &ops {
         bench.store.commit(ShardIx(0), *op, vec![put("a", "1", Expect::Absent)], Durability::Synced);
     }
     let results: Vec<CommitResult> = bench
         .store
-        .told(ShardIx(0))
+        .take_events(ShardIx(0))
         .into_iter()
         .filter_map(|t| match t {
-            Told::Commit(_, result) => Some(result),
-            Told::Read(..) | Told::Committed(_) => None,
+            StoreEvent::Commit(_, result) => Some(result),
+            StoreEvent::Read(..) | StoreEvent::Committed(_) => None,
         })
         .collect();
     let done = CommitResult::Done { last: Seq(1) };
@@ -82,13 +82,13 @@ pub fn conditions_see_earlier_commits_of_the_same_batch<S: StoreUnderTest>(store
 }
 
 pub fn deleting_an_absent_key_succeeds<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![delete("nothing", Expect::Any)]);
     bench.done(vec![delete("nothing", Expect::Absent)]);
 }
 
 pub fn a_conflict_reports_the_failed_write_and_the_current_revision<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![put("a", "1", Expect::Any), put("owner", "1", Expect::Any)]);
     let writes = vec![put("a", "2", Expect::Any), check("owner", Expect::Revision(Seq(7)))];
     assert_eq!(bench.commit(writes), conflict(1, Some(2)));

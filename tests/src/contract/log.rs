@@ -3,8 +3,8 @@
 #![allow(missing_docs, reason = "the name of each rule states it")]
 
 use super::{
-    ACME, Bench, SHARDS, StoreUnderTest, ZETA, expiring, log_read, logged, message, put, retained, seqs,
-    spilled,
+    ACME, SHARDS, StoreDriver, StoreUnderTest, ZETA, expiring, log_read, logged, message, put, retained,
+    seqs, spilled,
 };
 use mast_core::ids::{SessionUid, ShardIx};
 use mast_core::store::port::{Expect, LogFilter, LogRead, Read, Restored};
@@ -12,8 +12,8 @@ use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::time::Wall;
 
 /// A store with one message on each topic. The payload is the topic.
-fn with_messages<S: StoreUnderTest>(store: S, topics: &[&str]) -> Bench<S> {
-    let mut bench = Bench::new(store);
+fn with_messages<S: StoreUnderTest>(store: S, topics: &[&str]) -> StoreDriver<S> {
+    let mut bench = StoreDriver::new(store);
     for topic in topics {
         bench.done(vec![logged(message(ACME, topic, topic.as_bytes()))]);
     }
@@ -75,7 +75,7 @@ pub fn a_wildcard_does_not_match_dollar_topics<S: StoreUnderTest>(store: S) {
 }
 
 pub fn another_tenants_messages_are_never_read<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![logged(message(ACME, "t", b"acme"))]);
     bench.done(vec![logged(message(ZETA, "t", b"zeta"))]);
     bench.done(vec![logged(message(ZETA, "only/zeta", b"zeta"))]);
@@ -123,7 +123,7 @@ pub fn a_read_after_the_last_message_keeps_its_position<S: StoreUnderTest>(store
 }
 
 pub fn reads_skip_expired_messages<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![logged(expiring(ACME, "t", b"1", Some(Wall(500))))]);
     bench.done(vec![logged(expiring(ACME, "t", b"2", Some(Wall(5000))))]);
     bench.done(vec![logged(message(ACME, "t", b"3"))]);
@@ -145,8 +145,8 @@ pub fn reads_skip_expired_messages<S: StoreUnderTest>(store: S) {
 }
 
 /// Messages 1 and 3 are logged. Message 2 is spilled for sessions 5 and 6, and message 4 for session 6.
-fn with_spills<S: StoreUnderTest>(store: S) -> Bench<S> {
-    let mut bench = Bench::new(store);
+fn with_spills<S: StoreUnderTest>(store: S) -> StoreDriver<S> {
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![logged(message(ACME, "t", b"1"))]);
     bench.done(vec![spilled(message(ACME, "t", b"2"), &[5, 6])]);
     bench.done(vec![logged(message(ACME, "u", b"3"))]);
@@ -188,7 +188,7 @@ pub fn a_spilled_message_is_read_regardless_of_the_sessions_filters<S: StoreUnde
 }
 
 pub fn messages_that_are_only_retained_are_not_in_the_log<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![retained(message(ACME, "t", b"1"))]);
     bench.done(vec![logged(message(ACME, "t", b"2"))]);
     assert_eq!(seqs(&bench.log(log_read(&["#"], 0))), [2]);
@@ -211,7 +211,7 @@ pub fn a_read_by_sequence_returns_only_the_requested_messages<S: StoreUnderTest>
 }
 
 pub fn messages_are_unchanged_after_reopening<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     let big = vec![0xA5; 20_000];
     let messages = [
         message(ACME, "t/ü", b""),

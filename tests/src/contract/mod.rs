@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 /// An event that a store sent to a shard.
 #[derive(Clone, Debug)]
-pub enum Told {
+pub enum StoreEvent {
     /// A commit completed.
     Commit(OpId, CommitResult),
     /// A read completed.
@@ -45,7 +45,7 @@ pub trait StoreUnderTest {
     /// Trims the log as far as the low-water marks allow.
     fn trim(&mut self);
     /// Waits until all operations have completed, and returns the shard's events since the last call, in order.
-    fn told(&mut self, shard: ShardIx) -> Vec<Told>;
+    fn take_events(&mut self, shard: ShardIx) -> Vec<StoreEvent>;
     /// Closes the store and opens it again; returns its stored records.
     fn reopen(&mut self) -> Vec<Restored>;
 }
@@ -60,7 +60,7 @@ pub const ZETA: TenantId = TenantId(1);
 pub const TENANTS: [&str; 2] = ["acme", "zeta"];
 
 /// Drives a store synchronously: submits one operation on shard 0 and waits for its result.
-pub struct Bench<S: StoreUnderTest> {
+pub struct StoreDriver<S: StoreUnderTest> {
     /// The store.
     pub store: S,
     next_op: u32,
@@ -154,10 +154,10 @@ pub fn seqs(page: &LogPage) -> Vec<u64> {
     page.entries.iter().map(|e| e.seq.0).collect()
 }
 
-impl<S: StoreUnderTest> Bench<S> {
+impl<S: StoreUnderTest> StoreDriver<S> {
     /// Wraps `store`.
-    pub fn new(store: S) -> Bench<S> {
-        Bench { store, next_op: 0, announcements: Vec::new() }
+    pub fn new(store: S) -> StoreDriver<S> {
+        StoreDriver { store, next_op: 0, announcements: Vec::new() }
     }
 
     /// An unused operation ID.
@@ -167,10 +167,10 @@ impl<S: StoreUnderTest> Bench<S> {
     }
 
     /// Takes the events of shard 0, and records the announcements among them.
-    fn take_events(&mut self) -> Vec<Told> {
-        let events = self.store.told(ShardIx(0));
+    fn take_events(&mut self) -> Vec<StoreEvent> {
+        let events = self.store.take_events(ShardIx(0));
         for event in &events {
-            if let Told::Committed(committed) = event {
+            if let StoreEvent::Committed(committed) = event {
                 self.announcements.push(committed.clone());
             }
         }
@@ -182,8 +182,8 @@ impl<S: StoreUnderTest> Bench<S> {
         let op = self.op();
         self.store.commit(ShardIx(0), op, writes, Durability::Synced);
         let mut results = self.take_events().into_iter().filter_map(|t| match t {
-            Told::Commit(done, result) if done == op => Some(result),
-            Told::Commit(..) | Told::Read(..) | Told::Committed(_) => None,
+            StoreEvent::Commit(done, result) if done == op => Some(result),
+            StoreEvent::Commit(..) | StoreEvent::Read(..) | StoreEvent::Committed(_) => None,
         });
         let result = results.next().expect("every commit completes");
         assert!(results.next().is_none(), "a commit completes once");
@@ -203,8 +203,8 @@ impl<S: StoreUnderTest> Bench<S> {
         let op = self.op();
         self.store.read(ShardIx(0), op, read);
         let mut results = self.take_events().into_iter().filter_map(|t| match t {
-            Told::Read(done, result) if done == op => Some(result),
-            Told::Commit(..) | Told::Read(..) | Told::Committed(_) => None,
+            StoreEvent::Read(done, result) if done == op => Some(result),
+            StoreEvent::Commit(..) | StoreEvent::Read(..) | StoreEvent::Committed(_) => None,
         });
         let result = results.next().expect("every read completes");
         assert!(results.next().is_none(), "a read completes once");

@@ -2,7 +2,7 @@
 
 #![allow(missing_docs, reason = "the name of each rule states it")]
 
-use super::{ACME, Bench, SHARDS, StoreUnderTest, TENANTS, ZETA, log_read, put};
+use super::{ACME, SHARDS, StoreDriver, StoreUnderTest, TENANTS, ZETA, log_read, put};
 use mast_core::ids::{SessionUid, ShardIx, TenantId};
 use mast_core::message::{Message, MessageParts, QoS};
 use mast_core::rng::Rng;
@@ -152,7 +152,7 @@ impl History {
     }
 }
 
-fn commit_random_writes<S: StoreUnderTest>(bench: &mut Bench<S>, history: &mut History) {
+fn commit_random_writes<S: StoreUnderTest>(bench: &mut StoreDriver<S>, history: &mut History) {
     let count = if history.mix == Mix::Basic { 1 } else { 1 + history.rng.below(4) };
     let appends: Vec<Append> = (0..count).map(|_| history.append()).collect();
     let mut writes: Vec<Write> = appends.iter().cloned().map(Write::Append).collect();
@@ -169,7 +169,7 @@ fn commit_random_writes<S: StoreUnderTest>(bench: &mut Bench<S>, history: &mut H
     history.log.head = last;
 }
 
-fn compare_random_read<S: StoreUnderTest>(bench: &mut Bench<S>, history: &mut History) {
+fn compare_random_read<S: StoreUnderTest>(bench: &mut StoreDriver<S>, history: &mut History) {
     let read = history.read();
     let (entries, upto) = history.log.page(&read);
     let page = bench.log(read.clone());
@@ -205,7 +205,7 @@ pub fn random_reads_match_a_naive_log_with_spills_that_survive_reopening<S: Stor
 
 fn run_history<S: StoreUnderTest>(store: S, steps: u32, mix: Mix) {
     let single_node = mix == Mix::SingleNode;
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     let mut history = History { rng: Rng::new(0x5EED), log: NaiveLog::default(), mix };
     for step in 0..steps {
         match history.rng.below(100) {

@@ -2,7 +2,7 @@
 
 #![allow(missing_docs, reason = "the name of each rule states it")]
 
-use super::{ACME, Bench, StoreUnderTest, ZETA, log_read, logged, message, retained, seqs};
+use super::{ACME, StoreDriver, StoreUnderTest, ZETA, log_read, logged, message, retained, seqs};
 use mast_core::ids::ShardIx;
 use mast_core::store::port::{Append, Restored, Write};
 use mast_core::store::position::Partition;
@@ -23,7 +23,7 @@ fn retained_in(restored: Vec<Restored>) -> Vec<(u32, String, Vec<u8>, u64)> {
 }
 
 pub fn the_last_retained_message_of_each_topic_survives_reopening<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![retained(message(ACME, "r/1", b"old"))]);
     bench.done(vec![retained(message(ACME, "r/2", b"b"))]);
     bench.done(vec![retained(message(ACME, "r/1", b"new"))]);
@@ -38,7 +38,7 @@ pub fn the_last_retained_message_of_each_topic_survives_reopening<S: StoreUnderT
 }
 
 pub fn an_empty_payload_removes_the_retained_message<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![retained(message(ACME, "r/1", b"x"))]);
     bench.done(vec![retained(message(ACME, "r/2", b"x"))]);
     assert_eq!(retained_in(bench.store.reopen()).len(), 2);
@@ -49,7 +49,7 @@ pub fn an_empty_payload_removes_the_retained_message<S: StoreUnderTest>(store: S
 }
 
 pub fn a_message_can_be_both_logged_and_retained<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     let both = Append {
         message: message(ACME, "r/1", b"x"),
         partition: Partition(0),
@@ -64,7 +64,7 @@ pub fn a_message_can_be_both_logged_and_retained<S: StoreUnderTest>(store: S) {
 }
 
 pub fn retained_messages_survive_trimming<S: StoreUnderTest>(store: S) {
-    let mut bench = Bench::new(store);
+    let mut bench = StoreDriver::new(store);
     bench.done(vec![retained(message(ACME, "keep", b"me"))]);
     for i in 0..500 {
         bench.done(vec![logged(message(ACME, &format!("t/{}", i % 7), &[7u8; 900]))]);

@@ -2,7 +2,9 @@
 
 #![allow(missing_docs, reason = "the name of each rule states it")]
 
-use super::{ACME, Bench, StoreUnderTest, TENANTS, check, delete, key, log_read, logged, message, put, seqs};
+use super::{
+    ACME, StoreDriver, StoreUnderTest, TENANTS, check, delete, key, log_read, logged, message, put, seqs,
+};
 use bytes::Bytes;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{
@@ -18,8 +20,8 @@ pub trait SharedStore {
     fn join(&mut self, name: &str) -> Self::Node;
 }
 
-fn pair<S: SharedStore>(store: &mut S) -> (Bench<S::Node>, Bench<S::Node>) {
-    (Bench::new(store.join("a")), Bench::new(store.join("b")))
+fn pair<S: SharedStore>(store: &mut S) -> (StoreDriver<S::Node>, StoreDriver<S::Node>) {
+    (StoreDriver::new(store.join("a")), StoreDriver::new(store.join("b")))
 }
 
 /// Sets a key of `acme` in any key space.
@@ -28,14 +30,18 @@ fn put_in(space: Space, parts: &[&[u8]], value: &str) -> Write {
     Write::Put { key: Key::new(space, TENANTS[0], parts), value, expect: Expect::Any }
 }
 
-fn barrier<S: StoreUnderTest>(bench: &mut Bench<S>) -> u64 {
+fn barrier<S: StoreUnderTest>(bench: &mut StoreDriver<S>) -> u64 {
     match bench.read(Read::Barrier) {
         ReadResult::Barrier { at } => at.0,
         other => panic!("expected a barrier, got {other:?}"),
     }
 }
 
-fn records<S: StoreUnderTest>(bench: &mut Bench<S>, client: &str, at_least: u64) -> Vec<(Key, Bytes, u64)> {
+fn records<S: StoreUnderTest>(
+    bench: &mut StoreDriver<S>,
+    client: &str,
+    at_least: u64,
+) -> Vec<(Key, Bytes, u64)> {
     match bench.read(Read::Client { tenant: ACME, client: client.into(), at_least: Seq(at_least) }) {
         ReadResult::Client { records } => records.into_iter().map(|(k, v, seq)| (k, v, seq.0)).collect(),
         other => panic!("expected client records, got {other:?}"),
@@ -84,7 +90,7 @@ pub fn shared_records_are_announced_to_all_nodes_in_the_same_order<S: SharedStor
     }
     barrier(&mut a);
     barrier(&mut b);
-    let announced = |bench: &Bench<S::Node>| -> Vec<CommittedRecord> {
+    let announced = |bench: &StoreDriver<S::Node>| -> Vec<CommittedRecord> {
         bench.announcements.iter().flat_map(|c| c.records.clone()).collect()
     };
     let (records_a, records_b) = (announced(&a), announced(&b));

@@ -51,7 +51,7 @@ pub fn journal(data: &[u8]) {
         // Open a copy, because opening may write.
         match read_image(&disk.copy(), &options, &history.under.clock) {
             Ok(image) if changes.is_empty() => assert_eq!(&image, all),
-            Ok(image) if options.verify_at_open => assert_eq!(history.judge_image(&image, 0), Ok(())),
+            Ok(image) if options.verify_at_open => assert_eq!(history.check_image(&image, 0), Ok(())),
             // Without verification at open, damage in a sealed segment is only detected when it is read.
             Ok(image) => assert!(image.log.iter().all(|entry| all.log.get_key_value(entry.0) == Some(entry))),
             Err(StoreError::Corrupt { .. } | StoreError::Format { .. } | StoreError::State { .. })

@@ -1,6 +1,6 @@
 //! Sinks that collect the events that a store sends to its shards.
 
-use crate::contract::{SHARDS, Told};
+use crate::contract::{SHARDS, StoreEvent};
 use mast::store::{Event, Room, Sink};
 use mast_core::ids::ShardIx;
 use std::collections::VecDeque;
@@ -12,7 +12,7 @@ use std::time::Duration;
 #[derive(Default)]
 struct State {
     /// The events that have not been taken yet, by shard.
-    events: Vec<VecDeque<Told>>,
+    events: Vec<VecDeque<StoreEvent>>,
     /// The number of operations that have completed.
     completed: u64,
     /// The shards have no room for more announcements.
@@ -23,7 +23,7 @@ struct State {
 
 /// Collects the events of all shards. Clones share them.
 #[derive(Clone)]
-pub struct Ears {
+pub struct EventCollector {
     state: Arc<(Mutex<State>, Condvar)>,
 }
 
@@ -38,11 +38,11 @@ impl Sink for ShardSink {
         let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
         for event in events {
             let event = match event {
-                Event::CommitDone { op, result } => Told::Commit(op, result),
-                Event::ReadDone { op, result } => Told::Read(op, result),
-                Event::Committed(committed) => Told::Committed(committed),
+                Event::CommitDone { op, result } => StoreEvent::Commit(op, result),
+                Event::ReadDone { op, result } => StoreEvent::Read(op, result),
+                Event::Committed(committed) => StoreEvent::Committed(committed),
             };
-            state.completed += u64::from(!matches!(event, Told::Committed(_)));
+            state.completed += u64::from(!matches!(event, StoreEvent::Committed(_)));
             state.events[self.shard].push_back(event);
         }
         changed.notify_all();
@@ -61,14 +61,14 @@ impl Sink for ShardSink {
     }
 }
 
-impl Default for Ears {
-    fn default() -> Ears {
+impl Default for EventCollector {
+    fn default() -> EventCollector {
         let events = (0..SHARDS).map(|_| VecDeque::new()).collect();
-        Ears { state: Arc::new((Mutex::new(State { events, ..State::default() }), Condvar::new())) }
+        EventCollector { state: Arc::new((Mutex::new(State { events, ..State::default() }), Condvar::new())) }
     }
 }
 
-impl Ears {
+impl EventCollector {
     /// One sink per shard.
     #[must_use]
     pub fn sinks(&self) -> Vec<Box<dyn Sink>> {
@@ -97,7 +97,7 @@ impl Ears {
 
     /// Takes a shard's events.
     #[must_use]
-    pub fn take(&self, shard: ShardIx) -> Vec<Told> {
+    pub fn take(&self, shard: ShardIx) -> Vec<StoreEvent> {
         let mut state = self.state.0.lock().unwrap_or_else(PoisonError::into_inner);
         state.events[shard.0 as usize].drain(..).collect()
     }

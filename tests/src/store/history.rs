@@ -3,7 +3,7 @@
 
 use super::{Inline, TestClock, options};
 use crate::contract::{
-    ACME, SHARDS, StoreUnderTest, Told, delete, key, log_read, logged, message, put, retained, seqs,
+    ACME, SHARDS, StoreEvent, StoreUnderTest, delete, key, log_read, logged, message, put, retained, seqs,
 };
 use mast::store::files::fault::FaultFiles;
 use mast::store::{InlineStore, StoreError, StoreOptions};
@@ -128,8 +128,8 @@ impl History {
             self.under.commit(ShardIx(0), op, writes.clone(), class);
             submitted.insert(op, (writes, class));
         }
-        for event in self.under.told(ShardIx(0)) {
-            let Told::Commit(op, CommitResult::Done { last }) = event else { continue };
+        for event in self.under.take_events(ShardIx(0)) {
+            let StoreEvent::Commit(op, CommitResult::Done { last }) = event else { continue };
             let (writes, class) = submitted.remove(&op).expect("the commit was submitted");
             let mut image = self.images.last().cloned().unwrap_or_default();
             image.apply(&writes, last.0);
@@ -138,7 +138,7 @@ impl History {
                 self.under.files.note(self.images.len() as u64 - 1);
             }
         }
-        drop(self.under.ears.take(ShardIx(1)));
+        drop(self.under.collector.take(ShardIx(1)));
         if self.trims && self.rng.below(4) == 0 {
             let head = self.images.last().map_or(0, |i| i.head);
             self.floor = self.floor.max(head.saturating_sub(self.rng.below(60)));
@@ -154,7 +154,7 @@ impl History {
     }
 
     /// Reopens the store on `disk`, the state after a crash.
-    pub fn go_on(&mut self, disk: FaultFiles) {
+    pub fn reopen_on(&mut self, disk: FaultFiles) {
         let (options, clock) = (self.under.options.clone(), self.under.clock.clone());
         // Dropping the old store writes only to the old disk, which is discarded.
         self.under = Inline::on(disk, options, clock, true);
@@ -167,14 +167,14 @@ impl History {
     /// The store cannot be read, or its contents are not a valid prefix of the history.
     pub fn judge(&self, disk: &FaultFiles, acked: u64) -> Result<(), String> {
         let image = read_image(disk, &self.under.options, &self.under.clock).map_err(|e| e.to_string())?;
-        self.judge_image(&image, acked)
+        self.check_image(&image, acked)
     }
 
     /// Like [`History::judge`], for contents that have already been read.
     ///
     /// # Errors
     /// The contents are not a valid prefix of the history.
-    pub fn judge_image(&self, image: &Image, acked: u64) -> Result<(), String> {
+    pub fn check_image(&self, image: &Image, acked: u64) -> Result<(), String> {
         // A commit without writes has the same head as the previous one.
         let Some(n) = self.images.iter().rposition(|i| i.head == image.head) else {
             return Err(format!("head {} is not the end of a commit", image.head));
@@ -207,8 +207,8 @@ impl History {
 pub fn read_image(disk: &FaultFiles, options: &StoreOptions, clock: &TestClock) -> Result<Image, StoreError> {
     let mut options = options.clone();
     options.clock = clock.clock();
-    let ears = super::Ears::default();
-    let opened = InlineStore::open(options, Arc::new(disk.clone()), super::registry(), ears.sinks());
+    let collector = super::EventCollector::default();
+    let opened = InlineStore::open(options, Arc::new(disk.clone()), super::registry(), collector.sinks());
     let (mut store, restored) = opened?;
     let mut image = Image::default();
     for item in restored {
@@ -227,20 +227,20 @@ pub fn read_image(disk: &FaultFiles, options: &StoreOptions, clock: &TestClock) 
     let op = OpId { idx: 0, generation: 0 };
     store.client().read(ShardIx(0), op, Read::Log(read)).expect("the store runs");
     store.pump();
-    for event in ears.take(ShardIx(0)) {
+    for event in collector.take(ShardIx(0)) {
         match event {
-            Told::Read(_, ReadResult::Page(page)) => {
+            StoreEvent::Read(_, ReadResult::Page(page)) => {
                 assert_eq!(seqs(&page).len(), page.entries.len());
                 for entry in page.entries {
                     let content = (entry.message.topic().to_owned(), entry.message.payload().to_vec());
                     image.log.insert(entry.seq.0, content);
                 }
             }
-            Told::Read(_, result) => {
+            StoreEvent::Read(_, result) => {
                 let reason = format!("expected a page, got {result:?}");
                 return Err(StoreError::State { place: "log".to_owned(), reason });
             }
-            Told::Commit(..) | Told::Committed(_) => {}
+            StoreEvent::Commit(..) | StoreEvent::Committed(_) => {}
         }
     }
     assert!(image.keys.keys().all(|k| k.starts_with(&key("").as_bytes()[..])));

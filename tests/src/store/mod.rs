@@ -7,8 +7,8 @@ pub mod history;
 pub mod relative;
 pub mod shared;
 
-use crate::contract::{StoreUnderTest, TENANTS, Told};
-pub use collector::Ears;
+use crate::contract::{StoreEvent, StoreUnderTest, TENANTS};
+pub use collector::EventCollector;
 use dir::TempDir;
 use mast::store::files::Files;
 use mast::store::files::fault::FaultFiles;
@@ -77,7 +77,7 @@ pub struct Threaded {
     pub store: Option<Store>,
     /// The handle of the running store.
     pub client: StoreClient,
-    ears: Ears,
+    collector: EventCollector,
     /// The number of operations submitted so far.
     submitted: u64,
     dir: TempDir,
@@ -91,15 +91,15 @@ impl Threaded {
     /// Opens an empty store in a new directory.
     #[must_use]
     pub fn start() -> Threaded {
-        let (dir, clock, ears) = (TempDir::new(), TestClock::at(1000), Ears::default());
-        let (store, _) = Threaded::open(&dir, &clock, &ears);
+        let (dir, clock, collector) = (TempDir::new(), TestClock::at(1000), EventCollector::default());
+        let (store, _) = Threaded::open(&dir, &clock, &collector);
         let client = store.client();
-        Threaded { store: Some(store), client, ears, submitted: 0, dir, clock }
+        Threaded { store: Some(store), client, collector, submitted: 0, dir, clock }
     }
 
-    fn open(dir: &TempDir, clock: &TestClock, ears: &Ears) -> (Store, Vec<Restored>) {
+    fn open(dir: &TempDir, clock: &TestClock, collector: &EventCollector) -> (Store, Vec<Restored>) {
         let files = OsFiles::new(dir.path()).expect("a directory");
-        Store::open(options(clock), Arc::new(files), registry(), ears.sinks()).expect("the store opens")
+        Store::open(options(clock), Arc::new(files), registry(), collector.sinks()).expect("the store opens")
     }
 }
 
@@ -127,21 +127,21 @@ impl StoreUnderTest for Threaded {
         }
     }
 
-    fn told(&mut self, shard: ShardIx) -> Vec<Told> {
-        self.ears.wait(self.submitted);
+    fn take_events(&mut self, shard: ShardIx) -> Vec<StoreEvent> {
+        self.collector.wait(self.submitted);
         // The last batch may not have reached the other shards yet. It has once a later, empty commit completes.
         let op = OpId { idx: BARRIER, generation: BARRIER };
         self.commit(shard, op, Vec::new(), Durability::Synced);
-        self.ears.wait(self.submitted);
-        let events = self.ears.take(shard).into_iter();
-        events.filter(|t| !matches!(t, Told::Commit(o, _) if o.idx == BARRIER)).collect()
+        self.collector.wait(self.submitted);
+        let events = self.collector.take(shard).into_iter();
+        events.filter(|t| !matches!(t, StoreEvent::Commit(o, _) if o.idx == BARRIER)).collect()
     }
 
     fn reopen(&mut self) -> Vec<Restored> {
         if let Some(store) = self.store.take() {
             store.shutdown();
         }
-        let (store, restored) = Threaded::open(&self.dir, &self.clock, &self.ears);
+        let (store, restored) = Threaded::open(&self.dir, &self.clock, &self.collector);
         self.client = store.client();
         self.store = Some(store);
         restored
@@ -157,7 +157,7 @@ pub struct Inline {
     /// The simulated disk.
     pub files: FaultFiles,
     /// Collects the events that the store sends to the shards.
-    pub ears: Ears,
+    pub collector: EventCollector,
     /// The store's clock.
     pub clock: TestClock,
     /// The store's options.
@@ -179,12 +179,12 @@ impl Inline {
     /// Opens the store on `files`.
     #[must_use]
     pub fn on(files: FaultFiles, options: StoreOptions, clock: TestClock, clean: bool) -> Inline {
-        let ears = Ears::default();
+        let collector = EventCollector::default();
         let disk: Arc<dyn Files> = Arc::new(files.clone());
-        let opened = InlineStore::open(options.clone(), disk, registry(), ears.sinks());
+        let opened = InlineStore::open(options.clone(), disk, registry(), collector.sinks());
         let (store, _) = opened.expect("the store opens");
         let client = store.client();
-        Inline { store: Some(store), client, files, ears, clock, options, clean }
+        Inline { store: Some(store), client, files, collector, clock, options, clean }
     }
 
     /// The running store.
@@ -212,9 +212,9 @@ impl StoreUnderTest for Inline {
         self.running().tick();
     }
 
-    fn told(&mut self, shard: ShardIx) -> Vec<Told> {
+    fn take_events(&mut self, shard: ShardIx) -> Vec<StoreEvent> {
         self.running().pump();
-        self.ears.take(shard)
+        self.collector.take(shard)
     }
 
     fn reopen(&mut self) -> Vec<Restored> {
@@ -228,7 +228,7 @@ impl StoreUnderTest for Inline {
             }
         }
         let disk: Arc<dyn Files> = Arc::new(self.files.clone());
-        let opened = InlineStore::open(self.options.clone(), disk, registry(), self.ears.sinks());
+        let opened = InlineStore::open(self.options.clone(), disk, registry(), self.collector.sinks());
         let (store, restored) = opened.expect("the store opens again");
         self.client = store.client();
         self.store = Some(store);

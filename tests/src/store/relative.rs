@@ -5,7 +5,7 @@
 //! rules' times are counted from an hour after the start.
 
 use super::shared::{Format, LOG_PARTITION, Node, fresh_root, now, options};
-use crate::contract::{SHARDS, StoreUnderTest, Told};
+use crate::contract::{SHARDS, StoreEvent, StoreUnderTest};
 use crate::nats::Servers;
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::message::Message;
@@ -31,7 +31,7 @@ pub struct Relative {
     /// The writes of each commit in progress, except for checks: the message, or `None` for a key.
     in_progress: HashMap<OpId, Vec<Option<Arc<Message>>>>,
     /// The untranslated events of each shard.
-    pending: Vec<Vec<Told>>,
+    pending: Vec<Vec<StoreEvent>>,
     /// The wall-clock time of the rules' time 0.
     epoch_ms: u64,
 }
@@ -140,18 +140,18 @@ impl Relative {
         result
     }
 
-    fn rule_event(&self, event: Told) -> Told {
+    fn rule_event(&self, event: StoreEvent) -> StoreEvent {
         match event {
-            Told::Commit(op, CommitResult::Done { last }) => {
-                Told::Commit(op, CommitResult::Done { last: self.rule_number(last) })
+            StoreEvent::Commit(op, CommitResult::Done { last }) => {
+                StoreEvent::Commit(op, CommitResult::Done { last: self.rule_number(last) })
             }
-            Told::Commit(op, CommitResult::Refused(Refusal::Conflict { part, current })) => {
+            StoreEvent::Commit(op, CommitResult::Refused(Refusal::Conflict { part, current })) => {
                 let current = current.map(|seq| self.rule_number(seq));
-                Told::Commit(op, CommitResult::Refused(Refusal::Conflict { part, current }))
+                StoreEvent::Commit(op, CommitResult::Refused(Refusal::Conflict { part, current }))
             }
-            Told::Commit(op, result) => Told::Commit(op, result),
-            Told::Read(op, result) => Told::Read(op, self.rule_result(result)),
-            Told::Committed(committed) => {
+            StoreEvent::Commit(op, result) => StoreEvent::Commit(op, result),
+            StoreEvent::Read(op, result) => StoreEvent::Read(op, self.rule_result(result)),
+            StoreEvent::Committed(committed) => {
                 let mut committed = Committed::clone(&committed);
                 for entry in &mut committed.entries {
                     entry.seq = self.rule_number(entry.seq);
@@ -161,7 +161,7 @@ impl Relative {
                     record.seq = self.rule_number(record.seq);
                 }
                 committed.upto = self.rule_number(committed.upto);
-                Told::Committed(Arc::new(committed))
+                StoreEvent::Committed(Arc::new(committed))
             }
         }
     }
@@ -170,18 +170,18 @@ impl Relative {
     fn settle(&mut self) {
         let (mut stored, mut announced) = (BTreeMap::new(), BTreeMap::new());
         for shard in 0..SHARDS {
-            for event in self.node.told(ShardIx(shard)) {
+            for event in self.node.take_events(ShardIx(shard)) {
                 match &event {
-                    Told::Commit(op, result) => {
+                    StoreEvent::Commit(op, result) => {
                         let writes = self.in_progress.remove(op).expect("a commit completes once");
                         if let (CommitResult::Done { last }, false) = (result, writes.is_empty()) {
                             stored.insert(*last, writes);
                         }
                     }
-                    Told::Committed(committed) => {
+                    StoreEvent::Committed(committed) => {
                         announced.extend(committed.entries.iter().map(|e| (e.seq, e.append.message.clone())));
                     }
-                    Told::Read(..) => {}
+                    StoreEvent::Read(..) => {}
                 }
                 self.pending[usize::from(shard)].push(event);
             }
@@ -238,7 +238,7 @@ impl StoreUnderTest for Relative {
         self.node.trim();
     }
 
-    fn told(&mut self, shard: ShardIx) -> Vec<Told> {
+    fn take_events(&mut self, shard: ShardIx) -> Vec<StoreEvent> {
         self.settle();
         let events = std::mem::take(&mut self.pending[usize::from(shard.0)]);
         events.into_iter().map(|event| self.rule_event(event)).collect()

@@ -4,9 +4,9 @@
 //! turns those reads into queries, declares its interest in topics, responds to low-water requests, and queries the sessions
 //! and retained messages that opening does not return. Its log has one partition, so that a position is a single sequence.
 
-use super::Ears;
+use super::EventCollector;
 use crate::contract::shared::SharedStore;
-use crate::contract::{ACME, SHARDS, StoreUnderTest, TENANTS, Told, ZETA, log_read};
+use crate::contract::{ACME, SHARDS, StoreEvent, StoreUnderTest, TENANTS, ZETA, log_read};
 use crate::nats::Servers;
 use mast::nats::{LogSettings, NatsClient, NatsOptions, NatsStore};
 use mast_core::ids::{OpId, SessionUid, ShardIx, TenantId};
@@ -87,12 +87,12 @@ pub struct Node {
     options: NatsOptions,
     running: Option<(NatsStore, NatsClient)>,
     /// Collects the events that the store sends to the shards.
-    pub collector: Ears,
+    pub collector: EventCollector,
     /// The number of operations that were submitted, and of those whose results were collected.
     submitted: u64,
     completed: u64,
     /// The collected events of each shard that the test has not taken yet.
-    pending: Vec<Vec<Told>>,
+    pending: Vec<Vec<StoreEvent>>,
     /// The result of the latest internal read.
     internal_result: Option<ReadResult>,
     /// How far the log partition has been announced.
@@ -118,7 +118,7 @@ impl Node {
             format,
             options,
             running: None,
-            collector: Ears::default(),
+            collector: EventCollector::default(),
             submitted: 0,
             completed: 0,
             pending: vec![Vec::new(); SHARDS.into()],
@@ -139,7 +139,7 @@ impl Node {
     }
 
     /// Waits until one more operation has completed, and returns the events of all shards.
-    pub fn next_events(&mut self) -> Vec<Told> {
+    pub fn next_events(&mut self) -> Vec<StoreEvent> {
         self.collect(self.completed + 1);
         self.pending.iter_mut().flat_map(std::mem::take).collect()
     }
@@ -186,13 +186,13 @@ impl Node {
         self.collector.wait(count);
         for shard in (0..SHARDS).map(ShardIx) {
             for event in self.collector.take(shard) {
-                self.completed += u64::from(!matches!(event, Told::Committed(_)));
+                self.completed += u64::from(!matches!(event, StoreEvent::Committed(_)));
                 match event {
-                    Told::Read(OpId { generation: INTERNAL, idx: 0 }, result) => {
+                    StoreEvent::Read(OpId { generation: INTERNAL, idx: 0 }, result) => {
                         self.internal_result = Some(result);
                     }
-                    Told::Read(OpId { generation: INTERNAL, .. }, _) => {}
-                    Told::Committed(committed) => self.handle_announcement(shard, &committed),
+                    StoreEvent::Read(OpId { generation: INTERNAL, .. }, _) => {}
+                    StoreEvent::Committed(committed) => self.handle_announcement(shard, &committed),
                     event => self.pending[usize::from(shard.0)].push(event),
                 }
             }
@@ -210,7 +210,7 @@ impl Node {
                 self.report_low_water(shard, request);
             }
         }
-        self.pending[usize::from(shard.0)].push(Told::Committed(Arc::new(committed)));
+        self.pending[usize::from(shard.0)].push(StoreEvent::Committed(Arc::new(committed)));
     }
 
     fn report_low_water(&mut self, shard: ShardIx, request: u64) {
@@ -340,9 +340,8 @@ impl StoreUnderTest for Node {
         match self.client().commit(shard, op, writes, class) {
             Ok(()) => self.submitted += 1,
             // No event follows an immediate refusal.
-            Err(refusal) => {
-                self.pending[usize::from(shard.0)].push(Told::Commit(op, CommitResult::Refused(refusal)))
-            }
+            Err(refusal) => self.pending[usize::from(shard.0)]
+                .push(StoreEvent::Commit(op, CommitResult::Refused(refusal))),
         }
     }
 
@@ -355,7 +354,8 @@ impl StoreUnderTest for Node {
             }
             (_, read) => return self.submit_read(shard, op, read),
         };
-        self.pending[usize::from(shard.0)].push(Told::Read(op, result.unwrap_or_else(ReadResult::Failed)));
+        self.pending[usize::from(shard.0)]
+            .push(StoreEvent::Read(op, result.unwrap_or_else(ReadResult::Failed)));
     }
 
     fn set_floor(&mut self, shard: ShardIx, tenant: TenantId, floor: Option<Position>) {
@@ -377,7 +377,7 @@ impl StoreUnderTest for Node {
         self.restart(NEVER);
     }
 
-    fn told(&mut self, shard: ShardIx) -> Vec<Told> {
+    fn take_events(&mut self, shard: ShardIx) -> Vec<StoreEvent> {
         self.collect(self.submitted);
         std::mem::take(&mut self.pending[usize::from(shard.0)])
     }

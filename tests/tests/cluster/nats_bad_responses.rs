@@ -8,9 +8,9 @@ use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::port::{CommitResult, Durability, Expect, Refusal, Write};
 use mast_core::time::Wall;
 use mast_sim::jetstream::{ClientId, Message, Model};
-use mast_tests::contract::{ACME, TENANTS, Told, logged, message, put};
+use mast_tests::contract::{ACME, StoreEvent, TENANTS, logged, message, put};
 use mast_tests::store::shared::log_settings;
-use mast_tests::store::{Ears, registry};
+use mast_tests::store::{EventCollector, registry};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -83,7 +83,7 @@ impl Transport for FaultyConnection {
 struct Edge {
     store: NatsClient,
     connection: Arc<FaultyConnection>,
-    collector: Ears,
+    collector: EventCollector,
 }
 
 impl Edge {
@@ -95,7 +95,7 @@ impl Edge {
         let connection =
             Arc::new(FaultyConnection { inner, model, responder, shorten_batches, reject_reads });
         let options = NatsOptions { replicas: 1, ..NatsOptions::new(&[], "a", Arc::new(|| Wall(1))) };
-        let (transport, collector): (Arc<dyn Transport>, _) = (connection.clone(), Ears::default());
+        let (transport, collector): (Arc<dyn Transport>, _) = (connection.clone(), EventCollector::default());
         let opened = open_in_memory(
             [transport.clone(), transport],
             options,
@@ -116,8 +116,8 @@ impl Edge {
     async fn result(&self) -> Option<CommitResult> {
         sleep(WAIT).await;
         self.collector.take(ShardIx(0)).into_iter().find_map(|event| match event {
-            Told::Commit(_, result) => Some(result),
-            Told::Read(..) | Told::Committed(_) => None,
+            StoreEvent::Commit(_, result) => Some(result),
+            StoreEvent::Read(..) | StoreEvent::Committed(_) => None,
         })
     }
 }

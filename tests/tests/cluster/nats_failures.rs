@@ -9,7 +9,7 @@ use mast_core::store::position::Seq;
 use mast_tests::broker::DEADLINE;
 use mast_tests::contract::shared::SharedStore;
 use mast_tests::contract::{
-    ACME, Bench, SHARDS, StoreUnderTest, TENANTS, Told, log_read, logged, message, seqs,
+    ACME, SHARDS, StoreDriver, StoreEvent, StoreUnderTest, TENANTS, log_read, logged, message, seqs,
 };
 use mast_tests::nats::Servers;
 use mast_tests::store::shared::{Format, Node, Nodes, commit_streams, fresh_root, options};
@@ -85,7 +85,7 @@ impl Load {
                 }
             }
             for event in self.node.next_events() {
-                if let Told::Commit(op, result) = event {
+                if let StoreEvent::Commit(op, result) = event {
                     self.complete(op, &result);
                 }
             }
@@ -94,7 +94,7 @@ impl Load {
 }
 
 /// Reads, and retries while the stream has no leader, as a shard does.
-fn read(bench: &mut Bench<Node>, read: &Read) -> ReadResult {
+fn read(bench: &mut StoreDriver<Node>, read: &Read) -> ReadResult {
     let until = Instant::now() + DEADLINE;
     loop {
         match bench.read(read.clone()) {
@@ -107,7 +107,7 @@ fn read(bench: &mut Bench<Node>, read: &Read) -> ReadResult {
 }
 
 /// The sequence, topic and payload of every message in the log.
-fn whole_log(bench: &mut Bench<Node>) -> Vec<(u64, String, Vec<u8>)> {
+fn whole_log(bench: &mut StoreDriver<Node>) -> Vec<(u64, String, Vec<u8>)> {
     let (mut all, mut after) = (Vec::new(), 0);
     loop {
         let result = read(bench, &Read::Log(log_read(&["#"], after)));
@@ -128,7 +128,7 @@ fn whole_log(bench: &mut Bench<Node>) -> Vec<(u64, String, Vec<u8>)> {
 fn check_under_load(fault: impl Fn(&Servers, &str, &mut Load)) {
     let servers = Arc::new(Servers::start(3));
     let root = fresh_root();
-    let mut observer = Bench::new(Node::open(&servers, options(&servers, &root, "b")));
+    let mut observer = StoreDriver::new(Node::open(&servers, options(&servers, &root, "b")));
     let mut load = Load::on(Node::open(&servers, options(&servers, &root, "a")));
     load.run(500, false);
     for stream in commit_streams(&root) {
@@ -216,7 +216,7 @@ fn a_late_response_does_not_apply_a_commit_twice() {
     let servers = Arc::new(Servers::start(1));
     let mut options = options(&servers, &fresh_root(), "a");
     options.patience = Duration::from_millis(100);
-    let mut bench = Bench::new(Node::open(&servers, options));
+    let mut bench = StoreDriver::new(Node::open(&servers, options));
     let mut done = Vec::new();
     for i in 0..5u8 {
         servers.freeze(0);
@@ -231,8 +231,8 @@ fn a_late_response_does_not_apply_a_commit_twice() {
         bench.store.commit(ShardIx(0), op, writes, Durability::Synced);
         std::thread::sleep(Duration::from_millis(700));
         servers.thaw(0);
-        for event in bench.store.told(ShardIx(0)) {
-            if let Told::Commit(of, result) = event {
+        for event in bench.store.take_events(ShardIx(0)) {
+            if let StoreEvent::Commit(of, result) = event {
                 let CommitResult::Done { last } = result else { panic!("the commit failed: {result:?}") };
                 assert_eq!(of, op);
                 done.push((i, (!with_key).then_some(last.0)));
@@ -250,7 +250,7 @@ fn a_late_response_does_not_apply_a_commit_twice() {
 #[test]
 fn topics_with_special_characters_are_stored_and_oversized_topics_are_refused() {
     let mut nodes = Nodes::on(Format::Partitioned, 1);
-    let mut bench = Bench::new(nodes.join("a"));
+    let mut bench = StoreDriver::new(nodes.join("a"));
     let long = "x".repeat(60_000);
     let topics = [
         " ",

@@ -6,9 +6,9 @@ use mast_core::store::port::{Append, CommitResult, Durability, Write};
 use mast_core::store::position::Partition;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
-use mast_tests::contract::{ACME, TENANTS, Told, message};
+use mast_tests::contract::{ACME, StoreEvent, TENANTS, message};
 use mast_tests::jetstream::{self, simulation::run};
-use mast_tests::store::Ears;
+use mast_tests::store::EventCollector;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ async fn fills_the_log(retain: bool) -> bool {
         ..NatsOptions::new(&[&url], "a", Arc::new(|| Wall(1)))
     };
     let (log, collector) =
-        (LogSettings { partitions: 1, shards: 1, ..LogSettings::default() }, Ears::default());
+        (LogSettings { partitions: 1, shards: 1, ..LogSettings::default() }, EventCollector::default());
     let registry = Registry::new(&TENANTS).unwrap();
     let store = open_on_current_runtime(options, Some(log), registry, collector.sinks()).await.unwrap();
     // Lets the tasks that measure at startup finish.
@@ -54,7 +54,7 @@ async fn fills_the_log(retain: bool) -> bool {
         if collector
             .take(ShardIx(0))
             .iter()
-            .any(|event| matches!(event, Told::Commit(_, CommitResult::Done { .. })))
+            .any(|event| matches!(event, StoreEvent::Commit(_, CommitResult::Done { .. })))
         {
             return store.health().full;
         }

@@ -9,10 +9,10 @@ use mast_core::store::position::Position;
 use mast_core::tenant::registry::Registry;
 use mast_tests::broker::DEADLINE;
 use mast_tests::contract::{
-    ACME, Bench, SHARDS, StoreUnderTest, Told, log_read, logged, message, put, retained, seqs,
+    ACME, SHARDS, StoreDriver, StoreEvent, StoreUnderTest, log_read, logged, message, put, retained, seqs,
 };
 use mast_tests::nats::Servers;
-use mast_tests::store::Ears;
+use mast_tests::store::EventCollector;
 use mast_tests::store::shared::{Format, Node, commit_streams, fresh_root, log_settings, options};
 use serde_json::Value;
 use std::sync::Arc;
@@ -39,10 +39,10 @@ fn small_store(servers: &Servers) -> NatsOptions {
 }
 
 /// Opens a store whose shards need none of the logged messages.
-fn open_without_readers(format: Format, servers: &Arc<Servers>, options: NatsOptions) -> Bench<Node> {
+fn open_without_readers(format: Format, servers: &Arc<Servers>, options: NatsOptions) -> StoreDriver<Node> {
     let mut node = Node::open_as(format, servers, options);
     (0..SHARDS).for_each(|shard| node.set_floor(ShardIx(shard), ACME, None));
-    Bench::new(node)
+    StoreDriver::new(node)
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn opening_repairs_stream_settings_that_were_changed_externally() {
     for format in FORMATS {
         let options = options(&servers, &fresh_root(), "a");
         let streams = streams_of(format, &options);
-        let mut bench = Bench::new(Node::open_as(format, &servers, options));
+        let mut bench = StoreDriver::new(Node::open_as(format, &servers, options));
         let first = bench.done(vec![logged(message(ACME, "t", b"1"))]);
         for stream in streams {
             let config = || stream_info(&servers, &stream)["config"].take();
@@ -94,7 +94,7 @@ fn opening_reports_a_server_without_jetstream() {
     let servers = Servers::without_jetstream();
     let options =
         NatsOptions { start_patience: Duration::from_millis(200), ..options(&servers, "mast", "a") };
-    let (tenants, sinks) = (&mut |_: &[_]| Ok(Registry::default()), || Ears::default().sinks());
+    let (tenants, sinks) = (&mut |_: &[_]| Ok(Registry::default()), || EventCollector::default().sinks());
     let partitioned = NatsStore::open_partitioned(options.clone(), log_settings(), tenants, sinks());
     for opened in [partitioned, NatsStore::open(options, tenants, sinks())] {
         let Err(error) = opened else { panic!("the store opened") };
@@ -157,7 +157,7 @@ fn a_full_store_reports_that_immediately_after_opening() {
 fn old_messages_are_deleted_and_readers_get_their_number() {
     let servers = Servers::common(1);
     let options = NatsOptions { max_age: Duration::from_secs(1), ..options(&servers, &fresh_root(), "a") };
-    let mut bench = Bench::new(Node::open(&servers, options));
+    let mut bench = StoreDriver::new(Node::open(&servers, options));
     let last = bench.done(vec![logged(message(ACME, "t", b"x")), put("s", "kept", Expect::Any)]);
     assert_eq!(seqs(&bench.log(log_read(&["t"], 0))).len(), 1);
     let started = Instant::now();
@@ -180,7 +180,7 @@ fn old_messages_are_deleted_and_readers_get_their_number() {
 fn format1_deletes_old_messages_and_reports_the_first_remaining_sequence() {
     let servers = Servers::common(1);
     let options = NatsOptions { max_age: Duration::from_secs(1), ..options(&servers, &fresh_root(), "a") };
-    let mut bench = Bench::new(Node::open_as(Format::One, &servers, options));
+    let mut bench = StoreDriver::new(Node::open_as(Format::One, &servers, options));
     let last = bench.done(vec![logged(message(ACME, "t", b"x")), put("s", "kept", Expect::Any)]);
     assert_eq!(seqs(&bench.log(log_read(&["t"], 0))), [last - 1]);
     // The server deletes expired messages in the background, and a node reads the first sequence when it opens.
@@ -198,12 +198,12 @@ fn format1_deletes_old_messages_and_reports_the_first_remaining_sequence() {
 fn announcements_pause_while_shards_are_behind_and_none_is_lost() {
     let servers = Servers::common(1);
     let root = fresh_root();
-    let mut writer = Bench::new(Node::open(&servers, options(&servers, &root, "a")));
-    let mut slow = Bench::new(Node::open(&servers, options(&servers, &root, "b")));
+    let mut writer = StoreDriver::new(Node::open(&servers, options(&servers, &root, "a")));
+    let mut slow = StoreDriver::new(Node::open(&servers, options(&servers, &root, "b")));
     let announced = |node: &mut Node| -> Vec<u64> {
-        let entries = node.told(ShardIx(1)).into_iter().flat_map(|event| match event {
-            Told::Committed(committed) => committed.entries.iter().map(|entry| entry.seq.0).collect(),
-            Told::Commit(..) | Told::Read(..) => Vec::new(),
+        let entries = node.take_events(ShardIx(1)).into_iter().flat_map(|event| match event {
+            StoreEvent::Committed(committed) => committed.entries.iter().map(|entry| entry.seq.0).collect(),
+            StoreEvent::Commit(..) | StoreEvent::Read(..) => Vec::new(),
         });
         entries.collect()
     };

@@ -163,11 +163,12 @@ fn recordings_from_earlier_releases_are_read_to_the_end() {
 #[test]
 fn migration_waits_for_an_edge_of_the_old_format_and_logs_its_name() {
     use mast_core::store::port::{Expect, Write};
-    use mast_tests::contract::{ACME, Bench, TENANTS, message, retained};
+    use mast_tests::contract::{ACME, StoreDriver, TENANTS, message, retained};
     use mast_tests::store::shared::{Format, Node, options};
 
     let servers = std::sync::Arc::new(nats::Servers::start(1));
-    let mut old = Bench::new(Node::open_as(Format::One, &servers, options(&servers, "mast", "old-edge")));
+    let mut old =
+        StoreDriver::new(Node::open_as(Format::One, &servers, options(&servers, "mast", "old-edge")));
     old.done(vec![retained(message(ACME, "t", b"kept"))]);
     let lease = Write::Put {
         key: mast_core::cluster::node_key(mast_core::ids::NodeId(7)),

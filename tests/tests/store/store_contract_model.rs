@@ -8,7 +8,7 @@ use mast_core::store::position::Position;
 use mast_sim::draw::Draw;
 use mast_sim::world::state::PARTITION;
 use mast_sim::world::store::SimStore;
-use mast_tests::contract::{SHARDS, StoreUnderTest, Told};
+use mast_tests::contract::{SHARDS, StoreEvent, StoreUnderTest};
 use std::collections::VecDeque;
 
 /// The model store, which groups commits into batches at random.
@@ -16,7 +16,7 @@ struct Model {
     store: SimStore,
     draw: Draw,
     reads: VecDeque<(u16, OpId, Read)>,
-    events: Vec<Vec<Told>>,
+    events: Vec<Vec<StoreEvent>>,
     /// Whether reopening simulates a power cut. If not, it simulates a kill.
     power_cut: bool,
 }
@@ -40,8 +40,8 @@ impl Model {
             self.store.apply_batch(0, &mut self.draw);
             for output in self.store.finish_batch(true, SHARDS) {
                 let event = match output.input {
-                    Input::Committed(committed) => Told::Committed(committed),
-                    Input::CommitDone { op, result } => Told::Commit(op, result),
+                    Input::Committed(committed) => StoreEvent::Committed(committed),
+                    Input::CommitDone { op, result } => StoreEvent::Commit(op, result),
                     other => panic!("a store never sends {other:?}"),
                 };
                 self.events[output.shard as usize].push(event);
@@ -49,7 +49,7 @@ impl Model {
         }
         for (shard, op, read) in std::mem::take(&mut self.reads) {
             let result = self.store.read(0, &read);
-            self.events[shard as usize].push(Told::Read(op, result));
+            self.events[shard as usize].push(StoreEvent::Read(op, result));
         }
     }
 }
@@ -72,7 +72,7 @@ impl StoreUnderTest for Model {
         // The model trims as soon as a low-water mark is set.
     }
 
-    fn told(&mut self, shard: ShardIx) -> Vec<Told> {
+    fn take_events(&mut self, shard: ShardIx) -> Vec<StoreEvent> {
         self.pump();
         std::mem::take(&mut self.events[shard.0 as usize])
     }

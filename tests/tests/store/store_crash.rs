@@ -106,7 +106,7 @@ fn a_recovered_store_keeps_working_and_survives_further_crashes() {
             let n = history.images.iter().rposition(|i| i.head == recovered.head).expect("a prefix");
             assert!(n as u64 >= acked || history.images[acked as usize].head <= recovered.head);
             history.images.truncate(n + 1);
-            history.go_on(disk);
+            history.reopen_on(disk);
         }
     }
 }

@@ -10,15 +10,15 @@ use mast_core::store::port::{CommitResult, Durability, Expect, Read, ReadResult,
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::tenant::registry::Registry;
 use mast_tests::contract::{
-    ACME, Bench, StoreUnderTest, ZETA, log_read, logged, message, put, retained, seqs,
+    ACME, StoreDriver, StoreUnderTest, ZETA, log_read, logged, message, put, retained, seqs,
 };
 use mast_tests::store::history::{History, crash_options, read_image};
-use mast_tests::store::{Ears, Inline, TestClock, registry};
+use mast_tests::store::{EventCollector, Inline, TestClock, registry};
 use std::sync::Arc;
 
-fn bench() -> Bench<Inline> {
+fn bench() -> StoreDriver<Inline> {
     let clock = TestClock::at(1000);
-    Bench::new(Inline::on(FaultFiles::new(64 << 20), crash_options(&clock), clock, false))
+    StoreDriver::new(Inline::on(FaultFiles::new(64 << 20), crash_options(&clock), clock, false))
 }
 
 /// The step between tested offsets: 1 with `MAST_EVERY_BYTE`, otherwise `usual`.
@@ -26,7 +26,7 @@ fn stride(usual: usize) -> usize {
     if std::env::var_os("MAST_EVERY_BYTE").is_some() { 1 } else { usual }
 }
 
-fn fill(b: &mut Bench<Inline>, count: u64) {
+fn fill(b: &mut StoreDriver<Inline>, count: u64) {
     for i in 0..count {
         b.done(vec![
             logged(message(ACME, &format!("t/{}", i % 5), &[i as u8; 200])),
@@ -321,7 +321,7 @@ fn a_store_that_fills_up_because_checkpoints_fail_reports_the_cause() {
     let clock = TestClock::at(1000);
     let mut options = crash_options(&clock);
     options.checkpoint_bytes = 10_000;
-    let mut b = Bench::new(Inline::on(FaultFiles::new(64 << 20), options, clock, false));
+    let mut b = StoreDriver::new(Inline::on(FaultFiles::new(64 << 20), options, clock, false));
     b.store.files.fail_syncs("state", 1000);
     for n in 0..10 {
         b.done(vec![put(&format!("k{n}"), &"x".repeat(5000), Expect::Any)]);
@@ -360,7 +360,7 @@ fn a_commit_whose_sync_fails_is_never_recovered_and_a_new_segment_is_started() {
     // Written and acknowledged, but not yet synced when the sync fails.
     let op = b.op();
     b.store.commit(ShardIx(0), op, vec![logged(message(ACME, "t/stored", b"x"))], Durability::Stored);
-    drop(b.store.told(ShardIx(0)));
+    drop(b.store.take_events(ShardIx(0)));
     b.store.files.fail_syncs("journal-", 1);
     let failed = b.commit(vec![logged(message(ACME, "t/failed", b"x")), put("failed", "x", Expect::Absent)]);
     assert_eq!(failed, CommitResult::Refused(Refusal::Unavailable));
@@ -473,7 +473,7 @@ fn a_directory_in_use_is_refused() {
         crash_options(&clock),
         Arc::new(b.store.files.clone()),
         registry(),
-        Ears::default().sinks(),
+        EventCollector::default().sinks(),
     );
     assert!(matches!(second.map(|_| ()), Err(StoreError::Locked { .. })));
 }
@@ -486,9 +486,9 @@ fn data_of_a_tenant_that_is_not_configured_is_kept_and_reported() {
     assert!(b.store.running().checkpoint());
     let disk = b.store.files.copy();
     let clock = TestClock::at(1000);
-    let ears = Ears::default();
+    let collector = EventCollector::default();
     let only = Registry::new(&["acme"]).expect("a good name");
-    let opened = InlineStore::open(crash_options(&clock), Arc::new(disk.clone()), only, ears.sinks());
+    let opened = InlineStore::open(crash_options(&clock), Arc::new(disk.clone()), only, collector.sinks());
     let (store, restored) = opened.expect("the store opens");
     assert_eq!(restored.len(), 1, "only the head: {restored:?}");
     let health = store.client().health();

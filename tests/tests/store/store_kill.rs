@@ -6,9 +6,9 @@ use mast::store::{InlineStore, StoreClient};
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::rng::Rng;
 use mast_core::store::port::{LogRead, Read, ReadResult, Restored};
-use mast_tests::contract::{Told, log_read};
+use mast_tests::contract::{StoreEvent, log_read};
 use mast_tests::store::dir::TempDir;
-use mast_tests::store::{Ears, TestClock, options, registry};
+use mast_tests::store::{EventCollector, TestClock, options, registry};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -32,12 +32,12 @@ fn run_and_kill(dir: &TempDir, first: u64, acks: u64) -> u64 {
     last
 }
 
-fn read_all(client: &StoreClient, store: &mut InlineStore, ears: &Ears) -> Vec<u64> {
+fn read_all(client: &StoreClient, store: &mut InlineStore, collector: &EventCollector) -> Vec<u64> {
     let read = LogRead { max_entries: u32::MAX, max_bytes: u32::MAX, ..log_read(&["t/#"], 0) };
     client.read(ShardIx(0), OpId { idx: 0, generation: 0 }, Read::Log(read)).expect("the store runs");
     store.pump();
-    let told = ears.take(ShardIx(0)).into_iter().next().expect("an answer");
-    let Told::Read(_, ReadResult::Page(page)) = told else { panic!("{told:?}") };
+    let told = collector.take(ShardIx(0)).into_iter().next().expect("an answer");
+    let StoreEvent::Read(_, ReadResult::Page(page)) = told else { panic!("{told:?}") };
     let number = |payload: &[u8]| u64::from_le_bytes(payload.try_into().expect("eight bytes"));
     page.entries.iter().map(|e| number(e.message.payload())).collect()
 }
@@ -49,9 +49,9 @@ fn a_killed_process_recovers_a_prefix_with_all_acknowledged_commits() {
     let mut first = 1;
     for round in 0..8 {
         let acked = run_and_kill(&dir, first, 1 + rng.below(3000));
-        let ears = Ears::default();
+        let collector = EventCollector::default();
         let files = Arc::new(OsFiles::new(dir.path()).expect("a directory"));
-        let opened = InlineStore::open(options(&TestClock::at(1000)), files, registry(), ears.sinks());
+        let opened = InlineStore::open(options(&TestClock::at(1000)), files, registry(), collector.sinks());
         let (mut store, restored) = opened.expect("the store opens");
         let last = restored.iter().find_map(|r| match r {
             Restored::Key { value, .. } => std::str::from_utf8(value).ok()?.parse().ok(),
@@ -60,7 +60,7 @@ fn a_killed_process_recovers_a_prefix_with_all_acknowledged_commits() {
         let last: u64 = last.unwrap_or(0);
         assert!(last >= acked, "round {round}: {acked} was acknowledged, {last} is the last");
         let client = store.client();
-        let numbers = read_all(&client, &mut store, &ears);
+        let numbers = read_all(&client, &mut store, &collector);
         let wanted: Vec<u64> = (1..=last).collect();
         assert_eq!(numbers, wanted, "round {round}");
         if round % 2 == 0 {

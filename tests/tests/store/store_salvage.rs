@@ -5,7 +5,7 @@ use mast::store::files::Files;
 use mast::store::files::fault::FaultFiles;
 use mast::store::salvage::{SalvageReport, salvage};
 use mast_core::store::port::Expect;
-use mast_tests::contract::{ACME, Bench, StoreUnderTest, logged, message, put, retained};
+use mast_tests::contract::{ACME, StoreDriver, StoreUnderTest, logged, message, put, retained};
 use mast_tests::store::history::{Image, crash_options, read_image};
 use mast_tests::store::{Inline, TestClock};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ fn salvaged(from: &FaultFiles) -> (Image, SalvageReport) {
 /// trimming of the journal.
 fn stored(keep_journal: bool) -> FaultFiles {
     let clock = TestClock::at(1000);
-    let mut b = Bench::new(Inline::on(FaultFiles::new(64 << 20), crash_options(&clock), clock, false));
+    let mut b = StoreDriver::new(Inline::on(FaultFiles::new(64 << 20), crash_options(&clock), clock, false));
     for version in ["old", "new"] {
         let value = version.repeat(100);
         for n in 0..20 {
