@@ -67,6 +67,14 @@ struct Client {
     closed: bool,
 }
 
+/// With `MAST_SIM_TRACE=jetstream`, every request is printed with its first response.
+static TRACE: std::sync::LazyLock<bool> =
+    std::sync::LazyLock::new(|| std::env::var_os("MAST_SIM_TRACE").is_some_and(|value| value == "jetstream"));
+
+fn summary(message: &Message) -> String {
+    format!("{} {:?}", message.subject, message.body.slice(..message.body.len().min(120)))
+}
+
 type Subscriber = (ClientId, Arc<dyn Inbox>);
 
 /// The cores of a cluster, seen as one server.
@@ -310,6 +318,7 @@ impl Server {
 
     fn handle(&mut self, link: LinkId, mut message: Message) {
         let reply = std::mem::take(&mut message.reply);
+        let request = TRACE.then(|| summary(&message));
         let responses = match message.subject.strip_prefix("$JS.API.") {
             _ if self.faults.down => vec![Message::status(503)],
             Some(verb) => {
@@ -317,6 +326,10 @@ impl Server {
             }
             None => Vec::from_iter(Some(self.write(link, message)).filter(|_| !self.faults.silent)),
         };
+        if let Some(request) = request {
+            let (ms, first) = (self.now as f64 / 1000.0, responses.first().map(summary).unwrap_or_default());
+            eprintln!("{ms:>10.3} ms  # link {} sends {request} -> {first}", link.0);
+        }
         for response in responses {
             if !self.is_lost() {
                 self.send(&reply, &response);
