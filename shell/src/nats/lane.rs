@@ -332,11 +332,9 @@ impl Lane {
                         return self.report_stored(group, last, count - first);
                     }
                     if self.fenced {
-                        // No backoff: fences repeat until the deletion ends, and the batch has to fit between two.
                         self.refuse_deleted(group).await;
-                    } else {
-                        backoff.wait().await;
                     }
+                    backoff.wait().await;
                 }
                 SendOutcome::TimedOut => {
                     timed_out = true;
@@ -631,7 +629,7 @@ fn failed_condition(commit: &Commit, found: &HashMap<String, Stored>) -> Option<
         let holds = match condition.expect {
             Expect::Any => true,
             Expect::Absent => current.is_none(),
-            Expect::Revision(_) => Expect::Revision(current.unwrap_or_default()) == condition.expect,
+            Expect::Revision(revision) => current == Some(revision),
         };
         (!holds).then_some(Refusal::Conflict { part: condition.part, current })
     })

@@ -48,6 +48,7 @@ pub fn a_revision_condition_matches_only_the_latest_write<S: StoreUnderTest>(sto
     assert_eq!(bench.commit(vec![delete("a", Expect::Revision(Seq(first)))]), conflict(0, Some(second)));
     bench.done(vec![delete("a", Expect::Revision(Seq(second)))]);
     assert_eq!(bench.commit(vec![put("a", "4", Expect::Revision(Seq(second)))]), conflict(0, None));
+    assert_eq!(bench.commit(vec![delete("never", Expect::Revision(Seq(0)))]), conflict(0, None));
 }
 
 pub fn conditions_see_earlier_writes_of_the_same_commit<S: StoreUnderTest>(store: S) {
