@@ -445,6 +445,8 @@ impl Lane {
     /// sequence if an earlier attempt turns out to have been applied.
     async fn resolve_conflict(&mut self, group: &mut Group) -> Option<u64> {
         let mut subjects: Vec<&str> = group.required().map(String::as_str).collect();
+        // Sorted, so that a simulation sends the same request in every run.
+        subjects.sort_unstable();
         subjects.push(&self.marker.subject);
         let found = last_of(&self.shared, &subjects).await;
         if self.adopt_marker(found.get(&self.marker.subject)) {
