@@ -35,7 +35,7 @@ impl QoS {
 /// One published message. Topic, forwardable properties and payload share a single buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// The tenant it belongs to; set by the mount and never by a client.
+    /// The tenant it belongs to; set by the broker and never by a client.
     pub tenant: TenantId,
     /// QoS it was published with.
     pub qos: QoS,

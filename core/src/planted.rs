@@ -1,5 +1,8 @@
-//! Injected bugs: twelve mistakes that brokers have made. With the feature `planted`, one can be enabled, and
-//! the simulator must detect it (docs/simulation.md). Without the feature they are compiled out.
+//! Deliberate bugs that test the simulator: with one of them enabled, it must report a failure (docs/simulation.md). In the names
+//! here, to *plant* or *inject* a bug is to enable it, and a `fault` argument is such a bug.
+//!
+//! [`Planted`] lists twelve mistakes that brokers have made; they are compiled out without the feature `planted`. `ClusterBug`
+//! lists mistakes in how a cluster uses its store.
 
 /// A bug that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,8 +12,8 @@ pub enum Planted {
     AckBeforeStore = 1,
     /// The packet ID of a QoS 2 publish is not stored with its message.
     Qos2IdForgotten,
-    /// The watermark uses the log head at the time of its own write instead of the start of the flush, so it
-    /// passes sessions that have received messages since.
+    /// The watermark (the stored log position from which caught-up sessions resume after a restart) is taken when the
+    /// periodic save of session positions ends instead of when it begins. A restart then skips messages from in between.
     CursorPastWatermark,
     /// After a reconnect, unacknowledged messages are resent out of order.
     ResentOutOfOrder,
@@ -18,7 +21,7 @@ pub enum Planted {
     DuplicateOnResume,
     /// `#` and `+` match topics that begin with `$`.
     WildcardMatchesSys,
-    /// Messages of the second tenant are looked up among the first one's subscriptions.
+    /// A message's tenant (its "mount") is ignored, so every message is matched against the first tenant's subscriptions.
     MountForgotten,
     /// A node writes for a session that another has taken over.
     EpochUnchecked,
@@ -82,14 +85,14 @@ pub(crate) const fn is_planted(_: Planted) -> bool {
     false
 }
 
-/// A bug of the cluster that the joint simulation must find. Debug builds and the feature `planted` can inject one; other
-/// builds contain none of them.
+/// A bug that the simulator must find with `--joint`, which runs a simulated cluster on the real store code. Debug builds and
+/// the feature `planted` can inject one; other builds contain none of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 #[non_exhaustive]
 #[doc(hidden)]
 pub enum ClusterBug {
-    /// The janitor purges the log before it has copied the messages to the offline queues.
+    /// The background cleanup purges the log before it has copied the messages to the offline queues.
     PurgeBeforeCopy = 1,
     /// A trim does not keep messages that were sent to a client and are not acknowledged yet.
     InFlightNotOwed,
@@ -97,7 +100,7 @@ pub enum ClusterBug {
     TenantTokenReused,
     /// The SUBACK of a shared subscription does not wait until the group's start is stored.
     GroupStartNotStored,
-    /// A commit queue's fault is cleared only by its next successful commit.
+    /// A commit queue's error state is cleared only by its next successful commit.
     FaultOutlivesCommit,
 }
 

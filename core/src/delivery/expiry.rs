@@ -146,15 +146,17 @@ impl ExpirySweep {
         page: &Page,
     ) -> bool {
         let (now, clustered) = (cx.clients.now.wall, cx.is_clustered());
+        // The session's read position before the skip. `EMBEDDED` is the only partition of a single node's log.
         let Some(after) = cx.clients.live_session(id).map(|s| s.feed().read_pos().get(EMBEDDED)) else {
             return false;
         };
-        // Trimmed and damaged messages are counted when the client returns.
+        // Do not skip over a gap: messages that were trimmed from the log or are damaged are counted when the client returns.
         if page.trimmed > 0 || !page.lost.is_empty() || !clustered && page.first.0 > after.0 + 1 {
             return false;
         }
         let expired = page.entries.iter().take_while(|entry| entry.message.is_expired(now)).count();
         for entry in &page.entries[..expired] {
+            // A message that is in flight was already sent to the client, so it does not count as dropped.
             let pos = entry.seq.located();
             if !cx
                 .clients
@@ -165,17 +167,19 @@ impl ExpirySweep {
                 cx.clients.dropped_of(id, Role::Receiver, Drop::Expired, &lost);
             }
         }
+        // The first unexpired message becomes the front of the backlog. Its expiry time schedules a later pass.
         let front = page.entries.get(expired);
         if let Some(entry) = front {
             self.note(&entry.message);
         }
+        // The new read position is the end of the page, moved back in each partition to just before the first message that stays.
         let mut upto = page.upto.clone();
         for entry in &page.entries[expired..] {
             upto.lower(entry.seq.partition(), Seq(entry.seq.0 - 1));
         }
         let Some(session) = cx.clients.live_session(id) else { return false };
         session.feed_mut().skip_to(&upto);
-        // A single node trims its log by this position, so the stored cursor has to follow.
+        // Store the new position if messages expired. A single node stores any advance, because it trims its log by this position.
         if expired > 0 || upto.get(EMBEDDED) > after && !clustered {
             session.stored_mut().mark_swept();
             persistence.store_swept(cx, id);

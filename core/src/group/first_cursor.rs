@@ -1,5 +1,8 @@
-//! The SUBACK of a member that can outlive its leader waits until the group has a stored cursor. Without one, the next leader
-//! would not know where the group started, and would skip messages that were acknowledged in the meantime.
+//! Delays the SUBACK of a shared subscription until its group's first cursor (its position in the message log) is stored.
+//!
+//! One shard, the group's *leader*, distributes the messages, and a subscriber becomes a member by sending it a *join*. The delay
+//! applies to members whose session can survive the loss of the leader. Without a stored cursor, the next leader would not know
+//! where the group started, and would skip messages whose publishers had already been acknowledged.
 
 use crate::context::Context;
 use crate::group::Groups;
@@ -24,7 +27,8 @@ pub(super) struct HeldJoin {
     /// The join's own token, which a resent join repeats.
     pub token: u64,
     pub member: MemberRef,
-    /// The window that the member gets with the response. An earlier delivery would lack its Subscription Identifier.
+    /// How many unacknowledged messages the member may hold. It takes effect only with the response, because a message
+    /// delivered before that would lack the member's Subscription Identifier.
     pub window: u16,
 }
 

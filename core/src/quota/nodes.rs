@@ -2,6 +2,9 @@
 //! the other nodes leave. It takes the part of a rate that the others do not use, and never less than an
 //! equal share.
 //!
+//! A [`Row`] names one limit. `COUNTED` lists the limits on a count, such as connections. `LEASED` lists the rates for which a
+//! tenant's *home shard* keeps the node's token bucket and hands out (leases) batches of tokens to the other shards.
+//!
 //! Other nodes learn of new usage after `REPORT_INTERVAL_MS` plus the network delay. A count can exceed its limit only
 //! by what several nodes admit within that time, and a rate only until the nodes have received each other's
 //! reports.
@@ -43,7 +46,7 @@ pub(crate) struct Nodes {
 crate::field::fields! { Nodes { others, reported, reported_at } }
 
 impl Quota {
-    /// The other nodes' total usage of a counted row.
+    /// The other nodes' total usage of a limit in `COUNTED`; 0 for any other limit.
     pub fn used_on_other_nodes(&self, row: Row) -> u64 {
         let index = COUNTED.iter().position(|r| *r == row);
         index.map_or(0, |index| self.nodes.others.values().map(|(_, used)| used.counted[index]).sum())
@@ -60,6 +63,8 @@ impl Quotas {
     ) -> Option<&'a mut Rate> {
         let leased = LEASED.iter().position(|r| *r == row);
         let spread = cx.is_spread(tenant);
+        // A spread tenant runs on several shards, and `masters` holds the buckets that they lease from. Any other tenant runs
+        // only on this shard, so this shard's buckets are the node's.
         match (row, leased) {
             (Row::ConnectsPerSecond, _) => self.quota(tenant)?.connects.as_mut(),
             (_, Some(index)) if spread => self.quota(tenant)?.accounting.masters[index].as_mut(),
@@ -143,6 +148,7 @@ impl Quotas {
     /// A node has joined: the next report includes usage that has not changed.
     pub(crate) fn repeat_usage(&mut self) {
         for quota in self.tenants.iter_mut().flatten() {
+            // No real usage has this value, so `share_limits` sees a change and reports.
             quota.nodes.reported.counted = [u64::MAX; 4];
         }
     }

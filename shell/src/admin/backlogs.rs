@@ -1,5 +1,7 @@
-//! Counts the backlogs of a tenant's sessions in the background, for sorting. Only the log knows them, and keeping a counter per
-//! offline session would slow down every publish.
+//! Counts the backlogs of a tenant's sessions in the background, so that the API can sort and filter its client list by backlog.
+//!
+//! A backlog is the messages that wait for a session in the message log. They are counted on demand and the result is cached,
+//! because keeping a counter per offline session would slow down every publish.
 
 use crate::admin::Admin;
 use crate::model::problem::Problem;
@@ -20,6 +22,7 @@ const REUSE_FACTOR: u32 = 30;
 const QUICK_COUNT: Duration = Duration::from_millis(20);
 const PARALLEL_REQUESTS: usize = 16;
 
+/// The cached backlogs of one tenant.
 #[derive(Default)]
 struct Count {
     /// The number of messages in the log, for each client that has any.
@@ -28,6 +31,7 @@ struct Count {
     valid_until: Option<Instant>,
 }
 
+/// The latest count of each tenant, by tenant name.
 #[derive(Default)]
 pub(super) struct Backlogs(Mutex<BTreeMap<String, watch::Sender<Count>>>);
 
@@ -37,13 +41,14 @@ impl Backlogs {
     }
 }
 
-/// Visits this node's matching sessions, each with its address.
+/// Visits this node's matching sessions, each with its client's network address.
 pub(super) async fn each_session(
     admin: &Admin,
     tenant: TenantId,
     filter: &SessionFilter,
     mut visit: impl FnMut(SessionInfo, &str),
 ) -> Result<(), Problem> {
+    // `desk` is the RPC client for this node's shards, and an `Ask` is a request. Each response is one page of sessions.
     for shard in (0..admin.desk.shards()).map(ShardIx) {
         let mut slot = Some(0);
         while let Some(from) = slot {
@@ -61,13 +66,16 @@ pub(super) async fn each_session(
     Ok(())
 }
 
+/// Finds the sessions that are behind the end of the log, and then counts the messages of each.
 async fn recount(admin: Arc<Admin>, tenant: TenantId, count: watch::Sender<Count>) {
     let (admin, count, started, mut behind) = (&admin, &count, Instant::now(), BTreeSet::new());
+    // Here `lag` is the session's distance from the end of the log, which includes messages that are not for it.
     let lags = |info: SessionInfo, _: &str| {
         behind.extend((info.lag > Some(0) && info.subscriptions > 0).then_some(info.client))
     };
     each_session(admin, tenant, &SessionFilter::default(), lags).await.unwrap_or_default();
     count.send_modify(|count| count.logged.retain(|client, _| behind.contains(client)));
+    // `ask_of` sends a request to the client's shard. In this response, `lag` counts only the session's own messages.
     let count_client = |client: Box<str>| async move {
         if let Ok((Answer::Session(info), _)) =
             admin.ask_of(tenant, &client, Ask::SessionWithBacklog { tenant, client: client.clone() }).await
@@ -87,7 +95,8 @@ async fn recount(admin: Arc<Admin>, tenant: TenantId, count: watch::Sender<Count
     });
 }
 
-/// The known backlogs by client, and whether they are still being counted.
+/// Returns the backlogs of the tenant `name`, in messages by client ID, and whether they are still being counted. If the cached
+/// count is out of date, it starts a new one and waits up to `COUNT_TIMEOUT` for it.
 pub(super) async fn of(admin: &Arc<Admin>, name: &str, tenant: TenantId) -> (HashMap<Box<str>, u64>, bool) {
     let count = lock(&admin.backlogs.0).entry(name.to_owned()).or_default().clone();
     if count.send_if_modified(|count| {

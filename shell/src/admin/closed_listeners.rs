@@ -37,6 +37,7 @@ pub(super) async fn retry(admin: Weak<Admin>) {
     loop {
         tokio::time::sleep(RETRY_INTERVAL).await;
         let Some(admin) = admin.upgrade() else { return };
+        // `doors` tracks the listeners that were created through the API, open or not.
         if admin.doors.closed.causes().is_empty() {
             continue;
         }

@@ -191,6 +191,7 @@ async fn of_node(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObj
         node: admin.drops.node.clone(),
         ..DropsObject::default()
     });
+    // `desk` is the RPC client for this node's shards; `ask_all` returns one response per shard.
     let answers = admin.desk.ask_all(&Ask::Drops { tenant }).await.map_err(|_| Problem::slow())?;
     for answer in answers {
         if let Answer::Drops(Some(drops)) = answer {

@@ -30,6 +30,7 @@ pub struct Edge {
     health: Health,
     /// The health component that makes the edge unready during a drain.
     clients: Component,
+    /// Sends requests to this node's shards.
     desk: ShardRpc,
     /// This edge's public address for clients.
     address: Option<String>,

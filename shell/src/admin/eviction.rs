@@ -30,6 +30,7 @@ async fn evict_once(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result
     let mut disconnected = 0;
     for name in admin.control.tenant_names().into_iter().filter(|name| of.is_none_or(|of| of == name)) {
         let Some(tenant) = admin.control.tenant(&name) else { continue };
+        // `desk` is the RPC client for this node's shards.
         for shard in 0..admin.desk.shards() {
             for client in banned_on(admin, bans, (&name, tenant), ShardIx(shard)).await? {
                 let ask = Ask::Disconnect { tenant, client, reason: Reason::ADMINISTRATIVE_ACTION };

@@ -23,6 +23,7 @@ pub(crate) fn node_id(name: &str, random: u64) -> NodeId {
 }
 
 async fn nodes(admin: &Admin) -> Option<(NodeId, Vec<NodeId>)> {
+    // `desk` is the RPC client for this node's shards.
     match admin.desk.ask(ShardIx(0), Ask::Nodes).await {
         Ok((Answer::Nodes { own, there }, _)) => Some((own, there)),
         _ => None,

@@ -125,6 +125,7 @@ impl History {
 }
 
 async fn measure(admin: &Admin) -> Result<BTreeMap<String, Sample>, Problem> {
+    // `desk` is the RPC client for this node's shards; `ask_all` returns one response per shard.
     let answers = admin.desk.ask_all(&Ask::Inspect(Inspection::Totals)).await.map_err(|_| Problem::slow())?;
     let (registry, mut samples) = (admin.control.registry(), BTreeMap::<String, Sample>::new());
     let mut add = |name: &str, sample: Sample| {

@@ -261,6 +261,7 @@ impl Resource for ListenerObject {
             // A local request opens the sockets that it bound before the commit.
             Cause::Local(_) => {
                 for name in cause.deleted::<Self>(admin).concat() {
+                    // `doors` is this node's `StoredListeners`.
                     admin.doors.close(&name).await;
                 }
             }

@@ -81,6 +81,7 @@ impl Process {
 impl Admin {
     /// The open TLS listeners by name, including the admin endpoint.
     pub(super) fn tls_listeners(&self) -> impl Iterator<Item = (String, Arc<TlsListener>)> {
+        // `doors` tracks the listeners that were created through the API, open or not.
         self.process
             .get()
             .into_iter()

@@ -43,6 +43,7 @@ async fn delete_tenant(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
     // Without an ID, the tenant has no sessions here, and only its stored records remain.
     if let Some(id) = admin.control.close_tenant(name) {
         end_sessions(admin, id).await?;
+        // `desk` is the RPC client for this node's shards; `ask_all` returns one response per shard.
         admin.desk.ask_all(&Ask::ForgetTenant { tenant: id }).await.map_err(|_| Problem::slow())?;
         admin.control.end_log(name);
         while admin.control.log_of(id).1 > 0 {
@@ -81,6 +82,7 @@ async fn remove_records(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
                     listeners.collect::<Vec<_>>()
                 };
                 for listener in listeners {
+                    // `doors` tracks the listeners that were created through the API, open or not.
                     admin.doors.close(&listener).await;
                 }
                 let mut batch = admin.batch(SELF);

@@ -26,6 +26,7 @@ impl Driver {
             self.effect(effect);
         }
         self.outbox.effects = effects;
+        // `outgoing` holds the messages for other shards, which the flusher task sends.
         if self.outgoing.iter().any(|mail| !mail.is_empty()) {
             self.wake_flusher();
         }
@@ -68,6 +69,7 @@ impl Driver {
                     mail.push(ShardMessage::Peer(self.setup.shard, msg));
                 }
             }
+            // A cast is a broadcast to the shards of all other nodes.
             Effect::Cast(cast) => {
                 if let Some(bus) = &self.setup.bus {
                     bus.send(None, &wire::Mail::Cast(cast));
@@ -104,6 +106,7 @@ impl Driver {
                     None => (self.setup.auth)(op, question),
                 }
             }
+            // The floor is the position up to which this shard no longer needs the tenant's log.
             Effect::Floor { tenant, floor } => self.store.set_floor(self.setup.shard, tenant, Some(floor)),
             Effect::Answer { token, answer } => {
                 let peers = self.peers_of(&answer);

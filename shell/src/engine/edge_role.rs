@@ -82,6 +82,7 @@ impl Engine for Edge {
         self.broker.ready().await
     }
 
+    /// The check behind the service manager's watchdog: whether the broker's threads are making progress.
     fn pulse(&self) -> LivenessCheck {
         self.broker.pulse()
     }

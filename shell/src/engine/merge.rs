@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// its creation time in the target, or else becomes the newest.
 pub(super) fn keep_name_holders(restored: &mut State, target: &State, tenant: &str) {
     let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
+    // `Kept` wraps a stored object (`value`) with the revision of its record.
     for user in target.users.values().map(|kept| &kept.value).filter(|user| user.tenant != tenant) {
         let created = newest.entry(&user.name).or_default();
         *created = user.created.max(*created);

@@ -120,6 +120,7 @@ impl Backup {
         for name in self.tenants.iter().filter(|name| !config.tenants.contains(name)) {
             let value =
                 TenantObject { name: name.clone(), description: String::new(), created, ending: false };
+            // `Kept` wraps a stored object with the revision of its record.
             state.tenants.entry(value.name()).or_insert(Kept { value, revision: 0 });
         }
         let mut evicted = Vec::new();

@@ -1,5 +1,6 @@
 //! Starts, runs and drains a broker. The binary and an embedded broker share this code; everything that concerns the whole
-//! process, such as signals and logging, is behind [`Host`].
+//! process, such as signals and logging, is behind [`Host`]. The [`Engine`] is the part that does the node's work, such as
+//! serving MQTT.
 
 use super::http::{self, HttpState};
 use super::reload::Reloader;
@@ -26,7 +27,7 @@ pub(crate) trait Host {
     /// Waits until the broker is to reload or stop. Dropping the future must not lose a request.
     async fn next_request(&mut self) -> Request;
 
-    /// Called once, when clients can connect.
+    /// Called once, when clients can connect. `pulse` tells a watchdog whether the engine's threads are still making progress.
     fn started(&mut self, addresses: Addresses, pulse: LivenessCheck);
 
     /// Reports a reload or the start of a drain.
@@ -69,6 +70,7 @@ pub(crate) struct Prepared {
 impl Prepared {
     /// Reads the files that `config` names, and creates the data directory. It needs no runtime.
     pub fn load(config: Config) -> Result<Prepared, ServeError> {
+        // `Checked` holds the validated authentication files; its remarks are warnings, such as outdated password hashes.
         let checked = Checked::read(&config)?;
         log_warnings(&checked.remarks());
         let auth = Arc::new(AuthState::new(checked)?);
@@ -92,6 +94,7 @@ impl Prepared {
         let addresses = Addresses::of(&listeners, &admin_sockets);
         banner::log_start(config);
         let announcements = banner::listener_addresses(&listeners);
+        // A `Door` is the admin API's shared handle on the broker. It is empty until the engine fills it during its start.
         let api = Door::default();
         let context = Context {
             config: Arc::clone(config),

@@ -26,6 +26,7 @@ impl Reloader {
     /// Logs and returns the outcome: the warnings, or the error.
     pub fn reload(&mut self, host: &impl Host, engine: &mut impl Engine) -> Result<Vec<String>, ServeError> {
         host.report(Phase::Reloading);
+        // `remarks` are warnings about the configuration and its files.
         let result =
             self.load_and_apply(host).map(|(config, remarks)| [remarks, engine.reload(&config)].concat());
         match &result {

@@ -111,6 +111,7 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
     let (admin, connector) = (&caller.admin, &target.connector);
     let (client, runs) = (client_id(&connector.name), status.state != State::Standby);
     let ask = Ask::SessionWithBacklog { tenant, client: client.as_str().into() };
+    // `ask_of` sends the request to the shard that serves this client.
     let backlog = match if runs { admin.ask_of(tenant, &client, ask).await.ok() } else { None } {
         Some((Answer::Session(info), _)) => Some(u64::from(info.queued) + u64::from(info.inflight)),
         _ => None,

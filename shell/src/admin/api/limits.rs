@@ -117,6 +117,7 @@ impl LimitChange {
 
 /// A tenant's usage and limit hits, summed over this node's shards, and its use of the log.
 async fn usage(admin: &Admin, tenant: &str, id: TenantId) -> Result<(TenantUsage, LogUse), Problem> {
+    // `desk` is the RPC client for this node's shards; `ask_all` returns one response per shard.
     let answers = admin.desk.ask_all(&Ask::Limits { tenant: id }).await.map_err(|_| Problem::slow())?;
     let mut sum = TenantUsage::default();
     for reply in answers {

@@ -97,6 +97,7 @@ fn view(
     };
     // The file requires client certificates by default, even without `client_ca`.
     let checked = listener.tls.as_ref().filter(|tls| owner == "store" || tls.client_ca.is_some());
+    // `doors` tracks the listeners that were created through the API, open or not.
     let closed = owner == "store" && !admin.doors.is_open(&listener.name);
     let closed = closed.then_some("the listener is not open on this node; its log has the cause");
     let is_relative = |tls: &TlsFiles| {

@@ -134,6 +134,7 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
             raise("tls", tls.verifies_clients(), message);
         }
     }
+    // `doors` tracks the listeners that were created through the API, open or not.
     admin.doors.closed_messages().for_each(|message| raise("listener", true, message));
     if admin.exposes_tenants() {
         let message = "/metrics needs no token, so tenants with access to the admin port can read the names and \

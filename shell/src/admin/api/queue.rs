@@ -51,6 +51,7 @@ async fn respond(
     client: &str,
     inspection: Inspection,
 ) -> Result<Response, Problem> {
+    // `ask_of` sends the request to the shard that serves this client.
     match admin.ask_of(tenant, client, Ask::Inspect(inspection)).await.map_err(|_| Problem::slow())?.0 {
         Answer::Inspected(Inspected::Count(purged)) => Ok(answer(200, &Purged { purged })),
         Answer::Inspected(Inspected::Queue(messages)) => {

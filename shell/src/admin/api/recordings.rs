@@ -67,6 +67,7 @@ fn failed(caller: &Caller, error: &std::io::Error) -> Problem {
 /// All recordings, including those from earlier runs.
 fn view(caller: &Caller) -> Result<RecordingsView, Problem> {
     let recordings = caller.admin.recordings.list().map_err(|error| failed(caller, &error))?;
+    // A `Kept` describes one file in the recording directory.
     let items = recordings.into_iter().map(|Kept { name, bytes, runs }| RecordingView { name, bytes, runs });
     Ok(RecordingsView {
         directory: caller.admin.recordings.dir().display().to_string(),
@@ -89,6 +90,7 @@ pub async fn list(caller: Caller) -> Result<Response, Problem> {
 /// Selects the shards to record, and the payloads to include.
 fn select_shards(caller: &Caller, new: &NewRecording) -> Result<(Vec<ShardIx>, Payloads), Problem> {
     let admin = &caller.admin;
+    // `desk` is the RPC client for this node's shards.
     let shards = admin.desk.shards();
     let with_payloads = new.payloads.unwrap_or(admin.control.config().record.payloads);
     let Some(name) = &new.tenant else {
@@ -156,6 +158,7 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
     tracing::info!(token = caller.who, object, ?payloads, "recording shard inputs");
     let files: Vec<Arc<Progress>> = tapes.iter().map(RecordingWriter::progress).collect();
     let mut receivers = Vec::new();
+    // Each tape is one shard's recording, which is handed to that shard to start it.
     for tape in tapes {
         let (started, receiver) = oneshot::channel();
         let shard = tape.progress().shard;

@@ -78,6 +78,7 @@ pub(super) async fn scan(
     cursor: Box<RetainedCursor>,
     max: u32,
 ) -> Result<(Vec<Arc<Message>>, Option<Box<RetainedCursor>>), Problem> {
+    // `desk` is the RPC client for this node's shards; `ask_home` queries the one with the tenant's retained messages.
     let answer = admin.desk.ask_home(tenant, Ask::Retained { tenant, cursor, max }).await;
     match answer.map_err(|_| Problem::slow())?.0 {
         Answer::Retained { messages, next } => Ok((messages, next)),

@@ -226,6 +226,7 @@ pub async fn denied(
     Params(part): Params<Part>,
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
+    // `desk` is the RPC client for this node's shards; `ask_all` returns one response per shard.
     let answers = caller.admin.desk.ask_all(&Ask::Denials { tenant: id }).await;
     let mut all = Vec::new();
     for reply in answers.map_err(|_| Problem::slow())? {

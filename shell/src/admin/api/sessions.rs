@@ -205,6 +205,7 @@ async fn page(
 ) -> Result<(Vec<SessionView>, Option<SessionCursor>), Problem> {
     let mut items = Vec::new();
     for _ in 0..MAX_SHARD_REQUESTS {
+        // `desk` is the RPC client for this node's shards.
         if cursor.shard >= admin.desk.shards() {
             return Ok((items, None));
         }
@@ -280,6 +281,7 @@ pub(super) async fn with_backlogs(
 
 pub(super) async fn one(admin: &Admin, tenant: TenantId, client: &str) -> Result<SessionView, Problem> {
     let ask = Ask::SessionWithBacklog { tenant, client: client.into() };
+    // `ask_of` sends the request to the shard that serves this client.
     match admin.ask_of(tenant, client, ask).await.map_err(|_| Problem::slow())? {
         (Answer::Session(info), peers) => Ok(view(admin, &info, peers.first().map_or("", |peer| peer))),
         _ => Err(Problem::missing("session")),

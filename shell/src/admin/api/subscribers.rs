@@ -70,6 +70,7 @@ pub(super) fn routes(handle: &AdminHandle) -> Routes {
 }
 
 async fn inspect(admin: &Admin, shard: u16, inspection: Inspection) -> Option<Inspected> {
+    // `desk` is the RPC client for this node's shards.
     match admin.desk.ask(ShardIx(shard), Ask::Inspect(inspection)).await.ok()?.0 {
         Answer::Inspected(found) => Some(found),
         _ => None,

@@ -273,6 +273,7 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
     responses((status = 200, body = Usage), (status = "4XX", body = Problem)))]
 pub async fn usage(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     let id = caller.tenant(&name)?;
+    // `desk` is the RPC client for this node's shards; `ask_all` returns one response per shard.
     let answers = caller.admin.desk.ask_all(&Ask::Usage { tenant: id }).await.map_err(|_| Problem::slow())?;
     let mut sum = Usage::default();
     for reply in answers {

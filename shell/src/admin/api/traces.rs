@@ -104,6 +104,7 @@ async fn start_trace(
     }
     let trace = Arc::new(Trace::new(id, &client, admin.control.node(), admin.now() + 1000 * seconds));
     admin.traces.insert(&tenant, &client, Arc::clone(&trace), admin.now())?;
+    // `desk` is the RPC client for this node's shards; `tell_all` sends each a message and expects no response.
     admin.desk.tell_all(|| Mail::Trace(Arc::clone(&trace)));
     admin.settle().await?;
     Ok(view(admin, Some(trace)))

@@ -90,6 +90,7 @@ async fn run(
     let work = async {
         link.wait(|session| session.is_ready().then_some(())).await;
         let ask = Ask::Subscriptions { tenant, client: client.as_str().into(), after: None, max: u32::MAX };
+        // `ask_of` sends the request to the shard that serves this client.
         let Ok((Answer::Subscriptions { subscriptions, .. }, _)) = admin.ask_of(tenant, &client, ask).await
         else {
             return LinkError::Io(io::Error::other("its subscriptions cannot be read"));

@@ -112,6 +112,7 @@ pub async fn finish_late(admin: Arc<Admin>, id: TenantId) {
 }
 
 async fn forget(admin: &Admin, id: TenantId) -> Result<(), TimedOut> {
+    // `desk` is the RPC client for this node's shards; `ask_all` returns one response per shard.
     admin.desk.ask_all(&Ask::ForgetTenant { tenant: id }).await.map(|_| ())
 }
 
