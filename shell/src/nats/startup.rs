@@ -1,4 +1,8 @@
 //! Starts the store's tasks, once [`super::open`] has read its state.
+//!
+//! A *lane* is one of the store's ordered commit queues. A *marker* is the last message of an atomic batch, and shows
+//! afterwards whether the batch was stored. A *barrier* waits until the node's shards have been sent everything that
+//! was stored earlier. A *sink* receives the store's events for one shard.
 
 use super::api::Api;
 use super::backend::Backend;
@@ -86,7 +90,8 @@ pub(super) fn note_restored(shared: &Shared, restored: &[Restored]) {
 }
 
 impl Started {
-    /// Spawns the fence writer, and one lane for each marker sequence.
+    /// Spawns the task that serves barriers, and one lane for each entry of `markers`, which is the sequence of that
+    /// lane's last marker.
     pub fn new(
         shared: Arc<Shared>,
         backend: Arc<dyn Backend>,

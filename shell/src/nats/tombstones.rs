@@ -1,4 +1,5 @@
-//! A cache of the tombstones that a lane has written.
+//! A cache of the tombstones (records of deleted keys) that a *lane*, one of the store's ordered commit queues, has
+//! written.
 
 use super::plan::SHORT_TOMBSTONE;
 use std::collections::HashMap;

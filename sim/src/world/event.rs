@@ -61,7 +61,7 @@ pub enum Event {
     Apply { life: u32 },
     /// The store completes the batch.
     Applied { life: u32, synced: bool },
-    /// A lagging feed catches up.
+    /// A lagging feed (the delivery of one log partition to a node's shards) catches up.
     CatchUp { node: usize, partition: u16 },
     /// The store executes a read.
     ExecuteRead { life: u32, shard: u16, op: OpId, read: Box<Read> },

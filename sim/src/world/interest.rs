@@ -1,4 +1,6 @@
 //! Routing by interest. It is stricter than a real edge, which receives the union of its shards' shapes.
+//!
+//! *Shapes* are a few topic filters, widened if necessary, that cover many subscriptions.
 
 use mast_core::cluster::cast::Cast;
 use mast_core::ids::TenantId;

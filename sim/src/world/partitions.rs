@@ -1,5 +1,8 @@
 //! Presents the model store as a partitioned one. Each node's feeds lag independently, commits complete when their own
 //! partition's feed has passed them, and in some runs the partitions are replaced by more.
+//!
+//! A *feed* consumes a stream and *announces* its writes, that is, delivers them to the node's shards in order. A
+//! *barrier* waits until the node's shards have been sent everything that was stored earlier.
 
 use super::World;
 use super::event::Event;

@@ -1,5 +1,7 @@
 //! The contents of the model store: keys, the log and retained messages. The code favours simplicity over speed: reads scan
 //! the log and use the reference topic matcher.
+//!
+//! A *spilled* message is stored for specific sessions only, such as a slow consumer's overflow.
 
 use bytes::Bytes;
 use mast_core::ids::TenantId;

@@ -1,5 +1,7 @@
 //! The model store. It applies queued commits in order, syncs them in batches, and announces and completes them in sequence
 //! order. Injected faults make it refuse commits, stay silent, sync slowly or lose unsynced data.
+//!
+//! A *spilled* message is stored for specific sessions only, such as a slow consumer's overflow.
 
 use super::state::{Applied, State, announcement};
 use crate::draw::Draw;
@@ -165,7 +167,7 @@ impl SimStore {
         self.unknown_qos2 += u64::from(silent && qos2);
     }
 
-    /// Applies a barrier. It consumes a sequence number, like the marker that the real store writes.
+    /// Applies a barrier. It consumes a sequence number, as it does in the real store, which writes a message for it.
     fn apply_barrier(&mut self, now: u64) -> Result<Applied, Refusal> {
         if now < self.faults.down_until {
             return Err(Refusal::Unavailable);

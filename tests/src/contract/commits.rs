@@ -1,4 +1,6 @@
 //! Rules about commits and their announcement.
+//!
+//! Each public function is a *rule* of the store contract: a test that runs against several store implementations.
 
 #![allow(missing_docs, reason = "the name of each rule states it")]
 

@@ -1,4 +1,8 @@
 //! Rules about reading the log.
+//!
+//! Each public function is a *rule* of the store contract: a test that runs against several store implementations. A
+//! *spilled* message is stored for specific sessions only, such as a slow consumer's overflow. A *floor*, or low-water
+//! mark, is the log position up to which messages are no longer needed.
 
 #![allow(missing_docs, reason = "the name of each rule states it")]
 

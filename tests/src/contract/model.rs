@@ -1,4 +1,7 @@
 //! Rules that run random operations, and compare every read with a naive log that scans a list.
+//!
+//! A *spilled* message is stored for specific sessions only, such as a slow consumer's overflow. A *floor*, or
+//! low-water mark, is the log position up to which messages are no longer needed.
 
 #![allow(missing_docs, reason = "the name of each rule states it")]
 

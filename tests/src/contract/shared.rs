@@ -1,4 +1,7 @@
 //! Rules about stores that several nodes share.
+//!
+//! Each public function is a *rule* of the store contract: a test that runs against several store implementations. A
+//! *barrier* waits until the node's shards have been sent everything that was stored earlier.
 
 #![allow(missing_docs, reason = "the name of each rule states it")]
 

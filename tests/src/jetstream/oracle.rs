@@ -1,4 +1,8 @@
 //! The simulation's oracle: compares the results that one edge received with the final state bucket and log.
+//!
+//! The edge's *feed* consumes the log and *announces* its messages, that is, delivers them to the shards in order. A
+//! *replay* is the result of a [`Request::Resume`]: the stored messages that a resuming session has missed (its
+//! *backlog*). Replay and feed together must leave no gap.
 
 use mast::store::Event;
 use mast_core::ids::OpId;
@@ -67,11 +71,14 @@ impl History {
                 self.commits.insert(op.idx, result);
             }
             Event::ReadDone { op, result } => self.reads.extend([(op.idx, result)]),
+            // Partition 0 is the state bucket, which has keys and notices but no messages. Before a trim, a notice asks
+            // the shards how much of the log they still need (their low-water marks).
             Event::Committed(batch) if batch.partition.0 == 0 => {
                 if let Some(Notice::ReportLowWater(request)) = batch.records.first().and_then(Notice::parse) {
                     self.low_water = Some(request);
                 }
             }
+            // Every shard gets the same announcements, so only those of shard 0 are recorded.
             Event::Committed(batch) if shard == ShardIx(0) => {
                 let position = self.position.get(batch.partition);
                 self.rewound |=
@@ -114,6 +121,7 @@ impl History {
         ensure(newest(log) == newest(retained), "a retained message is stale")
     }
 
+    /// Checks that each write is stored as its result says, at most once, and in order for its publisher and topic.
     fn check_commits(&self, state: &Stream, log: &[LogEntry]) -> Result<(), String> {
         let mut latest = BTreeMap::new();
         for (op, result) in &self.commits {
@@ -139,8 +147,10 @@ impl History {
                         ensure(from_end > 0 || stored == [*last], "a write is misnumbered")?;
                     }
                     CommitResult::Refused(_) => ensure(stored.is_empty(), "a refused write is stored")?,
-                    // Another edge can cancel a commit of a message and a check. After a timeout, a single message's
-                    // outcome is lost if a trim has meanwhile deleted the marker that would show it.
+                    // An unknown outcome is allowed in two cases. First, the commit is a message plus a `Check`: the
+                    // message then waits in the state bucket, where another edge may cancel it. Second, the commit is a
+                    // single message and was slow enough for a request to time out: the writer then looks for the
+                    // marker message that ends its batch, which a trim may have deleted meanwhile.
                     CommitResult::Unknown => ensure(
                         matches!(writes[..], [_, Write::Check { .. }])
                             || matches!(writes[..], [Write::Append(_)]) && self.slow_commits.contains(op),

@@ -1,5 +1,7 @@
 //! Two edges run the real cluster store against the JetStream model with faults, on one thread and a paused clock.
 //! While they commit and read, the log is trimmed and gets more partitions, and each edge forwards the other's outbox.
+//!
+//! A *feed* consumes a stream and *announces* its writes, that is, delivers them to the node's shards in order.
 
 use super::oracle::{History, REQUEST_TIMEOUT, Request};
 use super::protocol::BatchIds;

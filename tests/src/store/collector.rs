@@ -1,4 +1,6 @@
 //! Sinks that collect the events that a store sends to its shards.
+//!
+//! A *sink* receives the store's events for one shard.
 
 use crate::contract::{SHARDS, StoreEvent};
 use mast::store::{Event, Room, Sink};

@@ -1,5 +1,7 @@
 //! Random commit histories for crash tests. After a crash, the store must hold a prefix of the history that includes every
 //! acknowledged commit.
+//!
+//! A *sink* receives the store's events for one shard.
 
 use super::{Inline, TestClock, options};
 use crate::contract::{

@@ -1,5 +1,8 @@
 //! Adapts the embedded store to the contract: [`Threaded`] runs it with its threads on real files, and [`Inline`] without
 //! threads on a simulated disk. [`shared`] and [`relative`] adapt the cluster store.
+//!
+//! A *floor*, or low-water mark, is the log position up to which messages are no longer needed. A *sink* receives the
+//! store's events for one shard.
 
 mod collector;
 pub mod dir;

@@ -3,6 +3,9 @@
 //! The rules number their writes 1, 2, 3 and so on. The store's sequences have gaps, because its streams also hold markers,
 //! and the partitioned store numbers keys and messages separately. The servers expire messages by their own clocks, so the
 //! rules' times are counted from an hour after the start.
+//!
+//! A *marker* is the last message of an atomic batch, and shows afterwards whether the batch was stored. A *floor*, or
+//! low-water mark, is the log position up to which messages are no longer needed.
 
 use super::shared::{Format, LOG_PARTITION, Node, fresh_root, now, options};
 use crate::contract::{SHARDS, StoreEvent, StoreUnderTest};

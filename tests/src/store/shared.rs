@@ -26,9 +26,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The partition that holds the messages of a partitioned [`Node`]. Partition 0 orders its keys.
 pub const LOG_PARTITION: Partition = Partition(1);
-/// The generation of the operations that a [`Node`] submits by itself.
+/// The `OpId::generation` of the reads that a [`Node`] submits by itself. It tells their results from the test's.
 const INTERNAL: u32 = u32::MAX;
-/// Reads on behalf of a session for which nothing was spilled.
+/// A session for which no message was *spilled*, that is, stored for specific sessions only.
 const OTHER_SESSION: SessionUid = SessionUid(u64::MAX);
 /// A trim interval that no test reaches.
 const NEVER: Duration = Duration::from_secs(3600);
@@ -274,7 +274,9 @@ impl Node {
         Ok(ReadResult::Page(page))
     }
 
-    /// [`Read::Bound`] as two queries. The response lacks the dropped bytes, so the second measures the whole backlog.
+    /// Serves [`Read::Bound`], which asks how much of a backlog must be dropped to fit the limits. The partitioned
+    /// store does not report the dropped bytes, so a second query without limits measures the whole backlog, and the
+    /// kept bytes are subtracted from that.
     fn read_bound(&mut self, read: &LogRead, max_count: u64, max_bytes: u64) -> Result<ReadResult, Refusal> {
         let mut measure = |max_count, max_bytes| {
             let (from, read) = (Position::from_iter([read.after]), for_session(read.clone()));
@@ -362,12 +364,15 @@ impl StoreUnderTest for Node {
         self.floors.insert((shard, tenant), floor);
     }
 
-    /// The janitor cannot be started on request, so the store runs with a short trim interval for a while.
+    /// The store's trimming task cannot be started on request, so the store runs with a short trim interval for a
+    /// while.
     fn trim(&mut self) {
         assert_eq!(self.format, Format::Partitioned, "format 1 deletes messages only by age");
         self.restart(Duration::ZERO);
         self.low_water_requests.clear();
-        // One request may belong to an earlier trim. A trim makes two, and the next request shows that it has finished.
+        // The only sign of a trim is that it asks the shards twice for their low-water marks (how much of the log they
+        // still need). Wait for four requests: one that may be left from an earlier trim, two from a whole trim, and
+        // one from the next, which shows that the whole one has finished.
         let started = Instant::now();
         while self.low_water_requests.len() < 4 {
             assert!(started.elapsed() < crate::broker::DEADLINE, "the log was not trimmed");
@@ -386,7 +391,8 @@ impl StoreUnderTest for Node {
         let mut restored = self.restart(NEVER);
         if self.format == Format::Partitioned {
             let end = restored.pop();
-            // These are the store's own totals of retained messages.
+            // The store keeps its own totals of retained messages under `Space::Watermark`. The test did not write
+            // those keys, so hide them.
             restored.retain(|record| !matches!(record, Restored::Key { key, .. } if matches!(key.split(), Some((Space::Watermark, ..)))));
             restored.extend([ACME, ZETA].into_iter().flat_map(|tenant| self.stored_sessions(tenant)));
             restored.extend([ACME, ZETA].into_iter().flat_map(|tenant| self.retained_messages(tenant)));

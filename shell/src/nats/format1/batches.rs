@@ -2,6 +2,12 @@
 //!
 //! A retained message is in its batch twice: in the log, and as a copy that replaces its topic's previous one. The copies come
 //! first, and each has the distance to its log entry in a header.
+//!
+//! This file serves only the old storage format 1, in which one stream holds both messages and keys. The broker
+//! migrates such a cluster at startup and never runs on it.
+//!
+//! A *marker* is the last message of an atomic batch, and shows afterwards whether the batch was stored. A *spilled*
+//! message is stored for specific sessions only, such as a slow consumer's overflow.
 
 use crate::nats::plan::{BatchFormat, Commit, Context, Group, LONG_TOMBSTONE, Marker, Part, Publish};
 use crate::nats::shared::{CommitOrigin, Shared, lock};
@@ -14,6 +20,7 @@ use std::time::Duration;
 /// Expired messages stay in the log this long, so that their receivers' edges can count them as dropped.
 const EXPIRED_GRACE: Duration = Duration::from_secs(300);
 
+/// Builds the atomic batches of a store whose commits may hold both messages and keys.
 pub(super) struct MessagesAndKeys;
 
 impl BatchFormat for MessagesAndKeys {
@@ -55,6 +62,7 @@ impl Commit {
     }
 }
 
+/// Adds an MQTT message to a commit as a *part* (one stream message), plus its copy if it is retained.
 fn add_message(commit: &mut Commit, append: &Append, context: &Context<'_>) -> Result<(), Refusal> {
     let message = &append.message;
     let tenant = context.registry.name(message.tenant).ok_or(Refusal::Unavailable)?;

@@ -1,4 +1,12 @@
-//! The feed of format 1: one consumer delivers both the messages and the shared keys.
+//! The *feed*: one consumer that reads the messages and the keys that all nodes share, and *announces* them, that is,
+//! delivers them to this node's shards in stream order.
+//!
+//! This file serves only the old storage format 1, in which one stream holds both messages and keys. The broker
+//! migrates such a cluster at startup and never runs on it.
+//!
+//! A node's *fence* is a message that it writes and reads back to know that it has caught up with the stream. The
+//! *ring* is an in-memory cache of the newest messages. A *spilled* message is stored for specific sessions only, such
+//! as a slow consumer's overflow.
 
 use super::usage;
 use crate::model::records::tenant_of;
@@ -39,6 +47,7 @@ pub async fn run(shared: Arc<Shared>, next: u64, creation_times: TenantCreationT
             }
             let decode = || read(shared.subjects.read(&stored.subject), &stored, &shared.registry.load());
             let mut entry = decode();
+            // A `Stranger` belongs to a tenant that this node does not know, perhaps because it was just created.
             if let Entry::Stranger(tenant) = &entry
                 && unknown_tenants.insert(tenant.clone())
             {
@@ -60,6 +69,7 @@ pub async fn run(shared: Arc<Shared>, next: u64, creation_times: TenantCreationT
                     announcer.pending.entries.push(CommittedEntry { seq: Seq(stored.seq), append });
                 }
                 Entry::Key(key, _) => {
+                    // If this is a tenant's own record, a deletion or a new ID for the name resets that name's usage.
                     let tenant = tenant_of(&key).map(|name| (shared.registry.load().id(&name), name));
                     announcer.add_record(key, &stored).await;
                     if let Some((former, name)) = tenant {

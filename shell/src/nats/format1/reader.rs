@@ -1,4 +1,8 @@
-//! Serves reads in format 1: from the in-memory ring if it reaches back far enough, otherwise from the stream.
+//! Serves the shards' reads. Messages come from the *ring*, an in-memory cache of the newest ones, if it reaches back
+//! far enough. Otherwise they come from a [`Scan`], which pages through the stream.
+//!
+//! This file serves only the old storage format 1, in which one stream holds both messages and keys. The broker
+//! migrates such a cluster at startup and never runs on it.
 
 use super::bound::bound;
 use super::scan::{Scan, entry_of, one};
@@ -17,6 +21,7 @@ const MAX_CONCURRENT_GETS: usize = 16;
 /// Performs a read and delivers its result to the shard.
 pub async fn serve(shared: Arc<Shared>, shard: ShardIx, op: OpId, read: Read) {
     let result = match read {
+        // Waits until the shards have been sent everything that was stored earlier.
         Read::Barrier => shared.barrier().await.map(|at| ReadResult::Barrier { at: Seq(at) }),
         Read::Client { tenant, client, at_least } => {
             let registry = shared.registry.load_full();
@@ -25,9 +30,11 @@ pub async fn serve(shared: Arc<Shared>, shard: ShardIx, op: OpId, read: Read) {
                 None => None,
             }
         }
+        // Only the current format supports these queries.
         Read::Partitioned(_) => None,
         Read::Log(read) => with_read_permit(&shared, read_log(&shared, &read)).await,
         Read::At { seqs, .. } => with_read_permit(&shared, read_at(&shared, &seqs)).await,
+        // Finds how many of a backlog's oldest messages must be dropped for it to fit the limits.
         Read::Bound { read, max_count, max_bytes } => {
             with_read_permit(&shared, bound(&shared, &read, max_count, max_bytes)).await
         }
@@ -56,11 +63,12 @@ pub async fn walk(
     take: &mut (dyn FnMut(LogEntry) -> bool + Send),
 ) -> Result<u64, Refusal> {
     let mut after = read.after.0;
+    // `shared.scans` caches unfinished scans. Resume the one that stopped where this read starts, if any.
     let mut scan = lock(&shared.scans).take(read);
     while after < upto {
         let recent = lock(&shared.ring).page(read, after, upto);
         if let Some((entries, covered)) = recent {
-            // The ring moves the position past any earlier scan.
+            // The ring serves this range, so a scan that stopped before it can no longer be resumed.
             scan = None;
             for entry in entries {
                 let seq = entry.seq.0;
@@ -75,6 +83,7 @@ pub async fn walk(
             Some(scan) => scan,
             None => Scan::begin(shared, read, after, upto).await?,
         };
+        // Passes the scan's next messages to `take`. `more` is false once `take` wants no more.
         let more = current.give(shared, read, take).await?;
         after = current.after();
         if !more {
@@ -88,6 +97,7 @@ pub async fn walk(
     Ok(after)
 }
 
+/// Reads one page of matching messages, which ends when it reaches the read's count or byte limit.
 async fn read_log(shared: &Shared, read: &LogRead) -> Result<ReadResult, Refusal> {
     let announced = shared.announced();
     let (mut entries, mut bytes) = (Vec::new(), 0u64);
@@ -102,6 +112,7 @@ async fn read_log(shared: &Shared, read: &LogRead) -> Result<ReadResult, Refusal
     Ok(ReadResult::Page(LogPage { entries, lost: Vec::new(), upto: Seq(upto), first }))
 }
 
+/// Reads the messages with the given sequences. Omits those that are gone or have not been sent to the shards yet.
 async fn read_at(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> {
     let announced = shared.announced();
     let requested: Vec<u64> = seqs.iter().map(|seq| seq.0).filter(|seq| *seq <= announced).collect();
@@ -109,6 +120,7 @@ async fn read_at(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> {
         let cached = lock(&shared.ring).get(seq).cloned();
         match cached {
             Some(cached) => Ok(Some(entry_of(cached))),
+            // Not in the ring: fetch this one message from the stream.
             None => one(shared, seq).await,
         }
     });

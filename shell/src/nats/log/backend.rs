@@ -1,4 +1,5 @@
-//! Connects the partitioned log to the shards' handle.
+//! Implements [`Backend`] for the partitioned log. The shards' handle to the store calls it to commit, read and purge
+//! messages, and most methods only forward to [`Log`].
 
 use super::Log;
 use crate::nats::api::ApiError;

@@ -4,6 +4,10 @@
 //! queues, one *chunk* of messages at a time. The rest comes from the feed's in-memory cache if that holds it, and
 //! otherwise from a [`Scan`] of the partition's stream. A source usually yields more than one page, so the reader is
 //! then kept in [`Paused`] for the session's next request.
+//!
+//! A *feed* consumes a stream and *announces* its writes, that is, delivers them to the node's shards in order. A
+//! tenant's *token* stands for it in subjects: its name, plus a suffix if that name was deleted before. A *spilled*
+//! message is stored for specific sessions only, such as a slow consumer's overflow.
 
 use super::queues::{self, Chunk};
 use super::scan::{Scan, retry};

@@ -4,6 +4,8 @@
 //! The log is read through the sessions' filters, each from its *floor*: the position up to which its subscribers need
 //! nothing. The filters are sorted by floor and read in batches. A message can match several batches, so only the first
 //! of them exports it.
+//!
+//! A tenant's *token* stands for it in subjects: its name, plus a suffix if that name was deleted before.
 
 use super::backlog::{self, Reader};
 use super::scan::Scan;

@@ -7,6 +7,10 @@
 //! The consumer also receives this edge's own batch markers, so the feed passes each batch that the edge wrote even if
 //! no local client subscribes to it. That completes the batch's commits. Announced messages are also kept in a *ring*,
 //! an in-memory cache that serves sessions which lag only slightly.
+//!
+//! A partition's *epoch* record lists its writers; rewriting it makes all batches in transit fail. A *marker* is the
+//! last message of an atomic batch, and shows afterwards whether the batch was stored. A tenant's *token* stands for it
+//! in subjects: its name, plus a suffix if that name was deleted before.
 
 use super::commit::Completion;
 use super::feed_filter::FeedFilter;

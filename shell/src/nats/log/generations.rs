@@ -4,6 +4,9 @@
 //! This file also serves the log's *barriers*, which wait until this edge has announced everything that was stored
 //! earlier. The edge writes an empty *fence* message to each open partition, and waits until its feeds have read them
 //! all back.
+//!
+//! A *feed* consumes a stream and *announces* its writes, that is, delivers them to the node's shards in order. A
+//! partition's *epoch* record lists its writers; rewriting it makes all batches in transit fail.
 
 use super::batch::{Put, is_conflict};
 use super::records::{Epoch, Generation, Layout, parse};

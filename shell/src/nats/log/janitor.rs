@@ -8,6 +8,9 @@
 //! 3. Copy that part's retained updates and undelivered messages to their buckets, and apply the limits.
 //! 4. Store the new trim position in the record, and wait for the edges again.
 //! 5. Purge the partitions up to that position.
+//!
+//! A tenant's *token* stands for it in subjects: its name, plus a suffix if that name was deleted before. A *floor*, or
+//! low-water mark, is the log position up to which messages are no longer needed.
 
 use super::batch::{Fenced, Put, is_conflict};
 use super::pack::{self, ANY_TENANT};
@@ -257,6 +260,7 @@ async fn balance(log: &Log) {
     }
 }
 
+/// Runs the janitor's three periodic jobs. Every edge runs this, but the jobs act only while it is the janitor.
 pub(super) async fn run(log: Arc<Log>) {
     tokio::join!(trim_when_due(&log), sweep_outbox(&log), balance(&log));
 }

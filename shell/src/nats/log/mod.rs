@@ -1,7 +1,9 @@
-//! The partitioned log and the buckets around it (docs/adr/0007). Keys are written to the state bucket by the lanes of the
-//! parent module; this module handles messages.
+//! The partitioned log, which holds a cluster's MQTT messages, and the buckets around it (docs/adr/0007). This file has
+//! the state that the log's tasks share on one edge (a node that serves clients), and starts those tasks. Keys, such as
+//! sessions, go to the state bucket through the parent module's ordered commit queues instead.
 //!
-//! [`commit`] splits a commit, [`writer`] appends to a partition and [`feed`] announces it. [`query`] responds to reads.
+//! [`commit`] splits a commit, [`writer`] appends to a partition, and [`feed`] consumes it and *announces* its
+//! messages, that is, delivers them to the edge's shards in order. [`query`] responds to reads.
 //! [`janitor`] trims the log after moving undelivered messages to [`queues`]. The code calls such messages *owed*.
 //!
 //! Terms used throughout:
@@ -74,7 +76,7 @@ use tokio::sync::watch;
 pub struct LogSettings {
     /// The number of partitions in a new cluster.
     pub partitions: u16,
-    /// The number of sinks that report low-water marks.
+    /// The number of shards whose low-water marks this edge waits for before it acknowledges a trim.
     pub shards: usize,
     /// The lease period of the edges that a migration waits for.
     pub lease: Duration,
@@ -122,22 +124,32 @@ pub(crate) struct Log {
     layout: watch::Sender<Layout>,
     /// The latest known trim record, which says how far the log has been trimmed.
     trim: watch::Sender<Trim>,
+    /// The token of each tenant.
     tenants: Mutex<tenants::Tenants>,
+    /// The state of the partitions' consumers, including how far each has announced.
     feeds: feed::Feeds,
+    /// Requests to wait until this edge has announced every message that was stored earlier.
     barriers: generations::Barriers,
+    /// The messages that wait to be appended to each partition.
     writers: writer::Writers,
+    /// Tracks messages that are committed together with keys, and so reach the log by way of the state bucket.
     outbox: outbox::Outbox,
+    /// Every edge's report of what it still needs from the log. A trim waits for these reports.
     readers: readers::Readers,
+    /// Triggers the copying of retained messages from the log to the retained bucket, one copy at a time.
     copier: retained::Copier,
+    /// Backlog reads that have fetched ahead, kept until their session requests its next page.
     paused: backlog::Paused,
+    /// The result of the latest measurement of the streams, and the tenants' size limits.
     space: space::Accounts,
     /// The cluster's format level, which determines the stored formats that this edge may write.
     level: std::sync::atomic::AtomicU64,
 }
 
 impl Log {
-    /// Registers this edge, finds the head of the log, completes `restored` and starts the tasks. `kept` are the state bucket's
-    /// records.
+    /// Registers this edge as a reader of the log, finds the log's head and starts the background tasks. `kept` holds
+    /// the raw records that were read from the state bucket at startup. `restored` is what the shards start from: this
+    /// adds the log's head, and one key for each departed node whose sessions they must take over.
     pub(super) async fn start(
         state: Arc<Shared>,
         settings: LogSettings,
@@ -170,16 +182,26 @@ impl Log {
         let generation = generations::join(&log).await?;
         // Replace the final `End` record, whose head covers only the state bucket.
         restored.pop();
+        // A node has departed once its lease is deleted. Seeing one of its session keys makes this edge take its
+        // sessions over.
         restored.extend(sessions::departed_owners(&log, kept).await?);
         restored.push(Restored::End { head: log.head() });
         scan::retry(|| space::measure(&log)).await?;
+        // Consumes and writes the open partitions, and moves on to each new generation.
         tokio::spawn(generations::run(Arc::clone(&log), generation));
+        // Completes the requests in `barriers`.
         tokio::spawn(generations::serve_barriers(Arc::clone(&log)));
+        // Renews this edge's registration as a reader, like a lease.
         tokio::spawn(readers::renew(Arc::clone(&log), revision));
+        // Responds to each step of a trim with what this edge still needs.
         tokio::spawn(readers::acknowledge(Arc::clone(&log)));
+        // Deletes outbox entries whose messages have reached the log.
         tokio::spawn(outbox::clean(Arc::clone(&log)));
+        // Copies new retained messages to the retained bucket.
         tokio::spawn(retained::run(Arc::clone(&log)));
+        // Measures the streams periodically.
         tokio::spawn(space::watch(Arc::clone(&log)));
+        // On one edge at a time: trims the log, forwards abandoned outbox entries and spreads the partitions' leaders.
         tokio::spawn(janitor::run(Arc::clone(&log)));
         Ok(log)
     }
@@ -223,6 +245,8 @@ impl Log {
         subjects: &[String],
         min_revision: u64,
     ) -> Result<BTreeMap<String, Stored>, ApiError> {
+        // This edge's fence (the message that it writes and reads back to catch up) always exists. Requesting it too
+        // keeps the response from being empty, and only a non-empty response shows how current the replica is.
         latest(&self.reads.state, subjects, &self.names().state.fence(self.node()), min_revision).await
     }
 
@@ -264,6 +288,8 @@ impl Log {
     /// Deletes a tenant's retained messages and offline queues. Its log entries go with the next trim.
     async fn purge(&self, tenant: TenantId) -> Result<(), ApiError> {
         let token = self.token(tenant)?;
+        // First bring the retained bucket up to date with the log. Otherwise a later copy could put the tenant's last
+        // retained messages back after the purge.
         self.barriers.wait().await?;
         retained::copy(self).await?;
         let retained = self.names().retained(&token, ALL_TOPICS).ok_or_else(ApiError::subject_too_long)?;

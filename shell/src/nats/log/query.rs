@@ -1,4 +1,7 @@
-//! Responds to the shards' reads.
+//! Responds to the shards' reads of the cluster store: passes each kind of read to the module that serves it, under a
+//! timeout, and sends the result to the shard.
+//!
+//! A *barrier* waits until the node's shards have been sent everything that was stored earlier.
 
 use super::records::Amount;
 use super::{Log, backlog, bound, retained, sessions};
@@ -86,6 +89,7 @@ impl Log {
             Query::Owned { node, after } => sessions::owned(self, node, after).await?,
             Query::Retained { tenant, filter, after } => retained::read(self, tenant, &filter, after).await?,
             Query::Payloads { .. } => return Err(single_node_only()),
+            // Not a real read: before a trim, the shard reports the positions up to which it needs no messages.
             Query::LowWater { request, floors } => {
                 self.readers.low_water(shard, request, floors);
                 Response::LowWater

@@ -5,6 +5,10 @@
 //! During a trim, the janitor opens [`Queues`], which deletes the chunks that no subscriber needs any more. It then
 //! copies each tenant's undelivered (*owed*) messages into new chunks, and applies the age and size limits. Sessions
 //! read the queues through [`list`] and [`Chunk::load`].
+//!
+//! A tenant's *token* stands for it in subjects: its name, plus a suffix if that name was deleted before. The *janitor*
+//! is the one edge that currently trims the log. A *floor*, or low-water mark, is the log position up to which messages
+//! are no longer needed.
 
 use super::batch::{Fenced, Put};
 use super::names::{Names, Streams};

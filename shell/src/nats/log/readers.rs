@@ -6,6 +6,10 @@
 //!
 //! The janitor may remove a reader that has not renewed for [`EXPIRY`]. An edge that cannot renew pauses its feeds and
 //! log reads earlier, after [`VALIDITY`], so it never misses trimmed messages without noticing.
+//!
+//! The *janitor* is the one edge that currently trims the log. A *feed* consumes a stream and *announces* its writes,
+//! that is, delivers them to the node's shards in order. A tenant's *token* stands for it in subjects: its name, plus a
+//! suffix if that name was deleted before.
 
 use super::batch::{Put, is_conflict};
 use super::records::{Amount, Report, largest, numbers, parse};

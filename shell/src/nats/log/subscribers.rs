@@ -1,5 +1,7 @@
 //! Determines from the stored sessions which messages are still undelivered. A stored cursor is never ahead of its session,
 //! so the result may keep a message too long but never drops one early.
+//!
+//! `Owed` describes the messages that a filter's subscribers have not received yet.
 
 use super::names::Streams;
 use super::scan::{Scan, latest};

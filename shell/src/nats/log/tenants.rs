@@ -1,6 +1,9 @@
 //! Tenant *tokens*, which stand for tenants in the subjects of the log. A token is the tenant's name, followed by `=`
 //! and a unique suffix once a tenant of that name has been deleted. The next tenant of that name therefore shares no
 //! subject with the deleted one.
+//!
+//! The code calls the suffix the name's *generation*. It is stored in the state bucket, in the commit that deletes the
+//! tenant. Its key is in `Space::Watermark` although it is no log position: writes to that key space reach every edge.
 
 use super::names::tenant_name;
 use mast_core::ids::TenantId;
@@ -11,9 +14,10 @@ use mast_core::tenant::registry::{OWN, Registry};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+/// The start of the key that stores a suffix. The tenant's name follows.
 const PREFIX: &[u8] = b"generation\0";
 
-/// The write that gives a name a new token.
+/// The write that stores `id` as the new suffix of `name`, which gives that name a new token.
 pub(super) fn new_generation(name: &str, id: String) -> Write {
     Write::Put {
         key: Key::new(Space::Watermark, OWN, &[&[PREFIX, name.as_bytes()].concat()]),
@@ -22,16 +26,19 @@ pub(super) fn new_generation(name: &str, id: String) -> Write {
     }
 }
 
+/// This edge's mapping between tenants and their tokens.
 #[derive(Debug, Default)]
 pub(super) struct Tenants {
     /// The current suffix of each name that has been deleted before. Unrelated to the generations of partitions.
     generations: BTreeMap<String, String>,
     /// An ID keeps the token that its name had when it was registered.
     tokens: BTreeMap<TenantId, Arc<str>>,
+    /// The reverse of `tokens`.
     ids: HashMap<Arc<str>, TenantId>,
 }
 
 impl Tenants {
+    /// Notes a name's new suffix if `key` stores one, and ignores any other key.
     pub fn record_seen(&mut self, key: &Key, value: &[u8]) {
         if let Some((Space::Watermark, OWN, rest)) = key.split()
             && let Some(name) = rest.strip_prefix(PREFIX)
@@ -42,6 +49,7 @@ impl Tenants {
         }
     }
 
+    /// Assigns tokens to the tenants that are new in `registry`, and forgets those that have left it.
     pub fn register(&mut self, registry: &Registry) {
         self.tokens.retain(|id, _| registry.name(*id).is_some());
         self.ids.retain(|_, id| registry.name(*id).is_some());
@@ -61,6 +69,7 @@ impl Tenants {
             .map_or_else(|| name.to_owned(), |generation| format!("{name}={generation}"))
     }
 
+    /// False if the token belongs to a deleted tenant.
     pub fn is_current(&self, token: &str) -> bool {
         self.current(tenant_name(token)) == token
     }

@@ -9,6 +9,9 @@
 //!
 //! After a conflict, the writer reads the epoch, the marker and the receipts to learn which condition failed. Messages
 //! that match a configured telemetry filter are combined into *packs*, many to one stream message.
+//!
+//! A tenant's *token* stands for it in subjects: its name, plus a suffix if that name was deleted before. A *feed*
+//! consumes a stream and *announces* its writes, that is, delivers them to the node's shards in order.
 
 use super::batch::{self, INCOMPLETE, MAX_BYTES, MAX_PUTS, Put, is_conflict, is_transient};
 use super::commit::{Completion, Reply};

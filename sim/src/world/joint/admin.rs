@@ -3,6 +3,8 @@
 //! edges are direct calls.
 //!
 //! To the clients and oracles, the second tenant has the next number, so anything that it inherits is another tenant's data.
+//!
+//! A *barrier* waits until the node's shards have been sent everything that was stored earlier.
 
 use super::{Output, Outputs, lock};
 use crate::jetstream::{LinkId, Model};

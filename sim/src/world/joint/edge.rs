@@ -1,4 +1,6 @@
 //! One edge's store and bus: opens them, executes the shards' effects on them, and brings their mail to the shards.
+//!
+//! A *sink* receives the store's events for one shard.
 
 use super::admin::Admin;
 use super::{Output, lock};

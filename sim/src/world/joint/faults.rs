@@ -1,4 +1,6 @@
 //! Applies a scenario's faults to the JetStream model and to the edges' links, and tells the oracles what they excuse.
+//!
+//! The *janitor* is the one edge that currently trims the log.
 
 use crate::jetstream::{Change, Faults, LinkId, LinkState};
 use crate::scenario::{Fault, LinkFault};
@@ -50,7 +52,7 @@ impl Active {
 /// A write to JetStream that the world reacts to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Write {
-    /// The trim record, or the fence of the queue bucket.
+    /// The trim record, or the key with which a janitor locks earlier janitors out of the queue bucket.
     TrimStep,
     Purge,
     /// A limit has deleted a chunk of an offline queue.
