@@ -7,6 +7,7 @@ use mast_core::planted::ClusterBug;
 /// operation that could.
 pub(super) struct Fault<'a> {
     shared: &'a Shared,
+    /// The name of the failing component, under which the fault is reported.
     part: &'a str,
     raised: bool,
 }
@@ -29,6 +30,7 @@ impl<'a> Fault<'a> {
         }
     }
 
+    /// Whether the simulator has injected the bug that leaves the fault of a lane (a commit queue) uncleared.
     fn outlives_commit(&self) -> bool {
         ClusterBug::FaultOutlivesCommit.is_injected() && self.part.starts_with("lane")
     }

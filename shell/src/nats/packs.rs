@@ -33,6 +33,7 @@ impl Packs {
         }
     }
 
+    /// Adds a message as a NATS message of its own, without the framing described above.
     pub fn push_bare(&mut self, to: Option<NodeId>, message: &[u8]) {
         self.packs.push(Pack { to, bytes: message.to_vec(), messages: 1 });
     }

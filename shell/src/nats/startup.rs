@@ -69,6 +69,7 @@ impl Startup {
                 NatsError::Stream { name: shared.api.stream().to_owned(), reason: error.to_string() }
             })?;
         let creation_times = TenantCreationTimes::read(&restored);
+        // Consumes the state bucket and delivers changes of the shared keys to the shards.
         tokio::spawn(feed::follow_state(
             Arc::clone(&shared),
             Arc::clone(&log),

@@ -1,4 +1,5 @@
-//! The read requests of the JetStream API: stream information, the leader's message get and direct gets.
+//! The simulated server's responses to the read requests of the JetStream API: stream information, the leader's message
+//! get and direct gets.
 
 use super::message::Message;
 use super::stream::Stream;

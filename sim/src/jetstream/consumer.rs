@@ -1,4 +1,4 @@
-//! A push consumer without acknowledgements. Times are in µs. Flow control is not modelled.
+//! The JetStream model's push consumer, without acknowledgements. Times are in µs. Flow control is not modelled.
 
 use super::message::{Message, matches};
 use super::stream::Stream;
@@ -10,6 +10,7 @@ pub(super) struct Consumer {
     filters: Vec<String>,
     /// The next stream sequence to examine.
     next: u64,
+    /// The number of messages delivered so far, which is also the consumer sequence of the last one.
     delivered: u64,
     heartbeat_interval: u64,
     inactive_threshold: u64,

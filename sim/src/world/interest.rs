@@ -1,4 +1,5 @@
-//! Routing by interest. It is stricter than a real edge, which receives the union of its shards' shapes.
+//! Filters the messages that a simulated shard receives by its *interest*: the topics that it has requested. This is
+//! stricter than a real edge, where a shard receives what any shard of that edge has requested.
 //!
 //! *Shapes* are a few topic filters, widened if necessary, that cover many subscriptions.
 

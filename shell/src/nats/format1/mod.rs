@@ -56,8 +56,11 @@ pub(super) async fn start(startup: Startup, sinks: Vec<Box<dyn Sink>>) -> Result
     let shared = Arc::new(Shared::new(options, found.api, registry, sinks, (found.head, &found.usage)));
     super::startup::note_restored(&shared, &restored);
     stream::measure(&shared).await;
+    // Monitors the stream's free space.
     tokio::spawn(stream::watch(Arc::clone(&shared)));
+    // Tells the other edges how much this one has written for each tenant.
     tokio::spawn(usage::report(Arc::clone(&shared)));
+    // Consumes the stream and delivers its messages and shared keys to the shards.
     tokio::spawn(feed::run(Arc::clone(&shared), found.head + 1, TenantCreationTimes::read(&restored)));
     Ok(Started::new(Arc::clone(&shared), Arc::new(SingleStream(shared)), found.markers, restored))
 }
@@ -105,6 +108,7 @@ impl Shared {
     }
 }
 
+/// The message storage of format 1: messages share the stream and the commit queues with the keys.
 struct SingleStream(Arc<Shared>);
 
 impl Backend for SingleStream {

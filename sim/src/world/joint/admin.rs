@@ -400,6 +400,7 @@ impl Admin {
     async fn lead(self: &Arc<Admin>, revision: Seq) -> Option<()> {
         self.nodes().await.filter(|(own, leased)| leased.iter().min() == Some(own))?;
         self.all_reach(Stage::SessionsEnded).await?;
+        // Make the batches that other edges still have in transit fail, so that none is stored after the purge.
         self.store().fence_lanes(&self.all_reach(Stage::Forgotten).await?).await.ok()?;
         let before = self.store().barrier().await.filter(|_| self.is_deleting())?;
         self.store().purge(self.name(), before).await.ok()?;
