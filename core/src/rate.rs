@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_request_passes_a_full_bucket_and_delays_later_ones() {
+    fn a_request_above_the_burst_size_passes_a_full_token_bucket_and_delays_later_ones() {
         let mut rate = Rate::new(100, false, Mono(0));
         assert!(rate.is_ready(1_000, Mono(0)));
         rate.take(1_000);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn an_observed_rate_takes_only_available_tokens() {
+    fn an_observe_only_rate_limit_never_overdraws_its_token_bucket() {
         let mut rate = Rate::new(2, true, Mono(0));
         let passed: Vec<bool> = (0..4).map(|_| rate.take_if_available(1, Mono(0))).collect();
         assert_eq!(passed, [true, true, false, false]);

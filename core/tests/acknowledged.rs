@@ -70,7 +70,7 @@ fn a_slow_subscriber_receives_every_message_in_order_and_no_drop_is_counted() {
 /// The watermark applies to all sessions of a shard, so it must not advance past a session whose cursor could not be
 /// written.
 #[test]
-fn failed_cursor_writes_lose_no_message_after_a_crash() {
+fn failed_writes_of_a_sessions_delivery_position_lose_no_message_after_a_crash() {
     for recovers in [false, true] {
         let mut node = Node::new(1, Settings::default());
         let receiver = node.connect(Version::V5, "r", 1000);
@@ -97,7 +97,7 @@ fn failed_cursor_writes_lose_no_message_after_a_crash() {
 }
 
 #[test]
-fn a_failed_group_cursor_write_is_retried_so_a_crash_redelivers_nothing() {
+fn a_failed_write_of_a_groups_delivery_position_is_retried_so_a_crash_redelivers_nothing() {
     let mut node = Node::new(1, Settings::default());
     let member = node.connect(Version::V5, "m", 1000);
     node.subscribe(member, "$share/g/t", 1);

@@ -47,7 +47,7 @@ fn one_connection_can_publish_thousands_of_stored_messages() {
 }
 
 #[test]
-fn cursors_of_many_sessions_are_written_in_bounded_steps() {
+fn delivery_positions_of_many_sessions_are_written_in_bounded_steps() {
     let mut node = Node::new(1, Settings { step_budget: 300, ..Settings::default() });
     let subscribers: Vec<Client> = (0..SUBSCRIBERS)
         .map(|n| {

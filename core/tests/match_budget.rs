@@ -28,7 +28,7 @@ fn sharded_node_with_many_filters(shards: u16, max_match_nodes: u32, expiry: u32
 const VISITS: u32 = (2 << LEVELS) - 2;
 
 #[test]
-fn a_publish_is_delivered_at_the_match_budget_and_refused_one_node_above_it() {
+fn a_publish_is_delivered_at_the_limit_on_matching_work_and_refused_just_above_it() {
     for (budget, fits) in [(VISITS, true), (VISITS - 1, false)] {
         let (mut node, subscriber, topic) = node_with_many_filters(budget, 0);
         let publisher = node.connect(Version::V5, "p", 0);
@@ -39,7 +39,7 @@ fn a_publish_is_delivered_at_the_match_budget_and_refused_one_node_above_it() {
 }
 
 #[test]
-fn an_mqtt_5_publish_over_the_match_budget_gets_0x97_with_a_reason_and_stays_connected() {
+fn an_mqtt_5_publish_over_the_matching_work_limit_gets_0x97_with_a_reason_and_stays_connected() {
     for expiry in [0, 100] {
         let (mut node, subscriber, topic) = node_with_many_filters(100, expiry);
         let publisher = node.connect(Version::V5, "p", 0);
@@ -58,7 +58,7 @@ fn an_mqtt_5_publish_over_the_match_budget_gets_0x97_with_a_reason_and_stays_con
 }
 
 #[test]
-fn a_retained_publish_over_the_match_budget_is_not_stored() {
+fn a_retained_publish_over_the_matching_work_limit_is_not_stored() {
     let (mut node, _, topic) = node_with_many_filters(100, 0);
     let publisher = node.connect(Version::V5, "p", 0);
     assert_eq!(node.publish_with(publisher, 0x33, &topic, b"x")[0][4], 0x97);
@@ -67,7 +67,7 @@ fn a_retained_publish_over_the_match_budget_is_not_stored() {
 }
 
 #[test]
-fn qos_0_over_the_match_budget_is_dropped_and_counted() {
+fn qos_0_over_the_matching_work_limit_is_dropped_and_counted() {
     let (mut node, subscriber, topic) = node_with_many_filters(100, 0);
     let publisher = node.connect(Version::V5, "p", 0);
     assert!(node.publish(publisher, &topic, b"x", 0).is_empty());
@@ -77,7 +77,7 @@ fn qos_0_over_the_match_budget_is_dropped_and_counted() {
 }
 
 #[test]
-fn an_mqtt_3_publisher_over_the_match_budget_is_disconnected() {
+fn an_mqtt_3_publisher_over_the_matching_work_limit_is_disconnected() {
     let (mut node, subscriber, topic) = node_with_many_filters(100, 0);
     for qos in [1, 2] {
         let publisher = node.connect(Version::V311, "p", 0);
@@ -88,7 +88,7 @@ fn an_mqtt_3_publisher_over_the_match_budget_is_disconnected() {
 }
 
 #[test]
-fn cached_matches_are_invalidated_when_a_new_filter_exceeds_the_match_budget() {
+fn cached_matches_are_invalidated_when_a_new_filter_exceeds_the_matching_work_limit() {
     let (mut node, subscriber, topic) = node_with_many_filters(VISITS, 0);
     let publisher = node.connect(Version::V5, "p", 0);
     node.publish(publisher, &topic, b"x", 1);
@@ -105,7 +105,7 @@ fn cached_matches_are_invalidated_when_a_new_filter_exceeds_the_match_budget() {
 /// The publisher's shard does not know other shards' filters. A publish that it accepts is delivered there anyway, and
 /// counted as over budget.
 #[test]
-fn a_publish_over_the_match_budget_of_another_shard_is_delivered_and_counted() {
+fn a_publish_over_another_shards_matching_work_limit_is_delivered_and_counted() {
     let (mut node, subscriber, topic) = sharded_node_with_many_filters(2, 100, 0);
     let publisher = (0..64)
         .map(|n| node.connect(Version::V5, &format!("p{n}"), 0))

@@ -337,7 +337,7 @@ fn retained_limits_refuse_new_messages_until_one_is_replaced_or_deleted() {
 }
 
 #[test]
-fn tenant_offline_limits_drop_the_oldest_messages_unless_only_observed() {
+fn tenant_offline_limits_drop_the_oldest_messages_unless_they_are_observe_only() {
     for version in VERSIONS {
         for (row, limits) in [
             (Row::OfflineMessages, [("offline_messages", enforce(3))]),
@@ -384,7 +384,7 @@ fn a_tenant_offline_limit_refuses_publishes_under_the_refuse_new_policy() {
 }
 
 #[test]
-fn observed_limits_count_violations_without_refusing_anything() {
+fn observe_only_limits_count_violations_without_refusing_anything() {
     for version in VERSIONS {
         for (shards, spread) in placements() {
             let low = [

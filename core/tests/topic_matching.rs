@@ -148,13 +148,13 @@ proptest! {
     }
 
     #[test]
-    fn the_direct_matcher_agrees_with_the_reference(filter in filter(), topic in topic()) {
+    fn matching_one_filter_against_a_topic_agrees_with_a_naive_matcher(filter in filter(), topic in topic()) {
         prop_assert_eq!(matches(&filter, &topic), naive_matches(&filter, &topic));
         prop_assert!(matches(&topic, &topic));
     }
 
     #[test]
-    fn the_topic_index_agrees_with_the_reference_after_any_operations(
+    fn the_topic_index_agrees_with_a_naive_matcher_after_any_operations(
         ops in prop::collection::vec(op(), 1..80), seed in any::<u64>(),
     ) {
         let mut checked = Checked::new(seed);
@@ -181,7 +181,7 @@ proptest! {
     }
 
     #[test]
-    fn coarse_interest_never_misses_a_match(
+    fn the_topic_prefilter_never_rejects_a_topic_that_a_filter_matches(
         filters in prop::collection::vec(filter(), 1..5), removed in any::<usize>(), topic in topic(),
     ) {
         let mut interest = Interest::new(3);
@@ -206,7 +206,7 @@ proptest! {
 }
 
 #[test]
-fn matched_list_ids_stay_valid_while_subscribers_join_and_leave() {
+fn subscriber_list_ids_from_a_match_stay_valid_while_subscribers_join_and_leave() {
     let mut index = TopicIndex::new(1);
     for filter in ["a/b", "a/+", "#"] {
         index.insert(filter, Sub { key: 0, value: 0 });
@@ -275,7 +275,7 @@ fn the_same_operations_give_matches_in_the_same_order() {
 }
 
 #[test]
-fn filters_that_begin_with_a_wildcard_count_as_interest_in_anything() {
+fn a_filter_that_begins_with_a_wildcard_lets_any_topic_pass_the_prefilter() {
     let interest = Interest::new(7);
     assert_eq!(interest.key_of_filter("+"), CoarseKey::ANY);
     assert_eq!(interest.key_of_filter("#"), CoarseKey::ANY);

@@ -52,7 +52,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn a_scan_finds_exactly_the_matching_topics_with_any_step_budget(
+    fn a_retained_scan_finds_exactly_the_matching_topics_with_any_step_size(
         topics in prop::collection::btree_map(topic(), any::<u32>(), 0..80),
         filters in prop::collection::vec(filter(), 1..6), step in 1u32..9,
     ) {
@@ -71,7 +71,7 @@ proptest! {
     }
 
     #[test]
-    fn a_scan_reports_unchanged_topics_once_and_changed_topics_at_most_once(
+    fn a_retained_scan_reports_unchanged_topics_once_and_changed_topics_at_most_once(
         topics in prop::collection::btree_set(topic(), 0..60),
         changes in prop::collection::vec((topic(), any::<bool>()), 0..60),
         filter in filter(), step in 1u32..6,
@@ -147,7 +147,7 @@ fn visits(index: &RetainedIndex<u32>, filter: &str) -> (usize, u32) {
 
 /// The number of names visited must be proportional to what the filter can match.
 #[test]
-fn a_scan_visits_no_unrelated_subtrees() {
+fn a_retained_scan_visits_no_unrelated_subtrees() {
     let index = devices();
     // The scan visits one name past a range to detect its end.
     assert_eq!(visits(&index, "site3/d13/s1"), (1, 1));
@@ -167,7 +167,7 @@ fn a_scan_visits_no_unrelated_subtrees() {
 }
 
 #[test]
-fn a_scan_can_stop_at_any_match_and_resume_after_it() {
+fn a_retained_scan_can_stop_at_any_match_and_resume_after_it() {
     let index = devices();
     let mut cursor = RetainedCursor::new("site3/#");
     let mut names = Vec::new();

@@ -12,7 +12,7 @@ const SEEDS: [(u64, u16); 2] = [(100, 1), (40, 3)];
 const SHARDS: u16 = 4;
 
 #[test]
-fn fixed_seeds_keep_every_guarantee_and_reach_all_coverage_points() {
+fn simulations_with_fixed_seeds_violate_no_guarantee_and_reach_all_coverage_points() {
     let mut marks = Marks::default();
     let seeds = SEEDS.iter().flat_map(|(count, nodes)| (0..*count).map(|seed| (seed, *nodes)));
     for (seed, nodes) in seeds {
@@ -28,7 +28,7 @@ fn fixed_seeds_keep_every_guarantee_and_reach_all_coverage_points() {
 }
 
 #[test]
-fn quiet_scenarios_match_the_reference_broker() {
+fn fault_free_simulations_behave_like_the_reference_broker_model() {
     for (seed, nodes) in (0..60).map(|seed| (seed, 1)).chain((0..20).map(|seed| (seed, 3))) {
         let report = run(&quiet(seed, nodes, SHARDS));
         if let Some(failure) = report.failure {
@@ -39,7 +39,7 @@ fn quiet_scenarios_match_the_reference_broker() {
 }
 
 #[test]
-fn the_same_scenario_twice_gives_the_same_hash() {
+fn simulating_the_same_scenario_twice_gives_the_same_output_hash() {
     for (seed, nodes) in (1000..1010).map(|seed| (seed, 1)).chain((1000..1005).map(|seed| (seed, 3))) {
         let scenario = generate(seed, nodes, SHARDS);
         assert_eq!(run(&scenario).hash, run(&scenario).hash, "seed {seed} of {nodes} nodes");

@@ -24,7 +24,7 @@ fn only_the_embedding_api_is_documented() {
 
 /// The API check skips a module that no feature shows. `import` was released hidden.
 #[test]
-fn the_api_check_can_see_every_other_released_module() {
+fn only_the_import_module_is_hidden_from_the_api_compatibility_check() {
     let always_hidden = CRATE_ROOT.split("#[doc(hidden)]\n").skip(1).filter_map(|rest| rest.lines().next());
     assert_eq!(Vec::from_iter(always_hidden), ["pub mod import;"]);
 }

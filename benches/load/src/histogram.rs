@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_are_within_one_percent() {
+    fn histogram_quantiles_are_accurate_to_one_percent() {
         let mut histogram = Histogram::new();
         assert_eq!(histogram.quantile(0.5), 0);
         (1..=100_000).for_each(|value| histogram.record(value * 1000));

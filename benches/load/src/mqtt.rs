@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_template_parses_back_only_when_complete() {
+    fn a_prebuilt_publish_packet_parses_back_and_a_truncated_one_is_incomplete() {
         for (v5, qos, size) in [(false, 0, 24), (true, 0, 200), (false, 1, 200), (true, 2, 20_000)] {
             let mut template = Template::new(v5, "a/b", qos, true, size);
             let packet_id = if qos > 0 { 0x1234 } else { 0 };

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_use_the_shortest_form() {
+    fn websocket_frame_lengths_use_the_shortest_encoding() {
         let cases: [(usize, &[u8]); 3] =
             [(125, &[0xfd]), (126, &[0xfe, 0, 126]), (65_536, &[0xff, 0, 0, 0, 0, 0, 1, 0, 0])];
         for (length, encoded) in cases {

@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn covers_and_overlap_agree_with_matching_every_topic() {
+    fn filter_containment_and_overlap_agree_with_brute_force_topic_matching() {
         let mut filters = vec![];
         let levels = ["a", "$s", "+", "#"];
         for x in levels {

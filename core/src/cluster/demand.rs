@@ -76,7 +76,7 @@ mod tests {
     use alloc::vec::Vec;
 
     #[test]
-    fn an_unused_shape_survives_one_narrowing() {
+    fn an_edge_stops_requesting_an_unused_filter_at_the_second_periodic_cleanup() {
         let (mut demand, mut changes, tenant) = (Demand::default(), Vec::new(), TenantId(0));
         demand.add(tenant, "#");
         for (minute, shape) in [(1, Some("#")), (2, Some("a")), (3, None)] {

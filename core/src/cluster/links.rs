@@ -358,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_reused_after_32768_links_but_not_while_open() {
+    fn node_link_numbers_are_reused_after_32768_links_but_not_while_the_link_is_open() {
         let mut links = Links::new(Some(NodeId(0)));
         let lasting = links.number_of(NodeId(1), ShardIx(0), Mono(1));
         for node in (2..70_000).map(NodeId) {

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_expires_only_in_time_that_this_node_observed() {
+    fn a_peers_lease_expires_only_after_this_node_has_been_connected_for_the_whole_lease_time() {
         let mut view = pair();
         assert_eq!(view.expired(second(60)), []);
         for now in 60..=64 {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_process_does_not_count_as_cut_off() {
+    fn a_node_that_resumes_from_a_pause_does_not_consider_itself_partitioned() {
         let mut view = pair();
         assert!(view.is_cut_off(second(60), 5000));
         view.resume(second(60));
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_departure_ends_a_grace_period_after_all_shards_are_done() {
+    fn a_departed_node_is_gone_only_a_grace_period_after_every_shard_has_cleaned_up() {
         let (mut view, nobody) = (pair(), BTreeSet::new());
         assert_eq!(view.revoke(PEER), Some(Seq(2)));
         view.depart(PEER, second(0));
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_draining_node_inherits_nothing() {
+    fn a_draining_node_is_never_chosen_as_successor_of_another_node() {
         let mut view = pair();
         let heirs = |view: &Membership| {
             BTreeSet::from_iter((0..50).filter_map(|n| view.successor("t", &alloc::format!("{n}"))))

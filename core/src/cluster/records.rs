@@ -195,18 +195,18 @@ mod tests {
     }
 
     #[test]
-    fn a_subscription_is_owed_messages_after_its_cursor_and_those_in_flight() {
+    fn a_log_trim_keeps_a_subscriptions_undelivered_and_in_flight_messages() {
         assert_eq!(owed(None, None), [11, 12, 13, 14, 15, 16]);
         assert_eq!(owed(Some(cursor(UID, 14, 12)), None), [12, 15, 16]);
     }
 
     #[test]
-    fn the_cursor_of_an_earlier_session_is_ignored() {
+    fn a_log_trim_ignores_the_delivery_position_of_an_earlier_session() {
         assert_eq!(owed(Some(cursor(SessionUid(6), 14, 9)), None), [11, 12, 13, 14, 15, 16]);
     }
 
     #[test]
-    fn a_shared_subscription_follows_the_cursor_of_its_group() {
+    fn a_log_trim_keeps_the_messages_that_a_shared_group_has_not_acknowledged() {
         let group =
             GroupRecord { leader: NodeId(1), shard: ShardIx(0), cursor: cursor(UID, 14, 11) }.encode();
         assert_eq!(owed(Some(cursor(UID, 16, 13)), Some(&group)), [11, 13, 15, 16]);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn clean_sessions_qos_0_and_stale_filters_are_owed_nothing() {
+    fn a_log_trim_keeps_nothing_for_clean_sessions_qos_0_or_filters_of_earlier_sessions() {
         for (session, filter) in [
             (session(false), filter(UID, QoS::AtLeastOnce)),
             (session(true), filter(UID, QoS::AtMostOnce)),
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_record_is_owed_everything() {
+    fn a_log_trim_keeps_every_message_for_a_session_whose_record_is_unreadable() {
         let filter = filter(UID, QoS::AtLeastOnce);
         let stored =
             StoredSubscription { client: "c", session: &[0xff], filter: &filter, cursor: None, group: None };

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_stays_on_the_stored_path_until_it_has_been_idle() {
+    fn publishes_to_a_recently_stored_topic_are_also_stored_until_the_topic_is_idle() {
         let mut publishes = Publishes::new(10);
         publishes.stored_in_cluster(1, at(0));
         assert!(publishes.must_be_stored(1, at(14)) && !publishes.must_be_stored(2, at(14)));
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_topic_is_forgotten_at_the_limit() {
+    fn a_connections_list_of_recently_stored_topics_evicts_the_oldest_when_full() {
         let mut publishes = Publishes::new(10);
         publishes.stored_in_cluster(0, at(0));
         (1..=MAX_RECENT as u64).for_each(|key| publishes.stored_in_cluster(key, at(1)));

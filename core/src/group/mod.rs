@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_returned_message_goes_to_the_next_free_member_first() {
+    fn an_undelivered_shared_message_goes_to_the_next_free_member_before_newer_ones() {
         let (mut groups, mut cx, group) = group();
         for topic in ["a", "b", "c"] {
             groups.offer(
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn only_its_receiver_settles_a_delivery() {
+    fn only_the_group_member_that_received_a_message_can_acknowledge_it() {
         let (mut groups, mut cx, group) = group();
         let id = (group.idx, group.generation);
         groups.offer(&mut cx, id, &mut Outgoing::shared(&message("a"), None));
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_ends_with_its_last_member() {
+    fn a_shared_group_is_removed_when_its_last_member_leaves() {
         let (mut groups, mut cx, group) = group();
         for (n, left) in [(1, 1), (2, 0)] {
             groups.leave(&mut cx, &Quotas::default(), group, member(n));

@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn the_watermark_is_written_only_after_the_cursors_are_stored() {
+    fn the_shard_wide_delivery_position_is_written_only_after_the_session_cursors_are_stored() {
         let conflict = CommitResult::Refused(Refusal::Conflict { part: 0, current: Some(Seq(7)) });
         for (result, outcome, watermark) in [
             (CommitResult::Done { last: Seq(9) }, Ok(()), Some(Space::Watermark)),

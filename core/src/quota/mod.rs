@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn an_observed_limit_counts_without_refusing() {
+    fn an_observe_only_limit_counts_violations_without_refusing() {
         for observe in [false, true] {
             let (mut quotas, mut cx) = limited(1, "connections", Limit { value: 1, observe });
             assert!(quotas.acquire_local(&cx.tenants, TENANT, Row::Connections));
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_report_replaces_only_that_shards_usage() {
+    fn a_shards_quota_usage_report_replaces_only_that_shards_share_of_the_total() {
         let (mut quotas, mut cx) = limited(8, "connections", Limit { value: 9, observe: false });
         let took = |n| QuotaMsg::Took { tenant: TENANT, row: Row::Connections, n };
         for (shard, msg) in

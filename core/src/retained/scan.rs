@@ -498,7 +498,7 @@ mod tests {
     use crate::tenant_state::Retained;
 
     #[test]
-    fn a_page_waits_until_the_index_has_reached_its_fence() {
+    fn a_retained_scan_waits_for_earlier_writes_and_excludes_later_ones() {
         let (mut scans, mut cx) = (Scans::default(), context(1));
         scans.retained_read(
             &mut cx,
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_pauses_while_the_queue_is_full() {
+    fn a_retained_scan_pauses_while_the_subscribers_queue_is_full() {
         let (mut scans, mut cx) = (Scans::default(), context(1));
         let id = connect(&mut cx, "c");
         let request =

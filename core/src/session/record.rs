@@ -464,7 +464,7 @@ mod tests {
     use alloc::vec;
 
     #[test]
-    fn records_round_trip_and_truncated_ones_are_rejected() {
+    fn session_records_round_trip_and_truncated_ones_are_rejected() {
         let session = SessionRecord {
             uid: SessionUid(7),
             epoch: 3,
@@ -564,7 +564,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_and_cursors_of_the_first_format_are_read() {
+    fn subscriptions_and_cursors_stored_in_the_first_format_are_still_readable() {
         let mut filter = vec![1, 0, 0, 0, 0, 0, 0, 0, 7, 1, 0, 0, 0, 5, 0, 0];
         let read = FilterRecord::decode(&filter).map(|f| (f.owner, f.id, f.replay));
         assert_eq!(read, Some((SessionUid(7), 5, 0)));

@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reader_is_owed_the_same_messages_after_two_transfers() {
+    fn subscriptions_keep_their_pending_messages_when_sessions_are_moved_between_stores_twice() {
         let mut restricted = 0;
         for seed in 0..300 {
             let (records, log) = source(&mut Rng::new(seed));
@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_another_tenant_is_refused() {
+    fn a_session_transfer_refuses_a_record_of_another_tenant() {
         let (records, _) = source(&mut Rng::new(1));
         assert_eq!(Transfer::new("other", &records, 1).unwrap_err(), Unreadable(records[0].0.clone()));
     }

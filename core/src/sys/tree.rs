@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn load_converges_on_the_rate_per_minute() {
+    fn sys_load_averages_converge_on_the_rate_per_minute() {
         let mut load = Load::default();
         (1..=90).for_each(|step| load.update(step * 100, 10_000));
         assert_eq!(load.averages.map(|average| average.div_ceil(SCALE)), [600, 569, 379]);

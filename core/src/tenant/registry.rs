@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_letters_digits_underscores_and_hyphens() {
+    fn tenant_names_allow_only_letters_digits_underscores_and_hyphens() {
         for name in ["a", "Z9", "a-b_c", "-", "0", &"x".repeat(64)] {
             assert_eq!(check_name(name), Ok(()), "{name}");
         }

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn the_seed_changes_every_hash() {
+    fn topic_hashes_change_with_the_seed() {
         let (a, b) = (KeyedHash::new(1), KeyedHash::new(2));
         for text in ["", "a", "abc", "abcdefgh", "a/long/topic/with/many/levels"] {
             assert_ne!(a.bytes(text.as_bytes()), b.bytes(text.as_bytes()), "{text}");

@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_count_under_their_leading_literal_levels() {
+    fn the_topic_prefilter_groups_filters_by_their_leading_literal_levels() {
         let interest = Interest::new(1);
         let key = |f| interest.key_of_filter(f);
         assert_eq!(key("#"), CoarseKey::ANY);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn add_and_remove_report_only_the_first_and_last_filter_of_a_key() {
+    fn the_topic_prefilter_reports_a_change_only_for_the_first_and_last_filter_of_a_prefix() {
         let mut interest = Interest::new(1);
         for filter in ["#", "a", "a/b/c"] {
             let key = interest.key_of_filter(filter);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_without_any_related_filter_are_ruled_out() {
+    fn the_topic_prefilter_rejects_topics_that_share_no_prefix_with_a_filter() {
         let mut interest = Interest::new(9);
         interest.add(interest.key_of_filter("a/b/#"));
         interest.add(interest.key_of_filter("c/+"));

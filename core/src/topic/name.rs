@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn measure_counts_bytes_and_levels() {
+    fn measuring_a_topic_counts_its_bytes_and_levels() {
         for (text, bytes, levels) in [("a", 1, 1), ("/", 1, 2), ("a/bc/d", 6, 3), ("\u{e4}/#", 4, 2)] {
             assert_eq!(measure(text), (bytes, levels), "{text}");
         }

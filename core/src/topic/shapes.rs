@@ -130,7 +130,7 @@ mod tests {
     use alloc::format;
 
     #[test]
-    fn shapes_replace_many_device_ids_with_a_wildcard_and_keep_other_levels() {
+    fn summarizing_filters_replaces_many_device_ids_with_a_wildcard_and_keeps_other_levels() {
         let shapes: Shapes = (0..5000)
             .flat_map(|id| ["cmd", "config/#", "ota"].map(|end| format!("dev/{id}/{end}")))
             .collect();
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes_are_bounded_and_cover_every_filter_but_not_each_other() {
+    fn a_filter_summary_is_bounded_covers_every_filter_and_has_no_redundant_entry() {
         for seed in 0..20 {
             let mut rng = crate::rng::Rng::new(seed);
             let mut draw = |below: u64| rng.next_u64() % below;

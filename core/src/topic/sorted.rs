@@ -64,7 +64,7 @@ mod tests {
     use alloc::collections::BTreeSet;
 
     #[test]
-    fn slot_numbers_stay_sorted_as_runs_are_split_and_removed() {
+    fn the_sorted_list_stays_in_order_through_many_inserts_and_removals() {
         let (mut sorted, mut model) = (Sorted::default(), BTreeSet::new());
         for number in (0..6000).map(|n| n * 1237 % 3000) {
             if model.insert(number) {

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_object_name_is_truncated() {
+    fn a_long_object_name_is_truncated_in_the_audit_record() {
         assert!(short_name("é".repeat(TEXT_MAX)).ends_with("é... (4096 bytes)"));
     }
 

@@ -228,13 +228,13 @@ pattern readwrite dev/%u/#
     }
 
     #[test]
-    fn an_empty_list_refuses_everything() {
+    fn an_empty_acl_file_denies_everything() {
         let acl = parse("# nothing\n").unwrap_or_else(|e| panic!("{e:?}"));
         assert!(!acl.check(None, "c", Access::Publish, "a").allowed);
     }
 
     #[test]
-    fn an_invalid_line_is_refused_with_its_line_number() {
+    fn an_invalid_acl_line_is_refused_with_its_line_number() {
         let refused = |text: &str| parse(text).err();
         assert_eq!(refused("\nusr ann"), Some((2, AclProblem::UnknownWord("usr".into()))));
         assert_eq!(refused("user"), Some((1, AclProblem::Missing("user"))));

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_matches_any_text() {
+    fn a_star_in_a_certificate_rule_matches_any_text() {
         for (pattern, text, yes) in [
             ("*", "", true),
             ("dev-*", "dev-1", true),
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_matching_rule_decides() {
+    fn the_first_matching_certificate_rule_decides() {
         let build = |k: &CertificateKeys| rule(k).unwrap_or_else(|e| panic!("{e:?}"));
         let rules =
             [build(&keys("admin-*", &["O=acme"], "root", "")), build(&keys("*", &[], "u-%cn", "%u-*"))];
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_would_widen_a_pattern_is_refused() {
+    fn a_certificate_name_that_would_inject_a_wildcard_or_placeholder_is_refused() {
         let rules = [rule(&keys("*", &[], "%cn", "%u*")).unwrap_or_else(|e| panic!("{e:?}"))];
         for bad in ["*", "a*b", "%san", "a\nb", ""] {
             assert_eq!(map(&rules, &names(bad, &[])), Err(Denial::NotAuthorized), "{bad:?}");
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_needs_a_condition_known_subject_attributes_and_a_user() {
+    fn a_certificate_rule_needs_a_condition_known_subject_attributes_and_a_user() {
         assert_eq!(rule(&keys("", &[], "%cn", "")).map_err(|e| e.0), Err("cn"));
         assert_eq!(rule(&keys("", &["XX=1"], "%cn", "")).map_err(|e| e.0), Err("subject"));
         assert_eq!(rule(&keys("*", &[], "", "")).map_err(|e| e.0), Err("user"));

@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_hash_reads_back_and_verifies() {
+    fn a_new_password_hash_parses_back_and_verifies() {
         let created = StoredHash::create(b"p\0q").map(|h| h.to_string()).unwrap_or_default();
         assert!(created.starts_with("$argon2id$v=19$m=47104,t=1,p=1$"), "{created}");
         assert!(accepts(&created, b"p\0q"));

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_tenant_that_fills_the_queue_delays_another_by_one_check() {
+    async fn a_tenant_that_fills_the_password_hash_queue_delays_another_by_only_one_hash() {
         let (queue, order) = (HashQueue::new(1, 3), Mutex::new(String::new()));
         let entries: Vec<QueueEntry> =
             ["a", "a", "a", "a", "a", "b"].iter().filter_map(|t| queue.join(t)).collect();

@@ -293,7 +293,7 @@ mod tests {
     const HASH: &str = "$7$101$AQIDBAUGBwgJCgsM$ElKF/yT2lAwrOIqDbqwyDkdEWWjEv9xNCPp7zaw7NgKePlIs4CqOpY89+U/jSu9Z0ymojy1xkdWS2VfMzvRKZw==";
 
     #[test]
-    fn users_of_a_file_log_in_and_others_do_not() {
+    fn only_users_in_the_password_file_can_log_in() {
         let file =
             PasswordFile::parse(&format!("# people\n\nann:{HASH}\nbob:{HASH}  \n")).unwrap_or_default();
         assert_eq!(file.len(), 2);
@@ -304,13 +304,13 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_file_accepts_no_user() {
+    fn an_empty_password_file_accepts_no_user() {
         let file = PasswordFile::parse("# nobody\n").unwrap_or_default();
         assert!(file.is_empty() && file.find("ann").is_none() && file.find("").is_none());
     }
 
     #[test]
-    fn the_decoy_is_the_most_expensive_hash_but_is_capped_for_stored_users() {
+    fn the_dummy_hash_for_unknown_users_is_the_costliest_one_but_is_capped_for_api_created_users() {
         let hash = |cost: u32| HASH.replace("$101$", &format!("${cost}$"));
         let costs = [101, 5000, 10_000_000];
         let cost = |file: &PasswordFile| file.decoy().map(|hash| hash.cost_us());
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn edits_change_one_line_and_keep_the_rest() {
+    fn editing_a_password_file_changes_one_line_and_keeps_the_rest() {
         let hash = StoredHash::parse(HASH).unwrap_or_else(|e| panic!("{e}"));
         let text = format!("# people\nann:{HASH}\n");
         let set =

@@ -202,7 +202,7 @@ mod tests {
 
     /// The salt and password of the example in RFC 7677.
     #[test]
-    fn keys_are_derived_as_in_the_standard_and_read_back() {
+    fn scram_keys_are_derived_as_in_the_standard_and_parse_back() {
         let salt = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").expect("base64");
         let text = ScramKeys::derive(b"pencil", salt, ITERATIONS).to_string();
         assert!(

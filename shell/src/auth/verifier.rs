@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_success_is_cached_and_a_failure_is_not() {
+    async fn a_successful_password_check_is_cached_and_a_failed_one_is_not() {
         let v = verifier(1, 8, 10);
         assert_eq!(login(&v, "ann", b"wrong").await, Login::Refused(None));
         assert_eq!(login(&v, "ann", b"wrong").await, Login::Refused(None));
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cached_success_expires() {
+    async fn a_cached_successful_login_expires() {
         let v = verifier(1, 8, 10);
         assert_eq!(login(&v, "ann", b"secret").await, Login::Accepted(None));
         tokio::time::advance(Duration::from_secs(299)).await;
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cancelled_check_leaves_the_queue() {
+    async fn a_cancelled_password_check_leaves_the_queue() {
         let v = verifier(1, 1, 0);
         let held = v.queue.block().await;
         let cancelled = tokio::time::timeout(Duration::from_millis(1), login(&v, "ann", b"secret")).await;

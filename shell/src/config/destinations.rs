@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_allows_only_the_addresses_that_it_names() {
+    fn a_destination_allowlist_entry_allows_only_the_addresses_that_it_names() {
         for (entry, host, address, allowed) in [
             ("*.example.com:443", "a.example.com", "203.0.113.1:443", true),
             ("*.example.com:443", "a.example.com", "203.0.113.1:80", false),

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_section_from_the_api_is_validated_like_one_from_the_file() {
+    fn auth_settings_from_the_api_are_validated_like_those_from_the_configuration_file() {
         let good =
             json!({ "url": "http://auth.example/", "timeout": "2s", "max_requests": 8, "headers": ["a: b"] });
         let http = http(&settings(good)).unwrap_or_else(|e| panic!("{e}"));

@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_directory_follows_service_manager_then_root_then_xdg() {
+    fn the_default_data_directory_is_systemds_then_var_lib_for_root_then_the_xdg_one() {
         let dir = |p: Place| p.data_dir().map(|d| d.display().to_string());
         assert_eq!(
             dir(place(false, &[("STATE_DIRECTORY", "/var/lib/x:/y"), ("HOME", "/h")])),

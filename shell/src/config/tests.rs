@@ -41,7 +41,7 @@ fn an_empty_file_is_a_complete_configuration_on_loopback() {
 }
 
 #[test]
-fn authentication_opens_all_interfaces_and_ends_anonymous_access() {
+fn configuring_authentication_binds_all_interfaces_and_disables_anonymous_access() {
     let config = load("[auth]\npassword_file = \"/etc/passwd.mast\"");
     assert!(config.listeners.iter().all(|l| !l.local_only() && !l.allow_anonymous));
 }
@@ -220,7 +220,7 @@ fn the_output_of_config_show_loads_as_the_same_configuration() {
 }
 
 #[test]
-fn the_committed_reference_is_the_generated_one() {
+fn docs_configuration_md_matches_the_generated_reference() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
     let committed = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
@@ -247,7 +247,7 @@ fn the_reference_omits_bounds_that_mean_no_practical_limit_and_errors_keep_them(
 }
 
 #[test]
-fn the_committed_table_of_limits_is_the_generated_one() {
+fn docs_limits_md_matches_the_generated_reference() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/limits.md");
     let committed = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(

@@ -118,7 +118,7 @@ mod tests {
     use std::panic::resume_unwind;
 
     #[test]
-    fn a_panic_ends_the_thread_before_another_task_runs() {
+    fn a_task_panic_ends_the_shard_thread_before_another_task_runs() {
         let main = || async {
             let tasks = Tasks::new(0, None);
             tasks.spawn_future(async { panic!("first") });
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_runs_on_the_active_thread_and_its_panic_ends_its_own() {
+    fn a_task_moved_to_another_thread_runs_there_but_its_panic_ends_the_thread_that_spawned_it() {
         let (threads, (entered, ready)) = (Arc::new(Threads::new(2, 2)), std::sync::mpsc::channel());
         let first = Arc::clone(&threads);
         let host = move || async move {

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_are_added_at_once_and_removed_slowly() {
+    fn worker_threads_are_added_quickly_under_load_and_removed_slowly() {
         let threads = Threads::new(6, 6);
         threads.limit.store(6, Relaxed);
         assert_eq!(run(&threads, 80, 10 * SHRINK_MICROS), 1);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_leave_taken_cpus_alone_but_claim_half() {
+    fn the_thread_limit_drops_when_other_processes_use_cpus_but_not_below_half() {
         assert_eq!([0, 19, 20, 200].map(|others| limit(2, 2, 2, others)), [2, 2, 1, 1]);
         assert_eq!([0, 250, 1600].map(|others| limit(16, 16, 16, others)), [16, 13, 8]);
         assert_eq!((limit(8, 4, 64, 3000), limit(2, 64, 64, 3000)), (4, 2));

@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_pool_evicts_the_oldest_handshake_but_no_established_connection() {
+    async fn at_the_handshake_limit_the_oldest_handshake_is_evicted_but_no_established_connection() {
         let name: Arc<str> = "main".into();
         // 1% of the 1024 open files is also 10.
         for (setting, value, bound) in [
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_pool_of_unstarted_handshakes_refuses_the_newest_connection() {
+    fn at_the_handshake_limit_a_new_connection_is_refused_if_no_handshake_has_started() {
         let name: Arc<str> = "main".into();
         let admission = admission(&[("MAX_UNAUTHENTICATED_PERCENT", "100"), ("MAX_HANDSHAKES", "300")]);
         let admit = || admission.admit(&name, 0, ip("192.0.2.1"), NOW);

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_1_header_yields_the_client_address_and_its_own_length() {
+    fn a_proxy_v1_header_yields_the_client_address_and_its_own_length() {
         let bytes = b"PROXY TCP4 192.0.2.1 198.51.100.2 56324 1883\r\n\x10\x00";
         let source = "192.0.2.1:56324".parse().ok();
         assert_eq!(whole(bytes), Ok(Parsed::Header { length: 46, source }));
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_2_header_yields_the_client_address_and_skips_extra_fields() {
+    fn a_proxy_v2_header_yields_the_client_address_and_skips_extra_fields() {
         let mut body = vec![192, 0, 2, 1, 198, 51, 100, 2, 0xdc, 4, 7, 91];
         body.extend([4, 0, 1, 0]);
         let bytes = v2(1, 0x11, &body);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn any_split_of_a_header_gives_the_same_result() {
+    fn a_proxy_header_parses_the_same_however_it_is_split() {
         let lines: [Vec<u8>; 2] = [
             b"PROXY TCP4 1.2.3.4 5.6.7.8 9 10\r\n".to_vec(),
             v2(1, 0x11, &[1, 2, 3, 4, 5, 6, 7, 8, 0, 9, 0, 10]),

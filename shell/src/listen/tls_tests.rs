@@ -274,7 +274,7 @@ async fn a_reload_takes_the_new_certificate_and_a_failed_one_keeps_the_old() {
 }
 
 #[test]
-fn errors_name_the_file() {
+fn tls_certificate_and_key_errors_name_the_file() {
     let setup = Setup::new();
     let error = |files: &TlsFiles| TlsListener::load(files, false, 16_384).err().map(|e| e.to_string());
     let mut missing = setup.files(false, false);

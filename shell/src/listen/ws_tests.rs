@@ -31,7 +31,7 @@ fn status(upgrade: &Upgrade) -> &str {
 }
 
 #[test]
-fn the_accept_value_matches_the_example_in_the_rfc() {
+fn sec_websocket_accept_matches_the_example_in_rfc_6455() {
     assert_eq!(accept_value("dGhlIHNhbXBsZSBub25jZQ=="), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
 }
 
@@ -50,7 +50,7 @@ fn an_upgrade_is_accepted_with_the_best_subprotocol_that_is_offered() {
 }
 
 #[test]
-fn the_request_may_come_byte_by_byte() {
+fn a_websocket_upgrade_request_may_arrive_byte_by_byte() {
     let bytes = request("GET /mqtt?x=1 HTTP/1.1", "Sec-WebSocket-Protocol: mqtt\r\n");
     let mut handshake = Handshake::default();
     for end in 1..bytes.len() {
@@ -145,7 +145,7 @@ fn frames_split_anywhere_give_the_same_bytes() {
 }
 
 #[test]
-fn a_close_is_answered_with_its_code_and_ends_the_input() {
+fn a_websocket_close_frame_is_answered_with_its_code_and_ends_the_input() {
     let mut input = frame(0x88, &[0x03, 0xe8, b'b', b'y', b'e']);
     input.extend(frame(0x82, b"late"));
     assert_eq!(run(&input, 1), (vec![], vec![0x88, 2, 0x03, 0xe8], Ok(WsState::Closed)));
@@ -153,7 +153,7 @@ fn a_close_is_answered_with_its_code_and_ends_the_input() {
 }
 
 #[test]
-fn violations_close_with_the_code_of_the_rfc() {
+fn invalid_websocket_frames_close_the_connection_with_the_rfc_6455_close_code() {
     use CloseCode::{InvalidText, ProtocolError, TooBig, Unsupported};
     let unmasked = vec![0x82, 0x01, 0x00];
     let not_minimal = vec![0x82, 0xfe, 0, 5, 1, 2, 3, 4];

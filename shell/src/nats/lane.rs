@@ -643,7 +643,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_acknowledgement_must_count_the_whole_batch() {
+    fn a_jetstream_batch_ack_with_too_low_a_message_count_is_not_a_success() {
         assert!(matches!(acknowledged(&json!({ "seq": 9, "count": 3 }), 3), SendOutcome::Done(9)));
         assert!(matches!(acknowledged(&json!({ "seq": 9 }), 1), SendOutcome::Done(9)));
         assert!(matches!(acknowledged(&json!({ "seq": 9, "count": 2 }), 3), SendOutcome::Miscounted(9)));

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_replay_slows_down_when_write_latency_rises() {
+    async fn backlog_replay_slows_down_when_write_latency_rises() {
         let pace = Pace::default();
         assert!(
             pace.page(1_000_000) <= Instant::now() && pace.page(1) <= Instant::now(),

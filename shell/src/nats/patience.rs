@@ -79,7 +79,7 @@ mod tests {
     const MIN_TIMEOUT: Duration = Duration::from_secs(2);
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_response_raises_the_timeout_until_fast_ones_follow() {
+    async fn a_slow_nats_response_raises_the_request_timeout_until_fast_ones_follow() {
         let timeout = AdaptiveTimeout::new(MIN_TIMEOUT);
         assert_eq!(timeout.current(), MIN_TIMEOUT);
         timeout.record_response(Duration::from_secs(5));
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_long_outage_raises_the_timeout() {
+    async fn only_a_long_nats_outage_raises_the_request_timeout() {
         let timeout = AdaptiveTimeout::new(MIN_TIMEOUT);
         timeout.record_response(Duration::from_millis(3));
         tokio::time::advance(Duration::from_secs(8)).await;

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_filter_is_routed_despite_lost_notices_and_leases() {
+    fn a_filter_that_peer_edges_acknowledged_is_routed_despite_lost_updates_and_expired_leases() {
         let (mut edges, mut rng, now) = (edges(), mast_core::rng::Rng::new(1), Instant::now());
         for version in 2..500 {
             let topic = format!("${version}/x");

@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_gets_an_empty_message_if_all_others_have_a_condition() {
+    fn a_revision_check_is_sent_on_an_empty_message_if_every_other_message_has_a_condition() {
         let writes = [check("s", 7), put("a", Expect::Revision(Seq(4)))];
         assert_eq!(compose(&[&writes]), ["a.cursor =4", "m.0 =7 @s.cursor", "m =9"]);
         assert_eq!(compose(&[&[check("s", 7)]]), ["m.0 =7 @s.cursor", "m =9"]);
@@ -505,13 +505,13 @@ mod tests {
     }
 
     #[test]
-    fn a_check_and_a_write_of_a_key_are_one_condition() {
+    fn a_revision_check_and_a_write_of_the_same_key_merge_into_one_conditional_write() {
         assert_eq!(compose(&[&[check("a", 7), put("a", Expect::Any)]]), ["a.cursor =7", "m =9"]);
         assert!(commit(&[put("a", Expect::Any), put("a", Expect::Any)]).is_err());
     }
 
     #[test]
-    fn a_long_commit_is_split_into_portions_with_the_same_conditions() {
+    fn a_large_commit_is_split_into_batches_that_each_carry_its_revision_check() {
         let names: Vec<String> = (0..1200).map(|n| format!("f{n}")).collect();
         let mut writes = vec![put("s", Expect::Revision(Seq(7)))];
         writes.extend(names.iter().map(|name| put(name, Expect::Any)));

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ring_serves_only_ranges_without_evicted_messages() {
+    fn the_recent_message_cache_serves_only_ranges_without_evicted_messages() {
         let mut ring = Ring::new(3 * (100 + OVERHEAD), 10);
         assert!(ring.reaches(10) && !ring.reaches(9));
         (11..=13).for_each(|seq| ring.push(cached(2 * seq)));

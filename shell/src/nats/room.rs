@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_during_a_measurement_count_against_its_result() {
+    fn bytes_written_while_free_space_is_being_measured_are_subtracted_from_the_result() {
         let room = FreeSpace::new();
         room.spend(500);
         let requested = room.mark();

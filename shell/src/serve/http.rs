@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn readiness_follows_the_components() {
+    async fn readyz_returns_503_until_every_component_is_ready() {
         let state = HttpState {
             metrics: Metrics::default(),
             health: Health::default(),

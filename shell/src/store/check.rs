@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn check_accepts_an_intact_store_and_changes_nothing() {
+    fn the_store_check_accepts_an_intact_store_and_changes_nothing() {
         let disk = store_with_sealed_segments();
         let before = names(&disk, "");
         let report = run_check(&disk).expect("the store is intact");

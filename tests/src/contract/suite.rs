@@ -132,7 +132,7 @@ macro_rules! contract_suite {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn every_rule_is_listed_once() {
+    fn every_store_contract_test_is_listed_in_the_suite_exactly_once() {
         let files = [
             include_str!("commits.rs"),
             include_str!("keys.rs"),

@@ -198,7 +198,7 @@ const DAMAGES: [(&str, &str, Damage); 16] = [
 ];
 
 #[test]
-fn each_corruption_of_a_history_is_detected_by_the_responsible_oracle() {
+fn the_chaos_test_checkers_detect_each_deliberate_corruption_of_a_recorded_run() {
     let intact = Damaged(history());
     let tally = judge(&intact.0).unwrap_or_else(|breach| panic!("{}", breach.story(&intact.0)));
     assert!(tally.resumed > 0 && tally.wills > 0, "{tally:?}");

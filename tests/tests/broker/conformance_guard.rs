@@ -6,7 +6,7 @@ use mast_tests::{
 };
 
 #[test]
-fn every_statement_is_tested_or_excused_and_the_document_is_current() {
+fn every_mqtt_requirement_has_a_test_or_an_exemption_and_conformance_md_is_current() {
     let workspace = workspace();
     let registry = Registry::read(&workspace);
     assert!(
@@ -28,7 +28,7 @@ fn every_statement_is_tested_or_excused_and_the_document_is_current() {
 }
 
 #[test]
-fn the_scanner_assigns_tags_to_their_test_and_reports_tags_outside_tests() {
+fn the_conformance_scanner_assigns_requirement_ids_to_their_test_and_reports_stray_ones() {
     let mut registry = Registry::default();
     let source = "fn helper() {}\ncovers![\"MQTT-9\"];\n#[test]\nfn a_test() {\n    covers![\"MQTT-1\", \"v311:MQTT-2\"];\n}";
     registry.scan("f.rs", source);

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 #[test]
-fn every_corpus_file_passes_its_target() {
+fn every_fuzz_corpus_file_passes_its_fuzz_target() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus");
     for (name, body) in mast_sim::fuzz::targets().into_iter().chain(mast_tests::fuzz::TARGETS) {
         let mut files: Vec<_> = fs::read_dir(corpus.join(name))

@@ -139,7 +139,7 @@ fn a_message_is_not_acknowledged_if_the_server_stored_a_shorter_batch() {
 }
 
 #[test]
-fn a_commit_that_waits_for_rejected_key_reads_is_reported_in_the_health() {
+fn health_reports_an_unwritable_store_while_nats_rejects_the_key_reads_of_a_commit() {
     simulate(async |edge| {
         edge.commit(put("s", "1", Expect::Any)).await.expect("the commit completes");
         edge.connection.reject_reads.store(true, Ordering::Relaxed);

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[test]
-fn commits_announcements_and_reads_stay_correct_under_random_faults() {
+fn store_writes_notifications_and_reads_stay_correct_under_random_nats_faults() {
     let seeds = std::env::var("MAST_NATS_SEEDS").unwrap_or_else(|_| "0..25".to_owned());
     let (first, end) = seeds.split_once("..").expect("a range");
     let failures: Vec<_> = (first.parse().unwrap()..end.parse().unwrap())
@@ -23,7 +23,7 @@ fn commits_announcements_and_reads_stay_correct_under_random_faults() {
 }
 
 #[test]
-fn the_oracle_detects_a_write_lost_to_colliding_batch_ids() {
+fn the_simulation_detects_a_write_lost_to_colliding_batch_ids() {
     assert!((0..1000).any(|seed| run(seed, true).is_err_and(|violation| violation.contains("is lost"))));
 }
 

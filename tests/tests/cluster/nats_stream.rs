@@ -46,7 +46,7 @@ fn open_without_readers(format: Format, servers: &Arc<Servers>, options: NatsOpt
 }
 
 #[test]
-fn opening_repairs_stream_settings_that_were_changed_externally() {
+fn opening_the_store_repairs_stream_settings_that_were_changed_externally() {
     let servers = Servers::common(1);
     for format in FORMATS {
         let options = options(&servers, &fresh_root(), "a");
@@ -74,7 +74,7 @@ fn opening_repairs_stream_settings_that_were_changed_externally() {
 
 /// Otherwise one misconfigured edge would reduce the replication of the whole cluster.
 #[test]
-fn opening_raises_the_replica_count_but_never_lowers_it() {
+fn opening_the_store_raises_the_replica_count_but_never_lowers_it() {
     let servers = Servers::common(3);
     for format in FORMATS {
         let root = fresh_root();
@@ -90,7 +90,7 @@ fn opening_raises_the_replica_count_but_never_lowers_it() {
 }
 
 #[test]
-fn opening_reports_a_server_without_jetstream() {
+fn opening_the_store_reports_a_server_without_jetstream() {
     let servers = Servers::without_jetstream();
     let options =
         NatsOptions { start_patience: Duration::from_millis(200), ..options(&servers, "mast", "a") };
@@ -103,7 +103,7 @@ fn opening_reports_a_server_without_jetstream() {
 }
 
 #[test]
-fn a_full_store_refuses_messages_but_accepts_keys() {
+fn a_full_store_refuses_messages_but_accepts_key_value_writes() {
     let servers = Servers::common(1);
     for format in FORMATS {
         let options = small_store(&servers);
@@ -154,7 +154,7 @@ fn a_full_store_reports_that_immediately_after_opening() {
 }
 
 #[test]
-fn old_messages_are_deleted_and_readers_get_their_number() {
+fn messages_past_the_maximum_age_are_deleted_and_a_read_reports_how_many_it_missed() {
     let servers = Servers::common(1);
     let options = NatsOptions { max_age: Duration::from_secs(1), ..options(&servers, &fresh_root(), "a") };
     let mut bench = StoreDriver::new(Node::open(&servers, options));
@@ -195,7 +195,7 @@ fn format1_deletes_old_messages_and_reports_the_first_remaining_sequence() {
 }
 
 #[test]
-fn announcements_pause_while_shards_are_behind_and_none_is_lost() {
+fn new_message_notifications_pause_while_shards_are_behind_and_none_is_lost() {
     let servers = Servers::common(1);
     let root = fresh_root();
     let mut writer = StoreDriver::new(Node::open(&servers, options(&servers, &root, "a")));

@@ -63,7 +63,7 @@ fn assert_line(output: &str, place: &str, cause: &str) {
 }
 
 #[test]
-fn a_misleading_acl_line_is_an_error() {
+fn an_acl_line_that_would_not_do_what_it_appears_to_fails_the_config_check() {
     let broker = Broker::prepared();
     broker.configure("[auth]\nacl_file = '{dir}/acl'");
     for (line, cause) in MISLEADING_RULES {
@@ -73,7 +73,7 @@ fn a_misleading_acl_line_is_an_error() {
 }
 
 #[test]
-fn a_misleading_password_line_is_an_error() {
+fn a_password_file_line_that_would_not_do_what_it_appears_to_fails_the_config_check() {
     let broker = Broker::prepared();
     broker.configure("[auth]\npassword_file = '{dir}/users'");
     for (line, cause) in misleading_users() {

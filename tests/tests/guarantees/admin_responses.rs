@@ -95,7 +95,7 @@ fn a_route_added_at_one_edge_is_active_at_the_edge_that_runs_the_connector() {
 }
 
 #[test]
-fn a_change_is_active_on_the_other_edge_or_the_response_names_that_edge() {
+fn an_admin_change_is_active_on_the_other_edge_or_the_response_names_the_edge_that_lags() {
     let servers = Servers::start(1);
     let (edges, [api, other_api]) = two_edges(&servers);
     let other = &edges[1];

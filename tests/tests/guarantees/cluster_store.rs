@@ -37,12 +37,12 @@ fn bursts_arrive_once(shards: u16) {
 }
 
 #[test]
-fn bursts_on_a_fresh_edge_with_8_shards_arrive_once() {
+fn message_bursts_on_a_new_edge_with_8_shards_are_delivered_exactly_once() {
     bursts_arrive_once(8);
 }
 
 #[test]
-fn bursts_on_a_fresh_edge_with_32_shards_arrive_once() {
+fn message_bursts_on_a_new_edge_with_32_shards_are_delivered_exactly_once() {
     bursts_arrive_once(32);
 }
 

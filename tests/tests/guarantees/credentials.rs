@@ -45,7 +45,7 @@ fn without_a_tenant_claim_a_token_belongs_to_the_listeners_tenant() {
 }
 
 #[test]
-fn an_expired_token_is_listed_for_its_tenant_and_a_forged_one_is_not() {
+fn an_expired_jwt_appears_in_its_tenants_refused_logins_and_a_forged_one_does_not() {
     let broker = with_jwt("");
     let claims = json!({ "tenant": "acme", "exp": 1 });
     assert_eq!(login(&broker, "forger", &jwt(&[7; 40], &claims)), 0x86);

@@ -32,7 +32,7 @@ fn every_configured_file_has_a_size_limit() {
 }
 
 #[test]
-fn every_file_of_a_command_has_a_size_limit() {
+fn every_file_that_a_cli_command_reads_has_a_size_limit() {
     let broker = Broker::start();
     for command in [
         "config check -c FILE",

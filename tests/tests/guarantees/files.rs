@@ -68,7 +68,7 @@ fn repeated_users_and_plain_text_lines_load_as_in_mosquitto_with_warnings() {
 }
 
 #[test]
-fn values_are_accepted_in_their_usual_spellings() {
+fn configuration_accepts_common_spellings_of_log_levels_sizes_durations_and_dates() {
     let broker = Broker::with(
         "[node]\nlog_level = 'INFO'\n[mqtt]\nmax_packet_size = '2Mi'\nkeep_alive_max = '1h30m'\n\
          [[ban]]\nclient_id = 'a'\nuntil = 2999-01-31T12:00:00Z\n[[ban]]\nclient_id = 'b'\nuntil = 2020-01-31 00:00:00+01:00\n\

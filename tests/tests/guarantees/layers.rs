@@ -89,14 +89,14 @@ fn shell_modules_import_only_lower_layers() {
 }
 
 #[test]
-fn grouped_inline_and_relative_imports_are_found() {
+fn the_layering_check_finds_grouped_inline_and_relative_imports() {
     let source = "use crate::{\n a::{x, y},\n b,\n};\nuse super::super::c;\nuse super::sibling;\n\
                   fn f() { crate::d::g() }\n// crate::comment\n// Released path.\npub use crate::moved;\npub use crate::e;";
     assert_eq!(Vec::from_iter(imports(source, 2)), ["a", "b", "c", "d", "e"]);
 }
 
 #[test]
-fn shard_code_creates_messages_only_through_a_mount() {
+fn shard_code_calls_mounted_message_new_and_never_message_new() {
     let root = Path::new(ROOT).join("core/src");
     let modules =
         ["shard", "admin", "retained", "group", "delivery", "quota", "report", "clients", "session"];
@@ -108,7 +108,7 @@ fn shard_code_creates_messages_only_through_a_mount() {
 }
 
 #[test]
-fn only_the_shard_module_extends_the_shard() {
+fn impl_shard_blocks_exist_only_in_the_shard_module() {
     let root = Path::new(ROOT).join("core/src");
     let extends =
         |file: &PathBuf| std::fs::read_to_string(file).expect("a source file").contains("impl Shard {");
@@ -135,7 +135,7 @@ fn the_core_reads_the_log_through_one_interface() {
 
 /// The binary never opens format 1, so the running cluster store must not come to depend on it.
 #[test]
-fn only_opening_migration_and_released_items_use_cluster_format_1() {
+fn only_startup_migration_and_released_api_use_the_code_of_the_old_cluster_format() {
     const MIGRATION: &str = "nats/log/migrate.rs";
     /// The file and text of each use outside the re-exports of released paths.
     const ALLOWED: [(&str, &str); 4] = [

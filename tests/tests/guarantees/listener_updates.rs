@@ -164,7 +164,7 @@ fn a_private_key_in_the_uploaded_chain_is_never_shown() {
 }
 
 #[test]
-fn writing_a_listener_back_changes_nothing() {
+fn updating_a_listener_with_its_own_shown_settings_changes_nothing() {
     let broker = start();
     let api = create_mutual(&broker);
     sh(
@@ -237,7 +237,7 @@ fn a_listener_update_on_one_edge_applies_on_another() {
 }
 
 #[test]
-fn a_listener_in_the_file_can_verify_clients_with_the_shared_certificate() {
+fn a_listener_in_the_config_file_can_verify_clients_while_using_the_global_server_certificate() {
     let config = "[tls]\ncert = '{dir}/server.pem'\nkey = '{dir}/server.key'\n\
                   [listener.s]\nbind = ['{ip}']\nport = 8883\nsecure = true\nallow_anonymous = true\n\
                   [listener.s.tls]\nclient_ca = '{dir}/ca.pem'\ncrl = '{dir}/crl.pem'\nusername_from = 'cn'\n";

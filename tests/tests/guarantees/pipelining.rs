@@ -153,7 +153,7 @@ fn qos_0_messages_that_a_takeover_discards_are_counted() {
 }
 
 #[test]
-fn a_reconnect_does_not_overtake_the_previous_connection() {
+fn an_immediate_reconnect_loses_no_publish_of_the_previous_connection_and_triggers_no_will() {
     let broker = Broker::with("[node]\nshards = 8");
     let mut reader = broker.client("reader");
     reader.subscribe("#", 0);

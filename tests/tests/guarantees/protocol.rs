@@ -96,7 +96,7 @@ fn the_announced_maximum_packet_size_is_valid() {
 }
 
 #[test]
-fn a_large_retained_message_is_accepted_and_does_not_displace_the_next() {
+fn a_large_retained_message_and_the_small_one_after_it_are_both_delivered() {
     for broker in node_and_cluster("") {
         let (mut writer, mut live) = (broker.client("writer"), broker.client("live"));
         live.subscribe("zigbee/#", 0);

@@ -132,7 +132,7 @@ fn a_flipped_bit_in_the_checkpoint_loses_at_most_its_record() {
 }
 
 #[test]
-fn damage_to_the_structure_of_the_checkpoint_is_refused_and_repaired() {
+fn a_structurally_damaged_checkpoint_fails_startup_and_salvage_repairs_it() {
     let mut broker = stored();
     // The first child pointer of every branch page.
     edit(&checkpoint(&broker), |bytes| {

@@ -24,7 +24,7 @@ fn exports_of_no_rules_and_of_an_empty_rule_list_differ_and_both_can_be_reapplie
 }
 
 #[test]
-fn setting_one_attribute_keeps_the_others() {
+fn setting_one_user_attribute_keeps_the_others() {
     let broker = Broker::start();
     sh(&broker, "echo pw | mast user create ann --attribute a=1 --attribute b=2");
     for (flags, expected) in [

@@ -51,7 +51,7 @@ fn log_in(broker: &Broker, user: &str, password: &str) -> (Client, ReceivedPacke
 }
 
 #[test]
-fn a_new_password_keeps_scram_logins_working() {
+fn a_scram_user_can_log_in_with_scram_after_a_password_change_without_the_scram_flag() {
     let broker = start_after(
         "echo old | mast passwd --scram users filed; echo new | mast passwd users filed",
         "[auth]\npassword_file = '{dir}/users'",
@@ -61,7 +61,7 @@ fn a_new_password_keeps_scram_logins_working() {
 }
 
 #[test]
-fn scram_admits_only_the_right_password_and_can_be_repeated() {
+fn scram_accepts_only_the_right_password_at_login_and_at_reauthentication() {
     let broker = start_after(
         "echo pw | mast passwd --scram users filed; echo pw | mast passwd users hashed",
         "[auth]\npassword_file = '{dir}/users'",

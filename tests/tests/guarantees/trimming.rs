@@ -79,7 +79,7 @@ fn device_and_application_backlogs_do_not_evict_each_other_and_every_drop_is_cou
 }
 
 #[test]
-fn a_group_keeps_its_trimmed_backlog_when_its_last_persistent_member_leaves() {
+fn a_shared_group_keeps_its_backlog_across_a_log_trim_after_its_last_persistent_member_leaves() {
     let broker = cluster("");
     subscribe_and_leave(&broker, "worker", "$share/g/t/#");
     let (mut writer, mut slow) =

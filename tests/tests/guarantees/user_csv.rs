@@ -75,7 +75,7 @@ fn a_large_user_csv_is_imported_in_one_command_and_can_be_resumed() {
 }
 
 #[test]
-fn a_large_request_is_refused_with_its_cause() {
+fn an_oversized_admin_request_is_refused_with_an_error_that_names_the_cause() {
     let broker = Broker::with("[limits]\nmemory_budget = '128MiB'");
     let rows: String = (0..20_000).map(|n| format!("device-{n},{HASH}\n")).collect();
     broker.write("users.csv", &format!("name,hash\n{rows}"));

@@ -99,7 +99,7 @@ fn every_response_fits_a_small_maximum_packet_size() {
 }
 
 #[test]
-fn a_packet_that_exceeds_the_clients_maximum_is_omitted_when_closing() {
+fn a_client_whose_maximum_packet_size_fits_no_connack_is_closed_without_one() {
     covers!["MQTT-3.1.2-24", "MQTT-3.14.2-3"];
     let broker = Broker::start();
     // Not even a CONNACK fits into two bytes, so the broker sends nothing.

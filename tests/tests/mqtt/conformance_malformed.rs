@@ -308,7 +308,7 @@ fn misplaced_and_repeated_properties_are_refused() {
 }
 
 #[test]
-fn reason_codes_of_disconnect_and_auth_are_checked() {
+fn disconnect_or_auth_with_a_reason_code_that_is_not_allowed_closes_the_connection() {
     covers!["MQTT-3.14.2-1", "MQTT-3.15.2-1", "MQTT-4.12.0-7", "MQTT-4.12.0-3"];
     let broker = Broker::start();
     for code in [0x01, 0x55, 0x8B, 0x8D, 0x8E, 0xFF] {

@@ -44,7 +44,7 @@ fn a_publish_is_acknowledged_according_to_its_qos_with_the_same_packet_id() {
 }
 
 #[test]
-fn deliveries_follow_the_sender_rules_of_their_qos() {
+fn deliveries_start_without_dup_and_use_the_packet_ids_and_acknowledgements_of_their_qos() {
     covers!["MQTT-4.3.1-1", "MQTT-3.3.1-2", "MQTT-2.2.1-2", "MQTT-2.2.1-4", "MQTT-4.3.2-1", "MQTT-4.3.2-2"];
     covers!["MQTT-4.3.3-1", "MQTT-4.3.3-2", "MQTT-4.3.3-4", "v311:MQTT-4.3.1-1", "v311:MQTT-3.3.1-2"];
     covers!["v311:MQTT-2.3.1-4", "v311:MQTT-2.3.1-5", "v311:MQTT-4.3.2-1", "v311:MQTT-4.3.3-1"];

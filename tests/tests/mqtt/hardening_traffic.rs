@@ -78,7 +78,7 @@ fn h07_filters_are_limited_per_packet_per_session_and_in_wildcard_count() {
 }
 
 #[test]
-fn h07_a_publish_that_exceeds_the_match_budget_is_refused_before_it_is_stored() {
+fn h07_a_publish_over_the_matching_work_limit_is_refused_before_it_is_stored() {
     runs_once("it reads broker-wide metrics");
     let broker = Broker::with("[node]\nshards = 1\n[limits]\nmax_match_nodes = 200\n");
     let connect = Connect::v5("s").persistent();
@@ -241,7 +241,7 @@ fn h11_a_stalled_clean_session_is_disconnected_but_a_persistent_one_is_not() {
 }
 
 #[test]
-fn h12_wills_are_checked_at_connect() {
+fn h12_a_connect_with_a_forbidden_invalid_or_oversized_will_is_refused() {
     let broker = Broker::with("[limits]\nmax_will_size = \"1KiB\"\nmax_connect_packet = \"64KiB\"\n");
     Connect::v5("c").will("$SYS/x", "gone", 0, false).expect_refusal(&broker, 0x87);
     Connect::v5("c").will("a/#", "gone", 0, false).expect_refusal(&broker, 0x90);
@@ -258,7 +258,7 @@ fn h12_wills_are_checked_at_connect() {
 }
 
 #[test]
-fn h13_client_requests_are_capped_at_the_configured_limits() {
+fn h13_keep_alive_expiry_intervals_and_group_size_are_capped_at_the_configured_limits() {
     let broker = Broker::with(
         "[mqtt]\nkeep_alive_max = \"100s\"\nsession_expiry_max = \"50s\"\nmessage_expiry_max = \"30s\"\n\
          [limits]\nmax_group_members = 2\n",

@@ -47,7 +47,7 @@ fn disconnect(mut client: Client) {
 }
 
 #[test]
-fn connect_ping_and_disconnect_match_the_snapshot() {
+fn ping_is_answered_and_connack_reports_session_present_only_for_a_resumed_session() {
     snapshot_both_versions("connect", |broker, version, t| {
         let mut a = open_default(broker, t, version, "a");
         a.ping();
@@ -63,7 +63,7 @@ fn connect_ping_and_disconnect_match_the_snapshot() {
 }
 
 #[test]
-fn session_takeover_matches_the_snapshot() {
+fn a_second_connection_with_the_same_client_id_closes_the_first() {
     snapshot_both_versions("takeover", |broker, version, t| {
         let mut old = open_default(broker, t, version, "same");
         t.note("the same client id from elsewhere");
@@ -74,7 +74,7 @@ fn session_takeover_matches_the_snapshot() {
 }
 
 #[test]
-fn refused_connects_match_the_snapshot() {
+fn an_invalid_will_client_id_protocol_level_or_auth_method_gets_its_connack_code() {
     snapshot_both_versions("refused", |broker, version, t| {
         for (what, connect) in [
             ("a will to a wildcard", Connect::new(version, "c").will("a/#", "x", 0, false)),
@@ -107,7 +107,7 @@ fn refused_connects_match_the_snapshot() {
 }
 
 #[test]
-fn publishing_at_every_qos_matches_the_snapshot() {
+fn a_publish_is_acknowledged_and_delivered_with_the_packets_of_its_qos() {
     snapshot_both_versions("publish", |broker, version, t| {
         let mut s = open_default(broker, t, version, "subscriber");
         s.subscribe("t/#", 2);
@@ -139,7 +139,7 @@ fn publishing_at_every_qos_matches_the_snapshot() {
 }
 
 #[test]
-fn subscribe_and_unsubscribe_match_the_snapshot() {
+fn suback_and_unsuback_answer_each_filter_and_overlapping_filters_deliver_one_copy() {
     snapshot_both_versions("subscribe", |broker, version, t| {
         let mut c = open_default(broker, t, version, "c");
         let options = |q| SubOptions::new(qos(q));
@@ -164,7 +164,7 @@ fn subscribe_and_unsubscribe_match_the_snapshot() {
 }
 
 #[test]
-fn retained_messages_match_the_snapshot() {
+fn a_retained_message_is_sent_at_each_subscribe_until_it_is_replaced_or_deleted() {
     snapshot_both_versions("retained", |broker, version, t| {
         let mut p = open_default(broker, t, version, "publisher");
         p.retain("t", "kept", 1);
@@ -188,7 +188,7 @@ fn retained_messages_match_the_snapshot() {
 }
 
 #[test]
-fn session_resumption_matches_the_snapshot() {
+fn a_resumed_session_gets_its_queued_messages_and_unacknowledged_packets() {
     snapshot_both_versions("session", |broker, version, t| {
         let connect = Connect::new(version, "s").persistent();
         let mut s = open(broker, t, &connect, version, "s");
@@ -219,7 +219,7 @@ fn session_resumption_matches_the_snapshot() {
 }
 
 #[test]
-fn will_delivery_matches_the_snapshot() {
+fn a_will_is_published_on_a_broken_connection_or_on_request_but_not_on_a_normal_disconnect() {
     snapshot_both_versions("will", |broker, version, t| {
         let mut w = open_default(broker, t, version, "watcher");
         w.subscribe("w", 1);
@@ -241,7 +241,7 @@ fn will_delivery_matches_the_snapshot() {
 }
 
 #[test]
-fn protocol_errors_match_the_snapshot() {
+fn a_protocol_error_closes_the_connection_with_its_reason_code_in_mqtt_5() {
     snapshot_both_versions("errors", |broker, version, t| {
         let props: Option<&[u8]> = if version.is_v5() { Some(&[]) } else { None };
         let publish = |first, topic: &[u8]| match version {
@@ -271,7 +271,7 @@ fn protocol_errors_match_the_snapshot() {
 }
 
 #[test]
-fn subscription_options_and_identifiers_match_the_snapshot() {
+fn deliveries_honour_no_local_retain_options_and_the_latest_subscription_identifier() {
     snapshot("options_v5", "", |broker, t| {
         let mut p = open_default(broker, t, Version::V5, "p");
         p.retain("t", "kept", 1);
@@ -299,7 +299,7 @@ fn subscription_options_and_identifiers_match_the_snapshot() {
 }
 
 #[test]
-fn request_and_response_properties_match_the_snapshot() {
+fn response_topic_correlation_data_and_other_properties_reach_the_subscriber() {
     snapshot("request_response_v5", "", |broker, t| {
         let mut server = open_default(broker, t, Version::V5, "server");
         server.subscribe("ask", 1);
@@ -326,7 +326,7 @@ fn request_and_response_properties_match_the_snapshot() {
 }
 
 #[test]
-fn topic_aliases_in_both_directions_match_the_snapshot() {
+fn topic_aliases_work_in_both_directions_and_an_unset_alias_closes_the_connection() {
     snapshot("alias_v5", "", |broker, t| {
         let connect = Connect::v5("s").prop(Property::TopicAliasMaximum(2));
         let mut s = open(broker, t, &connect, Version::V5, "s");
@@ -345,7 +345,7 @@ fn topic_aliases_in_both_directions_match_the_snapshot() {
 }
 
 #[test]
-fn receive_maximum_flow_control_matches_the_snapshot() {
+fn the_broker_respects_the_clients_receive_maximum_and_enforces_its_own() {
     snapshot("receive_maximum_v5", "[mqtt]\nreceive_maximum = 2\n", |broker, t| {
         let connect = Connect::v5("s").prop(Property::ReceiveMaximum(1));
         let mut s = open(broker, t, &connect, Version::V5, "s");
@@ -371,7 +371,7 @@ fn receive_maximum_flow_control_matches_the_snapshot() {
 }
 
 #[test]
-fn refusals_of_disabled_features_match_the_snapshot() {
+fn using_a_disabled_mqtt_feature_is_refused_with_its_reason_code() {
     let config = "[mqtt]\nmax_qos = 0\nretain_available = false\nwildcard_available = false\n\
                   shared_available = false\nsubscription_id_available = false\n";
     snapshot("not_offered_v5", config, |broker, t| {
@@ -395,7 +395,7 @@ fn refusals_of_disabled_features_match_the_snapshot() {
 }
 
 #[test]
-fn acl_denials_match_the_snapshot() {
+fn publishes_subscriptions_and_wills_that_the_acl_denies_get_each_versions_response() {
     snapshot_both_versions("forbidden", |_, version, t| {
         let mut broker = Broker::prepared();
         broker.write("acl", "topic readwrite ok/#\n");
@@ -423,7 +423,7 @@ fn acl_denials_match_the_snapshot() {
 }
 
 #[test]
-fn broker_shutdown_matches_the_snapshot() {
+fn broker_shutdown_closes_connections_and_sends_disconnect_in_mqtt_5() {
     for version in [Version::V311, Version::V5] {
         let transcript = Transcript::default();
         let mut broker = Broker::start();

@@ -61,7 +61,7 @@ fn any_flipped_bit_or_truncation_invalidates_a_record_group() {
 }
 
 #[test]
-fn a_record_group_resealed_at_another_offset_has_the_same_records() {
+fn a_journal_record_group_copied_to_another_offset_with_a_new_checksum_has_the_same_records() {
     let raw = group(10, 0);
     let original = read_group(&raw, SALT, 0).expect("a valid group");
     let mut copy = vec![0; 4096];
@@ -75,7 +75,7 @@ fn a_record_group_resealed_at_another_offset_has_the_same_records() {
 }
 
 #[test]
-fn a_moved_append_keeps_its_sequence_number_and_consumes_no_new_one() {
+fn a_message_copied_by_compaction_keeps_its_sequence_number_and_uses_no_new_one() {
     let raw = group(10, 0);
     let original = read_group(&raw, SALT, 0).expect("a valid group");
     let (_, body) = original.bodies().next().expect("a record");
@@ -97,7 +97,7 @@ fn a_moved_append_keeps_its_sequence_number_and_consumes_no_new_one() {
 }
 
 #[test]
-fn random_bytes_are_decoded_without_panic() {
+fn decoding_random_bytes_as_a_journal_record_does_not_panic() {
     let mut rng = Rng::new(1);
     for _ in 0..200_000 {
         let len = rng.below(80) as usize;

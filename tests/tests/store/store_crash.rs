@@ -28,7 +28,7 @@ fn crash_everywhere(history: &History, seed: u64, cuts: u64) {
 }
 
 #[test]
-fn a_power_cut_recovers_a_prefix_with_all_acknowledged_commits() {
+fn after_a_power_cut_the_store_recovers_every_acknowledged_commit_without_gaps() {
     for seed in 0..12 {
         let mut history = History::start(seed, false);
         for _ in 0..60 {

@@ -433,7 +433,7 @@ fn a_failed_checkpoint_loses_nothing_and_the_next_one_succeeds() {
 }
 
 #[test]
-fn random_histories_survive_random_faults() {
+fn random_store_operations_with_failing_writes_and_syncs_lose_no_acknowledged_commit() {
     for seed in 300..330u64 {
         let mut history = History::start(seed, seed % 3 == 0);
         for step in 0..60u64 {

@@ -43,7 +43,7 @@ fn read_all(client: &StoreClient, store: &mut InlineStore, collector: &EventColl
 }
 
 #[test]
-fn a_killed_process_recovers_a_prefix_with_all_acknowledged_commits() {
+fn after_a_process_kill_the_store_recovers_every_acknowledged_commit_without_gaps() {
     let dir = TempDir::new();
     let mut rng = Rng::new(42);
     let mut first = 1;

@@ -82,7 +82,7 @@ fn a_flipped_bit_in_the_checkpoint_is_never_served_and_costs_at_most_one_record(
 }
 
 #[test]
-fn a_zeroed_page_is_reported_and_filled_from_a_complete_journal() {
+fn salvage_reports_a_zeroed_checkpoint_page_and_restores_it_if_the_journal_is_complete() {
     for keep_journal in [false, true] {
         let disk = stored(keep_journal);
         let (intact, mut lost) = (image(&disk).expect("the store opens"), 0);
@@ -101,7 +101,7 @@ fn a_zeroed_page_is_reported_and_filled_from_a_complete_journal() {
 }
 
 #[test]
-fn a_commit_with_a_damaged_header_is_recovered() {
+fn salvage_recovers_a_commit_with_a_damaged_header() {
     let disk = stored(true);
     let intact = image(&disk).expect("the store opens");
     let segment =

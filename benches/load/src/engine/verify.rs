@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gaps_reordering_and_duplicates_are_counted() {
+    fn the_load_generator_counts_lost_reordered_and_duplicate_messages() {
         let mut verifier = Verifier::new(Checks { order: Order::PerStream, duplicates: true }, 1);
         let mut tally = Tally::default();
         for sequence in [1, 5, 2, 5, 6] {

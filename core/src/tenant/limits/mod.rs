@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_at_their_index_and_have_unique_names() {
+    fn each_tenant_limit_definition_is_at_its_enum_index_and_has_a_unique_name() {
         for (index, def) in LIMITS.iter().enumerate() {
             assert_eq!(def.row as usize, index, "{}", def.name);
             assert_eq!(Row::named(def.name), Some(def.row));

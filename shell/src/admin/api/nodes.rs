@@ -350,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_cursor_splits_into_an_edge_and_that_edges_cursor() {
+    fn a_cluster_paging_cursor_splits_into_an_edge_name_and_that_edges_cursor() {
         assert_eq!(split_cursor("edge1@0.7:a@b"), ("edge1".to_owned(), Some("0.7:a@b".to_owned())));
         assert_eq!(split_cursor("edge2@"), ("edge2".to_owned(), None));
         let pairs = [("user".to_owned(), "a&b".to_owned())];

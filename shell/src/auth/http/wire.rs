@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mast_response_sets_tenant_user_client_id_pattern_claims_and_expiry() {
+    fn an_auth_response_in_mast_format_sets_tenant_user_client_id_pattern_claims_and_expiry() {
         let body = json!({
             "result": "allow", "tenant": "acme", "user": "dev1", "client_id": "dev1-*", "superuser": true,
             "attributes": { "site": "berlin", "floor": 3, "lab": false }, "groups": ["ops"], "expires_at": 2000,

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_retained_copy_of_a_topic_precedes_the_log_entries() {
+    fn a_batch_writes_only_a_topics_last_retained_message_and_puts_it_before_the_log_entries() {
         let commits = [(); 2].map(|()| commit(&[append("r", true)]).expect("the commit fits into a batch"));
         let marker = Marker { subject: "m".to_owned(), last: 9, id: "b".to_owned() };
         let (batch, first) = Group::of(commits.into()).compose(&marker, &|_| 0);

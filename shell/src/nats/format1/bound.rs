@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_messages_are_dropped_until_both_limits_hold() {
+    fn the_oldest_messages_are_dropped_until_the_count_and_byte_limits_hold() {
         let sizes = Sizes(vec![(3, 10), (5, 20), (8, 30), (9, 40)]);
         assert_eq!(sizes.cut(4, 100), Cut { kept: 4, kept_bytes: 100, ..Cut::default() });
         let two = Cut { floor: 5, dropped: 2, dropped_bytes: 30, kept: 2, kept_bytes: 70 };

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_edge_filters_only_while_the_feed_is_dense_or_lags() {
+    fn an_edge_filters_the_log_locally_only_while_most_messages_match_or_it_lags() {
         let now = Instant::now();
         let mut filter = FeedFilter::new(now, 0);
         filter.set(vec!["a.*.cmd".to_owned(), "keys.>".to_owned()]);

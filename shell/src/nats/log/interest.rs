@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_counts_as_followed_only_since_its_last_gap() {
+    fn an_edge_has_all_messages_of_a_filter_only_since_it_last_began_receiving_them() {
         let mut interest = Interest::new();
         for (filter, upto) in [("a/b", 10), ("x", 20), ("a/b", 30), ("a/#", 40)] {
             assert!(set(&mut interest, 0, filter, upto - 10));
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn many_tenants_widen_the_selection_instead_of_growing_it() {
+    fn with_many_tenants_consumer_filters_are_broadened_to_keep_their_number_bounded() {
         let mut interest = Interest::new();
         for n in 0..300 {
             let name = n.to_string();

@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_type_within_half_of_the_budget_loses_nothing() {
+    fn device_or_application_queues_within_half_of_the_space_limit_lose_no_messages() {
         for (devices, applications, left) in [
             (&[1; 100][..], &[4][..], [6, 4]),
             (&[4], &[3; 100], [4, 6]),
@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_queue_loses_its_oldest_chunks() {
+    fn over_the_space_limit_the_largest_offline_queue_loses_its_oldest_messages() {
         let mut classes = [class(&[2, 10]), Class::new()];
         assert_eq!(
             Vec::from_iter(shrink(&mut classes, 100, |chunk| chunk.bytes).iter().map(|chunk| chunk.last)),

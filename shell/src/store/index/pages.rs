@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_leave_memory_and_a_damaged_one_is_noticed() {
+    fn index_pages_are_evicted_to_disk_and_a_damaged_one_is_detected() {
         let files: Arc<dyn Files> = Arc::new(FaultFiles::new(1 << 20));
         let (pages, ids) = filled(&files);
         assert!(pages.has_spilled() && pages.cache().frames.len() == 4 && !pages.has_failed());
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_stay_in_memory_while_the_disk_is_full() {
+    fn index_pages_stay_in_memory_while_the_disk_is_full() {
         let files: Arc<dyn Files> = Arc::new(FaultFiles::new(0));
         assert!(!filled(&files).0.has_spilled());
     }
