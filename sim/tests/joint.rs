@@ -1,0 +1,68 @@
+//! Runs the shards on the real cluster store: the guarantees hold, a seed repeats, and injected bugs are found.
+
+use mast_core::planted::ClusterBug;
+use mast_sim::marks::{JOINT, Marks};
+use mast_sim::scenario::joint::joint;
+use mast_sim::world::run;
+use std::process::Command;
+
+const SHARDS: u16 = 4;
+
+fn run_all(seeds: impl IntoIterator<Item = u64>) -> Marks {
+    let mut marks = Marks::default();
+    for seed in seeds {
+        let report = run(&joint(seed, SHARDS));
+        if let Some(failure) = report.failure {
+            panic!("joint seed {seed}: {}: {}\n{}", failure.oracle, failure.how, failure.tail.join("\n"));
+        }
+        marks.add(&report.marks);
+    }
+    marks
+}
+
+#[test]
+fn fixed_seeds_keep_every_guarantee_and_reach_all_coverage_points() {
+    let marks = run_all((0..20).chain(EXTRA_SEEDS));
+    let missed = Vec::from_iter(JOINT.iter().filter(|what| marks.count(what) == 0));
+    assert!(missed.is_empty(), "never reached: {missed:?}");
+}
+
+/// These reach the rarer coverage points.
+const EXTRA_SEEDS: [u64; 1] = [72];
+
+#[test]
+fn seeds_that_exposed_bugs_pass() {
+    run_all([144, 175, 182, 407, 627, 726, 763, 1012, 1293, 1651, 1739]);
+}
+
+#[test]
+fn the_same_seed_twice_gives_the_same_hash() {
+    for seed in 1000..1003 {
+        let scenario = joint(seed, SHARDS);
+        assert_eq!(run(&scenario).hash, run(&scenario).hash, "seed {seed}");
+    }
+}
+
+/// A bug is injected for a whole process, so each gets its own.
+#[test]
+fn every_injected_bug_is_found() {
+    for bug in ClusterBug::ALL {
+        // The search starts at a seed that is known to find the bug.
+        let (start, oracle) = match bug {
+            ClusterBug::PurgeBeforeCopy => (0, "no acknowledged loss"),
+            ClusterBug::InFlightNotOwed => (6, "no acknowledged loss"),
+            ClusterBug::TenantTokenReused => (13, "origin"),
+            ClusterBug::GroupStartNotStored => (129, "shared groups"),
+            ClusterBug::FaultOutlivesCommit => (11, "liveness"),
+            other => panic!("choose a seed for {other:?}"),
+        };
+        let output = Command::new(env!("CARGO_BIN_EXE_mast-sim"))
+            .args(["--joint", "--jobs", "1", "--seeds", "100", "--start", &start.to_string()])
+            .args(["--inject", &format!("{bug:?}")])
+            .output()
+            .expect("mast-sim starts");
+        let text = String::from_utf8_lossy(&output.stdout);
+        let first = text.lines().next().unwrap_or_default();
+        assert!(first.starts_with("FAILED") && first.contains(oracle), "{bug:?}: {first}");
+    }
+}
