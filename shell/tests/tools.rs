@@ -130,7 +130,7 @@ fn doctor_reports_an_expired_certificate_and_a_mismatched_key() {
         config_on_free_port(&format!("secure = true\n[tls]\ncert = \"{cert}.pem\"\nkey = \"{key}.key\"\n"))
     };
     let (code, out) = doctor(dir.path(), &config("old", "old"));
-    assert!(code == 1 && out.contains("ended"), "{out}");
+    assert!(code == 1 && out.contains("expired"), "{out}");
     let (code, out) = doctor(dir.path(), &config("good", "good"));
     assert!(code == 0 && out.contains("until"), "{out}");
     let (code, out) = doctor(dir.path(), &config("good", "old"));
