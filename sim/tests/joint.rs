@@ -28,11 +28,11 @@ fn fixed_seeds_keep_every_guarantee_and_reach_all_coverage_points() {
 }
 
 /// These reach the rarer coverage points.
-const EXTRA_SEEDS: [u64; 1] = [72];
+const EXTRA_SEEDS: [u64; 3] = [27, 72, 1651];
 
 #[test]
 fn seeds_that_exposed_bugs_pass() {
-    run_all([144, 175, 182, 407, 627, 726, 763, 1012, 1293, 1651, 1739]);
+    run_all([144, 175, 182, 407, 627, 726, 763, 1012, 1293, 1739]);
 }
 
 #[test]
