@@ -87,6 +87,10 @@ impl<T> Slab<T> {
         self.iter_from(0)
     }
 
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.slots.iter_mut().filter_map(|(_, value)| value.as_mut())
+    }
+
     /// Like `iter`, starting at index `from`.
     pub fn iter_from(&self, from: u32) -> impl Iterator<Item = (u32, u32, &T)> {
         let slots = self.slots.iter().enumerate().skip(from as usize);

@@ -51,6 +51,7 @@ use tokio::task::JoinHandle;
 
 pub(crate) mod core_role;
 pub mod edge_role;
+mod link_metrics;
 mod logins;
 mod merge;
 pub(crate) mod offline;
@@ -226,10 +227,8 @@ impl AllInOne {
             out.counter("mast_log_held_back_total", help, &[], log_limit.held_back());
         });
         pressure.register(&metrics);
-        if let Some(bus) = bus {
-            let help = "Inter-node messages that were not sent, could not be decoded, or arrived too fast to \
-                 process: QoS 0 messages were lost.";
-            metrics.register(move |out| out.counter("mast_node_mail_lost_total", help, &[], bus.lost()));
+        if let (Some(bus), StoreHandle::Shared(store)) = (bus, &client) {
+            link_metrics::register(&metrics, store.clone(), bus);
         }
         let control = Control::new(
             &config,

@@ -156,6 +156,16 @@ impl Ops {
         self.slab.iter().filter(|(_, _, (_, op))| !matches!(op, Op::Lease)).count()
     }
 
+    /// Postpones the deadlines of the operations that may be waiting for a slow link.
+    pub fn extend_transfers(&mut self, until: Mono) {
+        for (deadline, op) in self.slab.values_mut() {
+            // These never wait for the link's turn, or have a better alternative to waiting.
+            if !matches!(op, Op::Lease | Op::Auth { .. } | Op::Fence { .. } | Op::ConnectBarrier { .. }) {
+                *deadline = until.max(*deadline);
+            }
+        }
+    }
+
     /// Removes and returns the operations whose deadline has passed, in slot order.
     pub fn overdue(&mut self, now: Mono) -> alloc::vec::Vec<(OpId, Op)> {
         let late: alloc::vec::Vec<(u32, u32)> = self

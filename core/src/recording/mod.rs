@@ -240,6 +240,14 @@ impl Recorded {
         self.shard.has_published(conn)
     }
 
+    /// See [`Shard::publisher_of`].
+    pub fn publisher_of(
+        &mut self,
+        conn: ConnId,
+    ) -> Option<(crate::ids::TenantId, Option<crate::ids::SessionUid>)> {
+        self.shard.publisher_of(conn)
+    }
+
     /// Starts a recording with a snapshot of the shard. A recording in progress ends with [`End::Next`] and
     /// its final bytes are returned; no step is lost between the two. The shard is unchanged, but is blocked
     /// for a time proportional to the size of its state.

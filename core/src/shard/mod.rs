@@ -349,4 +349,14 @@ impl Shard {
     pub fn has_published(&mut self, id: ConnId) -> bool {
         self.cx.clients.conn(id).is_some_and(|conn| conn.has_published())
     }
+
+    /// A connection's tenant and, once it has published, the publisher ID that its messages carry.
+    pub fn publisher_of(
+        &mut self,
+        id: ConnId,
+    ) -> Option<(crate::ids::TenantId, Option<crate::ids::SessionUid>)> {
+        let conn = self.cx.clients.conn(id)?;
+        let (tenant, session) = (conn.tenant(), conn.has_published().then(|| conn.session()));
+        Some((tenant, session.and_then(|id| self.cx.clients.session(id).map(|session| session.uid()))))
+    }
 }

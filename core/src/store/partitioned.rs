@@ -152,6 +152,15 @@ impl Notice {
     }
 }
 
+/// The name in the key of [`progress_record`].
+pub(crate) const PROGRESS: &[u8] = b"progress";
+
+/// A record with which the store reports that it is slow but making progress. Pending operations then get more time.
+#[must_use]
+pub fn progress_record() -> CommittedRecord {
+    CommittedRecord { seq: Seq(1), key: Key::new(Space::Watermark, OWN, &[PROGRESS]), value: None }
+}
+
 crate::field::fields! { Measured { floor, dropped, kept, kept_bytes, upto } }
 crate::field::variants! {
     Query {

@@ -159,7 +159,10 @@ impl CoreServer {
         let answers = Arc::clone(&monitor).answer_edges(client.clone());
         let (members, mut tasks) =
             join_members(config, client.clone(), Arc::clone(&monitor), health.clone()).await?;
+        // Its own connection keeps bulk data apart from this node's heartbeats.
+        let relay = connect_when_ready(&server, url(), &credentials.login(User::Client)).await?;
         tasks.extend([
+            tokio::spawn(crate::nats::serve_relay(relay, cluster.name.clone())),
             tokio::spawn(Arc::clone(&monitor).run(Arc::clone(&server), component)),
             tokio::spawn(async {
                 if let Err(error) = answers.await {

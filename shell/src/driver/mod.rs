@@ -226,7 +226,11 @@ impl Driver {
 
     /// Whether more publishes would only pile up work that the store, another shard or another node cannot take.
     fn is_congested(&self) -> bool {
-        self.store.is_congested()
+        let store_is_congested = match &self.store {
+            StoreHandle::Own(store) => store.is_congested(),
+            StoreHandle::Shared(store) => store.is_congested_for_all(),
+        };
+        store_is_congested
             || self.shard.is_behind()
             || self.setup.bus.as_ref().is_some_and(|bus| bus.is_congested())
             || self.peers.iter().any(|p| p.is_congested())
@@ -241,7 +245,15 @@ impl Driver {
     /// acknowledgements of consumers free memory.
     fn must_wait(&mut self, id: ConnId) -> bool {
         let publishers_wait = self.is_congested() || self.setup.pressure.pauses();
-        publishers_wait && (self.shard.has_published(id) || self.is_crowded())
+        publishers_wait && (self.shard.has_published(id) || self.is_crowded()) || self.is_held_back(id)
+    }
+
+    /// Whether this client or its tenant has too much waiting for the cluster. Others are still read then.
+    fn is_held_back(&mut self, id: ConnId) -> bool {
+        let StoreHandle::Shared(store) = &self.store else { return false };
+        let Some((tenant, publisher)) = self.shard.publisher_of(id) else { return false };
+        store.holds_back(tenant, publisher)
+            || publisher.zip(self.setup.bus.as_ref()).is_some_and(|(uid, bus)| bus.holds_back(tenant, uid))
     }
 }
 

@@ -1,13 +1,14 @@
 //! The part of the JetStream API that the store uses: requests to a stream's leader, and direct gets from any replica.
 
 use super::connection::{Connection, Transport};
+use super::link::Link;
 use super::patience::AdaptiveTimeout;
+use super::replies::{Inboxes, Responses};
 use super::wire::{HEAD, OFFSET, Stored};
 use async_nats::{Client, HeaderMap, Message, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -16,6 +17,12 @@ use tokio::time::Instant;
 
 // Released path.
 pub use self::{Backoff as Pause, check_response as judge, parse_response as answer_of};
+
+/// The longest time for which the client library waits for a response. [`Api::within`] gives up earlier.
+const MAX_REQUEST_TIME: Duration = Duration::from_secs(240);
+
+/// A direct get of a subject that does not exist, so its response is small.
+pub(super) const EMPTY_READ: &[u8] = br#"{"last_by_subj":"none"}"#;
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -90,6 +97,9 @@ pub struct Api {
     prefix: String,
     stream: String,
     timeout: AdaptiveTimeout,
+    inboxes: Arc<Inboxes>,
+    /// Set for an edge's store, whose traffic is paced if its link is slow.
+    link: Option<Arc<Link>>,
 }
 
 /// The value of a header.
@@ -167,7 +177,8 @@ impl Api {
     #[must_use]
     pub fn new(client: Client, domain: Option<&str>, stream: &str, timeout: AdaptiveTimeout) -> Api {
         let prefix = domain.map_or_else(|| "$JS.API".to_owned(), |domain| format!("$JS.{domain}.API"));
-        Api { client, missed: Arc::default(), transport: None, prefix, stream: stream.to_owned(), timeout }
+        let (missed, transport, inboxes, link) = Default::default();
+        Api { client, missed, transport, prefix, stream: stream.to_owned(), timeout, inboxes, link }
     }
 
     pub(super) fn in_memory(transport: Arc<dyn Transport>, stream: &str, timeout: AdaptiveTimeout) -> Api {
@@ -177,6 +188,23 @@ impl Api {
 
     pub(super) fn connection(&self) -> Connection<'_> {
         self.transport.as_deref().map_or(Connection::Network(&self.client), Connection::InMemory)
+    }
+
+    pub(super) fn over(self, link: Arc<Link>) -> Api {
+        Api { link: Some(link), ..self }
+    }
+
+    pub(super) const fn link(&self) -> Option<&Arc<Link>> {
+        self.link.as_ref()
+    }
+
+    /// An inbox for the responses to one request.
+    pub(super) async fn responses(&self) -> Result<Responses, ApiError> {
+        self.inboxes.take(self.connection()).await.map_err(|_| ApiError::Silence)
+    }
+
+    pub(super) fn direct_subject(&self) -> String {
+        format!("{}.DIRECT.GET.{}", self.prefix, self.stream)
     }
 
     /// The same connection, for another stream.
@@ -211,15 +239,15 @@ impl Api {
     /// The request times out, the stream has no leader, or the server is busy or rejects the request.
     pub async fn publish(&self, subject: String, headers: HeaderMap, body: Bytes) -> Result<Value, ApiError> {
         let (timeout, sent) = (self.timeout.current(), Instant::now());
-        let response = self.connection().request(self.address(subject), headers, body, timeout).await?;
+        let request = self.connection().request(self.address(subject), headers, body, MAX_REQUEST_TIME);
+        let response = self.within(timeout, request).await.ok_or(ApiError::Silence)??;
         self.timeout.record_response(sent.elapsed());
         parse_response(&response)
     }
 
     /// Whether a server that hosts the stream responds.
     pub async fn is_reachable(&self) -> bool {
-        let request = Bytes::from_static(br#"{"seq":1}"#);
-        let subject = format!("{}.DIRECT.GET.{}", self.prefix, self.stream);
+        let (subject, request) = (self.direct_subject(), Bytes::from_static(EMPTY_READ));
         self.connection().request(subject, HeaderMap::new(), request, self.timeout.current()).await.is_ok()
     }
 
@@ -254,7 +282,16 @@ impl Api {
     /// The request times out, the stream has no leader, or the server is busy or rejects the request.
     pub async fn get_from_leader(&self, selector: &Value) -> Result<Option<Stored>, ApiError> {
         const NO_MESSAGE: u64 = 10037;
-        match self.stream_request("STREAM.MSG.GET", selector).await {
+        let response = if self.relays_reads() {
+            let subject = format!("{}.STREAM.MSG.GET.{}", self.prefix, self.stream);
+            let mut responses = self.read(subject, selector.to_string().into()).await?;
+            parse_response(
+                &responses.next_within(self, self.timeout.current()).await.ok_or(ApiError::Silence)?,
+            )
+        } else {
+            self.stream_request("STREAM.MSG.GET", selector).await
+        };
+        match response {
             Ok(response) => parse_leader_message(&response["message"])
                 .map(Some)
                 .ok_or_else(|| ApiError::Refused { code: 0, text: "unreadable message".to_owned() }),
@@ -269,20 +306,14 @@ impl Api {
     /// No server responds in time, too many subjects match, or the server rejects the request. A page with a missing
     /// message is reported like a timeout, as [`ApiError::Silence`].
     pub async fn direct(&self, selector: &Value) -> Result<Batch, ApiError> {
-        let inbox = self.connection().new_inbox();
-        let mut responses =
-            self.connection().subscribe(inbox.clone()).await.map_err(|_| ApiError::Silence)?;
-        let subject = format!("{}.DIRECT.GET.{}", self.prefix, self.stream);
-        let sent =
-            self.connection().send(subject, Some(inbox), HeaderMap::new(), selector.to_string().into()).await;
-        sent.map_err(|_| ApiError::Silence)?;
+        let mut responses = self.read(self.direct_subject(), selector.to_string().into()).await?;
         let mut batch = Batch::default();
         let mut last_seq = 0;
         let started = Instant::now();
         loop {
-            let next = tokio::time::timeout(self.timeout.current(), responses.next()).await;
-            let message = next.ok().flatten().ok_or(ApiError::Silence)?;
-            if batch.messages.is_empty() {
+            let message =
+                responses.next_within(self, self.timeout.current()).await.ok_or(ApiError::Silence)?;
+            if batch.messages.is_empty() && !responses.is_relayed() {
                 // Only the first message measures the server's response time; the rest follow immediately.
                 self.timeout.record_response(started.elapsed());
             }

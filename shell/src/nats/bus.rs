@@ -3,26 +3,33 @@
 //!
 //! A `Mail` is either a `Cast`, which goes to every shard of the receiving node, or a `Letter`, a sequenced message for
 //! one shard. A QoS 0 publish is a `Cast::Route`. Messages for the same node are combined into *packs*, many to one
-//! NATS message.
+//! NATS message. If either node has a slow link, they go through a [paced channel](super::bus_channels) instead.
 
 use super::NatsClient;
+use super::bus_channels::Channels;
 use super::connection::Subscription;
 use super::deletions::Deletions;
-use super::packs::{Pack, Packs, unpack};
+use super::linger::Linger;
+use super::link::channel::Packet;
+use super::link::fair::Flow;
+use super::link::group_of;
+use super::packs::{Pack, Packs, single, unpack};
 use super::peers::Notice;
 use super::shared::{Shared, lock};
 use crate::mailbox::{Mail, Mailbox};
 use crate::obs::memory::Pressure;
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use mast_core::cluster::cast::Cast;
 use mast_core::cluster::wire::{self, decode, encode};
-use mast_core::ids::{NodeId, TenantId};
+use mast_core::ids::{NodeId, SessionUid, TenantId};
 use mast_core::shard::peer::PeerMsg;
 use mast_core::tenant::registry::Registry;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::Instant;
 
@@ -38,6 +45,8 @@ const MESSAGE_OVERHEAD: usize = 64;
 const RECEIVE_BATCH: usize = 256;
 /// Outgoing messages that are routed and packed together.
 const SEND_BATCH: usize = 1024;
+/// In a steady stream, small batches are sent this far apart. Timers add up to a millisecond.
+const SEND_INTERVAL: Duration = Duration::from_micros(1250);
 /// The interval at which unacknowledged interest is repeated.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -49,6 +58,11 @@ pub struct Bus {
     out: Sender<(Option<NodeId>, wire::Mail)>,
     /// The core nodes do not respond. Messages are then dropped instead of pausing publishers.
     is_cut_off: AtomicBool,
+    channels: Mutex<Channels>,
+    /// Notified when the channels may have something to send.
+    channels_changed: Notify,
+    /// This node's link is paced, and messages are waiting for it.
+    is_backlogged: AtomicBool,
     shards: Vec<Arc<Mailbox>>,
     pressure: Arc<Pressure>,
     /// Messages that could not be sent, decoded or routed to a shard.
@@ -83,12 +97,16 @@ impl Bus {
     ) -> Result<Arc<Bus>, String> {
         let (out, queue) = channel(QUEUE_CAPACITY);
         let (connection, root) = (client.shared.api.connection(), client.root().to_owned());
+        let run = crc32fast::hash(client.shared.life.as_bytes());
         let bus = Arc::new(Bus {
             node,
             root,
             registry,
             out,
             is_cut_off: AtomicBool::new(false),
+            channels: Mutex::new(Channels::new(node, run, connection.max_payload())),
+            channels_changed: Notify::new(),
+            is_backlogged: AtomicBool::new(false),
             shards,
             pressure,
             lost: AtomicU64::new(0),
@@ -107,6 +125,7 @@ impl Bus {
         lock(&client.shared.peers).start(node);
         client.shared.notices_due.notify_one();
         tokio::spawn(exchange_interest(Arc::clone(&client.shared), notices));
+        tokio::spawn(run_channels(Arc::clone(&bus), Arc::clone(&client.shared)));
         tokio::spawn(send_all(Arc::clone(&bus), client, queue));
         Ok(bus)
     }
@@ -131,6 +150,17 @@ impl Bus {
             && !self.is_cut_off.load(Ordering::Relaxed)
     }
 
+    /// Whether to stop reading from a publisher, because too much of it or its tenant waits for this node's slow link.
+    pub(crate) fn holds_back(&self, tenant: TenantId, publisher: SessionUid) -> bool {
+        self.is_backlogged.load(Ordering::Relaxed)
+            && lock(&self.channels).holds_back(Flow { group: group_of(tenant), member: publisher.0 })
+    }
+
+    /// The size of the messages that wait for a slow link, this node's or another's.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        lock(&self.channels).queued_bytes()
+    }
+
     fn count_lost(&self) {
         self.lost.fetch_add(1, Ordering::Relaxed);
     }
@@ -144,7 +174,15 @@ impl Bus {
 /// Packs and sends the outgoing queue.
 async fn send_all(bus: Arc<Bus>, client: NatsClient, mut queue: Receiver<(Option<NodeId>, wire::Mail)>) {
     let (connection, mut in_transit_bytes) = (client.shared.api.connection(), 0);
+    let mut linger = Linger::new(SEND_INTERVAL);
     while let Some(first) = queue.recv().await {
+        // A sequenced message is usually one that something waits for.
+        if let Some(deadline) = linger.deadline(1 + queue.len(), Instant::now())
+            && matches!(first.1, wire::Mail::Cast(_))
+        {
+            tokio::time::sleep_until(deadline).await;
+        }
+        linger.sent(1 + queue.len(), Instant::now());
         let outgoing = std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok()));
         for Pack { to, bytes, messages } in bus.pack(&client.shared, outgoing.take(SEND_BATCH)) {
             in_transit_bytes += bytes.len() + MESSAGE_OVERHEAD;
@@ -155,6 +193,32 @@ async fn send_all(bus: Arc<Bus>, client: NatsClient, mut queue: Receiver<(Option
             }
             if let Err(error) = connection.publish(bus.subject(to), bytes.into()).await {
                 bus.lost.fetch_add(messages, Ordering::Relaxed);
+                tracing::debug!(%error, "failed to send inter-node messages");
+            }
+        }
+    }
+}
+
+/// Sends the packets of the paced channels.
+async fn run_channels(bus: Arc<Bus>, shared: Arc<Shared>) {
+    let mut ticks = tokio::time::interval(Duration::from_secs(1));
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let is_in_use = !lock(&bus.channels).is_empty();
+        tokio::select! {
+            _ = ticks.tick(), if is_in_use => lock(&bus.channels).tick(Instant::now()),
+            () = bus.channels_changed.notified() => {}
+        }
+        let packets = {
+            let channels = &mut *lock(&bus.channels);
+            let packets = channels.take_packets(Instant::now());
+            bus.lost.fetch_add(channels.take_lost(), Ordering::Relaxed);
+            bus.is_backlogged.store(shared.is_paced() && channels.queued_bytes() > 0, Ordering::Relaxed);
+            packets
+        };
+        for (to, packet) in packets {
+            // The receiver counts what it misses.
+            if let Err(error) = shared.api.connection().publish(bus.subject(Some(to)), packet).await {
                 tracing::debug!(%error, "failed to send inter-node messages");
             }
         }
@@ -184,6 +248,7 @@ async fn exchange_interest(shared: Arc<Shared>, mut incoming: Subscription) {
     let mut repeat = tokio::time::interval(NOTICE_INTERVAL);
     repeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
+        lock(&shared.peers).set_paced(shared.is_paced());
         let due = tokio::select! {
             _ = repeat.tick() => lock(&shared.peers).due(Instant::now()),
             () = shared.notices_due.notified() => lock(&shared.peers).due(Instant::now()),
@@ -207,7 +272,7 @@ async fn exchange_interest(shared: Arc<Shared>, mut incoming: Subscription) {
 async fn receive_all(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: Subscription) {
     let mut per_shard: Vec<Vec<Mail>> = bus.shards.iter().map(|_| Vec::new()).collect();
     while let Some(message) = subscription.next().await {
-        bus.receive(&lock(&shared.deletions), &message.payload, &mut per_shard);
+        bus.receive_message(&shared, &message.payload, &mut per_shard);
         for _ in 1..RECEIVE_BATCH {
             if per_shard.iter().any(|mail| mail.len() >= RECEIVE_BATCH) {
                 break;
@@ -217,7 +282,7 @@ async fn receive_all(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: Subsc
             let Some(Some(message)) = futures_util::FutureExt::now_or_never(subscription.next()) else {
                 break;
             };
-            bus.receive(&lock(&shared.deletions), &message.payload, &mut per_shard);
+            bus.receive_message(&shared, &message.payload, &mut per_shard);
         }
         for (mail, shard) in per_shard.iter_mut().zip(&bus.shards).filter(|(mail, _)| !mail.is_empty()) {
             shard.push_all(mail.drain(..));
@@ -233,8 +298,10 @@ impl Bus {
         outgoing: impl Iterator<Item = (Option<NodeId>, wire::Mail)>,
     ) -> Vec<Pack> {
         // The position is read first, so the registry is at least as new.
+        let position = shared.announced();
         let (mut packs, mut nodes) =
-            (Packs::new(shared.announced(), shared.api.connection().max_payload()), Vec::new());
+            (Packs::new(position, shared.api.connection().max_payload()), Vec::new());
+        let (mut channels, paced) = (lock(&self.channels), shared.is_paced());
         let (registry, mut peers) = (self.registry.load(), lock(&shared.peers));
         let mut copied = 0;
         for (to, mail) in outgoing {
@@ -253,8 +320,13 @@ impl Bus {
             if nodes.is_empty() {
                 packs.push_bare(None, &bytes);
             }
+            let mut alone = None;
             for node in &nodes {
-                if peers.reads_packs(*node) {
+                if peers.needs_channel(*node) || channels.is_busy(*node) {
+                    let pack = alone.get_or_insert_with(|| single(position, &bytes)).clone();
+                    channels.push(*node, (&mail, pack), paced, Instant::now());
+                    self.channels_changed.notify_one();
+                } else if peers.reads_packs(*node) {
                     packs.push(*node, &bytes);
                 } else {
                     packs.push_bare(Some(*node), &bytes);
@@ -268,7 +340,17 @@ impl Bus {
         packs.finish()
     }
 
-    /// Decodes a NATS message into the shards' batches.
+    /// Handles a NATS message: a pack, or a packet of a channel.
+    fn receive_message(&self, shared: &Shared, payload: &Bytes, per_shard: &mut [Vec<Mail>]) {
+        let Some(packet) = Packet::parse(payload) else {
+            return self.receive(&lock(&shared.deletions), payload, per_shard);
+        };
+        let packs = lock(&self.channels).receive(packet, Instant::now());
+        self.channels_changed.notify_one();
+        packs.iter().for_each(|pack| self.receive(&lock(&shared.deletions), pack, per_shard));
+    }
+
+    /// Decodes a pack into the shards' batches.
     fn receive(&self, deletions: &Deletions, payload: &[u8], per_shard: &mut [Vec<Mail>]) {
         let ((position, messages), registry) = (unpack(payload), self.registry.load());
         // The sender may not have learned yet that a tenant was deleted and its name reused.
@@ -332,6 +414,9 @@ mod tests {
             registry: Arc::new(ArcSwap::from_pointee(registry.clone())),
             out: channel(1).0,
             is_cut_off: AtomicBool::new(false),
+            channels: Mutex::new(Channels::new(NodeId(1), 1, 1 << 20)),
+            channels_changed: Notify::new(),
+            is_backlogged: AtomicBool::new(false),
             shards: shards.clone(),
             pressure: Arc::default(),
             lost: AtomicU64::new(0),

@@ -4,12 +4,13 @@
 //! everything that was stored earlier. *Shapes* are a few topic filters, widened if necessary, that cover many
 //! subscriptions.
 
+use super::LinkFigures;
 use super::api::ApiError;
 use super::backend::Backend;
 use super::records;
 use super::shared::{CommitOrigin, Shared};
 use crate::store::{LogUse, StoreHealth};
-use mast_core::ids::{OpId, ShardIx, TenantId};
+use mast_core::ids::{OpId, SessionUid, ShardIx, TenantId};
 use mast_core::store::key::Key;
 use mast_core::store::port::{Durability, Read, Refusal, Write};
 use mast_core::store::position::Seq;
@@ -102,7 +103,27 @@ impl NatsClient {
     /// Whether to stop reading from publishers, because the commit queue is over half full.
     #[must_use]
     pub fn is_congested(&self) -> bool {
+        self.is_congested_for_all() || self.held_bytes() > self.shared.options.queue_bytes / 4
+    }
+
+    /// Like [`NatsClient::is_congested`], for callers that also ask [`NatsClient::holds_back`].
+    pub(crate) fn is_congested_for_all(&self) -> bool {
         self.shared.is_congested()
+    }
+
+    /// Whether to stop reading from a client, because too much of it or its tenant waits to be admitted. `publisher` is
+    /// `None` if it has not published yet.
+    pub(crate) fn holds_back(&self, tenant: TenantId, publisher: Option<SessionUid>) -> bool {
+        self.log().is_some_and(|log| log.holds_back(tenant, publisher))
+    }
+
+    /// The size of the commits that wait to be admitted.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.log().map_or(0, super::log::Log::held_bytes)
+    }
+
+    pub(crate) fn link_figures(&self) -> LinkFigures {
+        self.shared.api.link().map(|link| link.figures()).unwrap_or_default()
     }
 
     /// Whether to stop reading from all clients, because the commit queue is over three quarters full.

@@ -43,6 +43,13 @@ pub(super) enum Connection<'a> {
     InMemory(&'a dyn Transport),
 }
 
+/// A message to publish.
+pub(super) fn message(subject: String, reply: Option<String>, headers: HeaderMap, payload: Bytes) -> Message {
+    let (subject, reply, headers) =
+        (subject.into(), reply.map(Into::into), Some(headers).filter(|h| !h.is_empty()));
+    Message { subject, reply, payload, headers, status: None, description: None, length: 0 }
+}
+
 /// The messages of a subject. Dropping it unsubscribes.
 pub(super) enum Subscription {
     Network(Subscriber),

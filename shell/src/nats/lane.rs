@@ -23,7 +23,7 @@
 //! resends the rest.
 
 use super::api::{ApiError, Backoff, parse_response};
-use super::connection::Subscription;
+use super::connection::{self, Subscription};
 use super::fault::Fault;
 use super::plan::{BatchFormat, Commit, Context, Group, MAX_MESSAGES, Marker, Publish, portions};
 use super::records::last_of;
@@ -537,10 +537,10 @@ impl Lane {
     async fn send(&mut self, batch: Vec<Publish>) -> SendOutcome {
         self.attempt += 1;
         let (count, attempt) = (batch.len(), self.attempt);
-        self.sent.push((attempt, Instant::now()));
         // The server stages batches by id alone, so the id must be unique across lanes and processes.
         let id = format!("{}.{}.{attempt}", self.run_id, self.ix);
-        let connection = self.shared.api.connection();
+        let (api, mut relayed) = (&self.shared.api, Vec::new());
+        let uses_relay = api.relays(batch.iter().map(|message| &message.body));
         for (i, mut message) in batch.into_iter().enumerate() {
             let last = i + 1 == count;
             if count > 1 {
@@ -551,18 +551,26 @@ impl Lane {
                 message.headers.insert("Nats-Batch-Commit", "1");
             }
             let Publish { subject, headers, body, .. } = message;
-            let subject = self.shared.api.address(subject);
+            let subject = api.address(subject);
             // The first message has a reply subject too: if the server accepts no batch now, only that response gives the
             // cause.
             let reply = (last || i == 0)
                 .then(|| format!("{}.{attempt}.{}", self.inbox, if last { "end" } else { "begin" }));
-            let sent = connection.send(subject, reply, headers, body).await;
+            if uses_relay {
+                relayed.push(connection::message(subject, reply, headers, body));
+                continue;
+            }
+            let sent = api.connection().send(subject, reply, headers, body).await;
             match sent.map_err(|e| (e.kind(), e)) {
                 Ok(()) => {}
                 Err((PublishErrorKind::Send, error)) => return SendOutcome::Retry(error.to_string()),
                 Err((_, error)) => return SendOutcome::Refused(Refusal::TooLarge, error.to_string()),
             }
         }
+        if uses_relay && api.relay(relayed).await.is_err() {
+            return SendOutcome::TimedOut;
+        }
+        self.sent.push((attempt, Instant::now()));
         self.outcome(attempt, count).await
     }
 
@@ -571,8 +579,9 @@ impl Lane {
         let sent = Instant::now();
         loop {
             // Recomputed in each round, because a slow response raises the timeout.
-            let until = sent + self.shared.api.timeout().current();
-            let Ok(next) = tokio::time::timeout_at(until, self.responses.next()).await else {
+            let timeout = self.shared.api.timeout().current();
+            let left = timeout.saturating_sub(sent.elapsed()).max(timeout / 4);
+            let Some(next) = self.shared.api.within(left, self.responses.next()).await else {
                 return SendOutcome::TimedOut;
             };
             let Some(message) = next else {

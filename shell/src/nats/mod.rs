@@ -3,6 +3,7 @@
 //! This module writes keys to the state bucket: [`plan`] turns commits into a batch, [`lane`] (an ordered commit queue)
 //! sends it until its outcome is known, [`feed`] announces every edge's writes to the shards, and [`records`] reads keys.
 //! Messages go to the partitioned `log`. [`bus`] carries QoS 0 and other inter-node messages over core NATS.
+//! `link` keeps all of that from overfilling a slow link.
 //!
 //! Terms used throughout:
 //!
@@ -18,6 +19,7 @@
 pub mod api;
 mod backend;
 pub mod bus;
+mod bus_channels;
 pub mod client;
 pub(crate) mod cluster_record;
 mod connection;
@@ -27,7 +29,10 @@ pub(crate) mod external;
 mod fault;
 pub mod feed;
 mod format1;
+mod incoming;
 pub mod lane;
+mod linger;
+mod link;
 pub(crate) mod log;
 pub mod open;
 pub mod options;
@@ -40,6 +45,7 @@ pub mod plan;
 pub mod records;
 mod refusal;
 mod released;
+mod replies;
 pub mod ring;
 mod room;
 pub mod shared;
@@ -55,6 +61,9 @@ pub use connection::Transport;
 pub use error::NatsError;
 // Released path.
 pub use format1::{bound, reader, scan, shelf, stream, usage};
+#[doc(hidden)]
+pub use link::relay::serve_relay_in_memory;
+pub(crate) use link::{LinkFigures, relay::serve_relay};
 #[doc(hidden)]
 pub use log::LogSettings;
 pub use options::NatsOptions;

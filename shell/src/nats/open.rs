@@ -8,6 +8,7 @@
 
 use super::api::{Api, ApiError, Backoff};
 use super::error::NatsError;
+use super::link::Link;
 use super::log::{LogSettings, setup};
 use super::options::NatsOptions;
 use super::ordered::Ordered;
@@ -152,6 +153,8 @@ pub(super) async fn open_buckets(
     options: &NatsOptions,
     settings: &LogSettings,
 ) -> Result<InitialState, NatsError> {
+    let link = Link::start(&api, options).await;
+    let (api, feed) = (api.over(Arc::clone(&link)), feed.over(link));
     let name = setup::prepare(&api, options, settings).await?;
     let apis = (api.for_stream(name.clone()), feed.for_stream(name));
     read_state(apis, options, &["meta", "cluster"]).await

@@ -3,12 +3,13 @@
 
 use super::api::{Api, ApiError, Backoff, header, number};
 use super::connection::Subscription;
+use super::incoming::Incoming;
 use super::wire::{HEAD, OFFSET, Stored};
 use async_nats::Message;
 use async_nats::jetstream::consumer::{AckPolicy, Config, DeliverPolicy};
 use bytes::Bytes;
-use futures_util::stream::{FuturesUnordered, SelectAll, select_all};
-use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -34,10 +35,23 @@ pub(crate) async fn evacuate(client: &async_nats::Client, server: &str) {
 
 struct Running {
     name: String,
-    /// Deliveries, and the notices of its server that it is stopping.
-    messages: SelectAll<Subscription>,
+    messages: Incoming,
+    /// The notices of its server that it is stopping.
+    stopping: Option<Subscription>,
     /// The number of deliveries so far.
     delivered: u64,
+}
+
+impl Running {
+    /// The next delivery or notice, or `None` after a timeout.
+    async fn next(&mut self, api: &Api, timeout: Duration) -> Option<Message> {
+        let notice = async { self.stopping.as_mut()?.next().await };
+        tokio::select! {
+            biased;
+            Some(notice) = notice => Some(notice),
+            delivery = self.messages.next_within(api, timeout) => delivery,
+        }
+    }
 }
 
 /// An ordered consumer.
@@ -126,7 +140,7 @@ impl Ordered {
     async fn create_consumer(&self) -> Result<Running, ApiError> {
         let inbox = self.api.connection().new_inbox();
         let name = inbox.rsplit('.').next().unwrap_or_default().to_owned();
-        let messages = self.api.connection().subscribe(inbox.clone()).await.map_err(|_| ApiError::Silence)?;
+        let messages = self.api.subscribe(inbox.clone(), self.current_idle_timeout()).await?;
         let config = Config {
             name: Some(name.clone()),
             deliver_subject: Some(inbox),
@@ -148,11 +162,15 @@ impl Ordered {
         let request = json!({ "stream_name": self.api.stream(), "config": config });
         let created =
             self.api.request(&format!("CONSUMER.CREATE.{}.{name}", self.api.stream()), &request).await?;
-        let mut messages = select_all([messages]);
+        let mut stopping = None;
         if let Some(server) = created["cluster"]["leader"].as_str() {
-            messages.extend(self.api.connection().subscribe(format!("{STOPPING_PREFIX}{server}")).await);
+            stopping = self.api.connection().subscribe(format!("{STOPPING_PREFIX}{server}")).await.ok();
         }
-        Ok(Running { name, messages, delivered: 0 })
+        Ok(Running { name, messages, stopping, delivered: 0 })
+    }
+
+    fn current_idle_timeout(&self) -> Duration {
+        self.idle_timeout.max(self.api.timeout().current())
     }
 
     /// Handles one delivery. Returns `None` if the consumer must be recreated, for example after a gap, and `Some(None)`
@@ -196,6 +214,12 @@ impl Ordered {
         let mut out = Vec::new();
         let mut backoff = Backoff::default();
         loop {
+            // The link has become slow, or fast again.
+            let has_changed = |running: &Running| running.messages.is_relayed() != self.api.relays_reads();
+            if out.is_empty() && self.running.as_ref().is_some_and(has_changed) {
+                self.end();
+            }
+            let timeout = self.current_idle_timeout();
             let Some(running) = &mut self.running else {
                 match self.create_consumer_hedged().await {
                     Ok(running) => {
@@ -210,10 +234,9 @@ impl Ordered {
                 continue;
             };
             let message = if out.is_empty() {
-                let timeout = self.idle_timeout.max(self.api.timeout().current());
-                tokio::time::timeout(timeout, running.messages.next()).await.ok().flatten()
+                running.next(&self.api, timeout).await
             } else {
-                match running.messages.next().now_or_never() {
+                match running.messages.next_now() {
                     Some(message) => message,
                     None => return out,
                 }

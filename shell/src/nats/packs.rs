@@ -61,6 +61,11 @@ impl Packs {
     }
 }
 
+/// A pack of one message.
+pub(super) fn single(position: u64, message: &[u8]) -> bytes::Bytes {
+    [&[FORMAT][..], &position.to_be_bytes(), &(message.len() as u32).to_be_bytes(), message].concat().into()
+}
+
 /// The sender's position, if known, and the messages. A truncated message is returned empty, so it counts as unreadable.
 pub(super) fn unpack(payload: &[u8]) -> (Option<u64>, impl Iterator<Item = &[u8]>) {
     let (position, rest) = payload.strip_prefix(&[FORMAT]).and_then(<[u8]>::split_first_chunk).unzip();

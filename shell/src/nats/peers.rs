@@ -26,6 +26,15 @@ pub(super) struct Notice {
     filters: Option<Vec<String>>,
     /// The receiver's version that the sender has applied; 0 for none.
     applied: u64,
+    /// Whether the sender's link is paced. Releases without paced channels omit it.
+    #[serde(default)]
+    paced: Option<bool>,
+    /// What the sender knows of the receiver's link.
+    #[serde(default)]
+    known_paced: Option<bool>,
+    /// The receiver has not confirmed `paced` yet.
+    #[serde(default)]
+    wants_response: bool,
 }
 
 #[derive(Debug, Default)]
@@ -40,6 +49,16 @@ struct Peer {
     acknowledged: u64,
     /// When this edge first sent filters to which the peer has not responded.
     waiting_since: Option<Instant>,
+    /// Whether its link is paced; `None` unless it is known to support paced channels.
+    paced: Option<bool>,
+    /// What it knows of this edge's link.
+    known_paced: Option<bool>,
+}
+
+impl Peer {
+    fn has_outdated(&self, paced: bool) -> bool {
+        self.paced.is_some() && self.known_paced != Some(paced)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +78,8 @@ pub(super) struct Peers {
     node: Option<NodeId>,
     version: u64,
     filters: Vec<String>,
+    /// Whether this edge's link is paced.
+    paced: bool,
     peers: BTreeMap<NodeId, Peer>,
     /// The peers' filters, with the tenant as their first level.
     index: TopicIndex<Route>,
@@ -73,6 +94,7 @@ impl Peers {
             node: None,
             version: 1,
             filters: vec!["#".to_owned()],
+            paced: false,
             peers,
             index: TopicIndex::new(seed),
             scratch,
@@ -122,13 +144,31 @@ impl Peers {
         (self.version, self.filters) = (version, filters);
     }
 
+    pub const fn set_paced(&mut self, paced: bool) {
+        self.paced = paced;
+    }
+
+    /// Whether messages to a peer should go through a paced channel.
+    pub fn needs_channel(&self, node: NodeId) -> bool {
+        self.peers.get(&node).and_then(|peer| peer.paced).is_some_and(|paced| paced || self.paced)
+    }
+
     fn notice(&mut self, to: NodeId, now: Instant) -> Option<(NodeId, Notice)> {
         let peer = self.peers.get_mut(&to)?;
         let filters = (peer.acknowledged < self.version).then(|| {
             peer.waiting_since.get_or_insert(now);
             self.filters.clone()
         });
-        Some((to, Notice { node: self.node?.0, version: self.version, filters, applied: peer.version }))
+        let notice = Notice {
+            node: self.node?.0,
+            version: self.version,
+            filters,
+            applied: peer.version,
+            paced: Some(self.paced),
+            known_paced: peer.paced,
+            wants_response: peer.has_outdated(self.paced),
+        };
+        Some((to, notice))
     }
 
     /// The notices to send or repeat. Also forgets peers that never got a lease.
@@ -138,7 +178,7 @@ impl Peers {
             let peer = &self.peers[&node];
             if !peer.leased && peer.last_notice.is_none_or(|at| now - at > UNLEASED_TIMEOUT) {
                 self.remove(node);
-            } else if peer.version == 0 || peer.acknowledged < self.version {
+            } else if peer.version == 0 || peer.acknowledged < self.version || peer.has_outdated(self.paced) {
                 due.extend(self.notice(node, now));
             }
         }
@@ -147,8 +187,10 @@ impl Peers {
 
     /// Applies a notice and returns the response, if it needs one.
     pub fn receive(&mut self, notice: Notice, now: Instant) -> Option<(NodeId, Notice)> {
-        let (node, respond) = (NodeId(notice.node), notice.filters.is_some() || notice.applied == 0);
+        let respond = notice.filters.is_some() || notice.applied == 0 || notice.wants_response;
+        let node = NodeId(notice.node);
         let peer = self.peer(node);
+        (peer.paced, peer.known_paced) = (notice.paced, notice.known_paced);
         (peer.last_notice, peer.acknowledged, peer.waiting_since) = (Some(now), notice.applied, None);
         if let Some(filters) = notice.filters.filter(|_| notice.version > peer.version) {
             peer.version = notice.version;

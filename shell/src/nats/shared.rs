@@ -297,6 +297,11 @@ impl Shared {
             || bytes.saturating_sub(self.bytes.load(Ordering::Relaxed)) < bytes / divisor
     }
 
+    /// Whether this edge's link is slow, so that its traffic is paced.
+    pub(super) fn is_paced(&self) -> bool {
+        self.api.link().is_some_and(|link| link.is_paced())
+    }
+
     /// Records that the stream has reached `seq`.
     pub fn advance_known(&self, seq: u64) {
         self.known.fetch_max(seq, Ordering::AcqRel);

@@ -74,6 +74,17 @@ impl Samples {
         self.sample(name, help, "gauge", labels, &value);
     }
 
+    /// A gauge of seconds or another fractional unit.
+    pub(crate) fn gauge_f64(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        labels: Labels<'_>,
+        value: f64,
+    ) {
+        self.sample(name, help, "gauge", labels, &value);
+    }
+
     /// A histogram. `counts` holds the observations per bucket, not cumulative, with one more entry than `bounds` for
     /// values above the last bound. `sum` is in the metric's base unit.
     pub fn histogram(

@@ -53,7 +53,7 @@ pub(super) fn direct_get(stream: &Stream, request: &Value, applied: u64) -> Vec<
             subjects.filter_map(|mut messages| messages.next_back()).collect()
         }
         None => {
-            let filter = request["next_by_subj"].as_str().unwrap_or(">");
+            let filter = request["next_by_subj"].as_str().or(request["last_by_subj"].as_str()).unwrap_or(">");
             stream.by_subject(filter, applied).flatten().filter(|(seq, _)| *seq >= first).collect()
         }
     };

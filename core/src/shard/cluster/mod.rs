@@ -135,6 +135,12 @@ impl Shard {
                     cluster.owner_index.add(node);
                 }
             }
+            Space::Watermark if rest == crate::store::partitioned::PROGRESS => {
+                let clients = &self.cx.clients;
+                self.cx
+                    .ops
+                    .extend_transfers(clients.now.mono.after_millis(clients.settings.gate_deadline_ms));
+            }
             Space::Watermark => {
                 if let Some(notice) = Notice::parse(record) {
                     self.handle_notice(notice);

@@ -56,6 +56,7 @@ impl Backend for Log {
     }
 
     fn leave(&self) -> BoxFuture<'_, ()> {
+        self.close_intake();
         Box::pin(self.deregister())
     }
 

@@ -4,7 +4,9 @@
 
 use super::records::parse;
 use super::scan::{last_of, retry};
-use crate::nats::api::{Api, ApiError};
+use crate::nats::api::{Api, ApiError, parse_response};
+use crate::nats::connection;
+use crate::nats::incoming::Incoming;
 use crate::nats::refusal::classify;
 use crate::nats::wire::{HEAD, OFFSET, REMOVED, Stored, body_of, head_of};
 use async_nats::HeaderMap;
@@ -121,26 +123,39 @@ impl Put {
 /// Sends a batch once and returns the sequence of its last message.
 pub(super) async fn send(api: &Api, puts: &[Put]) -> Result<u64, ApiError> {
     let id = api.connection().unique_id();
-    for (number, Put { subject, mut headers, body, .. }) in (1..).zip(puts.iter().cloned()) {
-        if puts.len() > 1 {
-            headers.insert("Nats-Batch-Id", id.as_str());
-            headers.insert("Nats-Batch-Sequence", number.to_string());
+    let mut messages =
+        (1..).zip(puts.iter().cloned()).map(|(number, Put { subject, mut headers, body, .. })| {
+            if puts.len() > 1 {
+                headers.insert("Nats-Batch-Id", id.as_str());
+                headers.insert("Nats-Batch-Sequence", number.to_string());
+                if number == puts.len() {
+                    headers.insert("Nats-Batch-Commit", "1");
+                }
+            }
+            (subject, headers, body)
+        });
+    let ack = if api.relays(puts.iter().map(|put| &put.body)) {
+        let responses = api.responses().await?;
+        let reply = |number| (number == puts.len()).then(|| responses.subject());
+        let batch = (1..).zip(messages).map(|(number, (subject, headers, body))| {
+            connection::message(api.address(subject), reply(number), headers, body)
+        });
+        api.relay(batch.collect()).await?;
+        let response = Incoming::Responses(responses).next_within(api, api.timeout().current()).await;
+        parse_response(&response.ok_or(ApiError::Silence)?)?
+    } else {
+        for (subject, headers, body) in messages.by_ref().take(puts.len().saturating_sub(1)) {
+            api.connection()
+                .send(api.address(subject), None, headers, body)
+                .await
+                .map_err(ApiError::local)?;
         }
-        if number < puts.len() {
-            let sent = api.connection().send(api.address(subject), None, headers, body).await;
-            sent.map_err(ApiError::local)?;
-            continue;
-        }
-        if puts.len() > 1 {
-            headers.insert("Nats-Batch-Commit", "1");
-        }
-        let ack = api.publish(subject, headers, body).await?;
-        let last = ack["seq"].as_u64().ok_or(ApiError::Silence)?;
-        // The acknowledgement of a single message has no count.
-        let is_complete = ack["count"].as_u64().unwrap_or(1) == puts.len() as u64;
-        return if is_complete { Ok(last) } else { Err(miscounted()) };
-    }
-    Ok(0)
+        let Some((subject, headers, body)) = messages.next() else { return Ok(0) };
+        api.publish(subject, headers, body).await?
+    };
+    let last = ack["seq"].as_u64().ok_or(ApiError::Silence)?;
+    // The acknowledgement of a single message has no count.
+    if ack["count"].as_u64().unwrap_or(1) == puts.len() as u64 { Ok(last) } else { Err(miscounted()) }
 }
 
 /// An exclusive writer of a bucket. Each batch rewrites one fence key conditionally, so once another writer has written

@@ -4,9 +4,11 @@
 //! write to two streams atomically, so a commit with both stores the message with the keys, as an outbox entry, and the
 //! writer forwards it from there.
 
+use super::transit::Slot;
 use super::writer::Item;
 use super::{Log, pack, tenants};
 use crate::model::records::tenant_of;
+use crate::nats::link::tunnel::Blob;
 use crate::nats::refusal::needs_space;
 use crate::nats::shared::{CommitOrigin, Request, lock};
 use crate::store::Event;
@@ -14,6 +16,7 @@ use mast_core::ids::ShardIx;
 use mast_core::store::port::{Append, CommitResult, Refusal, Write};
 use mast_core::store::position::Partition;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// The recipient of a message's commit result.
@@ -25,26 +28,33 @@ pub(super) enum Reply {
 
 pub(super) type Completion = (Reply, CommitResult);
 
+/// What a message holds from its admission until it is stored or has failed.
+#[derive(Debug, Default)]
+pub(super) struct Admitted {
+    _slot: Option<Slot>,
+    /// Its payload, if the relay has that already.
+    _blob: Option<Arc<Blob>>,
+}
+
+impl Admitted {
+    pub const fn new(slot: Slot, blob: Option<Arc<Blob>>) -> Admitted {
+        Admitted { _slot: Some(slot), _blob: blob }
+    }
+}
+
+/// The messages of a commit, with their indexes.
+fn appends(writes: &[Write]) -> impl Iterator<Item = (usize, &Append)> {
+    writes.iter().enumerate().filter_map(|(at, write)| match write {
+        Write::Append(append) => Some((at, append)),
+        _ => None,
+    })
+}
+
 impl Log {
-    /// Accepts a commit with at most one message. If it also has keys, the message goes through the [outbox](super::outbox).
-    pub(super) fn commit(&self, asker: CommitOrigin, mut writes: Vec<Write>) -> Result<(), Refusal> {
-        let mut appends = writes.iter().enumerate().filter_map(|(at, write)| match write {
-            Write::Append(append) => Some((at, append.clone())),
-            _ => None,
-        });
-        let Some((at, append)) = appends.next() else {
-            // Deleting a tenant's record also gives its name a new token, in the same commit.
-            let deleted = writes.iter().find_map(|write| match write {
-                Write::Delete { key, .. } => tenant_of(key),
-                _ => None,
-            });
-            writes.splice(
-                ..0,
-                deleted
-                    .map(|name| tenants::new_generation(&name, self.writes.state.connection().unique_id())),
-            );
-            return self.state.push(Request { asker, writes });
-        };
+    /// Checks that a commit's message, if it has one, can be stored.
+    pub(super) fn check_message(&self, writes: &[Write]) -> Result<(), Refusal> {
+        let mut appends = appends(writes);
+        let Some((at, append)) = appends.next() else { return Ok(()) };
         // Refuse a second message, a deleted tenant's message, and a message for specific sessions (`spill`) if the
         // cluster's format cannot store that yet. Only a restore from a backup sets `spill`, because a cluster logs
         // every message that could be spilled.
@@ -58,9 +68,31 @@ impl Log {
             return Err(Refusal::Full);
         }
         let token = self.token(append.message.tenant).map_err(|_| Refusal::Unavailable)?;
-        if !self.fits(&token, &append) {
-            return Err(Refusal::TooLarge);
-        }
+        if self.fits(&token, append) { Ok(()) } else { Err(Refusal::TooLarge) }
+    }
+
+    /// Queues a commit that the [intake](super::intake) has released. If it has both keys and a message, the message goes
+    /// through the [outbox](super::outbox).
+    pub(super) fn accept(
+        &self,
+        asker: CommitOrigin,
+        mut writes: Vec<Write>,
+        admitted: Admitted,
+    ) -> Result<(), Refusal> {
+        let Some((at, append)) = appends(&writes).next().map(|(at, append)| (at, append.clone())) else {
+            // Deleting a tenant's record also gives its name a new token, in the same commit.
+            let deleted = writes.iter().find_map(|write| match write {
+                Write::Delete { key, .. } => tenant_of(key),
+                _ => None,
+            });
+            writes.splice(
+                ..0,
+                deleted
+                    .map(|name| tenants::new_generation(&name, self.writes.state.connection().unique_id())),
+            );
+            return self.state.push(Request { asker, writes });
+        };
+        let token = self.token(append.message.tenant).map_err(|_| Refusal::Unavailable)?;
         self.state.reserve(asker.bytes)?;
         // Without key writes, nothing is committed until the message is in the log.
         let only_checks = writes.len() > 1
@@ -68,7 +100,8 @@ impl Log {
         // Forwarding its outbox entry must then not overtake an unstored message of the same publisher and topic.
         let dependent = only_checks && self.outbox.has_unstored(&append.message);
         let _unstored = (dependent || !only_checks).then(|| self.outbox.track(&append.message));
-        let mut item = Item { token, append, reply: Reply::Shard(asker), entry: None, _unstored };
+        let mut item =
+            Item { token, append, reply: Reply::Shard(asker), entry: None, _unstored, _admitted: admitted };
         if writes.len() > 1 {
             item.entry = Some(
                 self.stage(&item, at, dependent, Request { asker, writes })

@@ -4,17 +4,17 @@
 //! subjects to consume, the feed discards what it has not announced yet and starts a new consumer at the announced
 //! position.
 //!
-//! The consumer also receives this edge's own batch markers, so the feed passes each batch that the edge wrote even if
-//! no local client subscribes to it. That completes the batch's commits. Announced messages are also kept in a *ring*,
+//! The consumer also receives this edge's own fences. A batch with messages that local clients may want contains one,
+//! and its commits complete when the feed passes that. Announced messages are also kept in a *ring*,
 //! an in-memory cache that serves sessions which lag only slightly.
 //!
-//! A partition's *epoch* record lists its writers; rewriting it makes all batches in transit fail. A *marker* is the
-//! last message of an atomic batch, and shows afterwards whether the batch was stored. A tenant's *token* stands for it
+//! A partition's *epoch* record lists its writers; rewriting it makes all batches in transit fail. A *fence* is an
+//! empty message that an edge writes in order to read it back. A tenant's *token* stands for it
 //! in subjects: its name, plus a suffix if that name was deleted before.
 
 use super::commit::Completion;
 use super::feed_filter::FeedFilter;
-use super::interest::Interest;
+use super::interest::{Interest, Selection};
 use super::records::{Epoch, Generation};
 use super::{Log, pack};
 use crate::nats::ordered::Ordered;
@@ -29,11 +29,14 @@ use mast_core::topic::Shapes;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// The most stream messages per consumer read, and the number of MQTT messages at which an announcement ends.
 const BATCH: usize = 500;
+/// How long an acknowledgement waits for the feed on a paced link.
+const MAX_FEED_WAIT: Duration = Duration::from_millis(100);
 
 /// The state of all partitions' feeds on this edge.
 struct Progress {
@@ -44,7 +47,7 @@ struct Progress {
     interest: Interest,
     epochs: BTreeMap<Partition, Arc<Epoch>>,
     rings: BTreeMap<Partition, Ring>,
-    /// Commits that complete once their batch has been announced, by the sequence of the batch's marker.
+    /// Commits that complete once their batch has been announced, by the sequence of the batch's fence.
     stored: BTreeMap<Seq, Vec<Completion>>,
     /// Counts the changes that can affect a consumer.
     version: u64,
@@ -98,6 +101,11 @@ impl Feeds {
     fn change(&self, progress: &mut Progress) {
         progress.version += 1;
         self.changed.send_replace(());
+    }
+
+    /// The topics that the feeds carry, apart from retained updates.
+    pub fn selection(&self) -> Arc<Selection> {
+        lock(&self.progress).interest.current().1
     }
 
     /// Makes the feeds carry all retained updates of a tenant, even those without a subscriber here.
@@ -165,6 +173,19 @@ impl Log {
         }
     }
 
+    /// Like [`Log::stored`], but waits only briefly. On a slow link the feed can lag far behind, because of another
+    /// tenant's messages, and acknowledgements must not.
+    pub(super) fn complete_soon(self: &Arc<Log>, last: Seq, completions: Vec<Completion>) {
+        if completions.is_empty() {
+            return;
+        }
+        let log = Arc::clone(self);
+        tokio::spawn(async move {
+            drop(timeout(MAX_FEED_WAIT, log.feeds.reach(&Position::from_iter([last]))).await);
+            log.complete(completions);
+        });
+    }
+
     /// Sends a notice to all shards, as an announcement that advances no position.
     pub(super) fn notify(&self, notice: &Notice) {
         self.state.broadcast(Committed {
@@ -205,7 +226,8 @@ impl Feed {
         let (names, epoch) =
             (self.log.names(), progress.epochs.get(&self.partition).cloned().unwrap_or_default());
         let mut subjects = progress.interest.subjects(names, self.generation, self.partition, &epoch);
-        subjects.extend([names.epoch(self.partition), names.marker(self.partition, self.log.node(), "*")]);
+        subjects
+            .extend([names.epoch(self.partition), names.marker(self.partition, self.log.node(), "fence")]);
         subjects
     }
 

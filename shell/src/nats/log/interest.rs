@@ -25,7 +25,7 @@ const HISTORY: usize = 256;
 pub(super) struct Selection(Option<BTreeMap<String, Shapes>>);
 
 impl Selection {
-    fn covers(&self, tenant: &str, filter: &str) -> bool {
+    pub fn covers(&self, tenant: &str, filter: &str) -> bool {
         self.0.as_ref().is_none_or(|tenants| tenants.get(tenant).is_some_and(|shapes| shapes.covers(filter)))
     }
 

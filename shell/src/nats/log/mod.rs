@@ -2,7 +2,7 @@
 //! the state that the log's tasks share on one edge (a node that serves clients), and starts those tasks. Keys, such as
 //! sessions, go to the state bucket through the parent module's ordered commit queues instead.
 //!
-//! [`commit`] splits a commit, [`writer`] appends to a partition, and [`feed`] consumes it and *announces* its
+//! [`intake`] admits a commit, [`commit`] splits it, [`writer`] appends to a partition, and [`feed`] consumes it and *announces* its
 //! messages, that is, delivers them to the edge's shards in order. [`query`] responds to reads.
 //! [`janitor`] trims the log after moving undelivered messages to [`queues`]. The code calls such messages *owed*.
 //!
@@ -26,7 +26,7 @@ use crate::nats::api::{ApiError, Backoff};
 use crate::nats::shared::{Shared, lock};
 use crate::nats::subjects::Named;
 use crate::nats::wire::Stored;
-use mast_core::ids::TenantId;
+use mast_core::ids::{SessionUid, TenantId};
 use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::port::Restored;
 use mast_core::store::position::{Partition, Position, Seq};
@@ -45,6 +45,8 @@ mod export;
 mod feed;
 mod feed_filter;
 mod generations;
+mod held;
+mod intake;
 mod interest;
 mod janitor;
 mod level;
@@ -53,6 +55,7 @@ mod names;
 mod outbox;
 mod pack;
 pub(crate) mod placement;
+mod progress;
 mod query;
 mod queues;
 mod readers;
@@ -64,6 +67,7 @@ pub(super) mod setup;
 mod space;
 mod subscribers;
 mod tenants;
+mod transit;
 mod writer;
 
 use arc_swap::ArcSwap;
@@ -130,6 +134,9 @@ pub(crate) struct Log {
     feeds: feed::Feeds,
     /// Requests to wait until this edge has announced every message that was stored earlier.
     barriers: generations::Barriers,
+    /// The commits that wait to be admitted.
+    intake: intake::Intake,
+    progress: progress::Progress,
     /// The messages that wait to be appended to each partition.
     writers: writer::Writers,
     /// Tracks messages that are committed together with keys, and so reach the log by way of the state bucket.
@@ -165,6 +172,8 @@ impl Log {
             tenants: Mutex::default(),
             feeds: feed::Feeds::new(),
             barriers: generations::Barriers::default(),
+            intake: intake::Intake::default(),
+            progress: progress::Progress::default(),
             writers: writer::Writers::default(),
             outbox: outbox::Outbox::default(),
             readers: readers::Readers::default(),
@@ -189,6 +198,9 @@ impl Log {
         scan::retry(|| space::measure(&log)).await?;
         // Consumes and writes the open partitions, and moves on to each new generation.
         tokio::spawn(generations::run(Arc::clone(&log), generation));
+        // Admits held commits, and tells the shards while slow operations are making progress.
+        tokio::spawn(intake::run(Arc::clone(&log)));
+        tokio::spawn(progress::run(Arc::clone(&log)));
         // Completes the requests in `barriers`.
         tokio::spawn(generations::serve_barriers(Arc::clone(&log)));
         // Renews this edge's registration as a reader, like a lease.
@@ -212,6 +224,16 @@ impl Log {
 
     fn node(&self) -> &str {
         &self.state.options.node
+    }
+
+    /// The size of the commits that wait to be admitted.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.intake.held_bytes()
+    }
+
+    /// Whether to stop reading from a client. `publisher` is `None` if it has not published yet.
+    pub(super) fn holds_back(&self, tenant: TenantId, publisher: Option<SessionUid>) -> bool {
+        self.intake.holds_back(tenant, publisher)
     }
 
     fn now(&self) -> Wall {

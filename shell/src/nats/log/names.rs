@@ -107,7 +107,7 @@ impl Names {
         self.in_partition(partition, &format!("writer.{node}"))
     }
 
-    /// An edge's marker: `fence`, `batch`, or `*` for both.
+    /// An edge's marker: `fence` or `batch`.
     pub fn marker(&self, partition: Partition, node: &str, kind: &str) -> String {
         self.in_partition(partition, &format!("node.{node}.{kind}"))
     }

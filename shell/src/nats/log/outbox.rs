@@ -10,7 +10,7 @@
 
 use super::Log;
 use super::batch::{self, MAX_PUTS, Put};
-use super::commit::Reply;
+use super::commit::{Admitted, Reply};
 use super::names::Names;
 use super::pack::{self, ANY_TENANT};
 use super::scan::{Scan, latest, retry};
@@ -235,6 +235,7 @@ pub(super) async fn forward(log: &Log, mut keys: Vec<Stored>) -> Result<(), ApiE
             reply: Reply::Helper(sender),
             entry: Some(entry),
             _unstored: None,
+            _admitted: Admitted::default(),
         });
         waiting.push(done);
     }

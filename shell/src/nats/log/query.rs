@@ -6,6 +6,7 @@
 use super::records::Amount;
 use super::{Log, backlog, bound, retained, sessions};
 use crate::nats::api::ApiError;
+use crate::nats::link::on_behalf_of;
 use crate::nats::shared::lock;
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::partitioned::{Query, Response};
@@ -13,10 +14,17 @@ use mast_core::store::port::{LogPage, Read, ReadResult, Refusal};
 use mast_core::store::position::Seq;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-/// A read is abandoned after this time, by which the requesting shard has stopped waiting.
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// The tenant whose messages a read returns.
+fn bulk_reader(read: &Read) -> Option<TenantId> {
+    let Read::Partitioned(query) = read else { return None };
+    match &**query {
+        Query::Log { read, .. } | Query::Bound { read, .. } | Query::At { read, .. } => Some(read.tenant),
+        Query::Retained { tenant, .. } => Some(*tenant),
+        Query::Session { .. } | Query::Owned { .. } | Query::LowWater { .. } | Query::Payloads { .. } => None,
+    }
+}
 
 fn single_node_only() -> ApiError {
     ApiError::local("only the store of a single node supports this read")
@@ -24,7 +32,7 @@ fn single_node_only() -> ApiError {
 
 impl Log {
     pub(super) async fn read(self: Arc<Log>, shard: ShardIx, op: OpId, read: Read) {
-        let result = timeout(TIMEOUT, self.respond(shard, read)).await.unwrap_or(Err(ApiError::Silence));
+        let result = self.progress.limit(on_behalf_of(bulk_reader(&read), self.respond(shard, read))).await;
         if let Err(error @ ApiError::Refused { .. }) = &result {
             tracing::warn!(%error, "store: a read failed");
         }

@@ -14,15 +14,17 @@
 //! consumes a stream and *announces* its writes, that is, delivers them to the node's shards in order.
 
 use super::batch::{self, INCOMPLETE, MAX_BYTES, MAX_PUTS, Put, is_conflict, is_transient};
-use super::commit::{Completion, Reply};
+use super::commit::{Admitted, Completion, Reply};
 use super::names::tenant_name;
 use super::records::{Epoch, Generation};
 use super::scan::{last_of, latest};
 use super::{Log, LogSettings, generations, outbox, pack};
 use crate::nats::api::{Api, ApiError, Backoff};
+use crate::nats::linger::Linger;
 use crate::nats::refusal::classify;
 use crate::nats::shared::lock;
 use crate::nats::wire::Stored;
+use mast_core::message::QoS;
 use mast_core::store::port::{Append, CommitResult, Refusal};
 use mast_core::store::position::{Partition, Seq};
 use mast_core::topic::matches;
@@ -35,6 +37,10 @@ use tokio::time::{Instant, sleep};
 
 /// The most queued messages that are considered for one batch.
 const MAX_ITEMS: usize = 8192;
+/// For a larger batch, a fence costs less than finding out whether it needs one.
+const MAX_ITEMS_WITHOUT_FENCE: usize = 64;
+/// In a steady stream, small batches start this far apart.
+const BATCH_INTERVAL: Duration = Duration::from_micros(5500);
 /// A batch is refused once the server has reported more often than this that it missed the batch's start.
 const MAX_INCOMPLETE: u32 = 40;
 
@@ -48,6 +54,7 @@ pub(super) struct Item {
     pub entry: Option<outbox::Entry>,
     /// Held while later outbox entries must not overtake this message.
     pub _unstored: Option<outbox::Unstored>,
+    pub _admitted: Admitted,
 }
 
 impl Item {
@@ -147,6 +154,8 @@ struct Batch {
     receipts: Vec<String>,
     /// The marker's body, which identifies this batch.
     id: String,
+    /// A fence precedes the marker, because this edge's shards have to see the messages before their commits complete.
+    has_fence: bool,
 }
 
 enum Outcome {
@@ -274,8 +283,21 @@ impl Writer {
         batch
             .puts
             .extend(puts.chain(batch.receipts.iter().map(|receipt| Put::new(receipt.clone(), "").after(0))));
+        batch.has_fence = self.may_be_announced(&items[..batch.places.len()]);
+        batch.puts.extend(
+            batch.has_fence.then(|| Put::new(names.marker(self.partition, self.log.node(), "fence"), "")),
+        );
         batch.puts.push(Put::new(self.marker.clone(), batch.id.clone()).after(self.last));
         batch
+    }
+
+    /// Whether this edge's feed may carry one of the messages. If not, reading a fence back would only cost a delivery.
+    fn may_be_announced(&self, items: &[Item]) -> bool {
+        let selection = self.log.feeds.selection();
+        let is_selected = |Item { token, append, .. }: &Item| {
+            append.retain || selection.covers(token, append.message.topic())
+        };
+        items.len() > MAX_ITEMS_WITHOUT_FENCE || items.iter().any(is_selected)
     }
 
     /// Sends a batch until its outcome is known.
@@ -401,11 +423,20 @@ impl Writer {
                 let seq = |(put, index): &(usize, usize)| {
                     Seq::packed(self.partition, last + 1 + *put as u64 - batch.puts.len() as u64, *index)
                 };
-                let done = items
-                    .drain(..batch.places.len())
-                    .zip(&batch.places)
-                    .map(|(item, place)| self.finish(item, CommitResult::Done { last: seq(place) }));
-                self.log.stored(Seq::through(self.partition, last), done.collect());
+                // A QoS 0 message stays unfinished until it is announced, so that the next one does not overtake it.
+                let (paced, mut urgent, mut others) = (self.log.state.is_paced(), Vec::new(), Vec::new());
+                for (item, place) in items.drain(..batch.places.len()).zip(&batch.places) {
+                    let is_urgent = paced && item.append.message.qos > QoS::AtMostOnce;
+                    let completion = self.finish(item, CommitResult::Done { last: seq(place) });
+                    if is_urgent { &mut urgent } else { &mut others }.push(completion);
+                }
+                if batch.has_fence {
+                    let fence = Seq::through(self.partition, last - 1);
+                    self.log.stored(fence, others);
+                    self.log.complete_soon(fence, urgent);
+                } else {
+                    self.log.complete(others.into_iter().chain(urgent));
+                }
             }
             Outcome::Conflict(found) => {
                 // An existing receipt means that the entry was already forwarded or cancelled. The other items are retried.
@@ -432,6 +463,7 @@ pub(super) async fn run(log: Arc<Log>, partition: Partition) {
     let mut writer =
         Writer { log: Arc::clone(&log), partition, api, marker, last: 0, packs_exhausted: false };
     let mut changed = log.writers.changed.subscribe();
+    let mut linger = Linger::new(BATCH_INTERVAL);
     while !log.feeds.epoch(partition).closed {
         let mut items = log.writers.take(partition);
         if items.is_empty() {
@@ -440,6 +472,12 @@ pub(super) async fn run(log: Arc<Log>, partition: Partition) {
             changed.changed().await.unwrap_or_default();
             continue;
         }
+        if let Some(deadline) = linger.deadline(items.len(), Instant::now()) {
+            log.writers.put_back(partition, items);
+            tokio::time::sleep_until(deadline).await;
+            items = log.writers.take(partition);
+        }
+        linger.sent(items.len(), Instant::now());
         let result = writer.write(&mut items).await;
         log.writers.put_back(partition, items);
         writer.set_fault(result.as_ref().err().map(ToString::to_string));

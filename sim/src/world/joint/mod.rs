@@ -96,6 +96,11 @@ impl Joint {
                 .for_each(|write| observed.push(node, 0, Output::Wrote(write)));
         });
         (0..nodes).for_each(|node| assert_eq!(model.read().add_link(), LinkId(node)));
+        // One seed in four has no relay, like a cluster on external NATS with only slow edges.
+        if seed % 4 != 3 {
+            let on_a_core = model.read().add_link();
+            runtime.spawn(mast::nats::serve_relay_in_memory(model.connect(on_a_core), "mast".to_owned()));
+        }
         Joint {
             deletion: Arc::new(Deletion::new(knobs.recreated_tenant, nodes)),
             faults: faults::Active::new(nodes),
