@@ -12,6 +12,7 @@ mod client_types;
 mod cluster_failures;
 mod cluster_growth;
 mod cluster_handover;
+mod cluster_pressure;
 mod cluster_recovery;
 mod cluster_store;
 mod compatibility;
