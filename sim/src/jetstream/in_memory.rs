@@ -2,7 +2,7 @@
 
 use super::link::LinkId;
 use super::message::Message;
-use super::server::{ClientId, Inbox, MAX_PAYLOAD, Server};
+use super::server::{ClientId, Inbox, Server};
 use async_nats::{Client, ConnectOptions, HeaderMap, StatusCode};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -102,7 +102,7 @@ impl Transport for Connection {
     }
 
     fn max_payload(&self) -> usize {
-        MAX_PAYLOAD
+        self.model.read().max_payload()
     }
 
     fn publish(

@@ -6,13 +6,15 @@
 mod api;
 mod consumer;
 mod in_memory;
+mod keep_alive;
 mod link;
 mod message;
 mod server;
 mod stream;
 
 pub use in_memory::Model;
-pub use link::{LinkId, LinkState};
+pub use keep_alive::PingSettings;
+pub use link::{LinkId, LinkState, LinkStats};
 pub use message::{Message, matches};
 pub use server::{Change, ClientId, Faults, Inbox, MAX_PAYLOAD, Server};
 pub use stream::Stream;

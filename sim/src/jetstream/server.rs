@@ -2,7 +2,8 @@
 
 use super::api;
 use super::consumer::Consumer;
-use super::link::{Link, LinkId, LinkState};
+use super::keep_alive::PingSettings;
+use super::link::{Link, LinkId, LinkState, LinkStats};
 use super::message::{Message, matches, wildcard_prefix};
 use super::stream::{MAX_LAG, Stream};
 use crate::draw::Draw;
@@ -98,6 +99,8 @@ pub struct Server {
     /// When the last write of each client to each stream is due, because those stay in order.
     last_write: BTreeMap<(ClientId, usize), u64>,
     observer: Option<Observer>,
+    max_payload: usize,
+    bytes_written: u64,
 }
 
 impl Server {
@@ -122,6 +125,8 @@ impl Server {
             subscribed: 0,
             last_write: BTreeMap::new(),
             observer: None,
+            max_payload: MAX_PAYLOAD,
+            bytes_written: 0,
         }
     }
 
@@ -140,6 +145,34 @@ impl Server {
     #[must_use]
     pub fn hash(&self) -> u64 {
         self.hash.value()
+    }
+
+    /// The `max_payload` that clients are told.
+    #[must_use]
+    pub const fn max_payload(&self) -> usize {
+        self.max_payload
+    }
+
+    /// Replaces [`MAX_PAYLOAD`]. Call it before clients connect.
+    pub const fn set_max_payload(&mut self, bytes: usize) {
+        self.max_payload = bytes;
+    }
+
+    /// The bytes that all streams have stored, including those deleted since.
+    #[must_use]
+    pub const fn bytes_written(&self) -> u64 {
+        self.bytes_written
+    }
+
+    /// Makes a link reset when its pings go unanswered. By default, a link has no pings.
+    pub fn enable_pings(&mut self, link: LinkId, settings: PingSettings) {
+        self.links[link.0].enable_pings(settings, self.now);
+    }
+
+    /// The traffic of a link so far.
+    #[must_use]
+    pub fn link_stats(&self, link: LinkId) -> LinkStats {
+        self.links[link.0].stats()
     }
 
     /// Adds a link without delay.
@@ -235,6 +268,7 @@ impl Server {
         self.streams.values_mut().for_each(|stream| stream.expire(now));
         loop {
             for link in 0..self.links.len() {
+                self.links[link].exchange_pings(now);
                 while self.links[link].is_up()
                     && let Some((client, message)) = self.links[link].to_server.pop(now)
                 {
@@ -349,6 +383,7 @@ impl Server {
         let before = stream.head();
         let response = stream.publish(message, self.now);
         if stream.head() > before {
+            self.bytes_written += stream.messages(before + 1).map(|(_, message)| message.size()).sum::<u64>();
             if let Some(observer) = &mut self.observer {
                 stream.messages(before + 1).for_each(|(_, message)| observer(link, Change::Stored(message)));
             }

@@ -32,6 +32,9 @@ pub struct JointKnobs {
     pub replica_lag_us: u64,
     /// The tenant that [`Fault::EndTenant`] deletes. The next tenant is the last, and is then created under the same name.
     pub recreated_tenant: Option<u8>,
+    /// Set in scripted scenarios. Its links replace `link_delay_us`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub layout: Option<super::Layout>,
 }
 
 impl Default for JointKnobs {
@@ -46,6 +49,7 @@ impl Default for JointKnobs {
             link_delay_us: 0,
             replica_lag_us: 0,
             recreated_tenant: None,
+            layout: None,
         }
     }
 }

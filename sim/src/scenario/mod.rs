@@ -6,6 +6,7 @@ mod extras;
 mod file;
 pub mod generate;
 pub mod joint;
+mod layout;
 mod limits;
 pub mod new_groups;
 pub mod pipelined;
@@ -13,6 +14,7 @@ pub mod quiet;
 mod tenant_deletion;
 
 pub use joint::{JointKnobs, LinkFault};
+pub use layout::{Layout, LinkShape};
 pub use limits::TimedLimits;
 use serde::{Deserialize, Serialize};
 

@@ -35,6 +35,7 @@ pub(super) struct CoverageCounts {
 impl World {
     /// Ends the fault phase.
     pub(super) fn begin_recovery(&mut self) {
+        self.measure();
         self.faults_over = true;
         self.store.faults = Default::default();
         self.record(Fact::Calm);

@@ -34,6 +34,7 @@ use crate::oracles::Oracles;
 use crate::rights::Rights;
 use crate::scenario::{Fault, Knobs, Scenario, TimedFault, Topology};
 use event::{Event, EventQueue};
+pub use joint::scripted::{Measurements, run_measured};
 use link::Link;
 use mast_core::conn::handshake::HandshakeConfig;
 use mast_core::settings::{OfflineLimits, Settings, ShareStrategy, WhenFull};
@@ -213,7 +214,9 @@ fn settings(knobs: &Knobs, topology: &Topology) -> Settings {
 
 impl World {
     fn new(scenario: &Scenario, probe: Probe) -> World {
-        let settings = Arc::new(settings(&scenario.knobs, &scenario.topology));
+        let mut settings = settings(&scenario.knobs, &scenario.topology);
+        settings.max_packet = scenario.layout().map_or(settings.max_packet, |layout| layout.max_packet);
+        let settings = Arc::new(settings);
         let handshake = HandshakeConfig {
             settings: Arc::clone(&settings),
             max_connect_packet: 64 * 1024,

@@ -20,6 +20,7 @@ impl World {
         let deadline = handshake.deadline();
         let link = self.links.len();
         let node = if self.is_clustered() { self.draw.below(self.nodes.len() as u64) as usize } else { 0 };
+        let node = self.scripted_edge(client).unwrap_or(node);
         self.links.push(Link::new(client, node, handshake, self.now));
         if self.nodes[node].is_none() {
             // Connection refused.

@@ -118,7 +118,7 @@ impl World {
         let interest_seed = self.draw.bits();
         let cluster = self.is_clustered().then(|| ClusterConfig {
             node: NodeId(self.draw.bits() | 1),
-            lease_ms: LEASE_MS,
+            lease_ms: self.scenario.layout().map_or(LEASE_MS, |layout| layout.lease_ms),
             grace_ms: GRACE_MS,
         });
         let mut shards = Vec::new();

@@ -198,7 +198,7 @@ impl World {
         };
         for (node, fault) in active.links.iter().enumerate() {
             let state = match fault.filter(|(_, until)| now < *until).map(|(fault, _)| fault) {
-                None => LinkState::Up { delay_us: joint.knobs.link_delay_us, kbit_per_sec: 0 },
+                None => joint.healthy_link(node),
                 Some(LinkFault::Slow { delay_ms, kbit_per_sec }) => {
                     LinkState::Up { delay_us: delay_ms * 1000, kbit_per_sec }
                 }

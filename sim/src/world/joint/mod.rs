@@ -8,6 +8,7 @@ mod contents;
 mod edge;
 mod faults;
 mod liveness;
+pub(super) mod scripted;
 
 use super::World;
 use super::event::Event;
@@ -75,6 +76,7 @@ pub(super) struct Joint {
     last_token: u64,
     /// Publications that a shard read after the log had lost them.
     read_from_queues: BTreeSet<u32>,
+    measurements: Option<scripted::Measurements>,
     /// Declared last, so that it is dropped last.
     runtime: Arc<Runtime>,
 }
@@ -113,6 +115,7 @@ impl Joint {
             requests: BTreeMap::new(),
             last_token: 0,
             read_from_queues: BTreeSet::new(),
+            measurements: None,
             runtime,
         }
     }
@@ -168,6 +171,7 @@ impl World {
 
     /// Opens the store on all edges before the scenario starts, over links without delay.
     pub(super) fn start_joint(&mut self) {
+        self.joint().apply_layout();
         let start = std::mem::replace(&mut self.now, 0);
         (0..self.nodes.len()).for_each(|node| self.boot(node));
         while let Some(at) = self.joint().run_until(start) {
