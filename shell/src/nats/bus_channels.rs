@@ -17,9 +17,8 @@ use tokio::time::Instant;
 /// The most bytes that wait for one edge, and for all together.
 const MAX_PEER_BYTES: usize = 16 << 20;
 const MAX_BYTES: usize = 64 << 20;
-/// A publisher is paused once this much waits behind its first message, or this much of its tenant waits, for one edge.
+/// A publisher is paused once this much waits behind its first message, or its tenant fills half of an edge's queue.
 const PAUSE_CLIENT_BYTES: usize = 64 << 10;
-const PAUSE_TENANT_BYTES: usize = 8 << 20;
 /// A QoS 0 message whose publisher cannot be paused is dropped after waiting this long.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 /// A channel is abandoned after this long without an acknowledgement. The edge or a link is down then.
@@ -96,10 +95,14 @@ impl Channels {
         self.outgoing.values().map(|outgoing| outgoing.sender.queued_bytes()).sum()
     }
 
+    fn peer_limit(&self) -> usize {
+        MAX_PEER_BYTES.min(MAX_BYTES / self.outgoing.len().max(1))
+    }
+
     /// Whether so much of a publisher or its tenant waits that it should be paused.
     pub fn holds_back(&self, flow: Flow) -> bool {
         let mut backlogs = self.outgoing.values().map(|outgoing| outgoing.sender.backlog_of(flow));
-        backlogs.any(|(tenant, client)| tenant > PAUSE_TENANT_BYTES || client > PAUSE_CLIENT_BYTES)
+        backlogs.any(|(tenant, client)| tenant > self.peer_limit() / 2 || client > PAUSE_CLIENT_BYTES)
     }
 
     pub fn take_lost(&mut self) -> u64 {
@@ -108,7 +111,7 @@ impl Channels {
 
     /// Queues `mail`, whose encoding is `pack`. With `pauses`, its publisher is paused while it waits.
     pub fn push(&mut self, to: NodeId, (mail, pack): (&Mail, Bytes), pauses: bool, now: Instant) {
-        let limit = MAX_PEER_BYTES.min(MAX_BYTES / self.outgoing.len().max(1));
+        let limit = self.peer_limit();
         let outgoing = self.outgoing.entry(to).or_insert_with(|| {
             self.last_channel += 1;
             let sender = Sender::new(self.node.0, self.last_channel, self.max_payload);

@@ -7,13 +7,14 @@
 //! [`monitor`] decides which applies. [`channel`] is the paced transport. It connects edges to each other, for QoS 0, and in
 //! a [`tunnel`] it connects an edge's [`session`] to a [`relay`] that uses JetStream on its behalf.
 
+pub(super) mod blobs;
 pub(super) mod channel;
 pub(super) mod fair;
 mod monitor;
 mod operation;
 pub(super) mod relay;
 pub(super) mod session;
-pub(super) mod tunnel;
+mod tunnel;
 pub(super) mod window;
 
 use super::NatsOptions;
@@ -98,6 +99,7 @@ pub(super) struct Link {
     paced: watch::Sender<bool>,
     measurements: Mutex<Measurements>,
     probe_requested: Notify,
+    test_requested: Notify,
     last_probe: watch::Sender<Option<Probe>>,
     relay: watch::Sender<Relay>,
     session: Mutex<Option<Arc<Session>>>,
@@ -114,6 +116,7 @@ impl Link {
             paced: watch::Sender::new(false),
             measurements: Mutex::default(),
             probe_requested: Notify::new(),
+            test_requested: Notify::new(),
             last_probe: watch::Sender::new(None),
             relay: watch::Sender::new(Relay::Absent),
             session: Mutex::default(),
@@ -151,7 +154,7 @@ impl Link {
 
     /// Whether a payload is sent to the relay ahead of its batch.
     pub fn stages(&self, bytes: usize) -> bool {
-        bytes >= tunnel::BLOB_BYTES && self.relays_reads()
+        bytes >= blobs::BLOB_BYTES && self.relays_reads()
             || bytes >= HUGE_BYTES && !self.is_external && matches!(*self.relay.borrow(), Relay::At(_))
     }
 

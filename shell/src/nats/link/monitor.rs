@@ -31,7 +31,7 @@ const CLOGGED: Duration = Duration::from_secs(1);
 const TEST_INTERVAL: Duration = Duration::from_secs(10);
 /// The sizes that a speed test sends each way. It goes on to the second only if the first was quick.
 const TEST_BYTES: [usize; 2] = [16 << 10, 128 << 10];
-/// A link is paced after two tests below the first rate, and direct again after two above the second. In bytes per second.
+/// A link is paced after three tests below the first rate, and direct again after three above the second. In bytes per second.
 const SLOW_RATE: u64 = 3_000_000;
 const FAST_RATE: u64 = 8_000_000;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -189,6 +189,8 @@ async fn keep_probing(link: &Link) {
         };
         if is_poor {
             link.set_paced(true);
+        } else if !link.is_paced() && lock(&link.measurements).queue_delay() > FAR {
+            link.test_requested.notify_one();
         }
         // Bounds the rate of probes when many requests time out.
         sleep(PROBE_REPEAT / 8).await;
@@ -199,7 +201,8 @@ async fn keep_testing(link: &Link) {
     loop {
         // A distant link stays paced whatever its rate, so it is tested only for the metric.
         let is_far = lock(&link.measurements).round_trip() > FAR;
-        sleep(if is_far { 30 * TEST_INTERVAL } else { TEST_INTERVAL }).await;
+        let interval = if is_far { 30 * TEST_INTERVAL } else { TEST_INTERVAL };
+        timeout(interval, link.test_requested.notified()).await.unwrap_or_default();
         let paced = link.is_paced();
         let calls_for_change = async || match link.test_speed().await {
             Some(rate) if paced => rate > FAST_RATE,
@@ -207,6 +210,7 @@ async fn keep_testing(link: &Link) {
             None => paced && *link.relay.borrow() == Relay::Absent,
         };
         if calls_for_change().await
+            && calls_for_change().await
             && calls_for_change().await
             && !(paced && lock(&link.measurements).is_poor())
         {

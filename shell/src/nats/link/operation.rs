@@ -15,8 +15,10 @@ pub(super) const PUBLISH: u64 = 0;
 pub(super) enum Operation {
     /// Stores a blob.
     Keep(u64, Bytes),
-    /// Frees a blob.
+    /// Its sender no longer needs a blob.
     Forget(u64),
+    /// The response to `Forget`: no later message refers to the blob.
+    Released(u64),
     /// A tap's messages, each with the blob that ends its payload, or 0.
     Messages(u64, Vec<(Message, u64)>),
     /// Opens a tap.
@@ -105,6 +107,7 @@ impl Operation {
                 out.put_slice(request.as_deref().unwrap_or_default());
             }
             Operation::Close(tap) => out = start(5, tap),
+            Operation::Released(blob) => out = start(6, blob),
         }
         out.into()
     }
@@ -131,6 +134,7 @@ impl Operation {
                 )
             }
             5 => Operation::Close(number),
+            6 => Operation::Released(number),
             _ => return None,
         })
     }
@@ -164,6 +168,7 @@ mod tests {
             Operation::Open(4, tap(None)),
             Operation::Open(5, tap(Some(Bytes::new()))),
             Operation::Close(6),
+            Operation::Released(7),
         ] {
             let encoded = operation.encode();
             for end in 0..encoded.len() {

@@ -3,9 +3,10 @@
 //!
 //! Every core node runs one. With external NATS, the edges with a fast link do. A relay keeps nothing that has to survive it.
 
+use super::blobs::BLOB_BYTES;
 use super::channel::Packet;
 use super::operation::{Operation, PUBLISH, Tap};
-use super::tunnel::{BLOB_BYTES, Closed, Handler, Tunnel};
+use super::tunnel::{Closed, Handler, Tunnel};
 use crate::nats::api::Api;
 use crate::nats::connection::Transport;
 use crate::nats::patience::AdaptiveTimeout;
@@ -137,7 +138,9 @@ impl Handler for Taps {
                 self.open.insert(number, self.tasks.spawn(self.peer.clone().run_tap(number, tap)));
             }
             Operation::Close(number) => self.open.remove(&number).iter().for_each(AbortHandle::abort),
-            Operation::Messages(..) | Operation::Keep(..) | Operation::Forget(_) => return Err(Closed),
+            Operation::Messages(..) | Operation::Keep(..) | Operation::Forget(_) | Operation::Released(_) => {
+                return Err(Closed);
+            }
         }
         Ok(())
     }

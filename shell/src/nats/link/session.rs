@@ -1,8 +1,9 @@
 //! An edge's end of the tunnel to its relay. A *tap* is a subscription that the relay holds for the edge.
 
+use super::blobs::Blob;
 use super::fair::Flow;
 use super::operation::{Operation, PUBLISH, Tap};
-use super::tunnel::{Blob, Closed, Handler, Tunnel};
+use super::tunnel::{Closed, Handler, Tunnel};
 use super::{Link, Relay};
 use crate::nats::shared::lock;
 use async_nats::Message;
@@ -68,7 +69,9 @@ impl Handler for Dispatcher {
                 }
             }
             Operation::Close(tap) => drop(taps.remove(&tap)),
-            Operation::Open(..) | Operation::Keep(..) | Operation::Forget(_) => return Err(Closed),
+            Operation::Open(..) | Operation::Keep(..) | Operation::Forget(_) | Operation::Released(_) => {
+                return Err(Closed);
+            }
         }
         Ok(())
     }

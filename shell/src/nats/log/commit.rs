@@ -8,7 +8,7 @@ use super::transit::Slot;
 use super::writer::Item;
 use super::{Log, pack, tenants};
 use crate::model::records::tenant_of;
-use crate::nats::link::tunnel::Blob;
+use crate::nats::link::blobs::Blob;
 use crate::nats::refusal::needs_space;
 use crate::nats::shared::{CommitOrigin, Request, lock};
 use crate::store::Event;
