@@ -10,7 +10,7 @@
 //! message is stored for specific sessions only, such as a slow consumer's overflow.
 
 use super::queues::{self, Chunk};
-use super::scan::{Scan, retry};
+use super::scan::{Concurrency, Scan, retry};
 use super::{Log, pack};
 use crate::nats::api::ApiError;
 use crate::nats::ring::CachedMessage;
@@ -22,6 +22,7 @@ use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::topic::Shapes;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -35,6 +36,9 @@ const PAUSED_READERS: usize = 256;
 const PAUSED_BYTES: usize = 32 << 20;
 /// A reader whose next page is not requested within this time is dropped.
 const PAUSED_TIME: Duration = Duration::from_secs(10);
+
+/// The most concurrent requests for single messages.
+const MAX_SINGLE_REQUESTS: usize = 16;
 
 /// One step of a read: a message, a count of lost messages, or both.
 #[derive(Default)]
@@ -225,6 +229,21 @@ impl Reader {
         }
     }
 
+    /// Like [`Reader::next`] for the step after the sequence `after`, but the reader keeps it and stays where it is.
+    pub async fn peek(
+        &mut self,
+        log: &Log,
+        after: Seq,
+        upto: Seq,
+    ) -> Result<Option<(Seq, &Found)>, ApiError> {
+        let later = (Bound::Excluded(after), Bound::Unbounded);
+        while self.covered < upto && self.found.range(later).next().is_none_or(|(seq, _)| *seq > self.covered)
+        {
+            self.fill(log, upto).await?;
+        }
+        Ok(self.found.range(later).next().map(|(seq, found)| (*seq, found)).filter(|(seq, _)| *seq <= upto))
+    }
+
     /// The approximate memory that the reader holds, allowing 128 bytes of overhead per message and 256 per chunk.
     fn bytes(&self) -> usize {
         let ahead = match &self.source {
@@ -244,7 +263,7 @@ impl Reader {
 /// Readers that have read ahead and wait for their next page.
 #[derive(Default)]
 pub(super) struct Paused {
-    /// Oldest first, each with the time at which it was paused and its size in bytes.
+    /// The first is dropped first. Each comes with the time at which it was paused and its size in bytes.
     readers: Mutex<VecDeque<(Instant, usize, Reader)>>,
     /// Counts pages. Its hash picks the partition at which a page starts, so that no partition is starved.
     turn: AtomicUsize,
@@ -268,11 +287,18 @@ impl Paused {
         self.expire();
     }
 
+    /// Keeps a reader whose first page may be requested soon. It does not displace other readers.
+    pub fn offer(&self, reader: Reader) {
+        let bytes = reader.bytes();
+        lock(&self.readers).push_front((Instant::now(), bytes, reader));
+        self.expire();
+    }
+
     pub fn expire(&self) {
         let mut readers = lock(&self.readers);
+        readers.retain(|(since, ..)| since.elapsed() <= PAUSED_TIME);
         while readers.len() > PAUSED_READERS
             || readers.iter().map(|(_, bytes, _)| bytes).sum::<usize>() > PAUSED_BYTES
-            || readers.front().is_some_and(|(since, ..)| since.elapsed() > PAUSED_TIME)
         {
             readers.pop_front();
         }
@@ -341,9 +367,12 @@ pub(super) async fn at(log: &Log, read: &LogRead, seqs: &[Seq]) -> Result<Vec<Lo
         .filter(|seq| !log.trimmed().covers(seq.partition(), **seq) && seq.partition().0 > 0)
         .map(|seq| (seq.partition(), seq.in_stream()))
         .collect();
+    let requested = BTreeSet::from_iter(seqs.iter().copied());
     let fetch = |(partition, seq): (Partition, u64)| async move {
         let (api, request, mut entries) = (log.reads.partition(partition), json!({ "seq": seq }), Vec::new());
+        let mut bytes = 0;
         if let Some(stored) = retry(|| api.get_from_leader(&request)).await? {
+            bytes = stored.body.len();
             pack::decode(
                 partition,
                 &stored,
@@ -351,17 +380,19 @@ pub(super) async fn at(log: &Log, read: &LogRead, seqs: &[Seq]) -> Result<Vec<Lo
                 &mut entries,
             );
         }
-        Ok::<_, ApiError>(entries)
+        Ok::<_, ApiError>((entries, bytes))
     };
-    let mut found = BTreeMap::new();
-    // Up to 16 requests run concurrently.
-    for some in Vec::from_iter(stored).chunks(16) {
-        let requests = Vec::from_iter(some.iter().copied().map(fetch));
+    let (mut found, mut stored) = (BTreeMap::new(), stored.into_iter());
+    let mut concurrency = Concurrency::up_to(MAX_SINGLE_REQUESTS);
+    while stored.len() > 0 {
+        let requests = Vec::from_iter(stored.by_ref().take(concurrency.get()).map(fetch));
+        let responses = try_join_all(requests).await?;
+        concurrency.received(responses.iter().map(|(_, bytes)| bytes).sum());
+        // A pack also holds messages that were not requested.
+        let entries = responses.into_iter().flat_map(|(entries, _)| entries);
         found.extend(
-            try_join_all(requests)
-                .await?
-                .into_iter()
-                .flatten()
+            entries
+                .filter(|entry| requested.contains(&entry.seq))
                 .map(|entry| (entry.seq, entry.append.message)),
         );
     }

@@ -41,6 +41,7 @@ mod backlog;
 mod batch;
 mod bound;
 mod commit;
+mod cover;
 mod export;
 mod feed;
 mod feed_filter;
