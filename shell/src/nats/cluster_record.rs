@@ -14,7 +14,9 @@ pub(crate) const SINGLE_STREAM: u64 = 1;
 pub(crate) const PARTITIONED: u64 = 2;
 /// The format level at which a message can be stored for some sessions only.
 pub(crate) const RESTRICTED_MESSAGES: u64 = 3;
-pub(crate) const NEWEST: u64 = RESTRICTED_MESSAGES;
+/// The format level at which the offline queues of several filters can share a chunk.
+pub(crate) const SHARED_CHUNKS: u64 = 4;
+pub(crate) const NEWEST: u64 = SHARED_CHUNKS;
 
 /// The stream was written by a newer version.
 #[derive(Debug, thiserror::Error)]

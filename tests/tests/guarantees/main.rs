@@ -42,6 +42,7 @@ mod open_metrics;
 mod pipelining;
 mod pki;
 mod protocol;
+mod queue_costs;
 mod recovery;
 mod resources;
 mod revocation;

@@ -1,7 +1,7 @@
 //! Reads a session's or group's backlog from memory, from its offline queues or from the partitions.
 //!
 //! A [`Reader`] goes through one partition and picks a source for each stretch. The trimmed part comes from the offline
-//! queues, one *chunk* of messages at a time. The rest comes from the feed's in-memory cache if that holds it, and
+//! queues, in *chunks* of messages. The rest comes from the feed's in-memory cache if that holds it, and
 //! otherwise from a [`Scan`] of the partition's stream. A source usually yields more than one page, so the reader is
 //! then kept in [`Paused`] for the session's next request.
 //!
@@ -9,7 +9,7 @@
 //! tenant's *token* stands for it in subjects: its name, plus a suffix if that name was deleted before. A *spilled*
 //! message is stored for specific sessions only, such as a slow consumer's overflow.
 
-use super::queues::{self, Chunk};
+use super::chunk::{self, Chunk};
 use super::scan::{Concurrency, Scan, retry};
 use super::{Log, pack};
 use crate::nats::api::ApiError;
@@ -124,7 +124,7 @@ impl Reader {
             self.filters.iter().map(|(filter, start)| (&**filter, self.covered.max(*start))).collect();
         // A reader without a stored cursor may have its messages in the tenant-wide queue.
         filters.extend((!self.stored).then_some((ALL_TOPICS, self.covered)));
-        queues::list(log, &self.token, self.position.partition(), &filters).await
+        chunk::list(log, &self.token, self.position.partition(), &filters).await
     }
 
     /// Converts a message to a page entry if the reader needs it. A read without a session also gets the messages that are
@@ -145,7 +145,7 @@ impl Reader {
         }
     }
 
-    /// Takes one step towards `upto`: opens a source, or reads the next chunk or page from the open one.
+    /// Takes one step towards `upto`: opens a source, or reads the next chunks or page from the open one.
     async fn fill(&mut self, log: &Log, upto: Seq) -> Result<(), ApiError> {
         let partition = upto.partition();
         let source = std::mem::replace(&mut self.source, Source::None);
@@ -166,8 +166,8 @@ impl Reader {
         }
         match source {
             Source::Queues(mut chunks, end) => {
-                if let Some(chunk) = chunks.pop() {
-                    match chunk.load(log).await? {
+                for (chunk, body) in chunk::load_next(log, &mut chunks).await? {
+                    match body {
                         Some(body) => self.add(pack::unpack(&body, self.read.tenant, Seq(0)).collect()),
                         None => self.found.entry(chunk.last()).or_default().trimmed += chunk.lost(),
                     }

@@ -167,17 +167,26 @@ async fn trim(log: &Log) -> Result<(), ApiError> {
     if ClusterBug::PurgeBeforeCopy.is_injected() {
         purge(log, &ranges.iter().map(|(_, upto)| *upto).collect()).await?;
     }
+    let (max_age, may_share) = (log.state.options.max_age, log.may_share_chunks().await?);
     for range in ranges {
         for (token, filters) in &subscribers {
             // Limits delete whole chunks, so a chunk is a small share of its tenant's limit.
             let chunk_bytes =
                 (pack::max_bytes(&log.writes.queues) as u64).min(log.limit_of(token) / 20) as usize;
-            let transfer = Transfer { token, filters, range, chunk_bytes, budget: sizes.queue_budget };
+            let transfer = Transfer {
+                token,
+                filters,
+                range,
+                chunk_bytes,
+                budget: sizes.queue_budget,
+                limit: log.limit_of(token),
+                max_age,
+                may_share,
+            };
             copy(log, &mut queues, &transfer).await?;
         }
         trimmed.raise(range.1.partition(), range.1);
     }
-    let max_age = log.state.options.max_age;
     for token in queues.apply_limits(max_age, |token| log.limit_of(token), sizes.queue_budget).await? {
         *trim.enforced.entry(token).or_default() += 1;
     }

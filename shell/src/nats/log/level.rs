@@ -4,7 +4,7 @@
 use super::scan::retry;
 use super::{Log, setup};
 use crate::nats::api::ApiError;
-use crate::nats::cluster_record::{self, NEWEST, PARTITIONED};
+use crate::nats::cluster_record::{self, NEWEST, PARTITIONED, SHARED_CHUNKS};
 use serde_json::Value;
 use std::sync::atomic::Ordering;
 
@@ -66,19 +66,37 @@ impl Log {
         retry(|| api.stream_request("STREAM.UPDATE", &config)).await.map(drop)
     }
 
-    /// Raises the cluster to the newest level of this version, and returns it.
+    /// Whether offline queues may share chunks. The level alone does not decide that, because an upgrade that finds an old
+    /// edge puts the previous level back.
+    pub(super) async fn may_share_chunks(&self) -> Result<bool, ApiError> {
+        if self.level() < SHARED_CHUNKS {
+            return Ok(false);
+        }
+        match self.check_edges(SHARED_CHUNKS).await {
+            Ok(()) => Ok(true),
+            Err(UpgradeError::Unsupported { .. }) => Ok(false),
+            Err(UpgradeError::Store(error)) => Err(error),
+        }
+    }
+
+    /// Raises the cluster to the highest level that all edges support, and returns it. Fails if an edge prevents any step
+    /// towards the newest level of this version.
     pub(crate) async fn upgrade(&self) -> Result<u64, UpgradeError> {
         let previous = self.level();
-        if previous < NEWEST {
-            self.check_edges(NEWEST).await?;
-            self.store_level(NEWEST).await?;
-            // An edge registers before it reads the level, so either it refuses to start or it is found here.
-            if let Err(error) = self.check_edges(NEWEST).await {
-                self.store_level(previous).await?;
-                return Err(error);
-            }
-            self.level.store(NEWEST, Ordering::Relaxed);
+        if previous >= NEWEST {
+            return Ok(NEWEST);
         }
-        Ok(NEWEST)
+        self.state_barrier().await?;
+        let supported = self.edge_levels().into_iter().map(|(_, level)| level).fold(NEWEST, u64::min);
+        let level = supported.max(previous + 1);
+        self.check_edges(level).await?;
+        self.store_level(level).await?;
+        // An edge registers before it reads the level, so either it refuses to start or it is found here.
+        if let Err(error) = self.check_edges(level).await {
+            self.store_level(previous).await?;
+            return Err(error);
+        }
+        self.level.store(level, Ordering::Relaxed);
+        Ok(level)
     }
 }

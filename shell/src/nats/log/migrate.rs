@@ -18,7 +18,7 @@ use super::setup::{self, NOT_FOUND};
 use super::{LogSettings, retained, subscribers};
 use crate::nats::NatsOptions;
 use crate::nats::api::{Api, ApiError};
-use crate::nats::cluster_record::{self, PARTITIONED};
+use crate::nats::cluster_record::{self, PARTITIONED, SHARED_CHUNKS};
 use crate::nats::subjects::{Kind, Named, Subjects};
 use crate::nats::wire::{Stored, append_of};
 use mast_core::cluster::node_key;
@@ -236,6 +236,8 @@ impl<'a> OldStream<'a> {
             subscribers::load(streams, (&fence, state.flush().await?), &settings.applications).await?;
         let mut queues =
             Queues::open(streams, bucket, &subscribers, &Position::start(), (self.options.clock)()).await?;
+        let level =
+            setup::info(&streams.state).await?.map_or(0, |info| cluster_record::level(&info["config"]));
         for (token, filters) in &subscribers {
             let transfer = Transfer {
                 token,
@@ -243,6 +245,9 @@ impl<'a> OldStream<'a> {
                 range: (Seq(0), Seq(end)),
                 chunk_bytes: pack::max_bytes(&self.api),
                 budget: u64::MAX,
+                limit: u64::MAX,
+                max_age: Duration::MAX,
+                may_share: level >= SHARED_CHUNKS,
             };
             let subjects: Vec<_> = transfer
                 .shapes()
