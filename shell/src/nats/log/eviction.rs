@@ -33,6 +33,16 @@ impl LiveChunk {
     }
 }
 
+/// What remains in memory of a tenant whose slice of the trim is finished.
+pub(super) struct Summary {
+    pub amount: Amount,
+    pub stored_bytes: u64,
+    /// When its oldest chunk was written, in milliseconds since 1970.
+    pub oldest: u64,
+    /// The queues of APPLICATION clients.
+    pub applications: BTreeSet<String>,
+}
+
 /// One tenant's chunks.
 #[derive(Default)]
 pub(super) struct TenantQueues {
@@ -43,6 +53,13 @@ pub(super) struct TenantQueues {
 }
 
 impl TenantQueues {
+    pub fn new(mut chunks: Vec<LiveChunk>) -> TenantQueues {
+        chunks.sort_by_key(|chunk| (chunk.first_key().time, chunk.first_key().last));
+        let mut tenant = TenantQueues::default();
+        chunks.into_iter().for_each(|chunk| tenant.push(chunk));
+        tenant
+    }
+
     /// The number of stored messages, and the bytes that count towards `log_bytes`.
     pub const fn amount(&self) -> Amount {
         self.amount
@@ -50,6 +67,19 @@ impl TenantQueues {
 
     pub const fn stored_bytes(&self) -> u64 {
         self.stored_bytes
+    }
+
+    pub fn summary(&self) -> Summary {
+        let keys = self.chunks.iter().flat_map(|chunk| &chunk.keys);
+        Summary {
+            amount: self.amount,
+            stored_bytes: self.stored_bytes,
+            oldest: keys.clone().map(|(entry, _)| entry.time).min().unwrap_or(u64::MAX),
+            applications: keys
+                .filter(|(_, application)| *application)
+                .map(|(entry, _)| entry.queue.clone())
+                .collect(),
+        }
     }
 
     pub fn push(&mut self, chunk: LiveChunk) {

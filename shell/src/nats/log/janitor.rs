@@ -17,6 +17,7 @@ use super::pack::{self, ANY_TENANT};
 use super::queues::{Queues, Transfer};
 use super::records::{Trim, largest, numbers, position};
 use super::scan::{Scan, retry};
+use super::slice::Slice;
 use super::subscribers::{self, Subscribers};
 use super::{Log, backlog, generations, outbox, placement, readers, retained, sessions, space};
 use crate::nats::api::ApiError;
@@ -86,13 +87,14 @@ fn choose(log: &Log, trimmed: &Position, share: f64) -> Vec<(Seq, Seq)> {
     ranges
 }
 
-/// All subscribers by token, including the lagging ones that the edges have reported.
-async fn find_subscribers(log: &Log) -> Result<Subscribers, ApiError> {
+/// A slice's subscribers by token, and the lagging ones that the edges have reported.
+async fn find_subscribers(log: &Log, slice: &mut Slice) -> Result<Subscribers, ApiError> {
     let reports = log.readers.all();
     let stored = subscribers::load(
         &log.reads,
         (&log.names().state.fence(log.node()), log.state.announced()),
         &log.settings.load_full().applications,
+        slice,
     )
     .await?;
     let mut all: Subscribers =
@@ -162,31 +164,35 @@ async fn trim(log: &Log) -> Result<(), ApiError> {
 
     // Save what is still needed: retained updates go to their bucket, and undelivered messages to the offline queues.
     retained::copy(log).await?;
-    let subscribers = find_subscribers(log).await?;
-    let mut queues = Queues::open(&log.reads, bucket, &subscribers, &trimmed, log.now()).await?;
+    let (mut queues, mut next) = (Queues::new(&log.reads, bucket, log.now()), Some(Slice::default()));
     if ClusterBug::PurgeBeforeCopy.is_injected() {
         purge(log, &ranges.iter().map(|(_, upto)| *upto).collect()).await?;
     }
     let (max_age, may_share) = (log.state.options.max_age, log.may_share_chunks().await?);
-    for range in ranges {
-        for (token, filters) in &subscribers {
-            // Limits delete whole chunks, so a chunk is a small share of its tenant's limit.
-            let chunk_bytes =
-                (pack::max_bytes(&log.writes.queues) as u64).min(log.limit_of(token) / 20) as usize;
-            let transfer = Transfer {
-                token,
-                filters,
-                range,
-                chunk_bytes,
-                budget: sizes.queue_budget,
-                limit: log.limit_of(token),
-                max_age,
-                may_share,
-            };
-            copy(log, &mut queues, &transfer).await?;
+    while let Some(mut slice) = next {
+        let mut subscribers = find_subscribers(log, &mut slice).await?;
+        queues.open(&mut slice, &mut subscribers, &trimmed).await?;
+        for range in ranges.iter().copied() {
+            for (token, filters) in &subscribers {
+                // Limits delete whole chunks, so a chunk is a small share of its tenant's limit.
+                let chunk_bytes =
+                    (pack::max_bytes(&log.writes.queues) as u64).min(log.limit_of(token) / 20) as usize;
+                let transfer = Transfer {
+                    token,
+                    filters,
+                    range,
+                    chunk_bytes,
+                    budget: sizes.queue_budget,
+                    limit: log.limit_of(token),
+                    max_age,
+                    may_share,
+                };
+                copy(log, &mut queues, &transfer).await?;
+            }
         }
-        trimmed.raise(range.1.partition(), range.1);
+        next = slice.next();
     }
+    ranges.iter().for_each(|(_, upto)| trimmed.raise(upto.partition(), *upto));
     for token in queues.apply_limits(max_age, |token| log.limit_of(token), sizes.queue_budget).await? {
         *trim.enforced.entry(token).or_default() += 1;
     }

@@ -15,6 +15,7 @@ use super::queues::{Queues, Transfer};
 use super::records::Trim;
 use super::scan::{Scan, last_of};
 use super::setup::{self, NOT_FOUND};
+use super::slice::Slice;
 use super::{LogSettings, retained, subscribers};
 use crate::nats::NatsOptions;
 use crate::nats::api::{Api, ApiError};
@@ -232,33 +233,40 @@ impl<'a> OldStream<'a> {
             writer.flush().await?;
         }
         self.copy_records(&mut state, &mut retained).await?;
-        let subscribers =
-            subscribers::load(streams, (&fence, state.flush().await?), &settings.applications).await?;
-        let mut queues =
-            Queues::open(streams, bucket, &subscribers, &Position::start(), (self.options.clock)()).await?;
+        let revision = state.flush().await?;
+        let (mut queues, mut next) =
+            (Queues::new(streams, bucket, (self.options.clock)()), Some(Slice::default()));
         let level =
             setup::info(&streams.state).await?.map_or(0, |info| cluster_record::level(&info["config"]));
-        for (token, filters) in &subscribers {
-            let transfer = Transfer {
-                token,
-                filters,
-                range: (Seq(0), Seq(end)),
-                chunk_bytes: pack::max_bytes(&self.api),
-                budget: u64::MAX,
-                limit: u64::MAX,
-                max_age: Duration::MAX,
-                may_share: level >= SHARED_CHUNKS,
-            };
-            let subjects: Vec<_> = transfer
-                .shapes()
-                .into_iter()
-                .filter_map(|(shape, start)| Some((self.subjects.filter(Kind::Log, token, &shape)?, start.0)))
-                .collect();
-            queues
-                .copy(&transfer, Scan::new(&self.api, subjects, end), |page| {
-                    page.iter().filter_map(|stored| Some(self.message(stored)?.1)).collect()
-                })
-                .await?;
+        while let Some(mut slice) = next {
+            let mut subscribers =
+                subscribers::load(streams, (&fence, revision), &settings.applications, &mut slice).await?;
+            queues.open(&mut slice, &mut subscribers, &Position::start()).await?;
+            for (token, filters) in &subscribers {
+                let transfer = Transfer {
+                    token,
+                    filters,
+                    range: (Seq(0), Seq(end)),
+                    chunk_bytes: pack::max_bytes(&self.api),
+                    budget: u64::MAX,
+                    limit: u64::MAX,
+                    max_age: Duration::MAX,
+                    may_share: level >= SHARED_CHUNKS,
+                };
+                let subjects: Vec<_> = transfer
+                    .shapes()
+                    .into_iter()
+                    .filter_map(|(shape, start)| {
+                        Some((self.subjects.filter(Kind::Log, token, &shape)?, start.0))
+                    })
+                    .collect();
+                queues
+                    .copy(&transfer, Scan::new(&self.api, subjects, end), |page| {
+                        page.iter().filter_map(|stored| Some(self.message(stored)?.1)).collect()
+                    })
+                    .await?;
+            }
+            next = slice.next();
         }
         let trim = Trim {
             trimmed: vec![end],

@@ -68,6 +68,7 @@ mod retained;
 mod scan;
 mod sessions;
 pub(super) mod setup;
+mod slice;
 mod space;
 mod subscribers;
 mod tenants;

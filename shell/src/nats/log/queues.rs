@@ -2,8 +2,9 @@
 //! so a broadcast is stored once. A queue consists of [chunks](super::chunk), which overlapping filters
 //! [share](super::grouping).
 //!
-//! During a trim, the janitor opens [`Queues`], which deletes the chunks that no subscriber needs any more. It then
-//! copies each tenant's undelivered (*owed*) messages into new chunks, and applies the age and size limits.
+//! During a trim, the janitor opens each [slice](super::slice) of the tenants in [`Queues`], which deletes the chunks that no
+//! subscriber needs any more, and copies their undelivered (*owed*) messages into new chunks. It then applies the age and
+//! size limits.
 //!
 //! A chunk's index keys are written before its data key, and changed or deleted after it. So wherever a janitor stops, no
 //! data is left without an index key through which the next one finds it.
@@ -14,13 +15,14 @@
 
 use super::batch::{Fenced, Put};
 use super::chunk::{IndexEntry, SharedChunk, queue_key};
-use super::eviction::{LiveChunk, TenantQueues, fair_cap};
+use super::eviction::{LiveChunk, Summary, TenantQueues, fair_cap};
 use super::grouping::{FilterNumber, Planned, Window};
-use super::names::{Names, Streams};
+use super::names::{Names, Streams, tenant_name};
 use super::records::{Amount, parse};
 use super::scan::Scan;
+use super::slice::Slice;
 use super::subscribers::Subscribers;
-use crate::nats::api::ApiError;
+use crate::nats::api::{Api, ApiError};
 use crate::nats::wire::Stored;
 use mast_core::cluster::records::Owed;
 use mast_core::store::partitioned::ALL_TOPICS;
@@ -94,10 +96,14 @@ impl Transfer<'_> {
 /// The only writer of the queue bucket.
 pub(super) struct Queues {
     bucket: Fenced,
+    /// Reads the bucket.
+    api: Api,
     names: Names,
     now: Wall,
-    /// The chunks that hold messages, by tenant token.
+    /// The current slice's chunks that hold messages, by tenant token.
     tenants: BTreeMap<String, TenantQueues>,
+    /// The tenants of earlier slices, by token.
+    finished: BTreeMap<String, Summary>,
     /// Bytes copied since the budget was last applied.
     bytes_since_check: u64,
     /// The tenants that lost messages to a size limit.
@@ -105,40 +111,77 @@ pub(super) struct Queues {
 }
 
 impl Queues {
-    /// Reads the index, and deletes the chunks that no subscriber needs or that an unfinished trim left beyond `trimmed`.
-    pub async fn open(
-        streams: &Streams,
-        bucket: Fenced,
-        subscribers: &Subscribers,
-        trimmed: &Position,
-        now: Wall,
-    ) -> Result<Queues, ApiError> {
-        let mut queues = Queues {
+    pub fn new(streams: &Streams, bucket: Fenced, now: Wall) -> Queues {
+        Queues {
             bucket,
+            api: streams.queues.clone(),
             names: streams.names.clone(),
             now,
             tenants: BTreeMap::new(),
+            finished: BTreeMap::new(),
             bytes_since_check: 0,
             limited_tenants: BTreeSet::new(),
-        };
-        let (mut scan, mut index) =
-            (Scan::keys(&streams.queues, streams.names.in_queues("*.*.index.>")), BTreeMap::new());
+        }
+    }
+
+    /// Reads the index entries of a slice's tenants whose tokens match `tokens`, by token. The slice may end earlier.
+    async fn read_index(
+        &self,
+        tokens: &str,
+        slice: &mut Slice,
+    ) -> Result<BTreeMap<String, Vec<IndexEntry>>, ApiError> {
+        let (prefix, mut index) = (self.names.in_queues(""), BTreeMap::<String, BTreeMap<_, _>>::new());
+        let mut scan = Scan::keys(&self.api, format!("{prefix}{tokens}.*.index.>"));
         while let Some(page) = scan.next().await? {
             for stored in page {
-                match parse::<IndexEntry>(&stored) {
-                    Some(entry) => index.insert(stored.subject, entry),
-                    None => index.remove(&stored.subject),
-                };
+                let key = stored.subject.strip_prefix(&prefix).unwrap_or_default();
+                let name = tenant_name(key.split('.').next().unwrap_or_default());
+                if slice.contains(name) {
+                    let entries = index.entry(name.to_owned()).or_default();
+                    match parse::<IndexEntry>(&stored) {
+                        Some(entry) => entries.insert(stored.subject, entry),
+                        None => entries.remove(&stored.subject),
+                    };
+                }
             }
+            slice.fit(&mut index);
         }
-        let mut by_tenant = BTreeMap::<String, Vec<IndexEntry>>::new();
-        for entry in index.into_values() {
-            by_tenant.entry(entry.token().to_owned()).or_default().push(entry);
+        let mut by_token = BTreeMap::<String, Vec<IndexEntry>>::new();
+        for entry in index.into_values().flat_map(BTreeMap::into_values) {
+            by_token.entry(entry.token().to_owned()).or_default().push(entry);
         }
-        for (token, entries) in by_tenant {
-            queues.open_tenant(&token, subscribers.get(&token), entries, trimmed).await?;
+        Ok(by_token)
+    }
+
+    /// Finishes the previous slice and reads the index of `slice`. If that makes it end earlier, `subscribers` loses the
+    /// tenants beyond. Deletes the chunks that no subscriber needs or that an unfinished trim left beyond `trimmed`.
+    pub async fn open(
+        &mut self,
+        slice: &mut Slice,
+        subscribers: &mut Subscribers,
+        trimmed: &Position,
+    ) -> Result<(), ApiError> {
+        let previous = std::mem::take(&mut self.tenants);
+        self.finished.extend(previous.into_iter().map(|(token, tenant)| (token, tenant.summary())));
+        let index = self.read_index("*", slice).await?;
+        subscribers.retain(|token, _| slice.contains(tenant_name(token)));
+        for (token, entries) in index {
+            self.open_tenant(&token, subscribers.get(&token), entries, trimmed).await?;
         }
-        Ok(queues)
+        Ok(())
+    }
+
+    /// The index entries of each chunk, by the subject of its data key.
+    fn by_chunk(&self, entries: impl IntoIterator<Item = IndexEntry>) -> BTreeMap<String, Vec<IndexEntry>> {
+        let mut chunks = BTreeMap::<String, Vec<IndexEntry>>::new();
+        for entry in entries {
+            // Most chunks have a single key.
+            chunks
+                .entry(entry.data_subject(&self.names))
+                .or_insert_with(|| Vec::with_capacity(1))
+                .push(entry);
+        }
+        chunks
     }
 
     async fn open_tenant(
@@ -150,14 +193,10 @@ impl Queues {
     ) -> Result<(), ApiError> {
         let owners: BTreeMap<String, &Owed> =
             filters.into_iter().flatten().map(|(filter, owed)| (queue_key(token, filter), owed)).collect();
-        let mut chunks = BTreeMap::<String, Vec<IndexEntry>>::new();
-        for entry in entries {
-            chunks.entry(entry.data_subject(&self.names)).or_default().push(entry);
-        }
         let (mut live, mut deleted) = (Vec::new(), BTreeMap::<_, Vec<IndexEntry>>::new());
-        for (data, entries) in chunks {
+        for (data, entries) in self.by_chunk(entries) {
             let is_deleted = entries.iter().any(|entry| entry.deleted);
-            let (mut keys, mut unneeded) = (Vec::new(), Vec::new());
+            let (mut keys, mut unneeded) = (Vec::with_capacity(entries.len()), Vec::new());
             for entry in entries {
                 let (first, last) = (Seq(entry.first), Seq(entry.last));
                 let owner = owners.get(&entry.queue);
@@ -187,8 +226,7 @@ impl Queues {
                 live.push(LiveChunk { keys, unwritten: None });
             }
         }
-        live.sort_by_key(|chunk| (chunk.first_key().time, chunk.first_key().last));
-        live.into_iter().for_each(|chunk| self.tenant(token).push(chunk));
+        self.tenants.extend((!live.is_empty()).then(|| (token.to_owned(), TenantQueues::new(live))));
         // Merge a long list of deleted chunks into the newest one, so that their index keys do not pile up.
         for mut entries in deleted.into_values().filter(|entries| entries.len() > MAX_DELETED) {
             entries.sort_by_key(|entry| entry.last);
@@ -200,10 +238,6 @@ impl Queues {
             }
         }
         Ok(())
-    }
-
-    fn tenant(&mut self, token: &str) -> &mut TenantQueues {
-        self.tenants.entry(token.to_owned()).or_default()
     }
 
     async fn write_index(&mut self, entry: &IndexEntry) -> Result<(), ApiError> {
@@ -272,7 +306,7 @@ impl Queues {
             });
             let chunk = LiveChunk { keys: keys.collect(), unwritten: Some(messages) };
             self.bytes_since_check += chunk.stored_bytes();
-            self.tenant(token).push(chunk);
+            self.tenants.entry(token.to_owned()).or_default().push(chunk);
         }
         let Some(tenant) = self.tenants.get(token) else { return Ok(()) };
         if tenant.amount().bytes > copy.limit {
@@ -317,17 +351,61 @@ impl Queues {
         Ok(())
     }
 
+    /// Evicts the chunks that `remove` takes from a tenant. The index of a finished tenant is read again for that.
+    async fn evict_from(
+        &mut self,
+        token: &str,
+        remove: impl FnOnce(&mut TenantQueues) -> Vec<LiveChunk>,
+    ) -> Result<(), ApiError> {
+        let Some(Summary { applications, .. }) = self.finished.remove(token) else {
+            let evicted = self.tenants.get_mut(token).map(remove).unwrap_or_default();
+            return self.evict(evicted).await;
+        };
+        self.bucket.flush().await?;
+        let entries = self.read_index(token, &mut Slice::default()).await?.into_values().flatten();
+        let chunks = self.by_chunk(entries.filter(|entry| !entry.deleted)).into_values().map(|entries| {
+            let keys = entries.into_iter().map(|entry| {
+                let application = applications.contains(&entry.queue);
+                (entry, application)
+            });
+            LiveChunk { keys: keys.collect(), unwritten: None }
+        });
+        let mut tenant = TenantQueues::new(chunks.collect());
+        let evicted = remove(&mut tenant);
+        self.finished.insert(token.to_owned(), tenant.summary());
+        self.evict(evicted).await
+    }
+
     /// Applies the age limit to a tenant, and then its `log_bytes`.
     async fn limit_tenant(&mut self, token: &str, max_age: Duration, limit: u64) -> Result<(), ApiError> {
         let oldest = self.now.0.saturating_sub(max_age.as_millis().try_into().unwrap_or(u64::MAX));
-        let tenant = self.tenant(token);
-        let mut evicted = tenant.expire(oldest);
-        if tenant.amount().bytes > limit {
-            // Shrink to 95% of the limit, so that the next few messages do not exceed it again.
-            evicted.extend(tenant.shrink(limit - limit / 20, LiveChunk::charged_bytes));
-            self.limited_tenants.insert(token.to_owned());
+        if self
+            .finished
+            .get(token)
+            .is_some_and(|tenant| tenant.oldest >= oldest && tenant.amount.bytes <= limit)
+        {
+            return Ok(());
         }
-        self.evict(evicted).await
+        let mut is_over = false;
+        self.evict_from(token, |tenant| {
+            let mut evicted = tenant.expire(oldest);
+            is_over = tenant.amount().bytes > limit;
+            if is_over {
+                // Shrink to 95% of the limit, so that the next few messages do not exceed it again.
+                evicted.extend(tenant.shrink(limit - limit / 20, LiveChunk::charged_bytes));
+            }
+            evicted
+        })
+        .await?;
+        self.limited_tenants.extend(is_over.then(|| token.to_owned()));
+        Ok(())
+    }
+
+    /// The token, amount and stored bytes of each tenant that has been opened.
+    fn sizes(&self) -> impl Iterator<Item = (&String, Amount, u64)> {
+        let current =
+            self.tenants.iter().map(|(token, tenant)| (token, tenant.amount(), tenant.stored_bytes()));
+        self.finished.iter().map(|(token, tenant)| (token, tenant.amount, tenant.stored_bytes)).chain(current)
     }
 
     /// Applies the age limit, each tenant's limit and then `budget`, which the largest tenants share equally. Returns the tenants
@@ -338,7 +416,7 @@ impl Queues {
         limit_of: impl Fn(&str) -> u64,
         budget: u64,
     ) -> Result<BTreeSet<String>, ApiError> {
-        for token in Vec::from_iter(self.tenants.keys().cloned()) {
+        for token in self.amounts().into_keys() {
             self.limit_tenant(&token, max_age, limit_of(&token)).await?;
         }
         self.share(budget).await?;
@@ -347,13 +425,12 @@ impl Queues {
 
     /// Cuts the largest tenants to an equal share of `budget`.
     async fn share(&mut self, budget: u64) -> Result<(), ApiError> {
-        let share = fair_cap(self.tenants.values().map(TenantQueues::stored_bytes), budget);
-        let largest = self.tenants.iter().filter(|(_, tenant)| tenant.stored_bytes() > share);
-        for token in Vec::from_iter(largest.map(|(token, _)| token.clone())) {
-            let evicted = self.tenant(&token).shrink(share, LiveChunk::stored_bytes);
-            self.evict(evicted).await?;
+        let share = fair_cap(self.sizes().map(|(.., bytes)| bytes), budget);
+        let largest = self.sizes().filter(|(.., bytes)| *bytes > share);
+        for token in Vec::from_iter(largest.map(|(token, ..)| token.clone())) {
+            self.evict_from(&token, |tenant| tenant.shrink(share, LiveChunk::stored_bytes)).await?;
             tracing::warn!(
-                tenant = super::names::tenant_name(&token),
+                tenant = tenant_name(&token),
                 "store: the offline queues are full: removing the oldest messages of the largest; raise cluster.max_bytes, or limit log_bytes"
             );
             self.limited_tenants.insert(token);
@@ -363,7 +440,7 @@ impl Queues {
 
     /// The queued messages by token.
     pub fn amounts(&self) -> BTreeMap<String, Amount> {
-        self.tenants.iter().map(|(token, tenant)| (token.clone(), tenant.amount())).collect()
+        self.sizes().map(|(token, amount, _)| (token.clone(), amount)).collect()
     }
 
     /// Stores all changes and returns the bucket's revision.

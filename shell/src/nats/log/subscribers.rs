@@ -6,6 +6,7 @@
 use super::names::Streams;
 use super::scan::{Scan, latest};
 use super::sessions::key_of;
+use super::slice::Slice;
 use crate::nats::api::ApiError;
 use bytes::Bytes;
 use mast_core::cluster::records::{Owed, StoredSubscription};
@@ -25,19 +26,29 @@ pub(super) fn add(subscribers: &mut Subscribers, tenant: &str, filter: &str, owe
     }
 }
 
-/// Reads all subscriptions, by tenant name. `anchor` is any existing key of the state bucket, and sessions are read as of
-/// `revision` or later.
+/// Reads the subscriptions of a slice's tenants, by name. The slice ends earlier if they are too many. `anchor` is any
+/// existing key of the state bucket, and sessions are read as of `revision` or later.
 pub(super) async fn load(
     streams: &Streams,
     (anchor, revision): (&str, u64),
     applications: &[Box<str>],
+    slice: &mut Slice,
 ) -> Result<Subscribers, ApiError> {
     let (names, mut subscribers) = (&streams.names, Subscribers::new());
     // Groups come first: a delivery leaves a group's cursor only after it has entered the member's.
-    let groups = Scan::keys(&streams.state, names.in_state("meta.*.*.group.*")).collect().await?;
-    let newest = groups.last().map_or(0, |stored| stored.seq).max(revision);
-    let groups: BTreeMap<Key, Bytes> =
-        groups.into_iter().filter_map(|stored| Some((key_of(&names.state, &stored)?, stored.body))).collect();
+    let mut scan = Scan::keys(&streams.state, names.in_state("meta.*.*.group.*"));
+    let (mut groups, mut newest) = (BTreeMap::<String, BTreeMap<Key, Bytes>>::new(), revision);
+    while let Some(page) = scan.next().await? {
+        for stored in page {
+            newest = newest.max(stored.seq);
+            if let Some(key) = key_of(&names.state, &stored)
+                && let Some((_, tenant, _)) = key.split().filter(|(_, tenant, _)| slice.contains(tenant))
+            {
+                groups.entry(tenant.to_owned()).or_default().insert(key.clone(), stored.body);
+            }
+        }
+        slice.fit(&mut groups);
+    }
     let mut scan = Scan::keys(&streams.state, names.in_state("clients.*.*.filter.*"));
     while let Some(page) = scan.next().await? {
         // For each subscription in the page: its tenant, client and filter, the subjects of its session and cursor
@@ -45,7 +56,8 @@ pub(super) async fn load(
         let mut filters = Vec::new();
         for stored in page.iter().filter(|stored| !stored.is_removal()) {
             let key = key_of(&names.state, stored);
-            let Some((_, tenant, rest)) = key.as_ref().and_then(Key::split) else { continue };
+            let parts = key.as_ref().and_then(Key::split).filter(|(_, tenant, _)| slice.contains(tenant));
+            let Some((_, tenant, rest)) = parts else { continue };
             let Some((client, filter)) =
                 std::str::from_utf8(rest).ok().and_then(|rest| rest.split_once('\0'))
             else {
@@ -76,13 +88,9 @@ pub(super) async fn load(
                 continue;
             };
             let group = shared.map(|shared| {
-                groups
-                    .get(&Key::new(
-                        Space::Group,
-                        tenant,
-                        &[shared.group.as_bytes(), shared.filter.as_bytes()],
-                    ))
-                    .map_or(&[][..], |record| record)
+                let key =
+                    Key::new(Space::Group, tenant, &[shared.group.as_bytes(), shared.filter.as_bytes()]);
+                groups.get(tenant).and_then(|groups| groups.get(&key)).map_or(&[][..], |record| record)
             });
             if let Some(owed) =
                 (StoredSubscription { client, session, filter: record, cursor: value(cursor), group })
@@ -91,6 +99,7 @@ pub(super) async fn load(
                 add(&mut subscribers, tenant, shared.map_or(filter, |shared| shared.filter), owed);
             }
         }
+        slice.fit(&mut subscribers);
     }
     Ok(subscribers)
 }
