@@ -379,6 +379,40 @@ impl<T: Field> Field for Option<T> {
     }
 }
 
+/// A field that released recordings lack. It is omitted while it has its default value, and otherwise follows a marker.
+/// It must be listed directly before a `bool` or an `Option`, whose encoding never starts with that marker.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Added<T>(T);
+
+const ADDED: u8 = 2;
+
+impl<T: Field + Default + PartialEq> Field for Added<T> {
+    fn put(&self, out: &mut Sink) {
+        if self.0 != T::default() {
+            out.u8(ADDED);
+            self.0.put(out);
+        }
+    }
+    fn take(from: &mut Source<'_>) -> Option<Added<T>> {
+        let Some(rest) = from.rest.strip_prefix(&[ADDED]) else { return Some(Added::default()) };
+        from.rest = rest;
+        T::take(from).map(Added)
+    }
+}
+
+impl<T> core::ops::Deref for Added<T> {
+    type Target = T;
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+impl<T> core::ops::DerefMut for Added<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.0
+    }
+}
+
 impl<T: Field> Field for Box<T> {
     fn put(&self, out: &mut Sink) {
         T::put(self, out);
@@ -567,6 +601,16 @@ impl Field for i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_added_field_is_absent_from_the_encoding_while_it_has_its_default() {
+        assert_eq!(encoded(&(Added(0u64), true)), encoded(&true));
+        for value in [0, 1, 2, 300] {
+            let bytes = encoded(&(Added(value), true));
+            let (added, flag) = <(Added<u64>, bool)>::take(&mut Source::new(&bytes)).unwrap();
+            assert_eq!((*added, flag), (value, true));
+        }
+    }
 
     #[test]
     fn varints_and_signed_differences_round_trip() {
