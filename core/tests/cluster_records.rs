@@ -99,6 +99,25 @@ fn a_node_accepts_persistent_sessions_right_after_a_stall() {
     assert_eq!(connack_code(&mut node, 1000), Some(0));
 }
 
+#[test]
+fn a_node_repeats_its_claims_in_bounded_steps_after_its_lease_has_lapsed() {
+    let mut node = Node::in_cluster(1, Settings::default(), Some(CLUSTER));
+    node.advance_ms(3000);
+    for number in 0..600 {
+        node.connect(Version::V5, &format!("clean{number}"), 0);
+    }
+    let mut expected = std::mem::take(&mut node.claimed);
+    node.stall(11_000);
+    for _ in 0..10 {
+        let before = node.claimed.len();
+        node.advance_ms(100);
+        assert!(node.claimed.len() - before <= 256, "{} claims at once", node.claimed.len() - before);
+    }
+    expected.sort();
+    node.claimed.sort();
+    assert_eq!((expected.len(), &node.claimed), (600, &expected));
+}
+
 /// If the old leader's shard is busy, a member on another shard learns of the new leader first. It rejoins, and the
 /// response comes from the old leader's group, which is about to be removed.
 #[test]

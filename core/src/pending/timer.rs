@@ -45,4 +45,6 @@ pub(crate) enum Timer {
     Retransmit,
     /// Redirects the next batch of clients to other nodes.
     Move,
+    /// Repeats the next batch of client claims.
+    Claims,
 }

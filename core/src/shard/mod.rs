@@ -35,6 +35,7 @@ use crate::conn::outbuf::OutBuf;
 use crate::context::Context;
 use crate::delivery::expiry::ExpirySweep;
 use crate::delivery::{offline, permissions};
+use crate::field::Added;
 use crate::field::{put_skipped, take_default};
 use crate::group::Groups;
 use crate::ids::ConnId;
@@ -46,6 +47,7 @@ use crate::route_cache::{RouteCache, RouteTable};
 use crate::session::deadlines::Deadlines;
 use crate::settings::Settings;
 use crate::shard::cluster::Cluster;
+use crate::shard::cluster::claims::ClaimSweep;
 use crate::shard::fanout::Work;
 use crate::shard::fence::Commits;
 use crate::shard::input::{Input, Outbox, Step};
@@ -82,6 +84,7 @@ pub struct Shard {
     pub(crate) expiry: ExpirySweep,
     pub(crate) deadlines: Deadlines,
     pub(crate) redirects: Redirects,
+    claims: Added<ClaimSweep>,
     /// `None` on a single node.
     pub(crate) cluster: Option<Box<Cluster>>,
     /// Pending SUBACKs and UNSUBACKs.
@@ -104,8 +107,8 @@ pub struct Shard {
 
 crate::field::fields! {
     Shard {
-        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, cluster, pending_acks, tokens, work, commits, restored,
-        publisher_cache, routes, started;
+        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, claims, cluster, pending_acks, tokens, work, commits,
+        restored, publisher_cache, routes, started;
         fired(put_skipped, take_default)
     }
 }
@@ -123,6 +126,7 @@ impl Shard {
             expiry: ExpirySweep::default(),
             deadlines: Deadlines::default(),
             redirects: Redirects::default(),
+            claims: Added::default(),
             cluster: cx.is_clustered().then(Box::default),
             pending_acks: Slab::default(),
             tokens: hashbrown::HashMap::with_hasher(foldhash::fast::FixedState::with_seed(cx.hash_seed)),

@@ -145,6 +145,7 @@ impl Shard {
                     self.cx.arm_once(Timer::Retransmit, RESEND_MS);
                 }
             }
+            Timer::Claims => self.claim_next_clients(),
             Timer::Move => self.redirect_due_clients(),
         }
     }

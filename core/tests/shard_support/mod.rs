@@ -73,6 +73,8 @@ pub struct Node {
     pub stalled: BTreeSet<Client>,
     /// The payloads of messages that the store reports as damaged.
     pub damaged: BTreeSet<Vec<u8>>,
+    /// The client IDs of the claims that the node has broadcast.
+    pub claimed: Vec<Box<str>>,
     /// The largest number of effects that one poll has returned.
     pub longest_step: usize,
     /// Commits with an append so far.
@@ -168,6 +170,7 @@ impl Node {
             inbox: BTreeMap::new(),
             stalled: BTreeSet::new(),
             damaged: BTreeSet::new(),
+            claimed: Vec::new(),
             longest_step: 0,
             appends: 0,
             auth_methods: Vec::new(),
@@ -420,7 +423,12 @@ impl Node {
                 self.floors.insert((shard, tenant), floor);
             }
             Effect::Answer { answer, .. } => self.answer = Some(answer),
-            Effect::Cast(_) => assert!(self.cluster.is_some(), "inter-node message outside a cluster"),
+            Effect::Cast(cast) => {
+                assert!(self.cluster.is_some(), "inter-node message outside a cluster");
+                if let mast_core::cluster::cast::Cast::Claim { client, .. } = cast {
+                    self.claimed.push(client);
+                }
+            }
             Effect::Letter { to, letter, .. } => {
                 assert!(self.cluster.is_some(), "inter-node message outside a cluster");
                 self.sent_to_nodes.extend(letter.msg.map(|msg| (to, *msg)));

@@ -12,6 +12,7 @@
 //! needs no storage has no record, so its node broadcasts a *claim* instead, and other nodes drop their
 //! connection with that client ID.
 
+pub(super) mod claims;
 mod lease;
 mod owner_index;
 mod takeover;
@@ -37,7 +38,6 @@ use crate::store::position::{Position, Seq};
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::vec::Vec;
 
 /// Number of watermarks kept per shard run. About one is written per second.
 const WATERMARKS_KEPT: usize = 64;
@@ -387,15 +387,6 @@ impl Shard {
         // Other nodes may exist even if their leases are not visible yet.
         if self.cx.is_clustered() {
             self.cx.effects.push(Effect::Cast(Cast::Claim { tenant, client, principal, at }));
-        }
-    }
-
-    /// Repeats the claims after this node was cut off. Claims are not resent, so a client that connected elsewhere meanwhile
-    /// would otherwise keep both connections.
-    pub(crate) fn claim_all_clients(&mut self) {
-        let online = self.cx.clients.conns.iter().flatten().filter(|conn| conn.is_online());
-        for session in Vec::from_iter(online.map(|conn| conn.session())) {
-            self.claim_client(session);
         }
     }
 

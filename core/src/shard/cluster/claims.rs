@@ -1,0 +1,75 @@
+//! Repeats the claims of a shard's clients after its node was cut off. Claims are not resent, so a client that connected
+//! elsewhere meanwhile would otherwise keep both connections.
+//!
+//! The claims are spread over time, because all at once would overflow the queue to the other nodes or fill a slow link.
+
+use crate::pending::timer::Timer;
+use crate::shard::Shard;
+
+/// Interval between two steps, in ms.
+const STEP_INTERVAL_MS: u64 = 100;
+/// The claims in one step, which the node's shards share.
+const STEP_CLAIMS: usize = 256;
+/// Maximum number of connection slots that a shard visits in one step.
+const STEP_VISITS: usize = 16_384;
+
+/// The progress of a pass over the shard's connection slots.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClaimSweep {
+    /// The slot to visit next.
+    next: usize,
+    /// The number of slots left to visit.
+    remaining: usize,
+    /// The number of slots when the pass began. Later connections have sent their own claim.
+    slots: usize,
+}
+
+crate::field::fields! { ClaimSweep { next, remaining, slots } }
+
+impl ClaimSweep {
+    /// Begins a pass where the previous one stands, so that repeated outages do not starve the last slots.
+    const fn restart(&mut self, slots: usize) {
+        (self.remaining, self.slots) = (slots, slots);
+    }
+
+    const fn is_running(&self) -> bool {
+        self.remaining > 0
+    }
+
+    fn next_slot(&mut self) -> Option<usize> {
+        self.remaining = self.remaining.checked_sub(1)?;
+        let slot = self.next % self.slots;
+        self.next = (slot + 1) % self.slots;
+        Some(slot)
+    }
+}
+
+impl Shard {
+    /// Starts repeating the claims of all connected clients.
+    pub(crate) fn claim_all_clients(&mut self) {
+        self.claims.restart(self.cx.clients.conns.len());
+        self.claim_next_clients();
+    }
+
+    /// Sends one step's claims and schedules the next step.
+    pub(crate) fn claim_next_clients(&mut self) {
+        let mut allowed = STEP_CLAIMS.div_ceil(usize::from(self.cx.shards));
+        for _ in 0..STEP_VISITS {
+            let Some(slot) = self.claims.next_slot() else { break };
+            let conn = self.cx.clients.conns.get(slot).and_then(Option::as_ref);
+            let Some(id) = conn.filter(|conn| conn.is_online()).map(|conn| conn.session()) else { continue };
+            if self.cx.clients.session(id).is_some_and(|session| !session.is_stored()) {
+                self.claim_client(id);
+                allowed -= 1;
+                if allowed == 0 {
+                    break;
+                }
+            }
+        }
+        if self.claims.is_running() {
+            self.cx.arm_once(Timer::Claims, STEP_INTERVAL_MS);
+        } else {
+            *self.claims = ClaimSweep::default();
+        }
+    }
+}
