@@ -2,18 +2,20 @@
 //! the log keeps them current. A tenant with a retained limit is cached whole, so that its usage is exact.
 
 use crate::context::Context;
+use crate::field::Added;
 use crate::ids::{ConnId, ShardIx, TenantId};
 use crate::message::Message;
 use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
 use crate::quota::Quotas;
-use crate::store::partitioned::{ALL_TOPICS, Query, Response};
+use crate::retained::early::CurrentTopics;
+use crate::store::partitioned::{ALL_TOPICS, CURRENT_PAGE, Query, Response};
 use crate::store::port::ReadResult;
 use crate::store::position::Seq;
 use crate::sys::is_local;
 use crate::tenant_state::{Refs, Retained, Tenants};
 use crate::time::Mono;
-use crate::topic::{RetainedCursor, TopicIndex};
+use crate::topic::{EarlyPages, RetainedCursor, TopicIndex};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -32,10 +34,17 @@ pub(crate) enum Waiter {
 
 crate::field::variants! { Waiter { 0 Peer(from, msg), 1 Admin(token, ask) } }
 
+impl Waiter {
+    fn takes_early_pages(&self) -> bool {
+        matches!(self, Waiter::Peer(_, PeerMsg::RetainedRead { cursor, .. }) if cursor.early() != EarlyPages::Declined)
+    }
+}
+
 /// A filter whose retained messages are being read from the store.
 #[derive(Debug)]
-struct Load {
+pub(super) struct Load {
     token: u64,
+    current: Added<CurrentTopics>,
     after: Option<Seq>,
     reading: bool,
     /// The store has responded, or failed to.
@@ -60,12 +69,26 @@ pub(crate) struct RetainedCache {
 }
 
 crate::field::fields! {
-    Load { token, after, reading, started, waiters }
+    Load { token, current, after, reading, started, waiters }
     TenantCache { used, index, loads, deleted }
     RetainedCache { tenants, ready }
 }
 
 impl Load {
+    /// Visits the topics of a scan's next early page; see [`CurrentTopics::visit`].
+    pub fn visit_current(
+        &self,
+        cursor: &mut RetainedCursor,
+        budget: u32,
+        visit: impl FnMut(&str) -> ControlFlow<()>,
+    ) -> bool {
+        self.current.visit(self.token, cursor, budget, visit)
+    }
+
+    pub fn wait(&mut self, waiter: Waiter) {
+        self.waiters.push(waiter);
+    }
+
     fn read(&mut self, cx: &mut Context, tenant: TenantId, filter: &str) {
         self.reading = true;
         let query = Query::Retained { tenant, filter: filter.into(), after: self.after };
@@ -123,7 +146,7 @@ impl TenantCache {
 
 impl RetainedCache {
     /// Marks a filter as used and starts loading it if necessary. Returns its load until that is complete.
-    fn require(&mut self, cx: &mut Context, tenant: TenantId, filter: &str) -> Option<&mut Load> {
+    pub(super) fn require(&mut self, cx: &mut Context, tenant: TenantId, filter: &str) -> Option<&mut Load> {
         if !cx.is_partitioned() || is_local(filter) || !cx.serves(tenant) {
             return None;
         }
@@ -141,6 +164,7 @@ impl RetainedCache {
             }
             let mut load = Load {
                 token: cx.new_token(),
+                current: Added::default(),
                 after: None,
                 reading: false,
                 started: false,
@@ -207,6 +231,15 @@ impl RetainedCache {
         }
         for entry in &entries {
             cache.apply(&mut cx.tenants, entry.seq, &entry.message);
+        }
+        if next.is_some_and(|next| next.0 & CURRENT_PAGE != 0)
+            && *filter != *ALL_TOPICS
+            && let Some((load, state)) = cache.loads.get_mut(&filter).zip(cx.tenants.state_mut(tenant))
+        {
+            let kept = entries.iter().filter(|entry| !entry.message.payload().is_empty());
+            // The store may return a topic twice, from its log and from its bucket.
+            load.current.extend(kept.map(|entry| entry.message.topic()), 2 * state.retained.len());
+            self.ready.extend(load.waiters.extract_if(.., |waiter| waiter.takes_early_pages()));
         }
         if next.is_none() {
             self.ready.extend(cache.loads.remove(&filter).into_iter().flat_map(|load| load.waiters));

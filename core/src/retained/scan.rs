@@ -4,19 +4,22 @@
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
 use crate::delivery::permissions;
+use crate::field::Added;
 use crate::ids::{SessionId, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
 use crate::peer::PeerMsg;
 use crate::pending::retained_page::{Entries, Page, Receiver};
 use crate::retained::cache::{RetainedCache, Waiter};
+use crate::retained::early::SentMessages;
 use crate::retained::payloads;
 use crate::retained::updates::RacingUpdates;
 use crate::session::feed::{Queued, Source};
+use crate::session::replays::UNORDERED;
 use crate::store::port::{Committed, ReadResult};
 use crate::store::position::{EMBEDDED, Partition, Position, Seq};
-use crate::tenant_state::Tenants;
-use crate::topic::{RetainedCursor, ScanStep};
+use crate::tenant_state::{Retained, Tenants};
+use crate::topic::{EarlyPages, RetainedCursor, ScanStep};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -32,6 +35,8 @@ const PAGE_BYTES: usize = 256 * 1024;
 const PAGE_VISITS: u32 = 4096;
 /// Topics visited in one step of the expiry sweep: about a millisecond.
 const SWEEP_VISITS: u32 = 16_384;
+/// Limit on the size of all [`SentMessages`] of a shard: about 8 MiB. Beyond it, scans wait until their filter is loaded.
+const MAX_SENT_WORDS: usize = 1 << 18;
 
 /// A subscription that has to receive its retained messages.
 #[derive(Clone, Debug)]
@@ -50,13 +55,15 @@ pub(crate) struct ScanRequest {
 struct Scan {
     session: SessionId,
     request: ScanRequest,
+    /// The messages that were sent from early pages.
+    sent: Added<SentMessages>,
     /// The scan's position. `None` while a page request carries it.
     cursor: Option<Box<RetainedCursor>>,
     /// Messages retained after this position are skipped, because the subscription receives them live.
     fence: Position,
 }
 
-crate::field::fields! { Scan { session, request, cursor, fence } }
+crate::field::fields! { Scan { session, request, sent, cursor, fence } }
 
 /// A request for a page, handled on the tenant's home shard once its index has reached `fence`.
 #[derive(Debug)]
@@ -94,13 +101,15 @@ pub(crate) struct Scans {
     cache: RetainedCache,
     /// Pages whose messages the store failed to read.
     unread: Vec<Page>,
+    /// The total size of the scans' `sent`.
+    sent_words: Added<usize>,
     /// The end of the last announcement from a partition above 0. All shards receive those in the same order.
     last_announced: Option<(Partition, Seq)>,
     /// The tenant and topic at which the expiry sweep continues.
     sweep: (u32, Option<Box<RetainedCursor>>),
 }
 
-crate::field::fields! { Scans { scans, ready, of, parked, early, due, early_gets, racing, cache, unread, last_announced, sweep } }
+crate::field::fields! { Scans { scans, ready, of, parked, early, due, early_gets, racing, cache, unread, sent_words, last_announced, sweep } }
 
 impl Scans {
     pub fn has_ready(&self) -> bool {
@@ -141,6 +150,7 @@ impl Scans {
     /// Ends a scan.
     fn remove(&mut self, token: u64) {
         let Some(scan) = self.scans.remove(&token) else { return };
+        *self.sent_words -= scan.sent.words();
         self.ready.remove(&token);
         self.racing.end(token);
         if let Some(parked) = self.parked.get_mut(&scan.session) {
@@ -258,7 +268,7 @@ impl Scans {
     ) {
         let cursor = Some(Box::new(cursor));
         let token = cx.new_token();
-        self.start(token, Scan { session, request, cursor, fence });
+        self.start(token, Scan { session, request, sent: Added::default(), cursor, fence });
         self.count_scans(&mut cx.clients, session);
     }
 
@@ -319,23 +329,40 @@ impl Scans {
             self.early.push(PageRequest { from, tenant, cursor, fence, max, token });
             return;
         }
-        if let Some(waiters) = self.cache.waiters(cx, tenant, cursor.filter()) {
-            return waiters
-                .push(Waiter::Peer(from, PeerMsg::RetainedRead { tenant, cursor, fence, max, token }));
-        }
         let now = cx.clients.now.wall;
+        let load = self.cache.require(cx, tenant, cursor.filter());
         let Some(state) = cx.tenants.state_mut(tenant) else { return };
         let (mut entries, start) = (Entries::default(), cursor.clone());
         let mut expired: Vec<Box<str>> = Vec::new();
-        let mut budget = PAGE_VISITS;
-        let step = state.retained.scan_with(&mut cursor, &mut budget, |name, retained| {
+        let mut visit = |name: &str, retained: &Retained| {
             if retained.expires <= now {
                 expired.push(Box::from(name));
             } else if retained.partition != fence.0 || retained.seq <= fence.1 {
                 entries.push(name, retained);
             }
             if entries.is_full(max, PAGE_BYTES) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        });
+        };
+        if let Some(load) = load {
+            // Expired messages stay in the index, where they hide the older values that later pages may bring.
+            let visit = |name: &str| {
+                state.retained.get(name).map_or(ControlFlow::Continue(()), |found| visit(name, found))
+            };
+            if !load.visit_current(&mut cursor, PAGE_VISITS, visit) {
+                return load
+                    .wait(Waiter::Peer(from, PeerMsg::RetainedRead { tenant, cursor, fence, max, token }));
+            }
+            return payloads::send(
+                cx,
+                tenant,
+                entries,
+                Receiver::Replay { shard: from, token, start, cursor, done: false },
+            );
+        }
+        if cursor.early() != EarlyPages::Declined {
+            cursor.set_early(EarlyPages::Accepted);
+        }
+        let mut budget = PAGE_VISITS;
+        let step = state.retained.scan_with(&mut cursor, &mut budget, visit);
         for name in expired {
             // [MQTT-3.3.2-5] applies to the retained copy too.
             state.remove_retained(&name);
@@ -349,18 +376,32 @@ impl Scans {
         &mut self,
         clients: &mut Clients,
         token: u64,
-        cursor: Box<RetainedCursor>,
+        mut cursor: Box<RetainedCursor>,
         mut entries: Vec<(Seq, Arc<Message>)>,
         done: bool,
     ) {
         let Some(scan) = self.scans.get_mut(&token) else { return };
         let (session, request) = (scan.session, scan.request.clone());
-        scan.cursor = Some(cursor);
         entries.retain(|(seq, _)| scan.fence.covers(seq.partition(), *seq));
+        let is_early = matches!(cursor.early(), EarlyPages::Reading { .. });
+        if !is_early {
+            entries.retain(|(seq, _)| !scan.sent.contains(*seq));
+        } else if *self.sent_words >= MAX_SENT_WORDS
+            || (request.replay > 0 && request.qos == QoS::ExactlyOnce)
+        {
+            // A replay that resumes repeats its early pages, which QoS 2 does not allow.
+            cursor.set_early(EarlyPages::Declined);
+            entries.clear();
+        } else {
+            let before = scan.sent.words();
+            entries.retain(|(seq, _)| scan.sent.insert(*seq));
+            *self.sent_words += scan.sent.words() - before;
+        }
+        scan.cursor = Some(cursor);
         self.racing.remove_stale(&mut entries);
         self.racing.end(token);
         for (seq, message) in entries {
-            queue_retained(clients, session, &request, seq, message);
+            queue_retained(clients, session, &request, seq, message, is_early);
         }
         if done {
             self.cancel_filter(session, &request.filter);
@@ -456,6 +497,7 @@ fn queue_retained(
     request: &ScanRequest,
     seq: Seq,
     message: Arc<Message>,
+    is_early: bool,
 ) {
     let qos = message.qos.min(request.qos);
     if !permissions::may_receive(clients, session, &message, qos) {
@@ -483,7 +525,9 @@ fn queue_retained(
         Queued {
             message,
             pos: (qos > QoS::AtMostOnce).then_some(seq.located()),
-            source: Source::Retained { replay: request.replay },
+            source: Source::Retained {
+                replay: if is_early { request.replay | UNORDERED } else { request.replay },
+            },
             qos,
             retain: true,
             sub_ids,
@@ -495,7 +539,6 @@ fn queue_retained(
 mod tests {
     use super::*;
     use crate::context::fixture::*;
-    use crate::tenant_state::Retained;
 
     #[test]
     fn a_retained_scan_waits_for_earlier_writes_and_excludes_later_ones() {
@@ -531,7 +574,7 @@ mod tests {
         let request =
             ScanRequest { filter: "#".into(), qos: QoS::AtLeastOnce, sub_id: 0, replay: 0, resumed: false };
         scans.start_scan(&mut cx, id, request.clone(), RetainedCursor::new("#"), Position::start());
-        queue_retained(&mut cx.clients, id, &request, Seq(1), message("queued"));
+        queue_retained(&mut cx.clients, id, &request, Seq(1), message("queued"), false);
         for (max_bytes, requests) in [(2, 0), (usize::MAX, 1)] {
             cx.clients.settings.queue_bytes = max_bytes;
             scans.wake(id);

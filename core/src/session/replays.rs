@@ -19,6 +19,10 @@ use alloc::vec::Vec;
 /// size.
 const REPLAYS_MAX: usize = 4 << 20;
 
+/// Added to the replay number of a queued message that is sent out of topic order. The replay does not end before that message
+/// has left the queue, but its progress does not advance, so the message is repeated if the replay has to resume.
+pub(crate) const UNORDERED: u64 = 1 << 63;
+
 /// The delivery of retained messages for one filter of one SUBSCRIBE.
 #[derive(Clone, Debug)]
 pub(crate) struct Replay {
@@ -164,10 +168,13 @@ impl Replays {
 
     /// Records that a replay's message has left the queue. Returns true if that ended the replay.
     pub fn message_left(&mut self, number: u64, name: &str) -> bool {
+        let (is_ordered, number) = (number & UNORDERED == 0, number & !UNORDERED);
         let Some(replay) = self.get_mut(number) else { return false };
         replay.queued = replay.queued.saturating_sub(1);
-        replay.after.clear();
-        replay.after.push_str(name);
+        if is_ordered {
+            replay.after.clear();
+            replay.after.push_str(name);
+        }
         self.0.as_mut().is_some_and(|r| r.end_if_finished(number))
     }
 
@@ -184,7 +191,7 @@ impl Replays {
         replays.all.values_mut().for_each(|replay| replay.queued = 0);
         for queued in feed.pending() {
             if let Source::Retained { replay } = queued.source
-                && let Some(replay) = replays.all.get_mut(&replay)
+                && let Some(replay) = replays.all.get_mut(&(replay & !UNORDERED))
             {
                 replay.queued += 1;
             }

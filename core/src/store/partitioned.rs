@@ -21,6 +21,10 @@ pub const OFFLINE: &[u8] = b"offline";
 /// The value of an owner key whose client is connected.
 pub const ONLINE: &[u8] = b"online";
 
+/// A bit in the `next` of [`Response::Retained`], whose other bits are opaque. It marks a *current* page: each of its topics
+/// has its latest value among the page's entries, apart from updates that are announced after the first request.
+pub const CURRENT_PAGE: u64 = 1 << 54;
+
 /// The key that lists a session under its owner.
 pub fn owner_key(tenant: &str, node: NodeId, client: &[u8]) -> Key {
     Key::new(Space::Owner, tenant, &[format!("{:016x}", node.0).as_bytes(), client])

@@ -26,6 +26,7 @@ pub use index::{ListId, TopicIndex};
 pub use interest::{CoarseKey, Interest, TopicKeys};
 pub use list::Subscriber;
 pub use name::{Limits, TopicError, check_name, measure};
+pub(crate) use retained::EarlyPages;
 pub use retained::{RetainedCursor, RetainedIndex, ScanStep};
 pub use shapes::Shapes;
 pub use share::{Shared, split_share};

@@ -5,12 +5,12 @@
 //! match. A scan's position is just a name, so it stays valid when the index changes between steps.
 
 use super::chunked::Chunked;
-use super::filter::{has_wildcard, is_dollar};
+use super::filter::{has_wildcard, is_dollar, matches};
 use super::hash::KeyedHash;
 use super::slab::GenericSlab;
 use super::sorted::Sorted;
 use super::text_table::TextTable;
-use crate::field::{Field, Sink, Source};
+use crate::field::{Added, Field, Sink, Source};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -80,10 +80,24 @@ pub struct RetainedCursor {
     at: String,
     /// Whether the topic `at` itself has yet to be visited.
     inclusive: bool,
+    early: Added<EarlyPages>,
     done: bool,
 }
 
-crate::field::fields! { RetainedCursor { filter, wild, at, inclusive, done } }
+/// A scan's position among the unordered pages that it can get while its filter is being loaded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum EarlyPages {
+    /// The scan takes them, but its last page was not one.
+    #[default]
+    Accepted,
+    /// Its last page ended before topic number `next` of the load with the token `load`.
+    Reading { load: u64, next: usize },
+    /// The scan waits until the filter is loaded.
+    Declined,
+}
+
+crate::field::fields! { RetainedCursor { filter, wild, at, inclusive, early, done } }
+crate::field::variants! { EarlyPages { 0 Accepted, 1 Reading { load, next }, 2 Declined } }
 
 impl RetainedCursor {
     /// A new scan for the topics that the checked `filter` matches.
@@ -91,7 +105,8 @@ impl RetainedCursor {
     pub fn new(filter: &str) -> RetainedCursor {
         let mut at = String::new();
         push_literals(&mut at, filter);
-        RetainedCursor { filter: filter.into(), wild: has_wildcard(filter), at, inclusive: true, done: false }
+        let (wild, early) = (has_wildcard(filter), Added::default());
+        RetainedCursor { filter: filter.into(), wild, at, inclusive: true, early, done: false }
     }
 
     /// Continues after a name that the scan has already reported.
@@ -115,6 +130,20 @@ impl RetainedCursor {
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.done
+    }
+
+    /// Whether the scan has yet to report `name`.
+    pub(crate) fn is_ahead(&self, name: &str) -> bool {
+        let is_later = if self.inclusive { *name >= *self.at } else { *name > *self.at };
+        !self.done && is_later && matches(&self.filter, name)
+    }
+
+    pub(crate) fn early(&self) -> EarlyPages {
+        *self.early
+    }
+
+    pub(crate) fn set_early(&mut self, early: EarlyPages) {
+        *self.early = early;
     }
 
     fn resume_after(&mut self, name: Option<&str>) {

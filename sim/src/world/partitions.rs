@@ -13,7 +13,9 @@ use mast_core::message::Message;
 use mast_core::shard::input::Input;
 use mast_core::store::key::Key;
 use mast_core::store::key::Space;
-use mast_core::store::partitioned::{ALL_TOPICS, Measured, OFFLINE, Query, Response, parse_owner_key};
+use mast_core::store::partitioned::{
+    ALL_TOPICS, CURRENT_PAGE, Measured, OFFLINE, Query, Response, parse_owner_key,
+};
 use mast_core::store::port::CommitResult;
 use mast_core::store::port::LogEntry;
 use mast_core::store::port::LogPage;
@@ -292,8 +294,10 @@ impl World {
                 });
                 let (entries, next) = page(
                     matching.map(|(_, (seq, message))| (*seq, layout.entry(*seq, message))).collect(),
-                    after.unwrap_or_default(),
+                    Seq(after.unwrap_or_default().0 & !CURRENT_PAGE),
                 );
+                // Every page of this store is current, but the real one cannot always tell.
+                let next = next.map(|next| if next.0 % 4 == 0 { next } else { Seq(next.0 | CURRENT_PAGE) });
                 Response::Retained { entries, next }
             }
             Query::Session { .. } | Query::LowWater { .. } | Query::Payloads { .. } => return None,
