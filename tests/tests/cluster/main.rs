@@ -9,6 +9,7 @@ mod cluster_roles;
 mod cluster_tenants;
 mod nats_bad_responses;
 mod nats_failures;
+mod nats_retained_pages;
 mod nats_simulation;
 mod nats_stream;
 mod store_contract_nats;

@@ -65,6 +65,7 @@ mod queues;
 mod readers;
 mod records;
 mod retained;
+mod retained_pages;
 mod scan;
 mod sessions;
 pub(super) mod setup;

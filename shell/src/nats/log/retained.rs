@@ -2,7 +2,7 @@
 //! has written one copies the new updates to the retained bucket, which has one key per topic.
 //!
 //! The bucket's *checkpoint* key holds the log position up to which it is current, and keeps two edges from copying at
-//! once. A read combines the bucket with the updates that the log holds after the checkpoint.
+//! once. A read combines the bucket with the updates that the log holds after the checkpoint ([`super::retained_pages`]).
 //!
 //! A tenant's *token* stands for it in subjects: its name, plus a suffix if that name was deleted before. A *feed*
 //! consumes a stream and *announces* its writes, that is, delivers them to the node's shards in order.
@@ -10,16 +10,15 @@
 use super::Log;
 use super::batch::{Fenced, Put, is_conflict};
 use super::names::{Content, Names, Streams, tenant_name};
-use super::pack::{self, ANY_TENANT};
+use super::pack::ANY_TENANT;
 use super::records::{numbers, position};
-use super::scan::{Scan, last_of, retry};
-use crate::nats::api::{ApiError, Backoff};
+use super::scan::{Scan, retry};
+use crate::nats::api::ApiError;
 use crate::nats::shared::lock;
 use crate::nats::wire::{Stored, append_of};
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use mast_core::ids::TenantId;
-use mast_core::store::partitioned::{ALL_TOPICS, Notice, Response};
+use mast_core::store::partitioned::{ALL_TOPICS, Notice};
 use mast_core::store::port::LogEntry;
 use mast_core::store::position::{Position, Seq};
 use mast_core::time::Wall;
@@ -49,7 +48,7 @@ impl Copier {
     }
 }
 
-fn checkpoint(value: &Value) -> Position {
+pub(super) fn checkpoint(value: &Value) -> Position {
     position(&Vec::deserialize(value).unwrap_or_default())
 }
 
@@ -69,72 +68,6 @@ fn updates(log: &Log, token: &str, filter: &str, from: &Position, upto: Seq) -> 
         subject.map(|subject| (subject, from.get(partition).in_stream())),
         upto.in_stream(),
     )
-}
-
-/// Reads a page of a filter's retained messages, for [`Query::Retained`]. The first page (`after` is `None`) includes
-/// the updates that are only in the log. Later pages continue in the bucket after the revision `after`.
-pub(super) async fn read(
-    log: &Log,
-    tenant: TenantId,
-    filter: &str,
-    after: Option<Seq>,
-) -> Result<Response, ApiError> {
-    let token = &log.token(tenant)?;
-    let Some(subject) = log.names().retained(token, filter) else {
-        return Ok(Response::Retained { entries: Vec::new(), next: None });
-    };
-    if let Some(after) = after {
-        let mut scan = Scan::new(&log.reads.retained, [(subject, after.0)], u64::MAX);
-        let entries =
-            scan.next().await?.iter().flatten().filter_map(|stored| entry(tenant, stored)).collect();
-        return Ok(Response::Retained { entries, next: (!scan.is_done()).then(|| Seq(scan.covered())) });
-    }
-    if filter == ALL_TOPICS {
-        log.feeds.follow_retained(token);
-    }
-    let (head, layout, key) = (log.feeds.announced(), log.layout.borrow().clone(), log.names().checkpoint());
-    // Read the bucket together with its checkpoint. If it is too large for one response, later pages return it.
-    let request = json!({ "multi_last": [subject, key], "batch": 1024, "max_bytes": 1 << 20 });
-    let mut backoff = Backoff::default();
-    loop {
-        let (snapshot, next) = match retry(|| log.reads.retained.direct(&request)).await {
-            Ok(page) if page.pending == 0 => (page.messages, None),
-            Ok(_) | Err(ApiError::TooMany) => {
-                (Vec::from_iter(last_of(&log.reads.retained, &key).await?), Some(Seq(0)))
-            }
-            Err(error) => return Err(error),
-        };
-        let copied = &snapshot
-            .iter()
-            .find(|stored| stored.subject == key)
-            .map(|stored| checkpoint(&Fenced::value_in(stored)))
-            .unwrap_or_default();
-        let tail = |(partition, upto)| async move {
-            let mut scan = updates(log, token, filter, copied, upto);
-            scan.narrow(&log.names().marker(partition, log.node(), "fence")).await;
-            scan.collect().await.map(|page| pack::decode_all(partition, &page, tenant))
-        };
-        let tails: Vec<_> = head
-            .iter()
-            .filter(|(partition, _)| layout.generation_of(*partition).may_hold(*partition, token, filter))
-            .map(tail)
-            .collect();
-        let tails = try_join_all(tails).await?;
-        log.readers.registered().await;
-        // If the log was trimmed past the snapshot's checkpoint, updates may be missing, so read again.
-        if copied.covers_all(&log.trimmed()) {
-            let newer = tails.into_iter().flatten().map(|entry| LogEntry {
-                seq: entry.seq,
-                message: entry.append.message,
-                spilled: false,
-            });
-            return Ok(Response::Retained {
-                entries: snapshot.iter().filter_map(|stored| entry(tenant, stored)).chain(newer).collect(),
-                next,
-            });
-        }
-        backoff.wait().await;
-    }
 }
 
 /// Copies the updates up to `head`, and notes their tenants. Fails with a conflict if another edge copies at the same time.
