@@ -3,8 +3,10 @@
 //!
 //! The claims are spread over time, because all at once would overflow the queue to the other nodes or fill a slow link.
 
+use crate::context::Context;
+use crate::ids::SessionId;
 use crate::pending::timer::Timer;
-use crate::shard::Shard;
+use alloc::vec::Vec;
 
 /// Interval between two steps, in ms.
 const STEP_INTERVAL_MS: u64 = 100;
@@ -28,12 +30,8 @@ crate::field::fields! { ClaimSweep { next, remaining, slots } }
 
 impl ClaimSweep {
     /// Begins a pass where the previous one stands, so that repeated outages do not starve the last slots.
-    const fn restart(&mut self, slots: usize) {
+    pub const fn restart(&mut self, slots: usize) {
         (self.remaining, self.slots) = (slots, slots);
-    }
-
-    const fn is_running(&self) -> bool {
-        self.remaining > 0
     }
 
     fn next_slot(&mut self) -> Option<usize> {
@@ -42,34 +40,24 @@ impl ClaimSweep {
         self.next = (slot + 1) % self.slots;
         Some(slot)
     }
-}
 
-impl Shard {
-    /// Starts repeating the claims of all connected clients.
-    pub(crate) fn claim_all_clients(&mut self) {
-        self.claims.restart(self.cx.clients.conns.len());
-        self.claim_next_clients();
-    }
-
-    /// Sends one step's claims and schedules the next step.
-    pub(crate) fn claim_next_clients(&mut self) {
-        let mut allowed = STEP_CLAIMS.div_ceil(usize::from(self.cx.shards));
+    /// The sessions to claim in this step. Schedules the next step if there is one.
+    pub fn step(&mut self, cx: &mut Context) -> Vec<SessionId> {
+        let (mut due, max) = (Vec::new(), STEP_CLAIMS.div_ceil(usize::from(cx.shards)));
         for _ in 0..STEP_VISITS {
-            let Some(slot) = self.claims.next_slot() else { break };
-            let conn = self.cx.clients.conns.get(slot).and_then(Option::as_ref);
-            let Some(id) = conn.filter(|conn| conn.is_online()).map(|conn| conn.session()) else { continue };
-            if self.cx.clients.session(id).is_some_and(|session| !session.is_stored()) {
-                self.claim_client(id);
-                allowed -= 1;
-                if allowed == 0 {
-                    break;
-                }
+            let Some(slot) = self.next_slot() else { break };
+            let conn = cx.clients.conns.get(slot).and_then(Option::as_ref);
+            let online = conn.filter(|conn| conn.is_online()).map(|conn| conn.session());
+            due.extend(online.filter(|id| cx.clients.session(*id).is_some_and(|s| !s.is_stored())));
+            if due.len() == max {
+                break;
             }
         }
-        if self.claims.is_running() {
-            self.cx.arm_once(Timer::Claims, STEP_INTERVAL_MS);
+        if self.remaining > 0 {
+            cx.arm_once(Timer::Claims, STEP_INTERVAL_MS);
         } else {
-            *self.claims = ClaimSweep::default();
+            *self = ClaimSweep::default();
         }
+        due
     }
 }

@@ -390,6 +390,18 @@ impl Shard {
         }
     }
 
+    /// Starts repeating the claims of all connected clients, after this node was cut off.
+    pub(crate) fn claim_all_clients(&mut self) {
+        self.claims.restart(self.cx.clients.conns.len());
+        self.claim_next_clients();
+    }
+
+    pub(crate) fn claim_next_clients(&mut self) {
+        for session in self.claims.step(&mut self.cx) {
+            self.claim_client(session);
+        }
+    }
+
     /// Handles a broadcast from another node.
     pub(crate) fn handle_broadcast(&mut self, from: NodeId, cast: Cast) {
         match cast {
