@@ -187,7 +187,7 @@ impl Export for NatsClient {
     fn begin(&self) -> io::Result<()> {
         self.run(async |log| {
             step(log.barriers.wait()).await?;
-            step(retained::copy(log)).await
+            step(super::copier::copy(log)).await
         })
     }
 

@@ -19,7 +19,7 @@ use super::records::{Trim, largest, numbers, position};
 use super::scan::{Scan, retry};
 use super::slice::Slice;
 use super::subscribers::{self, Subscribers};
-use super::{Log, backlog, generations, outbox, placement, readers, retained, sessions, space};
+use super::{Log, backlog, copier, generations, outbox, placement, readers, sessions, space};
 use crate::nats::api::ApiError;
 use crate::nats::shared::lock;
 use mast_core::cluster::records::Owed;
@@ -163,7 +163,7 @@ async fn trim(log: &Log) -> Result<(), ApiError> {
     bucket.flush().await?;
 
     // Save what is still needed: retained updates go to their bucket, and undelivered messages to the offline queues.
-    retained::copy(log).await?;
+    copier::copy(log).await?;
     let (mut queues, mut next) = (Queues::new(&log.reads, bucket, log.now()), Some(Slice::default()));
     if ClusterBug::PurgeBeforeCopy.is_injected() {
         purge(log, &ranges.iter().map(|(_, upto)| *upto).collect()).await?;
@@ -218,7 +218,7 @@ async fn trim(log: &Log) -> Result<(), ApiError> {
         }
     }
     sessions::forget_departed(log).await?;
-    retained::recount(log).await
+    copier::recount(log).await
 }
 
 async fn trim_when_due(log: &Log) {

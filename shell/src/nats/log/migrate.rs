@@ -16,7 +16,7 @@ use super::records::Trim;
 use super::scan::{Scan, last_of};
 use super::setup::{self, NOT_FOUND};
 use super::slice::Slice;
-use super::{LogSettings, retained, subscribers};
+use super::{LogSettings, copier, subscribers};
 use crate::nats::NatsOptions;
 use crate::nats::api::{Api, ApiError};
 use crate::nats::cluster_record::{self, PARTITIONED, SHARED_CHUNKS};
@@ -200,7 +200,7 @@ impl<'a> OldStream<'a> {
         }
         bucket.flush().await?;
         for token in copied.retained.keys() {
-            state.push(retained::totals(self.streams, token, (self.options.clock)()).await?.1).await?;
+            state.push(copier::totals(self.streams, token, (self.options.clock)()).await?.1).await?;
         }
         // Mark the old edges as departed, so that the new ones take over their sessions.
         for node in &copied.nodes {

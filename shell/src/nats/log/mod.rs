@@ -44,6 +44,7 @@ mod chunk;
 mod commit;
 mod cover;
 mod eviction;
+mod copier;
 mod export;
 mod feed;
 mod feed_filter;
@@ -150,7 +151,7 @@ pub(crate) struct Log {
     /// Every edge's report of what it still needs from the log. A trim waits for these reports.
     readers: readers::Readers,
     /// Triggers the copying of retained messages from the log to the retained bucket, one copy at a time.
-    copier: retained::Copier,
+    copier: copier::Copier,
     /// Backlog reads that have fetched ahead, kept until their session requests its next page.
     paused: backlog::Paused,
     /// The result of the latest measurement of the streams, and the tenants' size limits.
@@ -183,7 +184,7 @@ impl Log {
             writers: writer::Writers::default(),
             outbox: outbox::Outbox::default(),
             readers: readers::Readers::default(),
-            copier: retained::Copier::default(),
+            copier: copier::Copier::default(),
             paused: backlog::Paused::default(),
             space: space::Accounts::default(),
             level: 0.into(),
@@ -216,7 +217,7 @@ impl Log {
         // Deletes outbox entries whose messages have reached the log.
         tokio::spawn(outbox::clean(Arc::clone(&log)));
         // Copies new retained messages to the retained bucket.
-        tokio::spawn(retained::run(Arc::clone(&log)));
+        tokio::spawn(copier::run(Arc::clone(&log)));
         // Measures the streams periodically.
         tokio::spawn(space::watch(Arc::clone(&log)));
         // On one edge at a time: trims the log, forwards abandoned outbox entries and spreads the partitions' leaders.
@@ -319,7 +320,7 @@ impl Log {
         // First bring the retained bucket up to date with the log. Otherwise a later copy could put the tenant's last
         // retained messages back after the purge.
         self.barriers.wait().await?;
-        retained::copy(self).await?;
+        copier::copy(self).await?;
         let retained = self.names().retained(&token, ALL_TOPICS).ok_or_else(ApiError::subject_too_long)?;
         let purges = [
             (&self.writes.retained, retained),
