@@ -26,6 +26,7 @@ mod runtime_tenants;
 mod shard_support;
 mod shared_after_crash;
 mod store_damage;
+mod store_refusal;
 mod subscribe_fence;
 mod tenant_limits;
 mod timer_wheel;

@@ -16,6 +16,10 @@ pub(crate) enum AckState {
     Refused(Refused),
     /// An authorization rule denied the publish.
     Denied(Verdict),
+    /// The store had no room for the publish.
+    StoreFull,
+    /// The message exceeds the size that the store can hold.
+    TooLargeToStore,
 }
 
 /// A PUBACK or PUBREC that has not been sent yet.
@@ -60,11 +64,11 @@ impl AckQueue {
     }
 
     /// Sets the outcome of publish `number` once its commit has completed.
-    pub fn resolve(&mut self, number: u64, reason: Reason) {
+    pub fn resolve(&mut self, number: u64, state: AckState) {
         let Some(first) = self.waiting.front() else { return };
         let Some(index) = number.checked_sub(first.number) else { return };
         if let Some(ack) = self.waiting.get_mut(index as usize) {
-            ack.state = AckState::Ready(reason);
+            ack.state = state;
         }
     }
 
@@ -72,7 +76,11 @@ impl AckQueue {
     pub fn pop_ready(&mut self) -> Option<PendingAck> {
         match self.waiting.front()?.state {
             AckState::Waiting => None,
-            AckState::Ready(_) | AckState::Refused(_) | AckState::Denied(_) => self.waiting.pop_front(),
+            AckState::Ready(_)
+            | AckState::Refused(_)
+            | AckState::Denied(_)
+            | AckState::StoreFull
+            | AckState::TooLargeToStore => self.waiting.pop_front(),
         }
     }
 }
@@ -88,7 +96,7 @@ mod tests {
         let first = queue.push(AckKind::PubAck, 1, AckState::Waiting);
         queue.push(AckKind::PubAck, 2, AckState::Ready(Reason::SUCCESS));
         assert!(queue.pop_ready().is_none());
-        queue.resolve(first, Reason::SUCCESS);
+        queue.resolve(first, AckState::Ready(Reason::SUCCESS));
         assert_eq!(queue.pop_ready().map(|a| a.packet_id), Some(1));
         assert_eq!(queue.pop_ready().map(|a| a.packet_id), Some(2));
     }

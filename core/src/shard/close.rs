@@ -263,12 +263,22 @@ impl Shard {
         match state {
             AckState::Waiting => {}
             AckState::Ready(reason) => self.cx.put_ack(id, kind, packet_id, reason),
-            AckState::Refused(refused) => {
-                let mut props = PropsBuf::new();
-                let wanted = self.cx.clients.conn(id).is_some_and(|c| c.wants_problem_info())
-                    && props.push(&Property::ReasonString(refused.why())).is_ok();
-                let props = if wanted { props } else { PropsBuf::new() };
-                self.put_negative_ack(id, kind, packet_id, Reason::QUOTA_EXCEEDED, &props);
+            AckState::Refused(refused) => self.put_quota_ack(id, kind, packet_id, refused.why()),
+            AckState::StoreFull => {
+                let why = if self.cx.is_partitioned() {
+                    "the tenant has used its share of the store (cluster.max_bytes), or the store's write queue is full"
+                } else {
+                    "the store is out of space, or its write queue is full"
+                };
+                self.put_quota_ack(id, kind, packet_id, why);
+            }
+            AckState::TooLargeToStore => {
+                self.put_quota_ack(
+                    id,
+                    kind,
+                    packet_id,
+                    "the message or its topic is too large for the store",
+                );
             }
             AckState::Denied(verdict) => {
                 let tenant = self.cx.clients.conn(id).map(|c| c.tenant());
@@ -283,6 +293,15 @@ impl Shard {
                 self.put_negative_ack(id, kind, packet_id, Reason::NOT_AUTHORIZED, &props);
             }
         }
+    }
+
+    /// Writes a PUBACK or PUBREC 0x97, with `why` as its Reason String if the client wants one.
+    fn put_quota_ack(&mut self, id: ConnId, kind: AckKind, packet_id: u16, why: &str) {
+        let mut props = PropsBuf::new();
+        let wanted = self.cx.clients.conn(id).is_some_and(|c| c.wants_problem_info())
+            && props.push(&Property::ReasonString(why)).is_ok();
+        let props = if wanted { props } else { PropsBuf::new() };
+        self.put_negative_ack(id, kind, packet_id, Reason::QUOTA_EXCEEDED, &props);
     }
 
     /// Writes a negative PUBACK or PUBREC, with a Reason String if it fits the client's Maximum Packet Size

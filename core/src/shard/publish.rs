@@ -446,7 +446,7 @@ impl Shard {
         if is_planted(Planted::AckBeforeStore)
             && let (Some(number), Some(conn)) = (number, self.cx.clients.conn(id))
         {
-            conn.acks_mut().resolve(number, Reason::SUCCESS);
+            conn.acks_mut().resolve(number, AckState::Ready(Reason::SUCCESS));
         }
     }
 
@@ -510,7 +510,12 @@ impl Shard {
                 return;
             }
             Some(number) => {
-                conn.acks_mut().resolve(number, reason);
+                let state = match result {
+                    CommitResult::Refused(Refusal::Full) => AckState::StoreFull,
+                    CommitResult::Refused(Refusal::TooLarge) => AckState::TooLargeToStore,
+                    _ => AckState::Ready(reason),
+                };
+                conn.acks_mut().resolve(number, state);
                 while let Some(conn) = self.cx.clients.conn(id)
                     && let Some(ack) = conn.acks_mut().pop_ready()
                 {

@@ -89,6 +89,8 @@ pub struct Node {
     cluster: Option<ClusterConfig>,
     /// The store refuses commits that write a key in this space.
     pub refused_space: Option<Space>,
+    /// The store refuses commits with a message, for this reason.
+    pub message_refusal: Option<mast_core::store::port::Refusal>,
     /// If `Some`, reads are queued here until [`Node::resume_reads`].
     pub delayed_reads: Option<Vec<(u16, OpId, Read)>>,
     /// The store ignores all commits and reads.
@@ -178,6 +180,7 @@ impl Node {
             paused_mailboxes: BTreeMap::new(),
             cluster,
             refused_space: None,
+            message_refusal: None,
             delayed_reads: None,
             store_unresponsive: false,
             connect_props: Vec::new(),

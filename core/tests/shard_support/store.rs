@@ -38,6 +38,9 @@ impl Node {
             return CommitResult::Refused(Refusal::Unavailable);
         }
         let appends = writes.iter().any(|w| matches!(w, Write::Append(_)));
+        if let Some(refusal) = self.message_refusal.clone().filter(|_| appends) {
+            return CommitResult::Refused(refusal);
+        }
         self.appends += usize::from(appends);
         let (mut entries, mut records) = (Vec::new(), Vec::new());
         for write in writes {
