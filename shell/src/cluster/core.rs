@@ -1,5 +1,5 @@
-//! Runs a core node: starts and monitors a nats-server with JetStream, and on shutdown hands leadership to the other
-//! cores first.
+//! Runs a core node: starts and monitors a nats-server with JetStream, trims the log when the edges ask for it, and on
+//! shutdown hands leadership to the other cores first.
 
 use super::conf::{self, ServerDir};
 use super::credentials::{Credentials, User};
@@ -8,12 +8,14 @@ use super::monitor::Monitor;
 use super::process::Server;
 use super::status::{NodeState, NodeView};
 use super::{Login, REQUEST_TIMEOUT, binary, connect};
+use crate::clock::Clock;
 use crate::config::Config;
 use crate::listen::bind;
 use crate::listen::holder::holder_of;
 use crate::nats::api::{Api, Pause};
-use crate::nats::ordered;
+use crate::nats::log::core_janitor;
 use crate::nats::patience::Patience;
+use crate::nats::{NatsOptions, ordered};
 use crate::obs::{Health, Metrics};
 use async_nats::Client;
 use serde_json::{Value, json};
@@ -171,6 +173,13 @@ impl CoreServer {
             }),
         ]);
         let account = Api::new(client, None, "", Patience::fixed(REQUEST_TIMEOUT));
+        let janitor = NatsOptions {
+            login: Some(credentials.login(User::Client)),
+            root: cluster.name.clone(),
+            max_subject: conf::max_subject(config),
+            ..NatsOptions::new(&[&url()], &monitor.name, Arc::new(Clock::wall))
+        };
+        tasks.push(tokio::spawn(core_janitor::serve(account.clone(), janitor)));
         tasks.extend(growth.map(|growth| {
             tokio::spawn(growth.run(
                 account.clone(),

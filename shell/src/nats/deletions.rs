@@ -48,6 +48,11 @@ impl Deletions {
         self.recreated.contains_key(name)
     }
 
+    /// Whether the tenant with this name is deleted or being deleted, and has no successor.
+    pub fn is_deleted(&self, name: &str) -> bool {
+        self.recreated.get(name) == Some(&None)
+    }
+
     /// Whether an edge that has read the stream up to `position` still maps `name` to an earlier, deleted tenant.
     pub fn is_outdated(&self, name: &str, position: u64) -> bool {
         self.recreated.get(name).is_some_and(|recreated| Some(position) < *recreated)

@@ -65,8 +65,8 @@ pub(super) async fn follow_state(
     creation_times: TenantCreationTimes,
 ) {
     let mut announcer = Announcer::new(&shared, creation_times);
-    let kinds = ["sessions", "meta", "cluster"].map(|kind| shared.subjects.all_of(kind));
-    let subjects = kinds.into_iter().chain([announcer.fence.clone()]).collect();
+    let kinds = log.followed_kinds().iter().map(|kind| shared.subjects.all_of(kind));
+    let subjects = kinds.chain([announcer.fence.clone()]).collect();
     let mut consumer = Ordered::new(shared.feed.clone(), subjects, next);
     loop {
         for stored in announcer.receive(&mut consumer, LONG_TOMBSTONE).await {

@@ -65,7 +65,7 @@ pub use format1::{bound, reader, scan, shelf, stream, usage};
 pub use link::relay::serve_relay_in_memory;
 pub(crate) use link::{LinkFigures, relay::serve_relay};
 #[doc(hidden)]
-pub use log::LogSettings;
+pub use log::{LogSettings, core_janitor::serve_janitor_in_memory};
 pub use options::NatsOptions;
 #[doc(hidden)]
 pub use startup::{open_in_memory, open_on_current_runtime};

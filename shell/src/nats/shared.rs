@@ -478,7 +478,8 @@ impl Shared {
         if health.full && health.reason.is_none() {
             let text = "the log is full, so QoS 1 and 2 messages are refused: raise cluster.max_bytes, or limit \
                  a tenant's log usage (`mast limit set log_bytes`)";
-            health.reason = Some(text.to_owned());
+            health.reason =
+                Some(self.log.get().and_then(Weak::upgrade).map_or(text, |log| log.why_full()).to_owned());
         }
         health
     }

@@ -51,19 +51,26 @@ impl Startup {
         Ok(Startup { options, found, records, registry, restored })
     }
 
-    /// Spawns the store's tasks on the current runtime.
-    pub async fn start(self, settings: LogSettings, sinks: Vec<Box<dyn Sink>>) -> Result<Started, NatsError> {
-        let Startup { options, found, records, registry, mut restored } = self;
-        let subjects = open::subjects_of(&found.api.0, &options);
-        let shared = Arc::new(Shared::with_format(
-            options,
-            found.api,
-            registry,
+    /// The state that the store's tasks share.
+    pub fn shared(&self, sinks: Vec<Box<dyn Sink>>) -> Arc<Shared> {
+        let Startup { options, found, registry, restored, .. } = self;
+        let format = (open::subjects_of(&found.api.0, options), &KeysOnly as _);
+        let shared = Shared::with_format(
+            options.clone(),
+            found.api.clone(),
+            registry.clone(),
             sinks,
             found.head,
-            (subjects, &KeysOnly),
-        ));
-        note_restored(&shared, &restored);
+            format,
+        );
+        note_restored(&shared, restored);
+        Arc::new(shared)
+    }
+
+    /// Spawns the store's tasks on the current runtime.
+    pub async fn start(self, settings: LogSettings, sinks: Vec<Box<dyn Sink>>) -> Result<Started, NatsError> {
+        let shared = self.shared(sinks);
+        let Startup { found, records, mut restored, .. } = self;
         let log =
             Log::start(Arc::clone(&shared), settings, &records, &mut restored).await.map_err(|error| {
                 NatsError::Stream { name: shared.api.stream().to_owned(), reason: error.to_string() }

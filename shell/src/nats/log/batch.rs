@@ -200,9 +200,14 @@ impl Fenced {
         self.value = value;
     }
 
+    /// Whether the next [`Fenced::push`] stores a batch.
+    pub fn is_full(&self) -> bool {
+        self.pending.len() >= MAX_PUTS || self.bytes >= MAX_BYTES
+    }
+
     /// Adds a write to the next batch, first storing that batch if it is full.
     pub async fn push(&mut self, put: Put) -> Result<(), ApiError> {
-        if self.pending.len() >= MAX_PUTS || self.bytes >= MAX_BYTES {
+        if self.is_full() {
             self.flush().await?;
         }
         self.bytes += put.size;

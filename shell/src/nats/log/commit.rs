@@ -4,12 +4,12 @@
 //! write to two streams atomically, so a commit with both stores the message with the keys, as an outbox entry, and the
 //! writer forwards it from there.
 
+use super::admission::Charge;
 use super::transit::Slot;
 use super::writer::Item;
 use super::{Log, pack, tenants};
 use crate::model::records::tenant_of;
 use crate::nats::link::blobs::Blob;
-use crate::nats::refusal::needs_space;
 use crate::nats::shared::{CommitOrigin, Request, lock};
 use crate::store::Event;
 use mast_core::ids::ShardIx;
@@ -29,16 +29,17 @@ pub(super) enum Reply {
 pub(super) type Completion = (Reply, CommitResult);
 
 /// What a message holds from its admission until it is stored or has failed.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Admitted {
+    _charge: Option<Charge>,
     _slot: Option<Slot>,
     /// Its payload, if the relay has that already.
     _blob: Option<Arc<Blob>>,
 }
 
 impl Admitted {
-    pub const fn new(slot: Slot, blob: Option<Arc<Blob>>) -> Admitted {
-        Admitted { _slot: Some(slot), _blob: blob }
+    pub const fn new(charge: Option<Charge>, slot: Slot, blob: Option<Arc<Blob>>) -> Admitted {
+        Admitted { _charge: charge, _slot: Some(slot), _blob: blob }
     }
 }
 
@@ -54,7 +55,7 @@ impl Log {
     /// Checks that a commit's message, if it has one, can be stored.
     pub(super) fn check_message(&self, writes: &[Write]) -> Result<(), Refusal> {
         let mut appends = appends(writes);
-        let Some((at, append)) = appends.next() else { return Ok(()) };
+        let Some((_, append)) = appends.next() else { return Ok(()) };
         // Refuse a second message, a deleted tenant's message, and a message for specific sessions (`spill`) if the
         // cluster's format cannot store that yet. Only a restore from a backup sets `spill`, because a cluster logs
         // every message that could be spilled.
@@ -63,9 +64,6 @@ impl Log {
             || lock(&self.state.deletions).contains(append.message.tenant)
         {
             return Err(Refusal::Unavailable);
-        }
-        if self.state.is_full() && needs_space(&writes[at], false) {
-            return Err(Refusal::Full);
         }
         let token = self.token(append.message.tenant).map_err(|_| Refusal::Unavailable)?;
         if self.fits(&token, append) { Ok(()) } else { Err(Refusal::TooLarge) }

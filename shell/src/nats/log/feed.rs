@@ -228,6 +228,7 @@ impl Feed {
         let mut subjects = progress.interest.subjects(names, self.generation, self.partition, &epoch);
         subjects
             .extend([names.epoch(self.partition), names.marker(self.partition, self.log.node(), "fence")]);
+        subjects.insert(names.trim_marker(self.partition));
         subjects
     }
 

@@ -7,6 +7,7 @@
 //! The driver stops reading from a publisher that has too much held, which bounds the queue.
 
 use super::Log;
+use super::admission::{Admission, Charge};
 use super::commit::Admitted;
 use super::held::{Held, OrderKey, Ticket};
 use super::transit::Transit;
@@ -17,12 +18,12 @@ use crate::nats::link::group_of;
 use crate::nats::shared::{CommitOrigin, lock};
 use crate::store::Event;
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::store::key::Space;
 use mast_core::store::port::{Append, CommitResult, Expect, Refusal, Write};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -47,25 +48,32 @@ enum Payload {
     Staged(Option<Arc<Blob>>),
 }
 
-#[derive(Debug)]
 struct Commit {
     origin: CommitOrigin,
     writes: Vec<Write>,
     tenant: TenantId,
     payload: Payload,
+    /// Set once the store has room for its message.
+    charge: Option<Charge>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Intake {
     held: Mutex<Held<Commit>>,
     /// A copy of [`Held::bytes`], for checks without the lock.
     held_bytes: AtomicUsize,
     transit: Arc<Transit>,
+    /// How often a message has been told to wait for a trim.
+    waits: AtomicU64,
     added: Notify,
 }
 
 fn message_in(writes: &[Write]) -> Option<&Append> {
     writes.iter().find_map(|write| if let Write::Append(append) = write { Some(append) } else { None })
+}
+
+fn stores_filter(write: &Write) -> bool {
+    matches!(write, Write::Put { key, .. } if key.space() == Some(Space::Filter))
 }
 
 const fn flow_of(tenant: TenantId, publisher: SessionUid) -> Flow {
@@ -104,9 +112,9 @@ impl Intake {
         self.held_bytes.load(Ordering::Relaxed)
     }
 
-    /// The number of messages that have been stored or have failed.
-    pub fn finished(&self) -> u64 {
-        self.transit.finished()
+    /// Increases when a message has been stored or has failed, and while messages wait for a trim that is under way.
+    pub fn progress(&self) -> u64 {
+        self.transit.finished() + self.waits.load(Ordering::Relaxed)
     }
 
     /// Whether to stop reading from a client. `publisher` is `None` if it has not published yet.
@@ -129,12 +137,19 @@ impl Intake {
     }
 }
 
+/// Why a commit has to let others pass.
+enum Reason {
+    /// This payload has to be sent to the relay first.
+    Stage(Flow, Bytes),
+    /// Its tenant needs the space that a trim is about to free.
+    Trim,
+}
+
 /// What to do with the commit whose turn it is.
 enum Step {
     Release(Admitted),
     Refuse(Refusal),
-    /// Send this payload to the relay first.
-    Stage(Flow, Bytes),
+    SetAside(Reason),
     /// The transit window is full.
     Stop,
 }
@@ -151,12 +166,12 @@ impl Log {
         };
         let (tenant, publisher) = (message.tenant, message.publisher);
         self.check_message(&writes)?;
-        let mut commit = Commit { origin, writes, tenant, payload: Payload::Inline };
+        let mut commit = Commit { origin, writes, tenant, payload: Payload::Inline, charge: None };
         if held.is_empty() {
             match self.step(&mut commit) {
                 Step::Release(admitted) => return self.accept(origin, commit.writes, admitted),
                 Step::Refuse(refusal) => return Err(refusal),
-                Step::Stage(..) | Step::Stop => {}
+                Step::SetAside(_) | Step::Stop => {}
             }
         }
         // Publishers are paused long before this. It stops callers that cannot be paused.
@@ -178,9 +193,9 @@ impl Log {
     ) -> Result<(), Refusal> {
         let keys = match &writes[..] {
             _ if held.is_empty() => Vec::new(),
-            // A commit that checks nothing is how a shard waits for its earlier keys.
+            // A commit that checks nothing is how a shard waits for its subscriptions to be stored.
             [Write::Check { expect: Expect::Any, .. }] => {
-                held.keys_where(|commit| message_in(&commit.writes).is_none())
+                held.keys_where(|commit| commit.writes.iter().any(stores_filter))
             }
             writes => order_keys(writes),
         };
@@ -194,13 +209,13 @@ impl Log {
             held,
             SessionUid(u64::MAX),
             keys,
-            Commit { origin, writes, tenant, payload: Payload::Inline },
+            Commit { origin, writes, tenant, payload: Payload::Inline, charge: None },
         );
         Ok(())
     }
 
     fn step(&self, commit: &mut Commit) -> Step {
-        let Some(Append { message, .. }) = message_in(&commit.writes) else {
+        let Some(append @ Append { message, .. }) = message_in(&commit.writes) else {
             // Keys name their tenant, so they must not reach the next tenant of that name.
             let is_deleted = lock(&self.state.deletions).contains(commit.tenant);
             return if is_deleted {
@@ -209,24 +224,36 @@ impl Log {
                 Step::Release(Admitted::default())
             };
         };
+        if commit.charge.is_none() {
+            match self.token(message.tenant).map(|token| self.admit(&token, append)) {
+                Ok(Admission::Granted(charge)) => commit.charge = Some(charge),
+                Ok(Admission::Wait) => {
+                    self.intake.waits.fetch_add(1, Ordering::Relaxed);
+                    return Step::SetAside(Reason::Trim);
+                }
+                Ok(Admission::Refused) => return Step::Refuse(Refusal::Full),
+                Err(_) => return Step::Refuse(Refusal::Unavailable),
+            }
+        }
         let (link, payload_bytes) = (self.state.api.link(), message.payload().len());
         let (staged_bytes, blob) = match &commit.payload {
             Payload::Staged(blob) => (payload_bytes, blob.clone()),
             Payload::Inline if link.is_some_and(|link| link.stages(payload_bytes)) => {
-                return Step::Stage(flow_of(message.tenant, message.publisher), message.payload_shared());
+                let flow = flow_of(message.tenant, message.publisher);
+                return Step::SetAside(Reason::Stage(flow, message.payload_shared()));
             }
             Payload::Inline => (0, None),
         };
         let bytes = commit.origin.bytes + MESSAGE_OVERHEAD - staged_bytes;
         match self.intake.transit.enter(bytes, self.state.is_paced()) {
-            Some(slot) => Step::Release(Admitted::new(slot, blob)),
+            Some(slot) => Step::Release(Admitted::new(commit.charge.take(), slot, blob)),
             None => Step::Stop,
         }
     }
 
-    /// Releases held commits while there is room. Returns the payloads to stage, and whether more could be released now.
-    fn release_held(&self) -> (Vec<(Ticket, Flow, Bytes)>, bool) {
-        let (held, mut to_stage, mut steps) = (&mut *lock(&self.intake.held), Vec::new(), 0);
+    /// Releases held commits while there is room. Returns those that were set aside, and whether more could be released now.
+    fn release_held(&self) -> (Vec<(Ticket, Reason)>, bool) {
+        let (held, mut aside, mut steps) = (&mut *lock(&self.intake.held), Vec::new(), 0);
         while steps < MAX_RELEASED
             && !self.state.is_congested()
             && let Some(commit) = held.front()
@@ -234,8 +261,8 @@ impl Log {
             steps += 1;
             let result = match self.step(commit) {
                 Step::Stop => break,
-                Step::Stage(flow, payload) => {
-                    to_stage.extend(held.set_aside().map(|ticket| (ticket, flow, payload)));
+                Step::SetAside(reason) => {
+                    aside.extend(held.set_aside().map(|ticket| (ticket, reason)));
                     continue;
                 }
                 Step::Release(admitted) => Ok(admitted),
@@ -252,7 +279,7 @@ impl Log {
             }
         }
         self.intake.held_bytes.store(held.bytes(), Ordering::Relaxed);
-        (to_stage, steps == MAX_RELEASED)
+        (aside, steps == MAX_RELEASED)
     }
 
     fn fail(&self, origin: CommitOrigin, result: CommitResult) {
@@ -282,15 +309,21 @@ impl Log {
 
 /// Releases held commits as room appears.
 pub(super) async fn run(log: Arc<Log>) {
-    let (log, mut staging) = (&*log, FuturesUnordered::new());
+    let (log, mut waiting) = (&*log, FuturesUnordered::new());
     loop {
-        let (to_stage, has_more) = log.release_held();
-        let stage = |(ticket, flow, payload)| async move { (ticket, log.stage_payload(flow, payload).await) };
-        staging.extend(to_stage.into_iter().map(stage));
+        let (aside, has_more) = log.release_held();
+        waiting.extend(aside.into_iter().map(|(ticket, reason)| async move {
+            match reason {
+                Reason::Stage(flow, payload) => {
+                    (ticket, Payload::Staged(log.stage_payload(flow, payload).await))
+                }
+                Reason::Trim => (sleep(POLL_INTERVAL).map(|()| ticket).await, Payload::Inline),
+            }
+        }));
         tokio::select! {
-            Some((ticket, blob)) = staging.next() => {
+            Some((ticket, payload)) = waiting.next() => {
                 if let Some(commit) = lock(&log.intake.held).resume(ticket) {
-                    commit.payload = Payload::Staged(blob);
+                    commit.payload = payload;
                 }
             }
             () = std::future::ready(()), if has_more => tokio::task::yield_now().await,

@@ -1,5 +1,5 @@
-//! Trims the log. One edge at a time, the *janitor*, copies undelivered messages to the offline queues and then purges the
-//! partitions. Every step is conditional, so another edge can take over if it stalls or dies.
+//! Trims the log. One node at a time, the *janitor*, copies undelivered messages to the offline queues and then purges the
+//! partitions. Every step is conditional, so another node can take over if it stalls or dies. [`super::duty`] chooses it.
 //!
 //! A trim goes as follows:
 //!
@@ -19,9 +19,10 @@ use super::records::{Trim, largest, numbers, position};
 use super::scan::{Scan, retry};
 use super::slice::Slice;
 use super::subscribers::{self, Subscribers};
-use super::{Log, backlog, copier, generations, outbox, placement, readers, sessions, space};
+use super::{Log, backlog, copier, generations, outbox, placement, readers, retained_usage, sessions, space};
 use crate::nats::api::ApiError;
 use crate::nats::shared::lock;
+use futures_util::future::try_join_all;
 use mast_core::cluster::records::Owed;
 use mast_core::planted::ClusterBug;
 use mast_core::store::partitioned::ALL_TOPICS;
@@ -29,11 +30,15 @@ use mast_core::store::position::{Partition, Position, Seq};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
 
-/// How often an edge checks whether it should trim.
+/// How often a node checks whether it should trim, unless a measurement wakes it.
 const TICK: Duration = Duration::from_millis(250);
+/// The shortest pause between trims.
+const MIN_PAUSE: Duration = Duration::from_millis(10);
 /// An outbox entry that is older than this is forwarded by the janitor.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a trim waits for an unreachable edge, unless space runs out.
@@ -42,6 +47,38 @@ const READER_TIMEOUT: Duration = Duration::from_secs(600);
 const LIMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the partitions' leaders are spread over the core nodes.
 const BALANCE_INTERVAL: Duration = Duration::from_secs(300);
+
+/// Reasons to trim before the next interval.
+#[derive(Default)]
+pub(super) struct Triggers {
+    measured: Notify,
+    /// Publishers wait for a trim.
+    requested: AtomicBool,
+}
+
+impl Triggers {
+    /// Makes the janitor check a new measurement.
+    pub fn wake(&self) {
+        self.measured.notify_one();
+    }
+
+    pub fn request_trim(&self) {
+        self.requested.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The time that a trim has spent waiting for edges.
+#[derive(Default)]
+struct Waited(Duration);
+
+impl Waited {
+    async fn during<T>(&mut self, wait: impl Future<Output = T>) -> T {
+        let started = Instant::now();
+        let result = wait.await;
+        self.0 += started.elapsed();
+        result
+    }
+}
 
 fn is_over_limit(log: &Log) -> bool {
     log.amounts().iter().any(|(token, amount)| amount.bytes > log.limit_of(token))
@@ -52,6 +89,7 @@ async fn publish(log: &Log, trim: &mut Trim) -> Result<(), ApiError> {
     trim.revision =
         Put::json(log.names().control("trim"), trim).after(trim.revision).store(&log.writes.state).await?;
     log.state_barrier().await?;
+    let mut changes = log.readers.changes();
     loop {
         let mut waiting = log.readers.all();
         waiting.retain(|_, seen| !seen.report.stopped && seen.report.acknowledged < trim.revision);
@@ -65,8 +103,20 @@ async fn publish(log: &Log, trim: &mut Trim) -> Result<(), ApiError> {
                 readers::remove(log, &node, seen.revision).await?;
             }
         }
-        sleep(Duration::from_millis(20)).await;
+        drop(timeout(TICK, changes.changed()).await);
     }
+}
+
+/// Writes a marker after each range, which takes idle edges past it without a round trip of their own.
+async fn mark_ends(log: &Log, ranges: &[(Seq, Seq)]) -> Result<(), ApiError> {
+    let open = ranges
+        .iter()
+        .map(|(_, upto)| upto.partition())
+        .filter(|partition| !log.feeds.epoch(*partition).closed);
+    let write = |partition| async move {
+        Put::new(log.names().trim_marker(partition), "").store(&log.writes.partition(partition)).await
+    };
+    try_join_all(open.map(write)).await.map(drop)
 }
 
 /// The ranges that make up the oldest `share` of the log. A generation is trimmed only after all earlier ones.
@@ -122,9 +172,9 @@ async fn copy(log: &Log, queues: &mut Queues, transfer: &Transfer<'_>) -> Result
 }
 
 /// Deletes the trimmed messages, including any that an earlier janitor left.
-async fn purge(log: &Log, trimmed: &Position) -> Result<(), ApiError> {
+async fn purge(log: &Log, trimmed: &Position, waited: &mut Waited) -> Result<(), ApiError> {
     // Receipts go too. Their outbox entries have to be gone, and a new epoch stops edges that still hold one.
-    outbox::sweep(log, 0, log.state_barrier().await?).await?;
+    waited.during(outbox::sweep(log, 0, log.state_barrier().await?)).await?;
     for (after, upto) in backlog::ranges(&Position::at(Partition(0), Partition(0).end()), trimmed) {
         let partition = after.partition();
         // The new epoch record is beyond the purged range. It also drops the writers that are no longer registered.
@@ -145,8 +195,8 @@ async fn purge(log: &Log, trimmed: &Position) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// One trim. The order of its steps matters, because another edge may take over after any of them.
-async fn trim(log: &Log) -> Result<(), ApiError> {
+/// One trim. The order of its steps matters, because another node may take over after any of them.
+async fn trim(log: &Log, waited: &mut Waited) -> Result<(), ApiError> {
     // The bucket's fence is read before the trim record is replaced, so the writer of the older record cannot fence that of
     // the newer one.
     let mut bucket = Fenced::open(&log.writes.queues, log.names().queue_writer()).await?;
@@ -158,17 +208,24 @@ async fn trim(log: &Log) -> Result<(), ApiError> {
 
     // The ranges are chosen first, so every edge that acknowledges this revision has read past them. Its subscriptions that
     // start inside them are stored by then, or reported as low-water marks.
-    publish(log, &mut trim).await?;
+    // Partition 0 holds migrated messages, and has no feed.
+    let earlier = trimmed.iter().filter(|(partition, _)| partition.0 > 0).map(|(_, seq)| seq);
+    let mut target: Position = earlier.collect();
+    ranges.iter().for_each(|(_, upto)| target.raise(upto.partition(), *upto));
+    trim.target = Some(numbers(&target));
+    waited.during(async { tokio::try_join!(mark_ends(log, &ranges), publish(log, &mut trim)) }).await?;
     // From here on, an earlier janitor's writes to the queues fail.
     bucket.flush().await?;
 
     // Save what is still needed: retained updates go to their bucket, and undelivered messages to the offline queues.
     copier::copy(log).await?;
+    // The copies are charged to their tenants before the log entries stop being charged.
+    retained_usage::count_new(log).await?;
     let (mut queues, mut next) = (Queues::new(&log.reads, bucket, log.now()), Some(Slice::default()));
     if ClusterBug::PurgeBeforeCopy.is_injected() {
-        purge(log, &ranges.iter().map(|(_, upto)| *upto).collect()).await?;
+        purge(log, &ranges.iter().map(|(_, upto)| *upto).collect(), waited).await?;
     }
-    let (max_age, may_share) = (log.state.options.max_age, log.may_share_chunks().await?);
+    let (max_age, may_share) = (log.max_age(), log.may_share_chunks().await?);
     while let Some(mut slice) = next {
         let mut subscribers = find_subscribers(log, &mut slice).await?;
         queues.open(&mut slice, &mut subscribers, &trimmed).await?;
@@ -207,8 +264,8 @@ async fn trim(log: &Log) -> Result<(), ApiError> {
         queued: largest(&queues.amounts(), &log.writes.state),
         ..trim
     };
-    publish(log, &mut trim).await?;
-    purge(log, &trimmed).await?;
+    waited.during(publish(log, &mut trim)).await?;
+    purge(log, &trimmed, waited).await?;
     retry(|| space::measure(log)).await?;
 
     // A stopped edge stays registered until the messages that it counted are trimmed.
@@ -217,39 +274,49 @@ async fn trim(log: &Log) -> Result<(), ApiError> {
             readers::remove(log, &node, seen.revision).await?;
         }
     }
-    sessions::forget_departed(log).await?;
-    copier::recount(log).await
+    sessions::forget_departed(log).await
 }
 
 async fn trim_when_due(log: &Log) {
-    let (mut ended, mut took) = (Instant::now(), Duration::ZERO);
+    let (mut ended, mut worked, mut was_janitor) = (Instant::now(), Duration::ZERO, false);
     loop {
-        sleep(TICK).await;
+        sleep(MIN_PAUSE).await;
+        timeout(TICK, log.triggers.measured.notified()).await.unwrap_or_default();
+        let is_janitor = log.is_janitor();
+        if is_janitor && !was_janitor {
+            // The previous janitor may have left hints unhandled.
+            log.copier.request();
+        }
+        was_janitor = is_janitor;
         // Unless space runs out, trimming takes a bounded share of the time: the pause lasts 4 times as long as the
-        // previous trim (up to 4 minutes), or 9 times for a trim that only a tenant's limit calls for.
-        let interval = log
-            .settings
-            .load()
-            .trim_interval
-            .min(log.state.options.max_age / 8)
-            .max(4 * took.min(READER_TIMEOUT / 10));
-        if !log.readers.is_janitor(log.node())
-            || !(log.space.sizes().large
-                || ended.elapsed() > interval
-                || ended.elapsed() > LIMIT_INTERVAL.max(9 * took) && is_over_limit(log))
+        // previous trim worked (up to 4 minutes), or 9 times for a trim that only a tenant's limit calls for.
+        let interval =
+            log.settings.load().trim_interval.min(log.max_age() / 8).max(4 * worked.min(READER_TIMEOUT / 10));
+        let sizes = log.space.sizes();
+        if !is_janitor
+            || !(sizes.large
+                || sizes.worth_trimming && log.triggers.requested.load(Ordering::Relaxed)
+                || ended.elapsed() > interval.max(TICK)
+                || ended.elapsed() > LIMIT_INTERVAL.max(9 * worked) && is_over_limit(log))
         {
             continue;
         }
-        let started = Instant::now();
-        match trim(log).await {
-            Ok(()) => tracing::debug!(elapsed = ?started.elapsed(), "store: log trimmed"),
-            Err(error) if is_conflict(&error) => tracing::debug!("store: another edge is trimming the log"),
+        log.triggers.requested.store(false, Ordering::Relaxed);
+        let (started, mut waited) = (Instant::now(), Waited::default());
+        let result = trim(log, &mut waited).await;
+        worked = started.elapsed().saturating_sub(waited.0);
+        match result {
+            Ok(()) => tracing::debug!(elapsed = ?started.elapsed(), ?worked, "store: log trimmed"),
+            Err(error) if is_conflict(&error) => {
+                tracing::debug!("store: another node is trimming the log");
+                sleep(TICK).await;
+            }
             Err(error) => {
                 tracing::warn!(%error, "store: failed to trim the log; will retry");
                 sleep(SWEEP_INTERVAL).await;
             }
         }
-        (ended, took) = (Instant::now(), started.elapsed());
+        ended = Instant::now();
     }
 }
 
@@ -259,7 +326,7 @@ async fn sweep_outbox(log: &Log) {
     loop {
         let upto = log.state.announced();
         sleep(SWEEP_INTERVAL).await;
-        if log.readers.is_janitor(log.node()) && outbox::sweep(log, swept, upto).await.is_ok() {
+        if log.is_janitor() && outbox::sweep(log, swept, upto).await.is_ok() {
             swept = upto;
         }
     }
@@ -269,13 +336,13 @@ async fn sweep_outbox(log: &Log) {
 async fn balance(log: &Log) {
     loop {
         sleep(BALANCE_INTERVAL).await;
-        if log.readers.is_janitor(log.node()) {
+        if log.is_janitor() {
             placement::spread_leaders(&log.writes, log.writers.generation()).await;
         }
     }
 }
 
-/// Runs the janitor's three periodic jobs. Every edge runs this, but the jobs act only while it is the janitor.
+/// Runs the janitor's three periodic jobs. Every node runs this, but the jobs act only while it is the janitor.
 pub(super) async fn run(log: Arc<Log>) {
     tokio::join!(trim_when_due(&log), sweep_outbox(&log), balance(&log));
 }

@@ -200,7 +200,7 @@ impl<'a> OldStream<'a> {
         }
         bucket.flush().await?;
         for token in copied.retained.keys() {
-            state.push(copier::totals(self.streams, token, (self.options.clock)()).await?.1).await?;
+            state.push(copier::estimate_totals(self.streams, token, (self.options.clock)()).await?).await?;
         }
         // Mark the old edges as departed, so that the new ones take over their sessions.
         for node in &copied.nodes {

@@ -5,6 +5,7 @@
 //! [`intake`] admits a commit, [`commit`] splits it, [`writer`] appends to a partition, and [`feed`] consumes it and *announces* its
 //! messages, that is, delivers them to the edge's shards in order. [`query`] responds to reads.
 //! [`janitor`] trims the log after moving undelivered messages to [`queues`]. The code calls such messages *owed*.
+//! It runs on one node at a time, normally a core ([`duty`]). [`admission`] charges each message to its tenant.
 //!
 //! Terms used throughout:
 //!
@@ -20,7 +21,7 @@
 //! - A *shape* is a topic filter, widened if necessary so that a few shapes cover many subscriptions.
 
 use self::names::{Names, Streams};
-use self::records::{Layout, Trim, parse};
+use self::records::{Generation, Layout, Trim, parse};
 use self::scan::latest;
 use crate::nats::api::{ApiError, Backoff};
 use crate::nats::shared::{Shared, lock};
@@ -36,22 +37,25 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+mod admission;
 mod backend;
 mod backlog;
 mod batch;
 mod bound;
 mod chunk;
 mod commit;
-mod cover;
-mod eviction;
 mod copier;
+pub(crate) mod core_janitor;
+mod cover;
+mod duty;
+mod eviction;
 mod export;
 mod feed;
 mod feed_filter;
 mod generations;
+mod grouping;
 mod held;
 mod intake;
-mod grouping;
 mod interest;
 mod janitor;
 mod level;
@@ -67,6 +71,7 @@ mod readers;
 mod records;
 mod retained;
 mod retained_pages;
+mod retained_usage;
 mod scan;
 mod sessions;
 pub(super) mod setup;
@@ -156,20 +161,21 @@ pub(crate) struct Log {
     paused: backlog::Paused,
     /// The result of the latest measurement of the streams, and the tenants' size limits.
     space: space::Accounts,
+    /// The space that is left for messages, and the charges of those that are not stored yet.
+    admissions: admission::Admissions,
+    /// The size of each tenant's retained messages.
+    retained_usage: retained_usage::RetainedUsage,
+    /// Whether this node is an edge or a core, and what it knows about the janitor.
+    duty: duty::Duty,
+    /// Makes a trim due early.
+    triggers: janitor::Triggers,
     /// The cluster's format level, which determines the stored formats that this edge may write.
     level: std::sync::atomic::AtomicU64,
 }
 
 impl Log {
-    /// Registers this edge as a reader of the log, finds the log's head and starts the background tasks. `kept` holds
-    /// the raw records that were read from the state bucket at startup. `restored` is what the shards start from: this
-    /// adds the log's head, and one key for each departed node whose sessions they must take over.
-    pub(super) async fn start(
-        state: Arc<Shared>,
-        settings: LogSettings,
-        kept: &[Stored],
-        restored: &mut Vec<Restored>,
-    ) -> Result<Arc<Log>, ApiError> {
+    /// Creates the state from `kept`, the raw records that were read from the state bucket at startup.
+    fn new(state: Arc<Shared>, settings: LogSettings, duty: duty::Duty, kept: &[Stored]) -> Arc<Log> {
         let log = Arc::new(Log {
             writes: Streams::new(&state.api, &state.options),
             reads: Streams::new(&state.feed, &state.options),
@@ -183,16 +189,33 @@ impl Log {
             progress: progress::Progress::default(),
             writers: writer::Writers::default(),
             outbox: outbox::Outbox::default(),
-            readers: readers::Readers::default(),
+            readers: readers::Readers::new(!duty.is_core()),
             copier: copier::Copier::default(),
             paused: backlog::Paused::default(),
             space: space::Accounts::default(),
+            admissions: admission::Admissions::new(),
+            retained_usage: retained_usage::RetainedUsage::default(),
+            duty,
+            triggers: janitor::Triggers::default(),
             level: 0.into(),
             state,
         });
         log.state.log.get_or_init(|| Arc::downgrade(&log));
         kept.iter().for_each(|stored| log.record_seen(stored));
         lock(&log.tenants).register(&log.state.registry.load());
+        log
+    }
+
+    /// Registers this edge as a reader of the log, finds the log's head and starts the background tasks. `kept` holds
+    /// the raw records that were read from the state bucket at startup. `restored` is what the shards start from: this
+    /// adds the log's head, and one key for each departed node whose sessions they must take over.
+    pub(super) async fn start(
+        state: Arc<Shared>,
+        settings: LogSettings,
+        kept: &[Stored],
+        restored: &mut Vec<Restored>,
+    ) -> Result<Arc<Log>, ApiError> {
+        let log = Log::new(state, settings, duty::Duty::of_edge(), kept);
         // Register first, so that the janitor waits for this edge before it trims past the head.
         let revision = readers::register(&log).await?;
         let generation = generations::join(&log).await?;
@@ -202,27 +225,42 @@ impl Log {
         // sessions over.
         restored.extend(sessions::departed_owners(&log, kept).await?);
         restored.push(Restored::End { head: log.head() });
-        scan::retry(|| space::measure(&log)).await?;
-        // Consumes and writes the open partitions, and moves on to each new generation.
-        tokio::spawn(generations::run(Arc::clone(&log), generation));
+        log.spawn_common_tasks(generation).await?;
         // Admits held commits, and tells the shards while slow operations are making progress.
         tokio::spawn(intake::run(Arc::clone(&log)));
         tokio::spawn(progress::run(Arc::clone(&log)));
-        // Completes the requests in `barriers`.
-        tokio::spawn(generations::serve_barriers(Arc::clone(&log)));
         // Renews this edge's registration as a reader, like a lease.
         tokio::spawn(readers::renew(Arc::clone(&log), revision));
         // Responds to each step of a trim with what this edge still needs.
         tokio::spawn(readers::acknowledge(Arc::clone(&log)));
-        // Deletes outbox entries whose messages have reached the log.
-        tokio::spawn(outbox::clean(Arc::clone(&log)));
-        // Copies new retained messages to the retained bucket.
-        tokio::spawn(copier::run(Arc::clone(&log)));
-        // Measures the streams periodically.
-        tokio::spawn(space::watch(Arc::clone(&log)));
-        // On one edge at a time: trims the log, forwards abandoned outbox entries and spreads the partitions' leaders.
-        tokio::spawn(janitor::run(Arc::clone(&log)));
+        // Asks a core to be the janitor.
+        tokio::spawn(duty::delegate(Arc::clone(&log)));
         Ok(log)
+    }
+
+    /// Measures the streams, and starts the tasks that run on both edges and cores.
+    async fn spawn_common_tasks(self: &Arc<Log>, generation: Generation) -> Result<(), ApiError> {
+        scan::retry(|| space::measure(self)).await?;
+        // Consumes and writes the open partitions, and moves on to each new generation.
+        tokio::spawn(generations::run(Arc::clone(self), generation));
+        // Completes the requests in `barriers`.
+        tokio::spawn(generations::serve_barriers(Arc::clone(self)));
+        // Deletes outbox entries whose messages have reached the log.
+        tokio::spawn(outbox::clean(Arc::clone(self)));
+        // Copies new retained messages to the retained bucket.
+        tokio::spawn(copier::run(Arc::clone(self)));
+        // Counts each tenant's retained messages.
+        tokio::spawn(retained_usage::run(Arc::clone(self)));
+        // Measures the streams periodically.
+        tokio::spawn(space::watch(Arc::clone(self)));
+        // On one node at a time: trims the log, forwards abandoned outbox entries and spreads the partitions' leaders.
+        tokio::spawn(janitor::run(Arc::clone(self)));
+        Ok(())
+    }
+
+    /// The kinds of keys in the state bucket whose changes this node needs.
+    pub(super) fn followed_kinds(&self) -> &'static [&'static str] {
+        if self.duty.is_core() { &["meta", "cluster"] } else { &["sessions", "meta", "cluster"] }
     }
 
     const fn names(&self) -> &Names {
@@ -279,7 +317,8 @@ impl Log {
         latest(&self.reads.state, subjects, &self.names().state.fence(self.node()), min_revision).await
     }
 
-    /// Applies a changed record of the state bucket: the layout, the trim position, a reader's report or a tenant's token.
+    /// Applies a changed record of the state bucket: the layout, the trim position, a reader's report, or a tenant's
+    /// token or retained totals.
     pub(super) fn record_seen(&self, stored: &Stored) {
         let key = stored.subject.splitn(3, '.').nth(2).unwrap_or_default();
         match key.strip_prefix("cluster._sys.") {
@@ -297,12 +336,18 @@ impl Log {
             }),
             Some(name) => {
                 if let Some(node) = name.strip_prefix("reader.") {
-                    self.readers.report_seen(node, stored);
+                    self.report_seen(node, stored);
                 }
             }
             None if key.starts_with("meta._sys.generation.") => {
                 if let Some(Named::Key(key)) = self.names().state.read(&stored.subject) {
                     lock(&self.tenants).record_seen(&key, &stored.body);
+                    self.retained_usage.generation_seen(&key, stored.seq);
+                }
+            }
+            None if key.ends_with(".retained-totals.watermark") => {
+                if let Some(Named::Key(key)) = self.names().state.read(&stored.subject) {
+                    self.retained_usage.record_seen(&key, stored);
                 }
             }
             None => {}
@@ -312,6 +357,7 @@ impl Log {
     /// Applies reloaded settings.
     pub(crate) fn configure(&self, settings: LogSettings) {
         self.settings.store(Arc::new(settings));
+        self.duty.refresh();
     }
 
     /// Deletes a tenant's retained messages and offline queues. Its log entries go with the next trim.

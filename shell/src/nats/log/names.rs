@@ -102,6 +102,11 @@ impl Names {
         self.in_partition(partition, "epoch")
     }
 
+    /// The janitor's marker. Every feed follows it, so writing it advances the position of idle edges.
+    pub fn trim_marker(&self, partition: Partition) -> String {
+        self.in_partition(partition, "trim")
+    }
+
     /// The subject on which an edge's batches are conditional. It is rewritten with the epoch.
     pub fn guard(&self, partition: Partition, node: &str) -> String {
         self.in_partition(partition, &format!("writer.{node}"))

@@ -39,12 +39,12 @@ impl Progress {
 
 /// Notifies the shards of progress.
 pub(super) async fn run(log: Arc<Log>) {
-    let counters = || (log.state.api.link().map_or(0, |link| link.relayed_bytes()), log.intake.finished());
+    let counters = || (log.state.api.link().map_or(0, |link| link.relayed_bytes()), log.intake.progress());
     loop {
         let before = counters();
         sleep(INTERVAL).await;
-        let (relayed, finished) = counters();
-        if relayed > before.0 + IDLE_BYTES || finished > before.1 && log.intake.held_bytes() > 0 {
+        let (relayed, stored) = counters();
+        if relayed > before.0 + IDLE_BYTES || stored > before.1 && log.intake.held_bytes() > 0 {
             *lock(&log.progress.0) = Some(Instant::now());
             log.state.broadcast(Committed { records: vec![progress_record()], ..empty_announcement(0) });
         }

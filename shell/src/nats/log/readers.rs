@@ -7,12 +7,12 @@
 //! The janitor may remove a reader that has not renewed for [`EXPIRY`]. An edge that cannot renew pauses its feeds and
 //! log reads earlier, after [`VALIDITY`], so it never misses trimmed messages without noticing.
 //!
-//! The *janitor* is the one edge that currently trims the log. A *feed* consumes a stream and *announces* its writes,
+//! The *janitor* is the one node that currently trims the log. A *feed* consumes a stream and *announces* its writes,
 //! that is, delivers them to the node's shards in order. A tenant's *token* stands for it in subjects: its name, plus a
 //! suffix if that name was deleted before.
 
 use super::batch::{Put, is_conflict};
-use super::records::{Amount, Report, largest, numbers, parse};
+use super::records::{Amount, Hints, Report, largest, numbers, parse, position};
 use super::scan::last_of;
 use super::writer::Item;
 use super::{Log, generations, pack};
@@ -23,7 +23,7 @@ use crate::nats::wire::Stored;
 use mast_core::ids::ShardIx;
 use mast_core::store::partitioned::{Floors, Notice};
 use mast_core::store::position::Position;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -36,6 +36,14 @@ const USAGE_INTERVAL: Duration = Duration::from_millis(500);
 const VALIDITY: Duration = Duration::from_secs(25);
 /// The earliest time after a renewal at which the janitor may remove a reader.
 pub(super) const EXPIRY: Duration = Duration::from_secs(30);
+/// The number of recent renewals whose fastest determines the link class.
+const LINK_SAMPLES: usize = 8;
+/// The renewal times at which the link classes after the best one begin.
+const LINK_CLASSES: [Duration; 3] =
+    [Duration::from_millis(40), Duration::from_millis(160), Duration::from_millis(640)];
+
+/// Added to the class of a paced link, so that any direct one is better.
+const PACED_CLASS: u8 = 16;
 
 /// A report as this edge last saw it.
 #[derive(Clone)]
@@ -43,6 +51,12 @@ pub(super) struct Seen {
     pub revision: u64,
     pub at: Instant,
     pub report: Arc<Report>,
+}
+
+impl Seen {
+    fn is_running(&self) -> bool {
+        !self.report.stopped && self.at.elapsed() < 3 * RENEW_INTERVAL
+    }
 }
 
 /// The shards' replies to one [`Notice::ReportLowWater`].
@@ -54,6 +68,8 @@ struct LowWater {
 
 #[derive(Default)]
 pub(super) struct Readers {
+    /// False on a core, which delivers no messages and so cannot miss any.
+    is_reader: bool,
     /// This edge's report, as the next renewal will store it.
     own: Mutex<Report>,
     /// Requests an immediate renewal.
@@ -62,18 +78,49 @@ pub(super) struct Readers {
     valid_until: watch::Sender<Option<Instant>>,
     /// Every edge's stored report, by node name.
     all: Mutex<BTreeMap<String, Seen>>,
+    /// Signals a change of `all`.
+    reported: watch::Sender<()>,
     low_water: watch::Sender<LowWater>,
+    /// How long the latest renewals took.
+    renewal_times: Mutex<VecDeque<Duration>>,
 }
 
 impl Readers {
-    pub fn report_seen(&self, node: &str, stored: &Stored) {
-        match parse(stored) {
+    pub fn new(is_reader: bool) -> Readers {
+        Readers { is_reader, ..Readers::default() }
+    }
+
+    /// Stores or removes an edge's report. Returns its previous and its current hints.
+    fn update(&self, node: &str, stored: &Stored) -> (Hints, Hints) {
+        let report = parse::<Report>(stored);
+        let hints = report.as_ref().map(|report| report.hints);
+        let previous = match report {
             Some(report) => lock(&self.all).insert(
                 node.to_owned(),
                 Seen { revision: stored.seq, at: Instant::now(), report: Arc::new(report) },
             ),
             None => lock(&self.all).remove(node),
         };
+        self.reported.send_replace(());
+        let before = previous.map(|seen| seen.report.hints).unwrap_or_default();
+        (before, hints.unwrap_or(before))
+    }
+
+    /// Signals each change of a report.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.reported.subscribe()
+    }
+
+    /// Changes this edge's hints, and sends them without delay.
+    pub fn hint(&self, change: impl FnOnce(&mut Hints)) {
+        change(&mut lock(&self.own).hints);
+        self.changed.notify_one();
+    }
+
+    fn renewal_timed(&self, took: Duration) {
+        let mut times = lock(&self.renewal_times);
+        times.truncate(LINK_SAMPLES - 1);
+        times.push_front(took);
     }
 
     pub fn all(&self) -> BTreeMap<String, Seen> {
@@ -84,14 +131,27 @@ impl Readers {
     pub fn running(&self) -> Vec<(String, String)> {
         lock(&self.all)
             .iter()
-            .filter(|(_, seen)| !seen.report.stopped && seen.at.elapsed() < 3 * RENEW_INTERVAL)
+            .filter(|(_, seen)| seen.is_running())
             .map(|(name, seen)| (name.clone(), seen.report.run.clone()))
             .collect()
     }
 
-    /// Whether `node` is the janitor: the running reader whose name sorts first. Two janitors at once only waste work.
-    pub fn is_janitor(&self, node: &str) -> bool {
-        self.running().first().is_some_and(|(name, _)| name == node)
+    /// The running reader whose name sorts first.
+    pub fn first(&self) -> Option<(String, Arc<Report>)> {
+        let all = lock(&self.all);
+        all.iter()
+            .find(|(_, seen)| seen.is_running())
+            .map(|(name, seen)| (name.clone(), Arc::clone(&seen.report)))
+    }
+
+    /// The first running reader of the best link class.
+    pub fn best_connected(&self) -> Option<String> {
+        let all = lock(&self.all);
+        let running = all.iter().filter(|(_, seen)| seen.is_running());
+        running
+            .filter_map(|(name, seen)| Some((seen.report.link_class?, name)))
+            .min()
+            .map(|(_, name)| name.clone())
     }
 
     /// The amount that all edges have written to the untrimmed log, by tenant token.
@@ -120,7 +180,9 @@ impl Readers {
 
     /// Waits until this edge is certain that nothing was trimmed without its knowledge.
     pub async fn registered(&self) {
-        drop(self.valid_until.subscribe().wait_for(|until| Some(Instant::now()) < *until).await);
+        if self.is_reader {
+            drop(self.valid_until.subscribe().wait_for(|until| Some(Instant::now()) < *until).await);
+        }
     }
 
     /// Records a shard's low-water marks, unless they respond to an outdated request.
@@ -136,8 +198,37 @@ pub(super) fn subject(log: &Log, node: &str) -> String {
 }
 
 impl Log {
+    /// Notes an edge's report. The janitor follows its new hints.
+    pub(super) fn report_seen(&self, node: &str, stored: &Stored) {
+        let first = || self.readers.first().map(|(_, report)| report.run.clone());
+        let (previous_first, (before, now)) = (first(), self.readers.update(node, stored));
+        if first() != previous_first {
+            self.duty.refresh();
+        }
+        if before == now || !self.is_janitor() {
+            return;
+        }
+        if before.retained != now.retained {
+            self.copier.request();
+        }
+        if before.waiting != now.waiting {
+            self.triggers.request_trim();
+        }
+        if (before.large, before.waiting) != (now.large, now.waiting) {
+            self.space.measure_soon();
+        }
+    }
+
+    /// The quality of this edge's link, where 0 is best. The classes are coarse, so that the janitor rarely changes.
+    fn link_class(&self) -> u8 {
+        let fastest = lock(&self.readers.renewal_times).iter().copied().min().unwrap_or(Duration::MAX);
+        LINK_CLASSES.partition_point(|start| *start <= fastest) as u8
+            + PACED_CLASS * u8::from(self.state.is_paced())
+    }
+
     fn own_report(&self) -> Put {
         let mut report = lock(&self.readers.own).clone();
+        report.link_class = Some(self.link_class());
         report.written = largest(&report.written, &self.writes.state);
         Put::json(subject(self, self.node()), &report)
     }
@@ -158,6 +249,7 @@ impl Log {
         let copies: usize = retained.map(|item| item.append.message.size() + MESSAGE_OVERHEAD).sum();
         if copies > 0 {
             self.state.spend(copies as u64);
+            lock(&self.readers.own).hints.retained += 1;
             self.copier.request();
         }
     }
@@ -173,7 +265,9 @@ impl Log {
 
 /// Writes this edge's report unconditionally and reads how far the log is trimmed. Returns the report's revision.
 async fn enter(log: &Log) -> Result<u64, ApiError> {
+    let started = Instant::now();
     let revision = log.own_report().store(&log.writes.state).await?;
+    log.readers.renewal_timed(started.elapsed());
     log.keys(&["trim", "layout"].map(|name| log.names().control(name)), revision)
         .await?
         .values()
@@ -201,6 +295,7 @@ async fn renew_once(log: &Log, revision: u64) -> Result<u64, ApiError> {
     match log.own_report().after(revision).store(&log.writes.state).await {
         Err(error) if is_conflict(&error) => {}
         result => {
+            log.readers.renewal_timed(started.elapsed());
             return result
                 .inspect(|_| log.readers.valid_until.send_modify(|until| *until = Some(started + VALIDITY)));
         }
@@ -299,8 +394,10 @@ pub(super) async fn acknowledge(log: Arc<Log>) {
     let mut trims = log.trim.subscribe();
     // The last acknowledged revision, and the usage at that time.
     let mut previous: (u64, BTreeMap<String, Amount>) = Default::default();
-    while let Ok((revision, (begun, share))) =
-        trims.wait_for(|trim| trim.revision != previous.0).await.map(|trim| (trim.revision, trim.completed))
+    while let Ok((revision, (begun, share), target)) = trims
+        .wait_for(|trim| trim.revision != previous.0)
+        .await
+        .map(|trim| (trim.revision, trim.completed, trim.target.clone()))
     {
         // A completed trim removed `share` of what had been written when it began.
         let written = {
@@ -316,7 +413,10 @@ pub(super) async fn acknowledge(log: Arc<Log>) {
         };
         previous = (revision, written);
         // Read past the range to be trimmed before asking the shards what they still need.
-        log.insist("registration", || log.barriers.wait()).await;
+        match target {
+            Some(target) => log.feeds.reach(&position(&target)).await,
+            None => log.insist("registration", || log.barriers.wait()).await,
+        }
         let floors = collect_floors(&log, revision).await;
         let mut own = lock(&log.readers.own);
         (own.acknowledged, own.floors) = (revision, floors);

@@ -195,6 +195,22 @@ pub(super) struct Trim {
     pub queued: BTreeMap<String, Amount>,
     /// How often a size limit has deleted a tenant's messages.
     pub enforced: BTreeMap<String, u64>,
+    /// The position that an edge must have announced before it acknowledges this revision. Older janitors omit it, and
+    /// the edge then reads to the log's end.
+    #[serde(default)]
+    pub target: Option<Vec<u64>>,
+}
+
+/// An edge's requests to the janitor. Each is a counter that the edge increases to repeat the request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Hints {
+    /// The edge has written retained updates, which should be copied to their bucket.
+    pub retained: u64,
+    /// The log has become large, so the janitor should measure it.
+    pub large: u64,
+    /// Publishers wait for a trim.
+    pub waiting: u64,
 }
 
 /// An edge's registration as a reader of the log.
@@ -213,6 +229,11 @@ pub(super) struct Report {
     pub floors: BTreeMap<String, Vec<u64>>,
     /// The amount that this edge has written to the untrimmed log, by tenant token.
     pub written: BTreeMap<String, Amount>,
+    /// The quality of the edge's link, where 0 is best. Older edges omit it.
+    #[serde(default)]
+    pub link_class: Option<u8>,
+    #[serde(default)]
+    pub hints: Hints,
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! Retained messages in a cluster. A retained publish is committed by its log entry. Shortly afterwards, an edge that
-//! has written one copies the new updates to the retained bucket, which has one key per topic.
+//! Retained messages in a cluster. A retained publish is committed by its log entry. Shortly afterwards, the janitor
+//! copies the new updates to the retained bucket, which has one key per topic.
 //!
-//! The bucket's *checkpoint* key holds the log position up to which it is current, and keeps two edges from copying at
+//! The bucket's *checkpoint* key holds the log position up to which it is current, and keeps two nodes from copying at
 //! once. A read combines the bucket with the updates that the log holds after the checkpoint ([`super::retained_pages`]).
 //!
 //! A tenant's *token* stands for it in subjects: its name, plus a suffix if that name was deleted before. A *feed*
@@ -38,7 +38,4 @@ pub(super) fn updates(log: &Log, token: &str, filter: &str, from: &Position, upt
         subject.map(|subject| (subject, from.get(partition).in_stream())),
         upto.in_stream(),
     )
-}
-
-    }
 }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// The start of the key that stores a suffix. The tenant's name follows.
-const PREFIX: &[u8] = b"generation\0";
+pub(super) const PREFIX: &[u8] = b"generation\0";
 
 /// The write that stores `id` as the new suffix of `name`, which gives that name a new token.
 pub(super) fn new_generation(name: &str, id: String) -> Write {
