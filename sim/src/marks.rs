@@ -80,6 +80,8 @@ pub const JOINT: &[&str] = &[
     "a message was delivered from an offline queue",
     "a gap in the log was counted",
     "a janitor was killed in mid-trim",
+    "a core purged the log",
+    "a core was killed in mid-trim",
     "a recreated tenant received a message",
     "a stream changed its leader",
     "a link stalled",

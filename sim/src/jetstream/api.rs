@@ -1,6 +1,7 @@
 //! The simulated server's responses to the read requests of the JetStream API: stream information, the leader's message
 //! get and direct gets.
 
+use super::core_node::SERVER_NAME;
 use super::message::Message;
 use super::stream::Stream;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -16,7 +17,8 @@ pub(super) fn info(stream: &Stream, request: &Value) -> Message {
         let last = stream.by_subject(filter, stream.head()).filter_map(|mut messages| messages.next_back());
         state["subjects"] = json!(BTreeMap::from_iter(last.map(|(_, message)| (&message.subject, 1))));
     }
-    let body = format!(r#"{{"config":{},"state":{state},"cluster":{{"leader":"model"}}}}"#, stream.config());
+    let body =
+        format!(r#"{{"config":{},"state":{state},"cluster":{{"leader":"{SERVER_NAME}"}}}}"#, stream.config());
     Message { body: body.into(), ..Message::default() }
 }
 

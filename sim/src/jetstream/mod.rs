@@ -5,6 +5,7 @@
 
 mod api;
 mod consumer;
+mod core_node;
 mod in_memory;
 mod keep_alive;
 mod link;
@@ -12,6 +13,7 @@ mod message;
 mod server;
 mod stream;
 
+pub use core_node::CoreNode;
 pub use in_memory::Model;
 pub use keep_alive::PingSettings;
 pub use link::{LinkId, LinkState, LinkStats};

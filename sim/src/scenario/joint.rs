@@ -35,6 +35,8 @@ pub struct JointKnobs {
     /// Set in scripted scenarios. Its links replace `link_delay_us`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub layout: Option<super::Layout>,
+    /// A core node trims the log. Otherwise an edge does, as with an external NATS.
+    pub core_janitor: bool,
 }
 
 impl Default for JointKnobs {
@@ -50,6 +52,7 @@ impl Default for JointKnobs {
             replica_lag_us: 0,
             recreated_tenant: None,
             layout: None,
+            core_janitor: false,
         }
     }
 }
@@ -81,6 +84,8 @@ pub fn joint(seed: u64, shards: u16) -> Scenario {
         telemetry: if draw.chance(40) { vec!["a/#".to_owned(), "b/x".to_owned()] } else { Vec::new() },
         link_delay_us: *draw.pick(&[0, 0, 1_000, 10_000]),
         replica_lag_us: *draw.pick(&[0, 5_000, 100_000]),
+        // Not drawn, so that the other choices of a seed stay the same.
+        core_janitor: seed.count_ones() % 2 == 1,
         ..JointKnobs::default()
     };
     if seed % NEW_GROUPS_EVERY == NEW_GROUPS_EVERY - 1 {

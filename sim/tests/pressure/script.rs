@@ -75,7 +75,12 @@ impl Script {
             lease_ms: 15_000,
         };
         // The checks at the end of a run cannot wait for the default interval of five minutes.
-        let store = JointKnobs { trim_interval_ms: 120_000, ring_bytes: 64 << 20, ..JointKnobs::default() };
+        let store = JointKnobs {
+            trim_interval_ms: 120_000,
+            ring_bytes: 64 << 20,
+            core_janitor: true,
+            ..JointKnobs::default()
+        };
         Script { store, partitions, layout, clients: Vec::new(), ops: Vec::new() }
     }
 

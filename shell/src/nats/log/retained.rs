@@ -16,7 +16,7 @@ use mast_core::ids::TenantId;
 use mast_core::store::port::LogEntry;
 use mast_core::store::position::{Position, Seq};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 pub(super) fn checkpoint(value: &Value) -> Position {
     position(&Vec::deserialize(value).unwrap_or_default())

@@ -2,13 +2,13 @@
 //!
 //! A *sink* receives the store's events for one shard.
 
+use super::Output;
 use super::admin::Admin;
-use super::{Output, lock};
 use crate::facts::{Fact, parse_payload};
 use crate::jetstream::LinkId;
 use crate::world::World;
 use crate::world::event::Event;
-use crate::world::node::{LEASE_MS, WALL_START_MS};
+use crate::world::node::LEASE_MS;
 use crate::world::store::ShardInput;
 use futures_util::FutureExt as _;
 use mast::driver::mailbox::{Mail, Mailbox, StoreSink};
@@ -21,7 +21,6 @@ use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::shard::input::{Effect, Input};
 use mast_core::store::partitioned::Response;
 use mast_core::store::port::{CommitResult, LogEntry, ReadResult, Refusal, Restored, Write};
-use mast_core::time::Wall;
 use mast_core::topic::Shapes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,17 +66,14 @@ impl World {
         if joint.edges[node].is_some() {
             return;
         }
-        let (knobs, started, shift) = (&joint.knobs, joint.started, Arc::clone(&joint.wall_shift));
-        let clock = move || {
-            Wall((WALL_START_MS + started.elapsed().as_millis() as u64).saturating_add_signed(*lock(&shift)))
-        };
+        let knobs = &joint.knobs;
         let options = NatsOptions {
             replicas: 1,
             max_bytes: knobs.max_bytes,
             tenant_bytes: knobs.tenant_bytes,
             max_age: Duration::from_millis(knobs.max_age_ms),
             ring_bytes: knobs.ring_bytes,
-            ..NatsOptions::new(&["model"], &format!("edge{node}"), Arc::new(clock))
+            ..NatsOptions::new(&["model"], &format!("edge{node}"), joint.clock())
         };
         let settings = LogSettings {
             partitions: topology.partitions.into(),

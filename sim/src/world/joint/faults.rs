@@ -1,6 +1,6 @@
 //! Applies a scenario's faults to the JetStream model and to the edges' links, and tells the oracles what they excuse.
 //!
-//! The *janitor* is the one edge that currently trims the log.
+//! The *janitor* is the one node that currently trims the log.
 
 use crate::jetstream::{Change, Faults, LinkId, LinkState};
 use crate::scenario::{Fault, LinkFault};
@@ -244,11 +244,18 @@ impl World {
 
     fn trim_step(&mut self, node: usize, write: Write) {
         self.marks.many("the log was purged", u64::from(write == Write::Purge));
+        let is_core = node >= self.nodes.len();
+        self.marks.many("a core purged the log", u64::from(is_core && write == Write::Purge));
         let faults = &mut self.joint().faults;
         match &mut faults.janitor_crash {
             Some((0, down_ms)) => {
                 let (down_ms, mid_trim) = (*down_ms, write == Write::TrimStep);
                 faults.janitor_crash = None;
+                if is_core {
+                    self.marks.many("a core was killed in mid-trim", u64::from(mid_trim));
+                    self.remark(format!("fault: the janitor, a core, dies after a {write:?}"));
+                    return self.joint().restart_core(down_ms);
+                }
                 self.marks.many(
                     "a janitor was killed in mid-trim",
                     u64::from(mid_trim && self.nodes[node].is_some()),

@@ -1,7 +1,7 @@
 //! The liveness oracle: once faults end, every edge becomes ready and the store finishes its work, without new client traffic.
 //! That sessions and groups then receive their backlogs is checked by the loss oracles, before anything else is published.
 //!
-//! The *janitor* is the one edge that currently trims the log.
+//! The *janitor* is the one node that currently trims the log.
 
 use crate::facts::Fact;
 use crate::world::World;

@@ -5,6 +5,7 @@
 
 mod admin;
 mod contents;
+mod core_node;
 mod edge;
 mod faults;
 mod liveness;
@@ -12,20 +13,24 @@ pub(super) mod scripted;
 
 use super::World;
 use super::event::Event;
+use super::node::WALL_START_MS;
 use crate::jetstream::{Change, LinkId, Model};
 use crate::scenario::JointKnobs;
 use admin::Deletion;
 use edge::Edge;
 pub(super) use liveness::RECOVERY;
 use mast::nats::{NatsClient, NatsError};
+use mast::store::Clock;
 use mast_core::ask::{Answer, Ask};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
+use mast_core::time::Wall;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// What the runtime's tasks hand to the world, besides the shards' mail.
@@ -68,6 +73,8 @@ pub(super) struct Joint {
     outputs: Outputs,
     /// By node. The link of node `n` is `LinkId(n)`.
     edges: Vec<Option<Edge>>,
+    /// The task that holds the core node's process, if this run has one.
+    core: Option<JoinHandle<()>>,
     deletion: Arc<Deletion>,
     faults: faults::Active,
     wall_shift: Arc<Mutex<i64>>,
@@ -97,13 +104,14 @@ impl Joint {
                 .into_iter()
                 .for_each(|write| observed.push(node, 0, Output::Wrote(write)));
         });
-        (0..nodes).for_each(|node| assert_eq!(model.read().add_link(), LinkId(node)));
+        (0..nodes + 2).for_each(|node| assert_eq!(model.read().add_link(), LinkId(node)));
         // One seed in four has no relay, like a cluster on external NATS with only slow edges.
         if seed % 4 != 3 {
             let on_a_core = model.read().add_link();
             runtime.spawn(mast::nats::serve_relay_in_memory(model.connect(on_a_core), "mast".to_owned()));
         }
-        Joint {
+        let mut joint = Joint {
+            core: None,
             deletion: Arc::new(Deletion::new(knobs.recreated_tenant, nodes)),
             faults: faults::Active::new(nodes),
             knobs: knobs.clone(),
@@ -117,7 +125,19 @@ impl Joint {
             read_from_queues: BTreeSet::new(),
             measurements: None,
             runtime,
+        };
+        if knobs.core_janitor {
+            joint.restart_core(0);
         }
+        joint
+    }
+
+    /// The wall clock of all nodes.
+    fn clock(&self) -> Clock {
+        let (started, shift) = (self.started, Arc::clone(&self.wall_shift));
+        Arc::new(move || {
+            Wall((WALL_START_MS + started.elapsed().as_millis() as u64).saturating_add_signed(*lock(&shift)))
+        })
     }
 
     /// The store reads tokio's clock, so the world has to run inside this runtime's context.
