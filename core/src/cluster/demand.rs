@@ -39,6 +39,11 @@ impl Demand {
         }
     }
 
+    /// Whether [`Demand::add`] would change nothing.
+    pub fn covers(&self, tenant: TenantId, filter: &str) -> bool {
+        is_local(filter) || self.shapes.get(&tenant).is_some_and(|shapes| shapes.covers(filter))
+    }
+
     /// Once per interval, drops the shapes that neither the filters `in_use` nor recent requests need.
     pub fn narrow<'a>(&mut self, now: Mono, in_use: impl Iterator<Item = (TenantId, &'a str)>) {
         if self.shapes.is_empty() || now < self.narrowed.after_millis(NARROW_INTERVAL_MS) {

@@ -74,6 +74,8 @@ pub(super) enum Fence {
     WaitingLocally,
     /// The fan-outs that were queued before the packet are complete.
     FannedOut,
+    /// This node has caught up with the log for a SUBSCRIBE with new topics. The barrier for those topics is still to come.
+    CaughtUp,
 }
 
 /// The state of re-authentication (MQTT 5, 4.12.1).
@@ -89,6 +91,6 @@ pub(super) enum Reauth {
 }
 
 crate::field::variants! {
-    Fence { 0 Open, 1 Waiting, 2 Passed, 3 WaitingLocally, 4 FannedOut }
+    Fence { 0 Open, 1 Waiting, 2 Passed, 3 WaitingLocally, 4 FannedOut, 5 CaughtUp }
     Reauth { 0 Idle, 1 Checking, 2 Followed }
 }

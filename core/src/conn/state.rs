@@ -536,6 +536,15 @@ impl Conn {
         passes
     }
 
+    /// Ends the wait that precedes a SUBSCRIBE's barrier.
+    pub const fn catch_up(&mut self) {
+        self.fence = Fence::CaughtUp;
+    }
+
+    pub const fn has_caught_up(&self) -> bool {
+        matches!(self.fence, Fence::CaughtUp)
+    }
+
     pub const fn has_passed_fence(&self) -> bool {
         matches!(self.fence, Fence::Passed | Fence::FannedOut)
     }

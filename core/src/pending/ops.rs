@@ -98,6 +98,8 @@ pub(crate) enum Op {
     ConnectBarrier { conn: ConnId, admission: Box<Admission> },
     /// A read barrier for a SUBSCRIBE.
     Fence { conn: ConnId },
+    /// A read barrier before a SUBSCRIBE requests new topics.
+    CatchUp { conn: ConnId },
     /// Reads or claims a session that this node is taking over.
     Takeover { client: ClientKey },
     /// Claims the leadership of a group for this shard.
@@ -160,7 +162,14 @@ impl Ops {
     pub fn extend_transfers(&mut self, until: Mono) {
         for (deadline, op) in self.slab.values_mut() {
             // These never wait for the link's turn, or have a better alternative to waiting.
-            if !matches!(op, Op::Lease | Op::Auth { .. } | Op::Fence { .. } | Op::ConnectBarrier { .. }) {
+            if !matches!(
+                op,
+                Op::Lease
+                    | Op::Auth { .. }
+                    | Op::Fence { .. }
+                    | Op::CatchUp { .. }
+                    | Op::ConnectBarrier { .. }
+            ) {
                 *deadline = until.max(*deadline);
             }
         }

@@ -160,7 +160,8 @@ variants! {
         32 LowWater { request },
         33 Inspect { token, purpose },
         34 Event { message },
-        35 Payloads(page)
+        35 Payloads(page),
+        36 CatchUp { conn }
     }
     Timer {
         0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

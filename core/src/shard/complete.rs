@@ -148,6 +148,7 @@ impl Shard {
             | Op::GroupPage { .. }
             | Op::ConnectBarrier { .. }
             | Op::Fence { .. }
+            | Op::CatchUp { .. }
             | Op::Auth { .. } => {}
         }
     }
@@ -206,6 +207,7 @@ impl Shard {
                 self.connect_barrier_done(conn, admission, found);
             }
             Op::Fence { conn } => self.fence_reached(conn),
+            Op::CatchUp { conn } => self.caught_up(conn),
             Op::Takeover { client } => self.takeover_read(client, result),
             Op::Owned { node } => self.owned_read(node, result),
             Op::Verify { client } => self.verification_read(client, result),
@@ -259,6 +261,7 @@ impl Shard {
                 self.cx.clients.counters.store_failures += 1;
                 self.complete_read(id, op, ReadResult::Failed(Refusal::Unavailable));
             }
+            Op::CatchUp { conn } => self.caught_up(conn),
             Op::Auth { conn } => {
                 self.reauthenticated(conn, AuthAnswer::Refuse { reason: Reason::SERVER_BUSY });
             }
@@ -413,7 +416,7 @@ fn name(op: &Op) -> &'static str {
         Op::Owned { .. } | Op::Verify { .. } => "session lookup",
         Op::Retained { .. } | Op::Payloads(_) => "retained messages",
         Op::LowWater { .. } | Op::Watermark => "watermark",
-        Op::ConnectBarrier { .. } | Op::Fence { .. } => "barrier",
+        Op::ConnectBarrier { .. } | Op::Fence { .. } | Op::CatchUp { .. } => "barrier",
         Op::Takeover { .. } => "session takeover",
         Op::Lead { .. } | Op::Resign { .. } => "leader of a group",
         Op::LeaderCursor { .. } => "group cursor",

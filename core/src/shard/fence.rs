@@ -24,6 +24,9 @@ use crate::topic;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+/// How long a SUBSCRIBE waits for this node to catch up, in ms. That only saves work, so it goes on regardless.
+const CATCH_UP_MS: u64 = 1000;
+
 /// Counts the batches of commits that the store has announced, and holds the requests that wait for their delivery.
 #[derive(Debug, Default)]
 pub(crate) struct Commits {
@@ -69,9 +72,17 @@ impl Shard {
         if conn.has_passed_fence() || (single_shard && all_delivered && !shared) {
             return self.is_fanned_out(id);
         }
+        let (tenant, has_caught_up) = (conn.tenant(), conn.has_caught_up());
         conn.wait_at_fence(cut_off);
         if shared {
-            self.want_filters(id, frame, !cut_off && self.cx.is_partitioned());
+            let (filters, uses_log) =
+                (self.permitted_filters(id, frame), !cut_off && self.cx.is_partitioned());
+            let is_new = |(filter, _): &(&str, bool)| !self.cx.demand.covers(tenant, filter);
+            if uses_log && !has_caught_up && filters.iter().any(is_new) {
+                self.catch_up(id);
+                return false;
+            }
+            self.want_filters((id, tenant), &filters, uses_log);
         }
         if shared && !cut_off {
             // The barrier covers the messages that other nodes have acknowledged.
@@ -85,21 +96,36 @@ impl Shard {
         false
     }
 
-    /// Requests the filters of a SUBSCRIBE from the cluster, so that they are in effect after its barrier.
-    /// With `preload`, the SUBSCRIBE also waits for their retained messages.
-    fn want_filters(&mut self, id: ConnId, frame: &codec::Frame<'_>, preload: bool) {
-        let Some((session, version, tenant)) =
-            self.cx.clients.live_conn(id).map(|conn| (conn.session(), conn.version(), conn.tenant()))
-        else {
-            return;
-        };
-        let Ok(codec::Packet::Subscribe(packet)) = codec::decode(frame, version) else { return };
+    /// Moves this node to the end of the log before it requests new topics. They are announced from its position on, which
+    /// can be seconds old, and the SUBSCRIBE would have to wait for all their messages since.
+    fn catch_up(&mut self, conn: ConnId) {
+        let deadline = self.cx.clients.now.mono.after_millis(CATCH_UP_MS);
+        let op = self.cx.ops.begin(deadline, Op::CatchUp { conn });
+        self.cx.arm_op_timeouts();
+        self.cx.effects.push(Effect::Read { op, read: Read::Barrier });
+    }
+
+    pub(crate) fn caught_up(&mut self, id: ConnId) {
+        if let Some(conn) = self.cx.clients.conn(id).filter(|conn| conn.waits_at_fence()) {
+            conn.catch_up();
+            self.cx.resumable.push(id);
+        }
+    }
+
+    /// The topic filters of a SUBSCRIBE that are valid and permitted, each with whether it wants retained messages.
+    fn permitted_filters<'a>(&mut self, id: ConnId, frame: &codec::Frame<'a>) -> Vec<(&'a str, bool)> {
         let mut filters = Vec::new();
+        let Some((session, version)) =
+            self.cx.clients.live_conn(id).map(|conn| (conn.session(), conn.version()))
+        else {
+            return filters;
+        };
+        let Ok(codec::Packet::Subscribe(packet)) = codec::decode(frame, version) else { return filters };
         for (filter, options) in
             packet.filters.iter().take(self.cx.clients.settings.max_filters_per_subscribe as usize)
         {
             let shared = topic::split_share(filter).ok().flatten();
-            let retained = preload && shared.is_none() && options.retain_handling < 2;
+            let retained = shared.is_none() && options.retain_handling < 2;
             let filter = shared.map_or(filter, |shared| shared.filter);
             let valid = topic::check_filter(filter, &self.cx.clients.settings.topic_limits).is_ok();
             let Some(session) = self.cx.clients.session(session).filter(|_| valid) else { continue };
@@ -107,10 +133,18 @@ impl Shard {
                 .permissions()
                 .is_none_or(|permissions| permissions.check(&Request::subscribe(filter, options.qos)).allowed)
             {
-                self.cx.add_demand(tenant, filter);
-                filters.extend(retained.then(|| Box::from(filter)));
+                filters.push((filter, retained));
             }
         }
+        filters
+    }
+
+    /// Requests the filters of a SUBSCRIBE from the cluster, so that they are in effect after its barrier.
+    /// With `preload`, the SUBSCRIBE also waits for their retained messages.
+    fn want_filters(&mut self, (id, tenant): (ConnId, TenantId), filters: &[(&str, bool)], preload: bool) {
+        filters.iter().for_each(|(filter, _)| self.cx.add_demand(tenant, filter));
+        let retained = filters.iter().filter(|(_, retained)| preload && *retained);
+        let filters = Vec::from_iter(retained.map(|(filter, _)| Box::from(*filter)));
         if !filters.is_empty() {
             self.commits.loading.push(id);
             self.cx.send(self.cx.home(tenant), PeerMsg::RetainedLoad { tenant, filters, conn: id });
