@@ -131,6 +131,12 @@ impl Ordered {
         let attempt = async |eighths: u32| {
             if eighths > 0 {
                 tokio::time::sleep(self.api.timeout().current() * eighths / 8).await;
+                // Each consumer sends the same messages, so another would only add to a clogged link.
+                if let Some(link) = self.api.link()
+                    && link.was_clogged().await
+                {
+                    tokio::time::sleep(self.api.timeout().current()).await;
+                }
             }
             self.create_consumer().await
         };

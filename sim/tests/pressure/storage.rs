@@ -118,6 +118,8 @@ fn the_first_retained_message_arrives_at_once_right_after_many_were_written() {
     const COUNT: usize = 4_000;
     let mut script = Script::new(LinkShape { kbit_per_sec: 20_000, ..FAST_LINK }, 1);
     let (publisher, subscriber) = (script.client(A, &[FAST], false), script.client(A, &[SLOW], false));
+    // Links get their rate when the script begins, so the edge needs time to notice.
+    const START_MS: u64 = 15_000;
     (0..COUNT).for_each(|n| script.at(START_MS, publisher, publish(&format!("r/{n}"), 1, true, 1_000)));
     let subscribes_ms = START_MS + 600;
     script.at(subscribes_ms, subscriber, subscribe(&["r/+"], 1));

@@ -137,7 +137,8 @@ impl Link {
         for bytes in TEST_BYTES.map(|bytes| bytes.min(self.api.connection().max_payload() / 2)) {
             let wire_time = echo(bytes).await?.saturating_sub(empty).max(Duration::from_micros(100));
             rate = (2.0 * bytes as f64 / wire_time.as_secs_f64()) as u64;
-            if rate < SLOW_RATE / 4 {
+            // The first size is too small to be accurate, so it must not condemn a direct link by a narrow margin.
+            if rate < if self.is_paced() { SLOW_RATE } else { SLOW_RATE / 4 } {
                 break;
             }
         }
@@ -199,21 +200,19 @@ async fn keep_probing(link: &Link) {
 
 async fn keep_testing(link: &Link) {
     loop {
-        // A distant link stays paced whatever its rate, so it is tested only for the metric.
-        let is_far = lock(&link.measurements).round_trip() > FAR;
-        let interval = if is_far { 30 * TEST_INTERVAL } else { TEST_INTERVAL };
+        let interval = if link.is_paced() { 3 * TEST_INTERVAL } else { TEST_INTERVAL };
         timeout(interval, link.test_requested.notified()).await.unwrap_or_default();
         let paced = link.is_paced();
+        // A distant link stays paced whatever its rate.
+        if paced && lock(&link.measurements).is_poor() {
+            continue;
+        }
         let calls_for_change = async || match link.test_speed().await {
             Some(rate) if paced => rate > FAST_RATE,
             Some(rate) => rate < SLOW_RATE,
             None => paced && *link.relay.borrow() == Relay::Absent,
         };
-        if calls_for_change().await
-            && calls_for_change().await
-            && calls_for_change().await
-            && !(paced && lock(&link.measurements).is_poor())
-        {
+        if calls_for_change().await && calls_for_change().await && calls_for_change().await {
             link.set_paced(!paced);
         }
     }

@@ -37,6 +37,8 @@ const PAUSE_TENANT_BYTES: usize = 12 << 20;
 const PAUSE_ALL_BYTES: usize = 32 << 20;
 /// How often held commits are reconsidered without a wake-up.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A message is refused after waiting for trims this often, which takes a minute, even if they make progress.
+const MAX_TRIM_WAITS: u32 = 1200;
 /// The most commits that are released at once, because shards wait for the lock meanwhile.
 const MAX_RELEASED: usize = 256;
 
@@ -55,6 +57,8 @@ struct Commit {
     payload: Payload,
     /// Set once the store has room for its message.
     charge: Option<Charge>,
+    /// How often it has waited for a trim.
+    waits: u32,
 }
 
 #[derive(Default)]
@@ -166,7 +170,7 @@ impl Log {
         };
         let (tenant, publisher) = (message.tenant, message.publisher);
         self.check_message(&writes)?;
-        let mut commit = Commit { origin, writes, tenant, payload: Payload::Inline, charge: None };
+        let mut commit = Commit { origin, writes, tenant, payload: Payload::Inline, charge: None, waits: 0 };
         if held.is_empty() {
             match self.step(&mut commit) {
                 Step::Release(admitted) => return self.accept(origin, commit.writes, admitted),
@@ -209,7 +213,7 @@ impl Log {
             held,
             SessionUid(u64::MAX),
             keys,
-            Commit { origin, writes, tenant, payload: Payload::Inline, charge: None },
+            Commit { origin, writes, tenant, payload: Payload::Inline, charge: None, waits: 0 },
         );
         Ok(())
     }
@@ -227,11 +231,12 @@ impl Log {
         if commit.charge.is_none() {
             match self.token(message.tenant).map(|token| self.admit(&token, append)) {
                 Ok(Admission::Granted(charge)) => commit.charge = Some(charge),
-                Ok(Admission::Wait) => {
+                Ok(Admission::Wait) if commit.waits < MAX_TRIM_WAITS => {
+                    commit.waits += 1;
                     self.intake.waits.fetch_add(1, Ordering::Relaxed);
                     return Step::SetAside(Reason::Trim);
                 }
-                Ok(Admission::Refused) => return Step::Refuse(Refusal::Full),
+                Ok(Admission::Wait | Admission::Refused) => return Step::Refuse(Refusal::Full),
                 Err(_) => return Step::Refuse(Refusal::Unavailable),
             }
         }

@@ -284,6 +284,8 @@ impl Scan {
             if size >= LARGE_MESSAGE_BYTES {
                 wasted += self.sources.iter().filter(|source| source.awaits(&message)).count();
             }
+            // The other subjects' messages may be as large, and would not all fit into the buffer.
+            wasted += usize::from(size > PAGE_BYTES && unfinished > Concurrency::MIN);
             self.add_credit((wasted * size) as i64);
             self.buffered.extend((message.seq <= self.upto).then_some((message.seq, message)));
         }
