@@ -60,8 +60,13 @@ impl FinalState {
     /// and the broker counted it for that receiver.
     #[must_use]
     pub fn trimmed_for(&self, tenant: u8, name: &str, ledger: &DeliveryTracker) -> u64 {
-        let counted = [name, ""].map(|name| self.gaps.get(&(tenant, name.to_owned())).copied().unwrap_or(0));
-        if ledger.log_was_cut { counted.iter().sum() } else { 0 }
+        self.counted_for(tenant, name, ledger) + self.counted_for(tenant, "", ledger)
+    }
+
+    /// Like [`FinalState::trimmed_for`], without the losses that the statistics list under no name.
+    #[must_use]
+    pub fn counted_for(&self, tenant: u8, name: &str, ledger: &DeliveryTracker) -> u64 {
+        self.gaps.get(&(tenant, name.to_owned())).copied().filter(|_| ledger.log_was_cut).unwrap_or(0)
     }
 }
 

@@ -176,6 +176,12 @@ impl SharedGroups {
         // ShareName.
         let mut trim_allowance =
             rest.trimmed_for(tenant, sub.spec.filter.split('/').nth(1).unwrap_or_default(), ledger);
+        // A limit can also delete a message that is in flight to a member. It is then counted for that member.
+        for (member, spec) in ledger.clients.iter().enumerate() {
+            if spec.tenant == tenant && ledger.worker_filters(member).contains(&sub.spec.filter) {
+                trim_allowance += rest.counted_for(tenant, &spec.name, ledger);
+            }
+        }
         for publication in &ledger.publications {
             let Some(sent) = publication.sent_at else { continue };
             // Skip messages that the group need not deliver or that cannot be traced: those of another tenant, at QoS

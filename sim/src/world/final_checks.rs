@@ -1,7 +1,7 @@
 //! The end of a run. Faults stop, all clients reconnect and drain their backlogs, and the oracles check the idle system.
 //! Then all clients end their sessions, and no state may remain.
 //!
-//! The *janitor* is the one edge that currently trims the log.
+//! The *janitor* is the one node that currently trims the log.
 
 use super::World;
 use super::event::Event;

@@ -16,9 +16,10 @@ fn deadline_ms(link: LinkShape, bytes: usize, crossings: u64) -> u64 {
     START_MS + crossings * wire_time_ms(link, bytes) * 3 / 2 + 2_000
 }
 
-/// Expects the slow link to have carried `bytes` at most `crossings` times, besides the traffic of an idle edge.
+/// Expects the slow link to have carried `bytes` at most `crossings` times, besides an idle edge's traffic and speed tests.
 fn expect_crossings(outcome: &mut Outcome, bytes: usize, crossings: u64, end_ms: u64) {
-    let limit = crossings * bytes as u64 * 5 / 4 + 10 * end_ms;
+    const SPEED_TEST_BYTES: u64 = 1_200_000;
+    let limit = crossings * bytes as u64 * 11 / 10 + 10 * end_ms + SPEED_TEST_BYTES;
     outcome.expect_at_most("bytes over the slow link", outcome.link_bytes(SLOW), limit);
 }
 

@@ -268,7 +268,7 @@ pub(crate) struct Upgraded {
     previous_format_level: u64,
 }
 
-/// Raises the format level to the newest, if every edge supports it. Older edges cannot join afterwards.
+/// Raises the format level to the highest that every edge supports. Older edges cannot join afterwards.
 #[utoipa::path(post, path = "/api/v1/cluster/upgrade", tag = "cluster",
     responses((status = 200, body = Upgraded), (status = "4XX", body = Problem)))]
 async fn upgrade(caller: Caller) -> Result<Response, Problem> {

@@ -62,6 +62,14 @@ impl Sizes {
             self.total.add(Amount { bytes: message.size() as u64, count: 1 });
         }
     }
+
+    /// Adds the range that starts after this one's last message.
+    fn followed_by(mut self, later: Sizes) -> Sizes {
+        self.messages.extend(later.messages);
+        self.skipped.extend(later.skipped);
+        self.total.add(later.total);
+        Sizes { trimmed: later.trimmed, ..self }
+    }
 }
 
 /// Reads the sizes of a range's messages.
@@ -164,10 +172,12 @@ async fn estimate(log: &Log, read: &LogRead, after: Seq) -> Result<(Amount, u64)
 }
 
 /// Reads a tail of the range that is just long enough to exceed the limit by itself, or the whole range if none does.
+/// `start` is what has been read from the start of the range already.
 async fn tail(
     log: &Log,
     read: &LogRead,
     (after, upto): (Seq, Seq),
+    start: Sizes,
     limit: Amount,
 ) -> Result<Sizes, ApiError> {
     let (all, all_lost) = estimate(log, read, after).await?;
@@ -187,14 +197,17 @@ async fn tail(
             high = middle;
         }
     }
+    let known = start.messages.last().map_or(after, |(seq, _)| *seq);
+    let read_rest = async move { Ok(start.followed_by(sizes(log, read, (known, upto)).await?)) };
+    if low <= known {
+        return read_rest.await;
+    }
     let mut end = sizes(log, read, (low, upto)).await?;
     // The estimate was too high: the tail fits, so the cut may lie before it.
-    if low > after && load(end.total, limit) <= 1.0 {
-        return sizes(log, read, (after, upto)).await;
+    if load(end.total, limit) <= 1.0 {
+        return read_rest.await;
     }
-    if low > after {
-        end.skipped.push((low, (all.count + all_lost).saturating_sub(end.total.count + rest.1)));
-    }
+    end.skipped.push((low, (all.count + all_lost).saturating_sub(end.total.count + rest.1)));
     Ok(end)
 }
 
@@ -266,7 +279,10 @@ pub(super) async fn measure(
                 ..Measured::default()
             });
         }
-        partitions = try_join_all(ranges.into_iter().map(|range| tail(log, read, range, limit))).await?;
+        partitions.resize_with(ranges.len(), Sizes::default);
+        let tails =
+            ranges.into_iter().zip(partitions).map(|(range, start)| tail(log, read, range, start, limit));
+        partitions = try_join_all(tails).await?;
     }
     let layout = log.layout.borrow().clone();
     Ok(Measured { upto, ..cut(&layout, &partitions, limit) })

@@ -10,7 +10,7 @@
 //! data is left without an index key through which the next one finds it.
 //!
 //! A tenant's *token* stands for it in subjects: its name, plus a suffix if that name was deleted before. The *janitor*
-//! is the one edge that currently trims the log. A *floor*, or low-water mark, is the log position up to which messages
+//! is the one node that currently trims the log. A *floor*, or low-water mark, is the log position up to which messages
 //! are no longer needed.
 
 use super::batch::{Fenced, Put};
