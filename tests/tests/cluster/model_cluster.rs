@@ -128,12 +128,20 @@ impl Edge {
 
     /// Commits and waits. Returns false if the store has no room.
     pub async fn stores(&mut self, write: Write) -> bool {
-        match self.submit(write) {
-            Ok(()) => assert!(matches!(self.results.recv().await, Some(CommitResult::Done { .. }))),
-            Err(Refusal::Full) => return false,
-            Err(other) => panic!("{other:?}"),
+        let result = match self.submit(write) {
+            Ok(()) => self.results.recv().await.expect("the shard runs"),
+            Err(refusal) => CommitResult::Refused(refusal),
+        };
+        match result {
+            CommitResult::Done { .. } => true,
+            CommitResult::Refused(Refusal::Full) => false,
+            other => panic!("{other:?}"),
         }
-        true
+    }
+
+    /// The results that have arrived.
+    pub fn take_results(&mut self) -> Vec<CommitResult> {
+        std::iter::from_fn(|| self.results.try_recv().ok()).collect()
     }
 
     /// Logs `count` messages of 32 KiB, one per `interval`. Returns how many were refused.

@@ -1,7 +1,7 @@
 //! A cluster's store near its size limit refuses only the tenants that have used their share.
 
 use crate::model_cluster::{Cluster, Edge, FAST, LIMIT, simulate};
-use mast_core::store::port::{Append, Write};
+use mast_core::store::port::{Append, CommitResult, Refusal, Write};
 use mast_sim::jetstream::LinkState;
 use mast_tests::contract::{ACME, ZETA, logged, message, retained};
 use std::time::Duration;
@@ -65,13 +65,19 @@ fn only_the_tenant_that_fills_the_store_is_refused_until_it_deletes_retained_mes
 #[test]
 fn messages_that_are_not_stored_yet_count_against_their_tenant() {
     simulate(async |cluster| {
-        let edge = cluster.edge("a", FAST).await;
+        let mut edge = cluster.edge("a", FAST).await;
         cluster.model.edit().set_link(edge.link, LinkState::Stalled);
-        let admitted =
-            (0..1000).take_while(|_| edge.submit(logged(message(ACME, "t", &PAYLOAD))).is_ok()).count();
-        let percent = (admitted * PAYLOAD.len()) as u64 * 100 / LIMIT;
+        (0..1000)
+            .for_each(|_| edge.submit(logged(message(ACME, "t", &PAYLOAD))).expect("the queue has room"));
+        // The excess first waits for a trim, which cannot happen.
+        sleep(40 * SECOND).await;
+        let refused = edge.take_results();
+        assert!(refused.iter().all(|result| *result == CommitResult::Refused(Refusal::Full)));
+        let percent = ((1000 - refused.len()) * PAYLOAD.len()) as u64 * 100 / LIMIT;
         assert!((75..=82).contains(&percent), "{percent}");
         assert_eq!(edge.submit(logged(message(ZETA, "t", &PAYLOAD))), Ok(()));
+        sleep(40 * SECOND).await;
+        assert_eq!(edge.take_results(), []);
     });
 }
 

@@ -8,7 +8,7 @@ use mast::nats::{LogSettings, NatsClient, NatsOptions, Transport, open_in_memory
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::key::{Key, Space};
 use mast_core::store::partitioned::{Measured, Query, Response};
-use mast_core::store::port::{CommitResult, Durability, Expect, LogRead, ReadResult, Write};
+use mast_core::store::port::{CommitResult, Durability, Expect, LogRead, Read, ReadResult, Write};
 use mast_core::store::position::Position;
 use mast_core::time::Wall;
 use mast_sim::jetstream::{Change, Model};
@@ -175,6 +175,9 @@ impl Edge {
             let payload = [&n.to_be_bytes()[..], &vec![0; size - 8]].concat();
             self.commit(logged(message(ACME, &topic(n), &payload))).await;
         }
+        // No shard here is interested in the messages, so the edge's position has not passed them yet.
+        self.store.read(ShardIx(0), OP, Read::Barrier).expect("the store is open");
+        assert!(matches!(self.completion().await, StoreEvent::Read(_, ReadResult::Barrier { .. })));
     }
 
     async fn trim(&self) {
