@@ -61,6 +61,8 @@ pub(super) struct Channels {
     outgoing: BTreeMap<NodeId, Outgoing>,
     /// With the time of the last frame.
     incoming: BTreeMap<NodeId, (Instant, Receiver)>,
+    /// The edges whose last channel was abandoned, and when. Publishers are not paused for them until they respond.
+    silent: BTreeMap<NodeId, Instant>,
     /// Packets to send.
     packets: Vec<(NodeId, Bytes)>,
     /// Messages that were dropped or lost since [`Channels::take_lost`].
@@ -70,13 +72,14 @@ pub(super) struct Channels {
 impl Channels {
     /// `run` distinguishes this process from earlier ones.
     pub fn new(node: NodeId, run: u32, max_payload: usize) -> Channels {
-        let (outgoing, incoming, packets) = Default::default();
+        let (outgoing, incoming, silent, packets) = Default::default();
         Channels {
             node,
             max_payload,
             last_channel: u64::from(run) << 32,
             outgoing,
             incoming,
+            silent,
             packets,
             lost: 0,
         }
@@ -101,7 +104,8 @@ impl Channels {
 
     /// Whether so much of a publisher or its tenant waits that it should be paused.
     pub fn holds_back(&self, flow: Flow) -> bool {
-        let mut backlogs = self.outgoing.values().map(|outgoing| outgoing.sender.backlog_of(flow));
+        let responsive = self.outgoing.iter().filter(|(to, _)| !self.silent.contains_key(to));
+        let mut backlogs = responsive.map(|(_, outgoing)| outgoing.sender.backlog_of(flow));
         backlogs.any(|(tenant, client)| tenant > self.peer_limit() / 2 || client > PAUSE_CLIENT_BYTES)
     }
 
@@ -138,11 +142,11 @@ impl Channels {
         };
         // One message of any size fits.
         let limit = limit.max(2 * pack.len());
-        outgoing.sender.push(flow, pack, deadline, letter);
-        while outgoing.sender.queued_bytes() > limit
-            && let Some(dropped) = outgoing.sender.shed()
-        {
-            self.lost += Outgoing::dropped(&mut outgoing.underway, dropped);
+        let mut drop_message = |letter| self.lost += Outgoing::dropped(&mut outgoing.underway, letter);
+        if outgoing.sender.make_room(flow, pack.len(), limit, &mut drop_message) {
+            outgoing.sender.push(flow, pack, deadline, letter);
+        } else {
+            drop_message(letter);
         }
     }
 
@@ -154,6 +158,7 @@ impl Channels {
                     && outgoing.sender.acknowledged(ack, now)
                 {
                     outgoing.last_progress = now;
+                    self.silent.remove(&NodeId(ack.from));
                 }
                 Vec::new()
             }
@@ -177,7 +182,10 @@ impl Channels {
             now - outgoing.last_progress
                 > if outgoing.sender.is_idle() { IDLE_TIMEOUT } else { SILENCE_TIMEOUT }
         };
-        for (_, outgoing) in self.outgoing.extract_if(.., has_ended) {
+        self.silent.retain(|_, since| now - *since < IDLE_TIMEOUT);
+        for (to, outgoing) in self.outgoing.extract_if(.., has_ended) {
+            self.silent.extend((!outgoing.sender.is_idle()).then_some((to, now)));
+            self.lost += outgoing.sender.unconfirmed();
             self.lost += outgoing.sender.abandon().filter(Option::is_none).count() as u64;
         }
         for (to, outgoing) in &mut self.outgoing {
@@ -268,10 +276,24 @@ mod tests {
     fn a_silent_edge_stops_pausing_publishers_and_its_queued_messages_are_counted() {
         let (mut channels, now) = (Channels::new(NodeId(1), 1, 1 << 20), Instant::now());
         let flow = Flow { group: group_of(TenantId(0)), member: 1 };
+        channels.push(NodeId(2), (&qos_0(0), "fits into the first frame".into()), true, now);
         (0..3).for_each(|_| channels.push(NodeId(2), (&qos_0(0), vec![0; 100_000].into()), true, now));
         channels.take_packets(now);
         assert!(channels.holds_back(flow) && !channels.holds_back(Flow { member: 2, ..flow }));
         channels.tick(now + 2 * SILENCE_TIMEOUT);
-        assert_eq!((channels.holds_back(flow), channels.take_lost()), (false, 3));
+        assert_eq!((channels.holds_back(flow), channels.take_lost()), (false, 4));
+        (0..3).for_each(|_| channels.push(NodeId(2), (&qos_0(0), vec![0; 100_000].into()), true, now));
+        assert!(!channels.holds_back(flow), "the edge has not responded since");
+    }
+
+    #[test]
+    fn the_queue_for_an_edge_stays_bounded_although_its_largest_message_has_started() {
+        let (mut channels, now) = (Channels::new(NodeId(1), 1, 1 << 20), Instant::now());
+        channels.push(NodeId(2), (&qos_0(0), vec![0; 4 << 20].into()), false, now);
+        channels.take_packets(now);
+        (1..100).for_each(|tenant| {
+            channels.push(NodeId(2), (&qos_0(tenant), vec![0; 1 << 20].into()), false, now)
+        });
+        assert!(channels.queued_bytes() < MAX_PEER_BYTES + 1000 && channels.take_lost() > 80);
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const SECOND: Duration = Duration::from_secs(1);
-const PAYLOAD: [u8; 32 << 10] = [7; _];
+static PAYLOAD: [u8; 32 << 10] = [7; _];
 
 /// Retains messages of [`ACME`] until it is refused even after a pause. Returns their number.
 async fn retain_until_refused(edge: &mut Edge) -> usize {

@@ -100,8 +100,11 @@ pub(in crate::nats) struct Sender<T> {
     next_id: u32,
     /// The number of messages that have been sent completely.
     completed: u64,
+    /// The number of those whose frames have been acknowledged.
+    confirmed: u64,
     window: Window,
-    unacknowledged: VecDeque<(u64, Sent)>,
+    /// Each frame's number, and the value of `completed` after it.
+    unacknowledged: VecDeque<(u64, u64, Sent)>,
     in_transit: usize,
 }
 
@@ -114,6 +117,7 @@ impl<T> Sender<T> {
             queue: FairQueue::default(),
             next_id: 0,
             completed: 0,
+            confirmed: 0,
             window: Window::new(WINDOW),
             unacknowledged: VecDeque::new(),
             in_transit: 0,
@@ -145,9 +149,22 @@ impl<T> Sender<T> {
         );
     }
 
-    /// Drops the newest message of the largest flow, unless it has started.
-    pub fn shed(&mut self) -> Option<T> {
-        self.queue.drop_from_largest(|queued| !queued.started).map(|queued| queued.tag)
+    /// Drops other tenants' messages until `bytes` more of `flow` fit within `limit`. Returns false if they do not, because
+    /// the flow's own tenant holds its share or the others' messages have started.
+    pub fn make_room(&mut self, flow: Flow, bytes: usize, limit: usize, mut dropped: impl FnMut(T)) -> bool {
+        while self.queue.bytes() + bytes > limit {
+            let may_displace = !self.queue.holds_its_share(flow.group);
+            match may_displace.then(|| self.queue.drop_from_largest(|queued| !queued.started)).flatten() {
+                Some(queued) => dropped(queued.tag),
+                None => return false,
+            }
+        }
+        true
+    }
+
+    /// The number of messages that have been sent but not acknowledged.
+    pub fn unconfirmed(&self) -> u64 {
+        self.completed - self.confirmed
     }
 
     /// Ends the channel, and returns the tags of the messages that were not sent.
@@ -194,8 +211,11 @@ impl<T> Sender<T> {
                 self.queue.pop(flow).into_iter().for_each(|queued| report(Outcome::Sent(queued.tag)));
             }
         }
-        self.unacknowledged
-            .push_back((self.last.number, self.window.sent(frame.len(), self.in_transit, now)));
+        self.unacknowledged.push_back((
+            self.last.number,
+            self.completed,
+            self.window.sent(frame.len(), self.in_transit, now),
+        ));
         self.in_transit += frame.len();
         Some(frame.into())
     }
@@ -205,7 +225,10 @@ impl<T> Sender<T> {
         if ack.channel != self.last.channel {
             return false;
         }
-        while let Some((_, sent)) = self.unacknowledged.pop_front_if(|(number, _)| *number <= ack.number) {
+        while let Some((_, completed, sent)) =
+            self.unacknowledged.pop_front_if(|(number, ..)| *number <= ack.number)
+        {
+            self.confirmed = completed;
             self.in_transit -= sent.bytes();
             self.window.confirmed(sent, now);
         }

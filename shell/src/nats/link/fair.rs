@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 /// The bytes that a turn adds to a flow's credit.
 const QUANTUM: i64 = 4096;
 
+/// The number of flows among which the largest is chosen. A tenant can have very many.
+const SEARCHED_FLOWS: usize = 32;
+
 /// A sequence of items that keep their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(in crate::nats) struct Flow {
@@ -65,8 +68,10 @@ impl<V: Default> Turns<V> {
         }
     }
 
-    fn largest(&self) -> Option<(u64, &V)> {
-        self.members.iter().max_by_key(|(_, member)| member.bytes).map(|(key, member)| (*key, &member.value))
+    /// The largest of the next `count` members.
+    fn largest(&self, count: usize) -> Option<(u64, &V)> {
+        let members = self.order.iter().take(count).filter_map(|key| self.members.get_key_value(key));
+        members.max_by_key(|(_, member)| member.bytes).map(|(key, member)| (*key, &member.value))
     }
 }
 
@@ -102,6 +107,14 @@ impl<T> FairQueue<T> {
         (group.bytes, group.value.members.get(&flow.member).map_or(0, waiting))
     }
 
+    /// Whether a group holds at least the mean of those that hold anything.
+    pub fn holds_its_share(&self, group: u64) -> bool {
+        self.groups
+            .members
+            .get(&group)
+            .is_some_and(|group| group.bytes * self.groups.order.len() >= self.bytes)
+    }
+
     pub fn push(&mut self, flow: Flow, bytes: usize, item: T) {
         self.bytes += bytes;
         self.groups.add(flow.group, bytes).add(flow.member, bytes).push_back((bytes, item));
@@ -128,10 +141,10 @@ impl<T> FairQueue<T> {
         self.remove(flow, VecDeque::pop_front)
     }
 
-    /// Removes the newest item of the largest flow of the largest group, if `may_drop` allows it.
+    /// Removes the newest item of a large flow of the largest group, if `may_drop` allows it.
     pub fn drop_from_largest(&mut self, may_drop: impl Fn(&T) -> bool) -> Option<T> {
-        let (group, members) = self.groups.largest()?;
-        let flow = Flow { group, member: members.largest()?.0 };
+        let (group, members) = self.groups.largest(usize::MAX)?;
+        let flow = Flow { group, member: members.largest(SEARCHED_FLOWS)?.0 };
         self.remove(flow, |items| items.pop_back_if(|(_, item)| may_drop(item)))
     }
 

@@ -95,6 +95,7 @@ pub(super) struct Link {
     /// The state bucket, without this link.
     api: Api,
     root: String,
+    node: String,
     is_external: bool,
     paced: watch::Sender<bool>,
     measurements: Mutex<Measurements>,
@@ -112,6 +113,7 @@ impl Link {
         let link = Arc::new(Link {
             api: api.for_stream(format!("KV_{}_state", options.root)),
             root: options.root.clone(),
+            node: options.node.clone(),
             is_external: options.external.is_some(),
             paced: watch::Sender::new(false),
             measurements: Mutex::default(),

@@ -115,7 +115,7 @@ impl Link {
     /// Looks for a relay. The nearest one responds first.
     async fn search(&self) -> Result<String, ApiError> {
         let (address, round_trip) =
-            self.request(&discovery_subject(&self.root), Bytes::new(), SEARCH_TIMEOUT).await?;
+            self.request(&discovery_subject(&self.root), self.node.clone().into(), SEARCH_TIMEOUT).await?;
         lock(&self.measurements).record(round_trip);
         String::from_utf8(address.into()).map_err(ApiError::local)
     }
@@ -169,8 +169,10 @@ impl Link {
             }
         }
         let is_slow = async || self.test_speed().await.is_some_and(|rate| rate < FAST_RATE);
+        // A distant link is tested too, so that its rate is known.
+        let seems_slow = is_slow().await;
         let is_far = lock(&self.measurements).round_trip() > FAR;
-        self.set_paced(is_slow().await && (is_far || is_slow().await) || is_far);
+        self.set_paced(is_far || seems_slow && is_slow().await);
     }
 }
 
@@ -248,7 +250,7 @@ async fn serve_while_fast(link: &Link) {
     let mut paced = link.paced.subscribe();
     while link.is_external && paced.wait_for(|paced| !paced).await.is_ok() {
         let becomes_slow = async { drop(paced.wait_for(|paced| *paced).await) };
-        tokio::select! { () = relay::run(link.api.clone(), &link.root) => return, () = becomes_slow => {} }
+        tokio::select! { () = relay::run(link.api.clone(), &link.root, Some(&link.node)) => return, () = becomes_slow => {} }
     }
 }
 

@@ -59,7 +59,7 @@ fn put_message(out: &mut Vec<u8>, message: &Message, blob: u64) {
     put(out, message.description.as_deref().unwrap_or_default());
     for (name, values) in message.headers.iter().flat_map(HeaderMap::iter) {
         for value in values {
-            put(out, name.to_string());
+            put(out, name);
             put(out, value.as_str());
         }
     }

@@ -65,7 +65,7 @@ struct Peer {
 
 impl Peer {
     /// Reads a tap's source until it falls silent or too much waits for the link.
-    async fn collect(&self, tap: &Tap, buffer: mpsc::UnboundedSender<(Message, Buffered)>) -> Option<()> {
+    async fn collect(&self, tap: &Tap, buffer: mpsc::Sender<(Message, Buffered)>) -> Option<()> {
         let (mut source, limit): (BoxStream<'_, Message>, _) = match &tap.request {
             Some(body) => {
                 (self.api.ask_directly(tap.subject.clone(), body.clone()).await.ok()?.boxed(), usize::MAX)
@@ -75,20 +75,22 @@ impl Peer {
                 MAX_SUBSCRIPTION_BYTES,
             ),
         };
+        // A response that is cut short is useless, so lagging feeds must not use up the room for it.
+        let budget = if tap.request.is_some() { 2 * MAX_BUFFERED_BYTES } else { MAX_BUFFERED_BYTES };
         let totals = [Arc::default(), Arc::clone(&self.buffered)];
         loop {
             let message = tokio::time::timeout(tap.idle_timeout, source.next()).await.ok()??;
             let bytes = message.payload.len() + MESSAGE_OVERHEAD;
             let [own, all] = totals.each_ref().map(|total| total.fetch_add(bytes, Ordering::Relaxed));
-            buffer.send((message, Buffered { bytes, totals: totals.clone() })).ok()?;
-            if own > limit || own > BLOB_BYTES && all > MAX_BUFFERED_BYTES {
+            buffer.try_send((message, Buffered { bytes, totals: totals.clone() })).ok()?;
+            if own > limit || own > BLOB_BYTES && all > budget {
                 return None;
             }
         }
     }
 
     async fn run_tap(self, number: u64, tap: Tap) -> Result<(), Closed> {
-        let (buffer, mut waiting) = mpsc::unbounded_channel();
+        let (buffer, mut waiting) = mpsc::channel(MAX_BUFFERED_BYTES / MESSAGE_OVERHEAD);
         let forward = async {
             while let Some(first) = waiting.recv().await {
                 // Small messages travel together. A large one goes alone, so that those before it need not wait for it.
@@ -159,8 +161,9 @@ async fn run_session(peer: Peer, own: String, edge: String, mut packets: mpsc::R
         .await;
 }
 
-/// Runs a relay for the cluster named `root`. Dropping the future ends its sessions.
-pub(super) async fn run(api: Api, root: &str) {
+/// Runs a relay for the cluster named `root`. It does not serve the edge `own`, if it runs on one. Dropping the future ends
+/// its sessions.
+pub(super) async fn run(api: Api, root: &str, own: Option<&str>) {
     let (connection, address) = (api.connection(), api.connection().new_inbox());
     let (Ok(mut packets), Ok(mut searches)) =
         (connection.subscribe(address.clone()).await, connection.subscribe(discovery_subject(root)).await)
@@ -183,7 +186,7 @@ pub(super) async fn run(api: Api, root: &str) {
         let Some(edge) = message.reply.as_deref().map(str::to_owned) else { continue };
         let has_room = sessions.len() < MAX_SESSIONS;
         let response = if is_search {
-            has_room.then(|| address.clone().into())
+            (has_room && own.is_none_or(|own| message.payload != own)).then(|| address.clone().into())
         } else if message.payload.first() == Some(&ECHO) {
             Some(message.payload)
         } else {
@@ -208,11 +211,11 @@ pub(super) async fn run(api: Api, root: &str) {
 
 /// Runs a core node's relay.
 pub(crate) async fn serve_relay(client: Client, root: String) {
-    run(Api::new(client, None, "", AdaptiveTimeout::fixed(Duration::ZERO)), &root).await;
+    run(Api::new(client, None, "", AdaptiveTimeout::fixed(Duration::ZERO)), &root, None).await;
 }
 
 /// Runs a relay over a transport. For the simulator.
 #[doc(hidden)]
 pub async fn serve_relay_in_memory(transport: Arc<dyn Transport>, root: String) {
-    run(Api::in_memory(transport, "", AdaptiveTimeout::fixed(Duration::ZERO)), &root).await;
+    run(Api::in_memory(transport, "", AdaptiveTimeout::fixed(Duration::ZERO)), &root, None).await;
 }

@@ -123,8 +123,9 @@ impl Tunnel {
 
     /// Queues a small operation without waiting.
     pub fn post(&self, operation: &Operation) -> Result<(), Closed> {
+        self.with(|state| drop(push(&mut state.sender, CONTROL, operation, Vec::new())))?;
         self.queued.notify_one();
-        self.with(|state| drop(push(&mut state.sender, CONTROL, operation, Vec::new())))
+        Ok(())
     }
 
     /// Sends a payload ahead of the messages that end with it, unless the other end has its end already.

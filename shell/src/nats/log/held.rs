@@ -89,15 +89,24 @@ impl<T> Held<T> {
         self.entries.get(self.newest.get(&key)?).map(|entry| &entry.commit)
     }
 
-    /// The keys of all commits that satisfy `wanted`.
-    pub fn keys_where(&self, wanted: impl Fn(&T) -> bool) -> Vec<OrderKey> {
-        let entries = self.entries.values().filter(|entry| wanted(&entry.commit));
-        entries.flat_map(|entry| entry.keys.iter().copied()).collect()
+    /// The first commit that satisfies `wanted`.
+    pub fn find(&self, wanted: impl Fn(&T) -> bool) -> Option<&T> {
+        self.entries.values().map(|entry| &entry.commit).find(|commit| wanted(commit))
+    }
+
+    /// Adds a commit that waits for all that satisfy `wanted`, and that no later one waits for.
+    pub fn push_after(&mut self, flow: Flow, bytes: usize, wanted: impl Fn(&T) -> bool, commit: T) {
+        let number = self.last_number + 1;
+        let earlier = self.entries.values_mut().filter(|entry| wanted(&entry.commit));
+        let blockers = earlier.fold(0, |count, entry| {
+            entry.followers.push(number);
+            count + 1
+        });
+        self.insert(Entry { commit, flow, bytes, keys: Vec::new(), blockers, followers: Vec::new() });
     }
 
     pub fn push(&mut self, flow: Flow, bytes: usize, keys: Vec<OrderKey>, commit: T) {
-        self.last_number += 1;
-        let (number, mut blockers) = (self.last_number, 0);
+        let (number, mut blockers) = (self.last_number + 1, 0);
         for key in &keys {
             if let Some(earlier) =
                 self.newest.insert(*key, number).and_then(|earlier| self.entries.get_mut(&earlier))
@@ -106,7 +115,13 @@ impl<T> Held<T> {
                 blockers += 1;
             }
         }
-        if blockers == 0 {
+        self.insert(Entry { commit, flow, bytes, keys, blockers, followers: Vec::new() });
+    }
+
+    fn insert(&mut self, entry: Entry<T>) {
+        self.last_number += 1;
+        let (number, flow, bytes) = (self.last_number, entry.flow, entry.bytes);
+        if entry.blockers == 0 {
             self.ready.push(flow, bytes, number);
         }
         let (total, sizes) = self.clients.entry(flow).or_default();
@@ -114,7 +129,7 @@ impl<T> Held<T> {
         for total in [total, self.tenants.entry(flow.group).or_default(), &mut self.bytes] {
             *total += bytes;
         }
-        self.entries.insert(number, Entry { commit, flow, bytes, keys, blockers, followers: Vec::new() });
+        self.entries.insert(number, entry);
     }
 
     /// The commit whose turn it is.

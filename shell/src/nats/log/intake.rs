@@ -76,6 +76,11 @@ fn message_in(writes: &[Write]) -> Option<&Append> {
     writes.iter().find_map(|write| if let Write::Append(append) = write { Some(append) } else { None })
 }
 
+/// A commit that checks nothing is how a shard waits for its subscriptions to be stored.
+const fn is_barrier(writes: &[Write]) -> bool {
+    matches!(writes, [Write::Check { expect: Expect::Any, .. }])
+}
+
 fn stores_filter(write: &Write) -> bool {
     matches!(write, Write::Put { key, .. } if key.space() == Some(Space::Filter))
 }
@@ -195,14 +200,15 @@ impl Log {
         origin: CommitOrigin,
         writes: Vec<Write>,
     ) -> Result<(), Refusal> {
-        let keys = match &writes[..] {
-            _ if held.is_empty() => Vec::new(),
-            // A commit that checks nothing is how a shard waits for its subscriptions to be stored.
-            [Write::Check { expect: Expect::Any, .. }] => {
-                held.keys_where(|commit| commit.writes.iter().any(stores_filter))
-            }
-            writes => order_keys(writes),
-        };
+        let stores_filters = |commit: &Commit| commit.writes.iter().any(stores_filter);
+        if is_barrier(&writes)
+            && let Some(tenant) = held.find(stores_filters).map(|earlier| earlier.tenant)
+        {
+            let commit = Commit { origin, writes, tenant, payload: Payload::Inline, charge: None, waits: 0 };
+            held.push_after(Flow::default(), origin.bytes, stores_filters, commit);
+            return Ok(());
+        }
+        let keys = if held.is_empty() { Vec::new() } else { order_keys(&writes) };
         let Some(tenant) = keys.iter().find_map(|key| held.newest(*key)).map(|earlier| earlier.tenant) else {
             return self.accept(origin, writes, Admitted::default());
         };
@@ -221,7 +227,8 @@ impl Log {
     fn step(&self, commit: &mut Commit) -> Step {
         let Some(append @ Append { message, .. }) = message_in(&commit.writes) else {
             // Keys name their tenant, so they must not reach the next tenant of that name.
-            let is_deleted = lock(&self.state.deletions).contains(commit.tenant);
+            let is_deleted =
+                !is_barrier(&commit.writes) && lock(&self.state.deletions).contains(commit.tenant);
             return if is_deleted {
                 Step::Refuse(Refusal::Unavailable)
             } else {

@@ -44,7 +44,9 @@ pub(super) async fn run(log: Arc<Log>) {
         let before = counters();
         sleep(INTERVAL).await;
         let (relayed, stored) = counters();
-        if relayed > before.0 + IDLE_BYTES || stored > before.1 && log.intake.held_bytes() > 0 {
+        let is_moving = relayed > before.0 + IDLE_BYTES || stored > before.1 && log.intake.held_bytes() > 0;
+        // Other traffic must not hide a stream that takes no writes.
+        if is_moving && log.state.health().writable {
             *lock(&log.progress.0) = Some(Instant::now());
             log.state.broadcast(Committed { records: vec![progress_record()], ..empty_announcement(0) });
         }
