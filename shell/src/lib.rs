@@ -72,6 +72,7 @@ pub mod rate;
 pub mod recording;
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod serve;
+pub(crate) mod shares;
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod store;
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]

@@ -28,6 +28,7 @@ use super::{
     verifier::{NoRandom, PasswordVerifier, VerifierLimits},
 };
 use crate::config::{Authenticator, Config, Listener};
+use crate::shares::Shares;
 
 /// Why authentication cannot be set up.
 #[derive(Debug, thiserror::Error)]
@@ -100,6 +101,7 @@ pub struct AuthState {
     pub refused: RefusedLogins,
     /// Detects clients that reconnect too often.
     pub flapping: FlapDetector,
+    shares: Arc<Shares>,
 }
 
 /// Authenticators and listener chains set through the admin API. An authenticator in the configuration takes precedence
@@ -232,9 +234,15 @@ impl AuthState {
             bans,
             refused: RefusedLogins::default(),
             flapping: FlapDetector::default(),
+            shares: Arc::default(),
         };
         state.apply_users(&state.sources());
         Ok(state)
+    }
+
+    /// The broker's resource accounting. It lives here because logins are the first to need it.
+    pub(crate) const fn shares(&self) -> &Arc<Shares> {
+        &self.shares
     }
 
     fn sources(&self) -> MutexGuard<'_, Sources> {
