@@ -22,6 +22,7 @@ use crate::store::port::{CommitResult, Expect, Refusal, Write};
 use crate::store::position::{Position, Seq};
 use crate::time::Mono;
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 /// Delay before retrying the deletion of a group's record, in ms.
@@ -334,7 +335,8 @@ impl Groups {
         }
     }
 
-    /// Removes members of dead nodes whose sessions no node has taken over: those sessions had ended.
+    /// Removes members of dead nodes whose sessions no node has taken over: those sessions had ended. A returning node may
+    /// have joined before its lease was renewed, so the links to it are closed, which makes its sessions rejoin.
     fn drop_lost_members(&mut self, cx: &mut Context, quotas: &Quotas) {
         let Some(membership) = &cx.membership else { return };
         let is_present = |at: &MemberRef| {
@@ -349,6 +351,14 @@ impl Groups {
                 ((idx, generation), gone)
             })
             .collect();
+        let members = self.slab.iter().flat_map(|(_, _, group)| &group.members);
+        let nodes: BTreeSet<NodeId> = members
+            .filter_map(|m| cx.links.node_at(m.at.shard))
+            .filter(|node| membership.is_gone(*node))
+            .collect();
+        for node in nodes {
+            cx.links.close(Some(node));
+        }
         for (id, gone) in found {
             self.remove_members(cx, quotas, id, |m| gone.contains(&m.at.uid));
         }

@@ -384,6 +384,24 @@ mod tests {
         (groups, cx, group)
     }
 
+    #[test]
+    fn dropping_the_member_of_a_node_without_a_lease_restarts_the_link_to_it() {
+        use crate::cluster::{ClusterConfig, links::Links, membership::Membership};
+        use crate::ids::NodeId;
+        let (mut groups, mut cx, group) = group();
+        let mut membership =
+            Membership::new(ClusterConfig { node: NodeId(1), lease_ms: 3000, grace_ms: 4000 });
+        membership.renewed(NodeId(1), Seq(1), false, cx.clients.now.mono);
+        (cx.membership, cx.links) = (Some(membership), Links::new(Some(NodeId(1))));
+        let (id, remote) = ((group.idx, group.generation), cx.number_of(NodeId(2), ShardIx(0)));
+        groups.get(id).expect("the group exists").members[0].at.shard = remote;
+
+        groups.delete_abandoned(&mut cx, &Quotas::default());
+
+        assert_eq!(groups.get(id).expect("one member is left").members.len(), 1);
+        assert_eq!(cx.links.closed_at(remote), Some((NodeId(2), ShardIx(0))));
+    }
+
     fn deliveries(cx: &mut Context) -> Vec<(MemberRef, Arc<Message>)> {
         let delivery = |msg| match msg {
             PeerMsg::GroupDeliver { member, message, .. } => (member, message),
