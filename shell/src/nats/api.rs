@@ -238,9 +238,9 @@ impl Api {
     /// # Errors
     /// The request times out, the stream has no leader, or the server is busy or rejects the request.
     pub async fn publish(&self, subject: String, headers: HeaderMap, body: Bytes) -> Result<Value, ApiError> {
-        let (timeout, sent) = (self.timeout.current(), Instant::now());
+        let sent = Instant::now();
         let request = self.connection().request(self.address(subject), headers, body, MAX_REQUEST_TIME);
-        let response = self.within(timeout, request).await.ok_or(ApiError::Silence)??;
+        let response = self.within(Duration::ZERO, request).await.ok_or(ApiError::Silence)??;
         self.timeout.record_response(sent.elapsed());
         parse_response(&response)
     }
@@ -285,9 +285,7 @@ impl Api {
         let response = if self.relays_reads() {
             let subject = format!("{}.STREAM.MSG.GET.{}", self.prefix, self.stream);
             let mut responses = self.read(subject, selector.to_string().into()).await?;
-            parse_response(
-                &responses.next_within(self, self.timeout.current()).await.ok_or(ApiError::Silence)?,
-            )
+            parse_response(&responses.next_in_time(self).await.ok_or(ApiError::Silence)?)
         } else {
             self.stream_request("STREAM.MSG.GET", selector).await
         };
@@ -311,8 +309,7 @@ impl Api {
         let mut last_seq = 0;
         let started = Instant::now();
         loop {
-            let message =
-                responses.next_within(self, self.timeout.current()).await.ok_or(ApiError::Silence)?;
+            let message = responses.next_in_time(self).await.ok_or(ApiError::Silence)?;
             if batch.messages.is_empty() && !responses.is_relayed() {
                 // Only the first message measures the server's response time; the rest follow immediately.
                 self.timeout.record_response(started.elapsed());

@@ -35,9 +35,14 @@ impl Incoming {
         }
     }
 
-    /// The next message, or `None` after a timeout.
-    pub async fn next_within(&mut self, api: &Api, timeout: Duration) -> Option<Message> {
-        if self.is_relayed() { self.next().await } else { api.within(timeout, self.next()).await? }
+    /// The next message, or `None` after the request timeout.
+    pub async fn next_in_time(&mut self, api: &Api) -> Option<Message> {
+        self.next_within(api, Duration::ZERO).await
+    }
+
+    /// Like [`Self::next_in_time`], but waits `at_least` this long.
+    pub async fn next_within(&mut self, api: &Api, at_least: Duration) -> Option<Message> {
+        if self.is_relayed() { self.next().await } else { api.within(at_least, self.next()).await? }
     }
 
     /// The next message or the end, if it has arrived.
@@ -47,13 +52,15 @@ impl Incoming {
 }
 
 impl Api {
-    /// Waits for a response. The time that the request or its response spends queued on the link does not count, so that
-    /// nothing is resent while it is still on its way.
-    pub(super) async fn within<T>(&self, timeout: Duration, response: impl Future<Output = T>) -> Option<T> {
+    /// Waits for a response, for the request timeout and `at_least` this long. The time that the request or its response
+    /// spends queued on the link does not count, so that nothing is resent while it is still on its way.
+    pub(super) async fn within<T>(&self, at_least: Duration, response: impl Future<Output = T>) -> Option<T> {
         let mut response = std::pin::pin!(response);
         for _ in 0..MAX_EXTENSIONS {
-            if let Ok(response) = tokio::time::timeout(timeout, &mut response).await {
-                return Some(response);
+            tokio::select! {
+                biased;
+                response = &mut response => return Some(response),
+                () = self.timeout().expiry(at_least) => {}
             }
             let link = self.link()?;
             tokio::select! {

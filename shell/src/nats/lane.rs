@@ -576,12 +576,8 @@ impl Lane {
 
     /// Waits for the response to an attempt. The success of an earlier attempt of the same batch also counts.
     async fn outcome(&mut self, attempt: u64, count: usize) -> SendOutcome {
-        let sent = Instant::now();
         loop {
-            // Recomputed in each round, because a slow response raises the timeout.
-            let timeout = self.shared.api.timeout().current();
-            let left = timeout.saturating_sub(sent.elapsed()).max(timeout / 4);
-            let Some(next) = self.shared.api.within(left, self.responses.next()).await else {
+            let Some(next) = self.shared.api.within(Duration::ZERO, self.responses.next()).await else {
                 return SendOutcome::TimedOut;
             };
             let Some(message) = next else {

@@ -225,7 +225,7 @@ impl Ordered {
             if out.is_empty() && self.running.as_ref().is_some_and(has_changed) {
                 self.end();
             }
-            let timeout = self.current_idle_timeout();
+            let timeout = self.idle_timeout;
             let Some(running) = &mut self.running else {
                 match self.create_consumer_hedged().await {
                     Ok(running) => {

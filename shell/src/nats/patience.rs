@@ -62,6 +62,19 @@ impl AdaptiveTimeout {
         Duration::from_millis(twice_slowest_ms.max(idle_ms / 4)).clamp(state.min, state.max)
     }
 
+    /// Waits for the timeout, and for `at_least`. Fast responses meanwhile shorten the wait, so that a request that was
+    /// lost just after a stall is repeated soon.
+    pub(super) async fn expiry(&self, at_least: Duration) {
+        let (started, initial) = (Instant::now(), self.current());
+        loop {
+            let left = initial.min(self.current()).max(at_least).saturating_sub(started.elapsed());
+            if left.is_zero() {
+                return;
+            }
+            tokio::time::sleep(left.min(self.0.min)).await;
+        }
+    }
+
     /// Records a response that arrived `latency` after its request.
     pub fn record_response(&self, latency: Duration) {
         let state = &self.0;
@@ -86,6 +99,18 @@ mod tests {
         assert_eq!(timeout.current(), Duration::from_secs(10));
         (0..100).for_each(|_| timeout.record_response(Duration::from_millis(1)));
         assert_eq!(timeout.current(), MIN_TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_stops_waiting_once_fast_responses_have_lowered_the_timeout() {
+        let (timeout, started) = (AdaptiveTimeout::new(MIN_TIMEOUT), Instant::now());
+        timeout.record_response(Duration::from_secs(9));
+        let recovery = async {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            (0..100).for_each(|_| timeout.record_response(Duration::from_millis(1)));
+        };
+        tokio::join!(timeout.expiry(Duration::ZERO), recovery);
+        assert_eq!(started.elapsed(), 2 * MIN_TIMEOUT);
     }
 
     #[tokio::test(start_paused = true)]

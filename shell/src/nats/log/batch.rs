@@ -141,7 +141,7 @@ pub(super) async fn send(api: &Api, puts: &[Put]) -> Result<u64, ApiError> {
             connection::message(api.address(subject), reply(number), headers, body)
         });
         api.relay(batch.collect()).await?;
-        let response = Incoming::Responses(responses).next_within(api, api.timeout().current()).await;
+        let response = Incoming::Responses(responses).next_in_time(api).await;
         parse_response(&response.ok_or(ApiError::Silence)?)?
     } else {
         for (subject, headers, body) in messages.by_ref().take(puts.len().saturating_sub(1)) {
