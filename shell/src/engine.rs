@@ -49,6 +49,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
+mod accounting;
 pub(crate) mod core_role;
 pub mod edge_role;
 mod link_metrics;
@@ -227,6 +228,12 @@ impl AllInOne {
             out.counter("mast_log_held_back_total", help, &[], log_limit.held_back());
         });
         pressure.register(&metrics);
+        accounting::register(
+            &metrics,
+            (Arc::clone(auth.shares()), Arc::clone(&pressure)),
+            Arc::clone(&served),
+            labels,
+        );
         if let (Some(bus), StoreHandle::Shared(store)) = (bus, &client) {
             link_metrics::register(&metrics, store.clone(), bus);
         }
@@ -484,6 +491,8 @@ impl Engine for AllInOne {
         let shed_load = move |cut| shards.iter().for_each(|shard| shard.push(ShardMessage::Relieve { cut }));
         self.loops.push(tokio::spawn(drops::keep(Arc::clone(&self.context.admin))));
         let pressure = Arc::clone(&self.context.pressure);
+        self.loops
+            .push(tokio::spawn(accounting::exchange(Arc::clone(&self.context.admin), Arc::clone(&pressure))));
         self.loops.push(tokio::spawn(memory::watch_process(
             pressure,
             limits,

@@ -20,6 +20,8 @@ pub(crate) enum AckState {
     StoreFull,
     /// The message exceeds the size that the store can hold.
     TooLargeToStore,
+    /// The tenant is above its share of the memory budget.
+    OverMemoryShare,
 }
 
 /// A PUBACK or PUBREC that has not been sent yet.
@@ -80,7 +82,8 @@ impl AckQueue {
             | AckState::Refused(_)
             | AckState::Denied(_)
             | AckState::StoreFull
-            | AckState::TooLargeToStore => self.waiting.pop_front(),
+            | AckState::TooLargeToStore
+            | AckState::OverMemoryShare => self.waiting.pop_front(),
         }
     }
 }

@@ -47,6 +47,11 @@ impl AliasesIn {
         Ok(())
     }
 
+    /// The memory of the table, with `overhead` bytes for each alias in use.
+    pub fn heap_bytes(&self, overhead: usize) -> usize {
+        self.topics.iter().flatten().map(|topic| topic.len() + overhead).sum()
+    }
+
     /// The topic that `alias` maps to.
     pub fn get(&self, alias: u16) -> Result<&str, AliasError> {
         if alias == 0 || alias > self.max {

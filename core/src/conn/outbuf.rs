@@ -36,6 +36,16 @@ impl OutBuf {
         self.small.len() - self.head
     }
 
+    /// The size of the buffer for copied bytes.
+    pub(crate) fn capacity(&self) -> usize {
+        self.small.capacity()
+    }
+
+    /// The pending payloads that other connections may hold too.
+    pub(crate) fn shared_blocks(&self) -> impl Iterator<Item = &[u8]> {
+        self.shared.iter().map(|(_, block)| &**block)
+    }
+
     /// Whether no bytes are pending.
     #[inline]
     pub fn is_empty(&self) -> bool {

@@ -13,6 +13,7 @@ use crate::cluster::membership::Membership;
 use crate::codec::{self, AckKind, Reason};
 use crate::conn::handshake::Admission;
 use crate::effect::{Effect, LogEvent};
+use crate::field::Added;
 use crate::field::{put_skipped, take_default};
 use crate::ids::{ConnId, NodeId, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
@@ -30,6 +31,7 @@ use crate::store::position::Position;
 use crate::sys::Counters;
 use crate::sys::drops::DropStats;
 use crate::tenant::Tenancy;
+use crate::tenant::memory::Restrictions;
 use crate::tenant_state::Tenants;
 use crate::time::{Mono, Now};
 use crate::timer::Wheel;
@@ -82,6 +84,7 @@ pub(crate) struct Context {
     /// Shards that have not reported their restored interest yet. Until they have, every message counts as wanted.
     pub restoring_shards: BTreeSet<ShardIx>,
     pub draining: bool,
+    pub restrictions: Added<Restrictions>,
     /// Connections whose buffered input can be processed again.
     pub resumable: Vec<ConnId>,
     /// Admitted connections whose session is no longer busy.
@@ -103,7 +106,7 @@ pub(crate) struct Context {
 crate::field::fields! {
     Context {
         me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, membership, links, demand, restoring,
-        restoring_shards, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
+        restoring_shards, restrictions, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
         effects(put_skipped, take_default), lists(put_skipped, take_default)
     }
 }
@@ -142,6 +145,7 @@ impl Context {
             demand: Demand::default(),
             restoring_shards: (0..config.shards).map(ShardIx).filter(|s| *s != config.shard).collect(),
             draining: false,
+            restrictions: Added::default(),
             resumable: Vec::new(),
             readmit: Vec::new(),
             effects: Vec::new(),

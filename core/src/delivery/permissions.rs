@@ -159,9 +159,13 @@ pub(crate) fn reason_of_denial(tenancy: &Tenancy, tenant: TenantId, verdict: Ver
 /// Properties with `why` as the Reason String, if denials may be explained and the client accepts problem
 /// information [MQTT-3.1.2-29].
 pub(crate) fn explanation(clients: &mut Clients, id: ConnId, why: &str) -> PropsBuf {
+    if clients.settings.explain_denials { reason_string(clients, id, why) } else { PropsBuf::new() }
+}
+
+/// A Reason String, if the client accepts one.
+pub(crate) fn reason_string(clients: &mut Clients, id: ConnId, why: &str) -> PropsBuf {
     let mut props = PropsBuf::new();
-    let wanted = clients.settings.explain_denials
-        && clients.conn(id).is_some_and(|c| c.version().is_v5() && c.wants_problem_info());
+    let wanted = clients.conn(id).is_some_and(|c| c.version().is_v5() && c.wants_problem_info());
     if wanted && props.push(&Property::ReasonString(why)).is_err() {
         // Too long for a property, so omit it.
         return PropsBuf::new();

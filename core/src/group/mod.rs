@@ -239,6 +239,11 @@ pub(crate) struct Groups {
 crate::field::fields! { Groups { slab, by_name, waiting, restored, rejoining, records, candidacies, resigning, joins, orphans } }
 
 impl Groups {
+    /// The index, tenant, filter and queue of each group, from the index `from` on.
+    pub(crate) fn queues_from(&self, from: u32) -> impl Iterator<Item = (u32, TenantId, &str, &Feed)> {
+        self.slab.iter_from(from).map(|(index, _, group)| (index, group.tenant, &*group.filter, &group.feed))
+    }
+
     pub fn of_tenant(&self, tenant: TenantId) -> impl Iterator<Item = &Group> {
         self.slab.iter().map(|(_, _, group)| group).filter(move |group| group.tenant == tenant)
     }

@@ -24,6 +24,7 @@ use crate::recording::steps::{kind, kind_of, put_input, put_kind};
 use crate::redaction::parser::{Stream, Streams};
 use crate::shard::Shard;
 use crate::shard::input::{Input, Outbox, Step};
+use crate::tenant::memory::Restrictions;
 use crate::time::Now;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -227,6 +228,15 @@ impl Recorded {
             recorder.unread(now, conn, unread);
         }
         self.shard.set_unread(now, conn, unread);
+    }
+
+    /// See [`Shard::restrict`].
+    pub fn restrict(&mut self, now: Now, restrictions: Restrictions) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.step(kind::RESTRICT, now);
+            restrictions.put(&mut recorder.out);
+        }
+        self.shard.restrict(restrictions);
     }
 
     /// See [`Shard::output`].

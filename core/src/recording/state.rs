@@ -105,7 +105,7 @@ variants! {
     Stage { 0 Reserving, 1 Sent, 2 Releasing, 3 Released }
 
     AckKind { 0 PubAck, 1 PubRec, 2 PubRel, 3 PubComp }
-    AckState { 0 Waiting, 1 Ready(reason), 2 Refused(why), 3 Denied(verdict), 4 StoreFull, 5 TooLargeToStore }
+    AckState { 0 Waiting, 1 Ready(reason), 2 Refused(why), 3 Denied(verdict), 4 StoreFull, 5 TooLargeToStore, 6 OverMemoryShare }
     Access { 0 Publish, 1 Receive, 2 Subscribe }
     Layer { 0 Open, 1 Reserved, 2 Node, 3 Tenant, 4 List, 5 Superuser, 6 NoRule, 7 Credential, 8 Listener }
     Role { 0 Receiver, 1 Publisher, 2 Group }

@@ -1,4 +1,5 @@
-//! Messages that the broker publishes about itself and its clients.
+//! What the broker reports about itself and its clients.
 
 pub(crate) mod client_events;
+pub(crate) mod memory;
 pub(crate) mod sys_topics;

@@ -8,6 +8,7 @@
 use crate::authz::{Principal, Request};
 use crate::conn::disconnected::Disconnected;
 use crate::conn::handshake::Admission;
+use crate::field::{put_skipped, take_default};
 use crate::identity::{Claims, ClientType};
 use crate::ids::{ConnId, NodeId, SessionUid, ShardIx, TenantId};
 use crate::message::QoS;
@@ -26,6 +27,7 @@ use crate::settings::Settings;
 use crate::store::port::LogFilter;
 use crate::store::position::{Partition, Position, Seq};
 use crate::sys::drops::{Party, Role};
+use crate::tenant::memory::subscription_bytes;
 use crate::tenant::mount::Mount;
 use crate::time::Now;
 use crate::topic;
@@ -66,6 +68,8 @@ pub(crate) struct Session {
     stored: Stored,
     /// Keyed by the filter as the client sent it, including any `$share/…` prefix. Ordered for determinism.
     subscriptions: BTreeMap<Box<str>, Subscription>,
+    /// Their estimated memory. It affects no output, so a snapshot omits it.
+    subscription_bytes: u32,
     /// The packet IDs of inbound QoS 2 messages that await PUBREL.
     inbound: InboundIds,
     will: Option<Box<Will>>,
@@ -97,7 +101,8 @@ crate::field::fields! {
     Session {
         conn, mount, uid, feed, window, persistent, client_id, principal, claims, permissions, expiry_secs, epoch, stored,
         subscriptions, inbound, will, away, redirected, backlog, reloading, scans, replays, busy, waiting, log_filters,
-        newest_start, last_disconnect,
+        newest_start, last_disconnect;
+        subscription_bytes(put_skipped, take_default)
     }
 }
 
@@ -241,6 +246,7 @@ impl Session {
             epoch: 0,
             stored: Stored::default(),
             subscriptions: BTreeMap::new(),
+            subscription_bytes: 0,
             inbound: InboundIds::default(),
             will: None,
             away: None,
@@ -503,12 +509,20 @@ impl Session {
         if let Some(own_from) = subscription.own_from() {
             self.newest_start.raise_to(own_from);
         }
-        self.subscriptions.insert(filter, subscription);
+        let bytes = subscription_bytes(&filter);
+        if self.subscriptions.insert(filter, subscription).is_none() {
+            self.subscription_bytes = self.subscription_bytes.saturating_add(bytes);
+        }
+    }
+
+    pub fn subscription_bytes(&self) -> u64 {
+        self.subscription_bytes.into()
     }
 
     /// Removes a subscription and ends its retained replays.
     pub fn unsubscribe(&mut self, filter: &str) -> Option<Subscription> {
         let subscription = self.subscriptions.remove(filter)?;
+        self.subscription_bytes = self.subscription_bytes.saturating_sub(subscription_bytes(filter));
         self.log_filters = None;
         self.replays.end_of_filter(filter, u64::MAX);
         Some(subscription)

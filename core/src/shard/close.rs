@@ -3,6 +3,7 @@
 use crate::codec::{
     self, Ack, AckKind, Disconnect, Packet, PacketType, Property, Props, PropsBuf, Reason, Version, Violation,
 };
+use crate::conn::Conn;
 use crate::conn::acks::AckState;
 use crate::conn::disconnected::Disconnected;
 use crate::delivery::permissions;
@@ -14,6 +15,7 @@ use crate::session::Subscription;
 use crate::shard::Shard;
 use crate::sys::drops::{Lost, Role};
 use crate::sys::{Cut, Drop};
+use crate::tenant::memory::{OVER_SHARE, Restriction};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
@@ -174,29 +176,39 @@ impl Shard {
         }
     }
 
-    /// Sheds load under memory pressure: disconnects an eighth of the QoS 0 consumers with a lot of pending
-    /// output, largest first. That output is discarded, because it has no delivery guarantee and a DISCONNECT
-    /// queued after it would not get through.
+    /// Sheds load under memory pressure: disconnects an eighth of the connections that hold much memory and may be shed,
+    /// largest first. Their output is discarded, because a DISCONNECT queued after it would not get through.
     pub(crate) fn shed_load(&mut self) {
-        let sessions = &self.cx.clients.sessions;
-        let mut large: Vec<(usize, ConnId)> = self
-            .cx
-            .clients
-            .conns
-            .iter()
-            .flatten()
-            .filter(|c| c.is_online() && c.out().len() >= SHED_MIN_BYTES)
-            .filter(|c| {
-                let session = sessions.get(c.session().idx, c.session().generation);
-                session.is_some_and(|s| !s.subscriptions().values().any(Subscription::is_durable))
-            })
-            .map(|c| (c.out().len(), c.id()))
-            .collect();
+        let conns = self.cx.clients.conns.iter().flatten().filter(|conn| conn.is_online());
+        let sized = conns.map(|conn| (self.sheddable_bytes(conn), conn.id()));
+        let mut large: Vec<(usize, ConnId)> = sized.filter(|(bytes, _)| *bytes >= SHED_MIN_BYTES).collect();
         large.sort_by_key(|(bytes, id)| (Reverse(*bytes), id.idx));
         for (_, id) in large.iter().take(large.len().div_ceil(8)) {
             self.cx.clients.counters.cuts[Cut::Memory as usize] += 1;
             self.close_with_cause(*id, true, false, Disconnected::ByBroker(Reason::SERVER_BUSY));
         }
+    }
+
+    /// The memory for which a connection may be closed, under its tenant's restriction.
+    fn sheddable_bytes(&self, conn: &Conn) -> usize {
+        let unrestricted =
+            Restriction { shed_qos0: self.cx.restrictions.is_empty(), ..Restriction::default() };
+        let restriction = self.cx.restrictions.of(conn.tenant()).unwrap_or(unrestricted);
+        let Some(session) = self.cx.clients.sessions.get(conn.session().idx, conn.session().generation)
+        else {
+            return 0;
+        };
+        let input = if restriction.shed_input { conn.unprocessed().len() } else { 0 };
+        if restriction.shed_consumers {
+            let unacknowledged =
+                session.window().inflight().iter().filter_map(|entry| entry.message.as_ref());
+            let unacknowledged: usize = unacknowledged.map(|message| message.size()).sum();
+            return input + conn.out().len().max(unacknowledged) + session.feed().pending_bytes();
+        }
+        let sheds_output = restriction.shed_qos0
+            && conn.out().len() >= SHED_MIN_BYTES
+            && !session.subscriptions().values().any(Subscription::is_durable);
+        input + if sheds_output { conn.out().len() } else { 0 }
     }
 
     /// Handles a DISCONNECT from the client.
@@ -268,10 +280,11 @@ impl Shard {
                 let why = if self.cx.is_partitioned() {
                     "the tenant has used its share of the store (cluster.max_bytes), or the store's write queue is full"
                 } else {
-                    "the store is out of space, or its write queue is full"
+                    "the tenant has used its share of the store (store.max_bytes or the disk), or the store's write queue is full"
                 };
                 self.put_quota_ack(id, kind, packet_id, why);
             }
+            AckState::OverMemoryShare => self.put_quota_ack(id, kind, packet_id, OVER_SHARE),
             AckState::TooLargeToStore => {
                 self.put_quota_ack(
                     id,

@@ -27,6 +27,7 @@ mod will;
 // Released path.
 pub use crate::context::ShardConfig;
 
+pub use crate::report::memory::MemorySweep;
 pub use stats::Census;
 
 use crate::cluster::moving::Redirects;
@@ -54,6 +55,7 @@ use crate::shard::input::{Input, Outbox, Step};
 use crate::shard::restore::Restoring;
 use crate::shard::suback::PendingSubAck;
 use crate::slab::Slab;
+use crate::tenant::memory::Restrictions;
 use crate::time::{Mono, Now};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -347,6 +349,11 @@ impl Shard {
     pub fn set_unread(&mut self, now: Now, id: ConnId, unread: bool) {
         let Some(conn) = self.cx.clients.conn(id) else { return };
         conn.set_unread(unread, now.mono);
+    }
+
+    /// Replaces the restrictions of the tenants that hold too much memory.
+    pub fn restrict(&mut self, restrictions: Restrictions) {
+        *self.cx.restrictions = restrictions;
     }
 
     /// Whether a connection has published, so that reading it may increase memory use.

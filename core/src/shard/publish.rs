@@ -289,7 +289,7 @@ impl Shard {
         packet_id: u16,
         kind: Option<AckKind>,
         parts: &MessageParts<'_>,
-        refused: Refused,
+        (refused, state): (Refused, AckState),
     ) {
         let Some(kind) = kind else {
             let lost = Lost::parts(parts, parts.qos);
@@ -298,7 +298,7 @@ impl Shard {
         };
         self.cx.clients.counters.refusals[refused as usize] += 1;
         if self.cx.clients.conn(id).is_some_and(|c| c.version() == Version::V5) {
-            self.ack_in_order(id, kind, packet_id, AckState::Refused(refused));
+            self.ack_in_order(id, kind, packet_id, state);
         } else {
             self.disconnect(id, Reason::QUOTA_EXCEEDED);
         }
@@ -358,17 +358,21 @@ impl Shard {
             QoS::ExactlyOnce => Some(AckKind::PubRec),
         };
         if let Some(refused) = self.refused_by_limit(topic, parts.qos) {
-            self.refuse((id, session_id), packet_id, kind, &parts, refused);
+            self.refuse((id, session_id), packet_id, kind, &parts, (refused, AckState::Refused(refused)));
             return;
         }
         let mut retained = None;
         if parts.retain && !parts.payload.is_empty() {
+            if self.cx.restrictions.of(parts.tenant).is_some_and(|restriction| restriction.retained) {
+                let refusal = (Refused::RetainedLimit, AckState::OverMemoryShare);
+                return self.refuse((id, session_id), packet_id, kind, &parts, refusal);
+            }
             let size = (parts.topic.len() + parts.props.len() + parts.payload.len()) as u64;
             match self.quotas.acquire_retained(&mut self.cx, id, topic, size) {
                 Ok(held) => retained = held.then(|| (parts.tenant, Box::from(parts.topic))),
                 Err(()) => {
-                    self.refuse((id, session_id), packet_id, kind, &parts, Refused::RetainedLimit);
-                    return;
+                    let refusal = (Refused::RetainedLimit, AckState::Refused(Refused::RetainedLimit));
+                    return self.refuse((id, session_id), packet_id, kind, &parts, refusal);
                 }
             }
         }

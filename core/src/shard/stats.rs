@@ -64,6 +64,18 @@ impl Shard {
         })
     }
 
+    /// Continues a measurement of the tenants' memory for `rows` connections and sessions. Returns true when it is
+    /// complete.
+    pub fn measure_memory(&self, sweep: &mut super::MemorySweep, rows: u32) -> bool {
+        sweep.step(&self.cx, |from| self.groups.queues_from(from), rows)
+    }
+
+    /// The active restrictions.
+    #[must_use]
+    pub fn restrictions(&self) -> &crate::tenant::memory::Restrictions {
+        &self.cx.restrictions
+    }
+
     /// Recomputes a tenant's usage from this shard's connections, sessions, groups and retained index.
     /// [`Shard::tenant_usage`] must agree with it whenever no operation is in flight.
     #[must_use]

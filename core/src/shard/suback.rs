@@ -288,6 +288,8 @@ impl Shard {
         }
         let mut props = if ack.why.is_empty() {
             PropsBuf::new()
+        } else if ack.why == crate::tenant::memory::OVER_SHARE {
+            permissions::reason_string(&mut self.cx.clients, ack.conn, &ack.why)
         } else {
             permissions::explanation(&mut self.cx.clients, ack.conn, &ack.why)
         };

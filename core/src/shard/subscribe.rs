@@ -21,6 +21,7 @@ use crate::shard::suback::{FilterWrite, PendingSubAck, RequestKind};
 use crate::store::key::Space;
 use crate::store::port::{Expect, Write};
 use crate::tenant::limits::Row;
+use crate::tenant::memory::OVER_SHARE;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -170,7 +171,13 @@ impl Shard {
         if existing.is_none() && session.subscriptions().len() >= max_filters {
             return Reason::QUOTA_EXCEEDED;
         }
-        let count = session.subscriptions().len() as u64;
+        let (count, tenant) = (session.subscriptions().len() as u64, session.tenant());
+        if existing.is_none()
+            && self.cx.restrictions.of(tenant).is_some_and(|restriction| restriction.subscriptions)
+        {
+            batch.ack.why = String::from(OVER_SHARE);
+            return Reason::QUOTA_EXCEEDED;
+        }
         if let Some(tenant) = limited.filter(|_| existing.is_none())
             && !self.quotas.take_filter(&mut self.cx, conn, tenant, count)
         {

@@ -2,6 +2,7 @@
 //! limits.
 
 pub mod limits;
+pub mod memory;
 pub mod mount;
 pub mod registry;
 pub mod rules;

@@ -399,7 +399,7 @@ impl Handshaker {
                             ));
                             let mut answer = asked.await;
                             if let AuthAnswer::Accept { identity, .. } = &answer
-                                && let Err(refusal) = pending.admitted.check_memory()
+                                && let Err(refusal) = pending.admitted.check_memory_of(identity.tenant)
                             {
                                 acceptor.log_refusal(&pending.peer, refusal);
                                 acceptor.authenticator.record_overload(

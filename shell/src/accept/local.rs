@@ -43,7 +43,7 @@ pub(crate) fn attach(
         .admission
         .admit(&Arc::from(format!("({source})")), 0, None, Duration::from_micros(acceptor.clock.mono().0))
         .map_err(refused)?;
-    admitted.check_memory().map_err(refused)?;
+    admitted.check_memory_of(identity.tenant).map_err(refused)?;
     admitted.established();
 
     let frame = codec::cut(connect, u32::MAX).ok().flatten().ok_or(io::ErrorKind::InvalidData)?;

@@ -10,6 +10,7 @@ use crate::auth::hash::StoredHash;
 use crate::auth::rights::{Reader, Rights};
 use crate::auth::{AuthState, StoredUser};
 use crate::config::Config;
+use crate::config::share_limits::ShareLimit;
 use crate::listen::OpenListener;
 use crate::mailbox::{Mail, Mailbox};
 use crate::model::client_type::ClientType;
@@ -196,7 +197,7 @@ impl Control {
     /// Replaces the stored limits.
     pub fn set_limits(&self, limits: &[LimitObject]) {
         let mut tenants: BTreeMap<String, TenantLimits> = BTreeMap::new();
-        for stored in limits {
+        for stored in limits.iter().filter(|stored| ShareLimit::named(&stored.name).is_none()) {
             let limit = Limit { value: stored.value, observe: stored.observe };
             let own = tenants.entry(stored.tenant.clone()).or_default();
             if let Err(bad) = own.set(&stored.name, Some(limit)) {
@@ -322,6 +323,10 @@ impl Control {
 
     pub(crate) fn acceptor(&self) -> &Acceptor {
         &self.acceptor
+    }
+
+    pub(crate) fn memory(&self) -> &crate::obs::memory::Pressure {
+        self.acceptor.admission.pressure()
     }
 
     pub(crate) const fn store(&self) -> &StoreHandle {

@@ -30,6 +30,7 @@ pub(crate) mod recovery;
 pub mod remote_changes;
 pub mod rules;
 pub mod shard_rpc;
+mod share_limits;
 pub mod state;
 pub mod tenant_deletion;
 pub mod tokens;

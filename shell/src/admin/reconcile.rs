@@ -88,6 +88,7 @@ impl Resource for UserObject {
 
 impl Resource for LimitObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        admin.apply_share_limits();
         if cause.changes_state() { admin.apply_limits().await } else { Ok(()) }
     }
 }

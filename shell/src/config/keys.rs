@@ -352,7 +352,11 @@ pub const SECTIONS: &[SectionDef] = &[
     SectionDef { path: &["tenants"], doc: Tenants::DOC, keys: Tenants::KEYS },
     SectionDef { path: &["tenant_limits"], doc: tenant_limits::DOC_ALL, keys: &tenant_limits::KEYS },
     SectionDef { path: &["tenant", "*"], doc: Tenant::DOC, keys: Tenant::KEYS },
-    SectionDef { path: &["tenant", "*", "limits"], doc: tenant_limits::DOC_OWN, keys: &tenant_limits::KEYS },
+    SectionDef {
+        path: &["tenant", "*", "limits"],
+        doc: tenant_limits::DOC_OWN,
+        keys: &tenant_limits::OWN_KEYS,
+    },
     SectionDef { path: &["tenant", "*", "rule", "*"], doc: TENANT_RULES_DOC, keys: RuleKeys::KEYS },
     SectionDef {
         path: &["tenant", "*", "connector", "*"],

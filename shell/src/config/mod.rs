@@ -1,6 +1,7 @@
 //! Loads the configuration from a TOML file, `MAST__SECTION__KEY` environment variables and flags. Unknown keys are
 //! errors, and each value records its origin.
 
+mod additions;
 pub mod bans;
 pub(crate) mod certificate_rule;
 pub mod cluster;
@@ -22,6 +23,7 @@ mod nearest;
 pub mod place;
 pub mod reference;
 pub mod rules;
+pub(crate) mod share_limits;
 pub mod table;
 pub mod tenant_limits;
 #[cfg(test)]
@@ -92,7 +94,7 @@ pub struct Config {
     pub bans: Vec<Ban>,
     pub flapping: Flapping,
     pub cluster: Cluster,
-    pub connector_limits: connector::Connectors,
+    pub connector_limits: additions::ConnectorsAndAdditions,
     pub connectors: Vec<connector::Connector>,
     pub default_tenant: Option<String>,
     /// The file it was read from, for a reload.
@@ -213,17 +215,19 @@ impl Sources {
         let joins_local_core = cluster::join_local_core(layers, &mut cluster, &mut admin);
         let connector_limits = section!(connector::Connectors, "connectors");
         let (names, tenant_sections) = identity::tenants(layers, &tenants);
-        let mut tenant_limits = tenant_limits::build(layers, &["tenant_limits"]);
+        let mut tenant_limits = tenant_limits::build(layers, &["tenant_limits"], &tenant_limits::KEYS).0;
         if limits.max_connections_per_tenant > 0 {
             // `limits.max_connections_per_tenant` is the older name of `tenant_limits.connections`.
             let limit = Limit::enforced(limits.max_connections_per_tenant as u64);
             tenant_limits.rows[Row::Connections as usize].get_or_insert(limit);
         }
-        let own_limits = tenant_sections
-            .keys()
-            .map(|name| (name.clone(), tenant_limits::build(layers, &["tenant", name, "limits"])))
-            .filter(|(_, own)| *own != TenantLimits::default())
-            .collect();
+        let (mut own_limits, mut additions) = (BTreeMap::new(), additions::Additions::default());
+        for name in tenant_sections.keys() {
+            let (own, shares) =
+                tenant_limits::build(layers, &["tenant", name, "limits"], &tenant_limits::OWN_KEYS);
+            own_limits.extend((own != TenantLimits::default()).then(|| (name.clone(), own)));
+            additions.share_limits.extend((shares != Default::default()).then(|| (name.clone(), shares)));
+        }
         let certificate_rules = identity::certificate_rules(layers, &names);
         let rules = rules::rules(layers, &names);
         identity::check_jwt(layers, &jwt);
@@ -290,7 +294,7 @@ impl Sources {
             bans,
             flapping,
             cluster,
-            connector_limits,
+            connector_limits: additions::ConnectorsAndAdditions(connector_limits, additions),
             connectors,
             default_tenant: tenants.default,
             file: self.file.clone(),

@@ -8,6 +8,7 @@ use super::{
     kind::{Kind, Raw, Value},
     layers::Layers,
     nearest::nearest,
+    share_limits::{ShareLimit, ShareLimits},
     table::Key,
 };
 
@@ -26,7 +27,7 @@ const OBSERVE_DOC: &str = "Limits to observe without enforcing: nothing is refus
 
 const KEY_COUNT: usize = LIMITS.len() + 1;
 
-/// The keys of both sections.
+/// The keys that both sections have.
 pub const KEYS: [Key; KEY_COUNT] = {
     let mut keys = [Key { name: "observe", kind: Kind::List, default: "", doc: OBSERVE_DOC }; KEY_COUNT];
     let mut row = 0;
@@ -38,9 +39,33 @@ pub const KEYS: [Key; KEY_COUNT] = {
     keys
 };
 
-/// The limits that a section sets.
-pub(super) fn build(layers: &mut Layers, path: &[&str]) -> TenantLimits {
-    let values = layers.section(path, &KEYS);
+/// The keys of a tenant's own section. A weight or reservation that all tenants have would mean nothing.
+pub(super) const OWN_KEYS: [Key; KEY_COUNT + ShareLimit::ALL.len()] = {
+    let mut keys = [KEYS[0]; KEY_COUNT + ShareLimit::ALL.len()];
+    let mut at = 0;
+    while at < keys.len() {
+        keys[at] = if at < KEY_COUNT {
+            KEYS[at]
+        } else {
+            let limit = ShareLimit::ALL[at - KEY_COUNT];
+            Key { name: limit.name(), kind: Kind::Limit(limit.unit()), default: "", doc: limit.meaning() }
+        };
+        at += 1;
+    }
+    keys
+};
+
+/// The limits that a section with these keys sets.
+pub(super) fn build(layers: &mut Layers, path: &[&str], keys: &'static [Key]) -> (TenantLimits, ShareLimits) {
+    let values = layers.section(path, keys);
+    let mut shares = ShareLimits::default();
+    for limit in ShareLimit::ALL {
+        let Some(Value::Limit(_, Some(value))) = values.get(limit.name()) else { continue };
+        match limit.check(*value) {
+            Ok(()) => shares.set(limit, *value),
+            Err(what) => invalid(layers, &[path, &[limit.name()]].concat(), what),
+        }
+    }
     let mut limits = TenantLimits::default();
     let observed = match values.get("observe") {
         Some(Value::List(names)) => names.clone(),
@@ -70,7 +95,7 @@ pub(super) fn build(layers: &mut Layers, path: &[&str]) -> TenantLimits {
             Some(_) => {}
         }
     }
-    limits
+    (limits, shares)
 }
 
 /// Parses a value of the limit `name` in configuration syntax, such as "64KiB" or "none".
@@ -78,12 +103,14 @@ pub(super) fn build(layers: &mut Layers, path: &[&str]) -> TenantLimits {
 /// # Errors
 /// The limit does not exist, or the value is invalid for it.
 pub fn value_of(name: &str, text: &str) -> Result<u64, String> {
-    let Some(row) = Row::named(name) else {
-        let suggestion = nearest(name, LIMITS.iter().map(|l| l.name));
+    let unit = Row::named(name).map(|row| LIMITS[row as usize].unit);
+    let Some(unit) = unit.or(ShareLimit::named(name).map(ShareLimit::unit)) else {
+        let suggestion =
+            nearest(name, LIMITS.iter().map(|l| l.name).chain(ShareLimit::ALL.map(ShareLimit::name)));
         let suggestion = suggestion.map(|near| format!("; did you mean \"{near}\"?")).unwrap_or_default();
         return Err(format!("\"{}\" is not a limit{suggestion}", name.escape_debug()));
     };
-    let kind = Kind::Limit(LIMITS[row as usize].unit);
+    let kind = Kind::Limit(unit);
     match kind.parse(&Raw::Untyped(text.to_owned())) {
         Some(Value::Limit(_, Some(value))) => Ok(value),
         Some(_) | None => Err(format!("{name} takes {}, not \"{}\"", kind.accepts(), text.escape_debug())),
@@ -129,6 +156,12 @@ pub fn reference() -> String {
             def.v5,
             def.v3,
         ));
+    }
+    out.push_str(
+        "\nThese set one tenant's [fair share](tenants.md#fair-shares), and cannot be observed:\n\n",
+    );
+    for limit in ShareLimit::ALL {
+        out.push_str(&format!("- `{}`: {}\n", limit.name(), limit.meaning()));
     }
     out
 }

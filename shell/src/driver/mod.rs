@@ -10,6 +10,7 @@ pub mod metrics;
 mod conn;
 mod effects;
 mod flush;
+mod memory;
 mod reads;
 mod revocation;
 mod tasks;
@@ -244,8 +245,9 @@ impl Driver {
     /// Whether reading from the connection must pause. Publishers pause first: they cause most of the load, whereas the
     /// acknowledgements of consumers free memory.
     fn must_wait(&mut self, id: ConnId) -> bool {
-        let publishers_wait = self.is_congested() || self.setup.pressure.pauses();
-        publishers_wait && (self.shard.has_published(id) || self.is_crowded()) || self.is_held_back(id)
+        self.is_congested() && (self.shard.has_published(id) || self.is_crowded())
+            || self.setup.pressure.pauses() && self.waits_for_memory(id)
+            || self.is_held_back(id)
     }
 
     /// Whether this client or its tenant has too much waiting for the cluster. Others are still read then.

@@ -191,6 +191,7 @@ async fn run_shard(
     spawn_worker(&tasks, driver.clone());
     tasks.spawn_future(timer_task(driver.clone()));
     spawn_publisher(&tasks, driver.clone(), Arc::clone(&setup));
+    tasks.spawn_future(super::memory::account(driver.clone(), Arc::clone(&setup)));
     spawn_mailbox_reader(&tasks, driver.clone(), Arc::clone(&setup.mailboxes[usize::from(setup.shard.0)]));
     let panic = tokio::select! {
         panic = tasks.panicked() => panic,
@@ -377,6 +378,7 @@ fn handle_message(driver: &mut Driver, now: Now, mail: ShardMessage) -> Option<C
         ShardMessage::Ask(token, ask) => driver.feed_batched(now, Input::Ask { token, ask }),
         ShardMessage::Relieve { cut } => {
             if cut {
+                driver.apply_restrictions();
                 driver.feed_batched(now, Input::Relieve);
             }
             release_free_memory();

@@ -262,6 +262,10 @@ impl Admission {
         Ok((number, evicted))
     }
 
+    pub(crate) fn pressure(&self) -> &Pressure {
+        &self.pressure
+    }
+
     /// The number of open connections.
     pub fn connections(&self) -> usize {
         self.state().connections
@@ -346,6 +350,11 @@ impl Admitted {
     /// Checks, after authentication, that there is memory for one more client. On an error the caller must refuse it.
     pub fn check_memory(&self) -> Result<(), Refusal> {
         if self.admission.pressure.refuses() { Err(self.admission.refuse(Refusal::Memory)) } else { Ok(()) }
+    }
+
+    /// Like [`Self::check_memory`], but admits the clients of a tenant that is within its share.
+    pub(crate) fn check_memory_of(&self, tenant: mast_core::ids::TenantId) -> Result<(), Refusal> {
+        if self.admission.pressure.refuses_tenant(tenant) { self.check_memory() } else { Ok(()) }
     }
 }
 

@@ -376,7 +376,9 @@ impl Bus {
             wire::Mail::Cast(cast) => {
                 // Remote publishers cannot be paused from here, so QoS 0 messages are dropped under overload.
                 let droppable = matches!(cast, Cast::Route(_));
-                let is_overloaded = |shard: &Mailbox| shard.is_crowded() || self.pressure.pauses();
+                let lacks_memory =
+                    matches!(&cast, Cast::Route(message) if self.pressure.pauses_tenant(message.tenant));
+                let is_overloaded = |shard: &Mailbox| shard.is_crowded() || lacks_memory;
                 let mut missed = false;
                 for (mail, shard) in per_shard.iter_mut().zip(&self.shards) {
                     if droppable && is_overloaded(shard) {

@@ -1,5 +1,6 @@
 //! Measures memory use against the budget, and sheds load before the kernel's out-of-memory killer strikes. At three rising
-//! thresholds the broker refuses new clients, stops reading from publishers, and disconnects large QoS 0 consumers.
+//! thresholds the broker refuses new clients, stops reading from publishers, and disconnects large consumers. Tenants
+//! within their share are spared (`tenant_memory.rs`).
 //!
 //! Freed memory counts as used until the allocator releases it, which it does only on threads that are active. Above half
 //! of the budget, all threads are therefore asked to release it.
@@ -13,8 +14,10 @@ use std::{
 };
 
 use super::reclaim::release_code;
+use super::tenant_memory::{Measurement, TenantMemory};
 use super::{Metrics, process};
 use crate::config::Limits;
+use mast_core::ids::TenantId;
 
 // Released path.
 pub use super::reclaim::release_free_memory as give_back;
@@ -30,18 +33,31 @@ const SAMPLES_PER_RELEASE: u32 = 5;
 /// The time between two calls of [`release_code`] while no threshold is reached.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// What happens at each level.
+const EFFECTS: [&str; 4] = [
+    "all traffic is accepted",
+    "new clients are refused",
+    "publishers are paused",
+    "large consumers are disconnected",
+];
+
+fn level_at(percent: u64, thresholds: [u8; 3]) -> u8 {
+    thresholds.into_iter().filter(|from| percent >= u64::from(*from)).count() as u8
+}
+
 /// The current pressure level, from 0 to 3. The acceptor and the shards read it.
 #[derive(Debug, Default)]
 pub struct Pressure {
     level: AtomicU8,
     budget: AtomicU64,
     tight: tokio::sync::Notify,
+    tenants: TenantMemory,
 }
 
 impl Pressure {
     /// Sets and returns the level for a usage of `percent` of the budget. The other arguments are the three thresholds.
     pub fn set(&self, percent: u64, refuse: u8, pause: u8, cut: u8) -> u8 {
-        let level = [refuse, pause, cut].into_iter().filter(|from| percent >= u64::from(*from)).count() as u8;
+        let level = level_at(percent, [refuse, pause, cut]);
         self.level.store(level, Ordering::Relaxed);
         level
     }
@@ -54,6 +70,25 @@ impl Pressure {
     /// Whether reading from publishers is paused.
     pub fn pauses(&self) -> bool {
         self.level.load(Ordering::Relaxed) >= 2
+    }
+
+    /// Whether a tenant's new clients are refused.
+    pub(crate) fn refuses_tenant(&self, tenant: TenantId) -> bool {
+        self.refuses() && !self.tenants.protects(tenant)
+    }
+
+    /// Whether reading from a tenant's publishers is paused.
+    pub(crate) fn pauses_tenant(&self, tenant: TenantId) -> bool {
+        self.pauses() && !self.tenants.protects(tenant)
+    }
+
+    /// What the pressure does; `None` if there is none.
+    pub(crate) fn effect(&self) -> Option<&'static str> {
+        self.refuses().then(|| EFFECTS[usize::from(self.level.load(Ordering::Relaxed))])
+    }
+
+    pub(crate) const fn tenants(&self) -> &TenantMemory {
+        &self.tenants
     }
 
     /// Waits until threads are next asked to release their free memory.
@@ -95,7 +130,7 @@ pub(crate) async fn watch_process(
     let (mut last, mut sample, mut settings, mut budget) = (0, 0, limits(), None);
     let (log_limit, started) =
         (super::log::RateLimited::new(Duration::from_secs(5), 4), tokio::time::Instant::now());
-    let mut released: Option<Duration> = None;
+    let (mut released, mut paused): (Option<Duration>, Option<Duration>) = (None, None);
     loop {
         if sample == 0 {
             settings = limits();
@@ -117,26 +152,34 @@ pub(crate) async fn watch_process(
                     percent = process::resident_bytes().unwrap_or(used).saturating_mul(100) / budget;
                 }
             }
-            let level = pressure.set(percent, refuse, pause, settings.memory_cut_percent);
+            // Unused reservations stop the other tenants earlier, but are no reason to disconnect anybody.
+            let (cut, reserved) = (settings.memory_cut_percent, pressure.tenants.unused_reservations(budget));
+            let claimed = percent + reserved.saturating_mul(100) / budget;
+            let level =
+                level_at(percent, [refuse, pause, cut]).max(level_at(claimed, [refuse, pause, cut]).min(2));
+            paused = (level >= 2).then(|| paused.unwrap_or_else(|| started.elapsed()));
+            let paused_for = paused.map_or(Duration::ZERO, |since| started.elapsed() - since);
+            // The restrictions come first, so that the new level never applies to a protected tenant.
+            let sheds = pressure.tenants.restrict(Measurement {
+                used: budget / 100 * percent,
+                budget,
+                level,
+                paused_for,
+            });
+            pressure.level.store(level, Ordering::Relaxed);
             let tight = level > 0 || percent >= TIGHT_PERCENT;
             fast = tight || budget.saturating_sub(used) < FAST_HEADROOM_BYTES;
             if level > 0 && sample == 0 {
-                relieve(level == 3);
+                relieve(sheds);
             }
-            if level > last || tight && sample % SAMPLES_PER_RELEASE == 0 {
+            if level != last || tight && sample % SAMPLES_PER_RELEASE == 0 {
                 pressure.tight.notify_waiters();
                 super::reclaim::release_free_memory();
             }
             if std::mem::replace(&mut last, level) != level
                 && log_limit.permit(level, started.elapsed()).is_some()
             {
-                let effects = [
-                    "all traffic is accepted",
-                    "new clients are refused",
-                    "publishers are paused",
-                    "large QoS 0 consumers are disconnected",
-                ];
-                tracing::warn!(percent, budget, "memory: {}", effects[usize::from(level)]);
+                tracing::warn!(percent, budget, "memory: {}", EFFECTS[usize::from(level)]);
             }
         }
         sample = if fast { (sample + 1) % FAST_SAMPLES } else { 0 };

@@ -10,6 +10,7 @@ pub mod notify;
 pub mod process;
 pub(crate) mod reclaim;
 pub mod signals;
+pub(crate) mod tenant_memory;
 
 // Released path.
 pub use crate::driver::metrics as broker;

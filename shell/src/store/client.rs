@@ -134,6 +134,18 @@ impl StoreClient {
         }
     }
 
+    /// Replaces what the division of space needs to know about the tenants.
+    pub(crate) fn set_claims(&self, claims: super::admission::Claims) {
+        self.shared.space.set_claims(claims);
+    }
+
+    /// The estimated memory of each tenant's topics in the index, if it has any.
+    pub(crate) fn topic_memory(&self) -> BTreeMap<TenantId, u64> {
+        let index = self.shared.index();
+        let with_topics = index.tenants.iter().filter(|tenant| tenant.topic_memory() > 0);
+        with_topics.filter_map(|tenant| Some((tenant.id?, tenant.topic_memory()))).collect()
+    }
+
     /// Log usage by tenant name, for each tenant that has logged messages or a limit.
     #[must_use]
     pub fn log_use(&self) -> BTreeMap<String, LogUse> {

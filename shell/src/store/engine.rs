@@ -6,6 +6,7 @@
 //! changes for the next checkpoint. It then announces the messages to all shards and sends the results. Key revisions
 //! change during staging, so that later commits in the batch see them, and are rolled back if the write fails.
 
+use super::admission::RecentWrites;
 use super::files::is_full;
 use super::index::NewMessage;
 use super::journal::Journal;
@@ -42,6 +43,7 @@ pub struct Engine {
     /// Changes since the last checkpoint.
     changes: Changes,
     batch: Batch,
+    recent: RecentWrites,
     /// The wall time, read once per [`Engine::turn`].
     wall: Wall,
 }
@@ -79,7 +81,15 @@ impl Engine {
         changes: Changes,
     ) -> Engine {
         let wall = (shared.options.clock)();
-        Engine { shared, journal, keys, changes, batch: Batch::default(), wall }
+        Engine {
+            shared,
+            journal,
+            keys,
+            changes,
+            batch: Batch::default(),
+            recent: RecentWrites::default(),
+            wall,
+        }
     }
 
     /// Handles all of `requests`.
@@ -142,16 +152,16 @@ impl Engine {
     }
 
     /// Returns the commit's size in the journal, or the reason to refuse it.
-    fn admit(&self, commit: &CommitRequest) -> Result<usize, Refusal> {
+    fn admit(&mut self, commit: &CommitRequest) -> Result<usize, Refusal> {
         if self.journal.failed {
             return Err(Refusal::Unavailable);
         }
         let mut size = GROUP_HEADER;
-        let mut appends = false;
+        let mut first_append = None;
         for write in &commit.writes {
             size += match write {
                 Write::Append(append) => {
-                    appends = true;
+                    first_append = first_append.or(Some(append));
                     let registry = self.shared.registry.load();
                     let tenant = registry.name(append.message.tenant).ok_or(Refusal::Unavailable)?;
                     append_len(tenant, &append.message, append.spill.as_deref())
@@ -166,7 +176,9 @@ impl Engine {
             return Err(Refusal::TooLarge);
         }
         // Commits without appends may use the reserved space, because advancing cursors is what frees segments.
-        if appends && self.shared.low_space.load(Ordering::Relaxed) {
+        if first_append
+            .is_some_and(|append| !self.recent.admit(&self.shared, &self.journal, append, size as u64))
+        {
             return Err(Refusal::Full);
         }
         // Checkpoints are failing or far behind, so stop the pending changes from growing without bound.
@@ -440,6 +452,7 @@ impl Engine {
     /// Returns `None` if nothing changed or the journal cannot be written.
     pub fn take_changes(&mut self) -> Option<Changes> {
         self.flush();
+        self.recent.checkpoint_started();
         let trimmed: Vec<(Box<str>, u64)> = {
             let index = self.shared.index();
             index.tenants.iter().map(|t| (t.name.clone(), t.trimmed)).collect()

@@ -73,6 +73,7 @@ pub(super) fn open_parts(
         health: Mutex::new(health),
         damage: DamageTracker::default(),
         low_space: AtomicBool::new(false),
+        space: super::admission::Space::default(),
         broken: AtomicBool::new(false),
         checkpoint_overdue: AtomicBool::new(false),
         covers: AtomicU64::new(opened.covers),

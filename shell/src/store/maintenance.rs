@@ -30,6 +30,9 @@ const SWEEP_STEPS: u32 = 2048;
 /// Compaction moves records in groups of about this many bytes.
 const MOVE_BYTES: usize = 256 << 10;
 
+/// While the store is full, a segment is compacted if less than this percentage of it is live.
+const SHORT_CLEAN_PERCENT: u64 = 75;
+
 /// The requests that maintenance makes to the writer thread.
 pub trait WriterRequests {
     /// Takes the changes for a checkpoint.
@@ -77,6 +80,8 @@ pub struct Maintenance {
     /// Bytes that compaction may still read and write under its rate limit.
     compaction_budget_bytes: u64,
     spare_counter: u64,
+    /// Less than half of the space is left, so it is reclaimed early.
+    is_tight: bool,
 }
 
 /// True once `interval` has passed since `last`, or the clock was set back.
@@ -99,6 +104,7 @@ impl Maintenance {
             last_compaction: now,
             compaction_budget_bytes: 0,
             spare_counter: 0,
+            is_tight: false,
         }
     }
 
@@ -122,7 +128,11 @@ impl Maintenance {
             writer.recover();
         }
         self.prepare_spare();
-        let urgent = self.shared.checkpoint_overdue.load(Ordering::Relaxed) || self.unwritten.is_some();
+        let urgent = self.shared.checkpoint_overdue.load(Ordering::Relaxed)
+            || self.unwritten.is_some()
+            || self.is_tight
+                && (due(now, self.last_checkpoint, self.shared.options.trim_interval)
+                    || self.has_uncovered_segment());
         let request = self.shared.checkpoints_requested.load(Ordering::Acquire);
         let requested = request > self.shared.checkpoints_served.load(Ordering::Relaxed);
         if urgent || requested || due(now, self.last_checkpoint, self.shared.options.checkpoint_interval) {
@@ -146,6 +156,12 @@ impl Maintenance {
             self.shared.update_gauges();
         }
         add(&self.shared.counters.keeper_rounds, 1);
+    }
+
+    /// Whether a sealed segment cannot be freed until the next checkpoint.
+    fn has_uncovered_segment(&self) -> bool {
+        let covers = self.shared.covers.load(Ordering::Acquire);
+        self.shared.index().segments.values().rev().find(|s| s.sealed).is_some_and(|s| s.next > covers + 1)
     }
 
     /// Prepares a spare segment if there is none, and updates the low-space state.
@@ -178,6 +194,7 @@ impl Maintenance {
             low = true;
             reason = Some(self.checkpoint_error.clone());
         }
+        self.is_tight = shared.space.measure(&shared, shared.files.free_bytes().unwrap_or(u64::MAX));
         let was = shared.low_space.swap(low, Ordering::Relaxed);
         let mut health = shared.health();
         health.free_bytes = free.unwrap_or(health.free_bytes);
@@ -260,6 +277,7 @@ impl Maintenance {
         // Ignore the minimum retention (`hurry`) if the index no longer fits in memory or disk space is short.
         let index_on_disk = self.shared.index().has_spilled();
         let hurry = index_on_disk
+            || self.is_tight
             || self.journal_bytes() > rules.retention_bytes
             || self.shared.low_space.load(Ordering::Relaxed);
         let head = self.shared.head.load(Ordering::Acquire);
@@ -346,7 +364,10 @@ impl Maintenance {
             (self.compaction_budget_bytes + earned).min(rate.max(MOVE_BYTES as u64 * 2));
         self.last_compaction = now;
         let covers = self.shared.covers.load(Ordering::Acquire);
-        let percent = options.clean_percent;
+        // Otherwise a tenant could pin twice its usage, by mixing its backlog with messages that are soon deleted.
+        let is_short = self.shared.low_space.load(Ordering::Relaxed) && options.clean_percent > 0;
+        let percent =
+            if is_short { options.clean_percent.max(SHORT_CLEAN_PERCENT) } else { options.clean_percent };
         let candidates: Vec<u64> = {
             let index = self.shared.index();
             let is_sparse = |s: &super::index::Segment| {

@@ -26,6 +26,7 @@
 //! - *Compaction* copies the live messages of a mostly empty segment to the active one, so that it can be freed.
 //! - A *sink* is the callback through which a shard receives the store's events.
 
+pub(crate) mod admission;
 pub mod check;
 mod checkpoint;
 pub mod client;

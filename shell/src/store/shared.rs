@@ -382,6 +382,7 @@ pub struct Shared {
     pub(super) damage: DamageTracker,
     /// No space for appends.
     pub(super) low_space: AtomicBool,
+    pub(super) space: super::admission::Space,
     /// The journal cannot be written.
     pub(super) broken: AtomicBool,
     /// The changes since the last checkpoint exceed `checkpoint_bytes`.

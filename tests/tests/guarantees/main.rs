@@ -21,6 +21,7 @@ mod console_roles;
 mod console_views;
 mod credentials;
 mod external_nats;
+mod fair_shares;
 mod file_limits;
 mod files;
 mod first_run;

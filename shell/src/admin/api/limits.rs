@@ -1,12 +1,13 @@
 //! Routes for a tenant's limits. docs/limits.md lists their names.
 
 use super::Routes;
-use super::nodes;
 use super::wire::AdminHandle;
 use super::wire::{Body, Caller, Names, Page, answer, answer_of, present};
+use super::{nodes, share_limits};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
 use crate::admin::records::LimitObject;
+use crate::config::share_limits::ShareLimit;
 use crate::store::client::LogUse;
 use axum::extract::{Request, State};
 use axum::middleware::from_fn_with_state;
@@ -131,11 +132,16 @@ async fn usage(admin: &Admin, tenant: &str, id: TenantId) -> Result<(TenantUsage
 async fn all(admin: &Admin, tenant: &str, id: TenantId) -> Result<Vec<LimitView>, Problem> {
     let (usage, log) = usage(admin, tenant, id).await?;
     let limits = admin.control.limits_of(tenant);
-    Ok(Row::all().map(|row| view(admin, &limits, (&usage, &log), tenant, row)).collect())
+    let rows = Row::all().map(|row| view(admin, &limits, (&usage, &log), tenant, row));
+    Ok(rows.chain(ShareLimit::ALL.map(|limit| share_limits::view(admin, tenant, id, limit))).collect())
 }
 
 /// One limit of a tenant.
-async fn one(admin: &Admin, tenant: &str, id: TenantId, row: Row) -> Result<LimitView, Problem> {
+async fn one(admin: &Admin, tenant: &str, id: TenantId, key: LimitKey) -> Result<LimitView, Problem> {
+    let row = match key {
+        LimitKey::Row(row) => row,
+        LimitKey::Share(limit) => return Ok(share_limits::view(admin, tenant, id, limit)),
+    };
     let (usage, log) = usage(admin, tenant, id).await?;
     Ok(view(admin, &admin.control.limits_of(tenant), (&usage, &log), tenant, row))
 }
@@ -173,8 +179,49 @@ fn view(
     }
 }
 
-fn row_of(name: &str) -> Result<Row, Problem> {
-    Row::named(name).ok_or_else(|| Problem::missing("limit"))
+/// A limit that the shards enforce, or a weight or reservation.
+#[derive(Clone, Copy)]
+enum LimitKey {
+    Row(Row),
+    Share(ShareLimit),
+}
+
+impl LimitKey {
+    fn named(name: &str) -> Result<LimitKey, Problem> {
+        let key = Row::named(name).map(LimitKey::Row).or(ShareLimit::named(name).map(LimitKey::Share));
+        key.ok_or_else(|| Problem::missing("limit"))
+    }
+
+    /// Checks that the configuration does not set the limit.
+    fn check_owner(self, admin: &Admin, tenant: &str) -> Result<(), Problem> {
+        match self {
+            LimitKey::Row(row) => admin.control.limit_owned_by_file(tenant, row),
+            LimitKey::Share(limit) => share_limits::check_owner(admin, tenant, limit),
+        }
+    }
+
+    fn check(self, change: &LimitChange) -> Result<(), Problem> {
+        let checked = match (self, change.value.flatten()) {
+            (LimitKey::Share(limit), _) if change.observe == Some(true) => {
+                let what = format!("{} cannot be observed", limit.name());
+                return Err(Problem::invalid(what, "set it without observe").at("observe"));
+            }
+            (LimitKey::Row(row), Some(value)) => row.check(value).map_err(|bad| bad.0),
+            (LimitKey::Share(limit), Some(value)) => limit.check(value),
+            (_, None) => Ok(()),
+        };
+        checked.map_err(|what| {
+            Problem::invalid(what, "send a value in this range, or delete the limit").at("value")
+        })
+    }
+
+    /// The value for tenants that do not set their own.
+    fn inherited(self, admin: &Admin) -> Option<Limit> {
+        match self {
+            LimitKey::Row(row) => admin.control.config().tenant_limits.get(row),
+            LimitKey::Share(_) => None,
+        }
+    }
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
@@ -249,7 +296,7 @@ pub async fn read(
     Names((tenant, name)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
-    let view = one(&caller.admin, &tenant, id, row_of(&name)?).await?;
+    let view = one(&caller.admin, &tenant, id, LimitKey::named(&name)?).await?;
     Ok(answer_of(200, view.revision, &view))
 }
 
@@ -297,11 +344,9 @@ async fn update(
     caller.tenant(&tenant)?;
     caller.is_global()?;
     caller.may_write()?;
-    let row = row_of(&name)?;
-    caller.admin.control.limit_owned_by_file(&tenant, row)?;
-    change.value.flatten().map_or(Ok(()), |value| row.check(value)).map_err(|bad| {
-        Problem::invalid(bad.0, "send a value in this range, or delete the limit").at("value")
-    })?;
+    let key = LimitKey::named(&name)?;
+    key.check_owner(&caller.admin, &tenant)?;
+    key.check(&change)?;
     let view = caller
         .admin
         .clone()
@@ -311,7 +356,7 @@ async fn update(
             caller.check_match(stored.as_ref().map_or(0, |stored| stored.revision))?;
             let own = stored.as_ref().map(|own| Limit { value: own.value.value, observe: own.value.observe });
             let mut batch = admin.batch(&caller.who);
-            match change.apply(own, admin.control.config().tenant_limits.get(row), merge)? {
+            match change.apply(own, key.inherited(&admin), merge)? {
                 Some(Limit { value, observe }) => {
                     batch
                         .put(&admin.state(), LimitObject { tenant: tenant.clone(), name, value, observe })?;
@@ -319,7 +364,7 @@ async fn update(
                 None => stored.iter().for_each(|stored| batch.delete(&stored.value)),
             }
             admin.commit(batch).await?;
-            one(&admin, &tenant, id, row).await
+            one(&admin, &tenant, id, key).await
         })
         .await?;
     Ok(answer_of(200, view.revision, &view))
@@ -336,8 +381,8 @@ pub async fn delete(
     caller.tenant(&tenant)?;
     caller.is_global()?;
     caller.may_write()?;
-    let row = row_of(&name)?;
+    let key = LimitKey::named(&name)?;
     let of = tenant.clone();
-    let check = move |admin: &Admin, _: Option<&LimitObject>| admin.control.limit_owned_by_file(&of, row);
+    let check = move |admin: &Admin, _: Option<&LimitObject>| key.check_owner(admin, &of);
     caller.remove("limit", &[&tenant, &name], check).await
 }

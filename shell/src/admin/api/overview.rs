@@ -51,7 +51,7 @@ struct Overview {
 
 #[derive(Serialize, utoipa::ToSchema)]
 struct Alarm {
-    /// `certificate`, `crl`, `tls`, `listener`, `metrics`, `disk`, `health`, `cluster`, `limit` or `connector`.
+    /// `certificate`, `crl`, `tls`, `listener`, `metrics`, `disk`, `memory`, `health`, `cluster`, `limit` or `connector`.
     kind: &'static str,
     /// Clients are or may be affected now. Otherwise it is a warning.
     critical: bool,
@@ -141,6 +141,7 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
                        counters of all tenants; to close it, set admin.token, restart, and give that token to Prometheus";
         raise("metrics", false, message.to_owned());
     }
+    super::memory_alarm::of_node(admin).into_iter().for_each(|message| raise("memory", true, message));
     // In a cluster, its status covers the store and the nodes' health.
     if !admin.is_shared() {
         let (store, used) = (
@@ -175,6 +176,12 @@ async fn alarms(
         None => history::busiest(admin, CHECKED_TENANTS).await?,
     };
     let mut alarms = if caller.tenant.is_none() { node_alarms(admin) } else { Vec::new() };
+    if let Some(tenant) = &caller.tenant
+        && let Some(message) =
+            admin.control.tenant(tenant).and_then(|id| super::memory_alarm::of_tenant(admin, id))
+    {
+        alarms.push(Alarm { kind: "memory", critical: true, subject: tenant.clone(), message });
+    }
     for (target, status) in
         admin.connectors.list(|(tenant, _)| only.as_ref().is_none_or(|only| only == tenant))
     {
@@ -205,6 +212,7 @@ async fn alarms(
             if let (Some(name), Some(used @ 1..), Some(value)) =
                 (limit["name"].as_str(), limit["used"].as_u64(), limit["value"].as_u64())
                 && used as f64 >= NEARLY_FULL * value as f64
+                && crate::config::share_limits::ShareLimit::named(name).is_none()
             {
                 alarms.push(Alarm {
                     kind: "limit",

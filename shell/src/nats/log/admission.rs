@@ -1,7 +1,8 @@
 //! Charges each message to its tenant before it is stored, and decides whether there is room for it.
 //!
 //! A tenant's *usage* is the sum of its messages in the log, its offline queues, its retained messages, and its admitted
-//! messages that are not stored yet. Its *share* is [`SHARE`] times the free space, which excludes the reserve for keys. A
+//! messages that are not stored yet. Its *share* is [`SHARE`] times its weight times the free space, which excludes the
+//! reserve for keys and other tenants' reservations. A
 //! message is admitted while the usage is below the share. One tenant can therefore fill 8/9 of the space, the largest
 //! tenants are refused first, and each leaves room for the next.
 //!
@@ -13,6 +14,7 @@ use super::{Log, pack};
 use crate::nats::lane::MESSAGE_OVERHEAD;
 use crate::nats::shared::lock;
 use crate::obs::log::RateLimited;
+use crate::shares::Entitlement;
 use mast_core::store::port::Append;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -79,6 +81,8 @@ pub(super) struct Room {
     pub min_trim: u64,
     /// The streams are measured again once this edge has admitted this much.
     pub remeasure_after: u64,
+    /// What is reserved for tenants, but not used by them.
+    pub reserved: u64,
 }
 
 /// A tenant's usage in bytes.
@@ -109,17 +113,20 @@ impl Room {
     }
 
     /// The usage up to which a tenant is served.
-    const fn share(self) -> u64 {
-        match self.left.saturating_sub(self.reserve) {
+    fn share(self, entitlement: Entitlement) -> u64 {
+        let free = self.left.saturating_sub(self.reserve);
+        let by_weight = match free.saturating_sub(self.reserved) {
             0 => 0,
-            free => free.saturating_add(self.evictable).saturating_mul(SHARE),
-        }
+            free => free.saturating_add(self.evictable).saturating_mul(SHARE * u64::from(entitlement.weight)),
+        };
+        if free == 0 { 0 } else { by_weight.max(entitlement.reserved_storage) }
     }
 
     /// Whether a tenant with this usage may store `cost` more bytes.
-    const fn admits(self, usage: u64, cost: u64) -> bool {
+    fn admits(self, usage: u64, cost: u64, entitlement: Entitlement) -> bool {
         let is_small = usage + cost <= self.reserve / SMALL_TENANT;
-        self.partition_left > 0 && (usage < self.share() || is_small && self.left > self.reserve / 2)
+        self.partition_left > 0
+            && (usage < self.share(entitlement) || is_small && self.left > self.reserve / 2)
     }
 
     /// Whether a deletion may be stored. One that offline sessions need takes space that it does not free by itself.
@@ -161,6 +168,8 @@ struct Charges {
     needs_trim: bool,
     /// The value of `admitted` at that call.
     reported: u64,
+    /// By tenant name, for those that differ from the default.
+    entitlements: Arc<BTreeMap<String, Entitlement>>,
 }
 
 impl Charges {
@@ -212,6 +221,21 @@ impl Admissions {
 }
 
 impl Log {
+    pub(crate) fn set_entitlements(&self, entitlements: Arc<BTreeMap<String, Entitlement>>) {
+        lock(&self.admissions.charges).entitlements = entitlements;
+    }
+
+    /// The bytes that are reserved for tenants, but not used by them.
+    pub(super) fn unused_reservations(&self, room: Room) -> u64 {
+        let entitlements = Arc::clone(&lock(&self.admissions.charges).entitlements);
+        let reserving = entitlements.iter().filter(|(_, entitlement)| entitlement.reserved_storage > 0);
+        let unused = reserving.map(|(name, entitlement)| {
+            let token = lock(&self.tenants).current(name);
+            entitlement.reserved_storage.saturating_sub(self.usage_of(&token, 0, room).total())
+        });
+        unused.fold(0, u64::saturating_add)
+    }
+
     /// Decides whether a tenant's message may be stored, and if so charges it to the tenant.
     pub(super) fn admit(&self, token: &Arc<str>, append: &Append) -> Admission {
         let message = &append.message;
@@ -225,13 +249,17 @@ impl Log {
             && message.payload().is_empty()
             && message.props().len() <= MAX_DELETION_PROPS;
         // No tenant uses more than all do, so its usage matters only near the limit.
-        if !(room.admits(room.used, cost) || is_deletion && room.admits_deletion(append)) {
+        if !(room.admits(room.used, cost, Entitlement::default())
+            || is_deletion && room.admits_deletion(append))
+        {
             let usage = self.usage_of(token, charges.held_by_tenant.get(token).copied().unwrap_or(0), room);
-            if !room.admits(usage.total(), cost) {
-                let free_after_trim =
-                    (charges.room.left + charges.room.logged + room.evictable).saturating_sub(room.reserve);
+            let entitlement = charges.entitlements.get(tenant_name(token)).copied().unwrap_or_default();
+            if !room.admits(usage.total(), cost, entitlement) {
+                let free_after_trim = (charges.room.left + charges.room.logged + room.evictable)
+                    .saturating_sub(room.reserve + room.reserved);
                 let trim_helps = (room.logged > room.min_trim || room.partition_left == 0)
-                    && usage.queued + usage.retained < free_after_trim.saturating_mul(SHARE);
+                    && usage.queued + usage.retained
+                        < free_after_trim.saturating_mul(SHARE * u64::from(entitlement.weight));
                 let trim = self.trim.borrow().completed.0;
                 let waits = trim_helps && charges.wait_for_trim(trim);
                 drop(charges);
@@ -241,7 +269,7 @@ impl Log {
                 if waits {
                     return Admission::Wait;
                 }
-                self.warn_of_refusal(token, usage, room, trim_helps);
+                self.warn_of_refusal(token, usage, room.share(entitlement), trim_helps);
                 return Admission::Refused;
             }
         }
@@ -268,7 +296,7 @@ impl Log {
         }
     }
 
-    fn warn_of_refusal(&self, token: &Arc<str>, usage: Usage, room: Room, trim_is_late: bool) {
+    fn warn_of_refusal(&self, token: &Arc<str>, usage: Usage, share: u64, trim_is_late: bool) {
         let Admissions { warnings, started, .. } = &self.admissions;
         let Some(suppressed) = warnings.permit(Arc::clone(token), started.elapsed()) else { return };
         let advice = if trim_is_late {
@@ -283,7 +311,7 @@ impl Log {
             log_bytes = usage.logged,
             queue_bytes = usage.queued,
             retained_bytes = usage.retained,
-            share_bytes = room.share(),
+            share_bytes = share,
             suppressed,
             "store: refusing the messages of a tenant that has used its share of the store: {advice}"
         );
@@ -299,12 +327,25 @@ mod tests {
         let mut room = Room { left: 100_000, reserve: 10_000, partition_left: u64::MAX, ..Room::default() };
         let reached = [(); 4].map(|()| {
             let mut usage = 0;
-            while room.admits(usage, 1) {
+            while room.admits(usage, 1, Entitlement::default()) {
                 (usage, room) = (usage + 1, room.after(1));
             }
             usage
         });
         // The last one is small enough for the reserve.
         assert_eq!(reached, [80_000, 8_889, 988, 625]);
+    }
+
+    #[test]
+    fn a_reservation_is_left_to_its_tenant() {
+        let room = Room {
+            left: 30_000,
+            reserve: 10_000,
+            reserved: 20_000,
+            partition_left: u64::MAX,
+            ..Room::default()
+        };
+        assert!(!room.admits(5_000, 1, Entitlement { weight: 9, ..Entitlement::default() }));
+        assert!(room.admits(5_000, 1, Entitlement { reserved_storage: 25_000, ..Entitlement::default() }));
     }
 }

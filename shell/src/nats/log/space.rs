@@ -255,8 +255,18 @@ pub(super) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
     let evictable = bytes(queues).saturating_sub(sizes.queue_budget);
     // Other edges may write as fast, and the janitor has to learn in time that the log is large.
     let remeasure_after = (free.min(partition_left) / 8).min(percent).max(reserve / 64);
-    let room = Room { used, left, reserve, partition_left, logged, evictable, min_trim, remeasure_after };
-    log.admissions.measured(mark, room);
+    let room = Room {
+        used,
+        left,
+        reserve,
+        partition_left,
+        logged,
+        evictable,
+        min_trim,
+        remeasure_after,
+        reserved: 0,
+    };
+    log.admissions.measured(mark, Room { reserved: log.unused_reservations(room).min(limit / 2), ..room });
     if sizes.worth_trimming || sizes.large {
         log.triggers.wake();
     }

@@ -72,6 +72,19 @@ pub struct Tenant {
     pub hits: (u64, u64),
     /// Whether the tenant was over its limit at the last trim.
     pub over: bool,
+    /// The estimated memory of its topics.
+    topic_memory: u64,
+}
+
+impl Tenant {
+    pub(crate) const fn topic_memory(&self) -> u64 {
+        self.topic_memory
+    }
+}
+
+/// The estimated memory of a topic in the index.
+const fn memory_of_topic(name: &str) -> u64 {
+    (name.len() + size_of::<Topic>() + 128) as u64
 }
 
 /// All tenants and topics.
@@ -149,6 +162,7 @@ impl Tenants {
             limit: None,
             hits: (0, 0),
             over: false,
+            topic_memory: 0,
         });
         self.slots.insert(name.into(), slot);
         slot
@@ -228,6 +242,7 @@ impl Tenants {
                 (self.topics.len() - 1) as u32
             }
         };
+        tenant.topic_memory += memory_of_topic(&name);
         tenant.by_name.insert(name.clone(), ix);
         tenant.in_order.insert(name, ix);
         ix
@@ -342,6 +357,7 @@ impl Tenants {
         if tenant.by_name.get(&*topic.name) != Some(&ix) {
             return;
         }
+        tenant.topic_memory -= memory_of_topic(&topic.name);
         tenant.by_name.remove(&*topic.name);
         tenant.in_order.remove(&*topic.name);
         topic.generation = topic.generation.wrapping_add(1);

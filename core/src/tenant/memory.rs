@@ -1,0 +1,92 @@
+//! The memory that a tenant holds on a shard, and the restrictions that the driver imposes when memory is short.
+
+use crate::ids::TenantId;
+use alloc::collections::BTreeMap;
+
+/// An estimate of a tenant's memory, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Footprint {
+    /// Connections, sessions and wills.
+    pub clients: u64,
+    /// Subscriptions and shared groups, with their indexes.
+    pub subscriptions: u64,
+    /// The index of retained messages, and their cached payloads.
+    pub retained: u64,
+    /// Received bytes that are not processed yet.
+    pub input: u64,
+    /// Queued, unacknowledged and unsent messages.
+    pub output: u64,
+    /// The size of all its retained messages in the store. It is not a part of the total.
+    pub retained_in_store: u64,
+}
+
+impl Footprint {
+    /// The sum of all parts.
+    #[must_use]
+    pub const fn total(&self) -> u64 {
+        self.clients + self.subscriptions + self.retained + self.input + self.output
+    }
+
+    /// Adds another shard's figures.
+    pub const fn add(&mut self, other: &Footprint) {
+        self.clients += other.clients;
+        self.subscriptions += other.subscriptions;
+        self.retained += other.retained;
+        self.input += other.input;
+        self.output += other.output;
+        self.retained_in_store += other.retained_in_store;
+    }
+}
+
+/// What a shard does to stop one tenant's memory from growing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Restriction {
+    /// Refuse new subscriptions.
+    pub subscriptions: bool,
+    /// Refuse retained messages, other than deletions.
+    pub retained: bool,
+    /// When load is shed, disconnect clients with much unprocessed input.
+    pub shed_input: bool,
+    /// When load is shed, disconnect consumers with much pending output that have only QoS 0 subscriptions.
+    pub shed_qos0: bool,
+    /// Likewise, whatever their subscriptions.
+    pub shed_consumers: bool,
+}
+
+/// The tenants that are above their share of the memory budget. While there are none, shedding load affects all tenants.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Restrictions(BTreeMap<TenantId, Restriction>);
+
+crate::field::fields! { Restriction { subscriptions, retained, shed_input, shed_qos0, shed_consumers } }
+crate::field::newtypes!(Restrictions);
+
+impl Restrictions {
+    /// Restricts a tenant.
+    pub fn insert(&mut self, tenant: TenantId, restriction: Restriction) {
+        self.0.insert(tenant, restriction);
+    }
+
+    /// A tenant's restriction; `None` if it is within its share.
+    #[must_use]
+    pub fn of(&self, tenant: TenantId) -> Option<Restriction> {
+        self.0.get(&tenant).copied()
+    }
+
+    /// Whether no tenant is restricted.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// The Reason String of a refusal.
+pub const OVER_SHARE: &str = "the tenant is using its share of the memory budget (limits.memory_budget)";
+
+/// The estimated memory of one subscription. A filter is kept by its session and in up to three indexes, and one with
+/// wildcards takes an index node for each level.
+pub(crate) fn subscription_bytes(filter: &str) -> u32 {
+    let levels = if crate::topic::filter::has_wildcard(filter) { filter.split('/').count() } else { 0 };
+    (300 + 3 * filter.len() + 100 * levels) as u32
+}

@@ -1,0 +1,53 @@
+//! Reports the memory of a shard's tenants, and passes their restrictions to the shard.
+
+use crate::driver::{Driver, READ_BUFFER_BYTES, ShardSetup, Shared};
+use mast_core::ids::ConnId;
+use mast_core::shard::MemorySweep;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Table rows that are measured before the shard's other tasks get their turn.
+const ROWS_PER_STEP: u32 = 512;
+/// The pause after a measurement grows by this much per row, which keeps its cost near one percent of a CPU core.
+const PAUSE_PER_ROW: Duration = Duration::from_micros(20);
+/// The longest pause while memory is tight.
+const MAX_TIGHT_PAUSE: Duration = Duration::from_secs(2);
+/// With enough memory, the figures are only displayed, so the pause is this many times as long.
+const RELAXED_FACTOR: u32 = 10;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs for the life of the shard.
+pub(super) async fn account(driver: Shared, setup: Arc<ShardSetup>) {
+    let (mut measured, mut pause) = (Instant::now(), Duration::ZERO);
+    loop {
+        let is_tight = tokio::time::timeout(POLL_INTERVAL, setup.pressure.tight()).await.is_ok();
+        driver.lock().apply_restrictions();
+        if measured.elapsed() < if is_tight { pause.min(MAX_TIGHT_PAUSE) } else { pause * RELAXED_FACTOR } {
+            continue;
+        }
+        let mut sweep = MemorySweep::default();
+        while !driver.lock().shard.measure_memory(&mut sweep, ROWS_PER_STEP) {
+            tokio::task::yield_now().await;
+        }
+        (measured, pause) = (Instant::now(), PAUSE_PER_ROW * sweep.rows());
+        setup.pressure.tenants().report(setup.shard, sweep.finish());
+    }
+}
+
+impl Driver {
+    /// Whether a connection must not be read while memory pressure pauses publishers.
+    pub(super) fn waits_for_memory(&mut self, id: ConnId) -> bool {
+        let Some((tenant, publisher)) = self.shard.publisher_of(id) else { return false };
+        (publisher.is_some() || self.shard.unprocessed(id).len() >= READ_BUFFER_BYTES)
+            && self.setup.pressure.pauses_tenant(tenant)
+    }
+
+    pub(super) fn apply_restrictions(&mut self) {
+        let restrictions = self.setup.pressure.tenants().restrictions();
+        if *restrictions != *self.shard.restrictions() {
+            let now = self.now();
+            self.shard.restrict(now, Arc::unwrap_or_clone(restrictions));
+        }
+    }
+}
