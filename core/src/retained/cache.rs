@@ -25,6 +25,11 @@ use core::ops::ControlFlow;
 /// How long an unused filter stays cached.
 const IDLE_MS: u64 = 30_000;
 
+/// Whether the cache is why a tenant is above its share of the memory budget.
+fn lacks_memory(cx: &Context, tenant: TenantId) -> bool {
+    cx.restrictions.of(tenant).is_some_and(|restriction| restriction.retained)
+}
+
 /// A request that is repeated once the retained messages that it needs have been loaded.
 #[derive(Debug)]
 pub(crate) enum Waiter {
@@ -211,7 +216,9 @@ impl RetainedCache {
         if !core::mem::replace(&mut load.started, true) {
             self.ready.append(&mut load.waiters);
         }
-        let Some(Response::Retained { entries, next }) = result.into_response() else {
+        // A page that its tenant has no memory for is read again later, like one that failed.
+        let response = result.into_response().filter(|_| !lacks_memory(cx, tenant));
+        let Some(Response::Retained { entries, next }) = response else {
             load.reading = false;
             // A shard holds all retained updates while it waits for a page, so it gets an empty one and asks again.
             for waiter in core::mem::take(&mut load.waiters) {
@@ -298,8 +305,9 @@ impl RetainedCache {
     pub fn evict(&mut self, cx: &mut Context, quotas: &Quotas) {
         self.load_limited(cx, quotas);
         self.tenants.retain(|tenant, cache| {
+            let idle_ms = if lacks_memory(cx, *tenant) { 0 } else { IDLE_MS };
             let idle = cache.used.iter().filter(|(filter, used)| {
-                used.after_millis(IDLE_MS) < cx.clients.now.mono
+                used.after_millis(idle_ms) < cx.clients.now.mono
                     && cache.loads.get(*filter).is_none_or(|load| load.waiters.is_empty())
             });
             for filter in idle.map(|(filter, _)| filter.clone()).collect::<Vec<_>>() {

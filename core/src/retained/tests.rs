@@ -166,3 +166,15 @@ fn a_replay_does_not_end_while_an_early_message_is_queued() {
     rig.page(&[], LAST);
     assert_eq!((rig.scans.len(), rig.progress().as_deref()), (0, Some("")));
 }
+
+#[test]
+fn a_load_pauses_while_its_tenant_lacks_memory() {
+    let mut rig = Rig::subscribed(QoS::AtLeastOnce);
+    let restriction = crate::tenant::memory::Restriction { retained: true, ..Default::default() };
+    rig.cx.restrictions.insert(TENANT, restriction);
+    assert_eq!(rig.page(&[(1, "a=1")], CURRENT), [""; 0]);
+    assert!(rig.cx.tenants[0].retained.is_empty());
+    *rig.cx.restrictions = Default::default();
+    rig.scans.retry(&mut rig.cx);
+    assert_eq!(rig.page(&[(1, "a=1")], LAST), ["a=1"]);
+}
