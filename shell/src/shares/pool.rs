@@ -46,6 +46,16 @@ impl Pool {
         self.state().capacity
     }
 
+    /// Charges `amount` to `tenant` regardless of its share and of the capacity. Another limit must bound it.
+    pub fn force_charge(self: &Arc<Pool>, tenant: &str, amount: u64) -> Charge {
+        let mut state = self.state();
+        let known = state.accounts.get_key_value(tenant);
+        let tenant = known.map_or_else(|| Arc::from(tenant), |(name, _)| Arc::clone(name));
+        state.used += amount;
+        state.accounts.entry(Arc::clone(&tenant)).or_default().held += amount;
+        Charge { pool: Arc::clone(self), tenant, amount }
+    }
+
     /// Charges `amount` to `tenant`. A tenant that holds nothing needs only that the amount is free.
     ///
     /// # Errors
