@@ -3,7 +3,8 @@
 //! Three lists are evaluated in order, and the first matching rule decides: the node's ordered rules ([`ordered`]), the
 //! tenant's ordered rules, and the tenant's Mosquitto-style ACL ([`mosquitto`]). A [`Policy`] holds the lists for one
 //! tenant. [`Policy::resolve`] selects a client's rules and fills in their placeholders, once per session.
-//! [`Principal::check`] is the hot path and does not allocate.
+//! [`Principal::check`] is the hot path. A client gets its own copy only of a few rules; it shares longer lists, which
+//! are indexed by topic.
 //!
 //! Subscribing is checked less strictly than receiving. A filter is refused only if it could never deliver a message: a
 //! deny rule covers it entirely, or no allow rule overlaps it. Any other filter is accepted, and each delivery is
@@ -14,11 +15,14 @@ mod cover;
 mod credential;
 pub mod denied;
 mod glob;
+mod index;
 pub mod mosquitto;
 pub mod network;
 pub mod ordered;
 mod policy;
 mod principal;
+mod shadowing;
+mod shared;
 pub mod template;
 
 pub use credential::CredentialRule;
@@ -31,5 +35,7 @@ pub use policy::{Policy, Who};
 pub use principal::{Access, Layer, Principal, Request, Verdict};
 pub use template::{Template, TemplateError};
 
+#[cfg(test)]
+mod long_list_tests;
 #[cfg(test)]
 mod tests;

@@ -1,14 +1,20 @@
 //! Ordered rules: the first one that matches decides.
 
 use super::Access;
-use super::cover::covers;
+use super::index::{Index, cost_of};
 use super::network::Network;
 use super::policy::Who;
 use super::principal::{Layer, ResolvedRule};
+use super::shared::SharedRules;
 use super::template::Template;
 use crate::message::QoS;
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+
+/// A client gets its own copy of the rules that apply to it if checking all of them costs at most this much: about 30
+/// short filters. That is faster than the index.
+const MAX_COPY_COST: u64 = 1024;
 
 /// A rule's decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +56,7 @@ impl Action {
     }
 
     /// Whether this action includes every operation that `other` does.
-    fn contains(self, other: Action) -> bool {
+    pub(super) fn contains(self, other: Action) -> bool {
         let all = [Access::Publish, Access::Receive, Access::Subscribe];
         self != Action::SubscribeLiteral
             && all.into_iter().all(|access| self.includes(access) || !other.includes(access))
@@ -133,35 +139,59 @@ pub struct OrderedRule {
 
 impl OrderedRule {
     /// Whether the rule applies to every client, QoS and RETAIN flag.
-    fn is_unconditional(&self) -> bool {
+    pub(super) fn is_unconditional(&self) -> bool {
         self.conditions == Conditions::default() && self.qos == QosSet::ANY && self.retain.is_none()
     }
 
-    /// Whether this rule matches everything that `later` does, which makes `later` unreachable.
-    fn shadows(&self, later: &OrderedRule) -> bool {
-        let covered = |filter: &Template| {
-            let inner = filter.widest();
-            self.topics.iter().any(|outer| outer.plain().is_some_and(|outer| covers(outer, &inner)))
-        };
-        self.is_unconditional()
-            && self.action.contains(later.action)
-            && (self.topics.is_empty()
-                || !later.topics.is_empty() && later.topics.iter().all(covered)
-                || later.topics.is_empty() && self.topics.iter().any(|t| t.plain() == Some("#")))
+    /// Its topics; a single `None` if it applies to every topic.
+    pub(super) fn filters(&self) -> impl Iterator<Item = Option<&Template>> {
+        self.topics.iter().map(Some).chain(self.topics.is_empty().then_some(None))
+    }
+
+    /// The rule as if it had no topics.
+    pub(super) fn for_all_topics(&self, layer: Layer, index: u32) -> ResolvedRule {
+        ResolvedRule {
+            filter: None,
+            exact: self.action == Action::SubscribeLiteral,
+            allow: self.effect == Effect::Allow,
+            action: self.action,
+            qos: self.qos,
+            retain: self.retain,
+            layer,
+            index,
+        }
+    }
+
+    /// Appends one rule for each of its topics, with a client's values filled in.
+    pub(super) fn resolve(&self, layer: Layer, index: u32, who: &Who<'_>, out: &mut Vec<ResolvedRule>) {
+        let rule = self.for_all_topics(layer, index);
+        let filters = self.topics.iter().filter_map(|topic| topic.filter(who, !rule.allow));
+        out.extend(filters.map(|filter| ResolvedRule { filter: Some(filter), ..rule.clone() }));
+        out.extend(self.topics.is_empty().then_some(rule));
     }
 }
 
-/// A list of rules in their order.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// A list of rules in their order. Its clones share the rules.
+#[derive(Clone, Debug, Default)]
 pub struct RuleList {
-    rules: Vec<OrderedRule>,
+    rules: Arc<[OrderedRule]>,
+    index: Arc<Index>,
 }
+
+impl PartialEq for RuleList {
+    fn eq(&self, other: &RuleList) -> bool {
+        self.rules == other.rules
+    }
+}
+
+impl Eq for RuleList {}
 
 impl RuleList {
     /// Creates a list from `rules`.
     #[must_use]
     pub fn new(rules: Vec<OrderedRule>) -> RuleList {
-        RuleList { rules }
+        let index = Arc::new(Index::new(&rules, |_, _| true));
+        RuleList { rules: rules.into(), index }
     }
 
     /// All rules in order. [`Verdict::rule`] indexes this slice.
@@ -170,15 +200,28 @@ impl RuleList {
         &self.rules
     }
 
-    /// The indexes of unreachable rules, each paired with the earlier rule that shadows it.
+    /// The indexes of unreachable rules, each paired with the earlier rule that shadows it. The work is at most
+    /// proportional to the size of the list, so some may be missed in a list with very many overlapping filters.
     #[must_use]
     pub fn hidden(&self) -> Vec<(u32, u32)> {
-        let mut hidden = Vec::new();
-        for (n, later) in (0u32..).zip(&self.rules) {
-            let by = (0..n).zip(&self.rules).find(|(_, earlier)| earlier.shadows(later));
-            hidden.extend(by.map(|(by, _)| (n, by)));
-        }
-        hidden
+        super::shadowing::hidden(&self.rules).0
+    }
+
+    /// The highest cost of checking one topic name. A distinct filter costs its bytes, 16 more, 64 per placeholder and 1
+    /// per use. Only filters that may match the same topic add up.
+    #[must_use]
+    pub fn lookup_cost(&self) -> u64 {
+        self.index.lookup_cost()
+    }
+
+    /// The cost of all filters, in the unit of [`RuleList::lookup_cost`]. A subscription with wildcards may visit them all.
+    #[must_use]
+    pub fn scan_cost(&self) -> u64 {
+        self.index.scan_cost()
+    }
+
+    pub(super) fn index(&self) -> &Index {
+        &self.index
     }
 
     /// The first rule that matches every operation of every client, which makes later lists unreachable.
@@ -189,34 +232,24 @@ impl RuleList {
                 && r.action == Action::All
                 && (r.topics.is_empty() || r.topics.iter().any(|t| t.plain() == Some("#")))
         };
-        (0u32..).zip(&self.rules).find(|(_, r)| all(r)).map(|(n, _)| n)
+        (0u32..).zip(self.rules()).find(|(_, r)| all(r)).map(|(n, _)| n)
     }
 
-    /// Appends the rules that apply to a client to `out`.
-    pub(super) fn resolve(&self, layer: Layer, who: &Who<'_>, out: &mut Vec<ResolvedRule>) {
-        for (index, rule) in (0u32..).zip(&self.rules) {
-            let denies = rule.effect == Effect::Deny;
-            if !rule.conditions.hold(who, denies) {
-                continue;
-            }
-            let resolved = |filter| ResolvedRule {
-                filter,
-                exact: rule.action == Action::SubscribeLiteral,
-                allow: !denies,
-                action: rule.action,
-                qos: rule.qos,
-                retain: rule.retain,
-                layer,
-                index,
-            };
-            if rule.topics.is_empty() {
-                out.push(resolved(None));
-            }
-            for topic in &rule.topics {
-                if let Some(filter) = topic.filter(who, denies) {
-                    out.push(resolved(Some(filter)));
-                }
-            }
+    /// Appends the rules that apply to a client to `copies` if they are few. Otherwise returns a view of them.
+    pub(super) fn resolve(
+        &self,
+        layer: Layer,
+        who: &Who<'_>,
+        copies: &mut Vec<ResolvedRule>,
+    ) -> Option<SharedRules> {
+        let holds = |(_, rule): &(u32, &OrderedRule)| rule.conditions.hold(who, rule.effect == Effect::Deny);
+        let applying: Vec<u32> = (0..).zip(self.rules()).filter(holds).map(|(index, _)| index).collect();
+        let rules = || applying.iter().map(|index| (*index, &self.rules[*index as usize]));
+        let mut costs = rules().flat_map(|(_, rule)| rule.filters()).map(cost_of);
+        if costs.try_fold(MAX_COPY_COST, u64::checked_sub).is_none() {
+            return Some(SharedRules::new(self, layer, who, &applying, copies.len()));
         }
+        rules().for_each(|(index, rule)| rule.resolve(layer, index, who, copies));
+        None
     }
 }

@@ -45,25 +45,26 @@ impl Policy<'_> {
     #[must_use]
     pub fn resolve(&self, who: &Who<'_>) -> Principal {
         if self.is_open() && !who.claims.has_rules() {
-            return Principal::new(Vec::new(), Verdict::OPEN);
+            return Principal::new(Vec::new(), Vec::new(), Verdict::OPEN);
         }
         let mut rules = Vec::new();
-        if let Some(node) = self.node {
-            node.resolve(Layer::Node, who, &mut rules);
-        }
+        let mut shared =
+            Vec::from_iter(self.node.and_then(|node| node.resolve(Layer::Node, who, &mut rules)));
         if who.claims.superuser {
             // The node's deny rules apply to superusers too.
-            return Principal::new(rules, Verdict { allowed: true, layer: Layer::Superuser, rule: None });
+            return Principal::new(
+                rules,
+                shared,
+                Verdict { allowed: true, layer: Layer::Superuser, rule: None },
+            );
         }
         super::credential::resolve(who, &mut rules);
-        if let Some(tenant) = self.tenant {
-            tenant.resolve(Layer::Tenant, who, &mut rules);
-        }
+        shared.extend(self.tenant.and_then(|tenant| tenant.resolve(Layer::Tenant, who, &mut rules)));
         let otherwise = match self.list.filter(|list| !list.is_open()) {
             Some(list) => list.resolve_into(who, &mut rules),
             None => Verdict { allowed: self.allow_otherwise, layer: Layer::NoRule, rule: None },
         };
-        Principal::new(rules, otherwise)
+        Principal::new(rules, shared, otherwise)
     }
 
     /// Describes what decided a verdict, for the client.

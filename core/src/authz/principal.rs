@@ -1,7 +1,9 @@
 //! A session's resolved rules, against which every publish, subscription and delivery is checked.
 
 use super::cover::{covers, overlap};
-use super::ordered::{Action, QosSet};
+use super::ordered::{Action, Effect, QosSet};
+use super::shared::SharedRules;
+use crate::field::{Field, Sink, Source};
 use crate::message::QoS;
 use crate::topic::matches;
 use alloc::boxed::Box;
@@ -115,6 +117,10 @@ impl Verdict {
 #[derive(Debug, Clone)]
 pub struct Principal {
     rules: Box<[ResolvedRule]>,
+    /// Long lists, each of which is evaluated at its place among `rules`.
+    shared: Box<[SharedRules]>,
+    /// See [`Principal::rule_count`].
+    count: u32,
     reads_all: bool,
     /// Whether any rule depends on QoS or RETAIN.
     by_quality: bool,
@@ -122,7 +128,28 @@ pub struct Principal {
     otherwise: Verdict,
 }
 
-crate::field::fields! { Principal { rules, reads_all, by_quality, otherwise } }
+/// Shared lists are written as if the client had its own copy.
+impl Field for Principal {
+    fn put(&self, out: &mut Sink) {
+        let Principal { rules, shared, count: _, reads_all, by_quality, otherwise } = self;
+        let (mut all, mut copied) = (Vec::new(), 0);
+        for list in shared {
+            all.extend_from_slice(&rules[copied..list.after()]);
+            copied = list.after();
+            list.copy_into(&mut all);
+        }
+        all.extend_from_slice(&rules[copied..]);
+        all.put(out);
+        (*reads_all, *by_quality, *otherwise).put(out);
+    }
+
+    fn take(from: &mut Source<'_>) -> Option<Principal> {
+        let rules: Box<[ResolvedRule]> = Field::take(from)?;
+        let count = u32::try_from(rules.len()).ok()?;
+        let (reads_all, by_quality, otherwise) = Field::take(from)?;
+        Some(Principal { rules, shared: Box::default(), count, reads_all, by_quality, otherwise })
+    }
+}
 
 /// A rule whose conditions hold for the client, with its placeholders filled in.
 #[derive(Debug, Clone)]
@@ -146,10 +173,15 @@ impl ResolvedRule {
         if !self.action.includes(request.access) || !self.matches_qos_and_retain(request) {
             return false;
         }
-        let Some(filter) = &self.filter else { return true };
+        self.filter.as_ref().is_none_or(|filter| self.matches_topic(filter, request))
+    }
+
+    /// Whether the request's topic matches, if the rule's filter is `filter`.
+    #[inline]
+    pub fn matches_topic(&self, filter: &str, request: &Request<'_>) -> bool {
         // An allowed subscription must also receive its messages.
         if self.exact && !(self.allow && request.access == Access::Receive) {
-            return **filter == *request.topic;
+            return filter == request.topic;
         }
         match (request.access, self.allow) {
             (Access::Publish | Access::Receive, _) => matches(filter, request.topic),
@@ -161,7 +193,7 @@ impl ResolvedRule {
         }
     }
 
-    fn matches_qos_and_retain(&self, request: &Request<'_>) -> bool {
+    pub fn matches_qos_and_retain(&self, request: &Request<'_>) -> bool {
         match request.access {
             Access::Publish => {
                 self.qos.has(request.qos) && self.retain.is_none_or(|retain| retain == request.retain)
@@ -174,21 +206,39 @@ impl ResolvedRule {
 }
 
 impl Principal {
-    pub(super) fn new(rules: Vec<ResolvedRule>, otherwise: Verdict) -> Principal {
-        let reads_all = reads_all(&rules, otherwise);
-        let by_quality = rules.iter().any(|r| r.qos != QosSet::ANY || r.retain.is_some());
-        Principal { rules: rules.into_boxed_slice(), reads_all, by_quality, otherwise }
+    pub(super) fn new(rules: Vec<ResolvedRule>, shared: Vec<SharedRules>, otherwise: Verdict) -> Principal {
+        let reads_all = reads_all(&rules, &shared, otherwise);
+        let qualities = shared.iter().flat_map(SharedRules::rules).map(|(_, r)| (r.qos, r.retain));
+        let by_quality =
+            qualities.chain(rules.iter().map(|r| (r.qos, r.retain))).any(|q| q != (QosSet::ANY, None));
+        let count = rules.len() + shared.iter().map(SharedRules::count).sum::<usize>();
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        Principal { rules: rules.into(), shared: shared.into(), count, reads_all, by_quality, otherwise }
     }
 
     /// Whether the client may do this.
     #[must_use]
     pub fn check(&self, request: &Request<'_>) -> Verdict {
-        let decides = self.rules.iter().find(|rule| rule.matches(request));
-        decides.map_or(self.otherwise, |rule| Verdict {
-            allowed: rule.allow,
-            layer: rule.layer,
-            rule: Some(rule.index),
+        let decides = self.rules.iter().position(|rule| rule.matches(request));
+        let mut earlier = self.shared.iter().filter(|list| decides.is_none_or(|at| list.after() <= at));
+        earlier.find_map(|list| list.check(request)).unwrap_or_else(|| {
+            decides.map(|at| &self.rules[at]).map_or(self.otherwise, |rule| Verdict {
+                allowed: rule.allow,
+                layer: rule.layer,
+                rule: Some(rule.index),
+            })
         })
+    }
+
+    /// The most filters that one check can visit, including those of shared lists.
+    #[must_use]
+    pub fn rule_count(&self) -> usize {
+        self.count as usize
+    }
+
+    #[cfg(test)]
+    pub(super) fn copied_rules(&self) -> usize {
+        self.rules.len()
     }
 
     /// Whether the client may receive every topic, so that deliveries need no check.
@@ -206,16 +256,24 @@ impl Principal {
     /// Whether there is nothing to check.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.rules.is_empty() && self.otherwise.allowed
+        self.rules.is_empty() && self.shared.is_empty() && self.otherwise.allowed
     }
 }
 
 /// Recognizes only the simple cases: no rule denies receiving, and either the default allows it or both `#` and
 /// `$SYS/#` are granted. Other `$` topics are never published. A false negative only costs a check per delivery.
-fn reads_all(rules: &[ResolvedRule], otherwise: Verdict) -> bool {
-    let reads = |r: &ResolvedRule| r.action.includes(Access::Receive);
-    let granted = |filter: &str| {
-        rules.iter().any(|r| r.allow && reads(r) && r.filter.as_ref().is_none_or(|f| &**f == filter))
+fn reads_all(rules: &[ResolvedRule], shared: &[SharedRules], otherwise: Verdict) -> bool {
+    let own = || rules.iter().filter(|r| r.action.includes(Access::Receive));
+    let shared = || {
+        let rules = shared.iter().flat_map(SharedRules::rules).map(|(_, rule)| rule);
+        rules.filter(|r| r.action.includes(Access::Receive))
     };
-    rules.iter().all(|r| r.allow || !reads(r)) && (otherwise.allowed || granted("#") && granted("$SYS/#"))
+    // Only the first topics of a shared rule are searched, so that the work per client does not depend on their number.
+    let granted = |filter: &str| {
+        own().any(|r| r.filter.as_ref().is_none_or(|f| &**f == filter))
+            || shared().flat_map(|r| r.filters().take(2)).any(|f| f.is_none_or(|f| f.plain() == Some(filter)))
+    };
+    own().all(|r| r.allow)
+        && shared().all(|r| r.effect == Effect::Allow)
+        && (otherwise.allowed || granted("#") && granted("$SYS/#"))
 }

@@ -18,12 +18,12 @@ const MAX_VALUE_BYTES: usize = 1024;
 const UNUSABLE: char = '\0';
 
 /// A string with placeholders.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Template {
     parts: Vec<Part>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
     Text(Box<str>),
     Client,
@@ -108,6 +108,7 @@ impl Template {
         if !plain.is_empty() {
             parts.push(Part::Text(plain.into()));
         }
+        parts.shrink_to_fit();
         Ok(Template { parts })
     }
 
@@ -119,6 +120,13 @@ impl Template {
             [Part::Text(text)] => Some(text),
             _ => None,
         }
+    }
+
+    /// The bytes of literal text, and the number of placeholders.
+    #[must_use]
+    pub fn size(&self) -> (usize, usize) {
+        let bytes = self.parts.iter().map(|p| if let Part::Text(t) = p { t.len() } else { 0 }).sum();
+        (bytes, self.parts.iter().filter(|p| p.is_placeholder()).count())
     }
 
     /// The text with each placeholder replaced by `x`, so that the rest of it can be validated.
@@ -165,6 +173,9 @@ impl Template {
     /// Whether `text` matches this template as a glob pattern. A `*` in a substituted value is literal. In a deny rule,
     /// an unusable value matches any text.
     pub(super) fn matches_glob(&self, who: &Who<'_>, denies: bool, text: &str) -> bool {
+        if let Some(pattern) = self.plain() {
+            return glob::glob_matches(pattern, text);
+        }
         let mut pieces = alloc::vec![String::new()];
         for part in &self.parts {
             match (part, part.value(who)) {
@@ -186,6 +197,9 @@ impl Template {
 
     /// Like [`Template::matches_glob`], but every `*` is literal.
     pub(super) fn equals(&self, who: &Who<'_>, denies: bool, text: &str) -> bool {
+        if let Some(plain) = self.plain() {
+            return plain == text;
+        }
         let mut pieces = alloc::vec![String::new()];
         for part in &self.parts {
             match part.value(who) {
