@@ -25,6 +25,13 @@ impl Context {
         self.tenancy = tenancy;
     }
 
+    /// The tenants whose limits or placement differ from those in `former`, including new ones. Ascending.
+    pub(crate) fn tenants_with_new_limits(&self, former: &Tenancy) -> Vec<TenantId> {
+        let Tenancy { registry, limits, .. } = &self.tenancy;
+        let changed = limits.changed_since(registry, (&former.limits, &former.registry));
+        changed.into_iter().filter(|id| (id.0 as usize) < self.tenants.len()).collect()
+    }
+
     /// Sets a retained message that a single node's store has. It stays in memory if the tenant's share has room.
     pub(crate) fn set_stored_retained(&mut self, partition: Partition, seq: Seq, message: &Arc<Message>) {
         let share = self.clients.settings.retained_memory / self.tenants.len().max(1) as u64;

@@ -39,10 +39,10 @@ impl Quotas {
         }
     }
 
-    /// Whether any tenant has backlog limits of its own.
-    pub(crate) fn has_offline_limits(&self) -> bool {
+    /// Whether any of these tenants has backlog limits of its own.
+    pub(crate) fn has_offline_limits(&self, tenants: &[TenantId]) -> bool {
         let rows = [Row::OfflineMessages, Row::OfflineBytes, Row::ApplicationBytes];
-        self.tenants.iter().flatten().any(|quota| rows.iter().any(|row| quota.limits.get(*row).is_some()))
+        tenants.iter().any(|tenant| rows.iter().any(|row| self.limit(*tenant, *row).is_some()))
     }
 
     /// The number of messages up to which a backlog need not be measured, even for a limit that only observes.

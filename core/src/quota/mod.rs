@@ -202,10 +202,17 @@ impl Quotas {
 
     /// Applies the limits of all tenants.
     pub(crate) fn apply_limits(&mut self, cx: &mut Context) {
+        let all: Vec<TenantId> = (0..cx.tenants.len() as u32).map(TenantId).collect();
+        self.apply_limits_of(cx, &all);
+    }
+
+    /// Applies the limits of these tenants, which must have state on this shard.
+    pub(crate) fn apply_limits_of(&mut self, cx: &mut Context, changed: &[TenantId]) {
+        let may_have_connections = changed.iter().any(|id| (id.0 as usize) < self.tenants.len());
         let now = cx.clients.now.mono;
         self.tenants.resize_with(cx.tenants.len(), || None);
-        for number in 0..cx.tenants.len() as u32 {
-            let id = TenantId(number);
+        for &id in changed {
+            let number = id.0;
             let limits = cx.tenancy.limits.of(id);
             let leased = cx.is_spread(id);
             cx.clients.take_delivery_limits(id, &limits, leased);
@@ -218,6 +225,9 @@ impl Quotas {
             self.report_usage(cx, id);
             // Recheck waiting work: the limit may have been changed or removed.
             self.arm_rates(cx, id, 1);
+        }
+        if !may_have_connections {
+            return;
         }
         for conn in cx.clients.conns.iter_mut().flatten() {
             let at = conn.tenant().0 as usize;

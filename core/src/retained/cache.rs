@@ -289,7 +289,17 @@ impl RetainedCache {
 
     /// Caches the tenants that have a retained limit.
     pub fn load_limited(&mut self, cx: &mut Context, quotas: &Quotas) {
-        for tenant in (0..cx.tenants.len() as u32).map(TenantId) {
+        self.load_if_limited(cx, quotas, (0..cx.tenants.len() as u32).map(TenantId));
+    }
+
+    /// Caches those of `tenants` that have a retained limit.
+    pub fn load_if_limited(
+        &mut self,
+        cx: &mut Context,
+        quotas: &Quotas,
+        tenants: impl Iterator<Item = TenantId>,
+    ) {
+        for tenant in tenants {
             if quotas.limits_retained(tenant) && cx.home(tenant) == cx.me {
                 self.require(cx, tenant, ALL_TOPICS);
             }

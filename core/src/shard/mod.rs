@@ -183,13 +183,16 @@ impl Shard {
                 let changed = backlog(&settings) != backlog(&self.cx.clients.settings);
                 self.cx.clients.settings = settings;
                 self.cx.rules_version += 1;
-                let limited = self.quotas.has_offline_limits();
-                let rules = core::mem::take(&mut self.cx.tenancy.rules);
+                let (former, known) = (core::mem::take(&mut self.cx.tenancy), self.cx.tenants.len());
                 self.cx.set_tenancy(tenancy);
-                self.quotas.apply_limits(&mut self.cx);
-                self.scans.cache().load_limited(&mut self.cx, &self.quotas);
-                permissions::refresh(&mut self.cx, &rules);
-                if changed || limited || self.quotas.has_offline_limits() {
+                let tenants = self.cx.tenants_with_new_limits(&former);
+                // New tenants have no sessions yet.
+                let old = &tenants[..tenants.partition_point(|id| (id.0 as usize) < known)];
+                let limited = self.quotas.has_offline_limits(old);
+                self.quotas.apply_limits_of(&mut self.cx, &tenants);
+                self.scans.cache().load_if_limited(&mut self.cx, &self.quotas, tenants.iter().copied());
+                permissions::refresh(&mut self.cx, &former.rules);
+                if changed || limited || self.quotas.has_offline_limits(old) {
                     offline::offline_limits_changed(&mut self.cx);
                 }
             }

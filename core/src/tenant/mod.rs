@@ -3,6 +3,7 @@
 
 pub mod limits;
 pub mod memory;
+mod map;
 pub mod mount;
 pub mod registry;
 pub mod rules;

@@ -1,10 +1,13 @@
 //! Maps tenant names to IDs. IDs are local to the process, so only names are stored.
 
+use super::map::TenantMap;
+use crate::field::{Field, Sink, Source};
 use crate::ids::TenantId;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use rpds::RedBlackTreeMapSync;
 
 /// Why a tenant name was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +42,7 @@ pub const OWN: &str = "_sys";
 
 /// The tenants of a node: an immutable value shared by its shards and its store. A change creates a new
 /// registry in which all tenants keep their IDs. A removed tenant's ID is not reused while the process runs.
+/// The new registry shares all unchanged entries with the old one.
 #[derive(Clone, Debug, Default)]
 pub struct Registry {
     inner: Arc<Inner>,
@@ -46,16 +50,34 @@ pub struct Registry {
 
 #[derive(Clone, Debug, Default)]
 struct Inner {
-    /// Indexed by ID; `None` if the tenant was removed.
-    names: Vec<Option<Box<str>>>,
-    /// Indexed by ID: whether the tenant uses all shards.
-    spread: Vec<bool>,
-    by_name: BTreeMap<Box<str>, TenantId>,
+    /// The number of IDs assigned so far.
+    numbers: u32,
+    /// Without the tenants that were removed.
+    names: TenantMap<Arc<str>>,
+    /// Whether the tenant uses all shards.
+    spread: TenantMap<bool>,
+    by_name: RedBlackTreeMapSync<Arc<str>, TenantId>,
 }
 
-crate::field::fields! {
-    Registry { inner }
-    Inner { names, spread, by_name }
+crate::field::fields! { Registry { inner } }
+
+/// The names and the placements as vectors indexed by ID, then the IDs by name.
+impl Field for Inner {
+    fn put(&self, out: &mut Sink) {
+        let ids = || (0..self.numbers).map(TenantId);
+        let text = |name: &Arc<str>| Box::<str>::from(&**name);
+        Vec::from_iter(ids().map(|id| self.names.get(id).map(text))).put(out);
+        Vec::from_iter(ids().map(|id| self.spread.get(id) == Some(&true))).put(out);
+        BTreeMap::from_iter(self.by_name.iter().map(|(name, id)| (text(name), *id))).put(out);
+    }
+
+    fn take(from: &mut Source<'_>) -> Option<Inner> {
+        let (names, spread): (Vec<Option<Box<str>>>, Vec<bool>) = Field::take(from)?;
+        BTreeMap::<Box<str>, TenantId>::take(from)?;
+        let mut inner = Inner::default();
+        names.iter().zip(spread).for_each(|(name, spread)| inner.add(name.as_deref(), spread));
+        Some(inner)
+    }
 }
 
 impl Registry {
@@ -92,8 +114,7 @@ impl Registry {
         self.with_all(&[(name, spread)]).map_err(|(_, error)| error)
     }
 
-    /// A copy with the missing `names` added under the next IDs, each with whether it uses all shards. The
-    /// existing entries are copied at most once.
+    /// A copy with the missing `names` added under the next IDs, each with whether it uses all shards.
     ///
     /// # Errors
     /// The first name that is not acceptable, with the rule it breaks.
@@ -102,7 +123,7 @@ impl Registry {
         for (name, spread) in names {
             check_name(name).map_err(|e| (Box::from(*name), e))?;
             if !inner.by_name.contains_key(*name) {
-                Arc::make_mut(&mut inner).add(name, *spread);
+                Arc::make_mut(&mut inner).add(Some(name), *spread);
             }
         }
         Ok(Registry { inner })
@@ -112,8 +133,9 @@ impl Registry {
     #[must_use]
     pub fn without(&self, id: TenantId) -> Registry {
         let mut inner = Inner::clone(&self.inner);
-        if let Some(name) = inner.names.get_mut(id.0 as usize).and_then(Option::take) {
-            inner.by_name.remove(&name);
+        if let Some(name) = self.name(id) {
+            inner.names.set(id, None);
+            inner.by_name.remove_mut(name);
         }
         Registry { inner: Arc::new(inner) }
     }
@@ -127,34 +149,47 @@ impl Registry {
     /// Whether `id` uses all shards of the node rather than one. This never changes for an ID.
     #[must_use]
     pub fn is_spread(&self, id: TenantId) -> bool {
-        self.inner.spread.get(id.0 as usize).copied().unwrap_or(true)
+        self.inner.spread.get(id).copied().unwrap_or(true)
     }
 
     /// The name of `id`; `None` if it was removed.
     #[must_use]
     pub fn name(&self, id: TenantId) -> Option<&str> {
-        self.inner.names.get(id.0 as usize)?.as_deref()
+        self.inner.names.get(id).map(|name| &**name)
     }
 
     /// All tenants that were not removed, in ID order.
     pub fn ids(&self) -> impl Iterator<Item = TenantId> + '_ {
-        let numbered = (0u32..).zip(&self.inner.names);
-        numbered.filter(|(_, name)| name.is_some()).map(|(id, _)| TenantId(id))
+        self.inner.names.iter().map(|(id, _)| id)
+    }
+
+    /// The tenants that were added, removed or placed differently since `former`. The cost is proportional to their
+    /// number if one registry was derived from the other.
+    #[must_use]
+    pub fn changed_since(&self, former: &Registry) -> BTreeSet<TenantId> {
+        let mut changed = BTreeSet::new();
+        self.inner.names.differing(&former.inner.names, &mut changed);
+        self.inner.spread.differing(&former.inner.spread, &mut changed);
+        changed
     }
 
     /// The number of IDs assigned so far. Every ID is below it.
     #[must_use]
     pub fn numbers(&self) -> u32 {
-        self.inner.names.len() as u32
+        self.inner.numbers
     }
 }
 
 impl Inner {
-    fn add(&mut self, name: &str, spread: bool) {
-        let id = TenantId(self.names.len() as u32);
-        self.names.push(Some(Box::from(name)));
-        self.spread.push(spread);
-        self.by_name.insert(Box::from(name), id);
+    /// Assigns the next ID. Without a name, it belongs to a removed tenant.
+    fn add(&mut self, name: Option<&str>, spread: bool) {
+        let id = TenantId(self.numbers);
+        self.numbers += 1;
+        self.spread.set(id, Some(spread));
+        if let Some(name) = name.map(Arc::<str>::from) {
+            self.names.set(id, Some(Arc::clone(&name)));
+            self.by_name.insert_mut(name, id);
+        }
     }
 }
 

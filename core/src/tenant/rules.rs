@@ -1,6 +1,7 @@
 //! A node's authorization rules by tenant. The operator's ordered rules apply to every tenant. A tenant also
 //! has its own ordered rules and a Mosquitto-style ACL, which is either its own or the shared one.
 
+use super::map::TenantMap;
 use crate::authz::{Acl, Policy, RuleList};
 use crate::field::{Field, Sink, Source};
 use crate::identity::Claims;
@@ -14,8 +15,8 @@ use alloc::sync::Arc;
 pub struct Rules {
     node: Option<Arc<RuleList>>,
     shared: Option<Arc<Acl>>,
-    own: BTreeMap<TenantId, Arc<Acl>>,
-    ordered: BTreeMap<TenantId, Arc<RuleList>>,
+    own: TenantMap<Arc<Acl>>,
+    ordered: TenantMap<Arc<RuleList>>,
     allow_otherwise: bool,
     listeners: BTreeMap<Box<str>, Arc<Acl>>,
 }
@@ -53,7 +54,7 @@ impl Rules {
 
     /// Gives `tenant` its own ACL, which replaces the shared one.
     pub fn give(&mut self, tenant: TenantId, acl: Arc<Acl>) {
-        self.own.insert(tenant, acl);
+        self.own.set(tenant, Some(acl));
     }
 
     /// Gives a listener its own list. For that listener's clients it replaces the tenant's list.
@@ -71,7 +72,13 @@ impl Rules {
 
     /// Gives `tenant` ordered rules, which are evaluated before its ACL.
     pub fn give_ordered(&mut self, tenant: TenantId, rules: Arc<RuleList>) {
-        self.ordered.insert(tenant, rules);
+        self.ordered.set(tenant, Some(rules));
+    }
+
+    /// Removes a tenant's own ACL and its ordered rules.
+    pub fn remove(&mut self, tenant: TenantId) {
+        self.own.set(tenant, None);
+        self.ordered.set(tenant, None);
     }
 
     /// Sets or clears the operator's rules, which are evaluated before any tenant's.
@@ -92,10 +99,10 @@ impl Rules {
 
     /// A tenant's policy, even if it has no rules.
     pub(crate) fn policy(&self, tenant: TenantId) -> Policy<'_> {
-        let list = self.own.get(&tenant).or(self.shared.as_ref()).map(|acl| &**acl);
+        let list = self.own.get(tenant).or(self.shared.as_ref()).map(|acl| &**acl);
         Policy {
             node: self.node.as_deref(),
-            tenant: self.ordered.get(&tenant).map(|rules| &**rules),
+            tenant: self.ordered.get(tenant).map(|rules| &**rules),
             list: list.filter(|acl| !acl.is_open()),
             allow_otherwise: self.allow_otherwise,
         }
@@ -109,21 +116,10 @@ impl Rules {
             return Changed::All;
         }
         let mut changed = BTreeSet::new();
-        differing(&self.own, &former.own, &mut changed);
-        differing(&self.ordered, &former.ordered, &mut changed);
+        self.own.differing(&former.own, &mut changed);
+        self.ordered.differing(&former.ordered, &mut changed);
         Changed::Tenants(changed)
     }
-}
-
-/// Adds the tenants whose lists differ. Unchanged lists usually share a pointer, which is quick to compare,
-/// but a replay has copies, so the contents are compared too.
-fn differing<T: Eq>(
-    now: &BTreeMap<TenantId, Arc<T>>,
-    before: &BTreeMap<TenantId, Arc<T>>,
-    out: &mut BTreeSet<TenantId>,
-) {
-    let differs = |id: &&TenantId| now.get(id) != before.get(id);
-    out.extend(now.keys().chain(before.keys()).filter(differs));
 }
 
 /// The tenants whose rules have changed.

@@ -3,8 +3,10 @@
 
 pub mod table;
 
+use super::map::TenantMap;
+use super::registry::Registry;
 use crate::ids::TenantId;
-use alloc::collections::BTreeMap;
+use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 pub use table::{LIMITS, Row, Unit};
@@ -132,7 +134,7 @@ impl Row {
 #[derive(Clone, Debug, Default)]
 pub struct Limits {
     all: Arc<TenantLimits>,
-    own: BTreeMap<TenantId, Arc<TenantLimits>>,
+    own: TenantMap<Arc<TenantLimits>>,
 }
 
 crate::field::fields! { Limits { all, own } }
@@ -141,18 +143,34 @@ impl Limits {
     /// Creates the limits with `all` as the default for every tenant.
     #[must_use]
     pub fn shared(all: TenantLimits) -> Limits {
-        Limits { all: Arc::new(all), own: BTreeMap::new() }
+        Limits { all: Arc::new(all), own: TenantMap::default() }
     }
 
     /// Sets a tenant's own limits. Unset rows use the default for all tenants.
     pub fn give(&mut self, tenant: TenantId, limits: TenantLimits) {
-        self.own.insert(tenant, Arc::new(limits));
+        self.own.set(tenant, Some(Arc::new(limits)));
+    }
+
+    /// Removes a tenant's own limits.
+    pub fn remove(&mut self, tenant: TenantId) {
+        self.own.set(tenant, None);
+    }
+
+    /// The tenants whose limits have to be applied again: those whose limits or entry in `registry` differ from before.
+    #[must_use]
+    pub fn changed_since(&self, registry: &Registry, former: (&Limits, &Registry)) -> BTreeSet<TenantId> {
+        let mut changed = registry.changed_since(former.1);
+        self.own.differing(&former.0.own, &mut changed);
+        if self.all != former.0.all {
+            changed.extend((0..registry.numbers()).map(TenantId));
+        }
+        changed
     }
 
     /// The effective limits of `tenant`.
     #[must_use]
     pub fn of(&self, tenant: TenantId) -> TenantLimits {
-        let own = self.own.get(&tenant);
+        let own = self.own.get(tenant);
         own.map_or_else(|| TenantLimits::clone(&self.all), |own| own.over(&self.all))
     }
 }
