@@ -131,10 +131,11 @@ const ALGORITHMS: [&str; 12] = [
 
 /// Returns all tenant names in the order of their ids, and the sections of the tenants that have one.
 pub(super) fn tenants(layers: &mut Layers, tenants: &Tenants) -> (Vec<String>, BTreeMap<String, Tenant>) {
-    for (at, name) in tenants.names.iter().enumerate() {
+    let mut listed = std::collections::BTreeSet::new();
+    for name in &tenants.names {
         if let Err(error) = check_name(name) {
             invalid(layers, &["tenants", "names"], name_problem(name, error));
-        } else if tenants.names[..at].contains(name) {
+        } else if !listed.insert(name) {
             invalid(layers, &["tenants", "names"], format!("\"{name}\" is listed twice"));
         }
     }
@@ -147,7 +148,7 @@ pub(super) fn tenants(layers: &mut Layers, tenants: &Tenants) -> (Vec<String>, B
                 invalid(layers, &["tenant", &name, key], "invalid value for this key".into())
             }
             (Ok(()), Ok(section)) => {
-                if !names.contains(&name) {
+                if !listed.contains(&name) {
                     names.push(name.clone());
                 }
                 sections.insert(name, section);

@@ -17,6 +17,7 @@ use super::{
     nearest::nearest,
     table::{Key, SectionDef, SectionValues},
 };
+use crate::user_file::lines::Lines;
 
 /// A value that was set, and its origin.
 #[derive(Debug, Clone, PartialEq)]
@@ -37,7 +38,8 @@ pub struct Layers {
 impl Layers {
     /// Adds the text of a configuration file.
     pub fn add_file(&mut self, path: &Path, text: &str) {
-        let origin = |at: usize| Origin::File { path: path.to_owned(), line: line_of(text, at) };
+        let lines = Lines::of(text);
+        let origin = |at: usize| Origin::File { path: path.to_owned(), line: lines.at(at) };
         match DeTable::parse(text) {
             Err(e) => self.errors.push(ConfigError::Syntax {
                 origin: origin(e.span().map_or(0, |s| s.start)),
@@ -167,19 +169,21 @@ impl Layers {
 
     /// The names of the tables below `path`.
     pub fn children(&self, path: &[&str]) -> Vec<String> {
+        let first: Vec<String> = path.iter().map(|p| (*p).to_owned()).collect();
         let below = |p: &Vec<String>, extra_segments: usize| {
-            let inside = p.len() >= path.len() + extra_segments && path.iter().zip(p).all(|(a, b)| a == b);
-            if inside { p.get(path.len()).cloned() } else { None }
+            p.get(path.len()).filter(|_| p.len() >= path.len() + extra_segments).cloned()
         };
         // A value's path ends with its key, so it must be one segment longer than a table's.
-        let set = self.set.keys().filter_map(|p| below(p, 2));
-        let names: BTreeSet<String> = set.chain(self.named.iter().filter_map(|p| below(p, 1))).collect();
+        let set = self.set.range(first.clone()..).map(|(p, _)| p).take_while(|p| p.starts_with(&first));
+        let named = self.named.range(first.clone()..).take_while(|p| p.starts_with(&first));
+        let names: BTreeSet<String> =
+            set.filter_map(|p| below(p, 2)).chain(named.filter_map(|p| below(p, 1))).collect();
         names.into_iter().collect()
     }
 
     /// Whether a value was set.
     pub fn is_set(&self, path: &[&str]) -> bool {
-        self.set.keys().any(|p| p.len() == path.len() && p.iter().zip(path).all(|(a, b)| a == b))
+        self.set.contains_key(&path.iter().map(|p| (*p).to_owned()).collect::<Vec<_>>())
     }
 
     /// The paths of all instances of `section`. Named tables are sorted by name, and numbered ones numerically.
@@ -327,8 +331,4 @@ fn unknown_key_error(path: &[String], origin: Origin) -> ConfigError {
         key: path.join("."),
         nearest: suggestion.filter(|s| *s != path.join(".")),
     }
-}
-
-fn line_of(text: &str, at: usize) -> usize {
-    1 + text.as_bytes().iter().take(at).filter(|b| **b == b'\n').count()
 }

@@ -1,6 +1,9 @@
 //! Settings for authorization rules, of the node (`[[rule]]`) and of tenants (`[[tenant.<name>.rule]]`).
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use mast_core::{
     authz::{Action, Conditions, Effect, Network, OrderedRule, QosSet, RuleList, Template},
@@ -100,7 +103,7 @@ fn list(layers: &mut Layers, path: &[&str], tenants: &[String]) -> Option<Arc<Ru
         }
     }
     numbers.sort_unstable();
-    let mut rules: Vec<OrderedRule> = Vec::new();
+    let (mut rules, mut names) = (Vec::new(), BTreeSet::new());
     for (_, name) in &numbers {
         let rule_path = [path, &[name]].concat();
         let keys = match RuleKeys::build(&layers.section(&rule_path, RuleKeys::KEYS)) {
@@ -113,7 +116,7 @@ fn list(layers: &mut Layers, path: &[&str], tenants: &[String]) -> Option<Arc<Ru
         };
         match rule(layers, &rule_path, &keys, tenants) {
             Err((key, problem)) => invalid(layers, &[&rule_path[..], &[key]].concat(), problem),
-            Ok(rule) if rules.iter().any(|r| r.name == rule.name) => {
+            Ok(rule) if !names.insert(rule.name.clone()) => {
                 let what = format!("\"{}\" is already the name of an earlier rule", rule.name);
                 invalid(layers, &[&rule_path[..], &["name"]].concat(), what);
             }

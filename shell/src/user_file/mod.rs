@@ -3,6 +3,7 @@
 
 mod bounded;
 pub(crate) mod invisible;
+pub(crate) mod lines;
 pub(crate) mod pki;
 pub(crate) mod spreadsheet;
 

@@ -8,7 +8,7 @@ use crate::user_file::invisible;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Limits the report, because locating each finding searches the whole file.
+/// Keeps the report readable.
 const MAX_FINDINGS: usize = 100;
 
 /// Fields whose values are compared with names and topics.

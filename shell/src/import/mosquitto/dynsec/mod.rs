@@ -11,40 +11,56 @@ use crate::auth::hash::StoredHash;
 use crate::clock::Clock;
 use crate::import::report::{Outcome, Place};
 use crate::model::records::UserObject;
+use crate::user_file::lines::Lines;
 use file::{Client, File};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// The file's text, for finding the line of a name.
 struct Text {
     file: Place,
     text: String,
+    /// The line on which each JSON string first occurs.
+    lines: HashMap<String, usize>,
 }
 
 impl Text {
+    fn new(file: Place, text: String) -> Text {
+        let (mut lines, breaks, mut at) = (HashMap::new(), Lines::of(&text), 0);
+        while let Some(quote) = text[at..].find('"').map(|offset| at + offset) {
+            let mut strings = serde_json::Deserializer::from_str(&text[quote..]).into_iter::<String>();
+            let Some(Ok(string)) = strings.next() else { break };
+            lines.entry(string).or_insert_with(|| breaks.at(quote));
+            at = quote + strings.byte_offset();
+        }
+        Text { file, text, lines }
+    }
+
     fn place_of(&self, value: &str) -> Place {
-        let at = self.text.find(&serde_json::Value::from(value).to_string());
-        self.file.at(at.map_or(0, |at| self.text[..=at].lines().count()))
+        self.file.at(self.lines.get(value).copied().unwrap_or(0))
     }
 }
 
 /// The groups that represent roles, as (role, group name), in the order of their rules. Users can have the same roles
 /// in different orders, so a role may need several groups.
 #[derive(Default)]
-struct Groups<'a>(Vec<(&'a str, String)>);
+struct Groups<'a> {
+    all: Vec<(&'a str, String)>,
+    /// Each role's indexes in `all`, ascending.
+    of_role: HashMap<&'a str, Vec<usize>>,
+    /// How many group names have been derived from each stem.
+    stems: HashMap<String, usize>,
+}
 
 impl<'a> Groups<'a> {
     /// Returns one group per role, such that their rules are evaluated in the order of `roles`. Adds groups as needed.
     fn assign(&mut self, roles: &[&'a str]) -> Vec<String> {
         let (mut next, mut seen) = (0, BTreeSet::new());
         let groups = roles.iter().filter(|role| seen.insert(**role)).map(|role| {
-            let index = self
-                .0
-                .iter()
-                .skip(next)
-                .position(|(other, _)| other == role)
-                .map_or_else(|| self.add(role), |found| next + found);
+            let own = self.of_role.get(role).map_or(&[][..], Vec::as_slice);
+            let found = own.get(own.partition_point(|index| *index < next)).copied();
+            let index = found.unwrap_or_else(|| self.add(role));
             next = index + 1;
-            self.0[index].1.clone()
+            self.all[index].1.clone()
         });
         groups.collect()
     }
@@ -56,17 +72,18 @@ impl<'a> Groups<'a> {
             .take(40)
             .map(|c| if c.is_ascii_alphanumeric() || "_.".contains(c) { c } else { '-' })
             .collect();
-        let mut names =
-            (1..).map(|n| if n == 1 && !stem.is_empty() { stem.clone() } else { format!("{stem}~{n}") });
-        let name = names.find(|name| self.0.iter().all(|(_, taken)| taken != name)).unwrap_or_default();
-        self.0.push((role, name));
-        self.0.len() - 1
+        let uses = self.stems.entry(stem.clone()).or_default();
+        *uses += 1;
+        let name = if *uses == 1 && !stem.is_empty() { stem } else { format!("{stem}~{uses}") };
+        self.of_role.entry(role).or_default().push(self.all.len());
+        self.all.push((role, name));
+        self.all.len() - 1
     }
 }
 
 pub(super) fn convert(plan: &mut Plan<'_>, option: &Line) -> Vec<UserObject> {
     let Some((path, text)) = plan.text_of(option) else { return Vec::new() };
-    let text = Text { file: Place::file(&path), text };
+    let text = Text::new(Place::file(&path), text);
     let file: File = match serde_json::from_str(&text.text) {
         Ok(file) => file,
         Err(error) => {
@@ -101,7 +118,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, option: &Line) -> Vec<UserObject> {
             user(plan, &text, client).map(|user| UserObject { groups: groups.assign(&roles), ..user }),
         );
     }
-    rules::write(plan, &text, &file, &groups.0);
+    rules::write(plan, &text, &file, &groups.all);
     plan.note(
         option,
         Outcome::CarriedOver,
