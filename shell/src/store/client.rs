@@ -7,7 +7,7 @@ use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
 use mast_core::store::port::{Durability, Read, Refusal, Write};
 use mast_core::store::position::{Partition, Position};
-use mast_core::tenant::limits::{Limits, Row};
+use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -126,12 +126,7 @@ impl StoreClient {
 
     /// Applies the tenants' log size limits, starting with the next trim.
     pub fn set_log_limits(&self, registry: &Registry, limits: &Limits) {
-        let mut index = self.shared.index();
-        for id in registry.ids() {
-            if let Some(slot) = index.tenants.slot_of(id) {
-                index.tenants.get_mut(slot).limit = limits.of(id).get(Row::LogBytes);
-            }
-        }
+        self.shared.index().tenants.set_limits(registry, limits);
     }
 
     /// Replaces what the division of space needs to know about the tenants.

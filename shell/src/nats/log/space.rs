@@ -69,6 +69,8 @@ pub(super) struct Accounts {
     sizes: Mutex<Sizes>,
     /// The `log_bytes` limit of each tenant that has one, by name.
     limits: Mutex<BTreeMap<String, Limit>>,
+    /// The tenant limits that `limits` reflects, and their registry.
+    applied: Mutex<(Limits, Registry)>,
     /// For each limit that is only observed: whether the tenant exceeds it now, and how often it has started to.
     observed: Mutex<BTreeMap<String, (bool, u64)>>,
     /// `limits` has been set.
@@ -124,10 +126,15 @@ impl Log {
     }
 
     pub(super) fn set_limits(&self, registry: &Registry, limits: &Limits) {
-        *lock(&self.space.limits) = registry
-            .ids()
-            .filter_map(|id| Some((registry.name(id)?.to_owned(), limits.of(id).get(Row::LogBytes)?)))
-            .collect();
+        let former = std::mem::replace(&mut *lock(&self.space.applied), (limits.clone(), registry.clone()));
+        let changed = limits.changed_since(registry, (&former.0, &former.1));
+        let mut by_name = lock(&self.space.limits);
+        for name in changed.iter().filter_map(|id| former.1.name(*id)) {
+            by_name.remove(name);
+        }
+        let limit_of = |id| Some((registry.name(id)?.to_owned(), limits.of(id).get(Row::LogBytes)?));
+        by_name.extend(changed.into_iter().filter_map(limit_of));
+        drop(by_name);
         self.space.has_limits.store(true, Ordering::Relaxed);
         self.duty.refresh();
     }

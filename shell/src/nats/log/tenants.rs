@@ -35,6 +35,8 @@ pub(super) struct Tenants {
     tokens: BTreeMap<TenantId, Arc<str>>,
     /// The reverse of `tokens`.
     ids: HashMap<Arc<str>, TenantId>,
+    /// The registry that `tokens` reflects.
+    registry: Registry,
 }
 
 impl Tenants {
@@ -51,10 +53,14 @@ impl Tenants {
 
     /// Assigns tokens to the tenants that are new in `registry`, and forgets those that have left it.
     pub fn register(&mut self, registry: &Registry) {
-        self.tokens.retain(|id, _| registry.name(*id).is_some());
-        self.ids.retain(|_, id| registry.name(*id).is_some());
-        for id in registry.ids() {
-            if !self.tokens.contains_key(&id) {
+        let former = std::mem::replace(&mut self.registry, registry.clone());
+        for id in registry.changed_since(&former) {
+            if registry.name(id).is_none() {
+                if let Some(token) = self.tokens.remove(&id).filter(|token| self.ids.get(token) == Some(&id))
+                {
+                    self.ids.remove(&token);
+                }
+            } else if !self.tokens.contains_key(&id) {
                 let token: Arc<str> = self.current(registry.name(id).unwrap_or_default()).into();
                 self.tokens.insert(id, Arc::clone(&token));
                 self.ids.insert(token, id);

@@ -8,7 +8,7 @@ use super::seqs::{Older, PER_PAGE, SeqPages, Seqs};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use mast_core::ids::{SessionUid, TenantId};
-use mast_core::tenant::limits::Limit;
+use mast_core::tenant::limits::{Limit, Limits, Row};
 use mast_core::tenant::registry::Registry;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -95,6 +95,10 @@ pub struct Tenants {
     tenants: Vec<Tenant>,
     slots: HashMap<Box<str>, u32, FixedState>,
     by_id: Vec<u32>,
+    /// The registry that `by_id` reflects.
+    registry: Registry,
+    /// The limits that the tenants' `limit` fields reflect, and their registry.
+    limits: (Limits, Registry),
     topics: Vec<Topic>,
     free: Vec<u32>,
     /// The total capacity of all topics' sequence lists.
@@ -112,6 +116,8 @@ impl Tenants {
             tenants: Vec::new(),
             slots: HashMap::with_hasher(FixedState::with_seed(seed)),
             by_id: Vec::new(),
+            registry: Registry::default(),
+            limits: Default::default(),
             topics: Vec::new(),
             free: Vec::new(),
             capacity: 0,
@@ -121,11 +127,15 @@ impl Tenants {
 
     /// Replaces the set of registered tenants. Tenants missing from `registry` keep their data but lose their ID.
     pub fn register(&mut self, registry: &Registry) {
-        for tenant in &mut self.tenants {
-            tenant.id = tenant.id.filter(|id| registry.name(*id) == Some(&*tenant.name));
+        let former = std::mem::replace(&mut self.registry, registry.clone());
+        let changed = registry.changed_since(&former);
+        for &id in changed.iter().filter(|id| registry.name(**id) != former.name(**id)) {
+            if let Some(slot) = self.slot_of(id) {
+                self.tenants[slot as usize].id = None;
+                self.by_id[id.0 as usize] = u32::MAX;
+            }
         }
-        self.by_id.fill(u32::MAX);
-        for id in registry.ids() {
+        for id in changed {
             let Some(name) = registry.name(id) else { continue };
             let slot = self.slot(name);
             let tenant = &mut self.tenants[slot as usize];
@@ -138,6 +148,16 @@ impl Tenants {
                 self.by_id.resize(ix + 1, u32::MAX);
             }
             self.by_id[ix] = slot;
+        }
+    }
+
+    /// Applies the log size limits of the tenants in `registry`.
+    pub(in crate::store) fn set_limits(&mut self, registry: &Registry, limits: &Limits) {
+        let former = std::mem::replace(&mut self.limits, (limits.clone(), registry.clone()));
+        for id in limits.changed_since(registry, (&former.0, &former.1)) {
+            if let Some(slot) = registry.name(id).and(self.slot_of(id)) {
+                self.get_mut(slot).limit = limits.of(id).get(Row::LogBytes);
+            }
         }
     }
 
