@@ -5,7 +5,7 @@ use super::records::AuditObject;
 use super::state::Table;
 use crate::model::excerpt::TEXT_MAX;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 pub use crate::model::excerpt::Excerpt as Shown;
 
@@ -25,19 +25,57 @@ pub fn short_name(mut name: String) -> String {
 /// The names of the records to delete, to make room for `new` more.
 #[must_use]
 pub fn surplus(records_by_name: &Table<AuditObject>, new: usize) -> Vec<Vec<String>> {
-    let surplus = (records_by_name.len() + new).saturating_sub(RECORDS_MAX);
-    if surplus == 0 {
-        return Vec::new();
+    let mut index = AuditIndex::default();
+    records_by_name.values().for_each(|stored| index.update(&stored.value, true));
+    index.surplus(new)
+}
+
+/// A tenant's number of records and its oldest one. The greatest loses a record first.
+type Rank = (usize, Reverse<u64>);
+
+/// The numbers of the audit records by tenant.
+#[derive(Debug, Default)]
+pub(super) struct AuditIndex {
+    count: usize,
+    tenants: BTreeMap<Option<String>, BTreeSet<u64>>,
+    ranking: BTreeMap<Rank, Option<String>>,
+}
+
+fn rank(numbers: &BTreeSet<u64>) -> Option<Rank> {
+    Some((numbers.len(), Reverse(*numbers.first()?)))
+}
+
+impl AuditIndex {
+    /// Adds or removes a record.
+    pub fn update(&mut self, record: &AuditObject, adds: bool) {
+        let numbers = self.tenants.entry(record.tenant.clone()).or_default();
+        if let Some(former) = rank(numbers) {
+            self.ranking.remove(&former);
+        }
+        match adds {
+            true => self.count += usize::from(numbers.insert(record.number)),
+            false => self.count -= usize::from(numbers.remove(&record.number)),
+        }
+        match rank(numbers) {
+            Some(rank) => drop(self.ranking.insert(rank, record.tenant.clone())),
+            None => drop(self.tenants.remove(&record.tenant)),
+        }
     }
-    let mut tenants: BTreeMap<Option<&str>, VecDeque<&Vec<String>>> = BTreeMap::new();
-    for (name, record) in records_by_name {
-        tenants.entry(record.value.tenant.as_deref()).or_default().push_back(name);
+
+    /// The names of the records to delete, to make room for `new` more.
+    pub fn surplus(&self, new: usize) -> Vec<Vec<String>> {
+        let surplus = (self.count + new).saturating_sub(RECORDS_MAX);
+        // No more tenants than that can lose a record.
+        let largest = self.ranking.iter().rev().take(surplus);
+        let mut queue: BinaryHeap<_> = largest.map(|(rank, tenant)| (*rank, tenant)).collect();
+        let oldest = |_| {
+            let ((count, Reverse(number)), tenant) = queue.pop()?;
+            let next = self.tenants.get(tenant)?.range(number + 1..).next();
+            queue.extend(next.map(|next| ((count - 1, Reverse(*next)), tenant)));
+            Some(AuditObject::name_of(number))
+        };
+        (0..surplus).filter_map(oldest).collect()
     }
-    let oldest = |_| {
-        let most = tenants.values_mut().max_by_key(|names| (names.len(), Reverse(names.front().copied())));
-        most?.pop_front().cloned()
-    };
-    (0..surplus).filter_map(oldest).collect()
 }
 
 #[cfg(test)]

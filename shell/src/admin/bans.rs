@@ -6,10 +6,11 @@ use super::eviction::evict;
 use super::problem::Problem;
 use super::reconcile::{Cause, Resource};
 use super::records::Object;
-use crate::auth::BanSource;
+use crate::auth::{BanSource, Bans};
 use crate::config::bans::{Ban, Banned};
 use mast_core::time::Wall;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,6 +57,13 @@ impl Object for BanObject {
 }
 
 impl BanObject {
+    /// An error is not expected: the ban was validated before it was stored.
+    fn applicable(&self) -> Option<Ban> {
+        self.ban()
+            .inspect_err(|problem| tracing::error!(ban = self.id, "failed to apply ban: {}", problem.what))
+            .ok()
+    }
+
     /// Converts the record to the form that authentication checks.
     ///
     /// # Errors
@@ -76,34 +84,41 @@ impl BanObject {
 
 impl Resource for BanObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
-        if cause.changes_state() {
+        if cause == Cause::Startup {
             admin.apply_bans();
         }
-        // A local request disconnects the clients itself, because its response reports how many.
-        if matches!(cause, Cause::Remote(_) | Cause::Reload) {
-            let count = evict(admin, &admin.control.auth.bans, None).await.map_err(|_| Problem::slow())?;
-            if count > 0 {
-                tracing::info!(count, "banned clients were disconnected");
+        let mut new = BTreeMap::<Option<String>, Vec<Ban>>::new();
+        for id in cause.changed::<BanObject>().concat() {
+            let ban = admin.state().get::<BanObject>(&[&id]).and_then(|stored| stored.value.applicable());
+            // A local request disconnects the clients itself, because its response reports how many.
+            if let (Some(ban), Cause::Remote(_)) = (&ban, cause) {
+                new.entry(ban.tenant.clone()).or_default().push(ban.clone());
             }
+            admin.control.auth.bans.set_stored(&id, ban);
+        }
+        let mut count = 0;
+        for (tenant, list) in new {
+            let bans = Bans::default();
+            bans.replace(BanSource::Administration, list);
+            count += evict(admin, &bans, tenant.as_deref()).await.map_err(|_| Problem::slow())?;
+        }
+        if cause == Cause::Reload {
+            count += evict(admin, &admin.control.auth.bans, None).await.map_err(|_| Problem::slow())?;
+        }
+        if count > 0 {
+            tracing::info!(count, "banned clients were disconnected");
         }
         Ok(())
     }
 }
 
 impl Admin {
-    /// Applies the stored bans.
+    /// Applies all stored bans.
     pub fn apply_bans(&self) {
-        let mut bans = Vec::new();
-        for stored in self.state().bans.values() {
-            match stored.value.ban() {
-                Ok(ban) => bans.push(ban),
-                // Not expected: the ban was validated before it was stored.
-                Err(problem) => {
-                    tracing::error!(ban = stored.value.id, "failed to apply ban: {}", problem.what)
-                }
-            }
-        }
-        self.control.auth.bans.replace(BanSource::Administration, bans);
+        self.control
+            .auth
+            .bans
+            .replace_stored(self.state().bans.values().filter_map(|stored| stored.value.applicable()));
     }
 }
 
@@ -127,11 +142,7 @@ pub async fn remove_expired(admin: Arc<Admin>) {
 }
 
 fn expired(admin: &Admin) -> Vec<BanObject> {
-    let now = admin.now();
+    let ids = admin.control.auth.bans.expired(Wall(admin.now()), MAX_REMOVALS_PER_CHANGE);
     let state = admin.state();
-    let all = state.bans.values().map(|stored| &stored.value);
-    all.filter(|ban| ban.until.is_some_and(|until| until <= now))
-        .take(MAX_REMOVALS_PER_CHANGE)
-        .cloned()
-        .collect()
+    ids.iter().filter_map(|id| Some(state.get::<BanObject>(&[id])?.value.clone())).collect()
 }

@@ -1,19 +1,17 @@
 //! Applies admin objects to the running node, by passing them to the store, the shards, the acceptors and
 //! authentication.
 
+use super::policies::{Policies, limits_from};
 use super::problem::Problem;
 use super::records::{LimitObject, UserObject};
-use super::rules::{NODE, RulesObject, build};
-use super::state::{State, Stored, Table};
+use super::rules::{NODE, RulesObject, compile};
+use super::state::{State, Table};
 use crate::accept::{Acceptor, ActiveConfig};
-use crate::auth::hash::StoredHash;
-use crate::auth::rights::{Reader, Rights};
-use crate::auth::{AuthState, StoredUser};
+use crate::auth::AuthState;
+use crate::auth::rights::Reader;
 use crate::config::Config;
-use crate::config::share_limits::ShareLimit;
 use crate::listen::OpenListener;
 use crate::mailbox::{Mail, Mailbox};
-use crate::model::client_type::ClientType;
 use crate::nats::NatsClient;
 use crate::store::client::LogUse;
 use crate::store_handle::StoreHandle;
@@ -23,7 +21,7 @@ use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
 use mast_core::store::port::CommitResult;
 use mast_core::tenant::Tenancy;
-use mast_core::tenant::limits::{Limit, Limits, Row, TenantLimits};
+use mast_core::tenant::limits::{Row, TenantLimits};
 use mast_core::tenant::registry::{NameError, Registry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -51,10 +49,10 @@ pub struct Control {
     tenants: Mutex<Tenants>,
     /// Users, authenticators, bans.
     pub auth: Arc<AuthState>,
-    /// Stored rules by tenant. The node rules are under [`NODE`].
-    rules: ArcSwap<BTreeMap<String, Stored<Arc<RuleList>>>>,
-    /// Stored limits by tenant.
-    limits: ArcSwap<BTreeMap<String, TenantLimits>>,
+    /// Lock it before `tenants`, never after.
+    policies: Mutex<Policies>,
+    /// The tenants that the configuration defines.
+    of_file: ArcSwap<BTreeSet<String>>,
     /// The client events that connectors want, by tenant.
     client_events: ArcSwap<BTreeMap<String, u8>>,
     store: StoreHandle,
@@ -84,13 +82,17 @@ impl Control {
         let closed = ending.filter_map(|stored| registry.id(&stored.value.name)).collect();
         let tenants = Tenants { all: registry, closed };
         acceptor.authenticator.set_tenants(tenants.served());
+        let mut policies = Policies::default();
+        policies.reset(config, &auth.rights());
+        policies.update(tenants.served(), config, &auth.rights());
+        let of_file = ArcSwap::from_pointee(config.tenants.iter().cloned().collect());
         let config = ArcSwap::new(Arc::clone(config));
         Control {
             config,
             tenants: Mutex::new(tenants),
             auth,
-            rules: ArcSwap::default(),
-            limits: ArcSwap::default(),
+            policies: Mutex::new(policies),
+            of_file,
             client_events: ArcSwap::default(),
             store,
             served,
@@ -101,6 +103,10 @@ impl Control {
 
     fn tenants(&self) -> MutexGuard<'_, Tenants> {
         self.tenants.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn policies(&self) -> MutexGuard<'_, Policies> {
+        self.policies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The active configuration.
@@ -123,7 +129,8 @@ impl Control {
 
     /// The ID of a tenant, unless it is unknown or being deleted.
     pub fn tenant(&self, name: &str) -> Option<TenantId> {
-        self.tenants().served().id(name)
+        let tenants = self.tenants();
+        tenants.all.id(name).filter(|id| !tenants.closed.contains(id))
     }
 
     /// The names of all tenants that are served.
@@ -134,10 +141,22 @@ impl Control {
 
     /// Sends the current settings, tenants, rules and limits to all shards, and updates the store's log limits.
     pub fn reconfigure_shards(&self) {
-        let registry = self.tenants().served();
-        let (rules, limits) = (self.rights().rules(&registry), self.limits(&registry));
-        self.store.set_log_limits(&registry, &limits);
-        let config = self.config.load();
+        let mut policies = self.policies();
+        policies.reset(&self.config.load(), &self.auth.rights());
+        self.send_policies(policies);
+    }
+
+    /// Like [`Control::reconfigure_shards`] if the configuration is unchanged. It visits only the tenants that changed.
+    pub(crate) fn update_shards(&self) {
+        self.send_policies(self.policies());
+    }
+
+    /// The lock is held to the end, so that all shards get the same updates in the same order.
+    fn send_policies(&self, mut policies: MutexGuard<'_, Policies>) {
+        let (config, served) = (self.config.load(), self.tenants().served());
+        policies.update(served, &config, &self.auth.rights());
+        let Tenancy { registry, rules, limits } = policies.active();
+        self.store.set_log_limits(registry, limits);
         if let Some(log) = self.shared_store().and_then(NatsClient::log) {
             log.configure(crate::nats::LogSettings::of(&config, self.mailboxes.len()));
         }
@@ -161,74 +180,54 @@ impl Control {
     pub(crate) fn set_client_events(&self, events: BTreeMap<String, u8>) {
         if **self.client_events.load() != events {
             self.client_events.store(Arc::new(events));
-            self.reconfigure_shards();
+            self.update_shards();
         }
-    }
-
-    /// The rules from files, combined with the stored ones.
-    fn rights(&self) -> Rights {
-        let stored = self.rules.load();
-        let tenants = stored.iter().filter(|(of, _)| *of != NODE);
-        let tenants = tenants.map(|(of, list)| (of.clone(), Arc::clone(&list.value)));
-        self.auth.rights().with(stored.get(NODE).map(|list| &list.value), tenants)
     }
 
     /// Evaluates a request, and returns the verdict with its explanation. `None` if the client's tenant is not served.
     pub fn judge(&self, who: &Who<'_>, request: &Request<'_>, reader: Reader) -> Option<(Verdict, String)> {
-        let registry = self.tenants().served();
-        self.rights().judge(&registry, who, request, reader)
+        let Tenancy { registry, rules, .. } = self.policies().active().clone();
+        self.auth.rights().judge_by(&rules, &registry, who, request, reader)
     }
 
-    /// Replaces the stored rule lists. An unchanged list is reused, so that shards can see at once that it is the same.
+    /// Replaces the stored rule lists.
     pub fn set_rules(&self, lists: &Table<RulesObject>) -> Result<(), Problem> {
-        let former = self.rules.load();
-        let built = lists.values().map(|Stored { value: list, revision }| {
-            let same = former.get(&list.of).filter(|stored| stored.revision == *revision);
-            let rules = match same {
-                Some(same) => same.clone(),
-                None => Stored { value: build(&list.of, &list.rules)?, revision: *revision },
-            };
-            Ok((list.of.clone(), rules))
-        });
-        self.rules.store(Arc::new(built.collect::<Result<_, Problem>>()?));
+        let compiled = lists
+            .values()
+            .map(|stored| Ok((&stored.value.of, compile(&stored.value.of, &stored.value.rules)?)));
+        let compiled = compiled.collect::<Result<Vec<_>, Problem>>()?;
+        let mut policies = self.policies();
+        policies.clear_rules();
+        compiled.into_iter().for_each(|(of, list)| policies.set_rules(of, Some(list)));
         Ok(())
+    }
+
+    /// Sets or removes the stored rule list of a tenant or of [`NODE`].
+    pub(super) fn set_rules_of(&self, of: &str, list: Option<Arc<RuleList>>) {
+        self.policies().set_rules(of, list);
     }
 
     /// Replaces the stored limits.
     pub fn set_limits(&self, limits: &[LimitObject]) {
-        let mut tenants: BTreeMap<String, TenantLimits> = BTreeMap::new();
-        for stored in limits.iter().filter(|stored| ShareLimit::named(&stored.name).is_none()) {
-            let limit = Limit { value: stored.value, observe: stored.observe };
-            let own = tenants.entry(stored.tenant.clone()).or_default();
-            if let Err(bad) = own.set(&stored.name, Some(limit)) {
-                tracing::error!(
-                    tenant = stored.tenant,
-                    limit = stored.name,
-                    "failed to apply limit: {}",
-                    bad.0
-                );
-            }
-        }
-        self.limits.store(Arc::new(tenants));
+        let mut tenants: BTreeMap<&str, Vec<&LimitObject>> = BTreeMap::new();
+        limits.iter().for_each(|limit| tenants.entry(&limit.tenant).or_default().push(limit));
+        let mut policies = self.policies();
+        policies.clear_limits();
+        tenants
+            .into_iter()
+            .for_each(|(tenant, own)| policies.set_limits(tenant, limits_from(own.into_iter())));
     }
 
-    /// The limits of all tenants. A tenant's limits in the configuration take precedence over its stored ones.
-    fn limits(&self, registry: &Registry) -> Limits {
-        let config = self.config.load();
-        let mut limits = crate::config::core_settings::limits_of(registry, &config);
-        for (tenant, own) in self.limits.load().iter() {
-            if let Some(id) = registry.id(tenant) {
-                let of_file = config.own_limits.get(tenant);
-                limits.give(id, of_file.map_or_else(|| own.clone(), |file| file.over(own)));
-            }
-        }
-        limits
+    /// Replaces the stored limits of one tenant.
+    pub(super) fn set_limits_of(&self, tenant: &str, limits: TenantLimits) {
+        self.policies().set_limits(tenant, limits);
     }
 
     /// A tenant's active limits.
     pub fn limits_of(&self, tenant: &str) -> TenantLimits {
-        let registry = self.tenants().served();
-        registry.id(tenant).map(|id| self.limits(&registry).of(id)).unwrap_or_default()
+        let policies = self.policies();
+        let Tenancy { registry, limits, .. } = policies.active();
+        registry.id(tenant).map(|id| limits.of(id)).unwrap_or_default()
     }
 
     /// Checks that the API may change a tenant's limit.
@@ -261,6 +260,7 @@ impl Control {
     /// Applies a configuration and adds its new tenants. Tenants that it no longer names stay until a restart.
     pub fn reload(&self, config: &Arc<Config>, in_force: ActiveConfig) {
         self.config.store(Arc::clone(config));
+        self.of_file.store(Arc::new(config.tenants.iter().cloned().collect()));
         self.register_tenants(&config.placed_tenants());
         self.reconfigure_shards();
         self.acceptor.reconfigure(in_force);
@@ -285,7 +285,7 @@ impl Control {
     pub fn open_tenants(&self, names: &[&str]) {
         let names: Vec<(&str, bool)> = names.iter().map(|name| (*name, false)).collect();
         self.register_tenants(&names);
-        self.reconfigure_shards();
+        self.update_shards();
         self.acceptor.authenticator.set_tenants(self.tenants().served());
     }
 
@@ -297,7 +297,7 @@ impl Control {
         let served = tenants.served();
         drop(tenants);
         self.acceptor.authenticator.set_tenants(served);
-        self.reconfigure_shards();
+        self.update_shards();
         Some(id)
     }
 
@@ -394,38 +394,17 @@ impl Control {
 
     /// Replaces the stored users in authentication. It can block briefly if there are many.
     pub fn set_users(&self, users: &[UserObject]) -> Result<(), crate::auth::AuthError> {
-        let mut list = Vec::with_capacity(users.len());
         let mut users: Vec<&UserObject> = users.iter().collect();
         users.sort_by_key(|user| user.created);
         // A disabled user keeps its name, or enabling it would lock out the next holder.
         let holders =
             users.iter().rev().map(|user| (user.name.clone(), user.tenant.as_str().into())).collect();
-        for user in users.into_iter().filter(|user| user.enabled) {
-            // Parsing should not fail: the hash was validated before it was stored.
-            let Ok(hash) = StoredHash::parse(&user.hash) else {
-                tracing::error!(tenant = user.tenant, user = user.name, "the stored hash is invalid");
-                continue;
-            };
-            list.push(StoredUser {
-                tenant: user.tenant.as_str().into(),
-                name: user.name.clone(),
-                hash,
-                client_id: user.client_id.clone(),
-                attributes: user
-                    .attributes
-                    .clone()
-                    .into_iter()
-                    .chain(user.client_type.map(ClientType::attribute))
-                    .collect(),
-                superuser: user.superuser,
-                groups: user.groups.clone(),
-            });
-        }
+        let list = users.into_iter().filter_map(super::users::login_of).collect();
         self.auth.set_stored_with_holders(list, holders)
     }
 
     /// Whether the configuration defines a tenant with this name.
     pub fn is_of_file(&self, tenant: &str) -> bool {
-        self.config.load().tenants.iter().any(|name| name == tenant)
+        self.of_file.load().contains(tenant)
     }
 }

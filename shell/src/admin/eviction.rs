@@ -28,7 +28,7 @@ pub async fn evict(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<
 /// One pass over the connected clients.
 async fn evict_once(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<usize, TimedOut> {
     let mut disconnected = 0;
-    for name in admin.control.tenant_names().into_iter().filter(|name| of.is_none_or(|of| of == name)) {
+    for name in of.map_or_else(|| admin.control.tenant_names(), |of| vec![of.to_owned()]) {
         let Some(tenant) = admin.control.tenant(&name) else { continue };
         // `desk` is the RPC client for this node's shards.
         for shard in 0..admin.desk.shards() {

@@ -154,6 +154,7 @@ pub(super) async fn verify(
 /// Stores a login and returns its cookie.
 pub(super) async fn log_in(admin: &Arc<Admin>, source: LoginSource) -> Result<String, Problem> {
     let (cookie, digest) = super::tokens::generate().map_err(|_| Problem::no_random())?;
+    let tenant = Principal::of(admin, &admin.state(), &source, "").and_then(|principal| principal.tenant);
     let store = |admin: Arc<Admin>| async move {
         let Principal { who, tenant, .. } =
             Principal::of(&admin, &admin.state(), &source, "").ok_or_else(wrong_credentials)?;
@@ -181,7 +182,7 @@ pub(super) async fn log_in(admin: &Arc<Admin>, source: LoginSource) -> Result<St
         batch.put_unaudited(LoginObject { digest, source, tenant, expires })?;
         admin.commit(batch).await
     };
-    admin.change(store).await.map(|_| cookie)
+    admin.on_behalf_of(tenant.as_deref()).change(store).await.map(|_| cookie)
 }
 
 /// Ends a login. A token is not affected.
@@ -192,5 +193,6 @@ pub(super) async fn log_out(admin: &Arc<Admin>, credential: &str) -> Result<(), 
         batch.delete_unaudited::<LoginObject>(vec![digest]);
         admin.commit(batch).await
     };
-    admin.change(delete).await.map(drop)
+    let tenant = Principal::find(admin, credential).and_then(|principal| principal.tenant);
+    admin.on_behalf_of(tenant.as_deref()).change(delete).await.map(drop)
 }

@@ -11,6 +11,7 @@ pub mod authenticators;
 mod backlogs;
 pub(crate) mod backup;
 pub mod bans;
+mod catalog;
 mod closed_listeners;
 pub(crate) mod connectors;
 pub mod control;
@@ -23,18 +24,22 @@ mod identity;
 mod listener_tls;
 pub mod listeners;
 mod oidc;
+mod policies;
 pub(crate) mod process;
 mod propagation;
 pub(crate) mod reconcile;
 pub(crate) mod recovery;
 pub mod remote_changes;
 pub mod rules;
+mod scheduling;
 pub mod shard_rpc;
 mod share_limits;
 pub mod state;
+mod stored_size;
 pub mod tenant_deletion;
 pub mod tokens;
 mod traces;
+mod users;
 pub mod write;
 
 pub use crate::model::{problem, records};
@@ -48,6 +53,7 @@ pub use shard_rpc as desk;
 // Released path.
 pub use tenant_deletion as ending;
 
+use self::catalog::Catalog;
 use self::control::Control;
 use self::drops::Drops;
 use self::edge::Edge;
@@ -58,12 +64,15 @@ use self::records::{
     AuditObject, LimitObject, MarkObject, Object, TokenObject, UserObject, encode, key, key_of,
 };
 use self::remote_changes::PendingChanges;
+use self::scheduling::Scheduler;
 use self::shard_rpc::ShardRpc;
 use self::state::{Kind, State, Stored};
+use self::stored_size::StoredSize;
 use self::tenant_deletion::cluster::Deletions;
 use self::write::Writer;
 use crate::clock::Clock;
 use crate::model::excerpt::Excerpt;
+use crate::obs::budget::Budget;
 use crate::recording::directory::Shelf;
 use mast_core::ask::Ask;
 use mast_core::ids::TenantId;
@@ -71,7 +80,7 @@ use mast_core::store::key::Key;
 use mast_core::store::port::{CommitResult, Expect, Write};
 use serde_json::Value;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
 /// How long a request waits for its change.
@@ -84,6 +93,9 @@ pub const SELF: &str = "mast";
 /// A node's admin state, and the handles through which changes are stored and applied.
 pub struct Admin {
     state: RwLock<State>,
+    /// Lock it after `state`, never before.
+    catalog: Mutex<Catalog>,
+    stored_size: StoredSize,
     writer: Writer,
     /// Sends requests to this node's shards.
     pub desk: ShardRpc,
@@ -108,8 +120,7 @@ pub struct Admin {
     /// The number of the next audit record, as known when the current change began.
     next: AtomicU64,
     progress: propagation::Progress,
-    /// The change lock: held by the task that is making a change.
-    change_lock: tokio::sync::Mutex<()>,
+    scheduler: Scheduler,
     /// Set by [`Admin::change`], so that a commit can hand the reconcilers an `Arc`.
     this: OnceLock<Weak<Admin>>,
 }
@@ -132,6 +143,8 @@ struct BatchEntry {
     key: Key,
     write: Write,
     install: Install,
+    /// The tenant that owns the object that is written.
+    owner: Option<String>,
     audit: Option<AuditObject>,
 }
 
@@ -153,12 +166,12 @@ impl Batch {
     fn put_unaudited<T: Kind + Send + 'static>(&mut self, value: T) -> Result<(), Problem> {
         let encoded = encode(&value)
             .map_err(|e| Problem::invalid(format!("cannot store the record: {e}"), "send other values"))?;
-        let key = key(&value);
+        let (key, owner) = (key(&value), value.tenant().map(str::to_owned));
         let write = Write::Put { key: key.clone(), value: encoded, expect: Expect::Any };
         let install = Box::new(move |state: &mut State, revision| {
             T::table_mut(state).insert(value.name(), Stored { value, revision });
         });
-        self.entries.push(BatchEntry { key, write, install, audit: None });
+        self.entries.push(BatchEntry { key, write, install, owner, audit: None });
         Ok(())
     }
 
@@ -179,7 +192,7 @@ impl Batch {
         let install = Box::new(move |state: &mut State, _| {
             T::table_mut(state).remove(&name);
         });
-        self.entries.push(BatchEntry { key, write, install, audit: None });
+        self.entries.push(BatchEntry { key, write, install, owner: None, audit: None });
     }
 
     /// Adds an audit record for an action that changes no object, such as disconnecting a client.
@@ -232,9 +245,9 @@ impl Batch {
     }
 
     /// Adds the audit records of the batch's writes, and deletes old records that exceed the limit.
-    fn add_audit_records(&mut self, state: &State) -> Result<(), Problem> {
+    fn add_audit_records(&mut self, catalog: &Catalog) -> Result<(), Problem> {
         let drafts: Vec<AuditObject> = self.entries.iter_mut().filter_map(|p| p.audit.take()).collect();
-        let old = audit::surplus(&state.audit, drafts.len());
+        let old = catalog.surplus_audit_records(drafts.len());
         for audit in drafts {
             self.put_audit(audit)?;
         }
@@ -254,7 +267,13 @@ impl Admin {
         recordings: Shelf,
         clock: Clock,
     ) -> Admin {
+        let mut catalog = Catalog::of(&state);
+        let stored_size = StoredSize::new(control.auth.shares(), Budget::of(&control.config()));
+        stored_size.follow(&mut catalog);
         Admin {
+            catalog: Mutex::new(catalog),
+            stored_size,
+            scheduler: Scheduler::new(control.auth.shares()),
             next: AtomicU64::new(0),
             progress: propagation::Progress::default(),
             pending,
@@ -275,7 +294,6 @@ impl Admin {
             websockets: api::mqtt::WebSockets::default(),
             process: OnceLock::new(),
             clock,
-            change_lock: tokio::sync::Mutex::new(()),
             this: OnceLock::new(),
         }
     }
@@ -289,6 +307,10 @@ impl Admin {
         self.state.write().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
+    fn catalog(&self) -> MutexGuard<'_, Catalog> {
+        self.catalog.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
     /// Whether other nodes share the store, and so can make changes too.
     pub fn is_shared(&self) -> bool {
         self.writer.is_shared()
@@ -299,28 +321,14 @@ impl Admin {
         self.clock.now().wall.0
     }
 
-    /// Runs a change under the change lock. It gets a task of its own, so that a cancelled request cannot leave it half
-    /// done.
+    /// Runs a change under the change lock, on behalf of the global operator. Once it has the lock it gets a task of its
+    /// own, so that a cancelled request cannot leave it half done.
     pub async fn change<F, R>(self: &Arc<Admin>, what: impl FnOnce(Arc<Admin>) -> F) -> Result<R, Problem>
     where
         F: Future<Output = Result<R, Problem>> + Send + 'static,
         R: Send + 'static,
     {
-        self.this.get_or_init(|| Arc::downgrade(self));
-        let admin = Arc::clone(self);
-        let work = what(Arc::clone(self));
-        let task = tokio::spawn(async move {
-            let _change_lock = admin.change_lock.lock().await;
-            admin.next.store(admin.state().next_change(), Ordering::Relaxed);
-            (work.await, admin.progress.take_stored())
-        });
-        match tokio::time::timeout(CHANGE_TIMEOUT, task).await {
-            Ok(Ok((done, stored))) => {
-                stored.into_iter().for_each(propagation::record);
-                done
-            }
-            Ok(Err(_)) | Err(_) => Err(Problem::slow()),
-        }
+        self.on_behalf_of(None).change(what).await
     }
 
     /// Starts an empty batch. Call it only within [`Admin::change`].
@@ -342,13 +350,14 @@ impl Admin {
 
     /// Stores a change and updates the state. The caller must reconcile.
     async fn store(&self, mut batch: Batch) -> Result<u64, Problem> {
-        batch.add_audit_records(&self.state())?;
+        self.check_growth(&batch)?;
+        batch.add_audit_records(&self.catalog())?;
         let next = batch.next;
         let count = batch.entries.len() as u64;
         let log_kinds = [AuditObject::KIND, drops::DropsObject::KIND].map(Some);
         let is_log = batch.entries.iter().all(|entry| log_kinds.contains(&records::kind_of(&entry.key)));
         let (writes, installs): (Vec<Write>, Vec<_>) =
-            batch.entries.into_iter().map(|entry| (entry.write, entry.install)).unzip();
+            batch.entries.into_iter().map(|entry| (entry.write, (entry.key, entry.install))).unzip();
         if writes.is_empty() {
             return Ok(0);
         }
@@ -365,10 +374,11 @@ impl Admin {
                     }
                     return Ok(first);
                 }
-                let mut state = self.state_mut();
-                for (revision, install) in (first..).zip(installs) {
-                    install(&mut state, revision);
+                let (mut state, mut catalog) = (self.state_mut(), self.catalog());
+                for (revision, (key, install)) in (first..).zip(installs) {
+                    catalog.track(&mut state, &key, |state| install(state, revision));
                 }
+                self.stored_size.follow(&mut catalog);
                 Ok(first)
             }
             result @ (CommitResult::Refused(_) | CommitResult::Unknown) => Err(Problem::not_stored(&result)),
@@ -398,7 +408,7 @@ impl Admin {
         self.desk.ask_all(&mast_core::ask::Ask::Fence).await.map(|_| ()).map_err(|_| Problem::slow())
     }
 
-    /// Applies the stored users.
+    /// Applies all stored users.
     pub async fn apply_users(self: &Arc<Admin>) -> Result<(), Problem> {
         let users: Vec<UserObject> = self.state().users.values().map(|stored| stored.value.clone()).collect();
         let admin = Arc::clone(self);

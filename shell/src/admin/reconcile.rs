@@ -2,13 +2,16 @@
 //! tenant deletion and reload all go through `Admin::reconcile`, in the order of the registry in `state.rs`.
 
 use super::Admin;
+use super::policies::limits_from;
 use super::problem::Problem;
 use super::records::{
-    AuditObject, LimitObject, MarkObject, Object, TenantObject, TokenObject, UserObject, kind_of, parts_of,
+    AuditObject, LimitObject, MarkObject, Object, TenantObject, TokenObject, kind_of, parts_of,
 };
 use super::state::Kind;
 use crate::model::operators::{BrandingObject, LoginObject, OperatorObject};
+use crate::config::share_limits::ShareLimit;
 use mast_core::store::key::Key;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Why resources are reconciled.
@@ -24,7 +27,7 @@ pub(crate) enum Cause<'a> {
     Local(&'a [Key]),
     /// Other nodes committed these keys.
     Remote(&'a [Key]),
-    /// This node deleted the records of this tenant.
+    /// This node deleted the last record of this tenant. Each commit of the deletion was also a [`Cause::Local`].
     TenantDeleted(&'a str),
 }
 
@@ -80,16 +83,27 @@ macro_rules! read_on_demand {
 read_on_demand!(TokenObject, MarkObject, AuditObject, super::drops::DropsObject);
 read_on_demand!(OperatorObject, LoginObject, BrandingObject);
 
-impl Resource for UserObject {
-    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
-        if cause.changes_state() { admin.apply_users().await } else { Ok(()) }
-    }
-}
-
 impl Resource for LimitObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
-        admin.apply_share_limits();
-        if cause.changes_state() { admin.apply_limits().await } else { Ok(()) }
+        let is_share = |name: &Vec<String>| name.last().is_some_and(|name| ShareLimit::named(name).is_some());
+        if cause.keys().is_none() || cause.changed::<Self>().iter().any(is_share) {
+            admin.apply_share_limits();
+        }
+        if cause == Cause::Startup {
+            return admin.apply_limits().await;
+        }
+        let tenants = BTreeSet::from_iter(
+            cause.changed::<Self>().into_iter().filter_map(|name| name.into_iter().next()),
+        );
+        if tenants.is_empty() {
+            return Ok(());
+        }
+        for tenant in tenants {
+            let limits = limits_from(admin.state().of_tenant::<Self>(&tenant).map(|stored| &stored.value));
+            admin.control.set_limits_of(&tenant, limits);
+        }
+        admin.control.update_shards();
+        admin.settle().await
     }
 }
 

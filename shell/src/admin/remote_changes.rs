@@ -43,6 +43,8 @@ pub struct PendingChanges {
     /// Keys that other nodes changed and this node has yet to apply, each with the sequence of its last change.
     changed: Mutex<BTreeMap<Key, u64>>,
     has_changes: Notify,
+    /// Tenants whose records have changed, or that are being deleted.
+    tenants: Mutex<BTreeSet<String>>,
     /// Deleted tenants whose names are already free, but of which the shards may still hold data.
     unfinished_deletions: Mutex<Vec<TenantId>>,
 }
@@ -85,7 +87,7 @@ impl Admin {
             .map_err(|_| Problem::slow())?;
         loop {
             // `apply_changes` holds the lock from taking the keys until they are applied or requeued.
-            let change_lock = self.change_lock.lock().await;
+            let change_lock = self.lock_changes().await;
             let is_applied = lock(&self.pending.changed).is_empty();
             drop(change_lock);
             if is_applied {
@@ -101,9 +103,9 @@ impl Admin {
         // The lock is held to the end, so that records are processed in order.
         let mut records = lock(&self.pending.records);
         let mut state = self.state_mut();
-        let mut changed = lock(&self.pending.changed);
+        let (mut catalog, mut changed) = (self.catalog(), lock(&self.pending.changed));
         for record in records.drain(..) {
-            if let Err(error) = state.follow(&record) {
+            if let Err(error) = catalog.track(&mut state, &record.key, |state| state.follow(&record)) {
                 tracing::error!(error, "failed to apply a change from another node");
             } else {
                 if let (None, Some(tenant)) = (&record.value, tenant_of(&record.key)) {
@@ -112,9 +114,11 @@ impl Admin {
                         lock(&self.pending.unfinished_deletions).extend(unfinished_deletions);
                     }
                 }
+                lock(&self.pending.tenants).extend(tenant_of(&record.key));
                 changed.insert(record.key, record.seq.0);
             }
         }
+        self.stored_size.follow(&mut catalog);
         // Some of this node's own records may have been processed, and queued, before its commit completed.
         changed.retain(|_, seq| own.as_ref().is_none_or(|own| !own.contains(seq)));
         if !changed.is_empty() {
@@ -135,13 +139,15 @@ pub async fn receive_changes(admin: Arc<Admin>) {
         for id in std::mem::take(&mut *lock(&admin.pending.unfinished_deletions)) {
             tokio::spawn(finish_late(Arc::clone(&admin), id));
         }
-        let known: BTreeSet<String> = admin.control.tenant_names().into_iter().collect();
+        let names = std::mem::take(&mut *lock(&admin.pending.tenants));
         let (ending, new): (Vec<TenantObject>, Vec<TenantObject>) = {
             let state = admin.state();
-            let tenants = state.tenants.values().map(|stored| &stored.value);
-            let tenants = tenants.filter(|tenant| tenant.ending || !known.contains(&tenant.name));
+            let tenants = names.iter().filter_map(|name| Some(&state.get::<TenantObject>(&[name])?.value));
+            let tenants =
+                tenants.filter(|tenant| tenant.ending || admin.control.tenant(&tenant.name).is_none());
             tenants.cloned().partition(|tenant| tenant.ending)
         };
+        lock(&admin.pending.tenants).extend(ending.iter().map(|tenant| tenant.name.clone()));
         ending.into_iter().for_each(|tenant| tenant_deletion::start(&admin, tenant.name));
         if !new.is_empty() {
             let names: Vec<&str> = new.iter().map(|tenant| tenant.name.as_str()).collect();
@@ -155,7 +161,7 @@ pub async fn receive_changes(admin: Arc<Admin>) {
 pub async fn apply_changes(admin: Arc<Admin>) {
     loop {
         admin.pending.has_changes.notified().await;
-        let _change_lock = admin.change_lock.lock().await;
+        let _change_lock = admin.lock_changes().await;
         let changed = std::mem::take(&mut *lock(&admin.pending.changed));
         if changed.is_empty() {
             continue;

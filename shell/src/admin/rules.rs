@@ -11,9 +11,16 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The most rules in one list, and the most entries in one condition.
+/// The most rules in one list, and the most entries in one list of a rule.
 const RULES_MAX: usize = 1000;
 const ENTRIES_MAX: usize = 100;
+/// The most entries in all conditions of a rule list. Each CONNECT evaluates them.
+const CONDITIONS_MAX: usize = 10_000;
+/// The most placeholders in one string.
+const PLACEHOLDERS_MAX: usize = 16;
+/// The bounds of [`RuleList::lookup_cost`] and [`RuleList::scan_cost`].
+const LOOKUP_COST_MAX: u64 = 32 << 10;
+const SCAN_COST_MAX: u64 = 512 << 10;
 /// The key of the node rules, in place of a tenant's name. No tenant can have this name.
 pub const NODE: &str = "_global";
 
@@ -81,6 +88,27 @@ pub struct RuleSpec {
     pub retain: Option<bool>,
 }
 
+impl RuleSpec {
+    /// The name and length of each of its lists. All but the first two are conditions.
+    fn lengths(&self) -> [(&'static str, usize); 8] {
+        [
+            ("topics", self.topics.len()),
+            ("qos", self.qos.len()),
+            ("tenants", self.tenants.len()),
+            ("users", self.users.len()),
+            ("client_ids", self.client_ids.len()),
+            ("groups", self.groups.len()),
+            ("sources", self.sources.len()),
+            ("attributes", self.attributes.len()),
+        ]
+    }
+
+    /// The number of entries in all its lists, plus one for the rule itself.
+    pub(super) fn entries(&self) -> usize {
+        1 + self.lengths().iter().map(|(_, length)| length).sum::<usize>()
+    }
+}
+
 /// The stored rule list of a tenant or of the node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RulesObject {
@@ -91,7 +119,27 @@ pub struct RulesObject {
 
 impl Resource for RulesObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
-        if cause.changes_state() { admin.apply_rules().await } else { Ok(()) }
+        let names = match cause == Cause::Startup {
+            true => admin.state().rules.keys().cloned().collect(),
+            false => cause.changed::<RulesObject>(),
+        };
+        if names.is_empty() {
+            return Ok(());
+        }
+        let shared = Arc::clone(admin);
+        let compiled = tokio::task::spawn_blocking(move || {
+            let apply = |of: &String| {
+                let stored = shared.state().get::<RulesObject>(&[of]).cloned();
+                let list = stored.map(|stored| compile(of, &stored.value.rules)).transpose()?;
+                shared.control.set_rules_of(of, list);
+                Ok(())
+            };
+            // One invalid list must not keep the others from applying.
+            names.iter().flatten().map(apply).fold(Ok(()), Result::<(), Problem>::and)
+        });
+        let compiled = compiled.await.map_err(|_| Problem::slow())?;
+        admin.control.update_shards();
+        compiled.and(admin.settle().await)
     }
 }
 
@@ -112,9 +160,6 @@ fn invalid_rule(rule: &str, what: impl std::fmt::Display) -> Problem {
 }
 
 fn templates(rule: &str, texts: &[String]) -> Result<Vec<Template>, Problem> {
-    if texts.len() > ENTRIES_MAX {
-        return Err(invalid_rule(rule, format_args!("a condition can have at most {ENTRIES_MAX} entries")));
-    }
     let parse = |text: &String| match Template::parse(text) {
         Ok(template) if text.len() <= 65_535 => Ok(template),
         Ok(_) => Err(invalid_rule(rule, "a string is longer than 65535 bytes")),
@@ -179,6 +224,63 @@ fn build_one(spec: &RuleSpec, number: usize, of: &str) -> Result<OrderedRule, Pr
     })
 }
 
+/// Compiles a list for the shards. It applies no limits, so that a list stored by an earlier release still loads.
+pub(super) fn compile(of: &str, specs: &[RuleSpec]) -> Result<Arc<RuleList>, Problem> {
+    let rules = specs.iter().enumerate().map(|(n, spec)| build_one(spec, n, of));
+    Ok(Arc::new(RuleList::new(rules.collect::<Result<Vec<_>, _>>()?)))
+}
+
+/// Checks the lengths of the lists within each rule, and their sum.
+fn check_entries(specs: &[RuleSpec]) -> Result<(), Problem> {
+    let mut conditions = 0;
+    for spec in specs {
+        let (name, lengths) = (&spec.name, spec.lengths());
+        if let Some((list, length)) = lengths.into_iter().find(|(_, length)| *length > ENTRIES_MAX) {
+            let name = &name[..name.floor_char_boundary(128)];
+            return Err(invalid_rule(
+                name,
+                format_args!("{list} can have at most {ENTRIES_MAX} entries, not {length}"),
+            ));
+        }
+        conditions += lengths[2..].iter().map(|(_, length)| length).sum::<usize>();
+    }
+    if conditions > CONDITIONS_MAX {
+        let what = format!(
+            "the conditions of a list can have at most {CONDITIONS_MAX} entries in all, not {conditions}"
+        );
+        return Err(Problem::invalid(what, "name groups or patterns instead of single clients"));
+    }
+    Ok(())
+}
+
+/// Checks that evaluating the list for a packet takes a bounded time.
+fn check_cost(list: &RuleList) -> Result<(), Problem> {
+    for OrderedRule { name, topics, conditions, .. } in list.rules() {
+        let Conditions { tenants, users, client_ids, groups, attributes, sources: _ } = conditions;
+        let strings = [topics, tenants, users, client_ids, groups].into_iter().flatten();
+        if strings
+            .chain(attributes.iter().map(|(_, value)| value))
+            .any(|text| text.size().1 > PLACEHOLDERS_MAX)
+        {
+            return Err(invalid_rule(
+                name,
+                format_args!("a string can have at most {PLACEHOLDERS_MAX} placeholders"),
+            ));
+        }
+    }
+    let costs = [
+        ("the topics that can match one message", list.lookup_cost(), LOOKUP_COST_MAX),
+        ("the topics of a list", list.scan_cost(), SCAN_COST_MAX),
+    ];
+    let Some((topics, cost, max)) = costs.into_iter().find(|(_, cost, max)| cost > max) else {
+        return Ok(());
+    };
+    Err(Problem::invalid(
+        format!("{topics} can have a size of at most {max}, not {cost}"),
+        "use fewer or shorter topics: each distinct one counts its bytes, 16 more, 64 per placeholder and 1 per use",
+    ))
+}
+
 /// Validates a rule list and compiles it for the shards. `of` is a tenant or [`NODE`]. An unreachable rule is an error,
 /// because its author must have meant something else.
 pub fn build(of: &str, specs: &[RuleSpec]) -> Result<Arc<RuleList>, Problem> {
@@ -186,15 +288,16 @@ pub fn build(of: &str, specs: &[RuleSpec]) -> Result<Arc<RuleList>, Problem> {
         let what = format!("a list can have at most {RULES_MAX} rules");
         return Err(Problem::invalid(what, "combine rules with placeholders and patterns"));
     }
-    let rules = specs.iter().enumerate().map(|(n, spec)| build_one(spec, n, of));
-    let list = RuleList::new(rules.collect::<Result<Vec<_>, _>>()?);
+    check_entries(specs)?;
+    let list = compile(of, specs)?;
+    check_cost(&list)?;
     if let Some((hidden, by)) = list.hidden().first() {
         let name = |n: &u32| specs.get(*n as usize).map_or("", |spec| spec.name.as_str());
         let what =
             format!("rule \"{}\" is unreachable: the earlier rule \"{}\" shadows it", name(hidden), name(by));
         return Err(Problem::invalid(what, "put the narrower rule first, or remove it"));
     }
-    Ok(Arc::new(list))
+    Ok(list)
 }
 
 #[cfg(test)]
@@ -204,6 +307,14 @@ mod tests {
 
     fn list(rules: serde_json::Value) -> Result<Arc<RuleList>, Problem> {
         build("acme", &serde_json::from_value::<Vec<RuleSpec>>(rules).unwrap_or_else(|e| panic!("{e}")))
+    }
+
+    #[test]
+    fn a_stored_list_beyond_the_limits_still_compiles() {
+        let rule =
+            json!([{ "name": "r", "effect": "allow", "action": "all", "sources": vec!["10.0.0.0/8"; 101] }]);
+        let specs: Vec<RuleSpec> = serde_json::from_value(rule).expect("a valid rule");
+        assert!(build("acme", &specs).is_err() && compile("acme", &specs).is_ok());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use super::authenticators::{AuthenticatorObject, ChainObject};
 use super::bans::BanObject;
+use super::catalog::Catalog;
 use super::connectors::ConnectorObject;
 use super::drops::DropsObject;
 use super::listeners::ListenerObject;
@@ -52,6 +53,24 @@ pub trait Kind: Object {
     fn table_mut(state: &mut State) -> &mut Table<Self>;
 }
 
+/// Visits objects of any kind.
+pub(super) trait Visitor {
+    fn visit<T: Kind + 'static>(&mut self, object: &T);
+}
+
+/// Whether the names of this kind start with their tenant's, which makes a tenant's objects adjacent in the table.
+pub(super) fn is_named_by_tenant(kind: &str) -> bool {
+    [
+        UserObject::KIND,
+        TenantObject::KIND,
+        RulesObject::KIND,
+        LimitObject::KIND,
+        ConnectorObject::KIND,
+        DropsObject::KIND,
+    ]
+    .contains(&kind)
+}
+
 macro_rules! kinds {
     ($($kind:ty => $table:ident),* $(,)?) => {
         /// The stored objects, one table per kind.
@@ -75,11 +94,12 @@ macro_rules! kinds {
         }
 
         impl Batch {
-            /// Deletes every object that a tenant owns. The audit record of the tenant's deletion covers them.
-            pub(super) fn delete_owned(&mut self, state: &State, tenant: &str) {
+            /// Deletes objects that a tenant owns, until the batch has `max` entries. The audit record of the tenant's
+            /// deletion covers them.
+            pub(super) fn delete_owned(&mut self, state: &State, catalog: &Catalog, tenant: &str, max: usize) {
                 $(if <$kind>::KIND != TenantObject::KIND {
-                    for stored in state.of_tenant::<$kind>(tenant) {
-                        self.delete_unaudited::<$kind>(stored.value.name());
+                    for name in catalog.names::<$kind>(state, tenant, max.saturating_sub(self.entries.len())) {
+                        self.delete_unaudited::<$kind>(name);
                     }
                 })*
             }
@@ -118,6 +138,18 @@ macro_rules! kinds {
                     all.push(StoredObject { kind: <$kind>::KIND, key: key(value), value: encode(value)?, tenant });
                 })*
                 Ok(all)
+            }
+
+            pub(super) fn visit_all(&self, visitor: &mut impl Visitor) {
+                $(self.$table.values().for_each(|stored| visitor.visit(&stored.value));)*
+            }
+
+            /// Visits the object with this key, if it exists.
+            pub(super) fn visit(&self, key: &Key, visitor: &mut impl Visitor) {
+                let Some((kind, name)) = parts_of(key) else { return };
+                $(if kind == <$kind>::KIND && let Some(stored) = self.$table.get(&name) {
+                    visitor.visit(&stored.value);
+                })*
             }
 
             fn remove(&mut self, key: &Key) {
@@ -183,7 +215,11 @@ impl State {
 
     /// The objects of a kind that belong to a tenant.
     pub fn of_tenant<'a, T: Kind + 'a>(&'a self, tenant: &'a str) -> impl Iterator<Item = &'a Stored<T>> {
-        T::table(self).values().filter(move |stored| stored.value.tenant() == Some(tenant))
+        let objects = match is_named_by_tenant(T::KIND) {
+            true => T::table(self).range(vec![tenant.to_owned()]..vec![format!("{tenant}\0")]),
+            false => T::table(self).range::<Vec<String>, _>(..),
+        };
+        objects.map(|(_, stored)| stored).filter(move |stored| stored.value.tenant() == Some(tenant))
     }
 
     /// The number of the next change.

@@ -68,43 +68,43 @@ fn is_being_deleted(admin: &Admin, name: &str) -> bool {
     admin.state().get::<TenantObject>(&[name]).is_some_and(|stored| stored.value.ending)
 }
 
-/// Removes the tenant's admin objects. Its own record goes last.
+/// Removes the tenant's admin objects. Each batch is a change of its own, so that other tenants get their turn.
 async fn remove_records(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
-    let name = name.to_owned();
-    admin
-        .change(|admin| async move {
-            // Another node may already have finished the deletion, and the name may have been reused.
-            while is_being_deleted(&admin, &name) {
-                let listeners = {
-                    let state = admin.state();
-                    let listeners =
-                        state.of_tenant::<ListenerObject>(&name).map(|stored| stored.value.name.clone());
-                    listeners.collect::<Vec<_>>()
-                };
-                for listener in listeners {
-                    // `doors` tracks the listeners that were created through the API, open or not.
-                    admin.doors.close(&listener).await;
-                }
-                let mut batch = admin.batch(SELF);
-                {
-                    let state = admin.state();
-                    batch.delete_owned(&state, &name);
-                    if batch.entries.len() <= RECORDS_PER_COMMIT
-                        && let Some(tenant) = state.get::<TenantObject>(&[&name])
-                    {
-                        batch.delete(&tenant.value);
-                    }
-                    batch.entries.truncate(RECORDS_PER_COMMIT + 1);
-                }
-                // Reconciled once below: a large tenant takes many batches.
-                admin.store(batch).await?;
-            }
-            if let Some(id) = admin.control.id_of(&name).filter(|_| !admin.is_shared()) {
-                admin.control.drop_tenant(id);
-            }
-            admin.reconcile(Cause::TenantDeleted(&name)).await
-        })
-        .await
+    while !admin.on_behalf_of(Some(name)).change(|admin| remove_batch(admin, name.to_owned())).await? {}
+    Ok(())
+}
+
+/// Removes some of the tenant's admin objects; its own record goes last. Returns true if none are left.
+async fn remove_batch(admin: Arc<Admin>, name: String) -> Result<bool, Problem> {
+    let mut batch = admin.batch(SELF);
+    // Another node may already have finished the deletion, and the name may have been reused.
+    if is_being_deleted(&admin, &name) {
+        let listeners = {
+            let state = admin.state();
+            admin.catalog().names::<ListenerObject>(&state, &name, usize::MAX).concat()
+        };
+        for listener in listeners {
+            // `doors` tracks the listeners that were created through the API, open or not.
+            admin.doors.close(&listener).await;
+        }
+        let state = admin.state();
+        batch.delete_owned(&state, &admin.catalog(), &name, RECORDS_PER_COMMIT + 1);
+        if batch.entries.len() <= RECORDS_PER_COMMIT
+            && let Some(tenant) = state.get::<TenantObject>(&[&name])
+        {
+            batch.delete(&tenant.value);
+        }
+    }
+    let keys: Vec<_> = batch.entries.iter().map(|entry| entry.key.clone()).collect();
+    admin.store(batch).await?;
+    if is_being_deleted(&admin, &name) {
+        return admin.reconcile(Cause::Local(&keys)).await.map(|()| false);
+    }
+    if let Some(id) = admin.control.id_of(&name).filter(|_| !admin.is_shared()) {
+        admin.control.drop_tenant(id);
+    }
+    let applied = admin.reconcile(Cause::Local(&keys)).await;
+    applied.and(admin.reconcile(Cause::TenantDeleted(&name)).await).map(|()| true)
 }
 
 impl Admin {

@@ -67,6 +67,15 @@ pub fn find<'a>(state: &'a State, given: &str, now_ms: u64) -> Option<&'a TokenO
     found.filter(|token| token.expires.is_none_or(|at| now_ms < at))
 }
 
+impl super::Admin {
+    /// The ID of the token that [`find`] would return, without a search of all tokens.
+    pub(super) fn token_id(&self, given: &str) -> Option<String> {
+        let (digest, state) = (digest_of(given), self.state());
+        let token = self.catalog().token(&state, &digest)?;
+        token.expires.is_none_or(|at| self.now() < at).then(|| token.id.clone())
+    }
+}
+
 /// Writes the bootstrap token to a file in the data directory that only its owner can read.
 pub fn write_bootstrap_file(data_dir: &Path, token: &str) -> io::Result<()> {
     use std::io::Write as _;

@@ -9,7 +9,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -19,6 +19,7 @@ use arc_swap::ArcSwap;
 use mast_core::time::Wall;
 
 use super::certificate::matches;
+use super::stored_bans::StoredBans;
 use crate::obs::Metrics;
 
 // Released path.
@@ -143,11 +144,14 @@ impl Index {
     }
 }
 
-/// The bans from all sources. Lookups take no lock; each change rebuilds the index.
+/// The bans from all sources.
 #[derive(Default)]
 pub struct Bans {
     lists: Mutex<BTreeMap<BanSource, Vec<Ban>>>,
+    /// Of `lists`. Each change rebuilds it.
     index: ArcSwap<Index>,
+    /// The bans of the admin API. They can be many, so they change one at a time and are not in `lists`.
+    stored: RwLock<StoredBans>,
     refused: [AtomicU64; BanKind::ALL.len()],
     /// Number of flapping bans issued so far, used to generate their ids.
     flapping_ban_count: AtomicU64,
@@ -169,6 +173,62 @@ impl Bans {
         self.update(|lists| {
             lists.insert(source, bans);
         });
+        if source == BanSource::Administration {
+            *self.stored_mut() = StoredBans::default();
+        }
+    }
+
+    fn stored(&self) -> RwLockReadGuard<'_, StoredBans> {
+        self.stored.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn stored_mut(&self) -> RwLockWriteGuard<'_, StoredBans> {
+        self.stored.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets or removes one ban of the admin API.
+    pub(crate) fn set_stored(&self, id: &str, ban: Option<Ban>) {
+        match ban {
+            Some(ban) => self.stored_mut().insert(ban),
+            None => self.stored_mut().remove(id),
+        }
+    }
+
+    /// Replaces all bans of the admin API.
+    pub(crate) fn replace_stored(&self, bans: impl Iterator<Item = Ban>) {
+        let mut stored = StoredBans::default();
+        bans.for_each(|ban| stored.insert(ban));
+        std::mem::swap(&mut *self.stored_mut(), &mut stored);
+    }
+
+    /// The number of API bans with the tenant of `ban`, and an active one that also has its target.
+    pub(crate) fn stored_like(&self, ban: &Ban, now: Wall) -> (usize, Option<Arc<Ban>>) {
+        self.stored().like(ban, now)
+    }
+
+    /// The IDs of up to `max` API bans that have expired.
+    pub(crate) fn expired(&self, now: Wall, max: usize) -> Vec<String> {
+        self.stored().expired(now).take(max).map(str::to_owned).collect()
+    }
+
+    /// The active ban with this ID, and its source.
+    pub(crate) fn get(&self, id: &str, now: Wall) -> Option<(BanSource, Ban)> {
+        let stored = self.stored().get(id).map(|ban| (BanSource::Administration, Ban::clone(ban)));
+        stored.or_else(|| self.listed(|ban| ban.id == id).pop()).filter(|(_, ban)| ban.in_force(now))
+    }
+
+    fn listed(&self, which: impl Fn(&Ban) -> bool) -> Vec<(BanSource, Ban)> {
+        let lists = self.lists();
+        let all = lists.iter().flat_map(|(source, bans)| bans.iter().map(|ban| (*source, ban)));
+        all.filter(|(_, ban)| which(ban)).map(|(source, ban)| (source, ban.clone())).collect()
+    }
+
+    /// The active bans of one tenant, or all of them, with their sources.
+    pub(crate) fn list_of(&self, tenant: Option<&str>, now: Wall) -> Vec<(BanSource, Arc<Ban>)> {
+        let listed = self.listed(|ban| tenant.is_none() || ban.tenant.as_deref() == tenant);
+        let stored = self.stored().list(tenant).into_iter().map(|ban| (BanSource::Administration, ban));
+        let all = listed.into_iter().map(|(source, ban)| (source, Arc::new(ban))).chain(stored);
+        all.filter(|(_, ban)| ban.in_force(now)).collect()
     }
 
     /// Adds a flapping ban, replacing any with the same tenant and target. Also removes expired flapping bans.
@@ -191,25 +251,28 @@ impl Bans {
 
     /// Removes the flapping bans for which `which` returns true.
     pub fn lift(&self, which: impl Fn(&Ban) -> bool) {
-        self.update(|lists| lists.entry(BanSource::Flapping).or_default().retain(|ban| !which(ban)));
+        if self.lists().get(&BanSource::Flapping).is_some_and(|bans| bans.iter().any(&which)) {
+            self.update(|lists| lists.entry(BanSource::Flapping).or_default().retain(|ban| !which(ban)));
+        }
     }
 
     /// The active bans, with their sources.
     pub fn list(&self, now: Wall) -> Vec<(BanSource, Ban)> {
-        let lists = self.lists();
-        let all = lists.iter().flat_map(|(source, bans)| bans.iter().map(|ban| (*source, ban.clone())));
-        all.filter(|(_, ban)| ban.in_force(now)).collect()
+        self.list_of(None, now).into_iter().map(|(source, ban)| (source, Arc::unwrap_or_clone(ban))).collect()
     }
 
     /// Whether there are no bans, in which case callers can skip the lookup.
     pub fn is_empty(&self) -> bool {
         let index = self.index.load();
-        index.clients.is_empty() && index.users.is_empty() && index.scanned.is_empty()
+        index.clients.is_empty()
+            && index.users.is_empty()
+            && index.scanned.is_empty()
+            && self.stored().is_empty()
     }
 
     /// Returns an active ban that matches the client.
     pub fn find(&self, suspect: &BanCandidate<'_>, now: Wall) -> Option<Arc<Ban>> {
-        self.index.load().find(suspect, now).cloned()
+        self.index.load().find(suspect, now).cloned().or_else(|| self.stored().find(suspect, now).cloned())
     }
 
     /// Like [`Bans::find`], for a connecting client: a match is counted in `mast_banned_total`.

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{hash::StoredHash, password_file::PasswordFile};
+use super::{hash::StoredHash, password_file::PasswordFile, stored_users::StoredUsers};
 
 /// The password files in use.
 #[derive(Debug, Default)]
@@ -18,6 +18,8 @@ pub struct Logins {
     /// The most expensive hash of all files. Passwords of unknown users are checked against it, to hide timing
     /// differences.
     decoy: Option<Arc<StoredHash>>,
+    /// The users of the store. A tenant's password file takes precedence over them.
+    stored: Arc<StoredUsers>,
 }
 
 /// Which file contains a user name.
@@ -47,6 +49,13 @@ impl Credential {
     }
 }
 
+fn credential_in(file: &PasswordFile, owner: Option<&Arc<str>>, user: &str) -> Credential {
+    match file.find(user) {
+        Some(hash) => Credential { owner: owner.cloned(), hash: Some(Arc::clone(hash)), known: true },
+        None => Credential { hash: file.decoy().cloned(), ..Credential::default() },
+    }
+}
+
 impl Logins {
     pub fn new(shared: Option<PasswordFile>, tenants: BTreeMap<Arc<str>, PasswordFile>) -> Self {
         let tenants = tenants.into_iter().map(|(tenant, file)| (tenant, Arc::new(file))).collect();
@@ -67,7 +76,7 @@ impl Logins {
         }
         let decoys = shared.iter().chain(tenants.values()).filter_map(|file| file.decoy());
         let decoy = decoys.max_by_key(|hash| hash.cost_us()).cloned();
-        Self { shared, tenants, owners, decoy }
+        Self { shared, tenants, owners, decoy, stored: Arc::default() }
     }
 
     /// Uses only the node's password file.
@@ -80,21 +89,29 @@ impl Logins {
     /// A tenant's listener uses that tenant's file, or the node's file if the tenant has none. Other listeners use the
     /// file that contains the name. There, a name that appears in several files is ambiguous and treated as unknown.
     pub fn find(&self, tenant: Option<&str>, user: &str) -> Credential {
-        let (file, owner) = match tenant.and_then(|t| self.tenants.get_key_value(t)) {
-            Some((tenant, file)) => (Some(file), Some(Arc::clone(tenant))),
-            None if tenant.is_some() || self.tenants.is_empty() => (self.shared.as_ref(), None),
-            None => match self.owners.get(user) {
-                Some(Owner::Tenant(tenant)) => (self.tenants.get(tenant), Some(Arc::clone(tenant))),
-                Some(Owner::Shared) => (self.shared.as_ref(), None),
-                Some(Owner::Several) | None => {
-                    return Credential { hash: self.decoy.clone(), ..Credential::default() };
-                }
-            },
+        let in_shared = || self.shared.as_ref().map(|file| credential_in(file, None, user));
+        if let Some(tenant) = tenant {
+            return self.find_in_tenant(tenant, user).or_else(in_shared).unwrap_or_default();
+        }
+        // A bare name refers to the user in a password file if there is one, or else to the oldest stored user.
+        let found = match self.owners.get(user) {
+            Some(Owner::Tenant(tenant)) => self.find_in_tenant(tenant, user),
+            Some(Owner::Several) => None,
+            Some(Owner::Shared) | None => in_shared()
+                .filter(|found| found.known)
+                .or_else(|| self.find_in_tenant(&self.stored.holder(user)?, user)),
         };
-        let Some(file) = file else { return Credential::default() };
-        match file.find(user) {
-            Some(hash) => Credential { owner, hash: Some(Arc::clone(hash)), known: true },
-            None => Credential { hash: file.decoy().cloned(), ..Credential::default() },
+        found.filter(|found| found.known).unwrap_or_else(|| {
+            let decoys = self.decoy.clone().into_iter().chain(self.stored.decoy());
+            Credential { hash: decoys.max_by_key(|hash| hash.cost_us()), ..Credential::default() }
+        })
+    }
+
+    /// `None` if the tenant has neither a file nor stored users.
+    fn find_in_tenant(&self, tenant: &str, user: &str) -> Option<Credential> {
+        match self.tenants.get_key_value(tenant) {
+            Some((tenant, file)) => Some(credential_in(file, Some(tenant), user)),
+            None => self.stored.find(tenant, user),
         }
     }
 
@@ -105,21 +122,9 @@ impl Logins {
         Self::from_files(self.shared.clone(), tenants)
     }
 
-    /// Like [`Logins::with`], but resolves names that several tenants share. A bare name refers to the user in a
-    /// password file if there is one, or else to the tenant given in `holders`.
-    pub(crate) fn with_holders(
-        &self,
-        stored: &BTreeMap<Arc<str>, Arc<PasswordFile>>,
-        holders: &HashMap<String, Arc<str>>,
-    ) -> Self {
-        let mut all = self.with(stored);
-        for (name, owner) in &mut all.owners {
-            let in_node_file = || self.shared.as_ref()?.find(name).map(|_| Owner::Shared);
-            let in_files = self.owners.get(name).cloned().or_else(in_node_file);
-            *owner =
-                in_files.or_else(|| holders.get(name).cloned().map(Owner::Tenant)).unwrap_or(Owner::Several);
-        }
-        all
+    /// Adds the users of the store. Later changes to them apply at once.
+    pub(super) fn with_stored(self, stored: &Arc<StoredUsers>) -> Self {
+        Self { stored: Arc::clone(stored), ..self }
     }
 
     /// Resolves the user name of a CONNECT, which may be `tenant:user`, to the tenant to search and the bare name.
@@ -128,7 +133,7 @@ impl Logins {
         listener_tenant: Option<&'a str>,
         name: &'a str,
     ) -> (Option<&'a str>, &'a str) {
-        let has = |tenant: &str, user| self.tenants.get(tenant).is_some_and(|file| file.find(user).is_some());
+        let has = |tenant: &str, user| self.find_in_tenant(tenant, user).is_some_and(|found| found.known);
         // The node's file, or the listener's own tenant, may have a user whose name contains the colon.
         let literal = self.find(listener_tenant, name);
         let is_literal = literal.known && (literal.owner.is_none() || listener_tenant.is_some());
@@ -144,7 +149,8 @@ impl Logins {
 
     /// Whether any users apply to a listener of `tenant`.
     pub(crate) fn applies_to(&self, tenant: Option<&str>) -> bool {
-        self.shared.is_some() || tenant.is_none_or(|tenant| self.tenants.contains_key(tenant))
+        self.shared.is_some()
+            || tenant.is_none_or(|tenant| self.tenants.contains_key(tenant) || self.stored.has_tenant(tenant))
     }
 
     /// The user names that appear in several files, sorted.

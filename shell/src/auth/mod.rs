@@ -20,6 +20,8 @@ pub mod permissions;
 pub mod refused;
 pub(crate) mod scram;
 pub mod state;
+mod stored_bans;
+mod stored_users;
 pub mod success_cache;
 pub mod verifier;
 

@@ -4,7 +4,8 @@
 use std::{fmt::Write, path::PathBuf, sync::Arc};
 
 use mast_core::{
-    authz::{Access, Acl, Layer, Request, Rule, RuleList, Subject, Verdict, Who},
+    authz::{Access, Acl, Layer, Policy, Request, Rule, RuleList, Subject, Verdict, Who},
+    ids::TenantId,
     message::QoS,
     tenant::{registry::Registry, rules::Rules},
     topic,
@@ -108,6 +109,27 @@ impl Rights {
         rules
     }
 
+    /// The node's rules, if the configuration has them.
+    pub(crate) const fn node_rules(&self) -> Option<&Arc<RuleList>> {
+        self.ordered.node.as_ref()
+    }
+
+    /// Adds one tenant's lists to `rules`. Rules of the configuration take precedence over the `stored` ones.
+    pub(crate) fn give_tenant(
+        &self,
+        rules: &mut Rules,
+        id: TenantId,
+        name: &str,
+        stored: Option<&Arc<RuleList>>,
+    ) {
+        if let Some(file) = self.own_acl(name) {
+            rules.give(id, Arc::clone(&file.acl));
+        }
+        if let Some(list) = self.ordered.tenants.get(name).or(stored) {
+            rules.give_ordered(id, Arc::clone(list));
+        }
+    }
+
     /// Evaluates a request, and returns the verdict with an explanation. Returns `None` if the tenant does not exist.
     pub fn judge(
         &self,
@@ -116,19 +138,30 @@ impl Rights {
         request: &Request<'_>,
         reader: Reader,
     ) -> Option<(Verdict, String)> {
-        let rules = self.rules(registry);
+        self.judge_by(&self.rules(registry), registry, who, request, reader)
+    }
+
+    /// Like [`Rights::judge`], with `rules` that may also contain stored lists.
+    pub(crate) fn judge_by(
+        &self,
+        rules: &Rules,
+        registry: &Registry,
+        who: &Who<'_>,
+        request: &Request<'_>,
+        reader: Reader,
+    ) -> Option<(Verdict, String)> {
         let policy = rules.of_client(registry.id(who.tenant)?, who.claims);
         let verdict = Verdict::before_rules(request).unwrap_or_else(|| policy.resolve(who).check(request));
-        Some((verdict, self.explain(who.tenant, verdict, reader)))
+        Some((verdict, self.explain(&policy, who.tenant, verdict, reader)))
     }
 
     /// Describes the rule that decided and where it is defined.
-    fn explain(&self, tenant: &str, verdict: Verdict, reader: Reader) -> String {
+    fn explain(&self, policy: &Policy<'_>, tenant: &str, verdict: Verdict, reader: Reader) -> String {
         let path = |file: &AclFile| match reader {
             Reader::Operator => file.path.display().to_string(),
             Reader::Tenant => "the access control list".to_owned(),
         };
-        let rule = |list: Option<&Arc<RuleList>>| {
+        let rule = |list: Option<&RuleList>| {
             let rule = verdict.rule.and_then(|n| list?.rules().get(n as usize));
             rule.map_or_else(String::new, |r| match reader {
                 Reader::Operator => format!("rule \"{}\" ({})", r.name, r.origin),
@@ -138,8 +171,8 @@ impl Rights {
         match verdict.layer {
             Layer::Open => "there are no rules: everything is allowed".into(),
             Layer::Reserved => "$SYS topics are the broker's own".into(),
-            Layer::Node => format!("{} of the node", rule(self.ordered.node.as_ref())),
-            Layer::Tenant => rule(self.ordered.tenants.get(tenant)),
+            Layer::Node => format!("{} of the node", rule(policy.node)),
+            Layer::Tenant => rule(policy.tenant),
             Layer::Credential => "the ACL of its credential".into(),
             Layer::Listener => "the listener's access control list".into(),
             Layer::Superuser => "a superuser, and no rule of the node matches".into(),
@@ -161,8 +194,12 @@ impl Rights {
     }
 
     fn acl_of_tenant(&self, tenant: &str) -> Option<&AclFile> {
-        let own = self.tenant_acls.iter().find(|(name, _)| name == tenant).map(|(_, file)| file);
-        own.or(self.shared.as_ref())
+        self.own_acl(tenant).or(self.shared.as_ref())
+    }
+
+    fn own_acl(&self, tenant: &str) -> Option<&AclFile> {
+        let at = self.tenant_acls.binary_search_by(|(name, _)| name.as_str().cmp(tenant)).ok()?;
+        Some(&self.tenant_acls[at].1)
     }
 
     /// Appends warnings for the log, such as rules that are never evaluated.

@@ -8,7 +8,7 @@ use std::{
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use mast_core::{
-    conn::handshake::{Attributes, Claims},
+    conn::handshake::Claims,
     tenant::{registry::Registry, rules::Rules},
 };
 
@@ -25,6 +25,7 @@ use super::{
     password_file::{PasswordFile, PasswordFileError},
     permissions::Rights,
     refused::RefusedLogins,
+    stored_users::StoredUsers,
     verifier::{NoRandom, PasswordVerifier, VerifierLimits},
 };
 use crate::config::{Authenticator, Config, Listener};
@@ -69,16 +70,6 @@ pub struct Profile {
     pub claims: Claims,
 }
 
-/// Users from password files and from the store.
-#[derive(Default)]
-struct Sources {
-    /// `None`: no file is configured.
-    files: Option<Logins>,
-    stored: BTreeMap<Arc<str>, Arc<PasswordFile>>,
-    /// The tenant that first stored each user name.
-    holders: HashMap<String, Arc<str>>,
-}
-
 /// The active authentication state, shared by listeners and shards.
 pub struct AuthState {
     passwords: ArcSwapOption<PasswordVerifier>,
@@ -87,8 +78,9 @@ pub struct AuthState {
     verifier: Arc<PasswordVerifier>,
     /// The users of the listeners that have their own password file.
     listener_logins: ArcSwap<BTreeMap<String, Arc<Logins>>>,
-    sources: Mutex<Sources>,
-    profiles: ArcSwap<HashMap<(String, String), Profile>>,
+    /// Whether the node or a tenant has a password file. The lock orders updates of `passwords`.
+    has_files: Mutex<bool>,
+    stored: Arc<StoredUsers>,
     tokens: ArcSwapOption<JwtVerifier>,
     http: ArcSwapOption<HttpAuthenticator>,
     http_counts: Arc<HttpCounts>,
@@ -224,8 +216,8 @@ impl AuthState {
             passwords: ArcSwapOption::new(None),
             verifier: Arc::new(PasswordVerifier::new(Logins::default(), checked.limits)?),
             listener_logins: ArcSwap::from_pointee(checked.listener_logins),
-            sources: Mutex::new(Sources { files: checked.passwords, ..Sources::default() }),
-            profiles: ArcSwap::default(),
+            has_files: Mutex::default(),
+            stored: Arc::default(),
             tokens: ArcSwapOption::from_pointee(checked.tokens),
             http: ArcSwapOption::from_pointee(checked.http),
             http_counts,
@@ -236,7 +228,7 @@ impl AuthState {
             flapping: FlapDetector::default(),
             shares: Arc::default(),
         };
-        state.apply_users(&state.sources());
+        state.set_files(checked.passwords);
         Ok(state)
     }
 
@@ -245,19 +237,35 @@ impl AuthState {
         &self.shares
     }
 
-    fn sources(&self) -> MutexGuard<'_, Sources> {
-        self.sources.lock().unwrap_or_else(PoisonError::into_inner)
+    fn has_files(&self) -> MutexGuard<'_, bool> {
+        self.has_files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Merges the users from files and from the store, and passes them to the verifier.
-    fn apply_users(&self, sources: &Sources) {
-        if sources.files.is_none() && sources.stored.is_empty() {
-            return self.passwords.store(None);
+    /// Passes the users of the password files to the verifier, together with the stored ones.
+    fn set_files(&self, files: Option<Logins>) {
+        let mut has_files = self.has_files();
+        *has_files = files.is_some();
+        self.verifier.replace(files.unwrap_or_default().with_stored(&self.stored));
+        self.offer_passwords(&has_files);
+    }
+
+    fn offer_passwords(&self, has_files: &MutexGuard<'_, bool>) {
+        let has_users = **has_files || !self.stored.is_empty();
+        if has_users != self.passwords.load().is_some() {
+            self.passwords.store(has_users.then(|| Arc::clone(&self.verifier)));
         }
-        let none = Logins::default();
-        let logins = sources.files.as_ref().unwrap_or(&none).with_holders(&sources.stored, &sources.holders);
-        self.verifier.replace(logins);
-        self.passwords.store(Some(Arc::clone(&self.verifier)));
+    }
+
+    /// Sets or removes one stored user. `holder` is the tenant whose user of this name needs no `tenant:` prefix.
+    pub(crate) fn set_stored_user(
+        &self,
+        tenant: &str,
+        name: &str,
+        user: Option<StoredUser>,
+        holder: Option<&str>,
+    ) {
+        self.stored.set(tenant, name, user, holder);
+        self.offer_passwords(&self.has_files());
     }
 
     /// Replaces the stored users. If several tenants have a user with the same name, the first in `users` may log in
@@ -273,50 +281,20 @@ impl AuthState {
         users: Vec<StoredUser>,
         holders: HashMap<String, Arc<str>>,
     ) -> Result<(), AuthError> {
-        let mut profiles = HashMap::new();
-        let mut tenants: BTreeMap<Arc<str>, Vec<(String, StoredHash)>> = BTreeMap::new();
-        for user in users {
-            if user.client_id.is_some()
-                || user.superuser
-                || !user.groups.is_empty()
-                || !user.attributes.is_empty()
-            {
-                let client_id = user.client_id.map(|pattern| pattern.replace("%u", &user.name));
-                let attributes: Attributes =
-                    user.attributes.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-                let attributes = (!attributes.is_empty()).then(|| Arc::new(attributes));
-                let groups = (!user.groups.is_empty())
-                    .then(|| user.groups.iter().map(|group| Box::from(&**group)).collect());
-                let claims = Claims { superuser: user.superuser, attributes, groups, ..Claims::default() };
-                profiles.insert((user.tenant.to_string(), user.name.clone()), Profile { client_id, claims });
-            }
-            tenants.entry(user.tenant).or_default().push((user.name, user.hash));
-        }
-        let stored = tenants.into_iter().map(|(tenant, users)| (tenant, Arc::new(PasswordFile::of(users))));
-        let mut sources = self.sources();
-        sources.stored = stored.collect();
-        sources.holders = holders;
-        self.profiles.store(Arc::new(profiles));
-        self.apply_users(&sources);
+        self.stored.replace(users, |name| holders.get(name).map(|tenant| &**tenant));
+        self.offer_passwords(&self.has_files());
         Ok(())
     }
 
     /// The profile of a stored user. `None` if there is no such user, or it has no client id pattern and no claims.
     pub fn profile(&self, tenant: &str, user: &str) -> Option<Profile> {
-        let profiles = self.profiles.load();
-        if profiles.is_empty() {
-            return None;
-        }
-        profiles.get(&(tenant.to_owned(), user.to_owned())).cloned()
+        self.stored.profile(tenant, user)
     }
 
     /// Applies reloaded files. The password verifier keeps its limits until a restart.
     pub fn replace(&self, mut checked: Checked) -> Result<(), AuthError> {
-        let mut sources = self.sources();
-        sources.files = checked.passwords;
-        self.apply_users(&sources);
+        self.set_files(checked.passwords);
         self.listener_logins.store(Arc::new(checked.listener_logins));
-        drop(sources);
         if let (Some(new), Some(old)) = (&checked.tokens, self.tokens.load_full()) {
             new.adopt(&old);
         }

@@ -207,12 +207,18 @@ pub struct AuditObject {
     pub after: Option<Excerpt>,
 }
 
+impl AuditObject {
+    pub(crate) fn name_of(number: u64) -> Vec<String> {
+        // The fixed width makes keys sort in the order of the changes.
+        vec![format!("{number:020}")]
+    }
+}
+
 impl Object for AuditObject {
     const KIND: &'static str = "audit";
 
     fn name(&self) -> Vec<String> {
-        // The fixed width makes keys sort in the order of the changes.
-        vec![format!("{:020}", self.number)]
+        AuditObject::name_of(self.number)
     }
 
     fn tenant(&self) -> Option<&str> {

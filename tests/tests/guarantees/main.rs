@@ -1,6 +1,7 @@
 //! Black-box tests of mast's guarantees with many shards, untidy clients and default settings.
 
 mod access_files;
+mod admin_bounds;
 mod admin_responses;
 mod admin_updates;
 mod backlog;

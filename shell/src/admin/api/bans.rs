@@ -13,7 +13,6 @@ use crate::config::bans::{Ban, Banned};
 use axum::response::Response;
 use mast_core::time::Wall;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use utoipa_axum::routes;
 
@@ -93,22 +92,17 @@ fn view(source: BanSource, ban: Ban, revision: u64) -> BanView {
     }
 }
 
-/// A tenant's caller sees only that tenant's bans, because global bans may name the clients of other tenants.
-fn sees(caller: &Caller, ban: &Ban) -> bool {
-    caller.tenant.is_none() || caller.tenant == ban.tenant
+fn with_revision(admin: &Admin, source: BanSource, ban: Ban) -> BanView {
+    let revision = admin.state().get::<BanObject>(&[&ban.id]).map_or(0, |stored| stored.revision);
+    view(source, ban, revision)
 }
 
-/// The active bans that the caller may see, by ID.
-fn all(caller: &Caller) -> BTreeMap<String, BanView> {
-    let admin = &caller.admin;
-    let bans = admin.control.auth.bans.list(Wall(admin.now()));
-    let state = admin.state();
-    let seen = bans.into_iter().filter(|(_, ban)| sees(caller, ban));
-    seen.map(|(source, ban)| {
-        let revision = state.get::<BanObject>(&[&ban.id]).map_or(0, |stored| stored.revision);
-        (ban.id.clone(), view(source, ban, revision))
-    })
-    .collect()
+/// An active ban. A tenant's caller sees only that tenant's bans, because global bans may name the clients of other
+/// tenants.
+fn find(caller: &Caller, id: &str) -> Result<BanView, Problem> {
+    let found = caller.admin.control.auth.bans.get(id, Wall(caller.admin.now()));
+    let seen = found.filter(|(_, ban)| caller.tenant.is_none() || caller.tenant == ban.tenant);
+    seen.map(|(source, ban)| with_revision(&caller.admin, source, ban)).ok_or_else(|| Problem::missing("ban"))
 }
 
 pub(super) fn routes() -> Routes {
@@ -119,7 +113,13 @@ pub(super) fn routes() -> Routes {
 #[utoipa::path(get, path = "/api/v1/bans", tag = "bans", params(Part),
     responses((status = 200, body = Page<BanView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
-    Ok(answer(200, &page_of(all(&caller).into_iter(), &part)?))
+    let admin = &caller.admin;
+    let mut bans = admin.control.auth.bans.list_of(caller.tenant.as_deref(), Wall(admin.now()));
+    bans.sort_by(|(_, a), (_, b)| a.id.cmp(&b.id));
+    let Page { items, total, next } = page_of(bans.iter().map(|entry| (entry.1.id.clone(), entry)), &part)?;
+    let items =
+        items.into_iter().map(|(source, ban)| with_revision(admin, *source, Ban::clone(ban))).collect();
+    Ok(answer(200, &Page::<BanView> { items, total, next }))
 }
 
 /// Returns a ban.
@@ -127,7 +127,7 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
     params(("id" = String, Path, description = "Ban ID")),
     responses((status = 200, body = BanView), (status = "4XX", body = Problem)))]
 pub async fn read(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
-    let view = all(&caller).remove(&id).ok_or_else(|| Problem::missing("ban"))?;
+    let view = find(&caller, &id)?;
     Ok(answer_of(200, view.revision, &view))
 }
 
@@ -174,7 +174,8 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
     };
     let ban = object.ban()?;
     let (wanted, admin) = (ban.clone(), Arc::clone(&caller.admin));
-    let created = admin
+    let created = caller
+        .requester()
         .change(|admin| async move {
             if let Some(tenant) = &object.tenant {
                 caller.tenant(tenant)?;
@@ -208,16 +209,9 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
 }
 
 fn check_new(admin: &Admin, wanted: &Ban) -> Result<(), Problem> {
-    let bans = admin.control.auth.bans.list(Wall(admin.now()));
-    let created = bans
-        .iter()
-        .filter(|(source, ban)| *source == BanSource::Administration && ban.tenant == wanted.tenant);
-    let mut count = 0;
-    for (_, ban) in created {
-        count += 1;
-        if ban.same(wanted) {
-            return Err(Problem::exists("ban", format!("its ID is {}; remove that ban first", ban.id)));
-        }
+    let (count, same) = admin.control.auth.bans.stored_like(wanted, Wall(admin.now()));
+    if let Some(ban) = same {
+        return Err(Problem::exists("ban", format!("its ID is {}; remove that ban first", ban.id)));
     }
     if count >= BANS_MAX {
         let what = format!("the limit of {BANS_MAX} bans per tenant is reached");
@@ -232,7 +226,7 @@ fn check_new(admin: &Admin, wanted: &Ban) -> Result<(), Problem> {
     responses((status = 204), (status = "4XX", body = Problem)))]
 pub async fn delete(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
     caller.may_write()?;
-    let view = all(&caller).remove(&id).ok_or_else(|| Problem::missing("ban"))?;
+    let view = find(&caller, &id)?;
     match view.source {
         "file" => {
             let file = caller.admin.control.file_for(caller.reader());
@@ -247,8 +241,8 @@ pub async fn delete(caller: Caller, Names(id): Names<String>) -> Result<Response
 }
 
 async fn lift(caller: Caller, ban: BanView) -> Result<Response, Problem> {
-    let admin = Arc::clone(&caller.admin);
-    admin
+    caller
+        .requester()
         .change(|admin| async move {
             let mut batch = admin.batch(&caller.who);
             let object = format!("ban/{}", ban.id);

@@ -19,7 +19,7 @@ impl Caller {
     /// The commit failed.
     pub async fn note(&self, action: &'static str, object: String) -> Result<(), Problem> {
         let who = self.who.clone();
-        let recorded = self.admin.change(|admin| async move {
+        let recorded = self.requester().change(|admin| async move {
             let mut batch = admin.batch(&who);
             batch.note(action, object, None)?;
             admin.commit(batch).await
@@ -73,8 +73,7 @@ impl Caller {
     {
         self.may_write()?;
         let name: Vec<String> = name.iter().map(|part| (*part).to_owned()).collect();
-        let admin = Arc::clone(&self.admin);
-        admin
+        self.requester()
             .change(|admin| async move {
                 let stored = T::table(&admin.state()).get(&name).cloned();
                 check(&admin, stored.as_ref().map(|stored| &stored.value))?;

@@ -386,8 +386,8 @@ async fn write(
         }
     }
     let sent: BTreeSet<String> = change.keys().cloned().collect();
-    let (admin, names) = (Arc::clone(&caller.admin), (tenant.clone(), name.clone()));
-    let stored = admin.change(|admin| async move {
+    let names = (tenant.clone(), name.clone());
+    let stored = caller.requester().change(|admin| async move {
         caller.tenant(&names.0)?;
         let former =
             admin.state().get::<ConnectorObject>(&[&names.0, &names.1]).map(|stored| stored.value.clone());
@@ -460,7 +460,7 @@ impl Replaced {
             admin.commit(batch).await?;
             if discard { discard_backlog(&admin, tenant, &object.name).await } else { Ok(()) }
         };
-        caller.admin.change(undo).await
+        caller.requester().change(undo).await
     }
 }
 

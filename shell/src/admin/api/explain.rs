@@ -17,6 +17,8 @@ use utoipa_axum::routes;
 // Released path.
 pub use ExplainAction as Deed;
 
+const GROUPS_MAX: usize = 1000;
+
 /// The action to check.
 #[derive(Debug, Clone, Copy, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
@@ -80,6 +82,14 @@ pub async fn explain(
     Body(query): Body<Question>,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
+    if query.groups.len() > GROUPS_MAX {
+        let what = format!("a request can name at most {GROUPS_MAX} groups");
+        return Err(Problem::invalid(what, "remove some").at("groups"));
+    }
+    caller.requester().compute(move || evaluate(&caller, &tenant, query)).await
+}
+
+fn evaluate(caller: &Caller, tenant: &str, query: Question) -> Result<Response, Problem> {
     let access = match query.action {
         ExplainAction::Publish => Access::Publish,
         ExplainAction::Subscribe => Access::Subscribe,
@@ -93,7 +103,7 @@ pub async fn explain(
         let bad = |_| Problem::invalid("source is not an IP address", "send it without a port").at("source");
         text.parse::<IpAddr>().map_err(bad)
     };
-    let own = query.user.as_deref().and_then(|user| caller.admin.control.auth.profile(&tenant, user));
+    let own = query.user.as_deref().and_then(|user| caller.admin.control.auth.profile(tenant, user));
     let own = own.unwrap_or_default().claims;
     let pairs = |all: BTreeMap<String, String>| {
         Arc::new(all.into_iter().map(|(name, value)| (name.into(), value.into())).collect())
@@ -107,8 +117,7 @@ pub async fn explain(
             .or_else(|| Some(query.groups.into_iter().map(Into::into).collect())),
         source: query.source.as_ref().map(address).transpose()?,
     };
-    let who =
-        Who { tenant: &tenant, user: query.user.as_deref(), client_id: &query.client_id, claims: &claims };
+    let who = Who { tenant, user: query.user.as_deref(), client_id: &query.client_id, claims: &claims };
     let reader = caller.reader();
     let judged = caller.admin.control.judge(&who, &request, reader);
     let (verdict, why) = judged.ok_or_else(|| Problem::missing("tenant"))?;

@@ -348,8 +348,7 @@ async fn update(
     key.check_owner(&caller.admin, &tenant)?;
     key.check(&change)?;
     let view = caller
-        .admin
-        .clone()
+        .requester()
         .change(|admin| async move {
             let id = caller.tenant(&tenant)?;
             let stored = admin.state().get::<LimitObject>(&[&tenant, &name]).cloned();

@@ -177,8 +177,7 @@ pub async fn create(caller: Caller, Body(listener): Body<ListenerObject>) -> Res
     caller.is_global()?;
     caller.may_write()?;
     let view = caller
-        .admin
-        .clone()
+        .requester()
         .change(|admin| async move {
             if all(&admin).contains_key(&listener.name) {
                 return Err(Problem::exists("listener", "choose another name, or remove it first").at("name"));

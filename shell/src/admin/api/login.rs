@@ -100,12 +100,9 @@ async fn log_in(
             )
             .await?
         }
-        Credentials { name: None, password: None, token: Some(token) } => LoginSource::Token {
-            id: tokens::find(&admin.state(), token.trim(), admin.now())
-                .ok_or_else(identity::wrong_credentials)?
-                .id
-                .clone(),
-        },
+        Credentials { name: None, password: None, token: Some(token) } => {
+            LoginSource::Token { id: admin.token_id(token.trim()).ok_or_else(identity::wrong_credentials)? }
+        }
         _ => return Err(Problem::invalid("incomplete credentials", "send name and password, or only token")),
     };
     let cookie = identity::log_in(&admin, source).await?;

@@ -101,8 +101,7 @@ async fn store(
     build: impl FnOnce(&Caller) -> Result<OperatorObject, Problem> + Send + 'static,
 ) -> Result<Response, Problem> {
     caller
-        .admin
-        .clone()
+        .requester()
         .change(|admin| async move {
             let account = build(&caller)?;
             account.tenant().map(|tenant| caller.tenant(tenant)).transpose()?;

@@ -179,7 +179,7 @@ pub async fn delete(
     let (who, topic) = (caller.who.clone(), query.topic);
     let audited_topic = topic.clone();
     caller
-        .admin
+        .requester()
         .change(|admin| async move {
             let mut batch = admin.batch(&who);
             batch.note("delete", format!("retained/{tenant}/{audited_topic}"), Some(&tenant))?;

@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 use utoipa_axum::router::UtoipaMethodRouterExt;
 use utoipa_axum::routes;
 
+/// Only a few lists with more entries than this may wait at once.
+const MAX_ORDINARY_ENTRIES: usize = 4000;
+
 /// A list of rules.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct RulesView {
@@ -84,8 +87,7 @@ async fn apply(caller: Caller, of: String, new: Replacement) -> Result<Response,
         return replace(caller, of, new.rules).await;
     }
     caller.may_write()?;
-    let admin = caller.admin.clone();
-    let clear = admin.change(|admin| async move {
+    let clear = caller.requester().change(|admin| async move {
         admin.control.rules_owned_by_file(&of, caller.reader())?;
         let stored = admin.state().get::<RulesObject>(&[&of]).cloned();
         caller.check_match(stored.as_ref().map_or(0, |stored| stored.revision))?;
@@ -99,16 +101,18 @@ async fn apply(caller: Caller, of: String, new: Replacement) -> Result<Response,
 
 async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Response, Problem> {
     caller.may_write()?;
-    build(&of, &rules)?;
+    let is_large = rules.iter().map(RuleSpec::entries).sum::<usize>() > MAX_ORDINARY_ENTRIES;
+    let _place = is_large.then(|| caller.requester().admit_large_request()).transpose()?;
+    let check = move || build(&of, &rules).map(|_| (RulesObject { of, rules: rules.clone() }, rules));
+    let (object, rules) = caller.requester().compute(check).await?;
     let view = caller
-        .admin
-        .clone()
+        .requester()
         .change(|admin| async move {
-            if of != NODE {
-                caller.tenant(&of)?;
+            if object.of != NODE {
+                caller.tenant(&object.of)?;
             }
-            admin.control.rules_owned_by_file(&of, caller.reader())?;
-            let revision = caller.store(&admin, RulesObject { of, rules: rules.clone() }).await?;
+            admin.control.rules_owned_by_file(&object.of, caller.reader())?;
+            let revision = caller.store(&admin, object).await?;
             Ok(RulesView { rules, revision })
         })
         .await?;

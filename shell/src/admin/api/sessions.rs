@@ -308,7 +308,7 @@ pub(super) async fn note(
     client: &str,
 ) -> Result<(), Problem> {
     let (who, tenant, client) = (caller.who.clone(), tenant.to_owned(), client.to_owned());
-    let recorded = caller.admin.change(|admin| async move {
+    let recorded = caller.requester().change(|admin| async move {
         let mut batch = admin.batch(&who);
         batch.note(action, format!("session/{tenant}/{client}"), Some(&tenant))?;
         admin.commit(batch).await

@@ -5,7 +5,7 @@ use super::nodes;
 use super::wire::AdminHandle;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, check_description, page_of};
 use crate::admin::problem::Problem;
-use crate::admin::records::{TenantObject, UserObject};
+use crate::admin::records::{Object, TenantObject, UserObject};
 use crate::admin::{Admin, tenant_deletion};
 use crate::driver::metrics::{add_tenant, drop_samples, tenant_samples};
 use crate::obs::Metrics;
@@ -16,7 +16,6 @@ use mast_core::sys::TenantCounters;
 use mast_core::sys::drops::DropTotals;
 use mast_core::tenant::registry::{NameError, check_name};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use utoipa_axum::router::UtoipaMethodRouterExt;
 use utoipa_axum::routes;
 
@@ -111,16 +110,18 @@ pub(super) fn routes(handle: &AdminHandle) -> Routes {
     responses((status = 200, body = Page<TenantView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     let admin = &caller.admin;
-    let mut all: BTreeMap<String, TenantView> = BTreeMap::new();
-    for name in admin.control.tenant_names() {
-        all.extend(find_tenant(admin, &name).map(|view| (name, view)));
-    }
-    for stored in admin.state().tenants.values() {
-        let name = &stored.value.name;
-        all.entry(name.clone()).or_insert_with(|| view(name, Some((&stored.value, stored.revision)), false));
-    }
-    let page = page_of(all.into_iter().filter(|(name, _)| caller.sees(name)), &part)?;
-    Ok(answer(200, &page))
+    let (config, state) = (admin.control.config(), admin.state());
+    let mut names: Vec<&str> = match &caller.tenant {
+        Some(own) => vec![own],
+        None => config.tenants.iter().chain(state.tenants.keys().flatten()).map(String::as_str).collect(),
+    };
+    names.sort();
+    names.dedup();
+    let Page { items, total, next } = page_of(names.into_iter().map(|name| (name.to_owned(), name)), &part)?;
+    let names: Vec<String> = items.into_iter().map(str::to_owned).collect();
+    drop(state);
+    let items = names.iter().filter_map(|name| find_tenant(admin, name)).collect();
+    Ok(answer(200, &Page::<TenantView> { items, total, next }))
 }
 
 fn name_problem(error: NameError) -> Problem {
@@ -145,7 +146,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Respon
     check_description(&new.description)?;
     let who = caller.who.clone();
     let view = caller
-        .admin
+        .requester()
         .change(|admin| async move {
             match find_tenant(&admin, &new.name).map(|view| view.state) {
                 Some("ending") => {
@@ -212,8 +213,7 @@ pub async fn change(
     }
     let who = caller.who.clone();
     let view = caller
-        .admin
-        .clone()
+        .requester()
         .change(|admin| async move {
             owned_by_file(&admin, &name)?;
             let stored = admin.state().get::<TenantObject>(&[&name]).cloned();
@@ -246,8 +246,7 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
     caller.may_write()?;
     let who = caller.who.clone();
     let view = caller
-        .admin
-        .clone()
+        .requester()
         .change(|admin| async move {
             owned_by_file(&admin, &name)?;
             let stored = admin.state().get::<TenantObject>(&[&name]).cloned();
@@ -281,7 +280,7 @@ pub async fn usage(caller: Caller, Names(name): Names<String>) -> Result<Respons
         add(&mut sum, &counters);
     }
     (sum.log_bytes, sum.log_messages) = caller.admin.control.log_of(id);
-    sum.users = caller.admin.state().of_tenant::<UserObject>(&name).count() as u64;
+    sum.users = caller.admin.catalog().count(UserObject::KIND, &name) as u64;
     Ok(answer(200, &sum))
 }
 

@@ -129,8 +129,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
     };
     let about = view(&object);
     let bootstrap_revoked = caller
-        .admin
-        .clone()
+        .requester()
         .change(|admin| async move {
             if let Some(tenant) = &object.tenant {
                 caller.tenant(tenant)?;
@@ -165,8 +164,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
 pub async fn revoke(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
     caller.may_write()?;
     caller
-        .admin
-        .clone()
+        .requester()
         .change(|admin| async move {
             let mut batch = admin.batch(&caller.who);
             let bootstrap = {

@@ -1,4 +1,4 @@
-//! Creates users from CSV. All rows are checked first, then stored in batches, and activated together.
+//! Creates users from CSV. All rows are checked first, then stored and activated in batches.
 
 use super::Routes;
 use super::user_csv::{self, rejected};
@@ -193,27 +193,17 @@ struct Import {
     users: Vec<UserObject>,
 }
 
-#[derive(Clone, Copy, Default)]
-struct Progress {
-    stored: usize,
-    /// The users' creation time. Finding it takes a pass over all users, so it is reused until another change intervenes.
-    created: u64,
-    next_change: Option<u64>,
-}
-
 impl Import {
-    /// Stores the next batch without activating it. Only within [`Admin::change`].
-    async fn store_batch(self: Arc<Self>, progress: Progress) -> Result<Progress, Problem> {
+    /// Stores the batch that follows the `stored` users, and returns their new number. Only within [`Admin::change`].
+    async fn store_batch(self: Arc<Self>, stored: usize) -> Result<usize, Problem> {
         let Import { caller, tenant, users } = &*self;
-        let (admin, remaining) = (&caller.admin, &users[progress.stored..]);
+        let admin = &caller.admin;
+        let rows = if admin.is_shared() { CLUSTER_BATCH_ROWS } else { BATCH_ROWS };
+        let next = &users[stored..users.len().min(stored + rows)];
         caller.tenant(tenant)?;
-        let undisturbed = progress.next_change == Some(admin.state().next_change());
-        let created = match undisturbed {
-            true => progress.created,
-            false => creation_time(admin, &remaining.iter().map(|user| &*user.name).collect()),
-        };
+        let created = creation_time(admin, &next.iter().map(|user| &*user.name).collect());
         let (mut batch, mut count, mut bytes) = (admin.batch(&caller.who), 0, 0);
-        for user in remaining.iter().take(if admin.is_shared() { CLUSTER_BATCH_ROWS } else { BATCH_ROWS }) {
+        for user in next {
             if admin.state().get::<UserObject>(&[tenant, &user.name]).is_some() {
                 return Err(rejected(format!("the user {:?} was created meanwhile", user.name)));
             }
@@ -226,17 +216,15 @@ impl Import {
         }
         // In a cluster, the audit record is also what detects a concurrent change.
         batch.note("import", format!("user/{tenant}/({count} users)"), Some(tenant))?;
-        let next_change = Some(batch.next);
-        admin.store(batch).await?;
-        Ok(Progress { stored: progress.stored + count, created, next_change })
+        admin.commit(batch).await.map(|_| stored + count)
     }
 
     /// Each batch is a change of its own, so that other callers get their turn.
     async fn run(self: Arc<Self>) -> Result<(), Problem> {
-        let (admin, tenant, total) = (Arc::clone(&self.caller.admin), self.tenant.clone(), self.users.len());
-        let (mut progress, mut attempts, mut result) = (Progress::default(), 1, Ok(()));
-        while progress.stored < total && result.is_ok() {
-            match admin.change(|_| Arc::clone(&self).store_batch(progress)).await {
+        let (tenant, total) = (&self.tenant, self.users.len());
+        let (mut progress, mut attempts, mut result) = (0, 1, Ok(()));
+        while progress < total && result.is_ok() {
+            match self.caller.requester().change(|_| Arc::clone(&self).store_batch(progress)).await {
                 Ok(next) => (progress, attempts) = (next, 1),
                 Err(problem) if problem.is_overtaken() && attempts < BATCH_ATTEMPTS => {
                     tokio::time::sleep(CONFLICT_PAUSE * attempts).await;
@@ -245,10 +233,7 @@ impl Import {
                 Err(problem) => result = Err(problem),
             }
         }
-        // Activation copies all users, so free this copy first.
-        drop(self);
-        let applied = admin.change(|admin| async move { admin.apply_users().await }).await;
-        result.and(applied).map_err(|problem| match progress.stored {
+        result.map_err(|problem| match progress {
             0 => problem,
             stored => {
                 let message = format!("the import stopped after {stored} of {total} users: {}", problem.what);
@@ -272,7 +257,7 @@ async fn import_users(
     // A client that is still sending would see a reset connection in place of the error. The request's timeout bounds this.
     while received.is_err() && matches!(body.frame().await, Some(Ok(_))) {}
     let (bytes, permit) = received?;
-    // A task of its own, so that stored users are activated even if the caller leaves.
+    // A task of its own, so that the import completes even if the caller leaves.
     let task = tokio::spawn(async move {
         let _permit = permit;
         let (admin, name) = (Arc::clone(&caller.admin), tenant.clone());
@@ -284,10 +269,12 @@ async fn import_users(
                 Some(hash) => hash,
                 None => hash_of(user.password.take(), None).await?.unwrap_or_default(),
             };
-            users.push(new_user(tenant.clone(), user, hash, 0));
+            users.push(new_user(tenant.clone(), user, hash, caller.admin.now()));
         }
         let imported = Imported { imported: users.len(), skipped };
-        Arc::new(Import { caller, tenant, users }).run().await.map(|()| answer(201, &imported))
+        let (requester, import) = (caller.requester(), Import { caller, tenant, users });
+        let check = move || import.caller.admin.check_room(&import.tenant, &import.users).map(|()| import);
+        Arc::new(requester.compute(check).await?).run().await.map(|()| answer(201, &imported))
     });
     match tokio::time::timeout(RESPONSE_TIMEOUT, task).await {
         Ok(result) => result.map_err(|_| Problem::slow())?,

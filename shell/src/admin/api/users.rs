@@ -1,10 +1,12 @@
 //! Routes that manage a tenant's users and their credentials.
 
 use super::Routes;
-use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, check_label, page_of};
+use super::wire::{
+    Body, Caller, Names, Page, Params, Part, answer, answer_of, check_label, page_of, page_size,
+};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
-use crate::admin::records::UserObject;
+use crate::admin::records::{Object, UserObject};
 use crate::admin::state::Stored;
 use crate::auth::hash::StoredHash;
 use crate::auth::rights::Reader;
@@ -110,9 +112,13 @@ pub async fn list(
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
     let state = caller.admin.state();
-    let users = state.of_tenant::<UserObject>(&tenant);
+    let first = std::iter::once(tenant.clone()).chain(part.after.clone()).collect::<Vec<_>>();
+    // One more than the page, to learn whether another follows; the first may be the cursor itself.
+    let users = state.users.range(first..).map(|(_, stored)| stored).take(page_size(part.limit)? + 2);
+    let users = users.take_while(|stored| stored.value.tenant == tenant);
     let page = page_of(users.map(|stored| (stored.value.name.clone(), stored)), &part)?;
-    let page = Page { items: page.items.into_iter().map(view).collect(), next: page.next, total: page.total };
+    let total = Some(caller.admin.catalog().count(UserObject::KIND, &tenant));
+    let page = Page { items: page.items.into_iter().map(view).collect(), next: page.next, total };
     Ok(answer(200, &page))
 }
 
@@ -241,13 +247,9 @@ pub(super) fn check_new(new: &NewUser) -> Result<(), Problem> {
 
 pub(super) fn creation_time(admin: &Admin, names: &std::collections::BTreeSet<&str>) -> u64 {
     // The oldest user holds a shared name, so a new one must be younger whatever this node's clock says.
-    let namesake = admin
-        .state()
-        .users
-        .values()
-        .filter(|stored| names.contains(&*stored.value.name))
-        .map(|stored| stored.value.created)
-        .max();
+    let catalog = admin.catalog();
+    let namesake =
+        names.iter().filter_map(|name| catalog.namesakes(name).next_back()).map(|(created, _)| created).max();
     admin.now().max(namesake.map_or(0, |created| created + 1))
 }
 
@@ -279,8 +281,7 @@ pub async fn create(
     caller.may_write()?;
     check_new(&new)?;
     let view = caller
-        .admin
-        .clone()
+        .requester()
         .change(|admin| async move {
             caller.tenant(&tenant)?;
             owned_by_file(&admin, &tenant, caller.reader())?;
@@ -337,8 +338,7 @@ pub async fn change(
         check_pattern(pattern, &name)?;
     }
     let view = caller
-        .admin
-        .clone()
+        .requester()
         .change(|admin| async move {
             caller.tenant(&tenant)?;
             owned_by_file(&admin, &tenant, caller.reader())?;

@@ -3,9 +3,10 @@
 use super::access;
 use super::nodes::Forwarded;
 use super::write_back::WriteBack;
+use crate::admin::Admin;
 use crate::admin::identity::{Principal, credential_of};
 use crate::admin::problem::Problem;
-use crate::admin::{Admin, tokens};
+use crate::admin::scheduling::Requester;
 use crate::auth::rights::Reader;
 use crate::model::operators::Role;
 use arc_swap::ArcSwapOption;
@@ -18,7 +19,11 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::sync::Arc;
 
+/// Larger bodies are parsed on a blocking thread.
+const MAX_INLINE_BODY_BYTES: usize = 64 << 10;
 const DEFAULT_PAGE_SIZE: usize = 100;
+/// The account of requests without a credential. No tenant can have this name.
+const UNIDENTIFIED: &str = "_other";
 /// The largest page size.
 pub const PAGE_MAX: usize = 1000;
 
@@ -71,8 +76,7 @@ pub fn caller(handle: &AdminHandle, headers: &HeaderMap) -> Result<Caller, Probl
         .and_then(|value| value.to_str().ok())
         .and_then(|value| value.strip_prefix("Bearer "))
         .ok_or_else(|| unauthorized("token_missing", "this request requires a token"))?;
-    let found = tokens::find(&admin.state(), given, admin.now()).map(|token| token.id.clone());
-    with_credential(handle, &found.ok_or_else(unknown)?, headers)
+    with_credential(handle, &admin.token_id(given).ok_or_else(unknown)?, headers)
 }
 
 fn unknown() -> Problem {
@@ -146,6 +150,11 @@ impl Caller {
         }
     }
 
+    /// Runs changes and computations, and charges their time to the caller's tenant.
+    pub(crate) fn requester(&self) -> Requester {
+        self.admin.on_behalf_of(self.tenant.as_deref())
+    }
+
     /// Fails if the caller is read-only.
     pub fn may_write(&self) -> Result<(), Problem> {
         if self.read_only {
@@ -208,11 +217,11 @@ impl Caller {
 /// Extracts a JSON body. `T` rejects unknown fields. An empty body is accepted only if `T` is an `Option`.
 pub struct Body<T>(pub T);
 
-impl<T: DeserializeOwned> FromRequest<AdminHandle> for Body<T> {
+impl<T: DeserializeOwned + Send + 'static> FromRequest<AdminHandle> for Body<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, handle: &AdminHandle) -> Result<Body<T>, Problem> {
-        let write_back = WriteBack::of(&request);
+        let (write_back, headers) = (WriteBack::of(&request), request.headers().clone());
         let bytes =
             Bytes::from_request(request, handle).await.map_err(|rejection| match rejection.status() {
                 StatusCode::PAYLOAD_TOO_LARGE => Problem::new(
@@ -223,7 +232,20 @@ impl<T: DeserializeOwned> FromRequest<AdminHandle> for Body<T> {
                 ),
                 _ => Problem::new(400, "body", "the body could not be read", "send it again"),
             })?;
-        let text: &[u8] = if bytes.is_empty() { b"null" } else { &bytes };
+        if bytes.len() <= MAX_INLINE_BODY_BYTES {
+            return Body::parse(&bytes, write_back);
+        }
+        let requester = match caller(handle, &headers) {
+            Ok(caller) => caller.requester(),
+            Err(_) => admin_of(handle)?.on_behalf_of(Some(UNIDENTIFIED)),
+        };
+        requester.compute(move || Body::parse(&bytes, write_back)).await
+    }
+}
+
+impl<T: DeserializeOwned> Body<T> {
+    fn parse(bytes: &[u8], write_back: Option<WriteBack>) -> Result<Body<T>, Problem> {
+        let text: &[u8] = if bytes.is_empty() { b"null" } else { bytes };
         let text = text.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(text);
         let writable = write_back.map(|write_back| write_back.writable(text)).transpose()?.flatten();
         writable.map_or_else(|| serde_json::from_slice(text), serde_json::from_value).map(Body).map_err(

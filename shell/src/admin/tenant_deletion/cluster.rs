@@ -204,7 +204,7 @@ async fn perform_step(admin: &Arc<Admin>, name: &str, step: DeletionStep) -> Res
         (Some(true), DeletionStep::End) => admin.deletions.has_reached(name, Stage::Ended),
         (Some(true), DeletionStep::Forget) => {
             // Wait for a running change, which may still write data of the tenant.
-            let _change_lock = admin.change_lock.lock().await;
+            let _change_lock = admin.lock_changes().await;
             let ended = admin.deletions.has_reached(name, Stage::Ended);
             if let Some(id) = admin.control.id_of(name).filter(|_| ended) {
                 forget(admin, id).await.map_err(|_| Problem::slow())?;
