@@ -4,6 +4,7 @@
 //! The crate also holds test code that needs several crates: the store contract suite, the means to run each store
 //! under it, and the shell's fuzz targets.
 
+pub mod admin_scale;
 pub mod api;
 pub mod broker;
 pub mod certs;
