@@ -3,7 +3,7 @@
 use super::state::State;
 use crate::admin::Admin;
 use crate::admin::tokens::digest_of;
-use crate::auth::hash::StoredHash;
+use crate::auth::hash::{HashCost, StoredHash};
 use crate::config::console::parse_mapping;
 use crate::model::operators::{LoginObject, LoginSource, OperatorObject, Role};
 use crate::model::problem::Problem;
@@ -13,7 +13,6 @@ use crate::rate::KeyedRate;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::Semaphore;
 
 /// Distinguishes a login's digest from a token's ID.
 const LOGIN_PREFIX: &str = "login:";
@@ -90,19 +89,15 @@ pub(super) fn wrong_credentials() -> Problem {
     )
 }
 
-/// Limits password guesses, and the work of checking them.
+/// Limits password guesses.
 pub(super) struct Throttle {
     /// By address, by account, and by both.
     rates: Mutex<[KeyedRate<String>; 3]>,
-    hashing: Arc<Semaphore>,
 }
 
 impl Throttle {
     pub fn new() -> Throttle {
-        Throttle {
-            rates: Mutex::new([30, 30, 5].map(|burst| KeyedRate::new(1, burst, 100_000))),
-            hashing: Arc::new(Semaphore::new(1)),
-        }
+        Throttle { rates: Mutex::new([30, 30, 5].map(|burst| KeyedRate::new(1, burst, 100_000))) }
     }
 }
 
@@ -127,19 +122,21 @@ pub(super) async fn verify(
             format!("wait {GUESS_INTERVAL_SECS} seconds and try again"),
         ));
     }
-    let permit = Arc::clone(&throttle.hashing).acquire_owned().await;
     let hash = admin
         .state()
         .get::<OperatorObject>(&[id])
         .map(|stored| stored.value.hash.clone())
         .unwrap_or_default();
     let (hash_digest, password) = (digest_of(&hash), zeroize::Zeroizing::new(password.into_bytes()));
-    let check = move || match StoredHash::parse(&hash) {
-        Ok(hash) => hash.verify(&password),
-        Err(_) => StoredHash::create(&password).is_ok_and(|_| false),
+    let hash = StoredHash::parse(&hash).ok();
+    let cost = hash.as_ref().map_or(HashCost::NEW, |hash| hash.cost_of_check(&password));
+    let check = move || match hash {
+        Some(hash) => hash.verify(&password),
+        None => StoredHash::create(&password).is_ok_and(|_| false),
     };
-    // The permit goes with the work, which continues if the request is cancelled.
-    if !tokio::task::spawn_blocking(move || (check(), permit).0).await.unwrap_or(false) {
+    let tenant =
+        id.split_once(':').map(|(tenant, _)| tenant).filter(|name| admin.control.tenant(name).is_some());
+    if !admin.hash(tenant.or(Some(super::hashing::CONSOLE)), cost, check).await? {
         tracing::warn!(
             account = super::audit::short_name(id.to_owned()),
             source = source.map(tracing::field::display),

@@ -19,6 +19,7 @@ pub mod drops;
 pub mod edge;
 pub mod eviction;
 pub(crate) mod handover;
+mod hashing;
 mod history;
 mod identity;
 mod listener_tls;

@@ -27,6 +27,9 @@ const JWT: &str = Authenticator::Jwt.as_str();
 const HTTP: &str = Authenticator::Http.as_str();
 const PASSWORD: &str = Authenticator::Password.as_str();
 const RATE_LIMITED: &str = "too many attempts from this address or for this user";
+/// The cause of [`Denial::Busy`].
+pub(crate) const HASH_QUEUE_FULL: &str =
+    "too many password checks are queued for this tenant (auth.hash_queue)";
 
 /// The credentials of a CONNECT, its source and the listener's authentication settings.
 #[derive(Debug, Clone, Copy)]
@@ -166,6 +169,11 @@ impl LoginGate {
         }
         if let (Err(Denial::Busy | Denial::TooManyAttempts), Some(user_tenant)) = (&result, user_tenant) {
             trail.owner = Some(Owner::Tenant(user_tenant.to_string()));
+        }
+        if credentials.password.is_some() {
+            // A cheap hash ran on this thread. In a burst, let the other logins run theirs first: the connections then
+            // reach their shard together, instead of waking it one by one.
+            tokio::task::yield_now().await;
         }
         result
     }
@@ -381,7 +389,7 @@ impl LoginGate {
                 None
             }
             Login::Busy => {
-                trail.say(PASSWORD, "too many password checks are queued");
+                trail.say(PASSWORD, HASH_QUEUE_FULL);
                 Some(Err(Denial::Busy))
             }
             Login::NotPermitted => {

@@ -11,7 +11,7 @@ use base64::{
 };
 use subtle::ConstantTimeEq;
 
-use super::scram::ScramKeys;
+use super::scram::{self, ScramKeys};
 
 /// Argon2id cost of new hashes: mosquitto 2.1's default, about 48 ms of CPU and 46 MiB each.
 const NEW_MEMORY_KIB: u32 = 47_104;
@@ -27,6 +27,9 @@ const MAX_BCRYPT_COST: u32 = 16;
 /// Maximum cost of a tenant-supplied hash, as a multiple of the cost of a new hash. This admits common defaults:
 /// argon2id with 64 MiB and 3 passes, bcrypt with cost 12, and 600,000 rounds of `$7$`.
 const MAX_TENANT_COST_FACTOR: u64 = 6;
+const MAX_TENANT_MICROS: u64 = MAX_TENANT_COST_FACTOR * HashCost::NEW.micros;
+/// Maximum memory of a tenant-supplied hash.
+pub(super) const MAX_TENANT_MEMORY_BYTES: u64 = 64 << 20;
 /// bcrypt ignores password bytes beyond this length.
 const BCRYPT_MAX_PASSWORD: usize = 72;
 
@@ -56,6 +59,38 @@ pub enum HashProblem {
     Cost(&'static str),
     #[error("hashing failed")]
     Failed,
+}
+
+/// The estimated resources for computing one hash.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct HashCost {
+    /// CPU time.
+    pub micros: u64,
+    pub memory_bytes: u64,
+}
+
+impl HashCost {
+    /// The cost of [`StoredHash::create`].
+    pub const NEW: HashCost = HashCost {
+        micros: NEW_MEMORY_KIB as u64 * NEW_PASSES as u64,
+        memory_bytes: (NEW_MEMORY_KIB as u64) << 10,
+    };
+    /// The cost of [`StoredHash::create_scram`].
+    pub const NEW_SCRAM: HashCost =
+        HashCost { micros: scram_micros(scram::ITERATIONS.get()), memory_bytes: 0 };
+}
+
+const fn scram_micros(iterations: u32) -> u64 {
+    iterations as u64 * 30 / 100
+}
+
+/// Why a hash is too expensive to be set through the admin API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ExcessiveCost {
+    #[error("it needs {kib} KiB of memory, and the limit is {} KiB", MAX_TENANT_MEMORY_BYTES >> 10)]
+    Memory { kib: u64 },
+    #[error("it takes about {millis} ms, and the limit is {} ms", MAX_TENANT_MICROS / 1000)]
+    Time { millis: u64 },
 }
 
 impl StoredHash {
@@ -134,13 +169,36 @@ impl StoredHash {
             Self::Pbkdf2 { iterations, .. } => u64::from(iterations.get()) * 45 / 100,
             Self::Argon2id { params, .. } => u64::from(params.m_cost()) * u64::from(params.t_cost()),
             Self::Bcrypt { cost, .. } => 57 << cost,
-            Self::Scram(keys) => u64::from(keys.iterations()) * 30 / 100,
+            Self::Scram(keys) => scram_micros(keys.iterations()),
+        }
+    }
+
+    /// The cost of checking `password`. Preparing a long one for SCRAM takes noticeable time, whatever the iterations.
+    pub(crate) fn cost_of_check(&self, password: &[u8]) -> HashCost {
+        HashCost { micros: self.cost_us() + password.len() as u64 / 16, memory_bytes: self.memory_bytes() }
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        match self {
+            Self::Argon2id { params, .. } => u64::from(params.m_cost()) << 10,
+            Self::Sha512 { .. } | Self::Pbkdf2 { .. } | Self::Bcrypt { .. } | Self::Scram(_) => 0,
+        }
+    }
+
+    /// Checks the limits for hashes that are set through the admin API.
+    pub(crate) fn check_cost(&self) -> Result<(), ExcessiveCost> {
+        if self.memory_bytes() > MAX_TENANT_MEMORY_BYTES {
+            Err(ExcessiveCost::Memory { kib: self.memory_bytes() >> 10 })
+        } else if self.cost_us() > MAX_TENANT_MICROS {
+            Err(ExcessiveCost::Time { millis: self.cost_us().div_ceil(1000) })
+        } else {
+            Ok(())
         }
     }
 
     /// Whether the hash is too expensive for a tenant to set, because checking it would delay other tenants' logins.
     pub fn is_dear(&self) -> bool {
-        self.cost_us() > MAX_TENANT_COST_FACTOR * u64::from(NEW_MEMORY_KIB) * u64::from(NEW_PASSES)
+        self.check_cost().is_err()
     }
 
     /// Whether the scheme is outdated, so that the password should be set again.

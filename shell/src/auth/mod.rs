@@ -8,7 +8,7 @@ pub mod chain;
 mod credential_acl;
 pub mod flapping;
 pub mod hash;
-mod hash_queue;
+pub(crate) mod hash_pool;
 pub mod http;
 pub mod jwks_url;
 pub mod jwt;

@@ -18,7 +18,7 @@ use subtle::ConstantTimeEq;
 pub(crate) const METHOD: &str = "SCRAM-SHA-256";
 /// The client computes the iterations, so a higher number would slow down small devices. PostgreSQL and Kafka use the
 /// same default.
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
+pub(super) const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
 const MAX_ITERATIONS: u32 = 10_000_000;
 const SALT_BYTES: usize = 16;
 /// The longest client message.

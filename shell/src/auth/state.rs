@@ -18,6 +18,7 @@ use super::{
     chain::User,
     flapping::FlapDetector,
     hash::StoredHash,
+    hash_pool::HashPool,
     http::{HttpAuthError, HttpAuthenticator, HttpCounts},
     jwt::JwtVerifier,
     jwt_keys::JwtKeysError,
@@ -117,6 +118,8 @@ pub struct Checked {
     /// Names of the listeners that accept passwords and have no fixed tenant.
     multi_tenant_listeners: Vec<String>,
     limits: VerifierLimits,
+    /// In bytes.
+    memory_budget: u64,
 }
 
 impl Checked {
@@ -156,6 +159,7 @@ impl Checked {
                 .map(|l| l.name.clone())
                 .collect(),
             limits: VerifierLimits::from_config(auth),
+            memory_budget: crate::obs::budget::bytes(&config.limits).unwrap_or(u64::MAX),
         })
     }
 
@@ -212,9 +216,11 @@ impl AuthState {
         }
         let bans = Arc::new(Bans::default());
         bans.replace(BanSource::Configuration, checked.bans);
+        let shares = Arc::default();
+        let hash_pool = HashPool::new(&shares, &checked.limits, checked.memory_budget);
         let state = Self {
             passwords: ArcSwapOption::new(None),
-            verifier: Arc::new(PasswordVerifier::new(Logins::default(), checked.limits)?),
+            verifier: Arc::new(PasswordVerifier::with_pool(Logins::default(), checked.limits, hash_pool)?),
             listener_logins: ArcSwap::from_pointee(checked.listener_logins),
             has_files: Mutex::default(),
             stored: Arc::default(),
@@ -226,7 +232,7 @@ impl AuthState {
             bans,
             refused: RefusedLogins::default(),
             flapping: FlapDetector::default(),
-            shares: Arc::default(),
+            shares,
         };
         state.set_files(checked.passwords);
         Ok(state)

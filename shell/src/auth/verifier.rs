@@ -1,4 +1,4 @@
-//! Checks passwords off the I/O threads, with bounded concurrency, a bounded queue and a cache of successes.
+//! Checks clients' passwords in the hash pool, with a cache of successes.
 //!
 //! An argon2id check takes about 50 ms of CPU and 46 MiB. Only a few run at a time, and when the queue is full, further
 //! clients are told that the broker is busy. Concurrent logins with identical credentials share one check, so a fleet
@@ -22,7 +22,7 @@ use tokio::{sync::watch, time::Instant};
 use zeroize::Zeroizing;
 
 use super::{
-    hash_queue::{HashQueue, QueueEntry},
+    hash_pool::{HashPool, NO_TENANT},
     logins::{Credential, Logins},
     success_cache::{Digest, SuccessCache},
 };
@@ -36,7 +36,7 @@ pub enum Login {
     Refused(Option<Arc<str>>),
     /// There is no such user. The check took as long as for a wrong password.
     Unknown,
-    /// The queue is full. The client should retry later.
+    /// The tenant has its fair share of the queue. The client should retry later.
     Busy,
     /// The password was not checked, because the login rate limit was reached.
     NotPermitted,
@@ -45,9 +45,9 @@ pub enum Login {
 /// Limits of a [`PasswordVerifier`].
 #[derive(Debug, Clone, Copy)]
 pub struct VerifierLimits {
-    /// Maximum concurrent checks.
+    /// Maximum concurrent checks of one tenant.
     pub parallel: NonZeroUsize,
-    /// Maximum queued checks.
+    /// Maximum queued checks of one tenant.
     pub queue: usize,
     /// How long a success is cached; zero disables the cache.
     pub cache_ttl: Duration,
@@ -81,7 +81,7 @@ pub struct VerifierCounts {
 /// Checks passwords against the current password files.
 pub struct PasswordVerifier {
     logins: ArcSwap<Logins>,
-    queue: Arc<HashQueue>,
+    pool: HashPool,
     checks: Mutex<Checks>,
     pub counts: VerifierCounts,
 }
@@ -104,7 +104,6 @@ enum Lookup {
     Started(Check),
     /// The login waits for a check in progress with identical credentials.
     Shared(watch::Receiver<Option<bool>>),
-    Busy,
 }
 
 /// A check that other logins can share. If it is dropped without a result, one of them starts another.
@@ -112,36 +111,36 @@ struct Check {
     verifier: Arc<PasswordVerifier>,
     digest: Digest,
     tenant: String,
-    queue_entry: QueueEntry,
     result: watch::Sender<Option<bool>>,
 }
 
 impl Check {
-    /// Waits for its turn, then hashes the password. Returns `None` if `permitted` returns false. `permitted` is called
-    /// only after the wait, so that queued logins with correct passwords do not use up the rate limit.
+    /// Waits for its turn, then hashes the password. An error is the result of a login whose password was not checked.
+    /// `permitted` is called only after the wait, so that queued logins with correct passwords do not use up the rate limit.
     async fn run(
         self,
         credential: Credential,
         password: &[u8],
         permitted: impl FnOnce() -> bool,
-    ) -> Option<bool> {
-        let turn = self.queue_entry.turn().await;
+    ) -> Result<bool, Login> {
+        let cost = credential.hash.as_ref().map(|hash| hash.cost_of_check(password)).unwrap_or_default();
+        let Ok(reservation) = self.verifier.pool.reserve(&self.tenant, cost).await else {
+            self.verifier.counts.busy.fetch_add(1, Ordering::Relaxed);
+            return Err(Login::Busy);
+        };
         // A password that was correct before bypasses the rate limit, so that an attack on a user name does not lock
         // out the real user.
         let was_correct = self.verifier.checks().successes.had(&self.digest);
         if !was_correct && !permitted() {
-            return None;
+            return Err(Login::NotPermitted);
         }
         let password = Zeroizing::new(password.to_vec());
-        // Hold the turn until this task resumes, so that it can return its rate limit permit before the next check
-        // starts.
-        let hashed = tokio::task::spawn_blocking(move || (credential.verify(&password), turn)).await;
-        let correct = matches!(hashed, Ok((true, _)));
+        let correct = reservation.run(move || credential.verify(&password)).await.unwrap_or(false);
         if correct {
             self.verifier.checks().successes.put_for(&self.tenant, self.digest, (), Instant::now(), None);
         }
         self.result.send_replace(Some(correct));
-        Some(correct)
+        Ok(correct)
     }
 }
 
@@ -153,13 +152,26 @@ impl Drop for Check {
 
 impl PasswordVerifier {
     pub fn new(logins: Logins, limits: VerifierLimits) -> Result<Self, NoRandom> {
+        Self::with_pool(logins, limits, HashPool::new(&Arc::default(), &limits, u64::MAX))
+    }
+
+    pub(super) fn with_pool(
+        logins: Logins,
+        limits: VerifierLimits,
+        pool: HashPool,
+    ) -> Result<Self, NoRandom> {
         let successes = SuccessCache::new(limits.cache_ttl, limits.cache_entries)?;
         Ok(Self {
             logins: ArcSwap::from_pointee(logins),
-            queue: HashQueue::new(limits.parallel.get(), limits.queue),
+            pool,
             checks: Mutex::new(Checks { successes, in_progress: HashMap::new() }),
             counts: VerifierCounts::default(),
         })
+    }
+
+    /// The pool in which all of the broker's passwords are hashed.
+    pub(crate) const fn pool(&self) -> &HashPool {
+        &self.pool
     }
 
     /// Replaces the users.
@@ -167,9 +179,9 @@ impl PasswordVerifier {
         self.logins.store(Arc::new(logins));
     }
 
-    /// Checks a login on a listener of `tenant`; see [`Logins::find`]. It can be awaited on any runtime, and hashes on
-    /// a blocking thread. `permitted` checks the rate limit. It is not called if the result is cached, an identical
-    /// check is in progress, or the password was correct before.
+    /// Checks a login on a listener of `tenant`; see [`Logins::find`]. It can be awaited on any runtime, and computes all
+    /// but the cheapest hashes on a blocking thread. `permitted` checks the rate limit. It is not called if the result is
+    /// cached, an identical check is in progress, or the password was correct before.
     pub async fn verify(
         self: &Arc<Self>,
         tenant: Option<&str>,
@@ -199,13 +211,9 @@ impl PasswordVerifier {
                     }
                 }
                 Lookup::Started(check) => match check.run(credential.clone(), password, permitted).await {
-                    Some(correct) => break (correct, false),
-                    None => return Login::NotPermitted,
+                    Ok(correct) => break (correct, false),
+                    Err(unchecked) => return unchecked,
                 },
-                Lookup::Busy => {
-                    self.counts.busy.fetch_add(1, Ordering::Relaxed);
-                    return Login::Busy;
-                }
             }
         };
         if !correct {
@@ -217,7 +225,7 @@ impl PasswordVerifier {
         Login::Accepted(credential.owner)
     }
 
-    /// Looks for a cached result or an identical check in progress, and otherwise queues a new check.
+    /// Looks for a cached result or an identical check in progress, and otherwise starts a new check.
     fn begin(
         self: &Arc<Self>,
         tenant: Option<&str>,
@@ -240,11 +248,10 @@ impl PasswordVerifier {
         if let Some(answer) = checks.in_progress.get(&digest) {
             return Lookup::Shared(answer.subscribe());
         }
-        let tenant = tenant.unwrap_or(owner).to_owned();
-        let Some(queue_entry) = self.queue.join(&tenant) else { return Lookup::Busy };
+        let tenant = tenant.or(credential.owner.as_deref()).unwrap_or(NO_TENANT).to_owned();
         let result = watch::Sender::new(None);
         checks.in_progress.insert(digest, result.clone());
-        Lookup::Started(Check { verifier: Arc::clone(self), digest, tenant, queue_entry, result })
+        Lookup::Started(Check { verifier: Arc::clone(self), digest, tenant, result })
     }
 
     /// The current users.
@@ -349,8 +356,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_queue_returns_busy_and_queued_checks_still_complete() {
-        let v = verifier(1, 1, 0);
-        let held = v.queue.block().await;
+        // The blocking turn is the one running check.
+        let v = verifier(1, 2, 0);
+        let held = v.pool.block().await;
         let begin = |password: &'static [u8]| {
             let v = Arc::clone(&v);
             tokio::spawn(async move { login(&v, "ann", password).await })
@@ -371,7 +379,7 @@ mod tests {
     #[tokio::test]
     async fn a_cancelled_password_check_leaves_the_queue() {
         let v = verifier(1, 1, 0);
-        let held = v.queue.block().await;
+        let held = v.pool.block().await;
         let cancelled = tokio::time::timeout(Duration::from_millis(1), login(&v, "ann", b"secret")).await;
         assert!(cancelled.is_err());
         while in_progress(&v) > 0 {
@@ -385,9 +393,9 @@ mod tests {
     async fn concurrent_identical_logins_share_one_check_and_one_permit() {
         for (password, answer) in [(&b"secret"[..], Login::Accepted(None)), (b"wrong", Login::Refused(None))]
         {
-            let v = verifier(1, 0, 0);
+            let v = verifier(1, 1, 0);
             let permits = Arc::new(AtomicU64::new(0));
-            let held = v.queue.block().await;
+            let held = v.pool.block().await;
             let logins: Vec<_> = (0..400)
                 .map(|_| {
                     let (v, permits) = (Arc::clone(&v), Arc::clone(&permits));

@@ -173,10 +173,11 @@ section! {
         hash_cache_ttl: Duration = "5m", Kind::Time { min_ms: 0, max_ms: DAY };
         /// Maximum number of cached password checks.
         hash_cache_entries: usize = "10000", Kind::Int { min: 0, max: 10_000_000 };
-        /// Maximum concurrent password checks; 0 means the number of CPU cores minus one.
+        /// Maximum concurrent password hashes of one tenant; 0 means the number of CPU cores minus one. All tenants together
+        /// may run one more. The memory budget can lower the number of argon2id hashes.
         hash_parallel: usize = "0", Kind::Int { min: 0, max: 256 };
-        /// Maximum queued password checks. Tenants take turns. When the queue is full, a tenant that has more than an
-        /// equal share of it gets CONNACK 0x97 (quota exceeded).
+        /// Maximum queued password hashes of one tenant. All tenants together may queue a third more. A tenant that has its
+        /// fair share gets CONNACK 0x97 (quota exceeded), or status 429 from the admin API.
         hash_queue: usize = "10000", Kind::Int { min: 0, max: 65_536 };
     }
 }

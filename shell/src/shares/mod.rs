@@ -22,6 +22,11 @@ pub(crate) fn is_within_share(held: u64, free: u64, weight: u32) -> bool {
     held <= free.saturating_mul(HELD_PER_FREE * u64::from(weight))
 }
 
+/// The smallest capacity of which one tenant of weight 1 can hold `amount`.
+pub(crate) fn capacity_for_one_tenant(amount: usize) -> usize {
+    amount.saturating_add(amount.div_ceil(HELD_PER_FREE as usize))
+}
+
 /// A tenant's claim on shared resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entitlement {

@@ -83,7 +83,7 @@ fn find(caller: &Caller, id: &str) -> Result<OperatorObject, Problem> {
         .ok_or_else(|| Problem::missing("account"))
 }
 
-async fn hash_of(password: Option<String>) -> Result<Option<String>, Problem> {
+async fn hash_of(caller: &Caller, password: Option<String>) -> Result<Option<String>, Problem> {
     if password.as_ref().is_some_and(|password| password.chars().count() < MIN_PASSWORD) {
         return Err(Problem::invalid(
             format!("a password must have at least {MIN_PASSWORD} characters"),
@@ -91,7 +91,7 @@ async fn hash_of(password: Option<String>) -> Result<Option<String>, Problem> {
         )
         .at("password"));
     }
-    super::users::hash_of(password, None).await
+    super::users::hash_of(caller, password, None).await
 }
 
 /// Stores what `build` returns, with no other change in between.
@@ -145,7 +145,7 @@ async fn create_operator(caller: Caller, Body(new): Body<NewOperator>) -> Result
             .map_err(|problem| problem.at("tenant"))?,
         None => new.name,
     };
-    let hash = hash_of(Some(new.password)).await?.unwrap_or_default();
+    let hash = hash_of(&caller, Some(new.password)).await?.unwrap_or_default();
     store(caller, 201, move |caller| match find(caller, &id) {
         Ok(_) => Err(Problem::exists("account", "choose another name").at("name")),
         Err(_) => Ok(OperatorObject { id, hash, role: new.role, created: caller.admin.now() }),
@@ -162,7 +162,7 @@ async fn change_operator(
     Names(id): Names<String>,
     Body(change): Body<OperatorChange>,
 ) -> Result<Response, Problem> {
-    let hash = hash_of(change.password).await?;
+    let hash = hash_of(&caller, change.password).await?;
     store(caller, 200, move |caller| {
         find(caller, &id).map(|old| OperatorObject {
             hash: hash.unwrap_or(old.hash),

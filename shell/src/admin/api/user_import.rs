@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::user_csv::{self, rejected};
-use super::users::{NewUser, PASSWORD_MAX, creation_time, hash_of, new_user, owned_by_file};
+use super::users::{NewUser, check_credential, creation_time, hash_of, new_user, owned_by_file};
 use super::wire::{Caller, Names, answer};
 use crate::admin::Admin;
 use crate::model::problem::Problem;
@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::runtime::Handle;
 use utoipa_axum::routes;
 
 /// The largest CSV file, with room for its escapes in JSON.
@@ -145,7 +144,7 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<(Vec<NewUser>, Op
     Limit::USER_CSV.check(import.csv.len() as u64).map_err(|_| too_large())?;
     let mut users: Vec<NewUser> = Vec::new();
     let (mut lines, mut mistakes, mut unreported) = (HashMap::new(), Vec::new(), 0);
-    let (mut skipped, runtime) = ((import.skip_existing == Some(true)).then_some(0), Handle::current());
+    let mut skipped = (import.skip_existing == Some(true)).then_some(0);
     let free = free_memory(admin);
     let fits = |count: usize| count <= BATCH_ROWS || count as u64 * MEMORY_PER_USER <= free;
     user_csv::parse(&import.csv, |line, user| {
@@ -160,10 +159,7 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<(Vec<NewUser>, Op
                 *skipped.as_mut().ok_or_else(|| rejected("this user already exists"))? += 1;
                 return Ok(None);
             }
-            // Hashing a valid password is slow, so only passwords that `hash_of` will reject are passed to it here.
-            let invalid =
-                user.password.clone().filter(|password| user.hash.is_some() || password.len() > PASSWORD_MAX);
-            runtime.block_on(hash_of(invalid, user.hash.clone())).map(|_| Some(user))
+            check_credential(user.password.as_deref(), user.hash.as_deref()).map(|()| Some(user))
         });
         match checked {
             Ok(user) => users.extend(user),
@@ -267,7 +263,7 @@ async fn import_users(
         for mut user in rows {
             let hash = match user.hash.take() {
                 Some(hash) => hash,
-                None => hash_of(user.password.take(), None).await?.unwrap_or_default(),
+                None => hash_of(&caller, user.password.take(), None).await?.unwrap_or_default(),
             };
             users.push(new_user(tenant.clone(), user, hash, caller.admin.now()));
         }

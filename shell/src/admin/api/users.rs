@@ -8,7 +8,7 @@ use crate::admin::Admin;
 use crate::admin::problem::Problem;
 use crate::admin::records::{Object, UserObject};
 use crate::admin::state::Stored;
-use crate::auth::hash::StoredHash;
+use crate::auth::hash::{HashCost, HashProblem, StoredHash};
 use crate::auth::rights::Reader;
 use crate::model::client_type::ClientType;
 use axum::response::Response;
@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 
 /// The longest user name and password, in bytes.
 const NAME_MAX: usize = 256;
-pub(super) const PASSWORD_MAX: usize = 1024;
+const PASSWORD_MAX: usize = 1024;
 
 /// A user. Neither its password nor its hash is ever returned.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -166,55 +166,60 @@ fn check_pattern(pattern: &str, user: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Hashes a password, or validates a given hash. Hashing is slow, so it runs on a blocking thread.
-pub(super) async fn hash_of(
-    password: Option<String>,
-    hash: Option<String>,
-) -> Result<Option<String>, Problem> {
+/// Validates a password or a hash, without hashing anything.
+pub(super) fn check_credential(password: Option<&str>, hash: Option<&str>) -> Result<(), Problem> {
     match (password, hash) {
         (Some(_), Some(_)) => {
             Err(Problem::invalid("password and hash are mutually exclusive", "send one of them"))
         }
-        (None, None) => Ok(None),
-        (None, Some(hash)) => {
-            let parsed = StoredHash::parse(&hash).ok().filter(|_| hash.len() <= 1024);
-            let parsed = parsed.ok_or_else(|| {
-                Problem::invalid("unsupported password hash", "use $6$, $7$, $argon2id$ or bcrypt")
-            })?;
-            if parsed.is_dear() {
-                return Err(Problem::invalid(
-                    "this hash is too expensive to verify and would slow down all logins",
-                    "send the password itself, or a hash within argon2id m=65536,t=3, bcrypt of cost 12 or 600000 \
-                     iterations of $7$",
-                ));
-            }
-            Ok(Some(hash))
+        (None, Some(hash)) => check_hash(hash),
+        (Some(password), None) if password.is_empty() || password.len() > PASSWORD_MAX => {
+            Err(Problem::invalid("a password must be 1 to 1024 bytes", "choose another password")
+                .at("password"))
         }
-        (Some(password), None) => {
-            let password = Zeroizing::new(password);
-            if password.is_empty() || password.len() > PASSWORD_MAX {
-                return Err(Problem::invalid(
-                    "a password must be 1 to 1024 bytes",
-                    "choose another password",
-                )
-                .at("password"));
-            }
-            let created = tokio::task::spawn_blocking(move || StoredHash::create(password.as_bytes())).await;
-            match created {
-                Ok(Ok(hash)) => Ok(Some(hash.to_string())),
-                Ok(Err(_)) | Err(_) => Err(Problem::slow()),
-            }
+        (_, None) => Ok(()),
+    }
+}
+
+fn check_hash(hash: &str) -> Result<(), Problem> {
+    let too_expensive = |cause: &dyn std::fmt::Display| {
+        Problem::invalid(
+            format!("this hash is too expensive to verify: {cause}"),
+            "send the password itself, or a hash within argon2id m=65536,t=3, bcrypt of cost 12 or 600000 \
+             iterations of $7$",
+        )
+    };
+    match (hash.len() <= 1024).then(|| StoredHash::parse(hash)) {
+        Some(Ok(parsed)) => parsed.check_cost().map_err(|cause| too_expensive(&cause)),
+        Some(Err(cause @ HashProblem::Cost(_))) => Err(too_expensive(&cause)),
+        Some(Err(_)) | None => {
+            Err(Problem::invalid("unsupported password hash", "use $6$, $7$, $argon2id$ or bcrypt"))
         }
     }
+}
+
+/// Hashes a password, or validates a given hash. See [`Admin::hash`].
+pub(super) async fn hash_of(
+    caller: &Caller,
+    password: Option<String>,
+    hash: Option<String>,
+) -> Result<Option<String>, Problem> {
+    let password = password.map(Zeroizing::new);
+    check_credential(password.as_deref().map(String::as_str), hash.as_deref())?;
+    let Some(password) = password else { return Ok(hash) };
+    let create = move || StoredHash::create(password.as_bytes());
+    let created = caller.admin.hash(caller.tenant.as_deref(), HashCost::NEW, create).await?;
+    created.map(|hash| Some(hash.to_string())).map_err(|_| Problem::slow())
 }
 
 fn is_scram(hash: &str) -> bool {
     matches!(StoredHash::parse(hash), Ok(StoredHash::Scram(_)))
 }
 
-async fn scram_verifier(password: Zeroizing<String>) -> Result<String, Problem> {
-    let created = tokio::task::spawn_blocking(move || StoredHash::create_scram(password.as_bytes())).await;
-    created.map_err(|_| Problem::slow())?.map(|verifier| verifier.to_string()).map_err(|error| {
+async fn scram_verifier(caller: &Caller, password: Zeroizing<String>) -> Result<String, Problem> {
+    let create = move || StoredHash::create_scram(password.as_bytes());
+    let created = caller.admin.hash(caller.tenant.as_deref(), HashCost::NEW_SCRAM, create).await?;
+    created.map(|verifier| verifier.to_string()).map_err(|error| {
         let what = format!("cannot create a SCRAM verifier: {error}");
         Problem::invalid(what, "choose another password, or send a hash").at("password")
     })
@@ -280,23 +285,37 @@ pub async fn create(
     caller.tenant(&tenant)?;
     caller.may_write()?;
     check_new(&new)?;
+    check_can_create(&caller, &tenant, &new.name)?;
+    let hash = hash_of(&caller, new.password.take(), new.hash.take()).await?.unwrap_or_default();
     let view = caller
         .requester()
         .change(|admin| async move {
-            caller.tenant(&tenant)?;
-            owned_by_file(&admin, &tenant, caller.reader())?;
-            if admin.state().get::<UserObject>(&[&tenant, &new.name]).is_some() {
-                return Err(
-                    Problem::exists("user", "change the existing one, or choose another name").at("name")
-                );
-            }
-            let hash = hash_of(new.password.take(), new.hash.take()).await?.unwrap_or_default();
+            check_can_create(&caller, &tenant, &new.name)?;
             let created = creation_time(&admin, &[&*new.name].into());
             let user = new_user(tenant, new, hash, created);
             store_user(&caller, &admin, user).await
         })
         .await?;
     Ok(answer_of(201, view.revision, &view))
+}
+
+fn check_can_create(caller: &Caller, tenant: &str, name: &str) -> Result<(), Problem> {
+    caller.tenant(tenant)?;
+    owned_by_file(&caller.admin, tenant, caller.reader())?;
+    if caller.admin.state().get::<UserObject>(&[tenant, name]).is_some() {
+        return Err(Problem::exists("user", "change the existing one, or choose another name").at("name"));
+    }
+    Ok(())
+}
+
+/// The user that a request changes.
+fn find_changeable(caller: &Caller, tenant: &str, name: &str) -> Result<UserObject, Problem> {
+    caller.tenant(tenant)?;
+    owned_by_file(&caller.admin, tenant, caller.reader())?;
+    let stored = caller.admin.state().get::<UserObject>(&[tenant, name]).cloned();
+    let stored = stored.ok_or_else(|| Problem::missing("user"))?;
+    caller.check_match(stored.revision)?;
+    Ok(stored.value)
 }
 
 /// Stores and applies a user.
@@ -337,23 +356,26 @@ pub async fn change(
     if let Some(pattern) = change.client_id.as_deref().filter(|pattern| !pattern.is_empty()) {
         check_pattern(pattern, &name)?;
     }
+    let (was_scram, sets_password) =
+        (is_scram(&find_changeable(&caller, &tenant, &name)?.hash), change.password.is_some());
+    let hash = match change.password {
+        // Any other hash would end the user's SCRAM logins.
+        Some(password) if was_scram => {
+            let password = Zeroizing::new(password);
+            check_credential(Some(&password), change.hash.as_deref())?;
+            Some(scram_verifier(&caller, password).await?)
+        }
+        password => hash_of(&caller, password, change.hash).await?,
+    };
     let view = caller
         .requester()
         .change(|admin| async move {
-            caller.tenant(&tenant)?;
-            owned_by_file(&admin, &tenant, caller.reader())?;
-            let stored = admin.state().get::<UserObject>(&[&tenant, &name]).cloned();
-            let stored = stored.ok_or_else(|| Problem::missing("user"))?;
-            caller.check_match(stored.revision)?;
-            let mut user = stored.value;
-            let scram_password = change.password.clone().filter(|_| is_scram(&user.hash));
-            if let Some(hash) = hash_of(change.password, change.hash).await? {
-                user.hash = hash;
+            let mut user = find_changeable(&caller, &tenant, &name)?;
+            if sets_password && is_scram(&user.hash) != was_scram {
+                let what = "change not applied: another request changed the user's kind of hash";
+                return Err(Problem { what: what.to_owned(), ..Problem::overtaken() });
             }
-            // Any other hash would end the user's SCRAM logins.
-            if let Some(password) = scram_password {
-                user.hash = scram_verifier(Zeroizing::new(password)).await?;
-            }
+            user.hash = hash.unwrap_or(user.hash);
             if let Some(pattern) = change.client_id {
                 user.client_id = Some(pattern).filter(|pattern| !pattern.is_empty());
             }
