@@ -1,14 +1,13 @@
 //! The HTTP server of the admin endpoint. It limits the number of connections, and the time for a request's headers, an
-//! idle connection and a response. When it is full, it closes the oldest idle connection, so holding connections open
-//! cannot block a health check.
+//! idle connection and a response. When it is full, a new connection replaces one that has no authenticated request in
+//! progress, so holding connections open cannot block a health check.
 
 use std::{
-    collections::BTreeMap,
     io,
-    net::TcpListener,
+    net::{SocketAddr, TcpListener},
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -21,9 +20,10 @@ use hyper_util::{
     service::TowerToHyperService,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::{net::TcpStream, task::AbortHandle};
+use tokio::net::TcpStream;
 
 use super::Metrics;
+use super::http_slots::{Slot, Slots};
 use crate::config::Limits;
 
 /// The longest time from a request's headers to the start of its response.
@@ -33,6 +33,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(300);
 /// The pause after a failed accept, for example when file descriptors have run out.
 const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// The size of a connection's read buffer, which bounds a request's headers.
+const MAX_BUFFER_BYTES: usize = 128 << 10;
 
 /// A connection, with or without TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -48,25 +50,10 @@ pub(crate) type Secure = Box<
 #[derive(Clone, Default)]
 pub(crate) struct Streaming(pub std::sync::Weak<()>);
 
-/// One open connection.
-struct Slot {
-    /// A request is in progress, so the connection is not closed to make room.
-    busy: Arc<AtomicBool>,
-    task: AbortHandle,
-}
-
-#[derive(Default)]
-struct Slots {
-    next: u64,
-    /// By sequence number, so the oldest is first.
-    open: BTreeMap<u64, Slot>,
-}
-
 /// The server's limits and its open connections.
 pub struct HttpServer {
-    max_connections: usize,
     head_timeout: Duration,
-    slots: Mutex<Slots>,
+    slots: Arc<Slots>,
     secure: Option<Secure>,
     closed_timeout: AtomicU64,
     closed_full: AtomicU64,
@@ -76,15 +63,6 @@ pub struct HttpServer {
 impl std::panic::UnwindSafe for HttpServer {}
 impl std::panic::RefUnwindSafe for HttpServer {}
 
-/// Removes a connection's slot when its task ends or is aborted.
-struct SlotGuard(Arc<HttpServer>, u64);
-
-impl Drop for SlotGuard {
-    fn drop(&mut self) {
-        self.0.slots.lock().unwrap_or_else(PoisonError::into_inner).open.remove(&self.1);
-    }
-}
-
 impl HttpServer {
     /// A server without TLS.
     pub fn new(limits: &Limits) -> Arc<HttpServer> {
@@ -93,9 +71,8 @@ impl HttpServer {
 
     pub(crate) fn with_tls(limits: &Limits, secure: Option<Secure>) -> Arc<HttpServer> {
         Arc::new(HttpServer {
-            max_connections: limits.max_admin_connections,
             head_timeout: limits.admin_timeout,
-            slots: Mutex::default(),
+            slots: Slots::new(limits.max_admin_connections),
             secure,
             closed_timeout: AtomicU64::new(0),
             closed_full: AtomicU64::new(0),
@@ -122,7 +99,11 @@ impl HttpServer {
         let socket = tokio::net::TcpListener::from_std(socket)?;
         loop {
             match socket.accept().await {
-                Ok((stream, _)) => self.admit(stream, router.clone()),
+                Ok((stream, peer)) => {
+                    self.admit(stream, peer, router.clone());
+                    // Lets the connection read its request before a burst of newer ones can replace it.
+                    tokio::task::yield_now().await;
+                }
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection at the administration endpoint");
                     tokio::time::sleep(ACCEPT_ERROR_PAUSE).await;
@@ -131,32 +112,15 @@ impl HttpServer {
         }
     }
 
-    /// Starts serving a connection. If the server is full, this replaces the oldest idle connection, or is closed if none
-    /// is idle.
-    fn admit(self: &Arc<Self>, stream: TcpStream, router: Router) {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        if slots.open.len() >= self.max_connections {
+    /// Starts serving a connection. If the server is full, this replaces another one.
+    fn admit(self: &Arc<Self>, stream: TcpStream, peer: SocketAddr, router: Router) {
+        if self.slots.admit(peer.ip(), |slot| Arc::clone(self).run(stream, peer, router, slot)) {
             self.closed_full.fetch_add(1, Ordering::Relaxed);
-            let idle = slots.open.iter().find(|(_, slot)| !slot.busy.load(Ordering::Relaxed));
-            let Some(number) = idle.map(|(number, _)| *number) else { return };
-            if let Some(slot) = slots.open.remove(&number) {
-                slot.task.abort();
-            }
         }
-        let number = slots.next;
-        slots.next += 1;
-        let busy = Arc::new(AtomicBool::new(false));
-        let guard = SlotGuard(Arc::clone(self), number);
-        let run = Arc::clone(self).run(stream, router, Arc::clone(&busy));
-        let task = tokio::spawn(async move {
-            let _guard = guard;
-            run.await;
-        });
-        slots.open.insert(number, Slot { busy, task: task.abort_handle() });
     }
 
-    async fn run(self: Arc<Self>, stream: TcpStream, router: Router, busy: Arc<AtomicBool>) {
-        let Ok(peer) = stream.set_nodelay(true).and(stream.peer_addr()) else { return };
+    async fn run(self: Arc<Self>, stream: TcpStream, peer: SocketAddr, router: Router, slot: Slot) {
+        let Ok(()) = stream.set_nodelay(true) else { return };
         let stream: Box<dyn Stream> = match &self.secure {
             None => Box::new(stream),
             Some(secure) => match tokio::time::timeout(self.head_timeout, secure(stream))
@@ -172,12 +136,13 @@ impl HttpServer {
         let streaming = Arc::new(Mutex::new(Streaming::default()));
         let service = TimedRouter {
             inner: TowerToHyperService::new(router),
-            busy,
+            slot,
             peer,
             streaming: Arc::clone(&streaming),
         };
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
+            .max_buf_size(MAX_BUFFER_BYTES)
             .header_read_timeout(self.head_timeout)
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
@@ -213,8 +178,8 @@ impl HttpServer {
 /// The router, with a deadline for each request.
 struct TimedRouter {
     inner: TowerToHyperService<Router>,
-    peer: std::net::SocketAddr,
-    busy: Arc<AtomicBool>,
+    peer: SocketAddr,
+    slot: Slot,
     streaming: Arc<Mutex<Streaming>>,
 }
 
@@ -229,14 +194,15 @@ impl Service<Request<Incoming>> for TimedRouter {
             response::IntoResponse,
         };
         request.extensions_mut().insert(ConnectInfo(self.peer));
-        self.busy.store(true, Ordering::Relaxed);
-        let (response, busy) = (self.inner.call(request), Arc::clone(&self.busy));
+        request.extensions_mut().insert(self.slot.clone());
+        self.slot.start_request();
+        let (response, slot) = (self.inner.call(request), self.slot.clone());
         let streaming = Arc::clone(&self.streaming);
         Box::pin(async move {
             let response = tokio::time::timeout(RESPONSE_TIMEOUT, response).await;
             match response.iter().flatten().find_map(|response| response.extensions().get::<Streaming>()) {
                 Some(body) => streaming.lock().unwrap_or_else(PoisonError::into_inner).clone_from(body),
-                None => busy.store(false, Ordering::Relaxed),
+                None => slot.end_request(),
             }
             response.unwrap_or_else(|_| {
                 let close = [(CONNECTION, "close")];

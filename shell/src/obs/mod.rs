@@ -3,6 +3,7 @@
 pub(crate) mod budget;
 pub mod health;
 pub mod http_server;
+pub(crate) mod http_slots;
 pub mod log;
 pub mod memory;
 pub mod metrics;

@@ -14,6 +14,7 @@ mod confirm;
 mod connectors;
 pub mod drops;
 pub mod explain;
+pub(super) mod fair_use;
 pub mod limits;
 pub mod listeners;
 mod login;
@@ -122,6 +123,7 @@ pub fn router(handle: AdminHandle) -> Router {
             Problem::new(405, "method", "method not allowed for this path", "see /api/v1/openapi.json")
         })
         .layer(axum::middleware::from_fn_with_state(handle.clone(), confirm::on_all_edges))
+        .layer(axum::middleware::from_fn_with_state(handle.clone(), fair_use::charge))
         .layer(axum::middleware::map_response(|response: Response| async {
             ([("cache-control", "no-store"), ("x-content-type-options", "nosniff")], response)
         }))

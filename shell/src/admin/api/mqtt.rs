@@ -30,18 +30,19 @@ const IO_TIMEOUT: Duration = Duration::from_secs(10);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 const MAX_CONNECT_BYTES: u32 = 8 << 10;
-/// WebSockets per tenant. After the upgrade, they no longer count as admin connections.
+/// WebSockets to one tenant, from its own callers and again from global ones. After the upgrade, they no longer count as
+/// admin connections.
 const MAX_OPEN: usize = 32;
 
-/// Counts each tenant's open WebSockets.
+/// Counts the open WebSockets, by tenant and by whether the caller is global.
 #[derive(Default)]
-pub(in crate::admin) struct WebSockets(Mutex<BTreeMap<String, Arc<()>>>);
+pub(in crate::admin) struct WebSockets(Mutex<BTreeMap<(String, bool), Arc<()>>>);
 
 impl WebSockets {
-    fn open(&self, tenant: &str) -> Option<Arc<()>> {
+    fn open(&self, tenant: &str, is_global: bool) -> Option<Arc<()>> {
         let mut all = crate::nats::shared::lock(&self.0);
         all.retain(|_, open| Arc::strong_count(open) > 1);
-        Some(&*all.entry(tenant.to_owned()).or_default())
+        Some(&*all.entry((tenant.to_owned(), is_global)).or_default())
             .filter(|open| Arc::strong_count(open) <= MAX_OPEN)
             .cloned()
     }
@@ -161,7 +162,7 @@ async fn relay(caller: &Caller, tenant: &str, browser: &mut Browser) -> io::Resu
     params(("tenant" = String, Path, description = "The tenant")),
     responses((status = 101), (status = "4XX", body = Problem)))]
 async fn mqtt_websocket(
-    caller: Caller,
+    mut caller: Caller,
     Names(tenant): Names<String>,
     mut request: Parts,
 ) -> Result<Response, Problem> {
@@ -178,7 +179,7 @@ async fn mqtt_websocket(
         ));
     };
     let max_packet = caller.admin.control.config().mqtt.max_packet_size;
-    let open = caller.admin.websockets.open(&tenant).ok_or_else(|| {
+    let open = caller.admin.websockets.open(&tenant, caller.tenant.is_none()).ok_or_else(|| {
         Problem::new(
             429,
             "too_many_websockets",
@@ -186,8 +187,12 @@ async fn mqtt_websocket(
             "close one",
         )
     })?;
+    let charge =
+        caller.tenant.as_deref().map(|own| caller.admin.request_pools.charge_websocket(own)).transpose()?;
+    // The request ends with the upgrade.
+    caller.charges = None;
     tokio::spawn(async move {
-        let _open = open;
+        let _held = (open, charge);
         let Ok(stream) = upgrade.await.map(TokioIo::new) else { return };
         let mut browser = Browser {
             stream,

@@ -1,6 +1,7 @@
 //! Building blocks of all routes: the caller, extractors for bodies, queries and paths, paging, and JSON responses.
 
 use super::access;
+use super::fair_use::RequestCharges;
 use super::nodes::Forwarded;
 use super::write_back::WriteBack;
 use crate::admin::Admin;
@@ -46,6 +47,8 @@ pub struct Caller {
     pub(super) credential: String,
     /// The request's headers, for `If-Match` and cookies.
     pub(super) headers: HeaderMap,
+    /// Keeps the request charged to its tenant for as long as the caller exists.
+    pub(super) charges: Option<Arc<RequestCharges>>,
 }
 
 fn unauthorized(code: &'static str, what: &str) -> Problem {
@@ -100,6 +103,7 @@ pub(super) fn with_credential(
         role,
         credential,
         headers: headers.clone(),
+        charges: None,
     })
 }
 
@@ -114,7 +118,8 @@ impl FromRequestParts<AdminHandle> for Caller {
         // The query is checked here because every route extracts a caller, but not every route parses its query.
         check_query(parts)?;
         let required = access::check(parts, caller.role)?;
-        Ok(Caller { read_only: caller.read_only && required != Role::Operator, ..caller })
+        let charges = parts.extensions.get().cloned();
+        Ok(Caller { read_only: caller.read_only && required != Role::Operator, charges, ..caller })
     }
 }
 
@@ -147,6 +152,7 @@ impl Caller {
             role: Role::Admin,
             credential: String::new(),
             headers: HeaderMap::new(),
+            charges: None,
         }
     }
 
