@@ -55,14 +55,10 @@ impl Authenticator {
         log_limit: Arc<RateLimited<&'static str>>,
     ) -> Authenticator {
         let default_tenant = config.default_tenant.clone();
+        let gate = LoginGate::new(&config.limits, log_limit);
+        gate.set_tenants(registry.clone());
         let registry = ArcSwap::from_pointee(registry);
-        Authenticator {
-            state,
-            registry,
-            default_tenant,
-            gate: LoginGate::new(&config.limits, log_limit),
-            renewals: Renewals::default(),
-        }
+        Authenticator { state, registry, default_tenant, gate, renewals: Renewals::default() }
     }
 
     /// Whether a tenant's clients are spread over all shards.
@@ -72,6 +68,7 @@ impl Authenticator {
 
     /// Replaces the tenants that accept clients.
     pub fn set_tenants(&self, registry: Registry) {
+        self.gate.set_tenants(registry.clone());
         self.registry.store(Arc::new(registry));
     }
 

@@ -3,9 +3,11 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use arc_swap::ArcSwap;
 use mast_core::{
     codec::Version,
     conn::handshake::Claims,
+    tenant::registry::Registry,
     time::{Now, Wall},
 };
 
@@ -125,13 +127,26 @@ impl Denial {
 /// Runs authenticator chains and enforces the login rate limits. There is one per process.
 pub struct LoginGate {
     rates: LoginRates,
+    /// The tenants that a user name can claim.
+    tenants: ArcSwap<Registry>,
     /// Rate limiter for log lines about clients, by cause.
     log_limit: Arc<RateLimited<&'static str>>,
 }
 
 impl LoginGate {
     pub fn new(limits: &Limits, log_limit: Arc<RateLimited<&'static str>>) -> Self {
-        Self { rates: LoginRates::new(limits), log_limit }
+        Self { rates: LoginRates::new(limits), tenants: ArcSwap::default(), log_limit }
+    }
+
+    pub(crate) fn set_tenants(&self, tenants: Registry) {
+        self.tenants.store(Arc::new(tenants));
+    }
+
+    /// The tenant of the listener, or else the one in a `tenant:user` name. It is not verified, so it only decides whose
+    /// share a login uses.
+    fn claimed_tenant<'a>(&self, credentials: &Credentials<'a>) -> Option<&'a str> {
+        let prefix = || Some(credentials.user?.split_once(':')?.0);
+        credentials.tenant.or_else(|| prefix().filter(|name| self.tenants.load().id(name).is_some()))
     }
 
     /// Applies new login rate limits.
@@ -316,9 +331,10 @@ impl LoginGate {
             listener,
             certificate_cn,
         };
+        let share = (auth.shares(), self.claimed_tenant(&credentials));
         let user = match server.remembers(&client, now.wall) {
             Some(user) => user,
-            None => match server.ask(&client, now.wall, || permit.take()).await {
+            None => match server.ask_for(share, &client, now.wall, || permit.take()).await {
                 HttpLogin::Accepted(user) => user,
                 HttpLogin::Refused => {
                     trail.say(HTTP, "denied by the server");

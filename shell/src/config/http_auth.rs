@@ -45,7 +45,7 @@ section! {
         headers_file: Option<PathBuf> = "", Kind::Text;
         /// Timeout of one request. Logins beyond `max_requests` wait as long as the server keeps responding.
         timeout: Duration = "5s", Kind::Time { min_ms: 10, max_ms: 60_000 };
-        /// Maximum concurrent requests.
+        /// Maximum concurrent requests. Tenants share their time, and one tenant can use seven eighths of them.
         max_requests: usize = "64", Kind::Int { min: 1, max: 10_000 };
         /// How long a successful login is cached for identical requests from the same address, at most until its
         /// credentials expire. 0 disables the cache.

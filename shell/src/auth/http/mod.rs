@@ -7,7 +7,7 @@ pub mod wire;
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -18,7 +18,7 @@ use hyper::{
     header::{HeaderName, HeaderValue},
 };
 use mast_core::{codec::Version, time::Wall};
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::time::Instant;
 
 use self::{
     client::{HttpClient, HttpSetupError},
@@ -26,13 +26,19 @@ use self::{
 };
 use super::{
     chain::User,
+    hash_pool::NO_TENANT,
     success_cache::{Digest, SuccessCache},
     verifier::NoRandom,
 };
 use crate::config::{HttpAuth, HttpWire};
+use crate::shares::{self, Shares, Turn, Turns};
 
 /// Maximum size of a response body.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
+/// A tenant cannot use the last of this many parts of the request slots, so its slow requests do not delay other tenants.
+const SLOT_PARTS: usize = 8;
+/// The highest `limits.max_handshakes`. That setting is what bounds the waiting logins.
+const MAX_WAITING: usize = 1_000_000;
 
 /// Why the HTTP authenticator cannot be set up.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +84,9 @@ pub struct HttpAuthenticator {
     wire: HttpWire,
     headers: Vec<(HeaderName, HeaderValue)>,
     timeout: Duration,
-    request_slots: Semaphore,
+    max_requests: usize,
+    /// Created by the first login, which knows the broker's [`Shares`].
+    request_slots: OnceLock<Arc<Turns>>,
     cache: Mutex<SuccessCache<User>>,
     pub counts: Arc<HttpCounts>,
 }
@@ -108,7 +116,8 @@ impl HttpAuthenticator {
             wire: settings.wire,
             headers,
             timeout: settings.timeout,
-            request_slots: Semaphore::new(settings.max_requests),
+            max_requests: settings.max_requests,
+            request_slots: OnceLock::new(),
             cache: Mutex::new(SuccessCache::new(settings.cache_ttl, settings.cache_entries)?),
             counts: Arc::default(),
         }))
@@ -120,14 +129,19 @@ impl HttpAuthenticator {
     }
 
     /// Waits for a request slot for as long as the server keeps responding to others.
-    async fn acquire_slot(&self) -> Option<tokio::sync::SemaphorePermit<'_>> {
+    async fn acquire_slot(&self, shares: &Arc<Shares>, tenant: Option<&str>) -> Option<Turn> {
+        let slots = self.request_slots.get_or_init(|| {
+            let per_tenant = (self.max_requests - self.max_requests.div_ceil(SLOT_PARTS)).max(1);
+            let capacity = shares::capacity_for_one_tenant(MAX_WAITING);
+            Turns::new(shares, "http_auth_requests", (self.max_requests, per_tenant), capacity)
+        });
         let HttpCounts { accepted, refused, unknown, remembered, .. } = &*self.counts;
         let responses = || {
             let all: u64 =
                 [accepted, refused, unknown].iter().map(|count| count.load(Ordering::Relaxed)).sum();
             all.saturating_sub(remembered.load(Ordering::Relaxed))
         };
-        let mut acquire = std::pin::pin!(self.request_slots.acquire());
+        let mut acquire = std::pin::pin!(slots.wait(tenant.unwrap_or(NO_TENANT)));
         loop {
             let before = responses();
             match tokio::time::timeout(self.timeout, &mut acquire).await {
@@ -162,7 +176,18 @@ impl HttpAuthenticator {
         now: Wall,
         permitted: impl FnOnce() -> bool,
     ) -> HttpLogin {
-        let slot = self.acquire_slot().await;
+        self.ask_for((&Arc::default(), None), client, now, permitted).await
+    }
+
+    /// Like [`HttpAuthenticator::ask`]. The time of the request is charged to `tenant`.
+    pub(crate) async fn ask_for(
+        &self,
+        (shares, tenant): (&Arc<Shares>, Option<&str>),
+        client: &AuthRequest<'_>,
+        now: Wall,
+        permitted: impl FnOnce() -> bool,
+    ) -> HttpLogin {
+        let slot = self.acquire_slot(shares, tenant).await;
         let verdict = async {
             // There is no slot if the server stopped responding while this login waited.
             let _slot = slot.ok_or("timed out")?;
