@@ -212,7 +212,12 @@ impl AllInOne {
         let acceptor = Arc::new(Acceptor {
             in_force: ArcSwap::from_pointee(active_config(&config)),
             authenticator: common.authenticator,
-            admission: Admission::new(&config.limits, open_files, Arc::clone(&pressure)),
+            admission: Admission::with_shares(
+                &config.limits,
+                open_files,
+                Arc::clone(&pressure),
+                auth.shares(),
+            ),
             failures: Arc::default(),
             shards: mailboxes.clone(),
             log_limit: common.log_limit,

@@ -364,6 +364,19 @@ impl Handshake {
         Ok(())
     }
 
+    /// Refuses the client in response to the last [`Progress::Ask`]. An MQTT 5 client gets `text` as the Reason String, if
+    /// that fits its Maximum Packet Size.
+    pub fn refuse_because(&mut self, reason: Reason, text: &'static str, out: &mut Vec<u8>) -> Progress {
+        if !matches!(self.state, State::Authenticating) {
+            return Progress::More;
+        }
+        let mut props = PropsBuf::new();
+        let fits = self.version.is_v5() && props.push(&Property::ReasonString(text)).is_ok();
+        let props = if fits { props.as_props() } else { Props::EMPTY };
+        put_refusal(reason, props, self.version, self.max_packet_out, out);
+        self.fail(Violation { reason, why: text, statement: "MQTT-3.1.4-2" })
+    }
+
     /// Continues with the authenticator's response to the last [`Progress::Ask`].
     pub fn authenticated(&mut self, answer: AuthAnswer, out: &mut Vec<u8>) -> Progress {
         if !matches!(self.state, State::Authenticating) {

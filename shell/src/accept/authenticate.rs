@@ -66,6 +66,11 @@ impl Authenticator {
         self.registry.load().is_spread(tenant)
     }
 
+    /// The tenants that accept clients.
+    pub(super) fn tenants(&self) -> arc_swap::Guard<Arc<Registry>> {
+        self.registry.load()
+    }
+
     /// Replaces the tenants that accept clients.
     pub fn set_tenants(&self, registry: Registry) {
         self.gate.set_tenants(registry.clone());

@@ -6,6 +6,7 @@ use crate::accept::failures::Failure;
 use crate::accept::prefixed::Prefixed;
 use crate::accept::socket::{NewSocket, READ_BYTES};
 use crate::accept::{Accepted, Acceptor, ActiveConfig};
+use crate::auth::chain::HASH_QUEUE_FULL;
 use crate::auth::{CertificateNameError, CertificateNames};
 use crate::config::{Config, Endpoint, Listener, UsernameFrom};
 use crate::listen::admission::{Admitted, Refusal};
@@ -27,6 +28,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+const CONNECTION_SHARE_USED: &str =
+    "the tenant is using its fair share of connections (limits.max_connections or the limit on open files)";
 /// A TLS handshake that makes progress may take this many times `limits.handshake_timeout`.
 const TLS_TIMEOUTS: u32 = 4;
 /// The longest wait for authentication, which queues during a connection burst.
@@ -419,7 +422,12 @@ impl Handshaker {
                                     | Refusal::Unauthenticated => Reason::QUOTA_EXCEEDED,
                                 });
                             }
-                            progress = machine.authenticated(answer, &mut out);
+                            progress = match self.exceeded_share(&answer, &mut pending.admitted, &client_id) {
+                                Some(limit) => {
+                                    machine.refuse_because(Reason::QUOTA_EXCEEDED, limit, &mut out)
+                                }
+                                None => machine.authenticated(answer, &mut out),
+                            };
                         }
                     }
                 }
@@ -432,6 +440,28 @@ impl Handshaker {
                 return Err(HandshakeError::TimedOut("CONNECT"));
             }
             timed("CONNECT", left(), receive(&mut pending.socket, &mut raw)).await?;
+        }
+    }
+
+    /// Charges an accepted client to its tenant. Returns the Reason String if the tenant's share of a limit refuses it.
+    fn exceeded_share(
+        &self,
+        answer: &AuthAnswer,
+        admitted: &mut Admitted,
+        client_id: &str,
+    ) -> Option<&'static str> {
+        let Acceptor { authenticator, clock, .. } = &*self.acceptor;
+        match answer {
+            AuthAnswer::Accept { identity, .. } => {
+                let tenants = authenticator.tenants();
+                let is_only_tenant = tenants.ids().nth(1).is_none();
+                admitted.charge(tenants.name(identity.tenant)?, is_only_tenant).err()?;
+                authenticator.record_overload(identity, client_id, CONNECTION_SHARE_USED, clock.now());
+                Some(CONNECTION_SHARE_USED)
+            }
+            // Authentication has no other cause for this code.
+            AuthAnswer::Refuse { reason: Reason::QUOTA_EXCEEDED } => Some(HASH_QUEUE_FULL),
+            AuthAnswer::Refuse { .. } | AuthAnswer::Continue { .. } => None,
         }
     }
 

@@ -45,6 +45,8 @@ pub(crate) fn attach(
         .map_err(refused)?;
     admitted.check_memory_of(identity.tenant).map_err(refused)?;
     admitted.established();
+    // Connectors and API callers have their own limits, and a tenant's clients must not lock out its operators.
+    admitted.force_charge(acceptor.authenticator.tenants().name(identity.tenant).unwrap_or_default());
 
     let frame = codec::cut(connect, u32::MAX).ok().flatten().ok_or(io::ErrorKind::InvalidData)?;
     let Some(Packet::Connect(Connect { client_id, .. })) = decode(connect) else {

@@ -5,6 +5,8 @@
 //! have their own pool. When it is full the oldest is evicted, because a silent connection is older than one that is about
 //! to log in. Only if the broker itself is behind with the handshakes is the newest refused instead: evicting those in
 //! progress would let none complete.
+//!
+//! After authentication, a connection is also charged to its tenant, so that one tenant cannot take all of them.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -12,7 +14,7 @@ use std::{
     net::{IpAddr, Ipv6Addr},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -20,6 +22,7 @@ use std::{
 use tokio::sync::oneshot;
 
 use crate::rate::KeyedRate;
+use crate::shares::{Charge, Pool, ShareExceeded, Shares};
 use crate::{
     config::Limits,
     obs::{Metrics, memory::Pressure},
@@ -30,6 +33,8 @@ const MAX_SOURCES: usize = 65_536;
 /// With this many accepted connections whose handshake has not started, the broker counts as behind. A burst at an
 /// otherwise idle broker stays below it.
 const MAX_UNSTARTED: usize = 256;
+/// An evicted connection stays open until its task runs. This many of them may exceed the connection limit.
+const MAX_CLOSING: usize = 8;
 
 /// The limit that refused a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,6 +82,10 @@ impl Refusal {
 pub struct Admission {
     open_files: usize,
     pressure: Arc<Pressure>,
+    /// The authenticated connections of each tenant.
+    by_tenant: Arc<Pool>,
+    /// Whether the node had several tenants at the latest login.
+    has_several_tenants: AtomicBool,
     state: Mutex<State>,
     refused: [AtomicU64; Refusal::ALL.len()],
 }
@@ -123,6 +132,8 @@ pub struct Admitted {
     handshake: Option<u64>,
     /// Signals eviction. It is taken when the handshake starts.
     evicted: Option<oneshot::Receiver<Refusal>>,
+    /// Set after authentication.
+    tenant_charge: Option<Charge>,
 }
 
 /// The key for per-source limits: a whole IPv4 address, or the /64 network of an IPv6 address.
@@ -162,13 +173,25 @@ impl Admission {
     /// Takes the limits from the configuration. Connections are also limited to `open_files`, the limit on open files,
     /// minus the reserve.
     pub fn new(limits: &Limits, open_files: u64, pressure: Arc<Pressure>) -> Arc<Self> {
+        Self::with_shares(limits, open_files, pressure, &Arc::default())
+    }
+
+    pub(crate) fn with_shares(
+        limits: &Limits,
+        open_files: u64,
+        pressure: Arc<Pressure>,
+        shares: &Arc<Shares>,
+    ) -> Arc<Self> {
         let open_files = usize::try_from(open_files).unwrap_or(usize::MAX);
+        let bounds = ActiveLimits::new(limits, open_files);
         let (rate, source_rate) = rates(limits);
         Arc::new(Self {
             open_files,
             pressure,
+            by_tenant: shares.pool("connections", bounds.connections as u64),
+            has_several_tenants: AtomicBool::new(false),
             state: Mutex::new(State {
-                bounds: ActiveLimits::new(limits, open_files),
+                bounds,
                 connections: 0,
                 per_listener: HashMap::new(),
                 per_source: HashMap::new(),
@@ -186,6 +209,7 @@ impl Admission {
     pub fn reconfigure(&self, limits: &Limits) {
         let mut state = self.state();
         state.bounds = ActiveLimits::new(limits, self.open_files);
+        self.by_tenant.set_capacity(state.bounds.connections as u64);
         (state.rate, state.source_rate) = rates(limits);
     }
 
@@ -207,6 +231,7 @@ impl Admission {
                 source,
                 handshake: Some(number),
                 evicted: Some(evicted),
+                tenant_charge: None,
             }),
             Err(refusal) => Err(self.refuse(refusal)),
         }
@@ -226,7 +251,12 @@ impl Admission {
     ) -> Result<(u64, oneshot::Receiver<Refusal>), Refusal> {
         let mut state = self.state();
         let bounds = state.bounds;
-        if state.connections >= bounds.connections {
+        let is_full = state.connections >= bounds.connections;
+        // Otherwise a tenant's surplus clients could occupy, before their CONNACK, what its share leaves for the others.
+        let may_evict = self.has_several_tenants.load(Ordering::Relaxed)
+            && !state.handshakes.is_empty()
+            && state.connections < bounds.connections.saturating_add(MAX_CLOSING);
+        if is_full && !may_evict {
             return Err(Refusal::Connections);
         }
         let on_listener = state.per_listener.get(listener).copied().unwrap_or(0);
@@ -243,6 +273,8 @@ impl Admission {
         if !state.rate.take((), now) {
             return Err(Refusal::Rate);
         }
+        let (most, bound) =
+            if is_full { (most.min(state.handshakes.len()), Refusal::Connections) } else { (most, bound) };
         while state.handshakes.len() >= most
             && let Some((_, oldest)) = state.handshakes.pop_first()
         {
@@ -306,6 +338,23 @@ impl Admitted {
         if let Some(number) = self.handshake.take() {
             self.admission.state().handshakes.remove(&number);
         }
+    }
+
+    /// Charges an authenticated client to its tenant. On an error the caller must refuse it. A node's only tenant may use
+    /// all connections.
+    pub(crate) fn charge(&mut self, tenant: &str, is_only_tenant: bool) -> Result<(), ShareExceeded> {
+        self.admission.has_several_tenants.store(!is_only_tenant, Ordering::Relaxed);
+        if is_only_tenant {
+            self.force_charge(tenant);
+        } else {
+            self.tenant_charge = Some(self.admission.by_tenant.try_charge(tenant, 1)?);
+        }
+        Ok(())
+    }
+
+    /// Charges the connection to `tenant`, even beyond its share.
+    pub(crate) fn force_charge(&mut self, tenant: &str) {
+        self.tenant_charge = Some(self.admission.by_tenant.force_charge(tenant, 1));
     }
 
     /// Marks the handshake as started. The future resolves with the limit if a newer connection evicts this one, and never
@@ -455,6 +504,22 @@ mod tests {
         assert_eq!(admission.handshakes(), 2);
         drop(all);
         assert!(admission.state().per_source.is_empty());
+    }
+
+    #[test]
+    fn a_tenants_share_follows_a_reload_and_counts_what_it_opened_while_alone() {
+        let (name, node) = (Arc::from("main"), admission(&[]));
+        let connect = |tenant, is_only_tenant| {
+            let mut admitted = node.admit(&name, 0, None, NOW).ok()?;
+            admitted.charge(tenant, is_only_tenant).ok().map(|()| admitted)
+        };
+        let held = Vec::from_iter((0..7).filter_map(|_| connect("a", true)));
+        let variables = [("MAST__LIMITS__MAX_CONNECTIONS".to_owned(), "8".to_owned())].into();
+        let sources = Sources { place: Place { variables, is_root: true }, ..Sources::default() };
+        node.reconfigure(&sources.load().unwrap_or_else(|e| panic!("{e}")).limits);
+        assert!(connect("a", false).is_none() && connect("b", false).is_some());
+        drop(held);
+        assert!(connect("a", false).is_some());
     }
 
     #[test]

@@ -46,6 +46,12 @@ impl Pool {
         self.state().capacity
     }
 
+    /// Existing charges stay, even if they exceed the new capacity.
+    pub fn set_capacity(&self, capacity: u64) {
+        self.state().capacity = capacity;
+        self.released.notify_waiters();
+    }
+
     /// Charges `amount` to `tenant` regardless of its share and of the capacity. Another limit must bound it.
     pub fn force_charge(self: &Arc<Pool>, tenant: &str, amount: u64) -> Charge {
         let mut state = self.state();
