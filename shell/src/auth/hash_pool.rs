@@ -3,7 +3,8 @@
 use super::hash::{HashCost, MAX_TENANT_MEMORY_BYTES};
 use super::verifier::VerifierLimits;
 use crate::shares::{self, Charge, Pool, ShareExceeded, Shares, Turn, Turns};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// Is charged for logins whose tenant is not known. Parentheses cannot occur in a tenant's name.
 pub(crate) const NO_TENANT: &str = "(none)";
@@ -22,6 +23,8 @@ const MAX_UNCHARGED_BYTES: u64 = 1 << 20;
 pub(crate) struct HashPool {
     turns: Arc<Turns>,
     memory: Arc<Pool>,
+    /// One job per tenant waits for memory, so that a tenant with many workers is not ahead of others many times.
+    memory_lines: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 /// The resources for one hash.
@@ -42,6 +45,7 @@ impl HashPool {
         HashPool {
             turns: Turns::new(shares, "hash_queue", (parallel.saturating_add(1), parallel), capacity),
             memory: shares.pool("hash_memory", memory_units * MEMORY_UNIT),
+            memory_lines: Mutex::default(),
         }
     }
 
@@ -56,9 +60,18 @@ impl HashPool {
         let turn = self.turns.wait(tenant).await?;
         let memory = match cost.memory_bytes {
             ..=MAX_UNCHARGED_BYTES => None,
-            bytes => Some(self.memory.charge(tenant, bytes.next_multiple_of(MEMORY_UNIT)).await),
+            bytes => {
+                let _first_in_line = self.memory_line(tenant).lock_owned().await;
+                Some(self.memory.charge(tenant, bytes.next_multiple_of(MEMORY_UNIT)).await)
+            }
         };
         Ok(Reservation { _memory: memory, turn: Some(turn) })
+    }
+
+    fn memory_line(&self, tenant: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut lines = self.memory_lines.lock().unwrap_or_else(PoisonError::into_inner);
+        lines.retain(|_, line| Arc::strong_count(line) > 1);
+        Arc::clone(lines.entry(tenant.to_owned()).or_default())
     }
 
     /// Takes a turn for logins without a tenant.
@@ -86,7 +99,6 @@ mod tests {
     use super::*;
     use futures_util::FutureExt;
     use std::num::NonZeroUsize;
-    use std::sync::Mutex;
     use std::time::Duration;
 
     const BCRYPT: HashCost = HashCost { micros: 200_000, memory_bytes: 0 };
@@ -120,17 +132,29 @@ mod tests {
         assert_eq!((large.len(), take_all(&pool, "b", HashCost::NEW).len()), (1, 0));
     }
 
+    /// The order in which five hashes of `a` and then one of `b` finish, with memory for one at a time.
+    async fn order_of_hashes(parallel: usize, queue: usize) -> String {
+        let (pool, order) = (Arc::new(pool(parallel, queue, 64)), Arc::new(Mutex::new(String::new())));
+        let tasks = ["a", "a", "a", "a", "a", "b"].map(|tenant| {
+            let (pool, order) = (Arc::clone(&pool), Arc::clone(&order));
+            tokio::spawn(async move {
+                let Ok(_reservation) = pool.reserve(tenant, HashCost::NEW).await else { return };
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                order.lock().expect("not poisoned").push_str(tenant);
+            })
+        });
+        futures_util::future::join_all(tasks).await;
+        order.lock().expect("not poisoned").clone()
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_tenant_that_fills_the_password_hash_queue_delays_another_by_only_one_hash() {
-        // There is memory for one hash at a time.
-        let (pool, order) = (pool(1, 3, 64), Mutex::new(String::new()));
-        let check = async |tenant: &str| {
-            let Ok(_reservation) = pool.reserve(tenant, HashCost::NEW).await else { return };
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            order.lock().expect("not poisoned").push_str(tenant);
-        };
-        futures_util::future::join_all(["a", "a", "a", "a", "a", "b"].map(check)).await;
-        assert_eq!(*order.lock().expect("not poisoned"), "abaaa");
+        assert_eq!(order_of_hashes(1, 3).await, "abaaa");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tenant_with_many_workers_has_one_place_in_the_line_for_memory() {
+        assert_eq!(order_of_hashes(8, 100).await, "aabaaa");
     }
 
     #[tokio::test]
