@@ -23,6 +23,8 @@ mod console_views;
 mod credentials;
 mod external_nats;
 mod fair_shares;
+mod fair_logins;
+mod fair_requests;
 mod file_limits;
 mod files;
 mod first_run;
