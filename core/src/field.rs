@@ -380,34 +380,33 @@ impl<T: Field> Field for Option<T> {
 }
 
 /// A field that released recordings lack. It is omitted while it has its default value, and otherwise follows a marker.
-/// It must be listed directly before a `bool` or an `Option`, whose encoding never starts with that marker.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Added<T>(T);
+/// It must be listed directly before a `bool` or an `Option`, whose encoding never starts with that marker,
+/// or before an added field with another marker.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Added<T, const MARKER: u8 = 2>(T);
 
-const ADDED: u8 = 2;
-
-impl<T: Field + Default + PartialEq> Field for Added<T> {
+impl<T: Field + Default + PartialEq, const MARKER: u8> Field for Added<T, MARKER> {
     fn put(&self, out: &mut Sink) {
         if self.0 != T::default() {
-            out.u8(ADDED);
+            out.u8(MARKER);
             self.0.put(out);
         }
     }
-    fn take(from: &mut Source<'_>) -> Option<Added<T>> {
-        let Some(rest) = from.rest.strip_prefix(&[ADDED]) else { return Some(Added::default()) };
+    fn take(from: &mut Source<'_>) -> Option<Self> {
+        let Some(rest) = from.rest.strip_prefix(&[MARKER]) else { return Some(Added::default()) };
         from.rest = rest;
         T::take(from).map(Added)
     }
 }
 
-impl<T> core::ops::Deref for Added<T> {
+impl<T, const MARKER: u8> core::ops::Deref for Added<T, MARKER> {
     type Target = T;
     fn deref(&self) -> &T {
         &self.0
     }
 }
 
-impl<T> core::ops::DerefMut for Added<T> {
+impl<T, const MARKER: u8> core::ops::DerefMut for Added<T, MARKER> {
     fn deref_mut(&mut self) -> &mut T {
         &mut self.0
     }

@@ -5,6 +5,7 @@ mod acknowledged;
 mod admin_requests;
 mod auth_exchange;
 mod authorization;
+mod bounded_steps;
 mod bridge_simulation;
 mod cluster_records;
 mod codec_arbitrary_input;

@@ -57,6 +57,8 @@ pub(crate) struct Clients {
     pub followups: Vec<Followup>,
     /// PUBLISH packets sent that [`Shard::settle`](crate::shard::Shard::settle) has not counted yet.
     pub sent: Vec<(TenantId, u64)>,
+    /// The work of permission checks for deliveries that has not been charged to the step yet.
+    pub rule_work: usize,
     /// Delivery rate limiters per tenant.
     pub rates: DeliveryRates,
 }

@@ -51,6 +51,7 @@ impl Clients {
             self.counters.canary += 1;
             return;
         }
+        self.rule_work += session.rule_work();
         if !session.may_receive(item.parts.topic) {
             let lost = Lost::parts(&item.parts, item.parts.qos.min(grant.qos));
             let counters = (&mut self.counters, self.now);

@@ -1,6 +1,8 @@
 //! Keeps pipelined packets in order. Some packets take effect only after the store or another shard responds; a
 //! later packet that could observe this stays in the connection's buffer until then.
 
+use crate::field::Added;
+
 /// A connection's unfinished requests other than publishes.
 #[derive(Debug, Default)]
 pub(crate) struct Pipeline {
@@ -8,11 +10,13 @@ pub(crate) struct Pipeline {
     subscriptions: u32,
     /// PUBREL packets without a response.
     releases: u32,
+    /// The next packet waits for a later step of the shard.
+    yielded: Added<bool>,
     /// The next packet waits for an earlier one.
     blocked: bool,
 }
 
-crate::field::fields! { Pipeline { subscriptions, releases, blocked } }
+crate::field::fields! { Pipeline { subscriptions, releases, yielded, blocked } }
 
 impl Pipeline {
     pub fn begin_subscription(&mut self) {
@@ -43,6 +47,16 @@ impl Pipeline {
 
     pub const fn is_blocked(&self) -> bool {
         self.blocked
+    }
+
+    pub fn has_yielded(&self) -> bool {
+        *self.yielded
+    }
+
+    /// Makes the next packet wait for the connection's turn, or ends that wait.
+    pub fn set_yielded(&mut self, yielded: bool) {
+        debug_assert_ne!(*self.yielded, yielded);
+        *self.yielded = yielded;
     }
 
     pub const fn has_subscriptions(&self) -> bool {

@@ -413,6 +413,7 @@ impl Conn {
             && self.publishes.appends() < APPENDS_MAX
             && !self.waits_at_fence()
             && !self.pipeline.is_blocked()
+            && !self.pipeline.has_yielded()
             && self.reauth != Reauth::Followed
             && !self.ignores_responses()
             && !self.has_full_v3_window()

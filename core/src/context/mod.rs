@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 pub(crate) mod fixture;
+pub(crate) mod meter;
 mod tenants;
 
 use crate::clients::Clients;
@@ -12,9 +13,9 @@ use crate::cluster::links::{self, Links};
 use crate::cluster::membership::Membership;
 use crate::codec::{self, AckKind, Reason};
 use crate::conn::handshake::Admission;
+use crate::context::meter::Meter;
 use crate::effect::{Effect, LogEvent};
-use crate::field::Added;
-use crate::field::{put_skipped, take_default};
+use crate::field::{Added, put_skipped, take_default};
 use crate::ids::{ConnId, NodeId, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
 use crate::peer::PeerMsg;
@@ -76,6 +77,7 @@ pub(crate) struct Context {
     pub tenancy: Tenancy,
     /// Counts changes of settings and rules, starting at 1.
     pub rules_version: u64,
+    pub meter: Added<Meter>,
     /// `None` on a single node.
     pub membership: Option<Membership>,
     pub links: Links,
@@ -105,8 +107,8 @@ pub(crate) struct Context {
 
 crate::field::fields! {
     Context {
-        me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, membership, links, demand, restoring,
-        restoring_shards, restrictions, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
+        me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, meter, membership, links, demand,
+        restoring, restoring_shards, restrictions, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
         effects(put_skipped, take_default), lists(put_skipped, take_default)
     }
 }
@@ -133,12 +135,14 @@ impl Context {
                 counters: Counters::default(),
                 followups: Vec::new(),
                 sent: Vec::new(),
+                rule_work: 0,
                 rates: Vec::new(),
                 drops: DropStats::new(hash_seed),
             },
             tenants: Tenants::default(),
             tenancy: Tenancy::default(),
             rules_version: 1,
+            meter: Added::default(),
             membership: config.cluster.map(Membership::new),
             links: Links::new(config.cluster.map(|cluster| cluster.node)),
             restoring: true,
@@ -159,6 +163,18 @@ impl Context {
         };
         cx.set_tenancy(config.tenancy);
         cx
+    }
+
+    /// Whether this step has done so much work that the rest has to wait for a later one.
+    #[inline]
+    pub(crate) fn is_step_over(&self) -> bool {
+        self.meter.is_exhausted(self.clients.settings.step_budget)
+    }
+
+    /// Charges the permission checks of recent deliveries to the step.
+    #[inline]
+    pub(crate) fn charge_rule_work(&mut self) {
+        self.meter.charge(core::mem::take(&mut self.clients.rule_work));
     }
 
     /// Begins a commit.

@@ -160,6 +160,7 @@ pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Me
     tenant.away.matches(message.topic(), &mut lists);
     let mut subs: Vec<Sub> = lists.iter().flat_map(|l| tenant.away.list(*l)).copied().collect();
     cx.lists = lists;
+    cx.meter.charge(subs.len());
     subs.sort_by_key(|s| s.key);
 
     let mut counted = None;

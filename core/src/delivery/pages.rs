@@ -16,10 +16,10 @@ use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::planted::{Planted, is_planted};
 use crate::quota::Quotas;
-use crate::session::SubKey;
 use crate::session::feed::{Queued, Source};
 use crate::session::outgoing::Grant;
 use crate::session::window::{Inflight, Stage};
+use crate::session::{SubKey, Subscription};
 use crate::settings::WhenFull;
 use crate::store::partitioned::Measured;
 use crate::store::port::{Append, CommitResult, Durability, LogRead, ReadResult, Write};
@@ -329,12 +329,18 @@ fn grant_of(
     let older = !spilled && session.may_predate_subscription(pos);
     if older || session.subscriptions().len() <= MATCH_ONE_BY_ONE {
         let ignores_start = spilled || is_planted(Planted::FilterStartIgnored);
-        for (filter, s) in session.subscriptions() {
-            if (ignores_start || !s.start().covers(pos.0, pos.1)) && topic::matches(filter, message.topic()) {
+        let mut add_if_started = |s: &Subscription| {
+            if ignores_start || !s.start().covers(pos.0, pos.1) {
                 let no_local =
                     s.options().no_local || s.own_from().is_some_and(|from| from.covers(pos.0, pos.1));
                 add(s.options().qos, no_local, s.options().retain_as_published, s.id());
             }
+        };
+        if session.subscriptions().len() <= MATCH_ONE_BY_ONE {
+            let matching = session.subscriptions().iter().filter(|(f, _)| topic::matches(f, message.topic()));
+            matching.for_each(|(_, s)| add_if_started(s));
+        } else {
+            topic::ordered::for_each_match(session.subscriptions(), message.topic(), add_if_started);
         }
         return grant;
     }

@@ -104,6 +104,7 @@ fn withhold(clients: &mut Clients, id: SessionId) {
 
 /// Whether a session may receive a message. If not, counts it as dropped at `qos`.
 pub(crate) fn may_receive(clients: &mut Clients, session: SessionId, message: &Message, qos: QoS) -> bool {
+    clients.rule_work += clients.session(session).map_or(0, |s| s.rule_work());
     let allowed = clients.session(session).is_none_or(|s| s.may_receive(message.topic()));
     if !allowed {
         let lost = Lost::message(message, qos);

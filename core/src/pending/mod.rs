@@ -3,3 +3,4 @@
 pub(crate) mod ops;
 pub(crate) mod retained_page;
 pub(crate) mod timer;
+pub(crate) mod turns;

@@ -213,6 +213,15 @@ impl Recorded {
         step
     }
 
+    /// See [`Shard::poll_effects`]. `out` must be empty.
+    pub fn poll_effects(&mut self, now: Now, out: &mut Outbox) -> Step {
+        let Some(recorder) = &mut self.recorder else { return self.shard.poll_effects(now, out) };
+        recorder.step(kind::POLL_EFFECTS, now);
+        let step = self.shard.poll_effects(now, out);
+        recorder.polled(out, step);
+        step
+    }
+
     /// See [`Shard::wrote`].
     #[inline]
     pub fn wrote(&mut self, now: Now, conn: ConnId, n: usize) {

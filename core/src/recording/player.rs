@@ -172,8 +172,9 @@ impl Player {
         self.steps += 1;
         let mut played = Played::Step;
         match kind {
-            kind::POLL => {
-                let step = self.shard.poll(now, &mut self.out);
+            kind::POLL | kind::POLL_EFFECTS => {
+                let poll = if kind == kind::POLL { Shard::poll } else { Shard::poll_effects };
+                let step = poll(&mut self.shard, now, &mut self.out);
                 self.out.effects.iter().for_each(|effect| see(now, Seen::Effect(effect)));
                 self.expected_sum = self.checksum.polled(&self.out, step);
                 self.out.effects.clear();

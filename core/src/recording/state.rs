@@ -42,7 +42,7 @@ fields! {
     Clients {
         now, settings, sessions, conns, dirty, head, counters, drops, followups, rates;
         // Counted before every snapshot.
-        sent(put_skipped, take_default)
+        sent(put_skipped, take_default), rule_work(put_skipped, take_default)
     }
 
     Now { mono, wall }

@@ -23,7 +23,9 @@ pub(super) mod kind {
     pub const END: u8 = 5;
     /// Like [`START`], but with a snapshot of a running shard.
     pub const SNAPSHOT: u8 = 6;
-    pub const RESTRICT: u8 = 7;
+    /// A poll that left the pending work for later.
+    pub const POLL_EFFECTS: u8 = 7;
+    pub const RESTRICT: u8 = 15;
     pub const ADMIT: u8 = 16;
     pub const RECEIVED: u8 = 17;
     pub const ENDED: u8 = 18;

@@ -1,5 +1,6 @@
 //! Sends the retained messages that match a new subscription. A scan requests them page by page from the tenant's home
-//! shard, as fast as the session takes them. An UNSUBSCRIBE or a disconnect cancels it.
+//! shard, as fast as the session takes them. An UNSUBSCRIBE or a disconnect cancels it. Both the scans and the page
+//! requests wait in queues in which tenants take turns, and a page is charged for every topic that it visits.
 
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
@@ -10,6 +11,7 @@ use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
 use crate::peer::PeerMsg;
 use crate::pending::retained_page::{Entries, Page, Receiver};
+use crate::pending::turns::TenantTurns;
 use crate::retained::cache::{RetainedCache, Waiter};
 use crate::retained::early::SentMessages;
 use crate::retained::payloads;
@@ -66,7 +68,7 @@ struct Scan {
 crate::field::fields! { Scan { session, request, sent, cursor, fence } }
 
 /// A request for a page, handled on the tenant's home shard once its index has reached `fence`.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct PageRequest {
     pub from: ShardIx,
     pub tenant: TenantId,
@@ -81,12 +83,22 @@ crate::field::fields! { PageRequest { from, tenant, cursor, fence, max, token } 
 /// A [`PeerMsg::RetainedGet`] that arrived before the index had reached its fence.
 type EarlyGet = (ShardIx, TenantId, SessionId, (Partition, Seq), Vec<Box<str>>);
 
+/// The work that waits for its tenant's turn.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Queues {
+    /// The tokens of scans that can request their next page. Some may have been cancelled.
+    scans: TenantTurns<u64>,
+    requests: TenantTurns<PageRequest>,
+}
+
+crate::field::fields! { Queues { scans, requests } }
+
 /// All scans of a shard, by the token of their page requests. A client that reads nothing can leave very many waiting, so no
 /// operation iterates over all of them.
 #[derive(Debug, Default)]
 pub(crate) struct Scans {
     scans: BTreeMap<u64, Scan>,
-    /// The scans that can request their next page.
+    /// The scans that have become ready for their next page since the last step.
     ready: BTreeSet<u64>,
     /// The scans by session and filter. A filter has at most one.
     of: BTreeMap<SessionId, BTreeMap<Box<str>, u64>>,
@@ -94,32 +106,38 @@ pub(crate) struct Scans {
     parked: BTreeMap<SessionId, BTreeSet<u64>>,
     /// Page requests whose fence the index has not reached yet.
     early: Vec<PageRequest>,
-    /// Page requests that were early and can be served now.
+    /// Page requests that have arrived, or have ceased to be early, since the last step.
     due: Vec<PageRequest>,
     early_gets: Vec<EarlyGet>,
     racing: RacingUpdates,
     cache: RetainedCache,
     /// Pages whose messages the store failed to read.
     unread: Vec<Page>,
+    queues: Added<Queues, 3>,
     /// The total size of the scans' `sent`.
     sent_words: Added<usize>,
-    /// The end of the last announcement from a partition above 0. All shards receive those in the same order.
+    /// The end of the last announcement, apart from partition 0 of a partitioned store. All shards receive those in the same order.
     last_announced: Option<(Partition, Seq)>,
     /// The tenant and topic at which the expiry sweep continues.
     sweep: (u32, Option<Box<RetainedCursor>>),
 }
 
-crate::field::fields! { Scans { scans, ready, of, parked, early, due, early_gets, racing, cache, unread, sent_words, last_announced, sweep } }
+crate::field::fields! {
+    Scans { scans, ready, of, parked, early, due, early_gets, racing, cache, unread, queues, sent_words, last_announced, sweep }
+}
 
 impl Scans {
     pub fn has_ready(&self) -> bool {
-        !self.ready.is_empty() || !self.due.is_empty()
+        !(self.ready.is_empty()
+            && self.due.is_empty()
+            && self.queues.scans.is_empty()
+            && self.queues.requests.is_empty())
     }
 
     /// The store announced commits, which may outdate pages in transit.
-    pub fn announced(&mut self, batch: &Committed) {
+    pub fn announced(&mut self, batch: &Committed, is_partitioned: bool) {
         self.racing.announced(batch);
-        if batch.partition != EMBEDDED {
+        if batch.partition != EMBEDDED || !is_partitioned {
             self.last_announced = Some((batch.partition, batch.upto));
         }
     }
@@ -195,20 +213,12 @@ impl Scans {
 
     /// Marks the early page requests that `head` has reached as due.
     pub fn head_moved(&mut self, head: &Position) {
-        let mut at = 0;
-        while at < self.early.len() {
-            if head.covers(self.early[at].fence.0, self.early[at].fence.1) {
-                let early = self.early.remove(at);
-                self.due.push(early);
-            } else {
-                at += 1;
-            }
-        }
+        self.due.extend(self.early.extract_if(.., |early| head.covers(early.fence.0, early.fence.1)));
     }
 
     /// The number of scans and page requests in progress.
     pub fn len(&self) -> usize {
-        self.scans.len() + self.early.len() + self.due.len() + self.unread.len()
+        self.scans.len() + self.early.len() + self.due.len() + self.queues.requests.len() + self.unread.len()
     }
 
     /// Starts sending the retained messages of a subscription that has been acknowledged.
@@ -280,18 +290,37 @@ impl Scans {
         }
     }
 
-    /// Serves one due page request, or else requests a page for the first ready scan.
+    /// Serves one page request, and requests a page for one scan.
     pub(crate) fn step(&mut self, cx: &mut Context, budget: &mut u32) {
         *budget = budget.saturating_sub(PAGE_MESSAGES);
-        if let Some(due) = self.due.pop() {
-            self.retained_read(cx, due);
-            return;
+        self.fill_queues(&mut cx.clients);
+        if let Some(request) = self.queues.requests.pop() {
+            self.retained_read(cx, request);
         }
-        let Some(token) = self.ready.pop_first() else { return };
-        let Some(session_id) = self.scans.get(&token).map(|s| s.session).debug_expect("a ready scan exists")
-        else {
-            return;
-        };
+        if let Some(token) = self.queues.scans.pop() {
+            self.request_page(cx, token);
+        }
+    }
+
+    /// Moves new work to the queues of its tenants, and removes the cancelled scans once they are the majority.
+    fn fill_queues(&mut self, clients: &mut Clients) {
+        self.due.drain(..).for_each(|request| self.queues.requests.push(request.tenant, request));
+        while let Some(token) = self.ready.pop_first() {
+            let Some(scan) = self.scans.get(&token).debug_expect("a ready scan exists") else { continue };
+            let id = scan.session;
+            match clients.session(id) {
+                Some(session) => self.queues.scans.push(session.tenant(), token),
+                None => self.cancel(id),
+            }
+        }
+        if self.queues.scans.len() > 2 * self.scans.len() {
+            self.queues.scans.retain(|token| self.scans.contains_key(token));
+        }
+    }
+
+    /// Requests a scan's next page, or parks the scan until its session has room.
+    fn request_page(&mut self, cx: &mut Context, token: u64) {
+        let Some(session_id) = self.scans.get(&token).map(|scan| scan.session) else { return };
         let settings = &cx.clients.settings;
         let (queue, bytes, high) = (settings.queue_messages, settings.queue_bytes, settings.out_high_water);
         let room = cx.clients.session(session_id).map(|s| {
@@ -314,16 +343,25 @@ impl Scans {
             return;
         }
         let Some(cursor) = scan.cursor.take().debug_expect("a ready scan has its cursor") else { return };
-        // The home shard must have seen every update that this shard has delivered.
+        // The home shard must have seen every update that was announced to this shard.
         let fence = self.last_announced.unwrap_or((EMBEDDED, cx.clients.head.get(EMBEDDED)));
         self.racing.begin(token);
         let home = cx.home(tenant);
         let max = PAGE_MESSAGES.min(room as u32);
-        cx.send(home, PeerMsg::RetainedRead { tenant, cursor, fence, max, token });
+        if home == cx.me {
+            self.retained_read(cx, PageRequest { from: home, tenant, cursor, fence, max, token });
+        } else {
+            cx.send(home, PeerMsg::RetainedRead { tenant, cursor, fence, max, token });
+        }
+    }
+
+    /// Accepts a page request on the tenant's home shard. A later step serves it.
+    pub(crate) fn page_requested(&mut self, request: PageRequest) {
+        self.due.push(request);
     }
 
     /// Serves a page request from any shard, on the tenant's home shard.
-    pub(crate) fn retained_read(&mut self, cx: &mut Context, request: PageRequest) {
+    pub(super) fn retained_read(&mut self, cx: &mut Context, request: PageRequest) {
         let PageRequest { from, tenant, mut cursor, fence, max, token } = request;
         if !cx.clients.head.covers(fence.0, fence.1) {
             self.early.push(PageRequest { from, tenant, cursor, fence, max, token });
@@ -347,6 +385,7 @@ impl Scans {
             let visit = |name: &str| {
                 state.retained.get(name).map_or(ControlFlow::Continue(()), |found| visit(name, found))
             };
+            cx.meter.charge(PAGE_VISITS as usize);
             if !load.visit_current(&mut cursor, PAGE_VISITS, visit) {
                 return load
                     .wait(Waiter::Peer(from, PeerMsg::RetainedRead { tenant, cursor, fence, max, token }));
@@ -363,6 +402,7 @@ impl Scans {
         }
         let mut budget = PAGE_VISITS;
         let step = state.retained.scan_with(&mut cursor, &mut budget, visit);
+        cx.meter.charge((PAGE_VISITS - budget) as usize);
         for name in expired {
             // [MQTT-3.3.2-5] applies to the retained copy too.
             state.remove_retained(&name);

@@ -40,14 +40,20 @@ impl RacingUpdates {
 
     /// Removes the entries of a page that have been replaced or deleted.
     pub fn remove_stale(&self, page: &mut Vec<(Seq, Arc<Message>)>) {
-        if page.is_empty() {
+        if page.is_empty() || self.updates.is_empty() {
             return;
         }
-        let latest: BTreeMap<(TenantId, &str), Seq> =
-            self.updates.iter().map(|(seq, update)| ((update.tenant, update.topic()), *seq)).collect();
-        page.retain(|(seq, message)| {
-            latest.get(&(message.tenant, message.topic())).is_none_or(|new| new <= seq)
-        });
+        // Only the page is indexed, because it is small and there can be many updates.
+        let mut latest: BTreeMap<(TenantId, &str), Seq> =
+            page.iter().map(|(seq, message)| ((message.tenant, message.topic()), *seq)).collect();
+        for (seq, update) in &self.updates {
+            latest.entry((update.tenant, update.topic())).and_modify(|latest| *latest = *seq);
+        }
+        let is_current = |(seq, message): &(Seq, Arc<Message>)| {
+            latest.get(&(message.tenant, message.topic())).is_none_or(|latest| latest <= seq)
+        };
+        let mut keep = Vec::from_iter(page.iter().map(is_current)).into_iter();
+        page.retain(|_| keep.next().unwrap_or(true));
     }
 
     /// Ends a request that was answered or cancelled.

@@ -7,7 +7,6 @@ use crate::ids::SessionId;
 use crate::time::Mono;
 use crate::timer;
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::vec::Vec;
 
 /// The kind of a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,17 +43,12 @@ impl Deadlines {
         }
     }
 
-    /// Removes and returns the deadlines that have passed.
-    pub fn take(&mut self, now: Mono) -> Vec<(SessionId, Due)> {
-        let mut due_now = Vec::new();
-        while let Some(&(at, session, due)) = self.order.first()
-            && at <= now
-        {
-            self.order.pop_first();
-            self.at.remove(&(session, due));
-            due_now.push((session, due));
-        }
-        due_now
+    /// Removes and returns the earliest deadline, if it has passed.
+    pub fn pop_due(&mut self, now: Mono) -> Option<(SessionId, Due)> {
+        self.next().filter(|at| *at <= now)?;
+        let (_, session, due) = self.order.pop_first()?;
+        self.at.remove(&(session, due));
+        Some((session, due))
     }
 
     /// The earliest deadline.

@@ -467,6 +467,13 @@ impl Session {
         self.permissions().is_none_or(|p| p.check(&Request::receive(topic)).allowed)
     }
 
+    /// The work that one check of its permissions is charged. A few rules are free, so that ordinary traffic never ends a step.
+    #[inline]
+    pub fn rule_work(&self) -> usize {
+        const FREE_RULES: usize = 16;
+        self.permissions().map_or(0, |p| p.rule_count().saturating_sub(FREE_RULES))
+    }
+
     /// Removes the queued messages that the client may no longer receive, and passes each to `denied`. Returns true if
     /// there were any.
     pub fn remove_denied(&mut self, mut denied: impl FnMut(&Party<'_>, &Queued)) -> bool {

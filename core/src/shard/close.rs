@@ -112,6 +112,7 @@ impl Shard {
             client_events::emit(&mut self.cx, session, ClientEvent::Disconnect, &details);
         }
         self.detach(id, session, will, was_online);
+        self.end_parts(id);
     }
 
     /// Counts the QoS 0 messages that still waited in a closed connection's buffer. The client resends the others.

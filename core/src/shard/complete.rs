@@ -315,10 +315,10 @@ impl Shard {
             PeerMsg::Route { message } => self.handle_routed(message),
             PeerMsg::Routes(batch) => self.handle_routed_batch(&batch),
             PeerMsg::RetainedRead { tenant, cursor, fence, max, token } => {
-                self.scans
-                    .retained_read(&mut self.cx, PageRequest { from, tenant, cursor, fence, max, token });
+                self.scans.page_requested(PageRequest { from, tenant, cursor, fence, max, token });
             }
             PeerMsg::RetainedPage { token, cursor, entries, done } => {
+                self.cx.meter.charge(entries.len());
                 self.scans.retained_page(&mut self.cx.clients, token, cursor, entries, done);
             }
             PeerMsg::RetainedGet { tenant, session, fence, names } => {

@@ -1,5 +1,7 @@
 //! Delivers a message to its subscribers. A small fan-out runs immediately. A large one becomes a job that
-//! `poll` runs in steps, and later messages queue behind it to preserve the order for every subscriber.
+//! `poll` runs in steps, and later messages queue behind it to preserve the order for every subscriber. A fan-out
+//! is charged for the subscriptions that it visits, including those that receive nothing. Messages from other shards join
+//! the queue once the step is over.
 
 use crate::delivery::offline;
 use crate::effect::Effect;
@@ -22,6 +24,8 @@ use smallvec::SmallVec;
 
 /// Maximum number of subscribers served without a job.
 const MAX_IMMEDIATE_FANOUT: usize = 2048;
+/// The index nodes that a match may visit without a charge, so that ordinary traffic never ends a step.
+pub(super) const FREE_MATCH_NODES: u32 = 32;
 
 /// An entry in the fan-out queue.
 #[derive(Debug)]
@@ -57,11 +61,23 @@ impl Shard {
     pub(crate) fn route_on_node(&mut self, item: &mut Outgoing<'_>) -> bool {
         let remote = self.cx.shards > 1 && self.route_to_peers(item);
         if !self.work.is_empty() {
+            // The publisher is charged now, or it could fill the queue in one step.
+            let subscribers = self.cached_subscribers(item);
+            self.cx.meter.charge(subscribers);
             let message = item.message();
             self.work.push_back(Work::Offer { message });
             return true;
         }
         self.fan_out(item) || remote
+    }
+
+    /// The local subscriptions of a message that is being published; 0 if they are not known.
+    fn cached_subscribers(&self, item: &Outgoing<'_>) -> usize {
+        let Some(index) = self.cx.tenants.get(item.parts.tenant.0 as usize).map(|t| t.index()) else {
+            return 0;
+        };
+        let lists = self.publisher_cache.as_ref().and_then(|c| c.lists(item.parts.topic, index.generation()));
+        lists.unwrap_or_default().iter().map(|list| index.list(*list).len()).sum()
     }
 
     fn route_to_peers(&mut self, item: &mut Outgoing<'_>) -> bool {
@@ -88,7 +104,7 @@ impl Shard {
     /// Fans out a batch of unlogged messages from another shard.
     pub(crate) fn handle_routed_batch(&mut self, batch: &RouteBatch) {
         for parts in batch.iter() {
-            if self.work.is_empty() {
+            if self.work.is_empty() && !self.cx.is_step_over() {
                 self.fan_out(&mut Outgoing::borrowed(parts));
             } else {
                 self.work.push_back(Work::Offer { message: parts.to_shared() });
@@ -98,7 +114,7 @@ impl Shard {
 
     /// Fans out an unlogged message from another shard or node.
     pub(crate) fn handle_routed(&mut self, message: Arc<Message>) {
-        if self.work.is_empty() {
+        if self.work.is_empty() && !self.cx.is_step_over() {
             self.fan_out(&mut Outgoing::shared(&message, None));
         } else {
             self.work.push_back(Work::Offer { message });
@@ -124,6 +140,7 @@ impl Shard {
             lists.extend_from_slice(known);
         } else {
             let visited = tenant.index().matches(topic, &mut lists);
+            self.cx.meter.charge(visited.saturating_sub(FREE_MATCH_NODES) as usize);
             // The publisher's shard accepted the message and it may be stored, so it is delivered even over
             // budget.
             self.cx.clients.counters.match_over_budget +=
@@ -134,6 +151,8 @@ impl Shard {
             }
         }
         let total: usize = lists.iter().map(|l| tenant.index().list(*l).len()).sum();
+        // The size of an input already bounds the first delivery of each of its messages.
+        self.cx.meter.charge(total.saturating_sub(1));
         let single = lists.len() == 1;
         if single && total <= MAX_IMMEDIATE_FANOUT {
             // Fast path: a single list has no subscriber twice.
@@ -153,6 +172,7 @@ impl Shard {
                 }
             }
             self.cx.lists = lists;
+            self.cx.charge_rule_work();
             for group in groups {
                 self.groups.offer(&mut self.cx, group, item);
             }
@@ -192,6 +212,7 @@ impl Shard {
             Target::Session(session) => self.cx.clients.offer(session, item, grant),
             Target::Group { idx, generation } => self.groups.offer(&mut self.cx, (idx, generation), item),
         }
+        self.cx.charge_rule_work();
     }
 
     /// Runs the first entry of the fan-out queue, within the budget.
@@ -203,15 +224,20 @@ impl Shard {
             Work::Offer { message } => {
                 *budget = budget.saturating_sub(1);
                 self.fan_out(&mut Outgoing::shared(&message, None));
+                self.deduct_fanout(budget);
             }
             Work::Resume { conn } => self.fanned_out(conn),
             Work::Committed { batch, next } => self.step_committed(batch, next, budget),
             Work::Job { message, pos, passed, targets, next } => {
                 let mut item = Outgoing::shared(&message, pos);
                 item.passed = passed;
-                let end = targets.len().min(next + *budget as usize);
-                for (target, grant) in &targets[next..end] {
+                let mut end = next;
+                for (target, grant) in targets[next..].iter().take(*budget as usize) {
                     self.deliver(*target, &mut item, grant);
+                    end += 1;
+                    if self.cx.is_step_over() {
+                        break;
+                    }
                 }
                 *budget -= (end - next) as u32;
                 if end == targets.len() {
@@ -223,6 +249,14 @@ impl Shard {
                 }
             }
         }
+    }
+
+    /// Deducts the work of a message from the queue.
+    #[inline]
+    fn deduct_fanout(&mut self, budget: &mut u32) {
+        let work = self.cx.meter.take();
+        self.fanout_load.observe(work);
+        *budget = budget.saturating_sub(work);
     }
 
     /// Delivers a batch of stored messages from index `next`, and advances the shard's log position past
@@ -255,6 +289,7 @@ impl Shard {
                     Outgoing::shared(&append.message, append.log.then_some((partition, entry.seq)));
                 item.passed = !append.log;
                 self.fan_out(&mut item);
+                self.deduct_fanout(budget);
                 let began_job = self.work.len() > before;
                 if began_job {
                     // The job is at the front of the queue, and the rest of the batch must follow it.
@@ -268,6 +303,7 @@ impl Shard {
         self.records_between(&batch, last, Seq(u64::MAX));
         self.cx.clients.head.raise(partition, batch.upto);
         self.commits.delivered += 1;
+        self.fanout_load.batch_delivered(batch.entries.len());
         self.pass_fences();
         self.scans.head_moved(&self.cx.clients.head);
         self.scans.answer_early_gets(&mut self.cx);

@@ -2,6 +2,7 @@
 //! runs the same cleanup: will, groups, indexes, interest, counters and stored keys.
 
 use crate::codec::SubOptions;
+use crate::context::meter::FILTER_WORK;
 use crate::delivery::{offline, pages, sharing};
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
@@ -45,6 +46,7 @@ impl Shard {
         let mount = session.mount();
         let subscriptions: Vec<(Box<str>, SubOptions, u32)> =
             session.subscriptions().iter().map(|(filter, s)| (filter.clone(), s.options(), s.id())).collect();
+        self.cx.meter.charge(subscriptions.len() * FILTER_WORK);
         for (filter, options, sub_id) in &subscriptions {
             if let Ok(None) = topic::split_share(filter)
                 && let Some(mut entry) = self.cx.tenants.filter(mount.mount(filter))
@@ -89,6 +91,7 @@ impl Shard {
         let filters: Vec<Box<str>> = session.subscriptions().keys().cloned().collect();
         let lost = Lost::unseen(lost, Some(QoS::AtMostOnce));
         self.cx.clients.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost);
+        self.cx.meter.charge(filters.len() * FILTER_WORK);
         for filter in &filters {
             if let Some(mut entry) = self.cx.tenants.filter(mount.mount(filter)) {
                 entry.remove(SubKey::session(id));
@@ -198,6 +201,7 @@ impl Shard {
         // A clean session that is taken over by another node has already ended with its connection.
         let Some(mut session) = self.cx.clients.sessions.remove(id.idx, id.generation) else { return writes };
         self.deadlines.forget(id);
+        self.cx.meter.charge(session.subscriptions().len() * FILTER_WORK);
         self.cx.readmit.extend(session.take_waiting_connect());
         let tenant_id = session.tenant();
         let member = MemberRef { shard: me, session: id, uid: session.uid() };

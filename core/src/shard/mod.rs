@@ -14,9 +14,11 @@ mod delete_tenant;
 pub(crate) mod fanout;
 pub(crate) mod fence;
 mod lifecycle;
+mod parts;
 pub(crate) mod publish;
 mod receive;
 mod restore;
+mod schedule;
 mod stats;
 pub(crate) mod suback;
 mod subscribe;
@@ -28,6 +30,7 @@ mod will;
 pub use crate::context::ShardConfig;
 
 pub use crate::report::memory::MemorySweep;
+pub use schedule::FanoutBacklog;
 pub use stats::Census;
 
 use crate::cluster::moving::Redirects;
@@ -52,7 +55,9 @@ use crate::shard::cluster::claims::ClaimSweep;
 use crate::shard::fanout::Work;
 use crate::shard::fence::Commits;
 use crate::shard::input::{Input, Outbox, Step};
+use crate::shard::parts::Parts;
 use crate::shard::restore::Restoring;
+use crate::shard::schedule::{FanoutLoad, Kind, Schedule};
 use crate::shard::suback::PendingSubAck;
 use crate::slab::Slab;
 use crate::tenant::memory::Restrictions;
@@ -98,6 +103,9 @@ pub struct Shard {
     pub(crate) work: VecDeque<Work>,
     pub(crate) commits: Commits,
     pub(crate) restored: Restoring,
+    parts: Added<Parts, 3>,
+    schedule: Added<Schedule>,
+    fanout_load: FanoutLoad,
     /// The route cache of the connection whose PUBLISH is being handled.
     pub(crate) publisher_cache: Option<Box<RouteCache>>,
     /// The route cache for messages from other shards and from the log.
@@ -110,8 +118,8 @@ pub struct Shard {
 crate::field::fields! {
     Shard {
         cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, claims, cluster, pending_acks, tokens, work, commits,
-        restored, publisher_cache, routes, started;
-        fired(put_skipped, take_default)
+        restored, parts, schedule, publisher_cache, routes, started;
+        fired(put_skipped, take_default), fanout_load(put_skipped, take_default)
     }
 }
 
@@ -135,6 +143,9 @@ impl Shard {
             work: VecDeque::new(),
             commits: Commits::default(),
             restored: Restoring::default(),
+            parts: Added::default(),
+            schedule: Added::default(),
+            fanout_load: FanoutLoad::default(),
             publisher_cache: None,
             routes: RouteTable::new(cx.hash_seed),
             started: now.mono,
@@ -167,7 +178,8 @@ impl Shard {
             Input::Peer { from, msg } => self.handle_peer(from, msg),
             Input::Committed(batch) => {
                 self.commits.announced += 1;
-                self.scans.announced(&batch);
+                self.scans.announced(&batch, self.cx.is_partitioned());
+                self.fanout_load.announced(batch.entries.len());
                 self.work.push_back(Work::Committed { batch, next: 0 });
             }
             Input::CommitDone { op, result } => self.commit_done(op, result),
@@ -208,11 +220,25 @@ impl Shard {
     /// Does a bounded amount of pending work and moves the effects to `out`.
     pub fn poll(&mut self, now: Now, out: &mut Outbox) -> Step {
         self.set_time(now);
+        self.cx.meter.take();
         let mut budget = self.cx.clients.settings.step_budget.max(1);
-        while budget > 0 && self.do_work(&mut budget) {
+        while self.do_work(&mut budget) {
             self.settle();
+            budget = budget.saturating_sub(self.cx.meter.take());
+            if budget == 0 {
+                self.schedule.end_step();
+                break;
+            }
         }
+        self.poll_effects(now, out)
+    }
+
+    /// Like [`Shard::poll`], but leaves the pending work for later. A driver calls it to serve other inputs promptly while
+    /// there is a lot of that work.
+    pub fn poll_effects(&mut self, now: Now, out: &mut Outbox) -> Step {
+        self.set_time(now);
         self.settle();
+        self.cx.meter.take();
         out.dirty.append(&mut self.cx.clients.dirty);
         for id in &out.dirty {
             if let Some(conn) = self.cx.clients.conn(*id) {
@@ -239,6 +265,12 @@ impl Shard {
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.work.len() > WORK_MAX
+    }
+
+    /// The messages that wait for their fan-out.
+    #[must_use]
+    pub fn fanout_backlog(&self) -> FanoutBacklog {
+        self.fanout_load.backlog(self.work.len())
     }
 
     /// The connection that a CONNECT with this client ID would take over.
@@ -307,6 +339,7 @@ impl Shard {
                     self.cx.clients.followups = batch;
                 }
             } else {
+                self.cx.charge_rule_work();
                 return self.count_sent();
             }
         }
@@ -322,7 +355,7 @@ impl Shard {
     }
 
     fn has_work(&self) -> bool {
-        let background = self.scans.has_ready() || self.persistence.is_flushing();
+        let background = self.scans.has_ready() || self.persistence.is_flushing() || self.schedule.has_work();
         background || !self.work.is_empty() || !self.cx.clients.followups.is_empty()
     }
 
@@ -332,15 +365,14 @@ impl Shard {
             self.persistence.step_flush(&mut self.cx, budget);
             return true;
         }
-        if !self.work.is_empty() {
-            self.step_fanout(budget);
-            return true;
+        match self.schedule.choose(!self.work.is_empty(), self.scans.has_ready()) {
+            Some(Kind::Fanout) => self.step_fanout(budget),
+            Some(Kind::Scans) => self.scans.step(&mut self.cx, budget),
+            Some(Kind::Input) => self.step_connection(budget),
+            Some(Kind::Deadlines) => self.run_deadlines(),
+            None => return false,
         }
-        if self.scans.has_ready() {
-            self.scans.step(&mut self.cx, budget);
-            return true;
-        }
-        false
+        true
     }
 
     fn is_quiet(&self) -> bool {

@@ -25,6 +25,7 @@ use crate::session::will::cap_expiry;
 use crate::settings::Settings;
 use crate::shard::Shard;
 use crate::shard::complete::reason_of;
+use crate::shard::fanout::FREE_MATCH_NODES;
 use crate::store::key::Space;
 use crate::store::port::{Append, CommitResult, Expect, Refusal, Write};
 use crate::store::position::EMBEDDED;
@@ -171,6 +172,7 @@ impl Shard {
             && session.is_persistent()
             && !session.inbound().contains(publish.packet_id);
         if !known_topic || self.publisher_cache.as_ref().is_some_and(|c| c.per_publish) {
+            self.cx.meter.charge(session.rule_work());
             let request = Request::publish(topic, publish.qos, publish.retain);
             let reserved = Verdict::before_rules(&request).filter(|_| {
                 !(topic.starts_with("$SYS/broker/connection/")
@@ -326,6 +328,7 @@ impl Shard {
         if !cache.as_ref().is_some_and(|c| c.has_lists(live)) {
             self.cx.lists.clear();
             visited = tenant.index().matches_within(topic, budget, &mut self.cx.lists);
+            self.cx.meter.charge(visited.saturating_sub(FREE_MATCH_NODES) as usize);
             if visited <= budget
                 && let Some(cache) = cache
             {
@@ -339,6 +342,7 @@ impl Shard {
         {
             self.cx.lists.clear();
             visited = tenant.durable().matches_within(topic, budget, &mut self.cx.lists);
+            self.cx.meter.charge(visited.saturating_sub(FREE_MATCH_NODES) as usize);
             if visited <= budget
                 && let Some(cache) = cache
             {

@@ -3,6 +3,7 @@
 use crate::codec::{self, Packet, PacketType, Property, PropsBuf, Reason, Version, Violation};
 use crate::conn::handshake::AuthQuestion;
 use crate::conn::{Conn, protocol_error};
+use crate::context::meter::{FILTER_WORK, Meter};
 use crate::delivery::{permissions, qos};
 use crate::effect::Effect;
 use crate::identity::Claims;
@@ -10,9 +11,13 @@ use crate::ids::{ConnId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::pending::ops::Op;
 use crate::shard::Shard;
+use crate::shard::parts::{LargePacket, Part};
 use crate::tenant::limits::Row;
 use alloc::boxed::Box;
 use bytes::Bytes;
+
+/// The work assumed for the packets of a connection's turn, in addition to their deliveries and filters.
+const CONNECTION_WORK: u32 = 1024;
 
 impl Shard {
     pub(crate) fn received(&mut self, id: ConnId, bytes: &[u8]) {
@@ -73,6 +78,16 @@ impl Shard {
         self.check_pause(id);
     }
 
+    /// Continues the input of the next connection that was interrupted at the end of a step.
+    pub(super) fn step_connection(&mut self, budget: &mut u32) {
+        *budget = budget.saturating_sub(CONNECTION_WORK);
+        let Some(id) = self.schedule.next_connection() else { return };
+        if let Some(conn) = self.cx.clients.conn(id) {
+            conn.pipeline_mut().set_yielded(false);
+            self.process_held(id);
+        }
+    }
+
     /// Pauses or resumes reading, depending on whether the connection is blocked.
     pub(crate) fn check_pause(&mut self, id: ConnId) {
         let Some(conn) = self.cx.clients.live_conn(id) else { return };
@@ -96,6 +111,7 @@ impl Shard {
     fn process(&mut self, id: ConnId, buf: &[u8]) -> usize {
         let mut at = 0;
         loop {
+            let is_step_over = self.cx.is_step_over();
             let Some(conn) = self.cx.clients.live_conn(id) else { return buf.len() };
             if conn.is_closing() {
                 return buf.len();
@@ -116,16 +132,36 @@ impl Shard {
                     return buf.len();
                 }
             };
+            if is_step_over {
+                conn.pipeline_mut().set_yielded(true);
+                self.schedule.add_connection(tenant, id);
+                return at;
+            }
             if conn.defer(frame.first) {
                 return at;
+            }
+            let is_subscribe = frame.first >> 4 == PacketType::Subscribe as u8;
+            let is_unsubscribe = frame.first >> 4 == PacketType::Unsubscribe as u8;
+            if is_subscribe || is_unsubscribe {
+                match self.handle_part(id, session, &frame) {
+                    Ok(Part::NotNeeded) => {}
+                    Ok(Part::Waits) => return at,
+                    Ok(Part::More) => continue,
+                    Ok(Part::Last) => {
+                        self.count_packet(id, limited.then_some(tenant), frame.total);
+                        at += frame.total;
+                        continue;
+                    }
+                    Err(violation) => {
+                        self.violation(id, violation);
+                        return buf.len();
+                    }
+                }
             }
             if limited && self.quotas.must_wait(&mut self.cx, id, session, &frame) {
                 return at;
             }
-            if frame.first >> 4 == PacketType::Subscribe as u8 && !self.may_subscribe(id, &frame) {
-                return at;
-            }
-            if frame.first >> 4 == PacketType::Unsubscribe as u8 && !self.is_fanned_out(id) {
+            if is_subscribe && !self.may_subscribe(id, &frame) || is_unsubscribe && !self.is_fanned_out(id) {
                 return at;
             }
             if frame.first >> 4 == PacketType::Auth as u8
@@ -133,15 +169,8 @@ impl Shard {
             {
                 return at;
             }
-            if limited {
-                self.quotas.observe_packet(tenant, frame.total);
-            }
+            self.count_packet(id, limited.then_some(tenant), frame.total);
             at += frame.total;
-
-            let now = self.cx.clients.now.mono;
-            if let Some(conn) = self.cx.clients.conn(id) {
-                conn.packet_received(frame.total, now);
-            }
             // A `Packet` is as large as a CONNECT, so it is neither built for a PUBLISH nor moved.
             let outcome = if frame.first >> 4 == PacketType::Publish as u8 {
                 codec::decode_publish(&frame, version)
@@ -159,6 +188,56 @@ impl Shard {
                 self.violation(id, violation);
                 return buf.len();
             }
+        }
+    }
+
+    /// Handles the next part of a SUBSCRIBE or UNSUBSCRIBE, if it has too many filters for one step.
+    fn handle_part(
+        &mut self,
+        id: ConnId,
+        session: SessionId,
+        frame: &codec::Frame<'_>,
+    ) -> Result<Part, Violation> {
+        let Some(conn) = self.cx.clients.live_conn(id) else { return Ok(Part::Waits) };
+        let (version, limited) = (conn.version(), conn.quota().limits_packets());
+        if !self.parts.has_packet(id) {
+            let filter_work =
+                FILTER_WORK + self.cx.clients.live_session(session).map_or(0, |s| s.rule_work());
+            let settings = &self.cx.clients.settings;
+            let part_len = (Meter::input_limit(settings.step_budget) as usize / filter_work).max(1);
+            let max_filters = settings.max_filters_per_subscribe as usize;
+            if let Some(packet) = LargePacket::check(frame, version, part_len, max_filters)? {
+                self.cx.meter.charge(packet.filters);
+                self.begin_parts(id, session, &packet);
+            }
+        }
+        let Some(body) = self.parts.next_body(id, frame) else { return Ok(Part::NotNeeded) };
+        let part = codec::Frame { first: frame.first, body: &body, total: frame.total };
+        if limited && self.quotas.must_wait(&mut self.cx, id, session, &part) {
+            return Ok(Part::Waits);
+        }
+        let is_subscribe = frame.first >> 4 == PacketType::Subscribe as u8;
+        let may_proceed = if is_subscribe { self.may_subscribe(id, &part) } else { self.is_fanned_out(id) };
+        if !may_proceed {
+            return Ok(Part::Waits);
+        }
+        self.dispatch(id, session, version, &codec::decode(&part, version)?)?;
+        if self.parts.advance(id, &body) {
+            return Ok(Part::More);
+        }
+        self.end_parts(id);
+        Ok(Part::Last)
+    }
+
+    /// Counts a complete packet. `limited` is its tenant, if that has limits on packets.
+    #[inline]
+    fn count_packet(&mut self, id: ConnId, limited: Option<TenantId>, len: usize) {
+        if let Some(tenant) = limited {
+            self.quotas.observe_packet(tenant, len);
+        }
+        let now = self.cx.clients.now.mono;
+        if let Some(conn) = self.cx.clients.conn(id) {
+            conn.packet_received(len, now);
         }
     }
 

@@ -2,6 +2,7 @@
 //! for have deadlines.
 
 use crate::codec::{Packet, PropsBuf, Reason, SubAck, Version};
+use crate::context::meter::FILTER_WORK;
 use crate::delivery::{permissions, sharing};
 use crate::ids::{ConnId, SessionId};
 use crate::invariant::DebugExpect;
@@ -10,6 +11,8 @@ use crate::persistence::filters;
 use crate::retained::scan::ScanRequest;
 use crate::shard::Shard;
 use crate::shard::complete::reason_of;
+use crate::shard::parts::{AckId, LargePacket};
+use crate::shard::subscribe::Removals;
 use crate::store::port::CommitResult;
 use crate::sys::FilterRefused;
 use crate::topic;
@@ -63,7 +66,59 @@ impl Shard {
         if let Some(conn) = self.cx.clients.conn(ack.conn) {
             conn.pipeline_mut().begin_subscription();
         }
-        self.pending_acks.insert(ack)
+        let (conn, id) = (ack.conn, self.pending_acks.insert(ack));
+        if let Some(whole) = self.parts.add_ack(conn, id).and_then(|whole| self.whole_ack(whole)) {
+            whole.pending += 1;
+        }
+        id
+    }
+
+    /// Registers the acknowledgement of a packet that is handled in parts. It waits for [`Shard::end_parts`], and for those
+    /// of the parts. Filters that no part handles are refused.
+    pub(super) fn begin_parts(&mut self, conn: ConnId, session: SessionId, packet: &LargePacket) {
+        let ack = self.add_pending_ack(PendingSubAck {
+            kind: packet.kind,
+            conn,
+            session,
+            packet_id: packet.packet_id,
+            codes: alloc::vec![Reason::QUOTA_EXCEEDED.0; packet.filters],
+            why: String::new(),
+            pending: 1,
+            scans: Vec::new(),
+            stored: Vec::new(),
+            joins: Vec::new(),
+        });
+        self.parts.begin(conn, ack, packet);
+    }
+
+    /// Records that no further part follows, because the packet is complete or its connection has closed.
+    pub(super) fn end_parts(&mut self, conn: ConnId) {
+        let Some(ack) = self.parts.end(conn) else { return };
+        if let Some(whole) = self.whole_ack(ack) {
+            whole.pending -= 1;
+        }
+        self.send_ack_if_ready(ack);
+    }
+
+    /// Merges a completed acknowledgement into that of its packet. Returns it if it is not that of a part.
+    fn merge_part(&mut self, id: AckId, mut part: PendingSubAck) -> Option<PendingSubAck> {
+        let Some((ack, first)) = self.parts.take_ack(id) else { return Some(part) };
+        let whole = self.whole_ack(ack)?;
+        whole.codes[first..][..part.codes.len()].copy_from_slice(&part.codes);
+        if !whole.why.is_empty() && !part.why.is_empty() {
+            whole.why.push_str("; ");
+        }
+        whole.why.push_str(&part.why);
+        whole.scans.append(&mut part.scans);
+        whole.pending -= 1;
+        self.send_ack_if_ready(ack);
+        None
+    }
+
+    fn whole_ack(&mut self, (idx, generation): AckId) -> Option<&mut PendingSubAck> {
+        self.pending_acks
+            .get_mut(idx, generation)
+            .debug_expect("a packet's acknowledgement outlives its parts")
     }
 
     /// Handles the result of the commit for a SUBSCRIBE or UNSUBSCRIBE.
@@ -103,9 +158,11 @@ impl Shard {
                 self.roll_back_subscribe(session, stored, result);
             }
             (RequestKind::Unsubscribe, false) => {
+                let mut removals = Removals::default();
                 for FilterWrite { filter, serial, .. } in stored {
-                    self.finish_unsubscribe(session, &filter, serial);
+                    self.finish_unsubscribe(session, &filter, serial, &mut removals);
                 }
+                self.finish_removals(session, removals);
                 // [MQTT-3.10.4-2], [MQTT-3.10.4-3] Unsent messages are dropped; started deliveries are completed.
                 self.drop_unmatched(session);
             }
@@ -132,7 +189,7 @@ impl Shard {
 
     /// Removes the new subscriptions of a SUBSCRIBE that could not be stored.
     fn roll_back_subscribe(&mut self, session: SessionId, failed: Vec<FilterWrite>, result: &CommitResult) {
-        let mut uncertain = Vec::new();
+        let (mut uncertain, mut removals) = (Vec::new(), Removals::default());
         for FilterWrite { filter, serial, new, .. } in failed {
             let present = self.cx.clients.session(session).and_then(|s| s.subscription_mut(&filter));
             // Skip a subscription that has been removed since, or that existed before.
@@ -145,11 +202,12 @@ impl Shard {
                 continue;
             }
             let doubtful = present.is_doubtful();
-            self.drop_subscription(session, &filter);
+            self.drop_subscription(session, &filter, &mut removals);
             if doubtful {
                 uncertain.push(filter);
             }
         }
+        self.finish_removals(session, removals);
         self.drop_unmatched(session);
         // A write that timed out may have been applied, so its records are deleted.
         filters::mark_uncertain(&mut self.cx, session, uncertain);
@@ -238,7 +296,9 @@ impl Shard {
                 }
                 Some(_) => {
                     // The subscription was stored before the group refused it, so its record has to be deleted.
-                    self.drop_subscription(member, &filter);
+                    let mut removals = Removals::default();
+                    self.drop_subscription(member, &filter, &mut removals);
+                    self.finish_removals(member, removals);
                     filters::mark_uncertain(&mut self.cx, member, [filter].into());
                 }
                 // The session has unsubscribed or ended meanwhile.
@@ -266,6 +326,8 @@ impl Shard {
             conn.pipeline_mut().end_subscription();
         }
         self.cx.resume_input(ack.conn);
+        let Some(ack) = self.merge_part(ack_id, ack) else { return };
+        self.cx.meter.charge(ack.scans.len() * FILTER_WORK);
         if !self.cx.clients.conn(ack.conn).is_some_and(|c| c.is_online()) {
             // A persistent session receives its retained messages when it reconnects.
             for request in ack.scans.into_iter().filter(|r| r.replay > 0) {

@@ -4,6 +4,7 @@
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::{Reason, SubOptions, Subscribe, Unsubscribe, Version, Violation};
 use crate::conn::protocol_error;
+use crate::context::meter::FILTER_WORK;
 use crate::delivery::permissions::{self, Requester};
 use crate::delivery::{offline, sharing};
 use crate::ids::{ConnId, SessionId};
@@ -34,11 +35,31 @@ struct SubscribeBatch {
     changes: Vec<InterestChange>,
 }
 
+/// Subscriptions that were removed from one session. [`Shard::finish_removals`] reports them together.
+#[derive(Default)]
+#[must_use]
+pub(super) struct Removals {
+    count: u64,
+    changes: Vec<InterestChange>,
+}
+
 /// MQTT 3.x has no reason code for a malformed filter, so it is a protocol violation [MQTT-4.8.0-1].
-fn check_syntax<'a>(version: Version, mut filters: impl Iterator<Item = &'a str>) -> Result<(), Violation> {
+pub(super) fn check_syntax<'a>(
+    version: Version,
+    mut filters: impl Iterator<Item = &'a str>,
+) -> Result<(), Violation> {
     let unlimited = topic::Limits { max_bytes: u16::MAX, max_levels: u16::MAX, max_plus: u16::MAX };
     if !version.is_v5() && filters.any(|filter| topic::check_filter(filter, &unlimited).is_err()) {
         return Err(protocol_error("malformed topic filter", "MQTT-4.8.0-1"));
+    }
+    Ok(())
+}
+
+/// Checks the filters of an UNSUBSCRIBE for protocol violations.
+pub(super) fn check_names(version: Version, packet: &Unsubscribe<'_>) -> Result<(), Violation> {
+    check_syntax(version, packet.filters.iter())?;
+    if packet.filters.iter().any(str::is_empty) {
+        return Err(protocol_error("empty topic filter", "MQTT-4.7.3-1"));
     }
     Ok(())
 }
@@ -75,6 +96,7 @@ impl Shard {
         };
         let mut batch = SubscribeBatch { ack, writes: Vec::new(), changes: Vec::new() };
         for (filter, mut options) in packet.filters.iter() {
+            self.cx.meter.charge(FILTER_WORK);
             if bridge && !filter.starts_with("$share") {
                 options.no_local = true;
                 options.retain_as_published = true;
@@ -160,6 +182,7 @@ impl Shard {
         let serial = self.cx.new_token();
         let head = self.cx.clients.head.clone();
         let Some(session) = self.cx.clients.live_session(id) else { return Reason::UNSPECIFIED_ERROR };
+        self.cx.meter.charge(session.rule_work());
         let verdict = session
             .permissions()
             .map_or(Verdict::OPEN, |r| r.check(&Request::subscribe(filter, options.qos)));
@@ -292,15 +315,13 @@ impl Shard {
         packet: &Unsubscribe<'_>,
     ) -> Result<(), Violation> {
         let Some(conn) = self.cx.clients.live_conn(id) else { return Ok(()) };
-        check_syntax(conn.version(), packet.filters.iter())?;
+        check_names(conn.version(), packet)?;
         let mut codes = Vec::new();
         let mut writes = Vec::new();
         let mut stored = Vec::new();
-        let mut left = false;
+        let mut removals = Removals::default();
         for filter in packet.filters.iter() {
-            if filter.is_empty() {
-                return Err(protocol_error("empty topic filter", "MQTT-4.7.3-1"));
-            }
+            self.cx.meter.charge(FILTER_WORK);
             let malformed = match topic::split_share(filter) {
                 Ok(shared) => {
                     let inner = shared.map_or(filter, |s| s.filter);
@@ -329,14 +350,12 @@ impl Shard {
                         new: false,
                     });
                 }
-                None => {
-                    self.finish_unsubscribe(session, filter, serial);
-                    left = true;
-                }
+                None => self.finish_unsubscribe(session, filter, serial, &mut removals),
             }
             codes.push(Reason::SUCCESS.0);
         }
-        if left {
+        if removals.count > 0 {
+            self.finish_removals(session, removals);
             // [MQTT-3.10.4-2], [MQTT-3.10.4-3] Unsent messages are dropped; started deliveries are completed.
             self.drop_unmatched(session);
         }
@@ -372,15 +391,21 @@ impl Shard {
     }
 
     /// Completes an UNSUBSCRIBE of the filter, unless a later SUBSCRIBE has replaced the subscription.
-    pub(crate) fn finish_unsubscribe(&mut self, id: SessionId, filter: &str, serial: u64) {
+    pub(super) fn finish_unsubscribe(
+        &mut self,
+        id: SessionId,
+        filter: &str,
+        serial: u64,
+        removals: &mut Removals,
+    ) {
         let present = self.cx.clients.session(id).and_then(|s| s.subscriptions().get(filter));
         if present.is_some_and(|s| s.serial() == serial) {
-            self.drop_subscription(id, filter);
+            self.drop_subscription(id, filter, removals);
         }
     }
 
-    /// Removes a subscription from its session, the indexes, the announced interest and its group.
-    pub(crate) fn drop_subscription(&mut self, id: SessionId, filter: &str) {
+    /// Removes a subscription from its session, the indexes and its group.
+    pub(super) fn drop_subscription(&mut self, id: SessionId, filter: &str, removals: &mut Removals) {
         let me = self.cx.me;
         if !self.cx.clients.session(id).is_some_and(|s| s.subscriptions().contains_key(filter)) {
             return;
@@ -395,24 +420,31 @@ impl Shard {
         let member = MemberRef { shard: me, session: id, uid: session.uid() };
         let Some(tenant) = self.cx.tenants.live_mut(tenant_id) else { return };
         tenant.counters.subscriptions -= 1;
-        let mut changes = Vec::new();
+        removals.count += 1;
         if matches!(topic::split_share(filter), Ok(None))
             && let Some(mut entry) = self.cx.tenants.filter(mount.mount(filter))
         {
             entry.remove(SubKey::session(id));
-            changes.extend(entry.remove_live());
+            removals.changes.extend(entry.remove_live());
             if persistent && subscription.is_durable() {
-                changes.extend(entry.remove_durable());
+                removals.changes.extend(entry.remove_durable());
             }
         }
-        self.cx.announce(changes);
-        self.quotas.release(&mut self.cx, tenant_id, Row::Subscriptions, 1);
         self.scans.cancel_filter(id, filter);
         if let Some(group) = subscription.group() {
             sharing::return_queued_of(&mut self.cx, id, Some(group));
             sharing::keep_inflight(&mut self.cx, id, Some(group));
             self.cx.send(group.leader, PeerMsg::GroupLeave { group, member });
         }
+    }
+
+    /// Announces the interest that has ended, releases the quota, and resumes counting an offline session's backlog.
+    pub(super) fn finish_removals(&mut self, id: SessionId, Removals { count, changes }: Removals) {
+        let Some(tenant) = self.cx.clients.session(id).filter(|_| count > 0).map(|s| s.tenant()) else {
+            return;
+        };
+        self.cx.announce(changes);
+        self.quotas.release(&mut self.cx, tenant, Row::Subscriptions, count);
         offline::watch_backlog(&mut self.cx, id);
     }
 
@@ -422,13 +454,13 @@ impl Shard {
         let (tenant, uid) = (session.tenant(), session.uid());
         // Matching in the index costs as much as one publish, however many filters the session has.
         let Some(index) = self.cx.tenants.get(tenant.0 as usize).map(|t| t.index()) else { return };
-        let lists = &mut self.cx.lists;
+        let (lists, meter) = (&mut self.cx.lists, &mut self.cx.meter);
         session.retain_queued(|queued| {
             if matches!(queued.source, Source::Group { .. }) {
                 return true;
             }
             lists.clear();
-            index.matches(queued.message.topic(), lists);
+            meter.charge(index.matches(queued.message.topic(), lists) as usize);
             let own = queued.message.publisher == uid;
             let mut subs = lists.iter().filter_map(|list| index.get_in(*list, SubKey::session(id)));
             subs.any(|sub| !(own && sub.no_local()))

@@ -2,6 +2,7 @@
 //! [`Deadlines`](crate::session::deadlines::Deadlines).
 
 use crate::cluster::links::RESEND_MS;
+use crate::context::meter::SESSION_WORK;
 use crate::delivery::{offline, pages};
 use crate::effect::Effect;
 use crate::ids::TenantId;
@@ -45,11 +46,8 @@ impl Shard {
         if self.next_timer().is_none_or(|at| at > now) {
             return;
         }
-        for (session, due) in self.deadlines.take(now) {
-            match due {
-                Due::End => self.expiry_due(session),
-                Due::Will => self.will_due(session),
-            }
+        if !self.schedule.has_due_deadlines() {
+            self.run_deadlines();
         }
         let mut fired = core::mem::take(&mut self.fired);
         self.cx.wheel.expire(now, &mut fired);
@@ -58,6 +56,21 @@ impl Shard {
             self.fire(timer);
         }
         self.fired = fired;
+    }
+
+    /// Handles the session deadlines that are due, until the step is over.
+    pub(super) fn run_deadlines(&mut self) {
+        let now = self.cx.clients.now.mono;
+        while !self.cx.is_step_over()
+            && let Some((session, due)) = self.deadlines.pop_due(now)
+        {
+            self.cx.meter.charge(SESSION_WORK);
+            match due {
+                Due::End => self.expiry_due(session),
+                Due::Will => self.will_due(session),
+            }
+        }
+        self.schedule.set_due_deadlines(self.deadlines.next().is_some_and(|at| at <= now));
     }
 
     /// Stops requesting topics from the cluster that no subscription, group or cached retained filter needs

@@ -13,6 +13,7 @@ mod level;
 mod list;
 pub mod naive;
 pub mod name;
+pub(crate) mod ordered;
 pub mod retained;
 mod shapes;
 pub mod share;

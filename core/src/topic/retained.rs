@@ -72,7 +72,7 @@ pub enum ScanStep {
 
 /// The position of a scan. A topic that is in the index for the whole scan is reported exactly once. One that
 /// is added or removed meanwhile is reported at most once.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetainedCursor {
     filter: String,
     wild: bool,

@@ -77,6 +77,8 @@ pub struct Node {
     pub claimed: Vec<Box<str>>,
     /// The largest number of effects that one poll has returned.
     pub longest_step: usize,
+    /// A shard is polled only once per input, and its remaining work and its mailbox wait for [`Node::step`].
+    pub single_steps: bool,
     /// Commits with an append so far.
     pub appends: usize,
     /// Authentication methods that are offered.
@@ -174,6 +176,7 @@ impl Node {
             damaged: BTreeSet::new(),
             claimed: Vec::new(),
             longest_step: 0,
+            single_steps: false,
             appends: 0,
             auth_methods: Vec::new(),
             pending_auths: Vec::new(),
@@ -318,7 +321,7 @@ impl Node {
             let before = outbox.effects.len();
             let step = self.shards[at].poll(self.now, &mut outbox);
             self.longest_step = self.longest_step.max(outbox.effects.len() - before);
-            if step != Step::More {
+            if step != Step::More || self.single_steps {
                 break;
             }
         }
@@ -327,6 +330,13 @@ impl Node {
         }
         for effect in outbox.effects {
             self.execute(shard, effect);
+        }
+    }
+
+    /// Gives each shard the messages in its mailbox, and lets it continue its work.
+    pub fn step(&mut self) {
+        for shard in 0..self.shards.len() as u16 {
+            self.resume_mailbox_in_one_batch(shard);
         }
     }
 
@@ -361,6 +371,7 @@ impl Node {
     fn post(&mut self, shard: u16, message: MailboxMessage) {
         match self.paused_mailboxes.get_mut(&shard) {
             Some(unread) => unread.push(message),
+            None if self.single_steps => self.paused_mailboxes.entry(shard).or_default().push(message),
             None => self.feed(shard, message.into()),
         }
     }
