@@ -80,7 +80,7 @@ pub(crate) struct TenantState {
     pub full: TopicIndex<FullSession>,
     own_live: Interest,
     own_durable: Interest,
-    /// By shard; this shard's own entry stays empty.
+    /// By shard, up to the last one that has announced any interest. This shard's own entry stays empty.
     pub remote: Vec<RemoteInterest>,
     /// Increases with each change of `remote`.
     pub remote_version: u64,
@@ -128,7 +128,7 @@ impl TenantState {
         &self.own_durable
     }
 
-    pub fn new(name: &str, seed: u64, interest_seed: u64, shards: u16) -> TenantState {
+    pub fn new(name: &str, seed: u64, interest_seed: u64) -> TenantState {
         let interest = || Interest::new(interest_seed);
         TenantState {
             name: Box::from(name),
@@ -138,7 +138,7 @@ impl TenantState {
             full: TopicIndex::new(seed),
             own_live: interest(),
             own_durable: interest(),
-            remote: (0..shards).map(|_| RemoteInterest { live: interest(), durable: interest() }).collect(),
+            remote: Vec::new(),
             remote_version: 0,
             clients: HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed)),
             retained: RetainedIndex::new(seed),

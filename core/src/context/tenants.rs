@@ -18,7 +18,7 @@ impl Context {
         let seeds = (self.hash_seed, self.interest_seed);
         for number in self.tenants.len() as u32..tenancy.registry.numbers() {
             let name = tenancy.registry.name(TenantId(number)).unwrap_or_default();
-            let mut state = TenantState::new(name, seeds.0, seeds.1, self.shards);
+            let mut state = TenantState::new(name, seeds.0, seeds.1);
             state.spread = tenancy.registry.is_spread(TenantId(number));
             self.tenants.push(state);
         }

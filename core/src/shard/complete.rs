@@ -21,6 +21,8 @@ use crate::store::partitioned::Response;
 use crate::store::port::{CommitResult, ReadResult, Refusal};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
+use crate::tenant_state::RemoteInterest;
+use crate::topic::Interest;
 use alloc::vec::Vec;
 
 /// The MQTT 5 reason code for a commit result.
@@ -378,6 +380,13 @@ impl Shard {
             // The sender may know a tenant that this shard does not know yet.
 
             let Some(tenant) = self.cx.tenants.get_mut(change.tenant.0 as usize) else { continue };
+            if from.0 < self.cx.shards && tenant.remote.len() <= usize::from(from.0) {
+                let none = || Interest::new(self.cx.interest_seed);
+                tenant.remote.resize_with(usize::from(from.0) + 1, || RemoteInterest {
+                    live: none(),
+                    durable: none(),
+                });
+            }
             let Some(remote) = tenant.remote.get_mut(from.0 as usize) else { continue };
             tenant.remote_version += 1;
             let counters = match change.kind {

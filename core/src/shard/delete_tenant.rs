@@ -119,9 +119,8 @@ impl Shard {
             cluster.forget_tenant(tenant);
         }
         let seeds = (self.cx.hash_seed, self.cx.interest_seed);
-        let shards = self.cx.shards;
         if let Some(state) = self.cx.tenants.state_mut(tenant) {
-            *state = TenantState::new("", seeds.0, seeds.1, shards);
+            *state = TenantState::new("", seeds.0, seeds.1);
         }
     }
 }
