@@ -424,7 +424,7 @@ fn start_shards(
         };
         let setup = shard_setup(index, common);
         spawn_among(
-            (platform, common.threads.clone()),
+            (platform, common.threads.clone(), Arc::clone(auth.shares())),
             shard_config,
             setup,
             store.clone(),

@@ -138,6 +138,7 @@ pub struct Mailbox {
     has_listener: AtomicBool,
     /// Notified when a congested queue is emptied.
     emptied: Notify,
+    lagging: AtomicBool,
 }
 
 // `AtomicWaker` stays usable after a panic, but does not declare it.
@@ -184,6 +185,15 @@ impl Mailbox {
     /// Whether the queue is so long that messages without a delivery guarantee should be dropped.
     pub fn is_crowded(&self) -> bool {
         self.len.load(Ordering::Relaxed) > CROWDED_LEN
+    }
+
+    /// Whether the shard has taken its messages but has too many deliveries waiting, so that publishers should pause.
+    pub(crate) fn is_lagging(&self) -> bool {
+        self.lagging.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_lagging(&self, is_lagging: bool) {
+        self.lagging.store(is_lagging, Ordering::Relaxed);
     }
 
     /// Waits until the mailbox is not congested.

@@ -3,6 +3,7 @@
 
 use crate::driver::flush::wake;
 use crate::driver::revocation::Revocable;
+use crate::driver::rounds::{CONGESTED_READ_BYTES, Ticket};
 use crate::driver::{Driver, EARLY_FLUSH_BYTES, READ_BUFFER_BYTES};
 use crate::listen::socket::{ReadOutcome, Registered};
 use crate::listen::transport::{Flow, Transport};
@@ -57,6 +58,8 @@ pub(super) struct ConnIo {
     reset_secs: u8,
     /// Whether it is in [`Driver::parked`].
     pub parked: bool,
+    /// Set while it waits for its turn to be read.
+    ticket: Option<Ticket>,
     /// The shard has been told that the connection is not being read.
     pub unread: bool,
     /// Whether it is in [`Driver::dirty`].
@@ -107,6 +110,7 @@ impl Driver {
             write_failed: false,
             reset_secs: 0,
             parked: false,
+            ticket: None,
             unread: false,
             queued: false,
             closing: Closing::No,
@@ -197,9 +201,10 @@ impl Driver {
                 cx.waker().wake_by_ref();
                 break;
             }
-            match io.socket.read(&mut block) {
-                Ok(ReadOutcome::Bytes(n)) => self.receive(id, &block[..n]),
-                Ok(ReadOutcome::Last(n)) => self.receive(id, &block[..n]),
+            let Some(limit) = self.read_limit(id) else { break };
+            let Some(io) = self.slot(id) else { break };
+            match io.socket.read(&mut block[..limit]) {
+                Ok(ReadOutcome::Bytes(n) | ReadOutcome::Last(n)) => self.receive_and_charge(id, &block[..n]),
                 Ok(ReadOutcome::Nothing) => {}
                 Ok(ReadOutcome::End) | Err(_) => {
                     if !self.peer_ended(id) {
@@ -218,6 +223,32 @@ impl Driver {
             self.wake_flusher();
         }
         result
+    }
+
+    /// How many bytes a readable connection may read now. `None` if it has to wait for a later round.
+    fn read_limit(&mut self, id: ConnId) -> Option<usize> {
+        let io = self.slots.get_mut(id.idx as usize)?.io.as_mut()?;
+        if !self.rounds.has_several_tenants() || io.closing != Closing::No {
+            return Some(READ_BUFFER_BYTES);
+        }
+        if self.rounds.may_read(io.tenant, id, &mut io.ticket) {
+            let is_limited = self.rounds.is_congested() && self.shard.has_published(id);
+            return Some(if is_limited { CONGESTED_READ_BYTES } else { READ_BUFFER_BYTES });
+        }
+        self.suspend_keep_alive(id);
+        self.request_round();
+        None
+    }
+
+    /// Handles received bytes, and charges the time to their tenant.
+    fn receive_and_charge(&mut self, id: ConnId, raw: &[u8]) {
+        let is_measured = self.rounds.has_several_tenants();
+        let Some(tenant) = self.slot(id).filter(|_| is_measured).map(|io| io.tenant) else {
+            return self.receive(id, raw);
+        };
+        let started = self.clock.mono();
+        self.receive(id, raw);
+        self.rounds.charge(tenant, raw.len(), self.clock.mono().micros_since(started));
     }
 
     /// Decodes received bytes through TLS and WebSocket, and feeds them to the shard.
@@ -301,18 +332,22 @@ impl Driver {
 
     /// Stops reading from a connection until there is room for its input.
     fn park(&mut self, id: ConnId) {
-        let now = self.now();
         let Some(io) = self.slot(id) else { return };
         if io.parked {
             return;
         }
         io.parked = true;
-        if !std::mem::replace(&mut io.unread, true) {
-            self.shard.set_unread(now, id, true);
-        }
+        self.suspend_keep_alive(id);
         self.parked.push_back(id);
         if self.parked.len() == 1 {
             self.wake_timer();
+        }
+    }
+
+    fn suspend_keep_alive(&mut self, id: ConnId) {
+        if self.slot(id).is_some_and(|io| !std::mem::replace(&mut io.unread, true)) {
+            let now = self.now();
+            self.shard.set_unread(now, id, true);
         }
     }
 

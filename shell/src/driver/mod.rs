@@ -13,6 +13,7 @@ mod flush;
 mod memory;
 mod reads;
 mod revocation;
+mod rounds;
 mod tasks;
 mod thread;
 mod threads;
@@ -46,8 +47,12 @@ const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// A socket with this much output is written immediately instead of at the end of the turn. This bounds the memory and the
 /// delay that batching adds.
 const EARLY_FLUSH_BYTES: usize = 128 * 1024;
-/// Consecutive polls of the shard before the sockets get their turn.
-const POLLS_PER_TURN: usize = 32;
+/// Consecutive polls of the shard before the sockets get their turn, unless its slice of time ends first.
+const POLLS_PER_TURN: usize = 256;
+/// With several tenants, a shard is congested above this many waiting deliveries: about ten milliseconds of work.
+const CONGESTED_DELIVERIES: usize = 256 * 1024;
+/// With several tenants, a shard that is behind reads its mailbox until this many messages wait for their fan-out.
+const MAX_WAITING_FANOUTS: usize = 32 * 1024;
 
 /// A connection slot. Slots are reused, and the generation tells their connections apart.
 #[derive(Default)]
@@ -74,8 +79,13 @@ pub(crate) struct Driver {
     flusher: Option<Waker>,
     /// The flusher is running or has been woken.
     flush_due: bool,
-    /// Woken when the shard has more to do than one turn allows.
+    /// Woken to begin the next round.
     worker: Option<Waker>,
+    rounds: rounds::Rounds,
+    /// The shard has more to do than its slice allowed. That work waits for the next round, while inputs are still handled.
+    has_deferred_work: bool,
+    /// Other shards have been told that this one has too many deliveries waiting.
+    is_lagging: bool,
     /// Woken when the next deadline becomes earlier.
     timer: Option<Waker>,
     wake_at: Option<Mono>,
@@ -132,12 +142,19 @@ impl Driver {
             recording.take_from(&mut self.shard, false);
         }
         for _ in 0..POLLS_PER_TURN {
-            let step = self.shard.poll(now, &mut self.outbox);
+            let step = if self.has_deferred_work {
+                self.shard.poll_effects(now, &mut self.outbox)
+            } else {
+                self.shard.poll(now, &mut self.outbox)
+            };
             self.execute();
             match step {
+                Step::More if self.has_deferred_work || self.is_slice_over(now) => break,
                 Step::More => {}
                 Step::Idle { .. } if std::mem::take(&mut self.poll_again) => {}
                 Step::Idle { wake } => {
+                    self.has_deferred_work = false;
+                    self.set_lagging(false);
                     if let Some(recording) = &mut self.recording {
                         recording.snapshot_if_due(now, &mut self.shard);
                     }
@@ -167,9 +184,52 @@ impl Driver {
         if let Some(recording) = &mut self.recording {
             recording.snapshot_if_due(now, &mut self.shard);
         }
-        if let Some(worker) = &self.worker {
+        let has_many =
+            self.shard.is_behind() || self.shard.fanout_backlog().deliveries > CONGESTED_DELIVERIES;
+        self.set_lagging(has_many && self.rounds.has_several_tenants());
+        self.has_deferred_work = true;
+        self.request_round();
+    }
+
+    fn is_slice_over(&self, started: Now) -> bool {
+        self.clock.mono().micros_since(started.mono) >= self.rounds.work_slice_micros()
+    }
+
+    fn request_round(&mut self) {
+        if self.rounds.request_next()
+            && let Some(worker) = &self.worker
+        {
             worker.wake_by_ref();
         }
+    }
+
+    /// Wakes the connections whose turn it is, and continues the shard's pending work.
+    fn begin_round(&mut self) {
+        for id in self.rounds.begin_next() {
+            if let Some(io) = self.slot(id) {
+                flush::wake(io);
+            }
+        }
+        if self.rounds.has_waiting() {
+            self.request_round();
+        }
+        // The shard reports no deadline while it has work, so its timers would not run without an input.
+        if std::mem::take(&mut self.has_deferred_work) {
+            self.feed(Input::Tick);
+        }
+    }
+
+    fn set_lagging(&mut self, is_lagging: bool) {
+        if std::mem::replace(&mut self.is_lagging, is_lagging) != is_lagging {
+            self.setup.mailboxes[usize::from(self.setup.shard.0)].set_lagging(is_lagging);
+        }
+    }
+
+    /// Whether the mailbox must be left unread, so that it grows and makes the senders pause. With several tenants that is
+    /// the last resort, because it also holds up the connections and acknowledgements of quiet tenants.
+    fn leaves_mailbox(&self) -> bool {
+        self.shard.is_behind()
+            && (!self.is_lagging || self.shard.fanout_backlog().messages > MAX_WAITING_FANOUTS)
     }
 
     /// Writes out the recording so far. It is called periodically, so that a crash loses little.
@@ -233,8 +293,19 @@ impl Driver {
         };
         store_is_congested
             || self.shard.is_behind()
+            || self.is_lagging
             || self.setup.bus.as_ref().is_some_and(|bus| bus.is_congested())
-            || self.peers.iter().any(|p| p.is_congested())
+            || self.peers.iter().any(|p| p.is_congested() || p.is_lagging())
+    }
+
+    /// Whether congestion applies to a connection: its tenant has used up its allowance, or there is no room at all.
+    fn is_congested_for(&mut self, id: ConnId) -> bool {
+        let is_congested = self.is_congested();
+        self.rounds.set_congested(is_congested);
+        let has_allowance = |driver: &mut Driver| {
+            driver.slot(id).map(|io| io.tenant).is_some_and(|tenant| driver.rounds.has_allowance(tenant))
+        };
+        is_congested && (!self.rounds.has_several_tenants() || self.is_crowded() || !has_allowance(self))
     }
 
     /// Whether there is no room for input from any client.
@@ -245,7 +316,7 @@ impl Driver {
     /// Whether reading from the connection must pause. Publishers pause first: they cause most of the load, whereas the
     /// acknowledgements of consumers free memory.
     fn must_wait(&mut self, id: ConnId) -> bool {
-        self.is_congested() && (self.shard.has_published(id) || self.is_crowded())
+        self.is_congested_for(id) && (self.shard.has_published(id) || self.is_crowded())
             || self.setup.pressure.pauses() && self.waits_for_memory(id)
             || self.is_held_back(id)
     }

@@ -1,6 +1,7 @@
 //! Starts a shard and its background tasks: flusher, worker, timer, counter publisher and mailbox reader.
 
 use crate::clock::Clock;
+use crate::driver::rounds::Rounds;
 use crate::driver::tasks::Tasks;
 use crate::driver::{Driver, Shared, Threads};
 use crate::mailbox::{Mailbox, ShardMessage};
@@ -9,6 +10,7 @@ use crate::obs::memory::Pressure;
 use crate::obs::reclaim::release_free_memory;
 use crate::platform::Platform;
 use crate::recording::writer::RecordingWriter;
+use crate::shares::Shares;
 use crate::store::Event;
 use crate::store_handle::StoreHandle;
 use mast_core::ask::Answer;
@@ -23,6 +25,7 @@ use mast_core::sys::{Counters, TenantCounters, TenantUsage};
 use mast_core::time::Now;
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
@@ -111,12 +114,12 @@ pub fn spawn(
     restored: Arc<Vec<Restored>>,
     recording: Option<RecordingWriter>,
 ) -> std::io::Result<ShardHandle> {
-    spawn_among((platform, None), config, setup, store, restored, recording)
+    spawn_among((platform, None, Arc::default()), config, setup, store, restored, recording)
 }
 
 /// Like [`spawn`]. With `threads`, the shard shares a thread with others while the load is low.
 pub(crate) fn spawn_among(
-    (platform, threads): (&dyn Platform, Option<Arc<Threads>>),
+    (platform, threads, shares): (&dyn Platform, Option<Arc<Threads>>, Arc<Shares>),
     config: ShardConfig,
     setup: Arc<ShardSetup>,
     store: StoreHandle,
@@ -128,7 +131,15 @@ pub(crate) fn spawn_among(
     let shard_setup = Arc::clone(&setup);
     let name = format!("mast-shard-{}", config.shard.0);
     let main = move || {
-        run_shard(config, shard_setup, store, restored, recording, threads, (restored_tx, drained_tx))
+        run_shard(
+            config,
+            shard_setup,
+            store,
+            restored,
+            recording,
+            (threads, shares),
+            (restored_tx, drained_tx),
+        )
     };
     let thread = platform.run_shard(name, Box::new(move || Box::pin(main())))?;
     Ok(ShardHandle { setup, drained, restored: restored_rx, thread })
@@ -140,7 +151,7 @@ async fn run_shard(
     store: StoreHandle,
     restored: Arc<Vec<Restored>>,
     recording: Option<RecordingWriter>,
-    threads: Option<Arc<Threads>>,
+    (threads, shares): (Option<Arc<Threads>>, Arc<Shares>),
     (restored_tx, drained_tx): (oneshot::Sender<()>, oneshot::Sender<()>),
 ) {
     let clock = setup.clock;
@@ -151,6 +162,7 @@ async fn run_shard(
         .filter(|(i, _)| *i != setup.shard.0 as usize)
         .map(|(_, m)| Arc::clone(m))
         .collect();
+    let rounds = Rounds::new(shares, &config.tenancy.registry);
     let mut driver = Driver {
         shard: Recorded::new(config, clock.now(), recording.as_ref().map(|recording| recording.payloads)),
         recording,
@@ -165,6 +177,9 @@ async fn run_shard(
         flusher: None,
         flush_due: true,
         worker: None,
+        rounds,
+        has_deferred_work: false,
+        is_lagging: false,
         timer: None,
         wake_at: None,
         parked: VecDeque::new(),
@@ -219,7 +234,7 @@ fn spawn_flusher(tasks: &Arc<Tasks>, driver: Shared) {
     });
 }
 
-/// Continues work that did not fit into one turn.
+/// Begins a new round when reads or pending work did not fit into the last.
 fn spawn_worker(tasks: &Arc<Tasks>, driver: Shared) {
     let own = Arc::clone(tasks);
     tasks.spawn(tasks.home(), move |cx, place| {
@@ -227,9 +242,14 @@ fn spawn_worker(tasks: &Arc<Tasks>, driver: Shared) {
         if driver.worker.as_ref().is_none_or(|w| !w.will_wake(cx.waker())) {
             driver.worker = Some(cx.waker().clone());
         }
-        let now = driver.now();
-        driver.run(now);
-        own.measure(place, now.mono);
+        if driver.rounds.must_poll_events() {
+            // A task that wakes itself would run many times before the runtime looks at the sockets. One that yields does not.
+            if pin!(tokio::task::yield_now()).poll(cx).is_pending() {
+                return Poll::Pending;
+            }
+        }
+        driver.begin_round();
+        own.measure(place, driver.now().mono);
         Poll::Pending
     });
 }
@@ -318,8 +338,7 @@ fn spawn_mailbox_reader(tasks: &Arc<Tasks>, driver: Shared, mailbox: Arc<Mailbox
     let (own, mut mail) = (Arc::clone(tasks), Vec::new());
     tasks.spawn(tasks.home(), move |cx, place| {
         let mut locked = driver.lock();
-        if locked.shard.is_behind() {
-            // Leave the messages queued, so that the growing mailbox makes the senders pause.
+        if locked.leaves_mailbox() {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -373,6 +392,7 @@ fn handle_message(driver: &mut Driver, now: Now, mail: ShardMessage) -> Option<C
         }
         ShardMessage::Auth(op, answer) => driver.feed_batched(now, Input::AuthDone { op, answer }),
         ShardMessage::Reconfigure(settings, tenancy) => {
+            driver.rounds.set_tenants(&tenancy.registry);
             driver.feed_batched(now, Input::Reconfigure { settings, tenancy })
         }
         ShardMessage::Ask(token, ask) => driver.feed_batched(now, Input::Ask { token, ask }),

@@ -52,6 +52,7 @@ mod resources;
 mod revocation;
 mod round_trips;
 mod scram;
+mod shard_time;
 mod single_sign_on;
 mod support;
 mod tls;
