@@ -65,7 +65,7 @@ pub struct Control {
 /// The registry of configured and stored tenants, including those being deleted.
 pub fn registry_of(config: &Config, state: &State) -> Result<Registry, (Box<str>, NameError)> {
     let mut names = config.placed_tenants();
-    names.extend(state.tenants.values().map(|stored| (stored.value.name.as_str(), false)));
+    names.extend(state.tenants.values().map(|stored| (stored.value.name.as_str(), true)));
     Registry::placed(&names)
 }
 
@@ -283,7 +283,8 @@ impl Control {
     /// Starts serving new tenants: first in the store, then on the shards, then on the listeners. Mailboxes preserve
     /// order, so a shard learns of a tenant before any of its clients arrives.
     pub fn open_tenants(&self, names: &[&str]) {
-        let names: Vec<(&str, bool)> = names.iter().map(|name| (*name, false)).collect();
+        let config = self.config.load();
+        let names: Vec<(&str, bool)> = names.iter().map(|name| (*name, config.spreads(name))).collect();
         self.register_tenants(&names);
         self.update_shards();
         self.acceptor.authenticator.set_tenants(self.tenants().served());

@@ -34,8 +34,8 @@ section! {
         password_file: Option<PathBuf> = "", Kind::Text;
         /// Access control list of this tenant, in place of `auth.acl_file`.
         acl_file: Option<PathBuf> = "", Kind::Text;
-        /// Whether its clients are spread over all shards or placed on one. "auto": spread if it is the
-        /// default tenant or the only one. Changes require a restart.
+        /// Whether its clients are spread over all shards or placed on one. "auto" is the same as true.
+        /// Changes require a restart.
         spread: Switch = "auto", Kind::Switch;
         /// In a cluster: this tenant's telemetry filters, in place of `cluster.telemetry`.
         telemetry: Vec<String> = "", Kind::List;

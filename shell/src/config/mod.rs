@@ -124,18 +124,17 @@ pub struct Sources {
 }
 
 impl Config {
-    /// All tenants in the order of their ids, each with whether it is spread over all shards. Unless its section says
-    /// otherwise, a tenant is spread if it is the default tenant or the only one.
+    /// All tenants in the order of their ids, each with whether it is spread over all shards.
     pub fn placed_tenants(&self) -> Vec<(&str, bool)> {
-        let is_spread = |name: &String| {
-            let spread_by_default = self.tenants.len() == 1 || self.default_tenant.as_ref() == Some(name);
-            match self.tenant_sections.get(name).map(|t| t.spread) {
-                Some(Switch::On) => true,
-                Some(Switch::Off) => false,
-                Some(Switch::Auto) | None => spread_by_default,
-            }
-        };
-        self.tenants.iter().map(|name| (name.as_str(), is_spread(name))).collect()
+        self.tenants.iter().map(|name| (name.as_str(), self.spreads(name))).collect()
+    }
+
+    /// Whether a tenant is spread over all shards. It is, unless its section says otherwise.
+    pub(crate) fn spreads(&self, tenant: &str) -> bool {
+        match self.tenant_sections.get(tenant).map(|section| section.spread) {
+            Some(Switch::Off) => false,
+            Some(Switch::On | Switch::Auto) | None => true,
+        }
     }
 }
 

@@ -133,8 +133,8 @@ Counts are exact, also after a crash. Resuming a session, taking one over or rep
 limit below the current usage disconnects nobody, but blocks further growth. Rates are token buckets that hold one second of
 traffic; the excess waits in its socket or queue.
 
-A tenant runs on one shard. The default tenant, or the only one, runs on all shards (`tenant.<name>.spread`). Its home shard
-then tracks usage, and the other shards consult it only for limits that are set.
+A tenant runs on all shards, unless `tenant.<name>.spread` is false. Its home shard
+tracks usage, and the other shards consult it only for limits that are set.
 
 Metrics, by tenant and limit: `mast_tenant_limit` (the configured value), `mast_tenant_usage` (the current usage, where listed
 below), and `mast_tenant_limit_hits_total` with the mode, `enforced` or `observed`.

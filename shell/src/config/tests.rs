@@ -287,7 +287,7 @@ fn a_misspelled_limit_an_invalid_value_and_observing_an_unset_limit_are_errors()
 }
 
 #[test]
-fn by_default_only_the_default_or_sole_tenant_is_spread_over_all_shards() {
+fn a_tenant_is_spread_over_all_shards_unless_its_section_says_otherwise() {
     let placed = |text: &str| {
         let config = load(text);
         let placed = config.placed_tenants().into_iter();
@@ -296,8 +296,8 @@ fn by_default_only_the_default_or_sole_tenant_is_spread_over_all_shards() {
     let pair = |name: &str, spread| (name.to_owned(), spread);
     assert_eq!(placed(""), [pair("default", true)]);
     assert_eq!(
-        placed("[tenant.a]\n[tenant.b]\nspread = true\n"),
-        [pair("default", true), pair("a", false), pair("b", true)]
+        placed("[tenant.a]\n[tenant.b]\nspread = true\n[tenant.c]\nspread = false\n"),
+        [pair("default", true), pair("a", true), pair("b", true), pair("c", false)]
     );
     let only = "[tenants]\nnames = [\"one\"]\ndefault = \"\"\n";
     assert_eq!(placed(only), [pair("one", true)]);
