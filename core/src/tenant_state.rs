@@ -90,6 +90,7 @@ pub(crate) struct TenantState {
     /// Bytes used by the retained messages that are held in memory.
     pub retained_resident: u64,
     pub counters: TenantCounters,
+    pub connections: crate::sys::connections::ConnectionMeter,
     /// Recent authorization denials. Allocated on first use.
     pub denials: Option<Box<Denials>>,
     /// On the home shard: what every shard last reported.
@@ -108,6 +109,7 @@ crate::field::fields! {
     TenantState {
         name, index, durable, away, full, own_live, own_durable, remote, clients, retained, counters, denials, sys,
         spread, usage, retained_totals, has_all_retained, retained_resident; remote_version(put_skipped, take_default),
+        connections(put_skipped, take_default),
     }
 }
 
@@ -144,6 +146,7 @@ impl TenantState {
             retained: RetainedIndex::new(seed),
             retained_resident: 0,
             counters: TenantCounters::default(),
+            connections: Default::default(),
             denials: None,
             sys: SysTree::default(),
             spread: true,

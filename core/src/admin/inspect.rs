@@ -82,6 +82,8 @@ pub(crate) fn run(
 ) -> Option<Answer> {
     Some(Answer::Inspected(match inspection {
         Inspection::Totals => totals(&cx.clients, &cx.tenants),
+        Inspection::CollectTraffic { from } => super::meters::collect_traffic(cx, from),
+        Inspection::Meters { from } => super::meters::read(cx, from),
         Inspection::Subscriptions { tenant, from, topic } => {
             subscriptions(&cx.clients, tenant, from, topic.as_deref())
         }

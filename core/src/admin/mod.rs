@@ -2,6 +2,7 @@
 //! [`crate::ask`].
 
 pub(crate) mod inspect;
+mod meters;
 pub(crate) mod queue;
 pub(crate) mod read;
 

@@ -22,12 +22,16 @@ pub enum Inspection {
     Queue { tenant: TenantId, client: Box<str> },
     /// Drops a session's unsent messages, and counts them.
     Purge { tenant: TenantId, client: Box<str> },
+    /// Adds the traffic of the connections from slot `from` on to their tenants' meters.
+    CollectTraffic { from: u32 },
+    /// The meters of the tenants from the ID `from` on. Each starts a new connection peak.
+    Meters { from: u32 },
 }
 
 crate::field::variants! {
     Inspection {
         0 Totals, 1 Subscriptions { tenant, from, topic }, 2 Groups { tenant }, 3 GroupLag { tenant, name, filter },
-        4 Queue { tenant, client }, 5 Purge { tenant, client }
+        4 Queue { tenant, client }, 5 Purge { tenant, client }, 6 CollectTraffic { from }, 7 Meters { from }
     }
 }
 
@@ -41,6 +45,21 @@ pub enum Inspected {
     /// Each message with whether it is in flight.
     Queue(Vec<(Arc<Message>, bool)>),
     Count(u64),
+    /// The meters that are not all zero, and the value of `from` with which to continue.
+    Meters(Vec<(TenantId, Meters)>, Option<u32>),
+}
+
+/// A tenant's billable usage on one shard. Times, messages and MQTT bytes count from the shard's start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Meters {
+    pub connections: u64,
+    pub peak_connections: u64,
+    pub connection_millis: u64,
+    pub messages_in: u64,
+    pub messages_out: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+    pub retained_bytes: u64,
 }
 
 /// A tenant's counters on one shard. `queued` messages wait in memory or are in flight.

@@ -212,6 +212,8 @@ fn put_answer(answer: &Answer, out: &mut Sink) {
         Answer::Inspected(crate::ask::inspect::Inspected::Queue(messages)) => {
             out.number(messages.len() as u64)
         }
+        // Snapshots omit the connection meters.
+        Answer::Inspected(crate::ask::inspect::Inspected::Meters(_, next)) => next.put(out),
         // Only the totals: the details include a hash map, whose order depends on the machine.
         Answer::Drops(drops) => drops.iter().flat_map(|d| d.totals().0).flatten().for_each(|n| out.number(n)),
         other => out.raw(format!("{other:?}").as_bytes()),

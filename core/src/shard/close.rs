@@ -99,6 +99,9 @@ impl Shard {
         let Some(conn) = self.cx.clients.live_conn(id) else { return };
         let was_online = conn.is_online();
         let hold = conn.begin_close();
+        if let Some(tenant) = self.cx.tenants.state_mut(conn.tenant()).filter(|_| was_online) {
+            tenant.connections.closed(self.cx.clients.now.mono);
+        }
         self.count_unprocessed(id, session, &hold);
         let will = publish_will && !self.has_pending_disconnect(id, session, &hold);
         if let Some(state) = self.cx.clients.session(session).filter(|_| was_online) {

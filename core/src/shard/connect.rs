@@ -388,6 +388,9 @@ impl Shard {
         }
         if let Some(conn) = self.cx.clients.conn(id) {
             conn.go_online();
+            if let Some(tenant) = self.cx.tenants.state_mut(conn.tenant()) {
+                tenant.connections.opened(self.cx.clients.now.mono);
+            }
         }
         timeouts::arm_idle(&mut self.cx, id);
         let details = [

@@ -1,5 +1,6 @@
 //! Counters of a shard and its tenants, from which `$SYS` and the metrics are derived.
 
+pub(crate) mod connections;
 pub mod drops;
 pub(crate) mod traffic;
 pub(crate) mod tree;
