@@ -15,6 +15,7 @@ use super::{
     rules::{DefaultAccess, RuleKeys},
     table::{SectionDef, choice, section},
     tenant_limits,
+    usage::Usage,
 };
 
 const SECOND: u64 = 1_000;
@@ -350,6 +351,7 @@ pub const SECTIONS: &[SectionDef] = &[
     SectionDef { path: &["admin"], doc: Admin::DOC, keys: Admin::KEYS },
     SectionDef { path: &["oidc"], doc: Oidc::DOC, keys: Oidc::KEYS },
     SectionDef { path: &["record"], doc: Record::DOC, keys: Record::KEYS },
+    SectionDef { path: &["usage"], doc: Usage::DOC, keys: Usage::KEYS },
     SectionDef { path: &["tenants"], doc: Tenants::DOC, keys: Tenants::KEYS },
     SectionDef { path: &["tenant_limits"], doc: tenant_limits::DOC_ALL, keys: &tenant_limits::KEYS },
     SectionDef { path: &["tenant", "*"], doc: Tenant::DOC, keys: Tenant::KEYS },

@@ -29,6 +29,7 @@ pub mod tenant_limits;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transport;
+pub(crate) mod usage;
 
 use std::{
     collections::BTreeMap,
@@ -76,6 +77,7 @@ pub struct Config {
     pub admin: Admin,
     pub oidc: console::Oidc,
     pub record: Record,
+    pub usage: usage::Usage,
     /// Addresses of `admin.bind`.
     pub admin_addresses: Vec<std::net::SocketAddr>,
     pub tenants: Vec<String>,
@@ -206,6 +208,7 @@ impl Sources {
         let oidc = section!(console::Oidc, "oidc");
         console::check(layers, &admin, &oidc);
         let record = section!(Record, "record");
+        let usage = section!(usage::Usage, "usage");
         let tenants = section!(Tenants, "tenants");
         let jwt = section!(Jwt, "jwt");
         let http_auth = section!(HttpAuth, "http_auth");
@@ -281,6 +284,7 @@ impl Sources {
             admin,
             oidc,
             record,
+            usage,
             admin_addresses,
             tenants: names,
             tenant_sections,
