@@ -552,6 +552,7 @@ impl Engine for AllInOne {
             (&mut shard.drained).await.unwrap_or_default();
         }
         handover::leave(&self.context.admin).await;
+        crate::admin::usage::stop(&self.context.admin).await;
         if let Err(problem) = drops::save(&self.context.admin).await {
             tracing::warn!(problem = problem.what, "failed to store the drop statistics");
         }

@@ -339,6 +339,11 @@ impl Control {
         self.tenants().served()
     }
 
+    /// The tenants that are served or being deleted.
+    pub(super) fn registry_with_deleting(&self) -> Registry {
+        self.tenants().all.clone()
+    }
+
     /// Starts the accept loops of a listener.
     pub fn listen(&self, open: OpenListener) -> std::io::Result<Vec<JoinHandle<()>>> {
         self.acceptor.listen(open)

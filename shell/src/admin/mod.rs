@@ -41,6 +41,7 @@ pub mod tenant_deletion;
 pub mod tokens;
 mod traces;
 mod users;
+pub(crate) mod usage;
 pub mod write;
 
 pub use crate::model::{problem, records};
@@ -114,6 +115,8 @@ pub struct Admin {
     history: history::History,
     login_throttle: identity::Throttle,
     traces: traces::Traces,
+    /// Set once the node accepts clients.
+    usage: OnceLock<usage::Usage>,
     websockets: api::mqtt::WebSockets,
     request_pools: api::fair_use::RequestPools,
     process: OnceLock<process::Process>,
@@ -294,6 +297,7 @@ impl Admin {
             history: history::History::default(),
             login_throttle: identity::Throttle::new(),
             traces: traces::Traces::default(),
+            usage: OnceLock::new(),
             websockets: api::mqtt::WebSockets::default(),
             process: OnceLock::new(),
             clock,

@@ -35,9 +35,10 @@ impl Process {
         (Process { health, tls, reloads, metrics_open }, requests)
     }
 
-    /// Hands this to `admin`, starts sampling the history and registers the admin metrics.
+    /// Hands this to `admin`, starts sampling the history and usage, and registers the admin metrics.
     pub fn attach(self, admin: &Arc<Admin>, metrics: &Metrics) {
         admin.process.get_or_init(|| self);
+        super::usage::start(admin);
         let admin = Arc::downgrade(admin);
         tokio::spawn(super::history::record(admin.clone()));
         metrics.register(move |out| {
@@ -56,6 +57,9 @@ impl Process {
             };
             admin.history.write_metrics(label_of, out);
             admin.write_connector_metrics(out);
+            if let Some(usage) = admin.usage.get() {
+                usage.write_metrics(out);
+            }
             for (listener, expires) in admin.certificates() {
                 out.gauge(
                     "mast_certificate_expiry_timestamp_seconds",

@@ -60,7 +60,7 @@ async fn end_sessions(admin: &Arc<Admin>, id: TenantId) -> Result<(), Problem> {
     for shard in (0..admin.desk.shards()).chain(0..admin.desk.shards()) {
         end_sessions_on_shard(admin, ShardIx(shard), id).await?;
     }
-    Ok(())
+    super::usage::sample(admin).await
 }
 
 /// Whether the tenant's record is marked as being deleted.

@@ -323,7 +323,7 @@ impl<R: Read> Reader<R> {
         let totals = &mut self.totals;
         match &frame {
             Frame::Manifest(_) => {}
-            Frame::Object(..) => totals.objects += 1,
+            Frame::Object(key, _) => totals.objects += u64::from(key.space() == Some(Space::Admin)),
             Frame::Tenant(_) => totals.tenants += 1,
             Frame::Record(key, _) => totals.sessions += u64::from(key.space() == Some(Space::Session)),
             Frame::Logged(Logged::Message(..)) => totals.queued_messages += 1,

@@ -1,5 +1,6 @@
 //! Commits the contents of a backup to a store on which no broker runs.
 
+use crate::model::usage::{self, Decoder, RecordId};
 use crate::store::export::Logged;
 use crate::store::{Event, Sink};
 use crate::store_handle::StoreHandle;
@@ -145,6 +146,17 @@ impl Loader {
         self.flush()?;
         self.submit(write, None, Durability::Synced)?;
         self.flush()
+    }
+
+    /// Stores a usage record, unless the store has that version or a later one. Other usage records stay.
+    pub fn usage(&mut self, id: RecordId, value: Bytes) -> io::Result<()> {
+        let (key, groups) = (id.key(), [usage::group_name(id.hour, id.bucket)]);
+        let samples = |record: &[u8]| Decoder::new(record).ok().map(|decoder| decoder.samples());
+        let existing = self.store.export().usage(&groups, Seq(0))?;
+        if existing.iter().any(|(other, stored)| *other == key && samples(stored) >= samples(&value)) {
+            return Ok(());
+        }
+        self.write(put((key, value)))
     }
 
     fn append_retained(&mut self, message: Arc<Message>, dependents: Option<Dependents>) -> io::Result<()> {

@@ -45,6 +45,7 @@ pub(crate) fn write(store: &StoreHandle, contents: Contents, out: impl io::Write
 fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl io::Write>) -> io::Result<()> {
     let (store, now) = (store.export(), Clock::wall());
     let version = env!("CARGO_PKG_VERSION").to_owned();
+    let is_full = contents.only.is_none();
     out.write(&Frame::Manifest(Manifest { created_ms: now.0, version, tenant: contents.only }))?;
     store.begin().map_err(|error| match error.kind() {
         io::ErrorKind::WriteZero => io::Error::other(format!(
@@ -53,6 +54,9 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
         _ => error,
     })?;
     contents.objects.into_iter().try_for_each(|(key, value)| out.write(&Frame::Object(key, value)))?;
+    if is_full {
+        store.all_usage(&mut |key, value| out.write(&Frame::Object(key, value)).map(|()| true))?;
+    }
     for (tenant, name) in contents.tenants {
         let (records, head) = store.sessions(tenant)?;
         let sessions = read_sessions(&name, &records)?;

@@ -112,6 +112,8 @@ enum Command {
     Retained(admin::RetainedArgs),
     /// List messages that were not delivered, by reason, client and topic.
     Drops(admin::DropsArgs),
+    /// Show hourly usage per tenant, for billing.
+    Usage(admin::UsageArgs),
     /// List, configure and disable authenticators.
     Authenticator(admin::AuthenticatorArgs),
     /// List, set and remove a tenant's limits, and show its usage.
@@ -324,6 +326,7 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Session(args) => admin::session(args),
         Command::Retained(args) => admin::retained(args),
         Command::Drops(args) => admin::drops(args),
+        Command::Usage(args) => admin::usage(args),
         Command::Authenticator(args) => admin::authenticator(args),
         Command::Limit(args) => admin::limit(args),
         Command::Logins(args) => admin::logins(args),

@@ -10,6 +10,7 @@ use crate::backup::file::{FileError, Frame, Manifest, Reader, Totals};
 use crate::backup::load::{delete, put};
 use crate::backup::read_sessions;
 use crate::config::{Config, Role};
+use crate::model::usage::RecordId;
 use crate::platform::Machine;
 use crate::store::AdminRecord;
 use bytes::Bytes;
@@ -86,6 +87,8 @@ impl Backup {
             match frame {
                 None => break,
                 Some(Frame::Manifest(found)) => manifest = found,
+                Some(Frame::Object(key, _))
+                    if manifest.tenant.is_none() && RecordId::parse(&key).is_some() => {}
                 Some(Frame::Object(key, value)) => objects.push(AdminRecord { key, value, revision: Seq(0) }),
                 Some(Frame::Tenant(name)) => tenants.push(name),
                 Some(Frame::Record(..) | Frame::Logged(_) | Frame::Retained(..)) => progress(reader.totals()),
@@ -281,7 +284,12 @@ impl Backup {
                 }
                 Some(Frame::Logged(logged)) => target.loader.logged(logged)?,
                 Some(Frame::Retained(seq, message)) => target.loader.retained(seq, message)?,
-                Some(Frame::Manifest(_) | Frame::Object(..) | Frame::Record(..)) => {}
+                Some(Frame::Object(key, value)) => {
+                    if let Some(id) = RecordId::parse(&key) {
+                        target.loader.usage(id, value)?;
+                    }
+                }
+                Some(Frame::Manifest(_) | Frame::Record(..)) => {}
             }
             progress(reader.totals());
         }

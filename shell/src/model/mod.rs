@@ -5,3 +5,4 @@ pub(crate) mod excerpt;
 pub(crate) mod operators;
 pub mod problem;
 pub mod records;
+pub(crate) mod usage;

@@ -62,6 +62,27 @@ impl Checkpoint {
         })
     }
 
+    /// A page of the records whose keys start with `prefix`, after the key `after`. Empty at the end.
+    pub fn keys_after(&self, prefix: &Key, after: Option<&Key>) -> Result<Vec<(Key, Bytes)>, String> {
+        self.with(|db| {
+            let (table, mut page, mut bytes) = (db.begin_read()?.open_table(KEYS)?, Vec::new(), 0);
+            let prefix = &prefix.as_bytes()[..];
+            let start = after.map_or(Bound::Included(prefix), |key| Bound::Excluded(&key.as_bytes()[..]));
+            for item in table.range::<&[u8]>((start, Bound::Unbounded))? {
+                let (key, value) = item?;
+                let key = key.value();
+                if bytes > PAGE_BYTES || !key.starts_with(prefix) {
+                    break;
+                }
+                bytes += value.value().len();
+                let record =
+                    Key::from_bytes(Bytes::copy_from_slice(key)).zip(decode_value(key, value.value()));
+                page.push(record.map(|(key, (_, value))| (key, value)).ok_or_else(|| damaged(key))?);
+            }
+            Ok(page)
+        })
+    }
+
     /// Fills in the retained message of each topic that has one. Returns how many are damaged.
     pub fn retained<'a>(
         &self,

@@ -5,6 +5,7 @@
 
 use super::client::StoreClient;
 use super::reader;
+use crate::model::usage;
 use bytes::Bytes;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
@@ -55,6 +56,14 @@ pub(crate) trait Export {
         head: &Position,
         each: Each<'_, Logged>,
     ) -> io::Result<()>;
+
+    /// The usage records of the groups with these names (see [`usage::group_name`]), once each. In a cluster, they are
+    /// at least as new as the state bucket's `revision`.
+    fn usage(&self, groups: &[String], revision: Seq) -> io::Result<Vec<(Key, Bytes)>>;
+
+    /// Passes all usage records to `each`, roughly the oldest first, until it returns false. A key can recur with a newer
+    /// value.
+    fn all_usage(&self, each: &mut dyn FnMut(Key, Bytes) -> io::Result<bool>) -> io::Result<()>;
 }
 
 pub(crate) fn deleted_tenant() -> io::Error {
@@ -65,9 +74,39 @@ impl StoreClient {
     fn name_of(&self, tenant: TenantId) -> io::Result<String> {
         self.shared.registry.load().name(tenant).map(str::to_owned).ok_or_else(deleted_tenant)
     }
+
+    /// Passes the records whose keys start with `prefix` to `each`, until it returns false.
+    fn each_key(&self, prefix: &Key, each: &mut dyn FnMut(Key, Bytes) -> io::Result<bool>) -> io::Result<()> {
+        let mut after = None;
+        loop {
+            let page = self.shared.checkpoint.keys_after(prefix, after.as_ref()).map_err(io::Error::other)?;
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            after = Some(last.clone());
+            for (key, value) in page {
+                if !each(key, value)? {
+                    return Ok(());
+                }
+            }
+        }
+    }
 }
 
 impl Export for StoreClient {
+    fn usage(&self, groups: &[String], _: Seq) -> io::Result<Vec<(Key, Bytes)>> {
+        let mut records = Vec::new();
+        for group in groups {
+            self.each_key(&usage::key_prefix(Some(group)), &mut |key, value| {
+                records.push((key, value));
+                Ok(true)
+            })?;
+        }
+        Ok(records)
+    }
+
+    fn all_usage(&self, each: &mut dyn FnMut(Key, Bytes) -> io::Result<bool>) -> io::Result<()> {
+        self.each_key(&usage::key_prefix(None), each)
+    }
+
     fn begin(&self) -> io::Result<()> {
         let request = self.shared.checkpoints_requested.fetch_add(1, Ordering::AcqRel) + 1;
         let counters = &self.shared.counters;

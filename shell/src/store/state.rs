@@ -237,14 +237,16 @@ impl State {
     /// A value is damaged, or the file cannot be read.
     pub fn load(&self) -> Result<Loaded, StoreError> {
         let mut retained = Vec::new();
-        let loaded = self.load_keys()?;
+        let loaded =
+            self.db.with(|db| read_keys(db, |_| true)).flatten().map_err(|e| self.state_error(FILE, e))?;
         self.each_retained(&mut |message| retained.push(message))?;
         Ok(Loaded { retained, ..loaded })
     }
 
-    /// Like [`State::load`], without the retained messages.
+    /// Like [`State::load`], without the retained messages and the values of usage records.
     pub(super) fn load_keys(&self) -> Result<Loaded, StoreError> {
-        self.db.with(read_keys).flatten().map_err(|e| self.state_error(FILE, e))
+        let keeps_value = |key: &[u8]| !crate::model::usage::is_key(key);
+        self.db.with(|db| read_keys(db, keeps_value)).flatten().map_err(|e| self.state_error(FILE, e))
     }
 
     /// Passes the retained messages to `each`, one at a time.
@@ -438,7 +440,7 @@ fn read_format(db: &Database) -> Result<u64, redb::Error> {
 }
 
 /// The outer error comes from redb; the inner one describes the damage.
-fn read_keys(db: &Database) -> Result<Result<Loaded, String>, redb::Error> {
+fn read_keys(db: &Database, keeps_value: fn(&[u8]) -> bool) -> Result<Result<Loaded, String>, redb::Error> {
     let tx = db.begin_read()?;
     let covers = tx.open_table(META)?.get("covers")?.map_or(0, |v| v.value());
     let mut loaded = Loaded { covers, ..Loaded::default() };
@@ -451,6 +453,7 @@ fn read_keys(db: &Database) -> Result<Result<Loaded, String>, redb::Error> {
                 key.value().escape_ascii().to_string()
             )));
         };
+        let value = if keeps_value(key.value()) { value } else { Bytes::new() };
         loaded.keys.push((Bytes::copy_from_slice(key.value()), value, revision));
     }
     if keys.len()? != loaded.keys.len() as u64 {

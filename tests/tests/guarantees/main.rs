@@ -57,4 +57,5 @@ mod single_sign_on;
 mod support;
 mod tls;
 mod trimming;
+mod usage;
 mod user_csv;

@@ -38,6 +38,8 @@ pub mod tenants;
 pub mod tokens;
 mod topics;
 mod traces;
+mod usage;
+mod usage_range;
 mod user_csv;
 mod user_import;
 pub mod users;
@@ -111,6 +113,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(subscribers::routes(handle))
         .merge(topics::routes())
         .merge(traces::routes(handle))
+        .merge(usage::routes())
         .merge(user_import::routes())
 }
 

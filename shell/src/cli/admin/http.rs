@@ -89,8 +89,13 @@ impl Client {
 
     /// Sends a POST request whose response may be larger than memory.
     pub(super) fn download(&self, path: &str, body: &Value) -> Result<Download, Failure> {
+        self.stream("POST", path, body.to_string())
+    }
+
+    /// Sends a request whose response may be larger than memory.
+    pub(super) fn stream(&self, method: &str, path: &str, body: String) -> Result<Download, Failure> {
         let start = || -> Result<_, Box<dyn std::error::Error>> {
-            let (runtime, client, request) = self.prepare("POST", path, body.to_string())?;
+            let (runtime, client, request) = self.prepare(method, path, body)?;
             let response = runtime
                 .block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, client.request(request)).await })??;
             Ok((

@@ -14,6 +14,7 @@ mod recordings;
 mod rules;
 mod show;
 mod status;
+mod usage;
 
 use super::{ConfigArgs, Failure, print};
 use crate::admin::recovery::{self, DirectoryKey};
@@ -39,6 +40,7 @@ use serde_json::{Map, Value, json};
 pub use status::{StatusArgs, health, reload, status};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Read};
+pub use usage::{UsageArgs, run as usage};
 
 /// The context of an admin command: its API client and output format.
 struct Job {

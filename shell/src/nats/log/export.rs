@@ -11,6 +11,7 @@ use super::backlog::{self, Reader};
 use super::scan::Scan;
 use super::sessions::key_of;
 use super::{Log, outbox, retained};
+use crate::model::usage;
 use crate::nats::NatsClient;
 use crate::nats::api::ApiError;
 use crate::nats::wire::Stored;
@@ -22,6 +23,7 @@ use mast_core::store::key::Key;
 use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::port::{LogFilter, LogRead};
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::tenant::registry::OWN;
 use mast_core::time::Wall;
 use mast_core::topic::{Subscriber, TopicIndex};
 use mast_core::transfer::Transfer;
@@ -73,6 +75,16 @@ fn read_of<'a>(tenant: TenantId, filters: impl Iterator<Item = (&'a str, Seq)>) 
 }
 
 impl Log {
+    /// The subjects of the usage records whose group name matches `group`.
+    fn usage_subject(&self, group: &str) -> String {
+        self.names().in_state(&format!("clients.{OWN}.{group}.window.*"))
+    }
+
+    fn usage_record(&self, stored: Stored) -> Option<(Key, Bytes)> {
+        let key = key_of(&self.names().state, &stored)?;
+        (usage::is_key(key.as_bytes()) && !stored.is_removal()).then_some((key, stored.body))
+    }
+
     async fn all_keys(&self, subject: String) -> io::Result<BTreeMap<Key, Bytes>> {
         let (mut scan, mut keys) =
             (Scan::keys(&self.reads.state, self.names().in_state(&subject)), BTreeMap::new());
@@ -184,6 +196,28 @@ impl NatsClient {
 }
 
 impl Export for NatsClient {
+    fn usage(&self, groups: &[String], revision: Seq) -> io::Result<Vec<(Key, Bytes)>> {
+        self.run(async |log| {
+            let subjects = Vec::from_iter(groups.iter().map(|group| log.usage_subject(group)));
+            let found = step(log.keys(&subjects, revision.0)).await?;
+            Ok(found.into_values().filter_map(|stored| log.usage_record(stored)).collect())
+        })
+    }
+
+    fn all_usage(&self, each: &mut dyn FnMut(Key, Bytes) -> io::Result<bool>) -> io::Result<()> {
+        self.run(async |log| {
+            let mut scan = Scan::keys(&log.reads.state, log.usage_subject("*"));
+            while let Some(page) = step(scan.next()).await? {
+                for (key, value) in page.into_iter().filter_map(|stored| log.usage_record(stored)) {
+                    if !each(key, value)? {
+                        return Ok(());
+                    }
+                }
+            }
+            Ok(())
+        })
+    }
+
     fn begin(&self) -> io::Result<()> {
         self.run(async |log| {
             step(log.barriers.wait()).await?;
