@@ -10,6 +10,7 @@ import {
   ListTree,
   Network,
   Plug,
+  Receipt,
   Rss,
   ScrollText,
   Send,
@@ -38,6 +39,7 @@ import { Subscriptions } from "../pages/subscriptions/Subscriptions";
 import { Limits } from "../pages/tenants/Limits";
 import { Tenants } from "../pages/tenants/Tenants";
 import { Tokens } from "../pages/Tokens";
+import { Usage } from "../pages/Usage";
 import { Users } from "../pages/users/Users";
 import { Why } from "../pages/why/Why";
 
@@ -80,6 +82,7 @@ export const PAGES: PageEntry[] = [
   { path: "bans", label: "Bans", section: "Administration", Icon: Ban, View: Bans },
   { path: "accounts", label: "Accounts", section: "Administration", Icon: UserRoundCog, View: Accounts },
   { path: "tokens", label: "Tokens", section: "Administration", Icon: KeyRound, View: Tokens },
+  { path: "usage", label: "Usage", section: "Administration", Icon: Receipt, View: Usage },
   { path: "audit", label: "Audit", section: "Administration", Icon: ScrollText, View: Audit },
   { path: "cluster", label: "Cluster", section: "Administration", Icon: Network, View: Cluster, globalOnly: true },
   { path: "settings", label: "Settings", section: "Administration", Icon: Settings2, View: Settings, globalOnly: true },

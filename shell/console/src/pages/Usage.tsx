@@ -1,0 +1,130 @@
+import { Button, Group, Stack, Text } from "@mantine/core";
+import { useSetState } from "@mantine/hooks";
+import { useMutation } from "@tanstack/react-query";
+import { Download } from "lucide-react";
+import { api, bodyOf, type Schemas } from "../api/client";
+import { useScope } from "../app/scope";
+import { ErrorAlert } from "../ui/alerts";
+import { formatBytes, formatCount } from "../ui/format";
+import { NativeSelect, TextInput } from "../ui/inputs";
+import { Note, Page } from "../ui/Page";
+import { PagedTable } from "../ui/PagedTable";
+import { RefreshButton } from "../ui/RefreshButton";
+import { Literal, Status } from "../ui/values";
+
+const DAY_MS = 86_400_000;
+const DOWNLOAD_TIMEOUT_MS = 600_000;
+
+type Row = Schemas["UsageRow"];
+type Period = "total" | "hour";
+
+const utcDay = (ms: number) => new Date(ms).toISOString().slice(0, 10);
+const utcHour = (ms: number) => new Date(ms).toISOString().slice(0, 16).replace("T", "\u00a0");
+
+/** The API's range excludes its end. */
+function dayAfter(day: string) {
+  const start = Date.parse(day);
+  return Number.isNaN(start) ? undefined : utcDay(start + DAY_MS);
+}
+
+function TenantName({ row }: { row: Row }) {
+  return (
+    <Group gap={6}>
+      <Literal>{row.tenant}</Literal>
+      {row.tenant_deleted && <Status color="gray">Deleted</Status>}
+    </Group>
+  );
+}
+
+const Pair = ({ lines }: { lines: [string, string] }) => (
+  <Stack gap={0} miw="max-content">
+    <span>{lines[0]}</span>
+    <Text span size="xs" c="dimmed">
+      {lines[1]}
+    </Text>
+  </Stack>
+);
+
+export function Usage() {
+  const { selectedTenant } = useScope();
+  const [{ first, last, period }, update] = useSetState(initialRange());
+  const query = { tenant: selectedTenant || undefined, from: first || undefined, to: dayAfter(last), period };
+  const download = useMutation({
+    async mutationFn() {
+      const file = await bodyOf(
+        api.GET("/usage.csv", {
+          params: { query },
+          parseAs: "blob",
+          fetch: (request) => fetch(request, { cache: "no-store", signal: AbortSignal.timeout(DOWNLOAD_TIMEOUT_MS) }),
+        }),
+      );
+      const href = URL.createObjectURL(file);
+      Object.assign(document.createElement("a"), { href, download: `usage-${first}-${last}.csv` }).click();
+      setTimeout(() => URL.revokeObjectURL(href), 60_000);
+    },
+  });
+  return (
+    <Page
+      title="Usage"
+      summary="Connections, traffic and storage per tenant, for billing. All times are in UTC."
+      actions={
+        <>
+          <RefreshButton />
+          <Button leftSection={<Download size={14} />} loading={download.isPending} onClick={() => download.mutate()}>
+            Download CSV
+          </Button>
+        </>
+      }
+    >
+      <Group gap="xs">
+        <TextInput type="date" label="First day" value={first} onChange={(e) => update({ first: e.target.value })} />
+        <TextInput type="date" label="Last day" value={last} onChange={(e) => update({ last: e.target.value })} />
+        <NativeSelect
+          label="Rows"
+          data={[
+            { value: "total", label: "Total per tenant" },
+            { value: "hour", label: "Every hour" },
+          ]}
+          onChange={(e) => update({ period: e.target.value as Period })}
+        />
+      </Group>
+      <ErrorAlert error={download.error} />
+      <PagedTable
+        label="Usage"
+        empty="No usage is stored for these days."
+        onDemand
+        inputs={[query]}
+        load={(page) => api.GET("/usage", { params: { query: { ...page, ...query } } })}
+        columns={{
+          ...(period === "hour" && { Hour: (row: Row) => utcHour(row.from) }),
+          Tenant: (row) => <TenantName row={row} />,
+          Connections: (row) => (
+            <Pair
+              lines={[
+                `${formatCount(row.connection_seconds / 3600)} hours`,
+                `peak ${formatCount(row.peak_connections)}`,
+              ]}
+            />
+          ),
+          Received: (row) => <Pair lines={[`${formatCount(row.messages_in)} messages`, formatBytes(row.bytes_in)]} />,
+          Sent: (row) => <Pair lines={[`${formatCount(row.messages_out)} messages`, formatBytes(row.bytes_out)]} />,
+          Storage: (row) => (
+            <Pair
+              lines={[`${formatBytes(row.storage_byte_hours)}-hours`, `peak ${formatBytes(row.peak_storage_bytes)}`]}
+            />
+          ),
+          State: (row) => (
+            <Status color={row.complete ? "green" : "yellow"}>{row.complete ? "Complete" : "Incomplete"}</Status>
+          ),
+        }}
+      />
+      <Note>Usage appears once it is stored, by default every minute. The CSV file has the exact figures.</Note>
+    </Page>
+  );
+}
+
+/** The current month up to today. */
+function initialRange() {
+  const today = utcDay(Date.now());
+  return { first: `${today.slice(0, 8)}01`, last: today, period: "total" as Period };
+}

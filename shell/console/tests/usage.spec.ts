@@ -1,0 +1,23 @@
+import { readFileSync } from "node:fs";
+import { expect } from "@playwright/test";
+import { test } from "./fixtures";
+
+test("usage is listed by tenant and by hour, and downloads as CSV", async ({ page, ui, start }) => {
+  const broker = await start("usage", '[usage]\nsave_interval = "1s"');
+  const client = await broker.connect({});
+  for (const payload of ["a", "b", "c"]) await client.publishAsync("t", payload, { qos: 1, retain: true });
+  await expect.poll(async () => (await broker.api("GET", "/usage?period=total")).items[0]?.messages_in).toBe(3);
+  await ui.logIn(broker.consoleUrl, broker.token());
+
+  await ui.open("Usage");
+  await expect(ui.row("default")).toContainText("3 messages");
+  await expect(ui.row("default")).toContainText("Incomplete");
+  const download = page.waitForEvent("download");
+  await ui.press("Download CSV");
+  expect(readFileSync(await (await download).path(), "utf8")).toMatch(/^from,.*\r\n.*,default,,false,false,1,\d+,3,0,/);
+
+  await page.getByLabel("Rows").selectOption("Every hour");
+  await expect(page.getByRole("columnheader", { name: "Hour" })).toBeVisible();
+  await page.getByLabel("Last day").fill("2001-01-01");
+  await expect(page.getByText("is not before to")).toBeVisible();
+});
