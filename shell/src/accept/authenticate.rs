@@ -2,9 +2,11 @@
 //! from the verified credential, the listener or the configuration, and never from an unverified claim of the client.
 
 use super::scram::{Renewals, ScramStep};
+use super::tenant_login::Origin;
 use crate::auth::certificate::{self, CertificateNames};
 use crate::auth::refused::RefusalReason;
 use crate::auth::scram::{self, Exchange};
+use crate::auth::tenant_identity::TlsPeer;
 use crate::auth::{
     Attempt, AuthState, BanCandidate, ConnectionDetails, Credentials, Denial, Identity as Name,
     LoginDiagnostics, LoginGate, Owner, User,
@@ -39,7 +41,7 @@ pub struct ClientCertificate {
 pub struct Authenticator {
     pub(crate) state: Arc<AuthState>,
     /// The tenants that accept clients. A new tenant is added only after the store and the shards know it.
-    registry: ArcSwap<Registry>,
+    pub(super) registry: ArcSwap<Registry>,
     default_tenant: Option<String>,
     pub(super) gate: LoginGate,
     pub(super) renewals: Renewals,
@@ -87,7 +89,7 @@ impl Authenticator {
         ip: Option<IpAddr>,
         now: Now,
     ) -> AuthAnswer {
-        self.answer_step((question, &mut None), config, listener, certificate, ip, now).await
+        self.answer_step((question, &mut None), config, listener, (certificate, None), ip, now).await
     }
 
     /// Like [`Authenticator::answer`]. `exchange` holds the connection's state between the steps of SCRAM.
@@ -96,10 +98,11 @@ impl Authenticator {
         (question, exchange): (AuthQuestion, &mut Option<Box<Exchange>>),
         config: &Config,
         listener: &Listener,
-        certificate: Option<&ClientCertificate>,
+        (certificate, tls): (Option<&ClientCertificate>, Option<&TlsPeer>),
         ip: Option<IpAddr>,
         now: Now,
     ) -> AuthAnswer {
+        let origin = Origin { listener, tls };
         let (mut trail, chain) = (LoginDiagnostics::default(), self.state.chain(listener));
         let (client_id, user, mut answer) = match question {
             AuthQuestion::Password { client_id, .. } | AuthQuestion::Step { client_id, .. }
@@ -133,8 +136,8 @@ impl Authenticator {
                         certificate_cn: certificate.and_then(|c| c.names.cn().ok()),
                     },
                 };
-                let certified = || certificate_user(config, &chain, certificate);
-                let answer = self.login(given, certified, now, &mut trail).await;
+                let certified = || certificate_user(config, &chain, certificate, tls);
+                let answer = self.login(given, origin, certified, now, &mut trail).await;
                 (client_id, username, answer)
             }
             AuthQuestion::Step { client_id, method, data } => {
@@ -148,6 +151,7 @@ impl Authenticator {
             let own_list = listener.acl_file.is_some().then_some(&*listener.name);
             identity.claims = std::mem::take(&mut identity.claims).with_listener(own_list);
         }
+        let answer = self.confine(answer, origin, &mut trail);
         let answer = self.ban_if_flapping(config, &client_id, answer, now, &mut trail);
         if matches!(answer, AuthAnswer::Refuse { .. }) {
             self.record_for_tenant(
@@ -207,6 +211,7 @@ impl Authenticator {
     async fn login(
         &self,
         given: Credentials<'_>,
+        origin: Origin<'_>,
         certified: impl FnOnce() -> Result<Option<User>, Denial>,
         now: Now,
         trail: &mut LoginDiagnostics,
@@ -230,7 +235,7 @@ impl Authenticator {
             }
         };
         let given = Credentials { certificate: certified.as_ref(), ..given };
-        match self.gate.decide(&self.state, given, now, trail).await {
+        match self.decide(given, origin, now, trail).await {
             Ok(Name::Anonymous) => self.identify(given.tenant, None, client_id, ip, now, trail),
             Ok(Name::User(user)) => self.identify(given.tenant, Some(user), client_id, ip, now, trail),
             Err(denial) => refuse(reason(denial)),
@@ -253,14 +258,15 @@ impl Authenticator {
         now: Now,
         trail: &mut LoginDiagnostics,
     ) -> AuthAnswer {
-        if method != JWT || !self.state.chain(listener).contains(&Link::Jwt) {
+        let by_tenant = self.issuing_tenant(listener, token.unwrap_or_default()).is_some();
+        if method != JWT || !(by_tenant || self.state.chain(listener).contains(&Link::Jwt)) {
             trail.say("method", "not supported by this listener");
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         }
         if self.is_banned(listener.tenant.as_deref(), client_id, None, ip, now) {
             return banned(trail);
         }
-        match self.gate.token(&self.state, token.unwrap_or_default(), ip, now, trail).await {
+        match self.verify_token(by_tenant, token.unwrap_or_default(), ip, now, trail).await {
             Some(Ok(user)) => {
                 self.identify(listener.tenant.as_deref(), Some(user), client_id, ip, now, trail)
             }
@@ -294,7 +300,7 @@ impl Authenticator {
         }
         // An invalid token closes the connection, so no rate limit is needed here.
         let trail = &mut LoginDiagnostics::default();
-        match self.gate.token(&self.state, data.as_deref().unwrap_or_default(), None, now, trail).await {
+        match self.verify_token(true, data.as_deref().unwrap_or_default(), None, now, trail).await {
             Some(Ok(user)) => self.identify(tenant, Some(user), &client_id, None, now, trail),
             Some(Err(_)) | None => refuse(Reason::NOT_AUTHORIZED),
         }
@@ -419,11 +425,13 @@ fn certificate_user(
     config: &Config,
     chain: &[Link],
     certificate: Option<&ClientCertificate>,
+    tls: Option<&TlsPeer>,
 ) -> Result<Option<User>, Denial> {
     let Some(certificate) = certificate.filter(|_| chain.contains(&Link::Certificate)) else {
         return Ok(None);
     };
-    let by_rule = certificate::map(&config.certificate_rules, &certificate.names)?;
+    let issuers = tls.map_or(&[][..], TlsPeer::issuers);
+    let by_rule = certificate::map_issued(&config.certificate_rules, &certificate.names, issuers)?;
     let by_name = || certificate.user.clone().map(|name| User { name, ..User::default() });
     Ok(by_rule.or_else(by_name))
 }

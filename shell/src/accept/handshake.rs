@@ -7,8 +7,9 @@ use crate::accept::prefixed::Prefixed;
 use crate::accept::socket::{NewSocket, READ_BYTES};
 use crate::accept::{Accepted, Acceptor, ActiveConfig};
 use crate::auth::chain::HASH_QUEUE_FULL;
+use crate::auth::tenant_identity::TlsPeer;
 use crate::auth::{CertificateNameError, CertificateNames};
-use crate::config::{Config, Endpoint, Listener, UsernameFrom};
+use crate::config::{Authenticator, Config, Endpoint, Listener, TlsFiles, UsernameFrom};
 use crate::listen::admission::{Admitted, Refusal};
 use crate::listen::proxy::{self, Parsed};
 use crate::listen::socket::Registered;
@@ -85,6 +86,7 @@ struct PendingConnection {
     /// MQTT bytes that were received but not yet processed.
     mqtt: Vec<u8>,
     certificate: Option<Box<ClientCertificate>>,
+    tls_peer: Option<Box<TlsPeer>>,
     admitted: Admitted,
     listener: Arc<Listener>,
     in_force: Arc<ActiveConfig>,
@@ -201,6 +203,7 @@ impl Handshaker {
             ip,
             mqtt: Vec::new(),
             certificate: None,
+            tls_peer: None,
             admitted,
             listener,
             in_force,
@@ -283,13 +286,19 @@ impl Handshaker {
         let (progress, idle) = (Arc::new(Notify::new()), in_force.config.limits.handshake_timeout);
         let stalled = async { while tokio::time::timeout(idle, progress.notified()).await.is_ok() {} };
         let stream = Prefixed::new(early, stream, Arc::clone(&progress));
+        let (auth, mut tls_peer) = (&self.acceptor.authenticator.state, TlsPeer::default());
+        let accepts_certificates = auth.is_open_to_tenants(&listener, Authenticator::Certificate);
+        let choose = |name: Option<&str>, files: &TlsFiles| {
+            tls_peer.choose(auth.identities(), (&listener, files), accepts_certificates, name)
+        };
         let stream = tokio::select! {
-            stream = tls.accept(stream, now) => stream.map_err(classify_tls_error)?,
+            stream = tls.accept_for_tenant(stream, now, choose) => stream.map_err(classify_tls_error)?,
             () = stalled => return Err(HandshakeError::TimedOut("the TLS handshake")),
         };
         let (prefixed, session) = stream.into_inner();
         // On such a listener the TLS peer is the proxy, whose certificate must not identify its clients.
-        let chain = session.peer_certificates().filter(|_| !listener.proxy_identity);
+        let chain =
+            session.peer_certificates().filter(|_| !listener.proxy_identity && !tls_peer.uses_tenant_ca());
         let certificate = match chain.and_then(|chain| chain.first()) {
             Some(certificate) => {
                 let refused =
@@ -307,10 +316,30 @@ impl Handshaker {
             }
             Some(_) | None => listener,
         };
-        let tracked = tls.track(&session, now);
+        let tracked = if tls_peer.uses_tenant_ca() {
+            tls_peer.certify(auth.identities(), &session, now)
+        } else {
+            tls.track(&session, now)
+        };
+        if chain.is_some() && in_force.config.certificate_rules.iter().any(|rule| rule.issuer.is_some()) {
+            let unknown = || HandshakeError::Refused("client certificate: its CA has left client_ca".into());
+            tls_peer.set_issuers(tracked.as_ref().and_then(|tracked| tracked.issuers()).ok_or_else(unknown)?);
+        }
+        let tls_peer = tls_peer.boxed();
         let transport = Transport::new(Some(Box::new(session)), None).with_certificate(tracked);
         let socket = NewSocket::Registered(Registered::Tcp(prefixed.into_stream()));
-        Ok(PendingConnection { socket, transport, peer, ip, mqtt, certificate, admitted, listener, in_force })
+        Ok(PendingConnection {
+            socket,
+            transport,
+            peer,
+            ip,
+            mqtt,
+            certificate,
+            tls_peer,
+            admitted,
+            listener,
+            in_force,
+        })
     }
 
     /// Runs the WebSocket upgrade.
@@ -390,7 +419,7 @@ impl Handshaker {
                             | AuthQuestion::Step { client_id, .. }) = &question;
                             let client_id = client_id.clone();
                             let now = acceptor.clock.now();
-                            let certificate = pending.certificate.as_deref();
+                            let certificate = (pending.certificate.as_deref(), pending.tls_peer.as_deref());
                             // Boxed, so that sockets that never send a CONNECT do not pay for this future.
                             let asked = Box::pin(acceptor.authenticator.answer_step(
                                 (question, &mut exchange),

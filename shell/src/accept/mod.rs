@@ -8,6 +8,7 @@ pub(crate) mod local;
 mod prefixed;
 mod scram;
 mod socket;
+mod tenant_login;
 
 use crate::accept::authenticate::Authenticator;
 use crate::accept::failures::Failures;

@@ -38,6 +38,7 @@ mod share_limits;
 pub mod state;
 mod stored_size;
 pub mod tenant_deletion;
+pub(crate) mod tenant_identity;
 pub mod tokens;
 mod traces;
 mod users;

@@ -13,6 +13,7 @@ use super::records::{
     kind_of, parts_of,
 };
 use super::rules::RulesObject;
+use super::tenant_identity::{ClaimObject, IdentityObject};
 use super::{Admin, Batch};
 use crate::model::operators::{BrandingObject, LoginObject, OperatorObject};
 use crate::store::AdminRecord;
@@ -171,6 +172,8 @@ kinds! {
     RulesObject => rules,
     LimitObject => limits,
     AuthenticatorObject => authenticators,
+    IdentityObject => identities,
+    ClaimObject => claims,
     ListenerObject => listeners,
     ChainObject => chains,
     ConnectorObject => connectors,

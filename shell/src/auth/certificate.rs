@@ -4,7 +4,10 @@ use mast_core::identity::Claims;
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer};
 
 use super::chain::{Denial, User};
-use crate::config::{UsernameFrom, certificate_rule::SUBJECT_ATTRIBUTES};
+use crate::config::{
+    UsernameFrom,
+    certificate_rule::{Fingerprint, SUBJECT_ATTRIBUTES},
+};
 
 pub use mast_core::authz::glob_matches as matches;
 
@@ -127,7 +130,21 @@ impl CertificateRule {
 
 /// Applies the first matching rule. Returns `Ok(None)` if no rule matches.
 pub fn map(rules: &[CertificateRule], names: &CertificateNames) -> Result<Option<User>, Denial> {
-    match rules.iter().find(|rule| rule.is_match(names)) {
+    map_issued(rules, names, &[])
+}
+
+/// Like [`map`], for a certificate of the CA with the fingerprints `issuers`. If rules name that CA, only they apply, and
+/// one of them must match.
+pub(crate) fn map_issued(
+    rules: &[CertificateRule],
+    names: &CertificateNames,
+    issuers: &[Fingerprint],
+) -> Result<Option<User>, Denial> {
+    let names_issuer = |rule: &CertificateRule| rule.issuer.is_some_and(|issuer| issuers.contains(&issuer));
+    let is_bound = rules.iter().any(names_issuer);
+    let applies = |rule: &&CertificateRule| if is_bound { names_issuer(rule) } else { rule.issuer.is_none() };
+    match rules.iter().filter(applies).find(|rule| rule.is_match(names)) {
+        None if is_bound => Err(Denial::NotAuthorized),
         None => Ok(None),
         // If the matching rule needs a name that the certificate lacks, refuse the client instead of trying later
         // rules.

@@ -126,7 +126,7 @@ impl Denial {
 
 /// Runs authenticator chains and enforces the login rate limits. There is one per process.
 pub struct LoginGate {
-    rates: LoginRates,
+    pub(super) rates: LoginRates,
     /// The tenants that a user name can claim.
     tenants: ArcSwap<Registry>,
     /// Rate limiter for log lines about clients, by cause.

@@ -17,7 +17,7 @@ use serde_json::Value;
 use super::{
     chain::User,
     http::wire,
-    jwt_keys::{JwtKeys, JwtKeysError},
+    jwt_keys::{JwtKeys, JwtKeysError, Key},
 };
 use crate::config::Jwt;
 
@@ -78,6 +78,16 @@ impl JwtVerifier {
     pub fn new(settings: &Jwt) -> Result<Self, JwtKeysError> {
         let keys = JwtKeys::read(settings)?;
         Ok(Self { settings: settings.clone(), algorithms: settings.algorithms(), keys })
+    }
+
+    /// A verifier with these keys, in place of those that `settings` name.
+    pub(super) fn with_keys(settings: &Jwt, keys: Vec<Key>) -> Self {
+        Self { settings: settings.clone(), algorithms: settings.algorithms(), keys: JwtKeys::fixed(keys) }
+    }
+
+    /// The required `iss` claim.
+    pub(crate) fn issuer(&self) -> Option<&str> {
+        self.settings.issuer.as_deref()
     }
 
     /// Checks a password that may be a token.
@@ -247,7 +257,7 @@ impl JwtVerifier {
 }
 
 /// Returns the header if `password` looks like a signed JWT: three parts, the first a JSON object with `alg`.
-fn header(password: &[u8]) -> Option<Value> {
+pub(super) fn header(password: &[u8]) -> Option<Value> {
     let mut parts = password.split(|b| *b == b'.');
     let (first, _, _, None) = (parts.next()?, parts.next()?, parts.next()?, parts.next()) else {
         return None;

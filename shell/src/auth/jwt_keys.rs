@@ -19,7 +19,7 @@ use super::jwks_url::RemoteJwks;
 use crate::config::Jwt;
 
 /// Minimum secret length: the output size of HS256 (RFC 7518, 3.2).
-const MIN_SECRET_BYTES: usize = 32;
+pub(super) const MIN_SECRET_BYTES: usize = 32;
 /// Maximum size of a key set.
 pub(super) const MAX_JWKS_BYTES: u64 = 1 << 20;
 
@@ -32,6 +32,7 @@ pub struct JwtKeysError {
 }
 
 /// A verification key, with its optional id and algorithm.
+#[derive(Clone)]
 pub(super) struct Key {
     pub(super) kid: Option<String>,
     /// The only algorithm that the key may be used with; `None` allows all in its family.
@@ -40,6 +41,20 @@ pub(super) struct Key {
 }
 
 impl Key {
+    /// `None` if the secret is too short.
+    pub(super) fn from_secret(secret: &[u8]) -> Option<Key> {
+        let key = DecodingKey::from_secret(secret).ok().filter(|_| secret.len() >= MIN_SECRET_BYTES)?;
+        Some(Key { kid: None, algorithm: None, key })
+    }
+
+    pub(super) fn from_pem(pem: &Pem) -> Option<Key> {
+        let text = pem.as_str().as_bytes();
+        let key = DecodingKey::from_rsa_pem(text)
+            .or_else(|_| DecodingKey::from_ec_pem(text))
+            .or_else(|_| DecodingKey::from_ed_pem(text));
+        Some(Key { kid: None, algorithm: None, key: key.ok()? })
+    }
+
     fn is_for(&self, algorithm: Algorithm, kid: Option<&str>) -> bool {
         self.key.family() == algorithm.family()
             && self.algorithm.is_none_or(|a| a == algorithm)
@@ -100,6 +115,10 @@ impl JwtKeys {
 }
 
 impl JwtKeys {
+    pub(super) fn fixed(fixed: Vec<Key>) -> Self {
+        Self { fixed, set: None, url: None, remarks: Vec::new() }
+    }
+
     /// Warnings about the files.
     pub(super) fn remarks(&self) -> &[String] {
         &self.remarks
@@ -182,13 +201,9 @@ fn public_key(path: &Path) -> Result<Key, JwtKeysError> {
     if text.windows(11).any(|w| w == b"PRIVATE KEY") {
         return Err(problem(path, "this is a private key; the broker needs only the public key"));
     }
-    let key = DecodingKey::from_rsa_pem(text)
-        .or_else(|_| DecodingKey::from_ec_pem(text))
-        .or_else(|_| DecodingKey::from_ed_pem(text))
-        .map_err(|_| {
-            problem(path, "this file contains no RSA, P-256, P-384 or Ed25519 public key in PEM format")
-        })?;
-    Ok(Key { kid: None, algorithm: None, key })
+    Key::from_pem(&pem).ok_or_else(|| {
+        problem(path, "this file contains no RSA, P-256, P-384 or Ed25519 public key in PEM format")
+    })
 }
 
 fn read_set(path: &Path) -> Result<Vec<Key>, JwtKeysError> {

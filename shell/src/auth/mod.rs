@@ -23,6 +23,7 @@ pub mod state;
 mod stored_bans;
 mod stored_users;
 pub mod success_cache;
+pub(crate) mod tenant_identity;
 pub mod verifier;
 
 pub use acl_file::AclFileError;

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -27,6 +27,7 @@ use super::{
     permissions::Rights,
     refused::RefusedLogins,
     stored_users::StoredUsers,
+    tenant_identity::TenantIdentities,
     verifier::{NoRandom, PasswordVerifier, VerifierLimits},
 };
 use crate::config::{Authenticator, Config, Listener};
@@ -95,6 +96,7 @@ pub struct AuthState {
     /// Detects clients that reconnect too often.
     pub flapping: FlapDetector,
     shares: Arc<Shares>,
+    identities: OnceLock<TenantIdentities>,
 }
 
 /// Authenticators and listener chains set through the admin API. An authenticator in the configuration takes precedence
@@ -227,6 +229,7 @@ impl AuthState {
             tokens: ArcSwapOption::from_pointee(checked.tokens),
             http: ArcSwapOption::from_pointee(checked.http),
             http_counts,
+            identities: OnceLock::new(),
             from_admin: AdminSettings::default(),
             rights: ArcSwap::from_pointee(checked.rights),
             bans,
@@ -396,6 +399,20 @@ impl AuthState {
             Authenticator::Password => true,
         };
         chain.iter().copied().filter(is_available).collect()
+    }
+
+    /// The authenticators and host names that tenants have set.
+    pub(crate) fn identities(&self) -> &TenantIdentities {
+        self.identities.get_or_init(|| TenantIdentities::new(&self.shares))
+    }
+
+    /// Whether tenants' own authenticators of this kind apply on a listener. Its own password file excludes them.
+    pub(crate) fn is_open_to_tenants(&self, listener: &Listener, kind: Authenticator) -> bool {
+        listener.password_file.is_none()
+            && match self.from_admin.chains.load().get(&listener.name) {
+                Some(chain) => chain.contains(&kind),
+                None => listener.automatic || listener.authenticators.contains(&kind),
+            }
     }
 
     /// Counters of HTTP authentication results.

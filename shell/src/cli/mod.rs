@@ -106,6 +106,10 @@ enum Command {
     Listener(Box<admin::ListenerArgs>),
     /// List, create, test and delete bridges and integrations.
     Connector(admin::ConnectorArgs),
+    /// Set a tenant's own client CA, token issuer, HTTP authenticator and host name.
+    Identity(admin::IdentityArgs),
+    /// List, approve and delete tenants' host names.
+    Host(admin::HostArgs),
     /// List sessions, disconnect clients, delete sessions.
     Session(admin::SessionArgs),
     /// List, read and delete retained messages.
@@ -323,6 +327,8 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Rule(args) => admin::rule(args),
         Command::Listener(args) => admin::listener(*args),
         Command::Connector(args) => admin::connector(args),
+        Command::Identity(args) => admin::identity(args),
+        Command::Host(args) => admin::host(args),
         Command::Session(args) => admin::session(args),
         Command::Retained(args) => admin::retained(args),
         Command::Drops(args) => admin::drops(args),

@@ -71,7 +71,7 @@ pub(crate) fn connector(tenant: &str, name: &str, settings: &Settings) -> Result
     built.filter(|_| layers.errors.is_empty()).ok_or(ConfigErrors(layers.errors))
 }
 
-fn layers(section: &str, settings: &Settings) -> Layers {
+pub(super) fn layers(section: &str, settings: &Settings) -> Layers {
     let mut layers = Layers::default();
     for (key, value) in settings {
         layers.add(vec![section.to_owned(), key.clone()], &raw(value), Origin::Api);
@@ -95,7 +95,11 @@ fn raw(value: &Value) -> Raw {
     }
 }
 
-fn finish<T>(mut layers: Layers, section: &str, built: Result<T, &'static str>) -> Result<T, ConfigErrors> {
+pub(super) fn finish<T>(
+    mut layers: Layers,
+    section: &str,
+    built: Result<T, &'static str>,
+) -> Result<T, ConfigErrors> {
     match built {
         Ok(built) if layers.errors.is_empty() => Ok(built),
         Ok(_) => Err(ConfigErrors(layers.errors)),

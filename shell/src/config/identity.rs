@@ -12,7 +12,7 @@ use super::{
     kind::{Kind, Switch},
     layers::Layers,
     nearest::nearest,
-    table::{choice, section},
+    table::{Field, choice, section},
 };
 
 choice! {
@@ -189,26 +189,28 @@ pub(super) fn certificate_rules(layers: &mut Layers, tenants: &[String]) -> Vec<
     let mut rules: Vec<CertificateRule> = Vec::new();
     for (_, name) in numbers {
         let at = |key| ["certificate", name.as_str(), key];
-        let keys =
-            match CertificateKeys::build(&layers.section(&["certificate", &name], CertificateKeys::KEYS)) {
-                Ok(keys) => keys,
-                Err(key) => {
-                    invalid(layers, &at(key), "invalid value for this key".into());
-                    continue;
-                }
-            };
+        let values = layers.section(&["certificate", &name], &certificate_rule::KEYS);
+        let issuer = values.get("issuer").and_then(<Option<String> as Field>::from_value).flatten();
+        let keys = match CertificateKeys::build(&values) {
+            Ok(keys) => keys,
+            Err(key) => {
+                invalid(layers, &at(key), "invalid value for this key".into());
+                continue;
+            }
+        };
         if let Some(tenant) = keys.tenant.as_ref().filter(|t| !tenants.contains(t)) {
             let what = format!("no tenant \"{tenant}\"; there are: {}", tenants.join(", "));
             invalid(layers, &at("tenant"), what);
         }
-        if let Some(before) = rules.iter().position(CertificateRule::matches_all) {
+        if let Some(before) = rules.iter().position(CertificateRule::matches_all).filter(|_| issuer.is_none())
+        {
             let what = format!(
                 "the earlier rule {} matches every certificate, so this one is never tried",
                 before + 1
             );
             invalid(layers, &["certificate", &name], what);
         }
-        match certificate_rule::rule(&keys) {
+        match certificate_rule::rule_for_issuer(&keys, issuer.as_deref()) {
             Ok(rule) => rules.push(rule),
             Err((key, problem)) => invalid(layers, &at(key), problem),
         }

@@ -368,7 +368,11 @@ pub const SECTIONS: &[SectionDef] = &[
     },
     SectionDef { path: &["connectors"], doc: Connectors::DOC, keys: Connectors::KEYS },
     SectionDef { path: &["rule", "*"], doc: RuleKeys::DOC, keys: RuleKeys::KEYS },
-    SectionDef { path: &["certificate", "*"], doc: CertificateKeys::DOC, keys: CertificateKeys::KEYS },
+    SectionDef {
+        path: &["certificate", "*"],
+        doc: CertificateKeys::DOC,
+        keys: &super::certificate_rule::KEYS,
+    },
     SectionDef { path: &["jwt"], doc: Jwt::DOC, keys: Jwt::KEYS },
     SectionDef { path: &["http_auth"], doc: HttpAuth::DOC, keys: HttpAuth::KEYS },
     SectionDef { path: &["ban", "*"], doc: BanKeys::DOC, keys: BanKeys::KEYS },

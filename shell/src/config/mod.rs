@@ -25,6 +25,7 @@ pub mod reference;
 pub mod rules;
 pub(crate) mod share_limits;
 pub mod table;
+pub(crate) mod tenant_identity;
 pub mod tenant_limits;
 #[cfg(test)]
 mod tests;

@@ -129,15 +129,22 @@ impl Offline {
         Ok(Offline { store, loader, state, registry, unfinished, _open: open, _link: link })
     }
 
+    /// Fails if a cluster is below the format level `needed`.
+    pub fn check_level(&self, needed: u64) -> io::Result<()> {
+        let StoreHandle::Shared(client) = &self.store else { return Ok(()) };
+        match client.log().map(|log| log.level()).filter(|level| *level < needed) {
+            Some(level) => Err(io::Error::other(format!(
+                "the cluster is at format level {level}; run `mast cluster upgrade` first"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Fails if a cluster has a running edge, or a format level that cannot hold a backup.
     pub fn check_cluster(&self) -> io::Result<()> {
         let StoreHandle::Shared(client) = &self.store else { return Ok(()) };
         let Some(log) = client.log() else { return Ok(()) };
-        if log.level() < cluster_record::RESTRICTED_MESSAGES {
-            let text =
-                format!("the cluster is at format level {}; run `mast cluster upgrade` first", log.level());
-            return Err(io::Error::other(text));
-        }
+        self.check_level(cluster_record::RESTRICTED_MESSAGES)?;
         for _ in 0..EDGE_POLLS {
             if log.other_edges().is_empty() {
                 return Ok(());

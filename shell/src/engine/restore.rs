@@ -178,6 +178,13 @@ impl Backup {
     ) -> io::Result<()> {
         let refuse = |text: String| Err(io::Error::other(text));
         target.check_cluster()?;
+        if plan
+            .objects
+            .iter()
+            .any(|object| object.kind == crate::admin::tenant_identity::IdentityObject::KIND)
+        {
+            target.check_level(crate::nats::cluster_record::TENANT_IDENTITY)?;
+        }
         target.store.export().begin()?;
         if let Some(earlier) = &target.unfinished
             && !(force && self.replaces(Some(earlier.as_str()).filter(|name| !name.is_empty())))

@@ -10,6 +10,7 @@ pub mod proxy;
 pub(crate) mod revocation;
 mod rotation;
 pub mod socket;
+pub(crate) mod tenant_tls;
 pub mod tls;
 #[cfg(test)]
 mod tls_tests;

@@ -3,6 +3,7 @@
 use super::revocation::{
     Authorities, Connections, CrlExpiry, CrlSet, RevocationVerifier, TrackedCertificate,
 };
+use super::tenant_tls::TenantTls;
 use super::{client_hello, rotation::Rotation, x509_v1};
 use crate::user_file::pki::Pem;
 use std::{
@@ -71,13 +72,19 @@ struct Loaded {
 impl Loaded {
     /// Verifies the client certificate of a resumed session. rustls reuses the certificates of the first handshake
     /// unchecked, so they would otherwise never expire.
-    fn verify_again(&self, session: &ServerConnection, now: Wall) -> Result<(), rustls::Error> {
+    fn verify_again(
+        &self,
+        session: &ServerConnection,
+        tenant: &TenantTls,
+        now: Wall,
+    ) -> Result<(), rustls::Error> {
         let Some((own, others)) = session.peer_certificates().and_then(<[_]>::split_first) else {
             return Ok(());
         };
-        match &self.clients {
-            Some(clients) if session.handshake_kind() == Some(HandshakeKind::Resumed) => {
-                clients.verifier.verify_client_cert(own, others, unix_time(now)).map(|_| ())
+        let verifier = tenant.ca.as_ref().map(|ca| ca.verifier());
+        match verifier.or(self.clients.as_ref().map(|clients| &*clients.verifier)) {
+            Some(verifier) if session.handshake_kind() == Some(HandshakeKind::Resumed) => {
+                verifier.verify_client_cert(own, others, unix_time(now)).map(|_| ())
             }
             Some(_) | None => Ok(()),
         }
@@ -169,6 +176,17 @@ impl TlsListener {
         self.loaded.load().clients.is_some()
     }
 
+    /// The SubjectPublicKeyInfo of each client CA.
+    pub(crate) fn client_ca_keys(&self) -> Vec<Vec<u8>> {
+        self.loaded
+            .load()
+            .clients
+            .iter()
+            .flat_map(|clients| clients.authorities.keys())
+            .map(<[u8]>::to_vec)
+            .collect()
+    }
+
     /// The settings in use.
     pub(crate) fn files(&self) -> TlsFiles {
         self.loaded.load().files.clone()
@@ -220,7 +238,20 @@ impl TlsListener {
 
     /// Runs the handshake; the caller sets the deadline. A client certificate that is not valid at `now` is refused, even
     /// if the client resumes a session.
-    pub async fn accept<S>(&self, mut socket: S, now: Wall) -> io::Result<TlsStream<S>>
+    pub async fn accept<S>(&self, socket: S, now: Wall) -> io::Result<TlsStream<S>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        self.accept_for_tenant(socket, now, |_, _| TenantTls::default()).await
+    }
+
+    /// Like [`TlsListener::accept`]. `choose` gets the client's server name (SNI) and the active settings.
+    pub(crate) async fn accept_for_tenant<S>(
+        &self,
+        mut socket: S,
+        now: Wall,
+        choose: impl FnOnce(Option<&str>, &TlsFiles) -> TenantTls,
+    ) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -239,12 +270,13 @@ impl TlsListener {
             ));
         }
         let config = if offers_ours { &loaded.with_alpn } else { &loaded.plain };
-        let mut config = Arc::clone(config);
+        let tenant = choose(start.client_hello().server_name(), &loaded.files);
+        let mut config = tenant.config(config);
         if let Some(limit) = client_limit.filter(|limit| *limit < loaded.files.max_record_size) {
             Arc::make_mut(&mut config).max_fragment_size = Some(limit as usize + RECORD_HEADER);
         }
         let stream = start.into_stream(config).await?;
-        loaded.verify_again(stream.get_ref().1, now).map_err(io::Error::other)?;
+        loaded.verify_again(stream.get_ref().1, &tenant, now).map_err(io::Error::other)?;
         let chain: usize =
             stream.get_ref().1.peer_certificates().unwrap_or_default().iter().map(|c| c.len()).sum();
         if chain > self.max_chain {
@@ -354,7 +386,7 @@ fn client_auth(
     Ok(Some(ClientAuth { verifier, authorities, crls }))
 }
 
-fn unix_time(time: Wall) -> UnixTime {
+pub(super) fn unix_time(time: Wall) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_millis(time.0))
 }
 

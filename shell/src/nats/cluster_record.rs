@@ -14,6 +14,8 @@ pub(crate) const SINGLE_STREAM: u64 = 1;
 pub(crate) const PARTITIONED: u64 = 2;
 /// The format level at which a message can be stored for some sessions only.
 pub(crate) const RESTRICTED_MESSAGES: u64 = 3;
+/// The format level at which tenants can store their own authenticators and host names.
+pub(crate) const TENANT_IDENTITY: u64 = 4;
 /// The format level at which the offline queues of several filters can share a chunk.
 pub(crate) const SHARED_CHUNKS: u64 = 4;
 pub(crate) const NEWEST: u64 = SHARED_CHUNKS;

@@ -15,6 +15,7 @@ mod connectors;
 pub mod drops;
 pub mod explain;
 pub(super) mod fair_use;
+mod hosts;
 pub mod limits;
 pub mod listeners;
 mod login;
@@ -34,6 +35,7 @@ pub mod rules;
 pub mod sessions;
 mod share_limits;
 mod subscribers;
+mod tenant_identity;
 pub mod tenants;
 pub mod tokens;
 mod topics;
@@ -103,6 +105,8 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(branding::routes())
         .merge(clients::routes(handle))
         .merge(connectors::routes())
+        .merge(hosts::routes())
+        .merge(tenant_identity::routes())
         .merge(login::routes())
         .merge(mqtt::routes())
         .merge(operators::routes())

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
 /// The routes whose requests describe the same object as their responses.
-const ROUTES: [&str; 12] = [
+const ROUTES: [&str; 13] = [
     "/api/v1/authenticators/{name}",
     "/api/v1/bans",
     CHAIN,
@@ -19,6 +19,7 @@ const ROUTES: [&str; 12] = [
     "/api/v1/tenants",
     "/api/v1/tenants/{tenant}",
     "/api/v1/tenants/{tenant}/connectors/{name}",
+    "/api/v1/tenants/{tenant}/identity/{name}",
     "/api/v1/tenants/{tenant}/limits/{name}",
     "/api/v1/tenants/{tenant}/rules",
     "/api/v1/tenants/{tenant}/users",

@@ -3,6 +3,7 @@
 
 pub mod client;
 pub(crate) mod template;
+pub(crate) mod tenant;
 pub mod wire;
 
 use std::{

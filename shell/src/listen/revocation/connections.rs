@@ -1,6 +1,7 @@
 //! The client certificates of a listener's open connections, so that a new CRL can close them.
 
 use super::{Authorities, CrlSet};
+use crate::config::certificate_rule::Fingerprint;
 use futures_util::task::AtomicWaker;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use std::collections::HashMap;
@@ -74,6 +75,11 @@ pub(crate) struct TrackedCertificate {
 impl TrackedCertificate {
     pub(in crate::listen) fn check(&self, crls: &CrlSet) {
         self.peer.check(crls);
+    }
+
+    /// The fingerprints of the CA that issued it. This verifies the chain again.
+    pub fn issuers(&self) -> Option<Vec<Fingerprint>> {
+        self.peer.authorities.fingerprints(&self.peer.chain, self.peer.accepted)
     }
 
     pub fn is_revoked(&self) -> bool {

@@ -157,6 +157,12 @@ impl CrlSet {
         issuer.is_some_and(|issuer| issuer.crls.iter().any(|index| self.crls[*index].lists(certificate)))
     }
 
+    /// The issuer of the first CRL that none of `keys` has signed.
+    pub fn first_not_signed_by<'a>(&self, keys: impl Iterator<Item = &'a [u8]> + Clone) -> Option<&str> {
+        let is_signed = |crl: &&Crl| keys.clone().any(|key| crl.is_signed_by(key, self.algorithms.all));
+        self.crls.iter().find(|crl| !is_signed(crl)).map(Crl::issuer_text)
+    }
+
     pub fn expiries(&self) -> &[CrlExpiry] {
         &self.expiries
     }

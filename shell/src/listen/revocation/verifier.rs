@@ -2,7 +2,9 @@
 
 use super::certificate::{self, CertificateId};
 use super::crl_set::{CrlSet, Status};
+use crate::config::certificate_rule::Fingerprint;
 use crate::listen::x509_v1::has_signed;
+use aws_lc_rs::digest::{SHA256, digest};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
@@ -17,6 +19,7 @@ use x509_parser::prelude::{X509Certificate, X509Version};
 struct Authority {
     name: Vec<u8>,
     key: Vec<u8>,
+    fingerprint: Fingerprint,
     /// Set if another CA in `client_ca` has issued this one and can revoke it, with the index of that CA.
     issued_by: Option<(CertificateId, usize)>,
 }
@@ -38,7 +41,8 @@ impl Authorities {
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Authorities {
         let parsed = Vec::from_iter(certificates.iter().map(|der| certificate::parse(der).ok()));
-        let all = anchors.iter().zip(&parsed).map(|(anchor, own)| Authority {
+        let all = anchors.iter().zip(&parsed).zip(certificates).map(|((anchor, own), der)| Authority {
+            fingerprint: digest(&SHA256, der).as_ref().try_into().unwrap_or_default(),
             name: own.as_ref().map(|own| own.subject().as_raw().to_vec()).unwrap_or_default(),
             key: webpki::spki_for_anchor(anchor).to_vec(),
             issued_by: None,
@@ -52,6 +56,33 @@ impl Authorities {
             authorities.all[index].issued_by = issuer.map(|issuer| (CertificateId::of(own), issuer));
         }
         authorities
+    }
+
+    /// The SubjectPublicKeyInfo of each CA.
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        self.all.iter().map(|authority| &*authority.key)
+    }
+
+    /// The fingerprints of the nearest CA above a chain that was valid at `time`. A CA that was renewed with the same key
+    /// has several.
+    pub(super) fn fingerprints(
+        &self,
+        chain: &[CertificateDer<'_>],
+        time: UnixTime,
+    ) -> Option<Vec<Fingerprint>> {
+        let (der, intermediates) = chain.split_first()?;
+        let client = certificate::parse(der).ok()?;
+        let anchor = if client.version() == X509Version::V1 {
+            self.issuers(&client).next()?
+        } else {
+            let (end, usage) = (EndEntityCert::try_from(der).ok()?, KeyUsage::client_auth());
+            let path = end
+                .verify_for_usage(self.algorithms.all, &self.anchors, intermediates, time, usage, None, None)
+                .ok()?;
+            self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()))?
+        };
+        let same_key = self.all.iter().filter(|authority| authority.key == self.all[anchor].key);
+        Some(same_key.map(|authority| authority.fingerprint).collect())
     }
 
     /// The CAs that have signed a certificate directly.

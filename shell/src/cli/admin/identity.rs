@@ -1,0 +1,144 @@
+//! `mast identity` and `mast host`: a tenant's own client CA, token issuer, HTTP authenticator and host name.
+
+use super::args::{Access, TenantArg};
+use super::http::escape;
+use crate::cli::Failure;
+use crate::user_file::{self, pki::Pem};
+use clap::{Args, Subcommand};
+use serde_json::{Map, Value, json};
+
+/// Keys whose items may contain commas, so each item is a separate argument or line.
+const LISTS: [&str; 2] = ["headers", "body"];
+/// Keys whose files may be in DER.
+const PEM: [&str; 5] = ["ca", "crl", "cert", "key", "public_key"];
+
+#[derive(Debug, Args)]
+pub struct IdentityArgs {
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    scope: TenantArg,
+    #[command(subcommand)]
+    command: IdentityCommand,
+}
+
+#[derive(Debug, Args)]
+struct Named {
+    /// The client CA, host name, HTTP authenticator or token issuer.
+    #[arg(value_parser = ["ca", "host", "http", "jwt"])]
+    name: String,
+}
+
+#[derive(Debug, Subcommand)]
+enum IdentityCommand {
+    /// List the parts that are set.
+    List,
+    /// Show a part's settings, without secrets.
+    Show(Named),
+    /// Create a part or change some of its settings, such as: set ca ca=@ca.pem crl=@crl.pem
+    Set {
+        #[command(flatten)]
+        part: Named,
+        /// KEY=@FILE reads the value from a file, KEY=@@TEXT is a value that starts with @, and KEY= removes the key.
+        /// Repeat `headers` and `body` for a list. `rules` is a JSON array.
+        #[arg(required = true, value_name = "KEY=VALUE")]
+        settings: Vec<String>,
+    },
+    /// Delete a part. Connections that it authenticated stay open.
+    Delete(Named),
+}
+
+#[derive(Debug, Args)]
+pub struct HostArgs {
+    #[command(flatten)]
+    access: Access,
+    #[command(subcommand)]
+    command: HostCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum HostCommand {
+    /// List the host names that tenants claim.
+    List,
+    /// Serve a host name for a tenant. This deletes another tenant's unapproved claim.
+    Approve {
+        /// Host name.
+        name: String,
+        /// The tenant that may use it.
+        #[arg(short, long)]
+        tenant: String,
+    },
+    /// Reject a claim, or stop serving a host name. Its certificate and key are deleted.
+    Delete {
+        /// Host name.
+        name: String,
+    },
+}
+
+fn read(key: &str, path: &str) -> Result<String, Failure> {
+    let text = if PEM.contains(&key) {
+        Pem::read(path).map(|pem| pem.as_str().to_owned()).map_err(|error| error.to_string())
+    } else {
+        let text = user_file::read_text(path).map_err(|error| error.to_string());
+        text.map(|text| text.trim_end_matches(['\r', '\n']).to_owned())
+    };
+    // An empty value would remove the key, and with a CRL, its revocations.
+    text.and_then(|text| if text.trim().is_empty() { Err("the file is empty".to_owned()) } else { Ok(text) })
+        .map_err(|error| Failure::new(format!("{path}: {error}")))
+}
+
+fn body(arguments: &[String]) -> Result<Value, Failure> {
+    let mut settings = Map::new();
+    for argument in arguments {
+        let (key, text) =
+            argument.split_once('=').ok_or_else(|| Failure::usage("write each setting as KEY=VALUE"))?;
+        let text = match text.strip_prefix('@') {
+            Some(path) if !path.starts_with('@') => read(key, path)?,
+            rest => rest.unwrap_or(text).to_owned(),
+        };
+        let items = text.lines().map(|item| json!(item.trim()));
+        match settings.entry(key).or_insert(Value::Null) {
+            value if text.is_empty() => *value = Value::Null,
+            value if key == "rules" => {
+                *value =
+                    serde_json::from_str(&text).map_err(|error| Failure::usage(format!("rules: {error}")))?;
+            }
+            Value::Array(earlier) => earlier.extend(items),
+            value if LISTS.contains(&key) => *value = items.collect(),
+            Value::String(_) => return Err(Failure::usage(format!("{key} is given twice"))),
+            value => *value = json!(text),
+        }
+    }
+    Ok(json!({ "settings": settings }))
+}
+
+pub fn identity(args: IdentityArgs) -> Result<(), Failure> {
+    let job = args.access.job()?;
+    let base = format!("{}/identity", args.scope.base(&job)?);
+    let at = |Named { name }| format!("{base}/{name}");
+    match args.command {
+        IdentityCommand::List => job.list(&base, &["name", "state", "expires", "warnings"], u64::MAX),
+        IdentityCommand::Show(part) => job.get(&at(part)),
+        IdentityCommand::Set { part, settings } => {
+            let mut view = job.client.send("PATCH", &at(part), Some(&body(&settings)?))?;
+            // Certificates would bury the state and the warnings.
+            if let Some(fields) = view.as_object_mut().filter(|_| !job.json) {
+                fields.remove("settings");
+            }
+            job.show(&view)
+        }
+        IdentityCommand::Delete(part) => job.send("DELETE", &at(part), None),
+    }
+}
+
+pub fn host(args: HostArgs) -> Result<(), Failure> {
+    let job = args.access.job()?;
+    let at = |name: &str| format!("/api/v1/hosts/{}", escape(name));
+    match args.command {
+        HostCommand::List => job.list("/api/v1/hosts", &["name", "tenant", "approved"], u64::MAX),
+        HostCommand::Approve { name, tenant } => {
+            job.send("POST", &format!("{}/approve", at(&name)), Some(&json!({ "tenant": tenant })))
+        }
+        HostCommand::Delete { name } => job.send("DELETE", &at(&name), None),
+    }
+}
