@@ -2,8 +2,8 @@
 //! limits.
 
 pub mod limits;
-pub mod memory;
 mod map;
+pub mod memory;
 pub mod mount;
 pub mod registry;
 pub mod rules;

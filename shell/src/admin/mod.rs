@@ -41,8 +41,8 @@ pub mod tenant_deletion;
 pub(crate) mod tenant_identity;
 pub mod tokens;
 mod traces;
-mod users;
 pub(crate) mod usage;
+mod users;
 pub mod write;
 
 pub use crate::model::{problem, records};

@@ -8,8 +8,8 @@ use super::records::{
     AuditObject, LimitObject, MarkObject, Object, TenantObject, TokenObject, kind_of, parts_of,
 };
 use super::state::Kind;
-use crate::model::operators::{BrandingObject, LoginObject, OperatorObject};
 use crate::config::share_limits::ShareLimit;
+use crate::model::operators::{BrandingObject, LoginObject, OperatorObject};
 use mast_core::store::key::Key;
 use std::collections::BTreeSet;
 use std::sync::Arc;

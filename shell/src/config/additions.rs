@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
 /// Add new settings here.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Additions {
     /// The weights and reservations in `[tenant.<name>.limits]`, by tenant.
     pub share_limits: BTreeMap<String, ShareLimits>,
+    pub usage: super::usage::Usage,
 }
 
 /// The section `[connectors]`, and the [`Additions`].

@@ -78,7 +78,6 @@ pub struct Config {
     pub admin: Admin,
     pub oidc: console::Oidc,
     pub record: Record,
-    pub usage: usage::Usage,
     /// Addresses of `admin.bind`.
     pub admin_addresses: Vec<std::net::SocketAddr>,
     pub tenants: Vec<String>,
@@ -224,7 +223,8 @@ impl Sources {
             let limit = Limit::enforced(limits.max_connections_per_tenant as u64);
             tenant_limits.rows[Row::Connections as usize].get_or_insert(limit);
         }
-        let (mut own_limits, mut additions) = (BTreeMap::new(), additions::Additions::default());
+        let (mut own_limits, mut additions) =
+            (BTreeMap::new(), additions::Additions { share_limits: BTreeMap::new(), usage });
         for name in tenant_sections.keys() {
             let (own, shares) =
                 tenant_limits::build(layers, &["tenant", name, "limits"], &tenant_limits::OWN_KEYS);
@@ -285,7 +285,6 @@ impl Sources {
             admin,
             oidc,
             record,
-            usage,
             admin_addresses,
             tenants: names,
             tenant_sections,

@@ -18,6 +18,6 @@ section! {
 
 impl super::Config {
     pub(crate) const fn usage(&self) -> &Usage {
-        &self.usage
+        &self.additions().usage
     }
 }
