@@ -603,9 +603,9 @@ mod tests {
 
     #[test]
     fn an_added_field_is_absent_from_the_encoding_while_it_has_its_default() {
-        assert_eq!(encoded(&(Added(0u64), true)), encoded(&true));
+        assert_eq!(encoded(&(Added::<u64>(0), true)), encoded(&true));
         for value in [0, 1, 2, 300] {
-            let bytes = encoded(&(Added(value), true));
+            let bytes = encoded(&(Added::<u64>(value), true));
             let (added, flag) = <(Added<u64>, bool)>::take(&mut Source::new(&bytes)).unwrap();
             assert_eq!((*added, flag), (value, true));
         }

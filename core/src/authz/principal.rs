@@ -253,11 +253,6 @@ impl Principal {
         self.by_quality
     }
 
-    /// The number of rules that one check may have to compare.
-    pub(crate) fn rule_count(&self) -> usize {
-        self.rules.len()
-    }
-
     /// Whether there is nothing to check.
     #[must_use]
     pub fn is_open(&self) -> bool {
