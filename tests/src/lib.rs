@@ -26,6 +26,7 @@ pub mod mosquitto;
 pub mod nats;
 pub mod nats_client;
 pub mod net;
+pub mod noisy_neighbour;
 pub mod noisy_tenant;
 pub mod packet;
 pub mod pressure;
