@@ -1,5 +1,6 @@
 //! The shard's state for one client connection, which lives as long as the socket.
 
+pub(crate) mod flow_control;
 pub mod handshake;
 pub mod outbuf;
 

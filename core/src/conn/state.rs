@@ -257,6 +257,11 @@ impl Conn {
     pub fn is_connector(&self) -> bool {
         self.bridge && self.version == Version::V5
     }
+
+    /// Whether this is a connector that opens and closes its own delivery window.
+    pub fn controls_flow(&self) -> bool {
+        self.is_connector() && self.auth_method() == Some(super::flow_control::METHOD)
+    }
 }
 
 /// The lifecycle.
@@ -315,7 +320,8 @@ impl Conn {
         self.username.clone_from(&admission.identity.principal);
         self.expires = admission.identity.expires;
         self.applicant = Some(Box::new((admission.client_id.clone(), admission.identity.claims.source)));
-        self.auth_method = admission.auth_method.clone().map(Box::new);
+        let flow_control = connect.props.auth_method().filter(|_| connector).map(Box::from);
+        self.auth_method = admission.auth_method.clone().or(flow_control).map(Box::new);
         self.traffic.received(Packet::Connect(*connect).encoded_len(connect.version));
         self.hold.clone_from(&admission.leftover);
     }

@@ -22,6 +22,8 @@ use core::fmt;
 
 /// Encoding pauses at this many unwritten bytes.
 const MAX_OUTPUT_BYTES: usize = 256 << 10;
+/// A remote broker has 65,535 packet IDs, so one that leaves more responses unread is flooding.
+const MAX_UNWRITTEN_RESPONSES: usize = 2 << 16;
 /// Marks the tag of an inbound QoS 2 message. The low bits are its packet ID.
 const QOS_2_TAG: u32 = 1 << 16;
 
@@ -124,6 +126,8 @@ pub struct Bridge {
     /// One entry for each of the session's oldest pending messages.
     sent: VecDeque<Sent>,
     unacknowledged: usize,
+    /// The number of acknowledgements in `output`.
+    unwritten_responses: usize,
     last_id: u16,
     /// The packet ID of the state message, until it is acknowledged.
     state_id: Option<u16>,
@@ -171,6 +175,7 @@ impl Bridge {
             output,
             sent: VecDeque::new(),
             unacknowledged: 0,
+            unwritten_responses: 0,
             last_id: 0,
             state_id: None,
             subscribing: Vec::new(),
@@ -191,6 +196,7 @@ impl Bridge {
         for sent in self.sent.iter_mut().filter(|sent| **sent == Sent::Unwritten) {
             *sent = Sent::Confirmed;
         }
+        self.unwritten_responses = 0;
         core::mem::take(&mut self.output)
     }
 
@@ -299,6 +305,9 @@ impl Bridge {
                 Inbound::Failed(reason) => return Err(BridgeError::LocalBusy(reason)),
             }
         }
+        if self.unwritten_responses > MAX_UNWRITTEN_RESPONSES {
+            return Err(BridgeError::Protocol("it leaves more than 131072 acknowledgements unread"));
+        }
         self.forward(now, session, limits);
         self.settle(session);
         if now >= self.last_ping.after_millis(limits.keep_alive_ms) {
@@ -310,6 +319,7 @@ impl Bridge {
     }
 
     fn acknowledge(&mut self, kind: AckKind, packet_id: u16) {
+        self.unwritten_responses += 1;
         codec::put_ack(kind, packet_id, Reason::SUCCESS, self.options.version, &mut self.output);
     }
 

@@ -10,7 +10,7 @@ mod session;
 
 pub use bridge::{Bridge, BridgeError, BridgeOptions};
 pub use route::{Direction, Route, RouteError, Routes};
-pub use session::{Counts, Delivery, Inbound, Session, SessionError, SessionOptions};
+pub use session::{Counts, Delivery, Inbound, Incoming, Session, SessionError, SessionOptions};
 
 pub use crate::identity::CONNECTOR_PREFIX;
 pub use crate::report::client_events::{ClientEvent, EVENT_TOPIC};

@@ -1,5 +1,9 @@
 //! A connector's MQTT session with its own broker.
 
+mod flow;
+
+pub use flow::Incoming;
+
 use crate::codec::{
     self, AckKind, Connect, FiltersBuf, NamesBuf, Packet, Property, Props, PropsBuf, Publish, Reason,
     SubOptions, Subscribe, Unsubscribe, Version,
@@ -27,7 +31,7 @@ const MAX_PENDING_BYTES: usize = 8 << 20;
 /// Reading pauses at this many messages beyond the window, which bounds only QoS 1.
 const MAX_PENDING_QOS_0: usize = 1000;
 /// Publishing pauses at this many unwritten bytes or unacknowledged messages.
-const MAX_OUTPUT_BYTES: usize = 1 << 20;
+const MAX_OUTPUT_BYTES: usize = 256 << 10;
 const MAX_UNACKNOWLEDGED: usize = 30_000;
 /// Subscription changes use this packet ID and publishes never do.
 const SUBSCRIPTION_ID: u16 = u16::MAX;
@@ -186,6 +190,7 @@ pub struct Session {
     ping_at: Mono,
     counts: Counts,
     warning: Option<String>,
+    flow: flow::Flow,
 }
 
 impl Session {
@@ -208,13 +213,17 @@ impl Session {
             ping_at: now.after_millis(PING_INTERVAL_MS),
             counts: Counts::default(),
             warning: None,
+            flow: flow::Flow::default(),
         }
     }
 
     /// The CONNECT that resumes the session. With `discard`, it ends the session instead.
     #[must_use]
     pub fn connect_packet(client_id: &str, window: u16, discard: bool) -> Vec<u8> {
-        let mut props = PropsBuf::new();
+        Session::connect_with(client_id, window, discard, PropsBuf::new())
+    }
+
+    fn connect_with(client_id: &str, window: u16, discard: bool, mut props: PropsBuf) -> Vec<u8> {
         props.push(&Property::SessionExpiry(if discard { 0 } else { EXPIRY_SECS })).unwrap_or_default();
         props.push(&Property::ReceiveMaximum(window.max(1))).unwrap_or_default();
         let connect = Connect {
@@ -284,11 +293,14 @@ impl Session {
     /// # Errors
     /// The connection cannot be used any more.
     pub fn receive(&mut self, now: Mono, input: &mut BytesMut) -> Result<(), SessionError> {
-        while let Some(frame) = codec::cut(input, u32::MAX).map_err(|_| SessionError::Protocol)? {
+        while self.admits(input)
+            && let Some(frame) = codec::cut(input, u32::MAX).map_err(|_| SessionError::Protocol)?
+        {
             let packet = input.split_to(frame.total).freeze();
             match decode(&packet).ok_or(SessionError::Protocol)? {
                 Packet::Publish(Publish { packet_id, .. }) => {
                     self.pending_bytes += packet.len();
+                    let packet = self.detached_if_paused(packet);
                     self.pending.push_back(Delivery { packet, packet_id, received: now });
                 }
                 Packet::PubAck(ack) => self.acknowledged(ack.reason)?,
@@ -311,6 +323,7 @@ impl Session {
                     self.send_change();
                 }
                 Packet::Disconnect(packet) => return Err(SessionError::Closed(packet.reason)),
+                Packet::Auth(_) => self.pause_confirmed()?,
                 Packet::PingResp => {}
                 _ => return Err(SessionError::Protocol),
             }
@@ -391,6 +404,7 @@ impl Session {
     fn pop(&mut self) -> Option<Delivery> {
         let delivery = self.pending.pop_front()?;
         self.pending_bytes -= delivery.size();
+        self.flow.count_finished();
         Some(delivery)
     }
 
@@ -436,7 +450,8 @@ impl Session {
     /// Whether there is room for [`Session::publish`].
     #[must_use]
     pub fn can_publish(&self) -> bool {
-        self.output.len() < MAX_OUTPUT_BYTES && self.awaited.len() < MAX_UNACKNOWLEDGED
+        self.output.len() + self.flow.unwritten() < MAX_OUTPUT_BYTES
+            && self.awaited.len() < MAX_UNACKNOWLEDGED
     }
 
     /// Publishes a message from the target. Unless it has QoS 0, [`Session::take_outcome`] returns `tag` later.

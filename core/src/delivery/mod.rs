@@ -2,6 +2,7 @@
 //! permissions and the member side of shared subscriptions.
 
 pub(crate) mod expiry;
+pub(crate) mod flow_control;
 pub(crate) mod offline;
 pub(crate) mod pages;
 pub(crate) mod permissions;

@@ -7,7 +7,7 @@
 
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
-use crate::delivery::{permissions, qos};
+use crate::delivery::{flow_control, permissions, qos};
 use crate::ids::{OpId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
@@ -46,6 +46,9 @@ const MATCH_ONE_BY_ONE: usize = 32;
 /// reads the log.
 pub(crate) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     let Some(session) = cx.clients.live_session(id) else { return };
+    if session.window().is_closed() {
+        return check_bound(cx, quotas, id);
+    }
     session.window_mut().inherit();
     let retained = session.replays().missing_bodies();
     if !retained.is_empty() {
@@ -77,8 +80,15 @@ pub(crate) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
         }
         return;
     }
+    resend_and_continue(cx, quotas, id);
+}
+
+fn resend_and_continue(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     qos::resend(cx, id);
-    check_bound(cx, quotas, id);
+    // A connector's backlog is measured when it connects, and not each time its window opens.
+    if !flow_control::applies(&mut cx.clients, id) {
+        check_bound(cx, quotas, id);
+    }
     cx.clients.pump(id);
 }
 
@@ -109,9 +119,7 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
         }
     }
     cx.clients.dropped_of(id, Role::Receiver, Drop::StoreDamaged, &Lost::unseen(damaged, None));
-    qos::resend(cx, id);
-    check_bound(cx, quotas, id);
-    cx.clients.pump(id);
+    resend_and_continue(cx, quotas, id);
 }
 
 /// Clears the session's pending read and returns true if that read is `op`.
@@ -203,6 +211,9 @@ pub(crate) fn read_next(cx: &mut Context, quotas: &Quotas, id: SessionId) {
         return;
     }
     let Some(session) = cx.clients.live_session(id) else { return };
+    if session.window().is_closed() {
+        return;
+    }
     if session.is_reloading() && !session.feed().is_reading() {
         resume_flow(cx, quotas, id);
         return;
@@ -219,7 +230,7 @@ pub(crate) fn read_next(cx: &mut Context, quotas: &Quotas, id: SessionId) {
 
 /// Queues the messages of a page and requests the next one.
 pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: SessionId, result: ReadResult) {
-    if !take_read(&mut cx.clients, op, id) {
+    if !take_read(&mut cx.clients, op, id) || cx.clients.session(id).is_some_and(|s| s.window().is_closed()) {
         return;
     }
     let Some(page) = reads::page(result) else {

@@ -109,7 +109,8 @@ fn finish(cx: &mut Context, id: SessionId, index: usize) {
     let Some(session) = cx.clients.live_session(id) else { return };
     // A resend does not change the queue.
     let more = session.has_more_to_send();
-    if session.window().has_unsent() {
+    // During a reload, a resend would take the missing bodies for trimmed.
+    if session.window().has_unsent() && !session.is_reloading() {
         resend(cx, id);
     }
     if more {

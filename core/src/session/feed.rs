@@ -332,6 +332,26 @@ impl Feed {
         lost
     }
 
+    /// Makes a connected receiver read from the log, and returns its queue there. A queue with other messages stays,
+    /// because they would overtake the logged ones.
+    pub(super) fn return_to_log(&mut self, head: &Position) {
+        let is_logged = |queued: &Queued| queued.source == Source::Log && queued.pos.is_some();
+        let Some(last) =
+            self.pending.back().and_then(|queued| queued.pos).filter(|_| self.pending.iter().all(is_logged))
+        else {
+            return self.fall_behind(head);
+        };
+        if self.due.is_none() {
+            // It may have been offered ahead of the shard's head.
+            self.leave_to_log(last);
+        }
+        for queued in self.pending.iter().filter(|queued| queued.qos == QoS::AtMostOnce) {
+            self.left_qos0 |= bit_of(queued.message.topic());
+        }
+        self.cancel_read();
+        self.rewind(head);
+    }
+
     /// The position up to which the receiver needs nothing from the log, ignoring its in-flight messages.
     pub fn floor(&self, head: &Position) -> Position {
         let mut at = self.offered_up_to(head);

@@ -395,6 +395,21 @@ impl Session {
         self.feed.rewind(head)
     }
 
+    /// Stops a connector's deliveries, and frees the messages after the packet ID `last_kept` that the log can supply
+    /// again.
+    pub fn close_window(&mut self, last_kept: u16, head: &Position) {
+        if core::mem::take(&mut self.reloading) {
+            self.feed.cancel_read();
+        }
+        self.window.close(last_kept);
+        self.feed.return_to_log(head);
+    }
+
+    pub fn open_window(&mut self, size: u16) {
+        debug_assert!(size > 0);
+        self.window.set_size(size);
+    }
+
     /// Rolls back a CONNECT that could not be stored. `will` is the one from before it.
     pub fn cancel_connect(&mut self, will: Option<Box<Will>>, now: Now) {
         self.detach(now);

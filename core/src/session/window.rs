@@ -85,8 +85,24 @@ impl DeliveryWindow {
     }
 
     pub(super) fn set_size(&mut self, size: u16) {
-        debug_assert!(size > 0);
         self.size = size;
+    }
+
+    /// Whether a connector has stopped its deliveries.
+    pub const fn is_closed(&self) -> bool {
+        self.size == 0
+    }
+
+    /// Closes the window. The entries after `last_kept` count as unsent, and lose the bodies that the log has.
+    pub(super) fn close(&mut self, last_kept: u16) {
+        self.size = 0;
+        let kept = self.find(last_kept).map_or(0, |index| index + 1);
+        for entry in self.inflight.range_mut(kept..) {
+            entry.sent = false;
+            if entry.source == Source::Log && entry.stage == Stage::Sent {
+                entry.message = None;
+            }
+        }
     }
 
     pub fn push(&mut self, entry: Inflight) {

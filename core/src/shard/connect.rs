@@ -214,6 +214,7 @@ impl Shard {
         let will = connect.will.as_ref().map(|w| Box::new(Will::from_packet(w, &self.cx.clients.settings)));
         let Some(conn) = self.cx.clients.live_conn(id) else { return };
         conn.bind(session_id);
+        let window = if conn.controls_flow() { 0 } else { window };
         let login = Login {
             conn: id,
             arrival: conn.arrival(),

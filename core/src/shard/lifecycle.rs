@@ -4,6 +4,7 @@
 use crate::codec::SubOptions;
 use crate::context::meter::FILTER_WORK;
 use crate::delivery::{offline, pages, sharing};
+use crate::delivery::{flow_control, offline, pages, sharing};
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
 use crate::peer::{InterestChange, MemberRef, PeerMsg, Settled};
@@ -58,6 +59,7 @@ impl Shard {
         offline::unwatch_backlog(&mut self.cx, id);
         sharing::report_presence(&mut self.cx, id);
         persistence::store_pending(&mut self.cx, id);
+        flow_control::start_closed(&mut self.cx.clients, id);
         self.scans.resume_replays(&mut self.cx, id);
         pages::resume_flow(&mut self.cx, &self.quotas, id);
     }

@@ -5,6 +5,7 @@ use crate::conn::handshake::AuthQuestion;
 use crate::conn::{Conn, protocol_error};
 use crate::context::meter::{FILTER_WORK, Meter};
 use crate::delivery::{permissions, qos};
+use crate::delivery::{flow_control, permissions, qos};
 use crate::effect::Effect;
 use crate::identity::Claims;
 use crate::ids::{ConnId, SessionId, TenantId};
@@ -267,6 +268,9 @@ impl Shard {
             Packet::Disconnect(disconnect) => {
                 codec::check_from_client(packet)?;
                 self.handle_disconnect(id, session, disconnect)
+            }
+            Packet::Auth(auth) if flow_control::applies(&mut self.cx.clients, session) => {
+                flow_control::update_window(&mut self.cx, &self.quotas, id, session, auth)
             }
             Packet::Auth(auth) if version == Version::V5 => self.reauthenticate(id, auth),
             // [MQTT-3.1.0-2]
