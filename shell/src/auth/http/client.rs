@@ -6,7 +6,7 @@ use crate::user_file::pki::Pem;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::header::{HeaderValue, USER_AGENT};
 use hyper::{Request, Response, StatusCode, body::Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -18,6 +18,9 @@ use rustls::{ClientConfig, RootCertStore};
 
 /// How long an idle pooled connection stays open.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The limit on a response's status line and headers.
+const MAX_HEAD_BYTES: usize = 64 << 10;
 
 /// The `User-Agent` of requests that do not set their own. Some firewalls reject requests without one.
 const DEFAULT_USER_AGENT: &str = concat!("mast/", env!("CARGO_PKG_VERSION"));
@@ -81,10 +84,14 @@ impl HttpClient {
             .enable_http1()
             .wrap_connector(tcp);
         let pooled = Client::builder(TokioExecutor::new())
+            .http1_max_buf_size(MAX_HEAD_BYTES)
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .pool_timer(TokioTimer::new())
             .build(connector.clone());
-        let fresh = Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector);
+        let fresh = Client::builder(TokioExecutor::new())
+            .http1_max_buf_size(MAX_HEAD_BYTES)
+            .pool_max_idle_per_host(0)
+            .build(connector);
         Ok(Self { pooled: Some(pooled), fresh, timeout, max_response_bytes })
     }
 
@@ -104,7 +111,12 @@ impl HttpClient {
             Err(error) if repeatable && is_connection_lost(&error) => self.fresh.request(request).await,
             response => response,
         };
-        response.map_err(|error| HttpError::Failed(describe_with_causes(&error)))
+        response.map_err(|error| match hyper_cause(&error) {
+            Some(cause) if cause.is_parse_too_large() => HttpError::Failed(format!(
+                "the response headers exceed the limit of {MAX_HEAD_BYTES} bytes or 100 fields"
+            )),
+            _ => HttpError::Failed(describe_with_causes(&error)),
+        })
     }
 
     /// Sends a request and reads the whole response.
@@ -113,15 +125,25 @@ impl HttpClient {
             let response = self.request(request).await?;
             let status = response.status();
             let body = Limited::new(response.into_body(), self.max_response_bytes).collect().await;
-            Ok((status, body.map_err(|_| HttpError::Body)?.to_bytes()))
+            let body = body.map_err(|error| match error.is::<LengthLimitError>() {
+                true => HttpError::Failed(format!(
+                    "the response exceeds the limit of {} bytes",
+                    self.max_response_bytes
+                )),
+                false => HttpError::Body,
+            })?;
+            Ok((status, body.to_bytes()))
         };
         tokio::time::timeout(self.timeout, exchange).await.unwrap_or(Err(HttpError::Late))
     }
 }
 
+fn hyper_cause(error: &legacy::Error) -> Option<&hyper::Error> {
+    std::error::Error::source(error).and_then(|cause| cause.downcast_ref())
+}
+
 fn is_connection_lost(error: &legacy::Error) -> bool {
-    let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<hyper::Error>());
-    !error.is_connect() && cause.is_some_and(|cause| !cause.is_parse() && !cause.is_user())
+    !error.is_connect() && hyper_cause(error).is_some_and(|cause| !cause.is_parse() && !cause.is_user())
 }
 
 /// Formats an error with all its causes, because the outermost error alone is rarely informative.
