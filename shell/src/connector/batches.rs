@@ -1,12 +1,49 @@
 //! The loop that webhooks, Kafka and NATS share: take a batch from the session, send it, and confirm it.
 
+use super::pacer::Pacer;
 use super::record::{Outcome, Record};
 use super::{Failure, Link, State, Target};
 use mast_core::connector::Session;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 /// Kafka's default limit is 1 MiB per batch, and many HTTP servers have the same.
 const MAX_BATCH_BYTES: usize = 512 << 10;
+/// The largest `window`.
+const MAX_RELEASED: usize = 8192;
+
+/// The messages being sent, with the outcomes so far. It outlives a failed attempt.
+#[derive(Default)]
+pub(super) struct Batch {
+    /// One for each of the session's oldest pending messages.
+    records: Vec<Record>,
+    /// The retries and outcomes of released records, by ID.
+    released: BTreeMap<String, (u32, Outcome)>,
+    /// The last send failed, so a new connection alone does not show that the target works.
+    has_failed: bool,
+}
+
+impl Batch {
+    /// Frees the records, because their messages were returned to the broker. Their outcomes apply when they come back.
+    pub fn release(&mut self) {
+        let has_history = |record: &Record| record.retries > 0 || !record.is_pending();
+        let records = std::mem::take(&mut self.records).into_iter().filter(has_history);
+        self.released.extend(records.map(|record| (record.id, (record.retries, record.outcome))));
+        // An entry stays behind if its message expires or has QoS 0.
+        while self.released.len() > MAX_RELEASED {
+            self.released.pop_first();
+        }
+    }
+
+    fn start(&mut self, mut records: Vec<Record>) {
+        for record in &mut records {
+            if let Some(history) = self.released.remove(&record.id) {
+                (record.retries, record.outcome) = history;
+            }
+        }
+        self.records = records;
+    }
+}
 
 /// A connected target.
 pub(super) trait Sink: Send + Sized {
@@ -19,17 +56,24 @@ pub(super) trait Sink: Send + Sized {
         mut self,
         link: &Link,
         target: &Target,
-        batch: &mut Vec<Record>,
+        batch: &mut Batch,
     ) -> impl Future<Output = Result<Infallible, Failure>> + Send {
         async move {
+            let mut pacer = Pacer::default();
+            link.target_connected();
             loop {
-                if batch.is_empty() {
-                    link.set_state(State::Connected);
-                    *batch = link.wait(|session| next_batch(session, link, target)).await;
+                if batch.records.is_empty() {
+                    if !batch.has_failed || !link.has_backlog() {
+                        link.set_state(State::Connected);
+                    }
+                    batch.start(link.wait(|session| next_batch(session, link, target)).await);
+                    pacer.spend(batch.records.iter().map(|record| record.body.len()).sum()).await;
                 }
-                let sent = self.send(batch).await;
-                link.update(|session| settle(session, batch));
+                batch.has_failed = true;
+                let sent = self.send(&mut batch.records).await;
+                link.update(|session| settle(session, &mut batch.records));
                 sent?;
+                batch.has_failed = false;
             }
         }
     }
@@ -38,6 +82,9 @@ pub(super) trait Sink: Send + Sized {
 fn next_batch(session: &Session, link: &Link, target: &Target) -> Option<Vec<Record>> {
     let (mut batch, mut bytes, now) = (Vec::new(), 0, link.now());
     for delivery in session.pending().iter().take(target.connector.keys.batch) {
+        if bytes + delivery.size() > MAX_BATCH_BYTES && !batch.is_empty() {
+            break;
+        }
         let record = Record::new(&target.connector, delivery, now);
         bytes += record.body.len().max(delivery.size());
         if bytes > MAX_BATCH_BYTES && !batch.is_empty() {

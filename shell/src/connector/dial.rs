@@ -60,16 +60,11 @@ fn load<T>(
     pem.and_then(parse).map(Some).map_err(|error| Failure::new(format!("{place}: {error}")))
 }
 
-pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, Failure> {
+fn server_name(host: &str) -> Result<ServerName<'static>, Failure> {
     ServerName::try_from(host.to_owned()).map_err(|_| Failure::new("the host name is not valid for TLS"))
 }
 
-/// Builds the TLS configuration. `expected` is the host name to verify if the client library connects by IP address
-/// instead.
-pub(super) fn tls_config(
-    keys: &ConnectorKeys,
-    expected: Option<ServerName<'static>>,
-) -> Result<ClientConfig, Failure> {
+pub(super) fn tls_config(keys: &ConnectorKeys) -> Result<ClientConfig, Failure> {
     let authorities = load("ca", (&keys.ca, &keys.ca_file), Pem::certificates)?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(
@@ -82,8 +77,7 @@ pub(super) fn tls_config(
     }
     let chain = load("cert", (&keys.cert, &keys.cert_file), Pem::certificates)?;
     let key = load("key", (&keys.key, &keys.key_file), Pem::private_key)?;
-    let check =
-        if keys.verify_host { expected.map_or(HostCheck::Dialled, HostCheck::Named) } else { HostCheck::Off };
+    let check = if keys.verify_host { HostCheck::Dialled } else { HostCheck::Off };
     let mut config = outbound::tls_config(roots, check, chain.zip(key))
         .map_err(|error| Failure::new(format!("TLS: {error}")))?;
     config.alpn_protocols = keys.alpn.iter().map(|protocol| protocol.clone().into_bytes()).collect();
@@ -96,7 +90,15 @@ pub(super) async fn open(target: &Target, address: &Address) -> Result<Box<dyn I
     if !address.tls {
         return Ok(Box::new(stream));
     }
-    let connector = tokio_rustls::TlsConnector::from(Arc::new(tls_config(&target.connector.keys, None)?));
+    start_tls(target, address, stream).await
+}
+
+pub(super) async fn start_tls(
+    target: &Target,
+    address: &Address,
+    stream: TcpStream,
+) -> Result<Box<dyn Io>, Failure> {
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(tls_config(&target.connector.keys)?));
     let stream = connector.connect(server_name(&address.host)?, stream).await;
     Ok(Box::new(stream.map_err(|error| Failure::new(format!("TLS: {error}{}", advice(&error))))?))
 }
@@ -109,4 +111,10 @@ fn advice(error: &std::io::Error) -> &'static str {
         Some(rustls::Error::InvalidMessage(_)) | None => "; check that this port uses TLS",
         Some(_) => "",
     }
+}
+
+/// A random suffix for the name of a client library, by which its relay on loopback recognizes it.
+pub(super) fn relay_secret() -> Result<String, Failure> {
+    let random = || crate::entropy::entropy().map_err(Failure::new);
+    Ok(format!("-{:016x}{:016x}", random()?, random()?))
 }

@@ -2,9 +2,11 @@
 
 use super::batches::{Request, Sink, send_concurrently};
 use super::record::{Record, is_json};
-use super::{Failure, Target, dial};
+use super::resources::Sockets;
+use super::{Account, Failure, Target, dial};
 use crate::clock::Clock;
 use crate::config::connector::Address;
+use crate::shares::Charge;
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -20,11 +22,19 @@ use tokio::task::JoinSet;
 
 /// A longer response is not read, and its connection is not reused.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
+/// A response with a longer status line and headers fails the attempt.
+const MAX_HEAD_BYTES: usize = 64 << 10;
+const HEAD_TOO_LARGE: &str = "the response headers exceed the limit of 65536 bytes or 100 fields";
+/// The buffers of each connection beyond the default `concurrency` are charged to the tenant.
+const FREE_CONNECTIONS: usize = 4;
+const CONNECTION_BYTES: usize = 2 * MAX_HEAD_BYTES;
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 pub(super) struct Webhook {
     senders: Vec<Sender>,
     records_per_request: usize,
+    _sockets: Sockets,
+    _buffers: Option<Charge>,
 }
 
 /// Sends requests over one connection, one at a time.
@@ -38,13 +48,25 @@ struct Sender {
 type Connection = (SendRequest<Full<Bytes>>, JoinSet<hyper::Result<()>>);
 
 impl Webhook {
-    pub async fn open(target: &Arc<Target>, address: &Address) -> Result<Webhook, Failure> {
+    /// Connects once. It uses fewer connections than `concurrency` if the tenant's share does not cover them.
+    pub async fn open(
+        target: &Arc<Target>,
+        account: &Account,
+        address: &Address,
+    ) -> Result<Webhook, Failure> {
         let keys = &target.connector.keys;
+        let extra = keys.concurrency.saturating_sub(FREE_CONNECTIONS);
+        let buffers = (extra > 0).then(|| account.try_charge(extra * CONNECTION_BYTES)).flatten();
+        let wanted = if buffers.is_some() { keys.concurrency } else { keys.concurrency - extra };
+        let take = |count| account.sockets(count).map(|sockets| (count, sockets));
+        let (concurrency, sockets) =
+            take(wanted).or_else(|_| take(keys.concurrency - extra)).or_else(|_| take(1))?;
         let new_sender =
             |_| Sender { target: Arc::clone(target), address: address.clone(), connection: None };
-        let mut senders: Vec<Sender> = (0..keys.concurrency).map(new_sender).collect();
+        let mut senders: Vec<Sender> = (0..concurrency).map(new_sender).collect();
         target.timed(senders[0].connect()).await?;
-        Ok(Webhook { senders, records_per_request: if is_json(&target.connector) { keys.batch } else { 1 } })
+        let records_per_request = if is_json(&target.connector) { keys.batch } else { 1 };
+        Ok(Webhook { senders, records_per_request, _sockets: sockets, _buffers: buffers })
     }
 }
 
@@ -61,7 +83,11 @@ impl Sender {
             Some(connection) => connection,
             None => {
                 let stream = TokioIo::new(dial::open(&self.target, &self.address).await?);
-                let (sender, connection) = http1::handshake(stream).await.map_err(Failure::new)?;
+                let (sender, connection) = http1::Builder::new()
+                    .max_buf_size(MAX_HEAD_BYTES)
+                    .handshake(stream)
+                    .await
+                    .map_err(Failure::new)?;
                 (sender, JoinSet::from_iter([connection]))
             }
         };
@@ -81,6 +107,7 @@ impl Sender {
                     if record.client.is_some() { "application/json" } else { "application/octet-stream" },
                 )
             }
+            [record] => (record.array.clone(), "application/json"),
             _ => {
                 let bodies: Vec<&[u8]> = records.iter().map(|record| &*record.body).collect();
                 ([b"[", &*bodies.join(&b','), b"]"].concat().into(), "application/json")
@@ -119,9 +146,13 @@ impl Sender {
     ) -> Result<(StatusCode, HeaderMap), Failure> {
         let sender = self.connect().await?;
         sender.ready().await.map_err(Failure::new)?;
-        let (head, body) = sender.send_request(request).await.map_err(Failure::new)?.into_parts();
-        if Limited::new(body, MAX_RESPONSE_BYTES).collect().await.is_err() {
-            self.connection = None;
+        let (head, body) = sender.send_request(request).await.map_err(describe)?.into_parts();
+        let mut body = Limited::new(body, MAX_RESPONSE_BYTES);
+        while let Some(frame) = body.frame().await {
+            if frame.is_err() {
+                self.connection = None;
+                break;
+            }
         }
         Ok((head.status, head.headers))
     }
@@ -136,7 +167,7 @@ impl Request for Sender {
         let exchange = async {
             match self.exchange(request.clone()).await {
                 // The server may have closed the idle connection.
-                Err(_) if reused => {
+                Err(failure) if reused && failure.message != HEAD_TOO_LARGE => {
                     self.connection = None;
                     self.exchange(request).await
                 }
@@ -155,6 +186,10 @@ impl Request for Sender {
             }),
         }
     }
+}
+
+fn describe(error: hyper::Error) -> Failure {
+    if error.is_parse_too_large() { Failure::new(HEAD_TOO_LARGE) } else { Failure::new(error) }
 }
 
 fn signature(secret: &str, seconds: u64, body: &[u8]) -> String {

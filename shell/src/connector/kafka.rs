@@ -2,8 +2,9 @@
 
 use super::batches::{Request, Sink, send_concurrently};
 use super::record::Record;
+use super::resources::Sockets;
 use super::socks::Relay;
-use super::{Failure, Reach, Target, dial};
+use super::{Account, Failure, Reach, Target, dial};
 use crate::clock::Clock;
 use crate::config::connector::{Address, Sasl};
 use rskafka::BackoffConfig;
@@ -14,13 +15,17 @@ use rskafka::client::{Client, ClientBuilder, Credentials, SaslConfig};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bounds the memory that a hostile broker can make the client allocate.
-const MAX_RESPONSE_BYTES: usize = 16 << 20;
+/// The range of the limit on a response, which is 1/256 of the memory budget.
+const RESPONSE_BYTES: (usize, usize) = (1 << 20, 16 << 20);
+/// The client keeps one connection per partition.
+const MAX_PARTITIONS: usize = 1024;
 
 pub(super) struct Producer {
     partitions: Vec<Partition>,
     key_level: usize,
     relay: Option<Relay>,
+    /// For the bootstrap and metadata connections. A relay charges its own.
+    _sockets: Option<Sockets>,
 }
 
 /// The producer for one partition. It connects to the partition's leader on the first record.
@@ -29,6 +34,9 @@ struct Partition {
     cluster: Arc<Client>,
     number: i32,
     client: Option<PartitionClient>,
+    /// `None` if a relay charges the connection.
+    account: Option<Arc<Account>>,
+    socket: Option<Sockets>,
 }
 
 fn topic(target: &Target) -> &str {
@@ -50,16 +58,22 @@ fn hash(key: &str) -> usize {
 }
 
 impl Producer {
-    pub async fn open(target: &Arc<Target>, address: &Address) -> Result<Producer, Failure> {
+    pub async fn open(
+        target: &Arc<Target>,
+        account: &Arc<Account>,
+        address: &Address,
+    ) -> Result<Producer, Failure> {
+        let max_response_bytes = (account.max_charge() / 8).clamp(RESPONSE_BYTES.0, RESPONSE_BYTES.1);
         let keys = &target.connector.keys;
         // Short, because the connector retries with its own backoff and reports the error.
         let backoff = BackoffConfig { deadline: Some(Duration::from_secs(1)), ..BackoffConfig::default() };
         let mut builder = ClientBuilder::new(vec![address.authority()])
             .client_id(&*target.identity)
-            .max_message_size(MAX_RESPONSE_BYTES)
+            .max_message_size(max_response_bytes)
             .backoff_config(backoff);
-        if address.tls {
-            builder = builder.tls_config(Arc::new(dial::tls_config(keys, None)?));
+        let is_direct = target.reach == Reach::Anywhere;
+        if address.tls && is_direct {
+            builder = builder.tls_config(Arc::new(dial::tls_config(keys)?));
         }
         if let Some(username) = keys.username.clone() {
             let credentials = Credentials::new(username, keys.password.clone().unwrap_or_default());
@@ -69,10 +83,13 @@ impl Producer {
                 Sasl::ScramSha512 => SaslConfig::ScramSha512(credentials),
             });
         }
-        let mut producer = Producer { partitions: Vec::new(), key_level: keys.key_level, relay: None };
-        if target.reach != Reach::Anywhere {
-            let relay = Relay::start(target.reach.clone()).await.map_err(Failure::new)?;
-            builder = builder.socks5_proxy(relay.address().to_string());
+        let mut producer =
+            Producer { partitions: Vec::new(), key_level: keys.key_level, relay: None, _sockets: None };
+        if is_direct {
+            producer._sockets = Some(account.sockets(2)?);
+        } else {
+            let relay = Relay::start(target, account, address.tls, max_response_bytes).await?;
+            builder = builder.socks5_proxy(relay.address().to_string()).client_id(relay.client_id());
             producer.relay = Some(relay);
         }
         let describe = async {
@@ -82,15 +99,29 @@ impl Producer {
                 topics.into_iter().find(|found| found.name == topic(target) && !found.partitions.is_empty());
             let found = found
                 .ok_or_else(|| Failure::new(format!("the Kafka topic {} does not exist", topic(target))))?;
+            if found.partitions.len() > MAX_PARTITIONS {
+                return Err(Failure::new(format!(
+                    "the Kafka topic exceeds the limit of {MAX_PARTITIONS} partitions"
+                )));
+            }
             let partition = |number| Partition {
                 target: Arc::clone(target),
                 cluster: Arc::clone(&cluster),
                 number,
                 client: None,
+                account: is_direct.then(|| Arc::clone(account)),
+                socket: None,
             };
             Ok(found.partitions.into_iter().map(partition).collect())
         };
-        producer.partitions = target.timed(describe).await.map_err(|failure| producer.cause_of(failure))?;
+        // The metadata of all topics is several times larger once it is parsed.
+        let memory =
+            target.timed(async { Ok(account.reserve_inbound(4 * max_response_bytes).await) }).await?;
+        let described = tokio::select! {
+            described = target.timed(describe) => described,
+            failure = account.revoked(Some(&memory)) => Err(failure),
+        };
+        producer.partitions = described.map_err(|failure| producer.cause_of(failure))?;
         Ok(producer)
     }
 
@@ -111,7 +142,10 @@ impl Sink for Producer {
 
 impl Request for Partition {
     async fn request(&mut self, records: &[&mut Record]) -> Result<Option<String>, Failure> {
-        let Partition { target, cluster, number, client } = self;
+        let Partition { target, cluster, number, client, account, socket } = self;
+        if let (Some(account), None) = (account, &socket) {
+            *socket = Some(account.sockets(1)?);
+        }
         let timestamp = DateTime::from_timestamp_millis(Clock::wall().0 as i64).unwrap_or_default();
         let convert = |record: &&mut Record| rskafka::record::Record {
             key: Some(key(record, target.connector.keys.key_level).into()),

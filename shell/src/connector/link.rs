@@ -1,10 +1,14 @@
 //! A connector's session with this broker, shared between the socket's task and the target's.
 
+use super::Failure;
+use super::pacer::Pacer;
+use super::read_ahead::ReadAhead;
+use super::resources::Account;
 use super::status::{State, Status};
 use crate::clock::Clock;
 use crate::config::connector::Connector;
-use bytes::{Buf, Bytes, BytesMut};
-use mast_core::connector::{Session, SessionError, SessionOptions};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use mast_core::connector::{Session, SessionError};
 use mast_core::time::Mono;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -13,6 +17,9 @@ use tokio::net::UnixStream;
 use tokio::sync::{Notify, watch};
 
 const READ_BYTES: usize = 64 << 10;
+/// How often deadlines are checked while messages are in flight, and otherwise.
+const BUSY_TICK: Duration = Duration::from_millis(100);
+const IDLE_TICK: Duration = Duration::from_secs(1);
 
 /// Why a link ended.
 #[derive(Debug, thiserror::Error)]
@@ -23,8 +30,42 @@ pub(crate) enum LinkError {
     Io(#[from] std::io::Error),
 }
 
+/// The bytes from the broker that the session has not consumed.
+#[derive(Default)]
+struct Input {
+    bytes: BytesMut,
+    /// The size of the one large packet that the buffer was allocated for.
+    dedicated_to: Option<usize>,
+}
+
+impl Input {
+    /// Makes room for the next read, and returns how many bytes it may have. 0 if the next message does not fit.
+    fn prepare_read(&mut self, session: &Session) -> usize {
+        let incoming = Session::incoming(&self.bytes);
+        if incoming.is_some_and(|message| !session.has_room_for(message)) {
+            return 0;
+        }
+        let large = incoming.map(|message| message.packet_bytes).filter(|size| *size > READ_BYTES);
+        if large != self.dedicated_to {
+            // A large packet gets its own allocation, which is freed with it.
+            let mut bytes = BytesMut::with_capacity(large.unwrap_or(READ_BYTES));
+            bytes.extend_from_slice(&self.bytes);
+            (self.bytes, self.dedicated_to) = (bytes, large);
+        }
+        if let Some(size) = large {
+            return size - self.bytes.len();
+        }
+        // Deliveries share the buffer, so it is replaced only when it is nearly used up.
+        if self.bytes.capacity() - self.bytes.len() < READ_BYTES / 16 {
+            self.bytes.reserve(READ_BYTES);
+        }
+        READ_BYTES
+    }
+}
+
 pub(crate) struct Link {
-    session: Mutex<Session>,
+    session: Mutex<(Session, ReadAhead)>,
+    account: Arc<Account>,
     /// Signalled when the socket to the broker has made progress.
     changed: watch::Sender<()>,
     /// Wakes the socket's task, because the session may have new output.
@@ -37,12 +78,14 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub fn new(options: SessionOptions, connector: &Connector, status: Arc<Status>, clock: Clock) -> Link {
+    /// `session` must come from [`Session::paused`].
+    pub fn new(session: Session, connector: &Connector, account: Arc<Account>, clock: Clock) -> Link {
         Link {
-            session: Mutex::new(Session::new(options, clock.mono())),
+            session: Mutex::new((session, ReadAhead::new(Arc::clone(&account), connector, clock.mono()))),
             changed: watch::Sender::new(()),
             updated: Notify::new(),
-            status,
+            status: Arc::clone(account.status()),
+            account,
             clock,
             name: format!("{}/{}", connector.tenant, connector.name),
             state_topic: connector.keys.state_topic.clone(),
@@ -54,7 +97,49 @@ impl Link {
     }
 
     fn with<T>(&self, read: impl FnOnce(&mut Session) -> T) -> T {
-        read(&mut self.session.lock().unwrap_or_else(PoisonError::into_inner))
+        self.with_read_ahead(|session, _| read(session))
+    }
+
+    fn with_read_ahead<T>(&self, read: impl FnOnce(&mut Session, &mut ReadAhead) -> T) -> T {
+        let (session, read_ahead) = &mut *self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        read(session, read_ahead)
+    }
+
+    pub(super) fn account(&self) -> &Arc<Account> {
+        &self.account
+    }
+
+    /// Lets the session fetch messages once its subscriptions are stored.
+    pub(super) fn start(&self) {
+        self.with_read_ahead(|_, read_ahead| read_ahead.start());
+        self.updated.notify_one();
+    }
+
+    /// Reports that the target is ready for messages.
+    pub(super) fn target_connected(&self) {
+        self.with_read_ahead(|_, read_ahead| read_ahead.target_connected());
+        self.updated.notify_one();
+    }
+
+    /// Whether a message that the target has not taken has reached the connector.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.with_read_ahead(|session, read_ahead| read_ahead.oldest(session).is_some())
+    }
+
+    /// Frees the memory of a failed attempt. Returns whether pending messages were returned to the broker.
+    pub(super) fn release_memory(&self) -> bool {
+        self.updated.notify_one();
+        self.with_read_ahead(|session, read_ahead| read_ahead.target_failed(session, self.now()))
+    }
+
+    /// Returns when the attempt must end, because another tenant needs its memory.
+    pub(super) async fn revoked(&self) -> Failure {
+        loop {
+            tokio::time::sleep(IDLE_TICK).await;
+            if let Err(failure) = self.with_read_ahead(|_, read_ahead| read_ahead.check_slot()) {
+                return failure;
+            }
+        }
     }
 
     /// Changes the session and wakes the socket's task.
@@ -83,40 +168,58 @@ impl Link {
     /// Moves bytes between the session and the broker's socket until the connection ends.
     pub async fn pump(&self, mut stream: UnixStream) -> LinkError {
         let (mut reader, mut writer) = stream.split();
-        let (mut input, mut output) = (BytesMut::new(), Bytes::new());
-        let mut tick = tokio::time::interval(Duration::from_secs(1));
+        let (mut input, mut output, mut pacer) = (Input::default(), Bytes::new(), Pacer::default());
+        let [mut busy_tick, mut idle_tick] = [BUSY_TICK, IDLE_TICK].map(|period| {
+            let mut tick = tokio::time::interval(period);
+            tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+            tick
+        });
+        let mut has_changed = false;
         loop {
-            let wants_input = self.with(|session| {
+            let step = self.with_read_ahead(|session, read_ahead| {
+                let (now, unparsed) = (self.now(), input.bytes.len());
+                read_ahead.step(session, &mut input.bytes, now)?;
+                has_changed |= input.bytes.len() != unparsed;
                 if output.is_empty() {
-                    output = session.take_output(self.now()).into();
+                    output = session.take_output(now).into();
                 }
-                self.report(session);
-                session.wants_input()
+                session.set_unwritten(output.len());
+                self.report(session, read_ahead);
+                Ok((input.prepare_read(session), read_ahead.is_busy(session, &input.bytes)))
             });
-            // Deliveries share the buffer, so it is replaced only when it is nearly used up.
-            if input.capacity() - input.len() < READ_BYTES / 16 {
-                input.reserve(READ_BYTES);
+            let (readable, is_busy) = match step {
+                Ok(step) => step,
+                Err(error) => return LinkError::Session(error),
+            };
+            if std::mem::take(&mut has_changed) {
+                self.changed.send_replace(());
             }
-            let step = tokio::select! {
-                read = reader.read_buf(&mut input), if wants_input => match read {
-                    Ok(0) => Err(LinkError::Io(std::io::ErrorKind::UnexpectedEof.into())),
-                    Ok(_) => self.with(|session| session.receive(self.now(), &mut input)).map_err(LinkError::Session),
-                    Err(error) => Err(error.into()),
+            let granted =
+                std::future::poll_fn(|cx| self.with_read_ahead(|_, read_ahead| read_ahead.poll_slots(cx)));
+            let mut buffer = (&mut input.bytes).limit(readable);
+            let moved = tokio::select! {
+                read = reader.read_buf(&mut buffer), if readable > 0 => match read {
+                    Ok(0) => return LinkError::Io(std::io::ErrorKind::UnexpectedEof.into()),
+                    Ok(count) => count,
+                    Err(error) => return error.into(),
                 },
                 written = writer.write(&output), if !output.is_empty() => match written {
                     Ok(count) => {
                         output.advance(count);
-                        Ok(())
+                        count
                     }
-                    Err(error) => Err(self.reason_for(error, &mut reader, input.split()).await),
+                    Err(error) => return self.reason_for(error, &mut reader, input.bytes.split()).await,
                 },
                 () = self.updated.notified() => continue,
-                _ = tick.tick() => Ok(()),
+                () = granted => continue,
+                _ = busy_tick.tick(), if is_busy => continue,
+                _ = idle_tick.tick() => {
+                    self.with_read_ahead(|session, read_ahead| read_ahead.shrink(session, &input.bytes));
+                    0
+                }
             };
-            if let Err(error) = step {
-                return error;
-            }
-            self.changed.send_replace(());
+            has_changed = true;
+            pacer.spend(moved).await;
         }
     }
 
@@ -129,12 +232,17 @@ impl Link {
         mut input: BytesMut,
     ) -> LinkError {
         while reader.read_buf(&mut input).await.is_ok_and(|count| count > 0) {}
-        self.with(|session| session.receive(self.now(), &mut input))
-            .map_or_else(LinkError::Session, |()| error.into())
+        let receive = |session: &mut Session| {
+            // The messages before DISCONNECT would stop the parser if they did not fit.
+            session.pause(usize::MAX);
+            session.set_buffer_limit(usize::MAX);
+            session.receive(self.now(), &mut input)
+        };
+        self.with(receive).map_or_else(LinkError::Session, |()| error.into())
     }
 
     /// Copies the session's counters and latest warning to the connector's status.
-    fn report(&self, session: &mut Session) {
+    fn report(&self, session: &mut Session, read_ahead: &ReadAhead) {
         let ((counts, warning), now) = (session.take_counts(), self.clock.now());
         let mut status = self.status.lock();
         status.counts.delivered += counts.delivered;
@@ -142,7 +250,7 @@ impl Link {
         status.counts.dead_lettered += counts.dead_lettered;
         status.counts.dropped += counts.dropped;
         status.oldest =
-            session.oldest().map(|at| now.wall.0.saturating_sub(now.mono.micros_since(at) / 1000));
+            read_ahead.oldest(session).map(|at| now.wall.0.saturating_sub(now.mono.micros_since(at) / 1000));
         if let Some(warning) = warning {
             status.last_error = Some((shortened(warning), now.wall.0));
         }
@@ -150,7 +258,7 @@ impl Link {
 
     /// The number of messages that the connector has finished in either direction.
     pub(super) fn finished_count(&self) -> u64 {
-        self.with(|session| self.report(session));
+        self.with_read_ahead(|session, read_ahead| self.report(session, read_ahead));
         let counts = self.status.lock().counts;
         counts.delivered + counts.received + counts.dead_lettered + counts.dropped
     }

@@ -11,7 +11,10 @@ mod kafka;
 mod link;
 mod mqtt;
 mod nats;
+mod pacer;
+mod read_ahead;
 mod record;
+mod resources;
 #[cfg(feature = "kafka")]
 mod socks;
 mod status;
@@ -19,11 +22,12 @@ mod threads;
 
 pub(crate) use dial::Reach;
 pub(crate) use link::{Link, LinkError};
+pub(crate) use resources::{Account, Resources};
 pub(crate) use status::{Snapshot, State, Status};
 pub(crate) use threads::Threads;
 
 use crate::config::connector::{Address, Connector, ConnectorType};
-use batches::Sink;
+use batches::{Batch, Sink};
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -72,23 +76,23 @@ impl Target {
             return Err(Failure::new(NO_KAFKA));
         }
         if self.connector.addresses.iter().any(|address| address.tls) {
-            dial::tls_config(&self.connector.keys, None)?;
+            dial::tls_config(&self.connector.keys)?;
         }
         nats::check(self)
     }
 
     /// Connects to each address and logs in, without sending a message. Returns each one's outcome.
-    pub async fn test(self: Arc<Self>) -> Vec<(String, Result<(), Failure>)> {
+    pub async fn test(self: Arc<Self>, account: Arc<Account>) -> Vec<(String, Result<(), Failure>)> {
         let mut outcomes = Vec::new();
         for address in &self.connector.addresses {
             let outcome = match self.connector.kind {
-                ConnectorType::Mqtt => mqtt::test(&self, address).await,
-                ConnectorType::Http => http::Webhook::open(&self, address).await.map(drop),
+                ConnectorType::Mqtt => mqtt::test(&self, &account, address).await,
+                ConnectorType::Http => http::Webhook::open(&self, &account, address).await.map(drop),
                 #[cfg(feature = "kafka")]
-                ConnectorType::Kafka => kafka::Producer::open(&self, address).await.map(drop),
+                ConnectorType::Kafka => kafka::Producer::open(&self, &account, address).await.map(drop),
                 #[cfg(not(feature = "kafka"))]
                 ConnectorType::Kafka => Err(Failure::new(NO_KAFKA)),
-                ConnectorType::Nats => nats::test(&self, address).await,
+                ConnectorType::Nats => nats::test(&self, &account, address).await,
             };
             outcomes.push((address.authority(), outcome));
         }
@@ -98,8 +102,7 @@ impl Target {
 
 /// State that is kept across connection attempts.
 struct Progress {
-    /// The messages being sent, with the outcomes so far.
-    batch: Vec<record::Record>,
+    batch: Batch,
     /// The remote broker has refused Mosquitto's bridge flag.
     plain_mqtt: bool,
 }
@@ -113,13 +116,19 @@ async fn attempt(
     match target.connector.kind {
         ConnectorType::Mqtt => mqtt::run(link, target, address, &mut progress.plain_mqtt).await,
         ConnectorType::Http => {
-            http::Webhook::open(target, address).await?.run(link, target, &mut progress.batch).await
+            http::Webhook::open(target, link.account(), address)
+                .await?
+                .run(link, target, &mut progress.batch)
+                .await
         }
         #[cfg(not(feature = "kafka"))]
         ConnectorType::Kafka => Err(Failure::new(NO_KAFKA)),
         #[cfg(feature = "kafka")]
         ConnectorType::Kafka => {
-            kafka::Producer::open(target, address).await?.run(link, target, &mut progress.batch).await
+            kafka::Producer::open(target, link.account(), address)
+                .await?
+                .run(link, target, &mut progress.batch)
+                .await
         }
         ConnectorType::Nats => nats::run(link, target, address, &mut progress.batch).await,
     }
@@ -128,17 +137,24 @@ async fn attempt(
 /// Moves messages until it is cancelled. It tries the addresses in order, and pauses after the last one.
 pub(crate) async fn deliver(link: &Link, target: &Arc<Target>) -> Infallible {
     let Connector { keys, addresses, .. } = &target.connector;
+    link.start();
     if !keys.enabled {
         link.set_state(State::Disabled);
         return std::future::pending().await;
     }
     link.set_state(State::Connecting);
-    let (mut progress, mut pause) = (Progress { batch: Vec::new(), plain_mqtt: false }, keys.retry_min);
+    let (mut progress, mut pause) = (Progress { batch: Batch::default(), plain_mqtt: false }, keys.retry_min);
     loop {
         let mut retry_after = Duration::ZERO;
         for address in addresses {
             let (started, finished_count) = (Instant::now(), link.finished_count());
-            let Err(failure) = attempt(link, target, address, &mut progress).await;
+            let failure = tokio::select! {
+                Err(failure) = attempt(link, target, address, &mut progress) => failure,
+                failure = link.revoked() => failure,
+            };
+            if link.release_memory() {
+                progress.batch.release();
+            }
             let was_healthy = link.is_connected()
                 && (link.finished_count() != finished_count || started.elapsed() > keys.retry_max);
             link.fail(format!("{}: {failure}", address.authority()));

@@ -1,11 +1,15 @@
 //! The socket of an MQTT bridge. The protocol is in [`mast_core::connector::Bridge`].
 
-use super::{Failure, Link, State, Target, dial};
+use super::pacer::Pacer;
+use super::resources::{FREE_BYTES, Reservation, Sockets};
+use super::{Account, Failure, Link, State, Target, dial};
 use crate::config::connector::{Address, Protocol};
 use crate::listen::outbound::{self, Io};
 use crate::listen::ws_codec::{WsCodec, WsState, wrap_masked};
 use bytes::{Buf, BytesMut};
-use mast_core::codec::{Disconnect, Packet, Props, Reason, Version};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, OptionFuture};
+use mast_core::codec::{self, Disconnect, Packet, Props, Reason, Version};
 use mast_core::connector::{Bridge, BridgeError, BridgeOptions, Routes};
 use mast_core::time::Mono;
 use std::convert::Infallible;
@@ -24,10 +28,54 @@ struct Socket {
     frames: BytesMut,
     output: BytesMut,
     unflushed: bool,
+    /// The bytes read or written since the caller last took this count.
+    moved: usize,
+    _sockets: Sockets,
+}
+
+/// The memory for a large message from the remote broker.
+enum LargeMessage<'a> {
+    None,
+    /// The socket is not read until the memory is reserved.
+    Waiting(BoxFuture<'a, Reservation>),
+    Receiving(Reservation),
+    /// It is being written to this broker.
+    Publishing(Reservation),
+}
+
+impl<'a> LargeMessage<'a> {
+    /// Follows the message at the start of `input`. `consumed` is whether the previous one has just been removed.
+    fn update(
+        self,
+        account: &'a Account,
+        input: &mut BytesMut,
+        consumed: bool,
+        can_publish: bool,
+    ) -> LargeMessage<'a> {
+        match self {
+            LargeMessage::Receiving(memory) if consumed => {
+                *input = BytesMut::from(&input[..]);
+                LargeMessage::Publishing(memory).update(account, input, false, can_publish)
+            }
+            LargeMessage::Waiting(_) if consumed => {
+                LargeMessage::None.update(account, input, false, can_publish)
+            }
+            LargeMessage::None | LargeMessage::Publishing(_) if can_publish => {
+                // The bridge discards a packet above the broker's limit as it arrives.
+                let size = codec::header(input).ok().flatten().map(|header| header.total());
+                match size.filter(|size| (FREE_BYTES + 1..=account.max_packet()).contains(size)) {
+                    Some(size) => LargeMessage::Waiting(account.reserve_inbound(size).boxed()),
+                    None => LargeMessage::None,
+                }
+            }
+            unchanged => unchanged,
+        }
+    }
 }
 
 impl Socket {
-    async fn open(target: &Target, address: &Address) -> Result<Socket, Failure> {
+    async fn open(target: &Target, account: &Account, address: &Address) -> Result<Socket, Failure> {
+        let sockets = account.sockets(1)?;
         let mut stream = dial::open(target, address).await?;
         let mut frames = BytesMut::new();
         if address.websocket {
@@ -46,20 +94,23 @@ impl Socket {
             frames,
             output: BytesMut::new(),
             unflushed: false,
+            moved: 0,
+            _sockets: sockets,
         };
         socket.unwrap_frames()?;
         Ok(socket)
     }
 
-    fn queue(&mut self, mqtt: &[u8]) -> Result<(), Failure> {
-        if self.websocket.is_none() || mqtt.is_empty() {
-            self.output.extend_from_slice(mqtt);
-            return Ok(());
+    fn queue(&mut self, mut bytes: Vec<u8>) -> Result<(), Failure> {
+        if self.websocket.is_some() && !bytes.is_empty() {
+            let mask = (crate::entropy::entropy().map_err(Failure::new)? as u32).to_be_bytes();
+            wrap_masked(&std::mem::take(&mut bytes), mask, &mut bytes);
         }
-        let mask = (crate::entropy::entropy().map_err(Failure::new)? as u32).to_be_bytes();
-        let mut frame = Vec::new();
-        wrap_masked(mqtt, mask, &mut frame);
-        self.output.extend_from_slice(&frame);
+        if self.output.is_empty() {
+            self.output = bytes::Bytes::from(bytes).into();
+        } else {
+            self.output.extend_from_slice(&bytes);
+        }
         Ok(())
     }
 
@@ -82,7 +133,7 @@ impl Socket {
 
     /// Reads or writes once. Returns whether a large transfer is making progress. Cancelling it loses nothing.
     async fn step(&mut self, may_read: bool) -> Result<bool, Failure> {
-        let Socket { reader, writer, websocket, input, frames, output, unflushed } = self;
+        let Socket { reader, writer, websocket, input, frames, output, unflushed, .. } = self;
         let buffer = if websocket.is_some() { frames } else { input };
         buffer.reserve(READ_BYTES);
         let has_output = *unflushed || !output.is_empty();
@@ -91,7 +142,9 @@ impl Socket {
         };
         tokio::select! {
             read = reader.read_buf(buffer), if may_read => {
-                if read.map_err(Failure::new)? == 0 {
+                let count = read.map_err(Failure::new)?;
+                self.moved += count;
+                if count == 0 {
                     return Err(Failure::new("the remote broker closed the connection"));
                 }
                 self.unwrap_frames().map(|()| true)
@@ -99,6 +152,11 @@ impl Socket {
             written = write, if has_output => {
                 let count = written.map_err(Failure::new)?;
                 self.output.advance(count);
+                self.moved += count;
+                if self.output.is_empty() {
+                    // It would otherwise keep the size of the largest message.
+                    self.output = BytesMut::new();
+                }
                 self.unflushed = count > 0;
                 Ok(!self.output.is_empty())
             }
@@ -144,12 +202,14 @@ pub(super) async fn run(
     address: &Address,
     plain: &mut bool,
 ) -> Result<Infallible, Failure> {
-    let mut socket = target.timed(Socket::open(target, address)).await?;
+    let mut socket = target.timed(Socket::open(target, link.account(), address)).await?;
     let options = options(target, *plain);
     let flagged = options.bridge_flag;
     let (mut bridge, mut changes) = (Bridge::new(options, link.now()), link.changes());
     let (mut tick, mut connected) = (tokio::time::interval(Duration::from_millis(250)), false);
+    let (mut large, mut pacer) = (LargeMessage::None, Pacer::default());
     loop {
+        let unparsed = socket.input.len();
         let polled = link.update(|session| {
             bridge.poll(link.now(), &mut socket.input, session).map(|()| session.can_publish())
         });
@@ -157,8 +217,11 @@ pub(super) async fn run(
             *plain |= flagged && error == FLAG_REFUSED;
             Failure::new(error)
         })?;
+        let consumed = socket.input.len() < unparsed;
+        large = large.update(link.account(), &mut socket.input, consumed, may_read);
         if !connected && bridge.is_connected() {
             connected = true;
+            link.target_connected();
             link.set_state(State::Connected);
             if *plain {
                 let warning = "the remote broker refuses the bridge flag, so routes in both directions can echo messages";
@@ -166,30 +229,42 @@ pub(super) async fn run(
             }
         }
         if socket.output.is_empty() {
-            socket.queue(&bridge.take_output())?;
+            socket.queue(bridge.take_output())?;
+        }
+        let (reserving, memory) = match &mut large {
+            LargeMessage::None => (None, None),
+            LargeMessage::Waiting(reserving) => (Some(reserving), None),
+            LargeMessage::Receiving(memory) | LargeMessage::Publishing(memory) => (None, Some(&*memory)),
+        };
+        let is_waiting = reserving.is_some();
+        if is_waiting {
+            bridge.progress(link.now());
         }
         tokio::select! {
-            progressed = socket.step(may_read) => if progressed? { bridge.progress(link.now()) },
+            progressed = socket.step(may_read && !is_waiting) => if progressed? { bridge.progress(link.now()) },
+            Some(memory) = OptionFuture::from(reserving) => large = LargeMessage::Receiving(memory),
+            failure = link.account().revoked(memory) => return Err(failure),
             _ = changes.changed() => {}
             _ = tick.tick() => {}
         }
+        pacer.spend(std::mem::take(&mut socket.moved)).await;
     }
 }
 
 /// Logs in and disconnects. It acknowledges nothing, so the remote session keeps its messages.
-pub(super) async fn test(target: &Target, address: &Address) -> Result<(), Failure> {
+pub(super) async fn test(target: &Target, account: &Account, address: &Address) -> Result<(), Failure> {
     let login = async {
-        let mut socket = Socket::open(target, address).await?;
+        let mut socket = Socket::open(target, account, address).await?;
         let options = BridgeOptions { routes: Routes::default(), state_topic: None, ..options(target, true) };
         let mut bridge = Bridge::new(options, Mono(0));
-        socket.queue(&bridge.take_output())?;
+        socket.queue(bridge.take_output())?;
         while !bridge.receive_connack(&mut socket.input).map_err(Failure::new)? {
             socket.step(true).await?;
         }
         let mut disconnect = Vec::new();
         let packet = Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, props: Props::EMPTY });
         packet.encode(version(target), &mut disconnect).unwrap_or_default();
-        socket.queue(&disconnect)?;
+        socket.queue(disconnect)?;
         while socket.unflushed || !socket.output.is_empty() {
             socket.step(false).await?;
         }

@@ -35,6 +35,8 @@ pub(super) struct Record {
     /// For events, the client ID. Records with the same topic and client must stay in order.
     pub client: Option<String>,
     pub body: Bytes,
+    /// A JSON body as an array of one, which shares its memory. Otherwise empty.
+    pub array: Bytes,
     /// Metadata that the body lacks. Names and values are arbitrary text.
     pub headers: Vec<(String, String)>,
     /// How often the record was sent without a definite outcome.
@@ -81,6 +83,7 @@ impl Record {
             topic: String::new(),
             client: None,
             body: Bytes::new(),
+            array: Bytes::new(),
             headers: Vec::new(),
             retries: 0,
             outcome: Outcome::Pending,
@@ -175,7 +178,8 @@ impl Record {
     }
 
     fn set_json(&mut self, value: &impl Serialize) {
-        self.body = serde_json::to_vec(value).unwrap_or_default().into();
+        self.array = serde_json::to_vec(&[value]).unwrap_or_else(|_| b"[]".into()).into();
+        self.body = self.array.slice(1..self.array.len() - 1);
         self.headers = vec![
             ("Mast-Id".into(), self.id.clone()),
             ("Mast-Content-Type".into(), "application/json".into()),

@@ -27,6 +27,8 @@ pub(crate) struct Snapshot {
     /// When the oldest message that the target has not acknowledged reached the connector.
     pub oldest: Option<u64>,
     pub last_error: Option<(String, u64)>,
+    /// The shared resource of which its tenant has used up its share.
+    pub waiting_for: Option<&'static str>,
 }
 
 #[derive(Debug, Default)]
@@ -44,7 +46,7 @@ impl Status {
     /// Records that the connector has stopped on this node. `error` is `None` if another edge took it over.
     pub fn stop(&self, error: Option<(String, u64)>) {
         let mut status = self.lock();
-        (status.state, status.oldest) = (State::Standby, None);
+        (status.state, status.oldest, status.waiting_for) = (State::Standby, None, None);
         status.last_error = error.or(status.last_error.take());
     }
 }

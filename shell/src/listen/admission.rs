@@ -93,6 +93,8 @@ pub struct Admission {
 /// The active limits, with a configured 0 (unlimited) already resolved.
 #[derive(Debug, Clone, Copy)]
 struct ActiveLimits {
+    /// The descriptors for connections and outbound sockets together.
+    files: usize,
     connections: usize,
     per_source: usize,
     /// The limit on connections before CONNACK, and the setting that it comes from.
@@ -102,6 +104,8 @@ struct ActiveLimits {
 struct State {
     bounds: ActiveLimits,
     connections: usize,
+    /// The descriptors of connectors.
+    outbound: usize,
     per_listener: HashMap<Arc<str>, usize>,
     per_source: HashMap<IpAddr, usize>,
     rate: KeyedRate<()>,
@@ -136,6 +140,18 @@ pub struct Admitted {
     tenant_charge: Option<Charge>,
 }
 
+/// Keeps descriptors from connections until it is dropped.
+pub(crate) struct Descriptors {
+    admission: Arc<Admission>,
+    count: usize,
+}
+
+impl Drop for Descriptors {
+    fn drop(&mut self) {
+        self.admission.state().outbound -= self.count;
+    }
+}
+
 /// The key for per-source limits: a whole IPv4 address, or the /64 network of an IPv6 address.
 pub fn source_of(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
@@ -151,6 +167,7 @@ impl ActiveLimits {
         let unauthenticated = (open_files / 100).saturating_mul(percent).max(1);
         Self {
             connections: bound(limits.max_connections).min(open_files.saturating_sub(limits.reserved_files)),
+            files: open_files.saturating_sub(limits.reserved_files),
             per_source: bound(limits.max_connections_per_source),
             handshakes: if limits.max_handshakes <= unauthenticated {
                 (limits.max_handshakes, Refusal::Handshakes)
@@ -193,6 +210,7 @@ impl Admission {
             state: Mutex::new(State {
                 bounds,
                 connections: 0,
+                outbound: 0,
                 per_listener: HashMap::new(),
                 per_source: HashMap::new(),
                 rate,
@@ -251,11 +269,12 @@ impl Admission {
     ) -> Result<(u64, oneshot::Receiver<Refusal>), Refusal> {
         let mut state = self.state();
         let bounds = state.bounds;
-        let is_full = state.connections >= bounds.connections;
+        let most_connections = bounds.connections.min(bounds.files.saturating_sub(state.outbound));
+        let is_full = state.connections >= most_connections;
         // Otherwise a tenant's surplus clients could occupy, before their CONNACK, what its share leaves for the others.
         let may_evict = self.has_several_tenants.load(Ordering::Relaxed)
             && !state.handshakes.is_empty()
-            && state.connections < bounds.connections.saturating_add(MAX_CLOSING);
+            && state.connections < most_connections.saturating_add(MAX_CLOSING);
         if is_full && !may_evict {
             return Err(Refusal::Connections);
         }
@@ -296,6 +315,20 @@ impl Admission {
 
     pub(crate) fn pressure(&self) -> &Pressure {
         &self.pressure
+    }
+
+    /// The limit on open files minus `limits.reserved_files`.
+    pub(crate) fn usable_files(&self) -> usize {
+        self.state().bounds.files
+    }
+
+    /// Takes descriptors for outbound sockets. `None` if they would come out of `limits.reserved_files`.
+    pub(crate) fn take_descriptors(self: &Arc<Self>, count: usize) -> Option<Descriptors> {
+        let mut state = self.state();
+        (state.connections + state.outbound + count <= state.bounds.files).then(|| {
+            state.outbound += count;
+            Descriptors { admission: Arc::clone(self), count }
+        })
     }
 
     /// The number of open connections.

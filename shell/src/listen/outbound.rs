@@ -30,7 +30,7 @@ pub(crate) enum UpgradeError {
     Refused { status: u16, body: String },
     #[error("the response does not match the request")]
     Mismatch,
-    #[error("response too long")]
+    #[error("the response headers exceed the limit of {MAX_RESPONSE_BYTES} bytes")]
     TooLong,
     #[error("the connection was closed")]
     Closed,
@@ -86,7 +86,6 @@ pub(crate) async fn upgrade(
 pub(crate) enum HostCheck {
     /// The host that the client connects to.
     Dialled,
-    Named(ServerName<'static>),
     Off,
 }
 
@@ -121,8 +120,7 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, RustlsError> {
-        let name = if let HostCheck::Named(name) = &self.check { name } else { dialled };
-        match self.chain.verify_server_cert(end_entity, intermediates, name, ocsp_response, now) {
+        match self.chain.verify_server_cert(end_entity, intermediates, dialled, ocsp_response, now) {
             Err(RustlsError::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if matches!(self.check, HostCheck::Off) => Ok(ServerCertVerified::assertion()),

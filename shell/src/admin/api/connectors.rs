@@ -55,6 +55,9 @@ struct ConnectorView {
     last_error: Option<String>,
     /// In milliseconds since the epoch.
     last_error_at: Option<u64>,
+    /// Set while it waits for its tenant's share of `connector_memory` or `connector_sockets`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    waiting_for: Option<String>,
     /// In the response to PUT: the stored keys that were removed because the request omitted them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
@@ -141,6 +144,7 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
         dropped: status.counts.dropped,
         last_error,
         last_error_at,
+        waiting_for: status.waiting_for.map(str::to_owned),
         warnings: Vec::new(),
     }
 }
@@ -526,7 +530,7 @@ async fn test_connector(
     let outcomes = if target.connector.kind == ConnectorType::Mqtt && view.state == State::Connected {
         Vec::new()
     } else {
-        target.test().await
+        target.test(caller.admin.connectors.account(&caller.admin, &tenant, Arc::default())).await
     };
     let addresses = outcomes.into_iter().map(|(address, outcome)| AddressTest {
         address,

@@ -6,11 +6,12 @@
 use super::{Name, Start, task};
 use crate::admin::Admin;
 use crate::cluster::members::{Question, Recipients};
-use crate::connector::{Snapshot, Status, Target};
+use crate::connector::{Account, Resources, Snapshot, Status, Target};
 use crate::nats::shared::lock;
+use crate::obs::budget::Budget;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -67,12 +68,32 @@ impl Entry {
 pub(crate) struct Connectors {
     entries: Mutex<BTreeMap<Name, Entry>>,
     started: AtomicBool,
+    resources: OnceLock<Arc<Resources>>,
     pub threads: crate::connector::Threads,
 }
 
 impl Connectors {
+    /// Gives a connector of `tenant` access to memory and sockets. Their amounts are fixed by the first call.
+    pub fn account(&self, admin: &Admin, tenant: &str, status: Arc<Status>) -> Arc<Account> {
+        let (config, control) = (admin.control.config(), &admin.control);
+        let resources = self.resources.get_or_init(|| {
+            let admission = Arc::clone(&control.acceptor().admission);
+            let max_packet = config.mqtt.max_packet_size as usize;
+            Arc::new(Resources::new(control.auth.shares(), Budget::of(&config), max_packet, admission))
+        });
+        Account::new(resources, tenant, status)
+    }
+
+    /// Applies a reloaded `mqtt.max_packet_size` to the running connectors.
+    fn reconfigure(&self, admin: &Admin) {
+        if let Some(resources) = self.resources.get() {
+            resources.set_max_packet(admin.control.config().mqtt.max_packet_size as usize);
+        }
+    }
+
     /// Stops the connectors that were changed or removed. With `claim`, it starts new ones without waiting for an owner.
     pub(super) async fn apply(&self, admin: &Arc<Admin>, wanted: BTreeMap<Name, Target>, claim: bool) {
+        self.reconfigure(admin);
         let node = admin.control.config().node_name.clone();
         {
             let mut entries = lock(&self.entries);

@@ -78,15 +78,20 @@ async fn run(
 ) -> LinkError {
     let Connector { name, keys, routes, events, kind, .. } = &target.connector;
     let (client, acceptor) = (client_id(name), admin.control.acceptor());
-    let connect = Session::connect_packet(&client, keys.window, false);
+    let broker = Arc::clone(&acceptor.in_force.load().handshake.settings);
+    let options =
+        SessionOptions { window: keys.window, dead_letter_topic: keys.dead_letter_topic.clone(), broker };
+    let (session, connect) = Session::paused(&client, options, admin.clock.mono());
+    // The shard's end of the socket pair counts as a connection.
+    let Some(_own_end) = acceptor.admission.take_descriptors(1) else {
+        return LinkError::Io(io::Error::other("the limit on open files is reached"));
+    };
     let stream = match local::attach(acceptor, identity(tenant), &connect, SOURCE) {
         Ok(stream) => stream,
         Err(error) => return error.into(),
     };
-    let broker = Arc::clone(&acceptor.in_force.load().handshake.settings);
-    let options =
-        SessionOptions { window: keys.window, dead_letter_topic: keys.dead_letter_topic.clone(), broker };
-    let link = Link::new(options, &target.connector, Arc::clone(status), admin.clock);
+    let account = admin.connectors.account(admin, &target.connector.tenant, Arc::clone(status));
+    let link = Link::new(session, &target.connector, account, admin.clock);
     let work = async {
         link.wait(|session| session.is_ready().then_some(())).await;
         let ask = Ask::Subscriptions { tenant, client: client.as_str().into(), after: None, max: u32::MAX };

@@ -1,29 +1,35 @@
 //! NATS subjects and JetStream, in both directions.
 
+mod guard;
 mod subject;
 
-use super::batches::Sink;
+use super::batches::{Batch, Sink};
+use super::pacer::Pacer;
 use super::record::{Outcome, PROPERTY_PREFIX, Record};
-use super::{Failure, Link, Reach, Target, dial};
+use super::{Account, Failure, Link, Target};
 use crate::config::connector::Address;
 use async_nats::jetstream::consumer::{AckPolicy, PullConsumer, pull};
 use async_nats::jetstream::{self, message::Acker};
 use async_nats::{Client, ConnectOptions, Event, HeaderMap, Message};
 use futures_util::stream::select_all;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt};
+use guard::{Barrier, Guard, OVERSIZED};
 use mast_core::codec::{Property, PropsBuf, Publish};
 use mast_core::connector::{Inbound, Session};
 use mast_core::message::QoS;
 use percent_encoding::percent_decode_str;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tokio::sync::mpsc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 
 /// The header that identifies the publishing connector, so that it does not import its own messages.
 const ORIGIN: &str = "Mast-Origin";
 /// A longer subject would exceed the server's default limit for a protocol line, which closes the connection.
 const MAX_SUBJECT_BYTES: usize = 3900;
-/// The number of messages that a Core NATS subscription may buffer.
+/// The number of messages that a subscription may buffer. The guard stops reading before that.
 const SUBSCRIPTION_CAPACITY: usize = 16_384;
 
 struct Connection<'a> {
@@ -31,6 +37,26 @@ struct Connection<'a> {
     client: Client,
     jetstream: jetstream::Context,
     origin: String,
+    _guard: JoinSet<()>,
+}
+
+/// What the client and its guard report.
+struct Reports {
+    events: mpsc::Receiver<Event>,
+    barriers: mpsc::Receiver<Barrier>,
+    /// Why the guard has closed the connection.
+    ended: oneshot::Receiver<Failure>,
+}
+
+/// The guard's requests to report when the client's queues are empty.
+struct Barriers {
+    requests: mpsc::Receiver<Barrier>,
+    current: Option<Barrier>,
+}
+
+/// Prefers the guard's error if the client has seen only a closed socket.
+fn cause_of(failure: Failure, ended: &mut oneshot::Receiver<Failure>) -> Failure {
+    ended.try_recv().ok().filter(|cause| cause.message != guard::LOST).unwrap_or(failure)
 }
 
 /// Checks what can be checked without a server.
@@ -60,13 +86,15 @@ fn login(target: &Target) -> Result<ConnectOptions, Failure> {
 impl<'a> Connection<'a> {
     async fn open(
         target: &'a Target,
+        account: &Arc<Account>,
         address: &Address,
-    ) -> Result<(Connection<'a>, mpsc::Receiver<Event>), Failure> {
+    ) -> Result<(Connection<'a>, Reports), Failure> {
         check(target)?;
+        let guard = target.timed(Guard::open(target, account, address)).await?;
         let keys = &target.connector.keys;
         let (report, events) = mpsc::channel(64);
-        let mut options = login(target)?
-            .name(&target.identity)
+        let options = login(target)?
+            .name(format!("{}{}", target.identity, guard.secret()))
             .ignore_discovered_servers()
             .max_reconnects(1)
             .connection_timeout(keys.timeout)
@@ -76,25 +104,11 @@ impl<'a> Connection<'a> {
                 let report = report.clone();
                 async move { report.send(event).await.unwrap_or_default() }
             });
-        if address.tls {
-            options = options
-                .require_tls(true)
-                .tls_client_config(dial::tls_config(keys, Some(dial::server_name(&address.host)?))?);
-        }
-        let connect = async {
-            let servers = match &target.reach {
-                Reach::Anywhere => vec![address.authority()],
-                Reach::Only(_) => target
-                    .reach
-                    .resolve(&address.host, address.port)
-                    .await?
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect(),
-            };
-            options.connect(servers).await.map_err(Failure::new)
-        };
-        let client = target.timed(connect).await?;
+        let (relay, (requests, barriers), (report, mut ended)) =
+            (guard.address()?, mpsc::channel(1), oneshot::channel());
+        let task = JoinSet::from_iter([guard.run(requests, report)]);
+        let connect = async { options.connect(relay.to_string()).await.map_err(Failure::new) };
+        let client = target.timed(connect).await.map_err(|failure| cause_of(failure, &mut ended))?;
         let mut jetstream = jetstream::new(client.clone());
         jetstream.set_timeout(keys.timeout);
         // Use a random origin, because separate brokers can have the same identity. JetStream needs a stable one,
@@ -104,7 +118,10 @@ impl<'a> Connection<'a> {
                 .to_string(),
             false => format!("{:016x}", crate::entropy::entropy().map_err(Failure::new)?),
         };
-        Ok((Connection { target, client, jetstream, origin }, events))
+        Ok((
+            Connection { target, client, jetstream, origin, _guard: task },
+            Reports { events, barriers, ended },
+        ))
     }
 
     /// Waits until the server has processed everything sent so far. Fails if the client has reconnected, since messages
@@ -117,7 +134,7 @@ impl<'a> Connection<'a> {
             self.client.publish(inbox, "".into()).await.map_err(Failure::new)?;
             Ok(own.next().await.is_some() && self.client.statistics().connects.load(Ordering::Relaxed) == 1)
         };
-        if self.target.timed(echo).await? { Ok(()) } else { Err(Failure::new("the connection was lost")) }
+        if self.target.timed(echo).await? { Ok(()) } else { Err(Failure::new(guard::LOST)) }
     }
 
     /// The subject and headers of a record, or why it can never be sent.
@@ -164,6 +181,14 @@ impl<'a> Connection<'a> {
         let Some(topic) = self.target.connector.routes.to_local(&subject::to_topic(&message.subject)) else {
             return false;
         };
+        if let Some(size) = headers.and_then(|headers| headers.get(OVERSIZED)) {
+            session.drop_inbound(
+                qos,
+                0,
+                &format!("a message of {size} bytes exceeds this broker's size limits"),
+            );
+            return true;
+        }
         let mut props = PropsBuf::new();
         for (name, values) in headers.into_iter().flat_map(HeaderMap::iter) {
             let name: &str = name.as_ref();
@@ -201,11 +226,49 @@ impl<'a> Connection<'a> {
         subject::filters(self.target.connector.routes.remote_filters().map(|(filter, _)| filter))
     }
 
+    /// The next item of `messages`. While there is none, it lets the guard continue.
+    async fn next<S: Stream + Unpin>(
+        &self,
+        link: &Link,
+        messages: &mut S,
+        barriers: &mut Barriers,
+    ) -> Option<S::Item> {
+        loop {
+            let reached = async {
+                if barriers.current.is_none() {
+                    barriers.current = barriers.requests.recv().await;
+                }
+                let Some(barrier) = &barriers.current else { return std::future::pending().await };
+                tokio::task::yield_now().await;
+                while self.client.statistics().in_messages.load(Ordering::Relaxed) < barrier.messages {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+                link.wait(|session| session.can_publish().then_some(())).await;
+            };
+            tokio::select! {
+                biased;
+                // Otherwise a task that has used up its turn would take a full queue for empty.
+                item = tokio::task::unconstrained(messages.next()) => return item,
+                () = reached => {}
+            }
+            if let Some(barrier) = barriers.current.take() {
+                barrier.reached.send(()).unwrap_or_default();
+            }
+        }
+    }
+
+    /// Lets the guard continue for as long as nothing is subscribed.
+    async fn idle(&self, link: &Link, barriers: &mut Barriers) -> Result<Infallible, Failure> {
+        let never = self.next(link, &mut futures_util::stream::pending::<Infallible>(), barriers).await;
+        never.ok_or_else(|| Failure::new(guard::LOST))
+    }
+
     /// Forwards Core NATS subscriptions. NATS does not resend, so a message that cannot be stored is counted as
     /// dropped.
     async fn subscribe(
         &self,
         link: &Link,
+        mut barriers: Barriers,
     ) -> Result<impl Future<Output = Result<Infallible, Failure>>, Failure> {
         let mut subscriptions = Vec::new();
         for (index, filter) in self.filters().into_iter().enumerate() {
@@ -217,12 +280,13 @@ impl<'a> Connection<'a> {
                     .map(move |message| (index, message)),
             );
         }
-        self.round_trip().await?;
         let (mut messages, filters) = (select_all(subscriptions).ready_chunks(256), self.filters());
         let stored = self.target.connector.routes.remote_filters().any(|(_, qos)| qos > QoS::AtMostOnce);
         let qos = if stored { QoS::AtLeastOnce } else { QoS::AtMostOnce };
         Ok(async move {
-            while let Some(messages) = messages.next().await {
+            let mut pacer = Pacer::default();
+            while let Some(messages) = self.next(link, &mut messages, &mut barriers).await {
+                pacer.spend(messages.iter().map(|(_, message)| message.length).sum()).await;
                 // Overlapping subscriptions each deliver a copy.
                 let is_first = |(index, message): &&(usize, Message)| {
                     subject::first_match(&filters, &message.subject) == Some(*index)
@@ -265,19 +329,28 @@ impl<'a> Connection<'a> {
     }
 
     /// Forwards a stream, and acknowledges each message once it is stored here.
-    async fn consume(&self, link: &Link, consumer: PullConsumer) -> Result<Infallible, Failure> {
+    async fn consume(
+        &self,
+        link: &Link,
+        consumer: PullConsumer,
+        mut barriers: Barriers,
+    ) -> Result<Infallible, Failure> {
         let keys = &self.target.connector.keys;
         if consumer.cached_info().num_ack_pending > 0 {
             // Wait until the previous owner's unacknowledged messages are due for redelivery, or newer ones would
             // overtake them.
-            tokio::time::sleep(keys.timeout + keys.timeout / 10).await;
+            let pause = keys.timeout + keys.timeout / 10;
+            drop(tokio::time::timeout(pause, self.idle(link, &mut barriers)).await);
         }
-        let messages = consumer
-            .stream()
-            .max_messages_per_batch(keys.window.into())
-            .heartbeat(std::time::Duration::from_secs(5));
+        let messages =
+            consumer.stream().max_messages_per_batch(keys.window.into()).heartbeat(Duration::from_secs(5));
         let mut batches = messages.messages().await.map_err(Failure::new)?.try_ready_chunks(keys.batch);
-        while let Some(batch) = batches.try_next().await.map_err(|error| Failure::new(error.1))? {
+        while let Some(batch) = self
+            .next(link, &mut batches, &mut barriers)
+            .await
+            .transpose()
+            .map_err(|error| Failure::new(error.1))?
+        {
             let (messages, ackers): (Vec<Message>, Vec<Acker>) =
                 batch.into_iter().map(jetstream::Message::split).unzip();
             let publish = |session: &mut Session| {
@@ -332,7 +405,7 @@ impl Sink for &Connection<'_> {
         if !self.target.connector.keys.jetstream {
             self.round_trip().await?;
             // The server reports a refused publish as an event. Give that event time to fail this attempt.
-            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let mut sent = sent.into_iter();
         while let Some((record, ack)) = sent.next() {
@@ -379,7 +452,7 @@ async fn watch(link: &Link, mut events: mpsc::Receiver<Event>) -> Result<Infalli
             }
             Some(Event::ServerError(error)) => return Err(Failure::new(error)),
             Some(Event::Disconnected | Event::Closed) | None => {
-                return Err(Failure::new("the connection was lost"));
+                return Err(Failure::new(guard::LOST));
             }
             Some(Event::Connected | Event::LameDuckMode | Event::Draining | Event::ClientError(_)) => {}
         }
@@ -391,33 +464,41 @@ pub(super) async fn run(
     link: &Link,
     target: &Target,
     address: &Address,
-    batch: &mut Vec<Record>,
+    batch: &mut Batch,
 ) -> Result<Infallible, Failure> {
-    let (connection, events) = Connection::open(target, address).await?;
+    let (connection, Reports { events, barriers, mut ended }) =
+        Connection::open(target, link.account(), address).await?;
+    let mut barriers = Barriers { requests: barriers, current: None };
     link.update(Session::forget_outcomes);
     let both = async {
-        let outbound = (&connection).run(link, target, batch);
+        let has_subscriptions = target.connector.keys.stream.is_none() && !connection.filters().is_empty();
         let inbound: std::pin::Pin<Box<dyn Future<Output = _> + Send>> = match &target.connector.keys.stream {
-            Some(stream) => Box::pin(connection.consume(link, connection.consumer(stream).await?)),
-            None if connection.filters().is_empty() => Box::pin(std::future::pending()),
-            None => Box::pin(connection.subscribe(link).await?),
+            Some(stream) => Box::pin(connection.consume(link, connection.consumer(stream).await?, barriers)),
+            None if has_subscriptions => Box::pin(connection.subscribe(link, barriers).await?),
+            None => Box::pin(connection.idle(link, &mut barriers)),
+        };
+        let outbound = async {
+            if has_subscriptions {
+                connection.round_trip().await?;
+            }
+            (&connection).run(link, target, batch).await
         };
         tokio::select! {
             ended = outbound => ended,
             ended = inbound => ended,
         }
     };
-    tokio::select! {
+    let Err(failure) = tokio::select! {
         biased;
         ended = watch(link, events) => ended,
         ended = both => ended,
-    }
+    };
+    Err(cause_of(failure, &mut ended))
 }
 
-pub(super) async fn test(target: &Target, address: &Address) -> Result<(), Failure> {
-    let (connection, _) = Connection::open(target, address).await?;
-    match &target.connector.keys.stream {
-        Some(stream) => connection.jetstream.get_stream(stream).await.map(drop).map_err(Failure::new),
-        None => Ok(()),
-    }
+pub(super) async fn test(target: &Target, account: &Arc<Account>, address: &Address) -> Result<(), Failure> {
+    let (connection, mut reports) = Connection::open(target, account, address).await?;
+    let Some(stream) = &target.connector.keys.stream else { return Ok(()) };
+    let found = connection.jetstream.get_stream(stream).await;
+    found.map(drop).map_err(|error| cause_of(Failure::new(error), &mut reports.ended))
 }
