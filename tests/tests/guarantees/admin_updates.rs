@@ -11,11 +11,12 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// POST routes that create a new object or perform an action, and never change a stored one.
-const NOT_UPDATES: [&str; 18] = [
+const NOT_UPDATES: [&str; 19] = [
     "/backup",
     "/cluster/nodes/{node}/drain",
     "/cluster/rebalance",
     "/cluster/upgrade",
+    "/hosts/{name}/approve",
     "/listeners",
     "/login",
     "/operators",
@@ -228,6 +229,17 @@ fn table() -> Vec<Row> {
                 "mast connector create c url=$URL/hook 'topics=hook/#' token=hunter2 'headers=x-key: hunter3' \
                  timeout=90s max_message_size=1000",
                 &[change(json!({ "settings": { "batch": 7 } })), put(), patch()],
+            )
+        },
+        Row {
+            works: |fixture| {
+                login(&fixture.broker, "", &jwt(JWT_SECRET.as_bytes(), &json!({ "iss": "acme" }))) == 0
+            },
+            ..row(
+                "identity",
+                ("/tenants/{tenant}/identity/{name}", &["acme", "jwt"]),
+                "mast identity set jwt -t acme issuer=acme algorithms=HS256 secret=@secret",
+                &[change(json!({ "settings": { "leeway": "5s" } })), put(), patch()],
             )
         },
         Row {

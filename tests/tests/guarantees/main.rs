@@ -57,6 +57,7 @@ mod scram;
 mod shard_time;
 mod single_sign_on;
 mod support;
+mod tenant_identity;
 mod tls;
 mod trimming;
 mod usage;

@@ -44,6 +44,16 @@ fn case(kind: &str) -> Case {
                 login(node, "", &jwt(JWT_SECRET.as_bytes(), &json!({}))) == 0
             })
         }
+        "identity" => {
+            owned("mast identity set jwt issuer=acme algorithms=HS256 secret=@secret -t acme", |node, _| {
+                let token =
+                    jwt(JWT_SECRET.as_bytes(), &json!({ "iss": "acme", "sub": "own", "tenant": null }));
+                login(node, "", &token) == 0
+            })
+        }
+        "claim" => owned("mast host approve acme.test -t acme", |node, first| {
+            api(node, first).get("/api/v1/hosts").items("name") == ["acme.test"]
+        }),
         // Edges on one machine share the address, so the second one gets the port when it restarts alone.
         "listener" => owned("mast listener create extra --bind $HOST --port 1999 -t acme", |_, first| {
             TcpStream::connect((first.admin().ip(), 1999)).is_ok()
