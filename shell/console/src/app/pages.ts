@@ -1,5 +1,6 @@
 import {
   Activity,
+  BadgeCheck,
   Ban,
   Building2,
   Cable,
@@ -29,6 +30,7 @@ import { Bans } from "../pages/bans/Bans";
 import { Clients } from "../pages/clients/Clients";
 import { Cluster } from "../pages/Cluster";
 import { Connectors } from "../pages/connectors/Connectors";
+import { Identity } from "../pages/identity/Identity";
 import { Listeners } from "../pages/listeners/Listeners";
 import { MqttClient } from "../pages/mqtt/MqttClient";
 import { Overview } from "../pages/overview/Overview";
@@ -66,6 +68,7 @@ export const PAGES: PageEntry[] = [
   { path: "why", label: "Why", section: "Monitor", Icon: CircleHelp, View: Why },
   { path: "mqtt", label: "MQTT client", section: "Monitor", Icon: Send, View: MqttClient },
   { path: "users", label: "Users", section: "Tenant settings", Icon: UsersRound, View: Users },
+  { path: "identity", label: "Identity", section: "Tenant settings", Icon: BadgeCheck, View: Identity },
   { path: "rules", label: "Rules", section: "Tenant settings", Icon: ShieldCheck, View: Rules },
   { path: "connectors", label: "Connectors", section: "Tenant settings", Icon: Waypoints, View: Connectors },
   { path: "limits", label: "Limits", section: "Tenant settings", Icon: Gauge, View: Limits },
