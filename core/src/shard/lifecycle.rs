@@ -3,7 +3,6 @@
 
 use crate::codec::SubOptions;
 use crate::context::meter::FILTER_WORK;
-use crate::delivery::{offline, pages, sharing};
 use crate::delivery::{flow_control, offline, pages, sharing};
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;

@@ -4,7 +4,6 @@ use crate::codec::{self, Packet, PacketType, Property, PropsBuf, Reason, Version
 use crate::conn::handshake::AuthQuestion;
 use crate::conn::{Conn, protocol_error};
 use crate::context::meter::{FILTER_WORK, Meter};
-use crate::delivery::{permissions, qos};
 use crate::delivery::{flow_control, permissions, qos};
 use crate::effect::Effect;
 use crate::identity::Claims;

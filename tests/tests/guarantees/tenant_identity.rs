@@ -190,7 +190,9 @@ fn a_tenants_new_crl_closes_revoked_connections_and_its_rules_map_names() {
         &broker,
         "crl acme 01 2020 01 | openssl crl -outform der > crl; mast identity set ca -t acme crl=@crl",
     );
-    clients[..2].iter_mut().for_each(|client| client.expect_end(0x87));
+    for client in &mut clients[..2] {
+        client.expect_end(0x87);
+    }
     clients[2].ping();
     other.ping();
     assert!(connect(0, "a").is_none());
