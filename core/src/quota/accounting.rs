@@ -1,7 +1,7 @@
 //! Quota accounting for a tenant spread over several shards. Its home shard tracks each shard's usage, responds to requests
 //! for more and leases out portions of the tenant's rates.
 //!
-//! Each shard reports its full usage whenever the tenant rules change (`era`). A response from an earlier era is therefore
+//! Each shard reports its full usage whenever the tenant's limits change (`era`). A response from an earlier era is therefore
 //! discarded, and its request repeated.
 
 use crate::conn::quota::RetainDecision;
@@ -227,7 +227,7 @@ impl Quotas {
     fn answered(&mut self, cx: &mut Context, answer: &Answer) -> Option<Unblocked> {
         let request = self.pending.remove(&answer.token)?;
         // Grants from an earlier era are no longer accounted for.
-        let current = answer.era == cx.rules_version;
+        let current = self.quota(answer.tenant).is_some_and(|quota| answer.era >= *quota.first_era);
         let granted = answer.refused.is_none() && current;
         match request {
             PendingRequest::Connect { conn, admission } => {

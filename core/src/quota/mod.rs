@@ -19,6 +19,7 @@ use crate::clients::Clients;
 use crate::codec::Reason;
 use crate::conn::handshake::Admission;
 use crate::context::Context;
+use crate::field::Added;
 use crate::ids::{ConnId, ShardIx, TenantId};
 use crate::peer::quota::QuotaMsg;
 use crate::peer::{GroupJoin, PeerMsg};
@@ -54,6 +55,8 @@ pub(crate) struct Quota {
     pub retaining: BTreeMap<Box<str>, retained::Retaining>,
     /// The number of topics and bytes that `retaining` adds.
     pub retaining_total: (u64, u64),
+    /// Responses to requests from before this era are outdated, because the shard has since reported its full usage.
+    pub first_era: Added<u64>,
     /// At least one limit applies to individual client packets.
     pub packets: bool,
 }
@@ -72,6 +75,7 @@ impl Quota {
             nodes: nodes::Nodes::default(),
             retaining: BTreeMap::new(),
             retaining_total: (0, 0),
+            first_era: Added::default(),
             packets: false,
         }
     }
@@ -222,6 +226,9 @@ impl Quotas {
             }
             let quota = quota.get_or_insert_with(|| Box::new(Quota::new()));
             quota.take_limits(limits, leased, now);
+            if !self.pending.is_empty() {
+                *quota.first_era = cx.rules_version;
+            }
             self.report_usage(cx, id);
             // Recheck waiting work: the limit may have been changed or removed.
             self.arm_rates(cx, id, 1);

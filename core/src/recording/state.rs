@@ -84,7 +84,7 @@ fields! {
     Denied { client_id, access, topic, count, first, last, verdict, why }
     Quota {
         limits, hits, connects, publishes, publish_bytes, waiting, armed, accounting, nodes, retaining, retaining_total,
-        packets,
+        first_era, packets,
     }
 
     Retaining { count, size, new, more }
