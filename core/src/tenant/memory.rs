@@ -22,7 +22,7 @@ pub struct Footprint {
 }
 
 impl Footprint {
-    /// The sum of all parts.
+    /// The sum of the parts that are in memory.
     #[must_use]
     pub const fn total(&self) -> u64 {
         self.clients + self.subscriptions + self.retained + self.input + self.output

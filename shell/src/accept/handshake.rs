@@ -1,12 +1,11 @@
 //! Takes one connection from accept to its shard: PROXY header, TLS, WebSocket, CONNECT and authentication. Each step has a
 //! deadline and a size limit.
 
-use crate::accept::authenticate::{ClientCertificate, refuse};
+use crate::accept::authenticate::ClientCertificate;
 use crate::accept::failures::Failure;
 use crate::accept::prefixed::Prefixed;
 use crate::accept::socket::{NewSocket, READ_BYTES};
 use crate::accept::{Accepted, Acceptor, ActiveConfig};
-use crate::auth::chain::HASH_QUEUE_FULL;
 use crate::auth::tenant_identity::TlsPeer;
 use crate::auth::{CertificateNameError, CertificateNames};
 use crate::config::{Authenticator, Config, Endpoint, Listener, TlsFiles, UsernameFrom};
@@ -22,6 +21,7 @@ use crate::obs::log::ClientText;
 use mast_core::codec::{Reason, Violation};
 use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Handshake, Progress, shard_of};
 use mast_core::rng::Rng;
+use mast_core::tenant::memory::OVER_SHARE;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -31,6 +31,7 @@ use tokio::time::Instant;
 
 const CONNECTION_SHARE_USED: &str =
     "the tenant is using its fair share of connections (limits.max_connections or the limit on open files)";
+const LOGINS_QUEUED: &str = "too many of this tenant's logins wait for a password check (auth.hash_queue) or for its own authenticator";
 /// A TLS handshake that makes progress may take this many times `limits.handshake_timeout`.
 const TLS_TIMEOUTS: u32 = 4;
 /// The longest wait for authentication, which queues during a connection burst.
@@ -429,32 +430,9 @@ impl Handshaker {
                                 pending.ip,
                                 now,
                             ));
-                            let mut answer = asked.await;
-                            if let AuthAnswer::Accept { identity, .. } = &answer
-                                && let Err(refusal) = pending.admitted.check_memory_of(identity.tenant)
-                            {
-                                acceptor.log_refusal(&pending.peer, refusal);
-                                acceptor.authenticator.record_overload(
-                                    identity,
-                                    &client_id,
-                                    refusal.reason(),
-                                    now,
-                                );
-                                answer = refuse(match refusal {
-                                    Refusal::Memory => Reason::SERVER_BUSY,
-                                    Refusal::Connections
-                                    | Refusal::ListenerConnections
-                                    | Refusal::SourceConnections
-                                    | Refusal::Rate
-                                    | Refusal::SourceRate
-                                    | Refusal::Handshakes
-                                    | Refusal::Unauthenticated => Reason::QUOTA_EXCEEDED,
-                                });
-                            }
-                            progress = match self.exceeded_share(&answer, &mut pending.admitted, &client_id) {
-                                Some(limit) => {
-                                    machine.refuse_because(Reason::QUOTA_EXCEEDED, limit, &mut out)
-                                }
+                            let answer = asked.await;
+                            progress = match self.exceeded_limit(&answer, pending, &client_id) {
+                                Some((reason, limit)) => machine.refuse_because(reason, limit, &mut out),
                                 None => machine.authenticated(answer, &mut out),
                             };
                         }
@@ -472,24 +450,30 @@ impl Handshaker {
         }
     }
 
-    /// Charges an accepted client to its tenant. Returns the Reason String if the tenant's share of a limit refuses it.
-    fn exceeded_share(
+    /// Charges an accepted client to its tenant. Returns the reason code and Reason String if a limit refuses the client.
+    fn exceeded_limit(
         &self,
         answer: &AuthAnswer,
-        admitted: &mut Admitted,
+        pending: &mut PendingConnection,
         client_id: &str,
-    ) -> Option<&'static str> {
+    ) -> Option<(Reason, &'static str)> {
         let Acceptor { authenticator, clock, .. } = &*self.acceptor;
         match answer {
             AuthAnswer::Accept { identity, .. } => {
+                if let Err(refusal) = pending.admitted.check_memory_of(identity.tenant) {
+                    self.acceptor.log_refusal(&pending.peer, refusal);
+                    authenticator.record_overload(identity, client_id, refusal.reason(), clock.now());
+                    return Some((Reason::SERVER_BUSY, OVER_SHARE));
+                }
                 let tenants = authenticator.tenants();
                 let is_only_tenant = tenants.ids().nth(1).is_none();
-                admitted.charge(tenants.name(identity.tenant)?, is_only_tenant).err()?;
+                pending.admitted.charge(tenants.name(identity.tenant)?, is_only_tenant).err()?;
                 authenticator.record_overload(identity, client_id, CONNECTION_SHARE_USED, clock.now());
-                Some(CONNECTION_SHARE_USED)
+                Some((Reason::QUOTA_EXCEEDED, CONNECTION_SHARE_USED))
             }
-            // Authentication has no other cause for this code.
-            AuthAnswer::Refuse { reason: Reason::QUOTA_EXCEEDED } => Some(HASH_QUEUE_FULL),
+            AuthAnswer::Refuse { reason: Reason::QUOTA_EXCEEDED } => {
+                Some((Reason::QUOTA_EXCEEDED, LOGINS_QUEUED))
+            }
             AuthAnswer::Refuse { .. } | AuthAnswer::Continue { .. } => None,
         }
     }

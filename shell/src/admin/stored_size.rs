@@ -81,8 +81,8 @@ impl Visitor for Total {
 }
 
 impl Admin {
-    /// Checks that the tenants have room for what a batch adds. Objects that the operator or the broker writes for a
-    /// tenant are charged, but never refused.
+    /// Checks that the tenants have room for what a batch adds. A tenant's own record, limits, drop statistics and
+    /// first console logins are charged, but never refused.
     pub(super) fn check_growth(&self, batch: &Batch) -> Result<(), Problem> {
         let (state, mut tenants) = (self.state(), BTreeMap::<&str, (u64, Total)>::new());
         for entry in &batch.entries {

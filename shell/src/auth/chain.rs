@@ -29,9 +29,7 @@ const JWT: &str = Authenticator::Jwt.as_str();
 const HTTP: &str = Authenticator::Http.as_str();
 const PASSWORD: &str = Authenticator::Password.as_str();
 const RATE_LIMITED: &str = "too many attempts from this address or for this user";
-/// The cause of [`Denial::Busy`].
-pub(crate) const HASH_QUEUE_FULL: &str =
-    "too many password checks are queued for this tenant (auth.hash_queue)";
+const HASH_QUEUE_FULL: &str = "too many password checks are queued for this tenant (auth.hash_queue)";
 
 /// The credentials of a CONNECT, its source and the listener's authentication settings.
 #[derive(Debug, Clone, Copy)]

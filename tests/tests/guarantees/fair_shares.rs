@@ -66,6 +66,8 @@ fn a_tenant_that_fills_the_memory_budget_with_retained_topics_is_refused_alone()
     broker.configure(&format!("{TENANTS}[limits]\nmemory_budget = '192MiB'\nmemory_refuse_percent = 10\n"));
     assert!(broker.reload());
     broker.until("a is refused", || of_tenant("a", "more").attempt(&broker).1.reason() == SERVER_BUSY);
+    let refusal = of_tenant("a", "more").attempt(&broker).1;
+    assert_contains(refusal.props().reason_string().unwrap_or_default(), &["limits.memory_budget"]);
 
     assert_b_is_served(&broker);
     assert_contains(&memory_alarms(&api), &["largest tenants: a (", "mostly retained messages"]);

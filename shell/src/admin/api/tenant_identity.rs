@@ -259,7 +259,7 @@ async fn check_changes(
         Prepared::Jwt(issuer) => ("jwks_url", issuer.check().await),
     };
     outcome.map_err(|error| match error {
-        RequestError::Busy => Problem::new(429, "share_exceeded", error.to_string(), "try again"),
+        RequestError::Busy => Problem::new(429, "throttled", error.to_string(), "try again"),
         RequestError::Destination(_) => {
             let hint = "check the URL, or ask the operator to allow it";
             Problem::new(422, "destination", format!("{key}: {error}"), hint).at(key)

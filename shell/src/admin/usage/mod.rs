@@ -216,7 +216,7 @@ pub(super) async fn page(
 ) -> Result<Rows, Problem> {
     let usage = admin.usage.get().ok_or_else(Problem::slow)?;
     let turn = usage.reports.wait(caller.unwrap_or(OWN)).await.map_err(|exceeded| {
-        Problem::new(429, "usage_busy", exceeded.to_string(), "wait for your other usage requests to finish")
+        Problem::new(429, "throttled", exceeded.to_string(), "wait for your other usage requests to finish")
     })?;
     let revision = match admin.control.store() {
         StoreHandle::Own(_) => Seq(0),
