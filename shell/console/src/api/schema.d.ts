@@ -240,6 +240,54 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/hosts": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_hosts"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/hosts/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        delete: operations["delete_host"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/hosts/{name}/approve": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["approve_host"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/listeners": {
         parameters: {
             query?: never;
@@ -656,6 +704,38 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/tenants/{tenant}/identity": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_identity"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/identity/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["read_identity"];
+        put: operations["put_identity"];
+        post?: never;
+        delete: operations["delete_identity"];
+        options?: never;
+        head?: never;
+        patch: operations["patch_identity"];
+        trace?: never;
+    };
     "/api/v1/tenants/{tenant}/limits": {
         parameters: {
             query?: never;
@@ -1040,6 +1120,38 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/usage": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_usage"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/usage.csv": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["download_usage"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
 }
 export type webhooks = Record<string, never>;
 export interface components {
@@ -1053,6 +1165,9 @@ export interface components {
             kind: string;
             message: string;
             subject: string;
+        };
+        Approval: {
+            tenant?: string;
         };
         AuditObject: {
             action: string;
@@ -1152,6 +1267,7 @@ export interface components {
             };
             state: components["schemas"]["ConnectorState"];
             type: string;
+            waiting_for?: string | null;
             warnings?: string[];
         };
         ConsoleSettings: {
@@ -1239,6 +1355,26 @@ export interface components {
         Hits: {
             enforced: number;
             observed: number;
+        };
+        HostView: {
+            approved: boolean;
+            name: string;
+            tenant: string;
+        };
+        IdentitySettings: {
+            settings?: {
+                [key: string]: unknown;
+            };
+        };
+        IdentityView: {
+            expires?: number | null;
+            name: string;
+            revision: number;
+            settings: {
+                [key: string]: unknown;
+            };
+            state: string;
+            warnings: string[];
         };
         Imported: {
             imported: number;
@@ -1460,6 +1596,7 @@ export interface components {
                 };
                 state: components["schemas"]["ConnectorState"];
                 type: string;
+                waiting_for?: string | null;
                 warnings?: string[];
             }[];
             next?: string | null;
@@ -1474,6 +1611,29 @@ export interface components {
                 last: number;
                 topic: string;
                 why: string;
+            }[];
+            next?: string | null;
+            total?: number | null;
+        };
+        Page_HostView: {
+            items: {
+                approved: boolean;
+                name: string;
+                tenant: string;
+            }[];
+            next?: string | null;
+            total?: number | null;
+        };
+        Page_IdentityView: {
+            items: {
+                expires?: number | null;
+                name: string;
+                revision: number;
+                settings: {
+                    [key: string]: unknown;
+                };
+                state: string;
+                warnings: string[];
             }[];
             next?: string | null;
             total?: number | null;
@@ -1637,6 +1797,26 @@ export interface components {
                 descendants: number;
                 size?: number | null;
                 topic: string;
+            }[];
+            next?: string | null;
+            total?: number | null;
+        };
+        Page_UsageRow: {
+            items: {
+                bytes_in: number;
+                bytes_out: number;
+                complete: boolean;
+                connection_seconds: number;
+                from: number;
+                messages_in: number;
+                messages_out: number;
+                peak_connections: number;
+                peak_storage_bytes: number;
+                storage_byte_hours: number;
+                tenant: string;
+                tenant_created: number;
+                tenant_deleted: boolean;
+                to: number;
             }[];
             next?: string | null;
             total?: number | null;
@@ -1944,6 +2124,22 @@ export interface components {
             sessions: number;
             subscriptions: number;
             users: number;
+        };
+        UsageRow: {
+            bytes_in: number;
+            bytes_out: number;
+            complete: boolean;
+            connection_seconds: number;
+            from: number;
+            messages_in: number;
+            messages_out: number;
+            peak_connections: number;
+            peak_storage_bytes: number;
+            storage_byte_hours: number;
+            tenant: string;
+            tenant_created: number;
+            tenant_deleted: boolean;
+            to: number;
         };
         UserChange: {
             attributes?: {
@@ -2591,6 +2787,96 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["ConsoleSettings"];
+                };
+            };
+        };
+    };
+    list_hosts: {
+        parameters: {
+            query?: {
+                after?: string;
+                limit?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_HostView"];
+                };
+            };
+        };
+    };
+    delete_host: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    approve_host: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Approval"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["HostView"];
                 };
             };
         };
@@ -3890,6 +4176,164 @@ export interface operations {
             };
         };
     };
+    list_identity: {
+        parameters: {
+            query?: {
+                after?: string;
+                limit?: number;
+            };
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_IdentityView"];
+                };
+            };
+        };
+    };
+    read_identity: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["IdentityView"];
+                };
+            };
+        };
+    };
+    put_identity: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["IdentitySettings"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["IdentityView"];
+                };
+            };
+        };
+    };
+    delete_identity: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    patch_identity: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["IdentitySettings"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["IdentityView"];
+                };
+            };
+        };
+    };
     limits_list: {
         parameters: {
             query?: never;
@@ -5051,6 +5495,74 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content?: never;
+            };
+        };
+    };
+    list_usage: {
+        parameters: {
+            query?: {
+                after?: string;
+                from?: string;
+                limit?: number;
+                period?: "hour" | "total";
+                tenant?: string;
+                to?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_UsageRow"];
+                };
+            };
+        };
+    };
+    download_usage: {
+        parameters: {
+            query?: {
+                after?: string;
+                from?: string;
+                limit?: number;
+                period?: "hour" | "total";
+                tenant?: string;
+                to?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "text/csv": string;
+                };
             };
         };
     };
