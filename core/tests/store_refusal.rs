@@ -11,7 +11,7 @@ fn a_publish_that_the_store_refuses_gets_0x97_with_the_cause() {
     let subscriber = node.connect(Version::V5, "s", 100);
     node.subscribe(subscriber, "t", 2);
     let publisher = node.connect(Version::V5, "p", 0);
-    for (refusal, cause) in [(Refusal::Full, "out of space"), (Refusal::TooLarge, "too large")] {
+    for (refusal, cause) in [(Refusal::Full, "its share of the store"), (Refusal::TooLarge, "too large")] {
         node.message_refusal = Some(refusal);
         for (qos, ack) in [(1, 0x40), (2, 0x50)] {
             let got = node.publish(publisher, "t", b"x", qos);

@@ -105,12 +105,13 @@ impl Policies {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Sources;
+    use crate::config::{Place, Sources};
     use mast_core::tenant::limits::Row;
 
     #[test]
     fn a_change_visits_only_its_own_tenant() {
-        let (config, _) = Sources::default().check(None).expect("the default configuration");
+        let place = Place { is_root: true, ..Place::default() };
+        let config = Sources { place, ..Sources::default() }.load().expect("the default configuration");
         let rights = Rights::read(&config).expect("no files");
         let (mut policies, mut registry) = (Policies::default(), Registry::default());
         let mut limits = TenantLimits::default();

@@ -86,7 +86,7 @@ fn no_filter_reaches_another_tenants_messages() {
     // Reason 0x10 (no matching subscribers) must ignore other tenants' subscriptions. Poll, because other shards learn
     // of an unsubscribe shortly after the UNSUBACK; a leak from another tenant would persist.
     let mut p = globex(&broker, Connect::v5("p"));
-    assert_eq!(g.unsubscribe(&["#", "+/+", "a/b", "$share/group/#"]).codes(), [0; 4]);
+    assert_eq!(g.unsubscribe(&["#", "+/+", "a/b", "+/acme/#", "$share/group/#"]).codes(), [0; 5]);
     broker.until("0x10 although another tenant listens", || p.publish("a/b", "x", 1) == 0x10);
 }
 

@@ -175,6 +175,8 @@ fn fill_tenants(broker: &Broker, mark: &str) {
     for (port, tenant) in [(18831, "acme"), (18832, "bolt")] {
         let mut device = tenant_client(broker, port, &format!("{tenant}-device"));
         device.subscribe("t", 1);
+        // Lets the subscription's retained scan finish. A restore would repeat it, and find the later message.
+        device.assert_quiet();
         device.disconnect();
         tenant_client(broker, port, "writer").retain("t", format!("{tenant}-{mark}"), 1);
         sh(broker, &format!("mast ban add --tenant {tenant} --client-id {tenant}-{mark}"));

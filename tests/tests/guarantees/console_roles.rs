@@ -15,7 +15,7 @@ const FOR_OPERATORS: &str =
 /// Routes that need no role.
 const PUBLIC: [&str; 5] = ["/console", "/login", "/oidc-login", "/oidc-callback", "/token-reset"];
 /// The other paths outside a tenant that its accounts may use.
-const SHARED: &str = "GET/tenants GET/scope GET/audit GET/overview GET/alarms GET/tokens POST/tokens GET/operators POST/operators GET/bans POST/bans";
+const SHARED: &str = "GET/tenants GET/scope GET/audit GET/overview GET/alarms GET/usage GET/usage.csv GET/tokens POST/tokens GET/operators POST/operators GET/bans POST/bans";
 
 /// Returns a request body for `path` that passes parsing.
 fn body(path: &str) -> &'static str {

@@ -82,7 +82,7 @@ fn usage_adds_up_across_edges_and_outlasts_them() {
         first.until("both edges' usage", || figure(api, "messages_in") == 7);
     }
     retain(&mut publishers[0]);
-    first.until("the retained message", || figure(&api, "peak_storage_bytes") >= 6000);
+    first.until("a save", || figure(&api, "messages_in") == 8 && figure(&api, "peak_storage_bytes") >= 6000);
     first.kill();
     let [_, publisher] = publishers;
     let _publisher = publish(publisher, 2);

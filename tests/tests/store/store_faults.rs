@@ -263,6 +263,8 @@ fn an_unknown_format_is_refused_with_the_found_and_supported_versions() {
 #[test]
 fn a_full_disk_refuses_messages_but_accepts_cursors_and_recovers() {
     let mut b = bench();
+    // One of several tenants would be refused at its share, before the disk is full.
+    b.store.client.set_tenants(&Registry::new(&["acme"]).expect("a good name"));
     fill(&mut b, 10);
     b.store.running().tick();
     // Leave no free space. Only the rest of the current segment and the spare segment remain.
