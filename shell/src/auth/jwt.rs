@@ -169,6 +169,11 @@ impl JwtVerifier {
         self.verify_signature(algorithm, kid, token)
     }
 
+    /// Whether a key suits one of the accepted algorithms.
+    pub(super) fn has_usable_key(&self) -> bool {
+        self.algorithms.iter().any(|algorithm| !self.keys.candidates(*algorithm, None).is_empty())
+    }
+
     /// Returns the claims if one of the keys verifies the signature.
     fn verify_signature(
         &self,

@@ -47,6 +47,8 @@ fn path(tenant: &str, part: &str) -> String {
     format!("/api/v1/tenants/{tenant}/identity/{part}")
 }
 
+const RSA_KEY_SET: &str = r#"{"keys": [{"kty": "RSA", "n": "AQ", "e": "AQAB"}]}"#;
+
 fn set(api: &Api, tenant: &str, part: &str, settings: Value) -> mast_tests::api::Response {
     api.patch(&path(tenant, part), &json!({ "settings": settings }))
 }
@@ -362,6 +364,7 @@ fn invalid_identity_settings_change_nothing_and_secrets_are_never_shown() {
         ("jwt", json!({ "algorithms": ["none"] }), "never accepted"),
         ("jwt", json!({ "algorithms": "HS256,ES256", "jwks": r#"{"keys": [{"d": "x"}]}"# }), "private"),
         ("jwt", json!({ "algorithms": "HS256,ES256", "jwks": "{" }), "invalid key set"),
+        ("jwt", json!({ "algorithms": "ES256", "secret": null, "jwks": RSA_KEY_SET }), "none of the keys"),
         ("http", json!({ "url": "http://127.0.0.1/", "timeout": "1m" }), "maximum is 10s"),
         ("http", json!({ "url": "http://127.0.0.1/", "headers": "********" }), "stored value"),
     ] {

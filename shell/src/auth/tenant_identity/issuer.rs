@@ -95,6 +95,12 @@ impl Issuer {
             (None, None) => None,
         };
         let verifier = JwtVerifier::with_keys(&jwt, fixed.clone());
+        if endpoint.is_none() && !verifier.has_usable_key() {
+            return Err(InvalidSetting::new(
+                "algorithms",
+                "none of the keys can be used with these algorithms",
+            ));
+        }
         let keys =
             ArcSwap::from_pointee(Keys { verifier, fetched: Vec::new(), attempted: None, failure: None });
         Ok(Issuer {
