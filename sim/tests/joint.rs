@@ -49,11 +49,11 @@ fn every_injected_bug_is_found() {
     for bug in ClusterBug::ALL {
         // The search starts at a seed that is known to find the bug.
         let (start, oracle) = match bug {
-            ClusterBug::PurgeBeforeCopy => (0, "no acknowledged loss"),
+            ClusterBug::PurgeBeforeCopy => (1, "no acknowledged loss"),
             ClusterBug::InFlightNotOwed => (6, "no acknowledged loss"),
             ClusterBug::TenantTokenReused => (13, "origin"),
-            ClusterBug::GroupStartNotStored => (129, "shared groups"),
-            ClusterBug::FaultOutlivesCommit => (11, "liveness"),
+            ClusterBug::GroupStartNotStored => (159, "shared groups"),
+            ClusterBug::FaultOutlivesCommit => (18, "liveness"),
             other => panic!("choose a seed for {other:?}"),
         };
         let output = Command::new(env!("CARGO_BIN_EXE_mast-sim"))

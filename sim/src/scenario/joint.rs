@@ -112,6 +112,9 @@ pub fn joint(seed: u64, shards: u16) -> Scenario {
         4 => outlast_registration(&mut scenario, &mut knobs, draw),
         _ => {}
     }
+    if knobs.max_bytes < 2 << 20 && draw.chance(40) {
+        hoard_retained(&mut scenario, knobs.max_bytes);
+    }
     scenario.ops.retain(|op| op.at_ms <= scenario.calm_at_ms);
     scenario.faults.retain(|fault| fault.at_ms <= scenario.calm_at_ms);
     scenario.ops.sort_by_key(|op| op.at_ms);
@@ -251,6 +254,22 @@ fn move_while_publishing(scenario: &mut Scenario, draw: &mut Draw) {
     ];
     add_ops(scenario, steps);
     scenario.calm_at_ms = cut_at + 6_000;
+}
+
+/// A tenant retains more than the store can hold. Trimming cannot free that space, so its publishes are refused.
+fn hoard_retained(scenario: &mut Scenario, max_bytes: u64) {
+    const TOPICS: u64 = 24;
+    let hoarder = add_client(scenario, "hoarder");
+    add_ops(scenario, [(500, hoarder, connect())]);
+    for n in 0..TOPICS {
+        let mut op = publish(&format!("hoard/{n}"), 1, 1, (max_bytes / TOPICS) as usize);
+        if let Op::Publish { retain, .. } = &mut op {
+            *retain = true;
+        }
+        add_ops(scenario, [(1_500 + 50 * n, hoarder, op)]);
+    }
+    // The final subscribers must be able to receive all of it before the run ends.
+    scenario.world.socket_buffer = scenario.world.socket_buffer.max(1 << 20);
 }
 
 /// An edge is cut off until the janitor trims a filling log without it.
