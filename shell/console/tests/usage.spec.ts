@@ -13,7 +13,7 @@ test("usage is listed by tenant and by hour, and downloads as CSV", async ({ pag
   await expect(ui.row("default")).toContainText("3 messages");
   await expect(ui.row("default")).toContainText("Incomplete");
   const download = page.waitForEvent("download");
-  await ui.press("Download CSV");
+  await ui.press("Export CSV");
   expect(readFileSync(await (await download).path(), "utf8")).toMatch(/^from,.*\r\n.*,default,,false,false,1,\d+,3,0,/);
 
   await page.getByLabel("Rows").selectOption("Every hour");

@@ -36,7 +36,8 @@ fn flooding_server(greeting: &str, response: &[u8], filler: &[u8]) -> (SocketAdd
 fn a_connector_closes_the_connection_to_a_flooding_target_at_a_limit() {
     let broker = Broker::with("[limits]\nmemory_budget = '256MiB'\n[connectors]\nallow = ['127.0.0.1']");
     let api = Api::bootstrap(&broker).for_tenant("default");
-    let cases: [(&str, &str, &[u8], &[u8], &str); 8] = [
+    type Case = (&'static str, &'static str, &'static [u8], &'static [u8], &'static str);
+    let cases: [Case; 8] = [
         ("nats", "INFO {", b"", b" ", "limit of 65536 bytes"),
         ("nats", NATS_INFO, b"PONG\r\nMSG t 1 2000000000\r\n", b"x", "limit of 67108864 bytes"),
         ("nats", NATS_INFO, b"PONG\r\nMSG ", b"x", "limit of 65536 bytes"),

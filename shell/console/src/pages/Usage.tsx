@@ -71,7 +71,7 @@ export function Usage() {
         <>
           <RefreshButton />
           <Button leftSection={<Download size={14} />} loading={download.isPending} onClick={() => download.mutate()}>
-            Download CSV
+            Export CSV
           </Button>
         </>
       }
