@@ -164,7 +164,10 @@ fn check_under_load(fault: impl Fn(&Servers, &str, &mut Load)) {
             "{topic}: {} stored",
             stored.len()
         );
-        assert_eq!(stored, publisher.done, "{topic}: each acknowledged message is stored once, in order");
+        // Results can arrive in any order. A shard restores the order of a client's acknowledgements.
+        let mut done = publisher.done.clone();
+        done.sort_unstable();
+        assert_eq!(stored, done, "{topic}: each acknowledged message is stored once, in order");
     }
 }
 
