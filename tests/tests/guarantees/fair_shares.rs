@@ -51,7 +51,7 @@ fn memory_alarms(api: &Api) -> String {
 
 #[test]
 fn a_tenant_that_fills_the_memory_budget_with_retained_topics_is_refused_alone() {
-    let (broker, api) = start("[limits]\nmemory_budget = '192MiB'\nmemory_refuse_percent = 60\n");
+    let (broker, api) = start("[limits]\nmemory_budget = '224MiB'\nmemory_refuse_percent = 60\n");
     let mut writer = of_tenant("a", "writer").open(&broker);
     let topic = |n: usize| format!("{n:04000}");
     let (_, why) = until_refused(4000, |n| {
@@ -63,7 +63,7 @@ fn a_tenant_that_fills_the_memory_budget_with_retained_topics_is_refused_alone()
     });
     assert_contains(&why, &["limits.memory_budget"]);
     // The usage now varies around the threshold. A lower one makes the pressure steady.
-    broker.configure(&format!("{TENANTS}[limits]\nmemory_budget = '192MiB'\nmemory_refuse_percent = 10\n"));
+    broker.configure(&format!("{TENANTS}[limits]\nmemory_budget = '224MiB'\nmemory_refuse_percent = 10\n"));
     assert!(broker.reload());
     broker.until("a is refused", || of_tenant("a", "more").attempt(&broker).1.reason() == SERVER_BUSY);
     let refusal = of_tenant("a", "more").attempt(&broker).1;
@@ -78,7 +78,7 @@ fn a_tenant_that_fills_the_memory_budget_with_retained_topics_is_refused_alone()
 
 #[test]
 fn a_tenant_that_fills_the_memory_budget_with_subscriptions_is_refused_alone() {
-    let (broker, _) = start("[limits]\nmemory_budget = '192MiB'\nmemory_refuse_percent = 60\n");
+    let (broker, _) = start("[limits]\nmemory_budget = '224MiB'\nmemory_refuse_percent = 60\n");
     let mut clients = Vec::from_iter((0..32).map(|n| of_tenant("a", &format!("c{n}")).open(&broker)));
     let (_, why) = until_refused(2000, |n| {
         let filters = Vec::from_iter((0..20).map(|at| format!("{n}/{at:04000}")));
@@ -95,7 +95,7 @@ fn a_tenant_that_fills_the_memory_budget_with_subscriptions_is_refused_alone() {
 #[test]
 fn a_tenant_that_holds_memory_in_unfinished_packets_loses_those_connections() {
     let (broker, _) =
-        start("[limits]\nmemory_budget = '192MiB'\nmemory_refuse_percent = 50\nmemory_pause_percent = 55\n");
+        start("[limits]\nmemory_budget = '256MiB'\nmemory_refuse_percent = 50\nmemory_pause_percent = 55\n");
     let packet = publish("t", 1, &"x".repeat(4_000_000));
     let sockets = Vec::from_iter((0..60).map(|n| {
         let socket = broker.tcp();
