@@ -254,6 +254,11 @@ impl Recorded {
         self.shard.output(conn).map(|out| &*out)
     }
 
+    /// See [`Shard::pop_expensive_tenant`].
+    pub fn pop_expensive_tenant(&mut self) -> Option<(crate::ids::TenantId, usize)> {
+        self.shard.pop_expensive_tenant()
+    }
+
     /// See [`Shard::has_published`].
     pub fn has_published(&mut self, conn: ConnId) -> bool {
         self.shard.has_published(conn)

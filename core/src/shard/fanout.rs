@@ -134,13 +134,15 @@ impl Shard {
             Some(own) => own.lists(topic, generation),
             None => self.routes.lists(item.parts.tenant, topic, generation),
         };
+        let mut match_work = 0;
         if let Some(&[only]) = known {
             lists.push(only);
         } else if let Some(known) = known {
             lists.extend_from_slice(known);
         } else {
             let visited = tenant.index().matches(topic, &mut lists);
-            self.cx.meter.charge(visited.saturating_sub(FREE_MATCH_NODES) as usize);
+            match_work = visited.saturating_sub(FREE_MATCH_NODES) as usize;
+            self.cx.meter.charge(match_work);
             // The publisher's shard accepted the message and it may be stored, so it is delivered even over
             // budget.
             self.cx.clients.counters.match_over_budget +=
@@ -153,6 +155,7 @@ impl Shard {
         let total: usize = lists.iter().map(|l| tenant.index().list(*l).len()).sum();
         // The size of an input already bounds the first delivery of each of its messages.
         self.cx.meter.charge(total.saturating_sub(1));
+        self.fanout_load.note_cost(item.parts.tenant, total + match_work);
         let single = lists.len() == 1;
         if single && total <= MAX_IMMEDIATE_FANOUT {
             // Fast path: a single list has no subscriber twice.

@@ -273,6 +273,12 @@ impl Shard {
         self.fanout_load.backlog(self.work.len())
     }
 
+    /// Takes the next tenant that has had expensive messages on this shard, with the number of subscriptions and index
+    /// nodes that the most expensive one visited. A driver can read less from such a tenant at a time.
+    pub fn pop_expensive_tenant(&mut self) -> Option<(crate::ids::TenantId, usize)> {
+        self.fanout_load.pop_expensive()
+    }
+
     /// The connection that a CONNECT with this client ID would take over.
     #[must_use]
     pub fn connection_of(&self, tenant: crate::ids::TenantId, client_id: &str) -> Option<ConnId> {

@@ -2,9 +2,12 @@
 
 use crate::ids::{ConnId, TenantId};
 use crate::pending::turns::TenantTurns;
+use alloc::collections::BTreeMap;
 
 /// Interrupted connections let the fan-out queue drain before they add to it, but for at most this many steps.
 const MAX_STEPS_SKIPPED: u32 = 64;
+/// A message that causes less work on a shard is not reported as expensive.
+const EXPENSIVE_WORK: usize = 4;
 
 /// A kind of work that continues across steps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -114,9 +117,24 @@ pub(crate) struct FanoutLoad {
     committed: usize,
     /// The largest work of a recent message from the queue. It decays with each further message.
     recent_work: u32,
+    /// The work of each tenant's most expensive message since the driver last asked.
+    expensive: BTreeMap<TenantId, usize>,
 }
 
 impl FanoutLoad {
+    /// Notes the subscriptions and index nodes that one message of a tenant has visited.
+    #[inline]
+    pub(super) fn note_cost(&mut self, tenant: TenantId, work: usize) {
+        if work >= EXPENSIVE_WORK {
+            let highest = self.expensive.entry(tenant).or_default();
+            *highest = work.max(*highest);
+        }
+    }
+
+    pub(crate) fn pop_expensive(&mut self) -> Option<(TenantId, usize)> {
+        self.expensive.pop_first()
+    }
+
     pub(super) const fn announced(&mut self, messages: usize) {
         self.committed += messages;
     }

@@ -3,7 +3,7 @@
 
 use crate::driver::flush::wake;
 use crate::driver::revocation::Revocable;
-use crate::driver::rounds::{CONGESTED_READ_BYTES, Ticket};
+use crate::driver::rounds::Ticket;
 use crate::driver::{Driver, EARLY_FLUSH_BYTES, READ_BUFFER_BYTES};
 use crate::listen::socket::{ReadOutcome, Registered};
 use crate::listen::transport::{Flow, Transport};
@@ -232,8 +232,7 @@ impl Driver {
             return Some(READ_BUFFER_BYTES);
         }
         if self.rounds.may_read(io.tenant, id, &mut io.ticket) {
-            let is_limited = self.rounds.is_congested() && self.shard.has_published(id);
-            return Some(if is_limited { CONGESTED_READ_BYTES } else { READ_BUFFER_BYTES });
+            return Some(self.rounds.read_size(io.tenant, self.shard.has_published(id), self.now.mono));
         }
         self.suspend_keep_alive(id);
         self.request_round();
@@ -248,7 +247,9 @@ impl Driver {
         };
         let started = self.clock.mono();
         self.receive(id, raw);
-        self.rounds.charge(tenant, raw.len(), self.clock.mono().micros_since(started));
+        let micros = self.clock.mono().micros_since(started);
+        self.rounds.charge(tenant, (raw.len(), self.shard.has_published(id)), micros);
+        self.input_meter.charge(self.setup.pressure.input(), tenant, raw.len());
     }
 
     /// Decodes received bytes through TLS and WebSocket, and feeds them to the shard.

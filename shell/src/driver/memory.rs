@@ -43,6 +43,12 @@ impl Driver {
             && self.setup.pressure.pauses_tenant(tenant)
     }
 
+    /// Whether a connection's tenant has sent so much that memory has to be measured again first.
+    pub(super) fn waits_for_measurement(&mut self, id: ConnId) -> bool {
+        let Some(tenant) = self.slot(id).map(|io| io.tenant) else { return false };
+        self.input_meter.must_wait(self.setup.pressure.input(), tenant)
+    }
+
     pub(super) fn apply_restrictions(&mut self) {
         let restrictions = self.setup.pressure.tenants().restrictions();
         if *restrictions != *self.shard.restrictions() {

@@ -32,6 +32,7 @@ pub use crate::{clock, mailbox};
 use crate::clock::Clock;
 use crate::driver::conn::ConnIo;
 use crate::mailbox::{Mailbox, ShardMessage};
+use crate::obs::input_quota::InputMeter;
 use crate::recording::writer::RecordingWriter;
 use crate::store_handle::StoreHandle;
 use mast_core::ids::ConnId;
@@ -49,8 +50,10 @@ const READ_BUFFER_BYTES: usize = 64 * 1024;
 const EARLY_FLUSH_BYTES: usize = 128 * 1024;
 /// Consecutive polls of the shard before the sockets get their turn, unless its slice of time ends first.
 const POLLS_PER_TURN: usize = 256;
-/// With several tenants, a shard is congested above this many waiting deliveries: about ten milliseconds of work.
-const CONGESTED_DELIVERIES: usize = 256 * 1024;
+/// With several tenants, a shard is congested above this many waiting deliveries: a few milliseconds of work.
+const CONGESTED_DELIVERIES: usize = 64 * 1024;
+/// A shard keeps up while at most this many messages wait for their fan-out.
+const MAX_UNREPORTED_FANOUTS: usize = 16;
 /// With several tenants, a shard that is behind reads its mailbox until this many messages wait for their fan-out.
 const MAX_WAITING_FANOUTS: usize = 32 * 1024;
 
@@ -82,6 +85,7 @@ pub(crate) struct Driver {
     /// Woken to begin the next round.
     worker: Option<Waker>,
     rounds: rounds::Rounds,
+    input_meter: InputMeter,
     /// The shard has more to do than its slice allowed. That work waits for the next round, while inputs are still handled.
     has_deferred_work: bool,
     /// Other shards have been told that this one has too many deliveries waiting.
@@ -148,6 +152,7 @@ impl Driver {
                 self.shard.poll(now, &mut self.outbox)
             };
             self.execute();
+            self.report_fanouts();
             match step {
                 Step::More if self.has_deferred_work || self.is_slice_over(now) => break,
                 Step::More => {}
@@ -189,6 +194,17 @@ impl Driver {
         self.set_lagging(has_many && self.rounds.has_several_tenants());
         self.has_deferred_work = true;
         self.request_round();
+    }
+
+    /// Slows down the tenants with expensive messages, unless the shard keeps up with them.
+    fn report_fanouts(&mut self) {
+        while self.rounds.has_several_tenants()
+            && let Some((tenant, deliveries)) = self.shard.pop_expensive_tenant()
+        {
+            if self.shard.fanout_backlog().messages > MAX_UNREPORTED_FANOUTS {
+                self.rounds.report_fanout(tenant, self.setup.shard, deliveries, self.now.mono);
+            }
+        }
     }
 
     fn is_slice_over(&self, started: Now) -> bool {
@@ -318,6 +334,7 @@ impl Driver {
     fn must_wait(&mut self, id: ConnId) -> bool {
         self.is_congested_for(id) && (self.shard.has_published(id) || self.is_crowded())
             || self.setup.pressure.pauses() && self.waits_for_memory(id)
+            || self.waits_for_measurement(id)
             || self.is_held_back(id)
     }
 

@@ -4,10 +4,15 @@
 //!
 //! While the store or a shard is congested, each tenant may still read a small allowance. A quiet tenant does not use it up
 //! before the congestion ends, so only the tenants that cause it are paused.
+//!
+//! Most of a message's cost can arise on other shards, after its read has been timed. A tenant whose messages have many
+//! subscribers and queue up therefore reads less at a time, and has a smaller allowance.
 
+use super::READ_BUFFER_BYTES;
 use crate::shares::Shares;
-use mast_core::ids::{ConnId, TenantId};
+use mast_core::ids::{ConnId, ShardIx, TenantId};
 use mast_core::tenant::registry::Registry;
+use mast_core::time::Mono;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,7 +25,16 @@ const MAX_WEIGHT: u32 = 32;
 /// Bytes that a tenant of weight 1 may read during one period of congestion.
 const CONGESTION_ALLOWANCE_BYTES: usize = 32 * 1024;
 /// The size of a read from that allowance.
-pub(super) const CONGESTED_READ_BYTES: usize = 4096;
+const CONGESTED_READ_BYTES: usize = 4096;
+/// The size of a read from a connection that has not published yet. Congestion does not pause it, because acknowledgements
+/// free memory, so it must not be able to start with a large burst.
+const CONSUMER_READ_BYTES: usize = 1024;
+/// The output that the reads of one slice may cause on all shards together: the bytes read, times their subscribers.
+const SLICE_OUTPUT_BYTES: usize = 512 * 1024;
+/// The output that an allowance may cause.
+const ALLOWANCE_OUTPUT_BYTES: usize = 64 * 1024;
+/// The smallest read.
+const MIN_READ_BYTES: usize = 64;
 /// A round wakes this many of a tenant's waiting connections, plus two for each read of the previous round.
 const MIN_WAKEUPS: usize = 16;
 
@@ -31,11 +45,14 @@ pub(super) struct Ticket(u64);
 /// One tenant's use of the shard.
 #[derive(Clone, Copy, Debug, Default)]
 struct Account {
-    /// The round to which `weight`, `micros` and `reads` apply.
+    /// The round to which `weight`, `micros`, `output_bytes` and `reads` apply.
     round: u64,
     weight: u32,
     micros: u64,
+    output_bytes: usize,
     reads: usize,
+    /// The deliveries per message that applied to the last read; 0 before the first.
+    fanout: usize,
     /// The period of congestion to which `congested_bytes` applies.
     congestion: u64,
     congested_bytes: usize,
@@ -110,7 +127,8 @@ impl Rounds {
         if account.round != self.round {
             let weight = self.registry.name(tenant).map_or(1, |name| self.shares.entitlement(name).weight);
             let weight = weight.clamp(1, MAX_WEIGHT);
-            *account = Account { round: self.round, weight, micros: 0, reads: 0, ..*account };
+            *account =
+                Account { round: self.round, weight, micros: 0, output_bytes: 0, reads: 0, ..*account };
         }
         if account.congestion != self.congestion {
             (account.congestion, account.congested_bytes) = (self.congestion, 0);
@@ -121,7 +139,8 @@ impl Rounds {
     /// Whether a readable connection may be read now. If not, it is queued under its `ticket`, and the round must be ended.
     pub fn may_read(&mut self, tenant: TenantId, conn: ConnId, ticket: &mut Option<Ticket>) -> bool {
         let account = self.account(tenant);
-        let has_time = account.micros < SLICE_MICROS * u64::from(account.weight);
+        let has_time = account.micros < SLICE_MICROS * u64::from(account.weight)
+            && account.output_bytes < SLICE_OUTPUT_BYTES * account.weight as usize;
         let is_next = match (self.waiting.get(&tenant).and_then(BTreeMap::first_key_value), *ticket) {
             (None, _) => true,
             (Some((first, _)), Some(own)) => own < *first,
@@ -139,18 +158,34 @@ impl Rounds {
         false
     }
 
-    /// Charges a read of `bytes`, whose handling took `micros`.
-    pub fn charge(&mut self, tenant: TenantId, bytes: usize, micros: u64) {
-        let is_congested = self.is_congested;
-        let account = self.account(tenant);
-        account.micros += micros;
-        account.reads += 1;
-        account.congested_bytes += if is_congested { bytes } else { 0 };
+    /// Tells all shards that a message of the tenant has caused `deliveries` on this one.
+    pub fn report_fanout(&self, tenant: TenantId, shard: ShardIx, deliveries: usize, now: Mono) {
+        self.shares.fanouts().report(tenant, shard, deliveries, now);
     }
 
-    /// Whether the last check found congestion.
-    pub const fn is_congested(&self) -> bool {
-        self.is_congested
+    /// The size of a tenant's next read.
+    pub fn read_size(&mut self, tenant: TenantId, has_published: bool, now: Mono) -> usize {
+        let (fanout, is_congested) = (self.shares.fanouts().of(tenant, now), self.is_congested);
+        self.account(tenant).fanout = fanout;
+        match (has_published, is_congested) {
+            (false, _) => CONSUMER_READ_BYTES,
+            (true, true) => (ALLOWANCE_OUTPUT_BYTES / fanout).clamp(MIN_READ_BYTES, CONGESTED_READ_BYTES),
+            (true, false) => (SLICE_OUTPUT_BYTES / fanout).clamp(MIN_READ_BYTES, READ_BUFFER_BYTES),
+        }
+    }
+
+    /// Charges a read of `bytes`, whose handling took `micros`. Acknowledgements of a consumer cause no output.
+    pub fn charge(&mut self, tenant: TenantId, (bytes, has_published): (usize, bool), micros: u64) {
+        let is_congested = self.is_congested;
+        let account = self.account(tenant);
+        let output_bytes = if has_published { bytes * account.fanout } else { 0 };
+        account.micros += micros;
+        account.output_bytes += output_bytes;
+        account.reads += 1;
+        if is_congested {
+            account.congested_bytes +=
+                bytes.max(output_bytes / (ALLOWANCE_OUTPUT_BYTES / CONGESTION_ALLOWANCE_BYTES));
+        }
     }
 
     pub fn set_congested(&mut self, is_congested: bool) {
@@ -228,7 +263,7 @@ mod tests {
             for round in 1..=20 {
                 for id in woken {
                     while rounds.may_read(NOISY, id, &mut tickets[id.idx as usize]) {
-                        rounds.charge(NOISY, 1, SLICE_MICROS);
+                        rounds.charge(NOISY, (1, true), SLICE_MICROS);
                         order.push(id.idx);
                     }
                 }
@@ -244,11 +279,25 @@ mod tests {
     }
 
     #[test]
+    fn a_tenant_with_many_subscribers_on_other_shards_reads_less_in_a_round() {
+        let (mut rounds, now) = (rounds(1), Mono(0));
+        (1..=4).for_each(|shard| rounds.report_fanout(NOISY, ShardIx(shard), 128, now));
+        assert_eq!(
+            [NOISY, QUIET].map(|tenant| rounds.read_size(tenant, true, now)),
+            [1024, READ_BUFFER_BYTES]
+        );
+        rounds.charge(NOISY, (1024, false), 0);
+        assert!(rounds.may_read(NOISY, conn(0), &mut None));
+        rounds.charge(NOISY, (1024, true), 0);
+        assert!(!rounds.may_read(NOISY, conn(0), &mut None));
+    }
+
+    #[test]
     fn a_tenants_allowance_is_renewed_only_when_the_congestion_has_ended() {
         let mut rounds = rounds(1);
         rounds.set_congested(true);
-        rounds.charge(NOISY, CONGESTION_ALLOWANCE_BYTES, 0);
-        rounds.charge(QUIET, 100, 0);
+        rounds.charge(NOISY, (CONGESTION_ALLOWANCE_BYTES, true), 0);
+        rounds.charge(QUIET, (100, true), 0);
         rounds.begin_next();
         rounds.set_congested(true);
         assert!(!rounds.has_allowance(NOISY) && rounds.has_allowance(QUIET));

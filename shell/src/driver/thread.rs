@@ -178,6 +178,7 @@ async fn run_shard(
         flush_due: true,
         worker: None,
         rounds,
+        input_meter: crate::obs::input_quota::InputMeter::default(),
         has_deferred_work: false,
         is_lagging: false,
         timer: None,

@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use super::input_quota::InputQuota;
 use super::reclaim::release_code;
 use super::tenant_memory::{Measurement, TenantMemory};
 use super::{Metrics, process};
@@ -52,6 +53,7 @@ pub struct Pressure {
     budget: AtomicU64,
     tight: tokio::sync::Notify,
     tenants: TenantMemory,
+    input: InputQuota,
 }
 
 impl Pressure {
@@ -89,6 +91,10 @@ impl Pressure {
 
     pub(crate) const fn tenants(&self) -> &TenantMemory {
         &self.tenants
+    }
+
+    pub(crate) const fn input(&self) -> &InputQuota {
+        &self.input
     }
 
     /// Waits until threads are next asked to release their free memory.
@@ -131,12 +137,15 @@ pub(crate) async fn watch_process(
     let (log_limit, started) =
         (super::log::RateLimited::new(Duration::from_secs(5), 4), tokio::time::Instant::now());
     let (mut released, mut paused): (Option<Duration>, Option<Duration>) = (None, None);
+    let mut next_interval = Duration::ZERO;
     loop {
-        if sample == 0 {
+        let starts_interval = started.elapsed() >= next_interval;
+        if starts_interval {
+            next_interval = started.elapsed() + SAMPLE_INTERVAL;
             settings = limits();
             budget = super::budget::bytes(&settings);
         }
-        let mut fast = false;
+        let (mut fast, mut headroom) = (false, None);
         // Without /proc the usage is unknown, so no load is shed.
         if let (Some(budget @ 1..), Some(used)) = (budget, process::resident_bytes()) {
             pressure.budget.store(budget, Ordering::Relaxed);
@@ -169,7 +178,8 @@ pub(crate) async fn watch_process(
             pressure.level.store(level, Ordering::Relaxed);
             let tight = level > 0 || percent >= TIGHT_PERCENT;
             fast = tight || budget.saturating_sub(used) < FAST_HEADROOM_BYTES;
-            if level > 0 && sample == 0 {
+            headroom = Some((budget / 100 * u64::from(pause)).saturating_sub(used));
+            if level > 0 && starts_interval {
                 relieve(sheds);
             }
             if level != last || tight && sample % SAMPLES_PER_RELEASE == 0 {
@@ -182,8 +192,13 @@ pub(crate) async fn watch_process(
                 tracing::warn!(percent, budget, "memory: {}", EFFECTS[usize::from(level)]);
             }
         }
-        sample = if fast { (sample + 1) % FAST_SAMPLES } else { 0 };
-        tokio::time::sleep(if fast { SAMPLE_INTERVAL / FAST_SAMPLES } else { SAMPLE_INTERVAL }).await;
+        pressure.input.renew(headroom);
+        if fast {
+            sample = (sample + 1) % FAST_SAMPLES;
+            tokio::time::sleep(SAMPLE_INTERVAL / FAST_SAMPLES).await;
+        } else {
+            _ = tokio::time::timeout(SAMPLE_INTERVAL, pressure.input.used_up()).await;
+        }
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod budget;
 pub mod health;
 pub mod http_server;
 pub(crate) mod http_slots;
+pub(crate) mod input_quota;
 pub mod log;
 pub mod memory;
 pub mod metrics;

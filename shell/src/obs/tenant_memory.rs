@@ -16,6 +16,10 @@ use std::time::Duration;
 const MAJOR_PART: u64 = 4;
 /// It must also be at least one in this many bytes of the budget.
 const NOTABLE_PART: u64 = 64;
+/// Small tenants together may count on one in this many bytes of the budget being free, even if larger ones took it all.
+const LAST_FREE_PART: u64 = 32;
+/// That amount shrinks by one byte for this many above the budget, so it is gone at 125 %.
+const LAST_FREE_DECLINE: u64 = 8;
 /// Clients that were paused inside a large packet for this long are disconnected, because nothing else frees that memory.
 const MAX_INPUT_PAUSE: Duration = Duration::from_secs(5);
 
@@ -130,11 +134,14 @@ impl TenantMemory {
         let total: u64 = footprints.values().map(Footprint::total).sum();
         let weights: u64 = footprints.keys().map(|tenant| u64::from(entitlement_of(tenant).weight)).sum();
         let (mut restrictions, mut sheds) = (Restrictions::default(), level == 3);
+        let last_free =
+            (budget / LAST_FREE_PART).saturating_sub(used.saturating_sub(budget) / LAST_FREE_DECLINE);
+        let free = budget.saturating_sub(used).max(last_free / weights.max(1));
         for (tenant, footprint) in footprints.iter() {
             let (Entitlement { weight, reserved_memory, .. }, held) =
                 (entitlement_of(tenant), footprint.total());
-            let is_small = held < total / weights * u64::from(weight) / 2
-                && is_within_share(held, budget.saturating_sub(used), weight);
+            let is_small =
+                held < total / weights * u64::from(weight) / 2 && is_within_share(held, free, weight);
             if !(is_small || held <= reserved_memory && used < budget) {
                 let restriction = restriction_of(footprint, measurement, footprints.len() > 1);
                 sheds |= restriction.shed_input;
@@ -208,6 +215,13 @@ mod tests {
         );
         // A small tenant cannot take all that is left either.
         assert_eq!(protected(&memory, 98), [false, false, true]);
+    }
+
+    #[test]
+    fn a_very_small_tenant_is_spared_when_a_large_one_has_exceeded_the_budget() {
+        let memory = holding(&[90, 1], Entitlement::default());
+        assert_eq!(protected(&memory, 105), [false, true, true]);
+        assert_eq!(protected(&memory, 125), [false, false, true]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! A [`Pool`] divides something that is held, such as bytes or sockets. [`Turns`] divides time. Both weigh tenants by
 //! their [`Entitlement`].
 
+mod fanouts;
 mod pool;
 mod turns;
 
@@ -66,9 +67,14 @@ pub(crate) struct Shares {
     /// Only tenants that differ from the default.
     entitlements: ArcSwap<BTreeMap<String, Entitlement>>,
     pools: Mutex<Vec<Weak<Pool>>>,
+    fanouts: fanouts::Fanouts,
 }
 
 impl Shares {
+    pub const fn fanouts(&self) -> &fanouts::Fanouts {
+        &self.fanouts
+    }
+
     pub fn entitlement(&self, tenant: &str) -> Entitlement {
         self.entitlements.load().get(tenant).copied().unwrap_or_default()
     }

@@ -164,7 +164,7 @@ impl StoreClient {
     /// a checkpoint.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
-        self.shared.queue.is_crowded() || self.shared.checkpoint_overdue.load(Ordering::Relaxed)
+        self.shared.queue.is_crowded() || self.shared.checkpoint_far_behind.load(Ordering::Relaxed)
     }
 
     /// Wakes the maintenance thread, so that it runs due work now instead of at its next interval.

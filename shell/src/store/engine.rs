@@ -396,6 +396,9 @@ impl Engine {
         if over && !self.shared.checkpoint_overdue.swap(over, Ordering::Relaxed) {
             self.shared.maintenance_signal.ring();
         }
+        if self.changes.bytes / 2 > self.shared.options.checkpoint_bytes {
+            self.shared.checkpoint_far_behind.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Announces the batch's messages to every shard, and sends each commit's result to the shard that requested it.
@@ -479,6 +482,7 @@ impl Engine {
         changes.covers = self.journal.next - 1;
         changes.trimmed = trimmed;
         self.shared.checkpoint_overdue.store(false, Ordering::Relaxed);
+        self.shared.checkpoint_far_behind.store(false, Ordering::Relaxed);
         Some(changes)
     }
 

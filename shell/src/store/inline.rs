@@ -76,6 +76,7 @@ pub(super) fn open_parts(
         space: super::admission::Space::default(),
         broken: AtomicBool::new(false),
         checkpoint_overdue: AtomicBool::new(false),
+        checkpoint_far_behind: AtomicBool::new(false),
         covers: AtomicU64::new(opened.covers),
         head: AtomicU64::new(head),
         counters,

@@ -12,7 +12,7 @@ use super::journal::make_spare;
 use super::record::{Record, body_of, claimed_len, decode};
 use super::segment::{index_name, name, read_segment_header};
 use super::shared::{MovedRecord, Request, Shared};
-use super::sidecar::index_file;
+use super::sidecar::write_index_file;
 use super::state::{Changes, State};
 use super::stats::{Stopwatch, add};
 use mast_core::time::Wall;
@@ -255,14 +255,12 @@ impl Maintenance {
         let Ok(header) = read_segment_header(&*file)? else {
             return Err(io::Error::other("the segment's header is damaged"));
         };
-        let (index, walked) = index_file(&*file, &header, end)?;
+        let new = files.create("index.new")?;
+        let walked = write_index_file(&*file, &header, end, &*new)?;
         if walked.end != end {
             self.shared.report_damage(id, walked.end, "a group does not match its checksum");
-            return Ok(());
+            return files.remove("index.new");
         }
-        let raw = index.encode(&header);
-        let new = files.create("index.new")?;
-        new.write_at(&raw, 0)?;
         new.sync_data()?;
         files.rename("index.new", &index_name(id))
     }

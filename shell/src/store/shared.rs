@@ -387,6 +387,8 @@ pub struct Shared {
     pub(super) broken: AtomicBool,
     /// The changes since the last checkpoint exceed `checkpoint_bytes`.
     pub(super) checkpoint_overdue: AtomicBool,
+    /// They exceed twice that, although the tenants that cause them are paused.
+    pub(super) checkpoint_far_behind: AtomicBool,
     /// The last checkpoint covers the journal up to here.
     pub(super) covers: AtomicU64,
     /// Last sequence that was announced to all shards, or that the store was opened with.

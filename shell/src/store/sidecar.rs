@@ -2,13 +2,15 @@
 //!
 //! The file is only a cache. It is built from the segment, and rebuilt if it is missing or damaged.
 
-use super::files::File;
-use super::record::Record;
-use super::segment::{SegmentHeader, Walked, walk, walk_file};
+mod writer;
+
+pub(super) use writer::write_index_file;
+
+use super::record::{AppendView, Record};
+use super::segment::{SegmentHeader, Walked, walk};
 use mast_core::ids::SessionUid;
 use mast_core::time::Wall;
 use std::collections::BTreeMap;
-use std::io;
 
 const MAGIC: &[u8; 8] = b"mastsidx";
 const VERSION: u32 = 1;
@@ -39,7 +41,7 @@ pub struct SegmentIndex {
     pub next: u64,
     /// Wall time of its last group.
     pub wall: Wall,
-    /// Tenant and topic names.
+    /// Tenant and topic names. A pair can be listed more than once.
     pub topics: Vec<(Box<str>, Box<str>)>,
     /// The messages, in file order.
     pub entries: Vec<Logged>,
@@ -51,7 +53,37 @@ pub struct SegmentIndex {
 #[derive(Debug)]
 pub struct Collector {
     index: SegmentIndex,
-    numbers: hashbrown::HashMap<(Box<str>, Box<str>), u32, foldhash::fast::FixedState>,
+    numbers: TopicNumbers,
+}
+
+type TopicNumbers = hashbrown::HashMap<(Box<str>, Box<str>), u32, foldhash::fast::FixedState>;
+
+fn topic_numbers(seed: u64) -> TopicNumbers {
+    hashbrown::HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed))
+}
+
+/// The message of a record that belongs in the index. The sessions of an imported queue are added to `owners`.
+fn indexed<'r, 'a>(
+    seq: u64,
+    record: &'r Record<'a>,
+    owners: &mut BTreeMap<u64, Vec<SessionUid>>,
+) -> Option<&'r AppendView<'a>> {
+    let Record::Append(view) = record else { return None };
+    // Index ordinary log messages, and imported queues, which have a session list but no `log` flag. Skip a slow
+    // consumer's overflow, which has both, and messages that no session reads from the log.
+    match (view.log, view.spill) {
+        (true, None) => {}
+        (false, Some(_)) => _ = owners.insert(seq, view.spill_uids().collect()),
+        (true, Some(_)) | (false, None) => return None,
+    }
+    Some(view)
+}
+
+impl Logged {
+    fn of(view: &AppendView<'_>, offset: u64, seq: u64, topic: u32) -> Logged {
+        let (size, expires, moved) = (view.size(), view.message.expires, view.moved.is_some());
+        Logged { seq, offset: offset as u32, size, topic, expires, moved }
+    }
 }
 
 #[derive(Hash)]
@@ -67,22 +99,12 @@ impl Collector {
     /// Creates an empty collector. `seed` keys its hash table.
     #[must_use]
     pub fn new(seed: u64) -> Collector {
-        Collector {
-            index: SegmentIndex::default(),
-            numbers: hashbrown::HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed)),
-        }
+        Collector { index: SegmentIndex::default(), numbers: topic_numbers(seed) }
     }
 
     /// Adds one record.
     pub fn add(&mut self, offset: u64, seq: u64, record: &Record<'_>) {
-        let Record::Append(view) = record else { return };
-        // Index ordinary log messages, and imported queues, which have a session list but no `log` flag. Skip a slow
-        // consumer's overflow, which has both, and messages that no session reads from the log.
-        match (view.log, view.spill) {
-            (true, None) => {}
-            (false, Some(_)) => _ = self.index.owners.insert(seq, view.spill_uids().collect()),
-            (true, Some(_)) | (false, None) => return,
-        }
+        let Some(view) = indexed(seq, record, &mut self.index.owners) else { return };
         let name = NameRef(view.tenant, view.message.topic);
         let topic = match self.numbers.get(&name) {
             Some(&topic) => topic,
@@ -94,14 +116,7 @@ impl Collector {
                 topic
             }
         };
-        self.index.entries.push(Logged {
-            seq,
-            offset: offset as u32,
-            size: view.size(),
-            topic,
-            expires: view.message.expires,
-            moved: view.moved.is_some(),
-        });
+        self.index.entries.push(Logged::of(view, offset, seq, topic));
     }
 
     /// Completes the index with the end of the segment from `walked`.
@@ -124,19 +139,6 @@ pub fn index_segment(raw: &[u8], header: &SegmentHeader, end: u64) -> (SegmentIn
         }
     });
     (collector.finish(&walked), walked)
-}
-
-/// Like [`index_segment`], with only a part of the file in memory at a time.
-pub(super) fn index_file(
-    file: &dyn File,
-    header: &SegmentHeader,
-    end: u64,
-) -> io::Result<(SegmentIndex, Walked)> {
-    let mut collector = Collector::new(header.salt);
-    let walked = walk_file(file, header, Some(end), |group| {
-        group.parts().for_each(|(offset, seq, record)| collector.add(offset, seq, &record));
-    })?;
-    Ok((collector.finish(&walked), walked))
 }
 
 struct Reader<'a>(&'a [u8]);
@@ -165,42 +167,56 @@ impl<'a> Reader<'a> {
 const MOVED: u32 = 1 << 31;
 const EXPIRES: u32 = 1 << 30;
 
+/// Encodes everything before the topic names, with a checksum of zero.
+fn put_head(header: &SegmentHeader, (end, next, wall): (u64, u64, Wall), topics: u32, out: &mut Vec<u8>) {
+    out.extend_from_slice(MAGIC);
+    out.extend_from_slice(&VERSION.to_le_bytes());
+    out.extend_from_slice(&[0; 4]);
+    for n in [header.id, header.salt, header.base, end, next, wall.0] {
+        out.extend_from_slice(&n.to_le_bytes());
+    }
+    out.extend_from_slice(&topics.to_le_bytes());
+}
+
+fn put_name(name: &str, out: &mut Vec<u8>) {
+    out.extend_from_slice(&(name.len() as u32).to_le_bytes());
+    out.extend_from_slice(name.as_bytes());
+}
+
+fn put_entry(entry: &Logged, out: &mut Vec<u8>) {
+    let mut size = entry.size;
+    size |= if entry.moved { MOVED } else { 0 };
+    size |= if entry.expires.is_some() { EXPIRES } else { 0 };
+    out.extend_from_slice(&entry.seq.to_le_bytes());
+    out.extend_from_slice(&entry.offset.to_le_bytes());
+    out.extend_from_slice(&size.to_le_bytes());
+    out.extend_from_slice(&entry.topic.to_le_bytes());
+    if let Some(at) = entry.expires {
+        out.extend_from_slice(&at.0.to_le_bytes());
+    }
+}
+
+fn put_owners(all: &BTreeMap<u64, Vec<SessionUid>>, out: &mut Vec<u8>) {
+    for (seq, owners) in all {
+        out.extend_from_slice(&seq.to_le_bytes());
+        out.extend_from_slice(&(owners.len() as u32).to_le_bytes());
+        out.extend(owners.iter().flat_map(|uid| uid.0.to_le_bytes()));
+    }
+}
+
 impl SegmentIndex {
     /// Encodes the index file.
     #[must_use]
     pub fn encode(&self, header: &SegmentHeader) -> Vec<u8> {
         let mut out = Vec::with_capacity(64 + self.entries.len() * 20);
-        out.extend_from_slice(MAGIC);
-        out.extend_from_slice(&VERSION.to_le_bytes());
-        out.extend_from_slice(&[0; 4]);
-        for n in [header.id, header.salt, header.base, self.end, self.next, self.wall.0] {
-            out.extend_from_slice(&n.to_le_bytes());
-        }
-        out.extend_from_slice(&(self.topics.len() as u32).to_le_bytes());
-        for (tenant, topic) in &self.topics {
-            for name in [tenant, topic] {
-                out.extend_from_slice(&(name.len() as u32).to_le_bytes());
-                out.extend_from_slice(name.as_bytes());
-            }
-        }
+        put_head(header, (self.end, self.next, self.wall), self.topics.len() as u32, &mut out);
+        self.topics
+            .iter()
+            .flat_map(|(tenant, topic)| [tenant, topic])
+            .for_each(|name| put_name(name, &mut out));
         out.extend_from_slice(&(self.entries.len() as u32).to_le_bytes());
-        for entry in &self.entries {
-            let mut size = entry.size;
-            size |= if entry.moved { MOVED } else { 0 };
-            size |= if entry.expires.is_some() { EXPIRES } else { 0 };
-            out.extend_from_slice(&entry.seq.to_le_bytes());
-            out.extend_from_slice(&entry.offset.to_le_bytes());
-            out.extend_from_slice(&size.to_le_bytes());
-            out.extend_from_slice(&entry.topic.to_le_bytes());
-            if let Some(at) = entry.expires {
-                out.extend_from_slice(&at.0.to_le_bytes());
-            }
-        }
-        for (seq, owners) in &self.owners {
-            out.extend_from_slice(&seq.to_le_bytes());
-            out.extend_from_slice(&(owners.len() as u32).to_le_bytes());
-            out.extend(owners.iter().flat_map(|uid| uid.0.to_le_bytes()));
-        }
+        self.entries.iter().for_each(|entry| put_entry(entry, &mut out));
+        put_owners(&self.owners, &mut out);
         let sum = crc32fast::hash(&out[16..]);
         out[12..16].copy_from_slice(&sum.to_le_bytes());
         out

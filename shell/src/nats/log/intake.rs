@@ -10,7 +10,7 @@ use super::Log;
 use super::admission::{Admission, Charge};
 use super::commit::Admitted;
 use super::held::{Held, OrderKey, Ticket};
-use super::transit::Transit;
+use super::transit::{Path, Transit};
 use crate::nats::lane::MESSAGE_OVERHEAD;
 use crate::nats::link::blobs::Blob;
 use crate::nats::link::fair::Flow;
@@ -257,7 +257,12 @@ impl Log {
             Payload::Inline => (0, None),
         };
         let bytes = commit.origin.bytes + MESSAGE_OVERHEAD - staged_bytes;
-        match self.intake.transit.enter(bytes, self.state.is_paced()) {
+        let path = match (self.state.is_paced(), lock(&self.tenants).are_several()) {
+            (true, _) => Path::Paced,
+            (false, true) => Path::Shared,
+            (false, false) => Path::Direct,
+        };
+        match self.intake.transit.enter(bytes, path) {
             Some(slot) => Step::Release(Admitted::new(commit.charge.take(), slot, blob)),
             None => Step::Stop,
         }

@@ -73,6 +73,7 @@ mod retained;
 mod retained_pages;
 mod retained_usage;
 mod scan;
+mod searches;
 mod sessions;
 pub(super) mod setup;
 mod slice;
@@ -149,6 +150,7 @@ pub(crate) struct Log {
     /// The commits that wait to be admitted.
     intake: intake::Intake,
     progress: progress::Progress,
+    searches: searches::Searches,
     /// The messages that wait to be appended to each partition.
     writers: writer::Writers,
     /// Tracks messages that are committed together with keys, and so reach the log by way of the state bucket.
@@ -187,6 +189,7 @@ impl Log {
             barriers: generations::Barriers::default(),
             intake: intake::Intake::default(),
             progress: progress::Progress::default(),
+            searches: searches::Searches::default(),
             writers: writer::Writers::default(),
             outbox: outbox::Outbox::default(),
             readers: readers::Readers::new(!duty.is_core()),

@@ -4,7 +4,7 @@
 //! A *barrier* waits until the node's shards have been sent everything that was stored earlier.
 
 use super::records::Amount;
-use super::{Log, backlog, bound, retained_pages, sessions};
+use super::{Log, backlog, bound, retained_pages, searches, sessions};
 use crate::nats::api::ApiError;
 use crate::nats::link::on_behalf_of;
 use crate::nats::shared::lock;
@@ -96,7 +96,13 @@ impl Log {
             }
             Query::Owned { node, after } => sessions::owned(self, node, after).await?,
             Query::Retained { tenant, filter, after } => {
-                retained_pages::read(self, tenant, &filter, after).await?
+                let read = retained_pages::read(self, tenant, &filter, after);
+                if searches::is_search(&filter) && !self.state.is_paced() && lock(&self.tenants).are_several()
+                {
+                    self.searches.run(&self.name_of(tenant)?, read).await?
+                } else {
+                    read.await?
+                }
             }
             Query::Payloads { .. } => return Err(single_node_only()),
             // Not a real read: before a trim, the shard reports the positions up to which it needs no messages.

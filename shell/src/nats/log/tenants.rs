@@ -80,6 +80,10 @@ impl Tenants {
         self.current(tenant_name(token)) == token
     }
 
+    pub fn are_several(&self) -> bool {
+        self.tokens.len() > 1
+    }
+
     pub fn token(&self, id: TenantId) -> Option<Arc<str>> {
         self.tokens.get(&id).cloned()
     }

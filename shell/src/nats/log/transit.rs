@@ -9,16 +9,30 @@ use tokio::time::Instant;
 
 const WINDOW: WindowLimits =
     WindowLimits { min: 16 << 10, initial: 32 << 10, max: 16 << 20, target: Duration::from_millis(400) };
-/// The smallest window on a fast link. Delay there comes from disks and CPUs, which smaller batches would not relieve.
+/// With several tenants on a fast link, a short wait behind the others' messages matters more than large batches.
+const SHARED_WINDOW: WindowLimits =
+    WindowLimits { min: 64 << 10, initial: 64 << 10, max: 16 << 20, target: Duration::from_millis(25) };
+/// The smallest window of a sole tenant on a fast link. Delay there comes from disks and CPUs, which smaller batches would not relieve.
 const MIN_DIRECT_BYTES: usize = 2 << 20;
 /// A message stops counting after one to two such periods, so that a partition without a leader does not stop the others.
 const PERIOD: Duration = Duration::from_secs(2);
 
+/// What the window is tuned for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Path {
+    /// A slow link.
+    Paced,
+    /// A fast link with one tenant.
+    Direct,
+    /// A fast link with several tenants.
+    Shared,
+}
+
 #[derive(Debug)]
 struct State {
     window: Window,
-    /// Whether the link was paced when `window` was created.
-    paced: bool,
+    /// The path for which `window` was created.
+    path: Path,
     /// The number and start of the current period.
     period: (u64, Instant),
     /// The bytes in transit that were admitted in this period and in the previous one.
@@ -46,7 +60,7 @@ impl Default for Transit {
     fn default() -> Transit {
         let state = State {
             window: Window::new(WINDOW),
-            paced: false,
+            path: Path::Direct,
             period: (0, Instant::now()),
             bytes: [0; 2],
             finished: 0,
@@ -58,16 +72,16 @@ impl Default for Transit {
 impl State {
     fn has_room(&self, now: Instant) -> bool {
         self.bytes[0] + self.bytes[1]
-            < self.window.size(now).max(if self.paced { 0 } else { MIN_DIRECT_BYTES })
+            < self.window.size(now).max(if self.path == Path::Direct { MIN_DIRECT_BYTES } else { 0 })
     }
 }
 
 impl Transit {
     /// Admits `bytes`, unless the window is full.
-    pub fn enter(self: &Arc<Transit>, bytes: usize, paced: bool) -> Option<Slot> {
+    pub fn enter(self: &Arc<Transit>, bytes: usize, path: Path) -> Option<Slot> {
         let (state, now) = (&mut *lock(&self.state), Instant::now());
-        if std::mem::replace(&mut state.paced, paced) != paced {
-            state.window = Window::new(WINDOW);
+        if std::mem::replace(&mut state.path, path) != path {
+            state.window = Window::new(if path == Path::Shared { SHARED_WINDOW } else { WINDOW });
         }
         if now - state.period.1 > PERIOD {
             (state.period, state.bytes) = ((state.period.0 + 1, now), [0, state.bytes[0]]);
