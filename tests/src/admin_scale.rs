@@ -37,7 +37,21 @@ pub const JOBS: [Job; 10] = [
 fn measure(broker: &Broker, work: impl FnOnce(&Api)) -> f64 {
     let before = cpu(broker);
     work(&Api::bootstrap(broker));
+    await_checkpoint(broker);
     cpu(broker) - before
+}
+
+/// Without this, a job that ends before the store's next checkpoint would seem cheaper than it is. The first
+/// checkpoint may have started before the job ended.
+fn await_checkpoint(broker: &Broker) {
+    for _ in 0..2 {
+        let written = broker.metric("mast_store_checkpoints_total");
+        let user = json!({ "name": format!("after{written}"), "hash": HASH });
+        Api::bootstrap(broker).post("/api/v1/tenants/default/users", &user).ok();
+        while broker.metric("mast_store_checkpoints_total") == written {
+            std::thread::sleep(std::time::Duration::from_secs(1));
+        }
+    }
 }
 
 fn with_api(work: impl FnOnce(&Api)) -> f64 {
@@ -89,6 +103,7 @@ fn restart_with_users(count: usize) -> f64 {
 fn delete_tenant_with_users(count: usize) -> f64 {
     let broker = Broker::start();
     import_users(&Api::bootstrap(&broker), count);
+    await_checkpoint(&broker);
     measure(&broker, |api| {
         api.delete("/api/v1/tenants/t0").ok();
         while api.get("/api/v1/tenants/t0").status != 404 {
