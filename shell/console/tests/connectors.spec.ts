@@ -8,12 +8,12 @@ import { test } from "./fixtures";
 
 const HOOK = "/tenants/default/connectors/hook";
 
-/** A webhook target that records each request as its Authorization header and body. */
-async function startTarget() {
+/** A webhook target that records each request as its Authorization header and body, and answers with `status()`. */
+async function startTarget(status: () => number = () => 200) {
   const requests: string[] = [];
   const server = createServer(async (request, response) => {
     requests.push(`${request.headers.authorization} ${await text(request)}`);
-    response.end();
+    response.writeHead(status()).end();
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
   const stop = () => server.close().closeAllConnections();
@@ -74,6 +74,107 @@ test("creates, tests, pauses and deletes a webhook", async ({ page, ui, broker, 
   await expect(ui.dialog).toContainText("backlog is deleted");
   await ui.save();
   await expect(page.getByText("This tenant has no connectors.")).toBeVisible();
+});
+
+test("lists dead letters, sends them again and deletes them", async ({ page, ui, broker, defer }) => {
+  let status = 422;
+  const target = await startTarget(() => status);
+  defer(target.stop);
+  await broker.api("PUT", HOOK, { settings: { url: [target.url], topics: ["site/#"], format: "raw" } });
+  const client = await broker.connect({ clientId: "meter" });
+  await client.publishAsync("site/first", "21.5 C", { qos: 1 });
+  await broker.api("POST", "/operators", { name: "vic", role: "operator", password: "only looking" });
+  await page.goto(`${broker.consoleUrl}#/connectors`);
+  await ui.logInAs("vic", "only looking");
+  await page.getByRole("link", { name: "View dead letters of hook" }).click();
+  const cells = ui.row("site/first").getByRole("cell");
+  await expect(cells).toHaveText([/\d:\d\d/, "site/first", /422/, "6 B", "21.5 C", "View"]);
+  await expect(page.getByText("1 in total")).toBeVisible();
+  await expect(page.getByRole("main").getByRole("button")).toHaveText(["View"]);
+  await broker.api("PATCH", "/operators/vic", { role: "admin" });
+  await page.reload();
+  await expect(cells.first()).toBeVisible();
+  await ui.expectAccessible();
+
+  status = 200;
+  target.requests.length = 0;
+  await ui.press("Send again");
+  await ui.submit();
+  await ui.dismiss("Messages returned to the backlog: 1");
+  await expect.poll(() => target.requests).toEqual([expect.stringContaining("21.5 C")]);
+  await expect(page.getByText("This connector has no dead letters.")).toBeVisible();
+
+  // A dead letter that arrives during the confirmation is not deleted.
+  status = 422;
+  await client.publishAsync("site/second", "on", { qos: 1 });
+  await ui.press("Delete");
+  await expect(ui.dialog).toContainText("Delete 1 dead letter?");
+  await client.publishAsync("site/third", "on", { qos: 1 });
+  await expect.poll(() => broker.api("GET", `${HOOK}/dead-letters`)).toMatchObject({ total: 2 });
+  await ui.submit();
+  await ui.dismiss("Messages deleted: 1");
+  await expect(ui.row("site/")).toHaveText([/site\/third/]);
+});
+
+test("marks a connector as stalled until it delivers again", async ({ ui, broker, defer }) => {
+  let status = 503;
+  const target = await startTarget(() => status);
+  defer(target.stop);
+  await broker.api("PUT", HOOK, {
+    settings: { url: [target.url], topics: ["site/#"], timeout: "1s", retry_max: "1s" },
+  });
+  const client = await broker.connect({ clientId: "meter" });
+  await client.publishAsync("site/first", "on", { qos: 1 });
+  await expect.poll(() => broker.api("GET", HOOK)).toMatchObject({ stalled_since: expect.any(Number) });
+  await ui.logIn(`${broker.consoleUrl}#/connectors`, broker.token());
+  const state = ui.row("hook").locator('[data-label="State"]');
+  await expect(state).toHaveText(/^Stalledfor \d+\ss/);
+  await ui.press("hook");
+  await ui.dismiss("Stalled since");
+  status = 200;
+  await expect(state).toHaveText(/^Connected/);
+});
+
+test("sets and removes a webhook's OAuth and delivery settings", async ({ ui, broker }) => {
+  const [port] = await freePorts(1);
+  const origin = `https://127.0.0.1:${port}`;
+  const initial = { url: [`${origin}/events`], topics: ["site/#"], enabled: false };
+  const delivery = { rate: 50, keep_dead_letters: false, round_robin: true, use_proxy: false };
+  async function edit(): Promise<void> {
+    await ui.press("Edit");
+    await ui.dialog.getByText("Advanced").click();
+  }
+  await broker.api("PUT", HOOK, { settings: initial });
+  await ui.logIn(`${broker.consoleUrl}#/connectors`, broker.token());
+  await edit();
+  await ui.dialog.getByLabel("Client authentication").selectOption("body");
+  for (const label of ["Keep dead letters", "Stay with any address", "HTTPS_PROXY"])
+    await ui.dialog.getByLabel(label).click();
+  await ui.save({
+    "Token URL": `${origin}/token`,
+    "Client ID": "mast",
+    "Client secret": "s3cret",
+    Scopes: "read write",
+    Audience: "events",
+    "Messages per second": "50",
+  });
+  expect((await broker.api("GET", HOOK)).settings).toEqual({
+    ...initial,
+    ...delivery,
+    oauth_token_url: `${origin}/token`,
+    oauth_auth: "body",
+    oauth_client_id: "mast",
+    oauth_client_secret: "********",
+    oauth_scope: "read write",
+    oauth_audience: "events",
+  });
+
+  await edit();
+  await ui.submit({ "Certificate exceptions": "pinned, v1" });
+  await ui.expectFieldError("Client secret", /not reused/);
+  await ui.dialog.getByLabel("Client authentication").selectOption("basic");
+  await ui.save({ "Token URL": "", "Client ID": "", "Client secret": "", Scopes: "", Audience: "" });
+  expect((await broker.api("GET", HOOK)).settings).toEqual({ ...initial, ...delivery, tls_allow: ["pinned", "v1"] });
 });
 
 test("does not overwrite a connector that someone else created or changed", async ({ ui, broker }) => {

@@ -624,6 +624,38 @@ export interface paths {
         patch: operations["patch_connector"];
         trace?: never;
     };
+    "/api/v1/tenants/{tenant}/connectors/{name}/dead-letters": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_dead_letters"];
+        put?: never;
+        post?: never;
+        delete: operations["delete_dead_letters"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/connectors/{name}/dead-letters/resend": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["resend_dead_letters"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/tenants/{tenant}/connectors/{name}/test": {
         parameters: {
             query?: never;
@@ -1219,6 +1251,7 @@ export interface components {
         };
         ClientType: "device" | "application";
         ClientView: components["schemas"]["SessionView"] & {
+            backlog: number;
             dropped: number;
         };
         ClusterView: {
@@ -1265,6 +1298,7 @@ export interface components {
             settings: {
                 [key: string]: unknown;
             };
+            stalled_since?: number | null;
             state: components["schemas"]["ConnectorState"];
             type: string;
             waiting_for?: string | null;
@@ -1280,6 +1314,18 @@ export interface components {
             name?: string | null;
             password?: string | null;
             token?: string | null;
+        };
+        DeadLettersTaken: {
+            count: number;
+            remaining: number;
+        };
+        DeadLetterView: {
+            id?: string | null;
+            payload: string;
+            reason: string;
+            size: number;
+            time: number;
+            topic: string;
         };
         Deed: "publish" | "subscribe" | "receive";
         DeniedView: {
@@ -1594,10 +1640,23 @@ export interface components {
                 settings: {
                     [key: string]: unknown;
                 };
+                stalled_since?: number | null;
                 state: components["schemas"]["ConnectorState"];
                 type: string;
                 waiting_for?: string | null;
                 warnings?: string[];
+            }[];
+            next?: string | null;
+            total?: number | null;
+        };
+        Page_DeadLetterView: {
+            items: {
+                id?: string | null;
+                payload: string;
+                reason: string;
+                size: number;
+                time: number;
+                topic: string;
             }[];
             next?: string | null;
             total?: number | null;
@@ -1884,6 +1943,7 @@ export interface components {
             counting: boolean;
             cursors: string[];
             items: (components["schemas"]["SessionView"] & {
+                backlog: number;
                 dropped: number;
             })[];
             limit: number;
@@ -4009,6 +4069,100 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["ConnectorView"];
+                };
+            };
+        };
+    };
+    list_dead_letters: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_DeadLetterView"];
+                };
+            };
+        };
+    };
+    delete_dead_letters: {
+        parameters: {
+            query?: {
+                count?: number;
+            };
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeadLettersTaken"];
+                };
+            };
+        };
+    };
+    resend_dead_letters: {
+        parameters: {
+            query?: {
+                count?: number;
+            };
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeadLettersTaken"];
                 };
             };
         };

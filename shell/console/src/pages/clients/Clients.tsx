@@ -75,7 +75,7 @@ function ClientList() {
           Type: (session) => session.client_type,
           Address: (session) => <Literal>{session.connection?.address}</Literal>,
           Filters: (session) => formatCount(session.subscriptions),
-          Backlog: (session) => formatCount(session.queued),
+          Backlog: (session) => formatCount(session.backlog),
           Drops: (session) => formatCount(session.dropped),
           Since: (session) => <Time ms={session.connection?.since ?? session.away_since} />,
         }}

@@ -15,7 +15,7 @@ const COLUMNS: Record<string, (client: Client) => Cell> = {
   address: (client) => client.connection?.address,
   node: (client) => client.node,
   subscriptions: (client) => client.subscriptions,
-  backlog: (client) => client.queued,
+  backlog: (client) => client.backlog,
   dropped: (client) => client.dropped,
   since(client) {
     const ms = client.connection?.since ?? client.away_since;

@@ -5,7 +5,8 @@ import { useScope } from "../../app/scope";
 import { FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { NativeSelect, TextInput } from "../../ui/inputs";
-import { KeyField, readChange } from "./KeyField";
+import { Note } from "../../ui/Page";
+import { HIDDEN, KeyField, readChange } from "./KeyField";
 import { keysOf, typeOf, TYPES, type Connector, type ConnectorType, type Key } from "./keys";
 
 const ROUTE = "/tenants/{tenant}/connectors/{name}";
@@ -74,6 +75,12 @@ export function ConnectorForm({ connector }: { connector?: Connector }) {
         </div>
       )}
       {fields(common)}
+      {Object.values(current).includes(HIDDEN) && (
+        <Note>
+          If you change the URLs, the OAuth token URL, the CA certificates, the certificate exceptions or host name
+          verification, enter the stored secrets again.
+        </Note>
+      )}
       <details className="advanced">
         <summary>Advanced</summary>
         <Stack mt="sm">

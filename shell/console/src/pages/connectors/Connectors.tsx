@@ -1,6 +1,7 @@
-import { Text } from "@mantine/core";
+import { Anchor, Text } from "@mantine/core";
 import type { ReactNode } from "react";
 import { api, ifMatch } from "../../api/client";
+import { href, useRoute } from "../../app/route";
 import { useScope } from "../../app/scope";
 import { ConfirmButton, DialogButton, FormDialog, RowButton } from "../../ui/dialog";
 import { formatAge, formatCount } from "../../ui/format";
@@ -8,6 +9,7 @@ import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Locked, Status } from "../../ui/values";
 import { ConnectorForm } from "./ConnectorForm";
+import { DeadLetters } from "./DeadLetters";
 import { ConnectionTest, ConnectorDetails } from "./dialogs";
 import { typeOf, TYPES, type Connector } from "./keys";
 
@@ -44,7 +46,8 @@ function Changes({ connector }: { connector: Connector }) {
         subject={name}
         submit={() => api.DELETE("/tenants/{tenant}/connectors/{name}", target)}
       >
-        Its backlog is deleted too, so waiting messages never reach the target. To keep them, disable it instead.
+        Its backlog is deleted too, along with its dead letters, so those messages never reach the target. To keep them,
+        disable it instead.
       </ConfirmButton>
     </>
   );
@@ -69,7 +72,27 @@ function LastError({ connector: { last_error, last_error_at } }: { connector: Co
   );
 }
 
-export function Connectors() {
+/** A stall takes precedence, because a connector can be connected and still deliver nothing. */
+function State({ connector: { state, node, stalled_since } }: { connector: Connector }): ReactNode {
+  return (
+    <>
+      {stalled_since ? <Status color="red">Stalled</Status> : STATES[state]}
+      {stalled_since && (
+        <Detail>
+          for {formatAge(stalled_since)}, {state}
+        </Detail>
+      )}
+      {node && <Detail>on {node}</Detail>}
+    </>
+  );
+}
+
+export function Connectors(): ReactNode {
+  const name = useRoute().params.get("dead-letters");
+  return name ? <DeadLetters name={name} /> : <ConnectorList />;
+}
+
+function ConnectorList(): ReactNode {
   const { tenant } = useScope();
   return (
     <Page
@@ -96,12 +119,7 @@ export function Connectors() {
               <Detail>{TYPES[typeOf(connector)].label}</Detail>
             </>
           ),
-          State: ({ state, node }) => (
-            <>
-              {STATES[state]}
-              {node && <Detail>on {node}</Detail>}
-            </>
-          ),
+          State: (connector) => <State connector={connector} />,
           Backlog: ({ backlog, oldest }) => (
             <>
               {backlog == null ? "–" : formatCount(backlog)}
@@ -110,6 +128,15 @@ export function Connectors() {
           ),
           Delivered: ({ delivered }) => formatCount(delivered),
           Dropped: ({ dropped }) => formatCount(dropped),
+          "Dead letters": ({ name }) => (
+            <Anchor
+              inherit
+              href={href("connectors", { tenant, "dead-letters": name })}
+              aria-label={`View dead letters of ${name}`}
+            >
+              View
+            </Anchor>
+          ),
           "Last error": (connector) => <LastError connector={connector} />,
         }}
         actions={(connector) => (
@@ -121,7 +148,10 @@ export function Connectors() {
           </>
         )}
       />
-      <Note>Select a name for its settings and all counters. Counters restart with the node.</Note>
+      <Note>
+        Select a name for its settings and all counters. Counters restart with the node. A stalled connector has a
+        backlog but is delivering none of it.
+      </Note>
     </Page>
   );
 }

@@ -9,7 +9,7 @@ import type { Connector, Key } from "./keys";
 type Settings = Connector["settings"];
 
 /** The API returns this in place of a stored secret. */
-const HIDDEN = "********";
+export const HIDDEN = "********";
 
 const isOn = ({ name, fallback }: Key, settings: Settings) => Boolean(settings[name] ?? fallback);
 
@@ -25,7 +25,8 @@ export function readChange(key: Key, settings: Settings, form: FormValues) {
   const normalize = (text: string) => text.replaceAll("\r\n", "\n");
   const text = normalize(form.text(name));
   if (text === normalize(initialText(key, settings))) return undefined;
-  if (!text) return null;
+  // Choosing the default removes the key: the broker refuses a stored `oauth_auth` without the other OAuth keys.
+  if (!text || (Array.isArray(input) && text === input[0])) return null;
   if (key.secret && settings[name] === HIDDEN && text.includes(HIDDEN)) {
     throw fieldError(name, `Replace ${HIDDEN} with the whole new value.`);
   }

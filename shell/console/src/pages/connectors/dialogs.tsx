@@ -12,7 +12,7 @@ import { ClientLink } from "../clients/ClientLink";
 import { typeOf, TYPES, type Connector } from "./keys";
 
 export function ConnectorDetails({ connector }: { connector: Connector }) {
-  const { last_error, last_error_at } = connector;
+  const { last_error, last_error_at, stalled_since } = connector;
   const settings = Object.entries(connector.settings).map(([key, value]) => `${key} = ${JSON.stringify(value)}`);
   return (
     <Dialog title={connector.name}>
@@ -20,6 +20,7 @@ export function ConnectorDetails({ connector }: { connector: Connector }) {
         facts={{
           Type: TYPES[typeOf(connector)].label,
           Session: <ClientLink client={connector.client_id} />,
+          "Stalled since": stalled_since ? <Time ms={stalled_since} /> : null,
           Delivered: formatCount(connector.delivered),
           "Received from the target": formatCount(connector.received),
           "Dead letters": formatCount(connector.dead_lettered),

@@ -88,6 +88,19 @@ const ADVANCED: Record<string, Key[]> = {
       { name: "event_topic", label: "Subject prefix of client events", fallback: "client-events" },
     ]),
   ],
+  "OAuth 2.0 client credentials": only("http", [
+    { name: "oauth_token_url", label: "Token URL", help: "Cannot be combined with a user name or bearer token." },
+    {
+      name: "oauth_auth",
+      label: "Client authentication",
+      input: ["basic", "body"],
+      help: "Sends the ID and secret with basic authentication or in the body.",
+    },
+    { name: "oauth_client_id", label: "Client ID" },
+    { name: "oauth_client_secret", label: "Client secret", secret: true },
+    { name: "oauth_scope", label: "Scopes", help: "Separated by spaces." },
+    { name: "oauth_audience", label: "Audience" },
+  ]),
   Messages: [
     {
       name: "format",
@@ -99,19 +112,34 @@ const ADVANCED: Record<string, Key[]> = {
     { name: "events", label: "Client events", input: "words", help: "connect, disconnect, subscribe", types: NOT_MQTT },
     { name: "batch", label: "Messages per batch", input: "number", fallback: "500", types: NOT_MQTT },
     { name: "window", label: "Unacknowledged messages", input: "number", fallback: "1000" },
+    { name: "rate", label: "Messages per second", input: "number", fallback: "0", help: "0: unlimited." },
     { name: "max_message_size", label: "Maximum message size", fallback: "256MiB" },
     { name: "dead_letter_topic", label: "Dead letter topic", help: "Receives messages that the target rejects." },
+    { name: "keep_dead_letters", label: "Keep dead letters to send them again", input: "checkbox", fallback: true },
   ],
   Connection: [
     { name: "timeout", label: "Timeout", fallback: "15s" },
     { name: "state_topic", label: "Local state topic", help: "Retained 1 while connected, otherwise 0." },
     { name: "retry_min", label: "First retry pause", fallback: "500ms" },
     { name: "retry_max", label: "Longest retry pause", fallback: "30s" },
+    {
+      name: "round_robin",
+      label: "Stay with any address that works instead of returning to the first",
+      input: "checkbox",
+      types: ["mqtt", "http"],
+    },
+    { name: "use_proxy", label: "Use the broker's HTTPS_PROXY for TLS connections", input: "checkbox", fallback: true },
   ],
   TLS: [
     { name: "ca", label: "CA certificates", input: "block", help: "PEM. Empty: the system's CAs." },
     { name: "cert", label: "Client certificate", input: "block", help: "PEM, with its chain." },
     { name: "key", label: "Private key", input: "block", secret: true, help: "PEM." },
+    {
+      name: "tls_allow",
+      label: "Certificate exceptions",
+      input: "words",
+      help: "pinned: itself one of the CA certificates. common_name: names its host only in the CN. v1: X.509 version 1.",
+    },
     { name: "alpn", label: "ALPN protocol", types: ["mqtt"] },
     { name: "verify_host", label: "Verify the target's host name", input: "checkbox", fallback: true },
   ],
@@ -122,6 +150,8 @@ export function keysOf(type: ConnectorType) {
   const ofType = (keys: Key[]) => keys.filter(({ types }) => !types || types.includes(type));
   return {
     common: ofType(common(type)),
-    advanced: Object.entries(ADVANCED).map(([heading, keys]) => ({ heading, keys: ofType(keys) })),
+    advanced: Object.entries(ADVANCED)
+      .map(([heading, keys]) => ({ heading, keys: ofType(keys) }))
+      .filter(({ keys }) => keys.length > 0),
   };
 }
