@@ -159,6 +159,11 @@ impl<'a> Source<'a> {
         self.take(1).map(|b| b[0])
     }
 
+    /// Consumes `marker` if it comes next, and returns whether it did.
+    pub fn skip(&mut self, marker: &[u8]) -> bool {
+        self.rest.strip_prefix(marker).map(|rest| self.rest = rest).is_some()
+    }
+
     pub fn number(&mut self) -> Option<u64> {
         let mut v = 0;
         for shift in (0..64).step_by(7) {

@@ -94,6 +94,23 @@ fn a_burst_to_many_subscribers_is_delivered_in_bounded_steps_and_in_order() {
 }
 
 #[test]
+fn a_queued_burst_delays_no_other_tenant_and_stays_before_its_own_stored_messages() {
+    let mut node = node(2, STEP_BUDGET);
+    let (flooded, receiver) = (subscribers(&mut node, NOISY, 50)[0], subscribers(&mut node, QUIET, 1)[0]);
+    let [noisy, quiet] = [NOISY, QUIET].map(|tenant| connect_on(&mut node, tenant, "p", 1));
+    node.pause_mailbox(0);
+    node.send(noisy, &burst(0x30, 2000));
+    node.send(quiet, &[burst(0x30, 1), burst(RETAINED, 1)].concat());
+    node.single_steps = true;
+    (0..100).for_each(|_| node.step());
+    assert_eq!(node.messages(receiver).len(), 2);
+    assert!(node.counters()[0].publish_out < 50 * 1000, "{} deliveries", node.counters()[0].publish_out);
+    node.send(noisy, &packet(RETAINED, &[&text("t"), &[0], b"2000"]));
+    finish(&mut node);
+    assert_eq!(node.messages(flooded), Vec::from_iter((0..=2000).map(|n| n.to_string())));
+}
+
+#[test]
 fn a_tenant_with_many_bursting_connections_gets_no_more_turns_than_another() {
     let mut node = node(1, STEP_BUDGET);
     subscribers(&mut node, NOISY, 50);

@@ -47,6 +47,17 @@ impl<T> TenantTurns<T> {
         self.len += 1;
     }
 
+    pub fn has(&self, tenant: TenantId) -> bool {
+        self.queues.contains_key(&tenant)
+    }
+
+    /// Removes all items of a tenant.
+    pub fn take(&mut self, tenant: TenantId) -> VecDeque<T> {
+        let items = self.queues.remove(&tenant).unwrap_or_default();
+        self.len -= items.len();
+        items
+    }
+
     /// The oldest item of the tenant whose turn it is.
     pub fn pop(&mut self) -> Option<T> {
         let (tenant, _) =

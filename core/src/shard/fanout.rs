@@ -64,11 +64,15 @@ impl Shard {
             // The publisher is charged now, or it could fill the queue in one step.
             let subscribers = self.cached_subscribers(item);
             self.cx.meter.charge(subscribers);
-            let message = item.message();
-            self.work.push_back(Work::Offer { message });
+            self.queue_offer(item.message());
             return true;
         }
         self.fan_out(item) || remote
+    }
+
+    fn queue_offer(&mut self, message: Arc<Message>) {
+        let is_shared = self.cx.tenancy.registry.numbers() > 1;
+        self.work.push(message.tenant, Work::Offer { message }, is_shared);
     }
 
     /// The local subscriptions of a message that is being published; 0 if they are not known.
@@ -107,7 +111,7 @@ impl Shard {
             if self.work.is_empty() && !self.cx.is_step_over() {
                 self.fan_out(&mut Outgoing::borrowed(parts));
             } else {
-                self.work.push_back(Work::Offer { message: parts.to_shared() });
+                self.queue_offer(parts.to_shared());
             }
         }
     }
@@ -117,7 +121,7 @@ impl Shard {
         if self.work.is_empty() && !self.cx.is_step_over() {
             self.fan_out(&mut Outgoing::shared(&message, None));
         } else {
-            self.work.push_back(Work::Offer { message });
+            self.queue_offer(message);
         }
     }
 
@@ -205,7 +209,7 @@ impl Shard {
         } else {
             let (message, pos, passed) = (item.message(), item.pos, item.passed);
             let job = Work::Job { message, pos, passed, targets, next: 0 };
-            self.work.push_front(job);
+            self.work.put_back(0, job);
         }
         total > 0
     }
@@ -220,7 +224,7 @@ impl Shard {
 
     /// Runs the first entry of the fan-out queue, within the budget.
     pub(crate) fn step_fanout(&mut self, budget: &mut u32) {
-        let Some(work) = self.work.pop_front().debug_expect("the caller has checked the queue") else {
+        let Some(work) = self.work.pop().debug_expect("the caller has checked the queue") else {
             return;
         };
         match work {
@@ -248,7 +252,7 @@ impl Shard {
                         self.cx.clients.head.raise(partition, seq);
                     }
                 } else {
-                    self.work.push_front(Work::Job { message, pos, passed, targets, next: end });
+                    self.work.put_back(0, Work::Job { message, pos, passed, targets, next: end });
                 }
             }
         }
@@ -268,7 +272,7 @@ impl Shard {
         let partition = batch.partition;
         while let Some(entry) = batch.entries.get(next) {
             if *budget == 0 {
-                self.work.push_front(Work::Committed { batch, next });
+                self.work.put_back(0, Work::Committed { batch, next });
                 return;
             }
             // Apply the records committed before this message first, such as group members and session
@@ -296,7 +300,7 @@ impl Shard {
                 let began_job = self.work.len() > before;
                 if began_job {
                     // The job is at the front of the queue, and the rest of the batch must follow it.
-                    self.work.insert(1, Work::Committed { batch, next });
+                    self.work.put_back(1, Work::Committed { batch, next });
                     return;
                 }
             }

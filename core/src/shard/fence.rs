@@ -156,7 +156,7 @@ impl Shard {
         let Some(conn) = self.cx.clients.live_conn(id) else { return false };
         let done = !conn.wait_for_fanouts(!self.work.is_empty());
         if !done {
-            self.work.push_back(Work::Resume { conn: id });
+            self.work.push(conn.tenant(), Work::Resume { conn: id }, false);
         }
         done
     }

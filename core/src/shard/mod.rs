@@ -12,6 +12,7 @@ mod complete;
 mod connect;
 mod delete_tenant;
 pub(crate) mod fanout;
+mod fanout_queue;
 pub(crate) mod fence;
 mod lifecycle;
 mod parts;
@@ -52,7 +53,6 @@ use crate::session::deadlines::Deadlines;
 use crate::settings::Settings;
 use crate::shard::cluster::Cluster;
 use crate::shard::cluster::claims::ClaimSweep;
-use crate::shard::fanout::Work;
 use crate::shard::fence::Commits;
 use crate::shard::input::{Input, Outbox, Step};
 use crate::shard::parts::Parts;
@@ -63,7 +63,6 @@ use crate::slab::Slab;
 use crate::tenant::memory::Restrictions;
 use crate::time::{Mono, Now};
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 /// Messages between shards.
@@ -100,7 +99,7 @@ pub struct Shard {
     /// other shards and from group leaders.
     pub(crate) tokens: hashbrown::HashMap<u64, (u32, u32), foldhash::fast::FixedState>,
     /// Fan-outs that are too large for one step or come from the store, and whatever has to wait behind them.
-    pub(crate) work: VecDeque<Work>,
+    pub(crate) work: fanout_queue::FanoutQueue,
     pub(crate) commits: Commits,
     pub(crate) restored: Restoring,
     parts: Added<Parts, 3>,
@@ -140,7 +139,7 @@ impl Shard {
             cluster: cx.is_clustered().then(Box::default),
             pending_acks: Slab::default(),
             tokens: hashbrown::HashMap::with_hasher(foldhash::fast::FixedState::with_seed(cx.hash_seed)),
-            work: VecDeque::new(),
+            work: fanout_queue::FanoutQueue::default(),
             commits: Commits::default(),
             restored: Restoring::default(),
             parts: Added::default(),
@@ -180,7 +179,7 @@ impl Shard {
                 self.commits.announced += 1;
                 self.scans.announced(&batch, self.cx.is_partitioned());
                 self.fanout_load.announced(batch.entries.len());
-                self.work.push_back(Work::Committed { batch, next: 0 });
+                self.work.push_committed(batch);
             }
             Input::CommitDone { op, result } => self.commit_done(op, result),
             Input::ReadDone { op, result } => self.read_done(op, result),

@@ -55,7 +55,7 @@ const CONGESTED_DELIVERIES: usize = 64 * 1024;
 /// A shard keeps up while at most this many messages wait for their fan-out.
 const MAX_UNREPORTED_FANOUTS: usize = 16;
 /// With several tenants, a shard that is behind reads its mailbox until this many messages wait for their fan-out.
-const MAX_WAITING_FANOUTS: usize = 32 * 1024;
+const MAX_WAITING_FANOUTS: usize = 256 * 1024;
 
 /// A connection slot. Slots are reused, and the generation tells their connections apart.
 #[derive(Default)]
