@@ -42,7 +42,7 @@ struct ClientQuery {
     connected: Option<bool>,
     #[param(inline)]
     client_type: Option<ClientType>,
-    /// At least this many queued messages.
+    /// At least this many unacknowledged messages.
     min_backlog: Option<u64>,
     /// At least this many dropped messages.
     min_drops: Option<u64>,
@@ -60,6 +60,8 @@ struct ClientView {
     session: SessionView,
     /// The sum of its entries in the tenant's bounded list of drops.
     dropped: u64,
+    /// The messages that it has not acknowledged: `queued` plus `inflight`.
+    backlog: u64,
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
@@ -98,7 +100,9 @@ async fn search_clients(
     let (search, client_type) =
         (query.search.unwrap_or_default(), query.client_type.map(|wanted| wanted.attribute().1));
     let offer = |info: SessionInfo, peer: &str| {
-        let backlog = u64::from(info.queued) + info.lag.and(logged.get(&info.client)).unwrap_or(&0);
+        let backlog = u64::from(info.queued)
+            + u64::from(info.inflight)
+            + info.lag.and(logged.get(&info.client)).unwrap_or(&0);
         let number = match query.sort.unwrap_or(Sort::Client) {
             Sort::Client => 0,
             Sort::Backlog => backlog,
@@ -133,7 +137,10 @@ async fn search_clients(
         &page.with_items(
             sessions
                 .into_iter()
-                .map(|session| ClientView { dropped: dropped(&session.client), session })
+                .map(|session| {
+                    let backlog = u64::from(session.queued) + u64::from(session.inflight);
+                    ClientView { dropped: dropped(&session.client), backlog, session }
+                })
                 .collect(),
         ),
     ))
