@@ -118,11 +118,17 @@ impl DeliveryTracker {
     /// go to another member, so the group may lose it.
     #[must_use]
     pub fn may_hold_begun(&self, filter: &str, tenant: u8, publication: &Publication) -> bool {
+        let sent = publication.sent_at.unwrap_or(0);
+        // An edge that is cut off learns late that a client has replaced its session elsewhere.
+        let may_linger = self.clustered && self.is_near_store_failure(sent);
         publication.qos == 2
             && (0..self.clients.len()).any(|client| {
                 self.clients[client].tenant == tenant
                     && self.worker_filters[client].iter().any(|f| f == filter)
-                    && self.sessions[client].began_at > publication.sent_at.unwrap_or(0)
+                    && (self.sessions[client].began_at > sent
+                        || may_linger
+                            && self.sessions[client].incarnation > 1
+                            && self.sessions[client].began_at + RECOVERY_US > sent)
             })
     }
 

@@ -19,6 +19,8 @@ use alloc::vec::Vec;
 pub(crate) struct Connecting {
     pub conn: ConnId,
     pub session: SessionId,
+    /// The record is stored even for a clean session, so that a crash does not lose its disconnect event.
+    pub owes_event: crate::field::Added<bool>,
     pub present: bool,
     pub admission: Box<Admission>,
     /// The will that was pending before this CONNECT. It is restored if the CONNECT fails.

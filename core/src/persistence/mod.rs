@@ -19,6 +19,7 @@ use crate::message::QoS;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::planted::{Planted, is_planted};
+use crate::report::client_events::{self, ClientEvent};
 use crate::session::feed::Source;
 use crate::session::record::{CursorRecord, StoredInflight, encode_watermark};
 use crate::session::window::{Inflight, Stage};
@@ -466,9 +467,14 @@ pub(crate) fn session_write(cx: &mut Context, id: SessionId) -> Write {
     let Some(session) = cx.clients.live_session(id) else {
         return Write::Check { key: Key::new(Space::Session, "-", &[]), expect: Expect::Any };
     };
-    let record = session.to_record(owner, node);
+    let mut record = session.to_record(owner, node);
     let expect = session.stored().revision().map_or(absent, Expect::Revision);
     let (tenant, client_id) = session.client_key();
+    if record.away_since.is_none()
+        && client_events::is_wanted(cx, (tenant, &client_id), ClientEvent::Disconnect)
+    {
+        record.kind |= client_events::OWES_DISCONNECT;
+    }
     let key = cx.tenants.key(tenant, Space::Session, &[client_id.as_bytes()]);
     Write::Put { key, value: record.encode(), expect }
 }

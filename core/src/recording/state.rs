@@ -72,7 +72,7 @@ fields! {
     Waiting { left, to, reply }
     RemoteSession { owner, uid, revision, offline, seen }
     LeaderRecord { leader, shard, revision, cursor, writing }
-    Connecting { conn, session, present, admission, previous }
+    Connecting { conn, session, owes_event, present, admission, previous }
     InboundId { session, packet_id, again }
     PendingSubAck { kind, conn, session, packet_id, codes, why, pending, scans, stored, joins }
     suback::FilterWrite { filter, index, serial, new }

@@ -4,15 +4,18 @@
 use crate::codec::{Property, PropsBuf};
 use crate::context::Context;
 use crate::identity::CONNECTOR_PREFIX;
-use crate::ids::SessionId;
+use crate::ids::{SessionId, SessionUid, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
 use crate::pending::ops::Op;
+use crate::session::record::SessionRecord;
 use crate::store::port::{Append, Write};
 use crate::store::position::EMBEDDED;
-use crate::tenant::mount::{Content, MountedMessage};
+use crate::tenant::mount::{Content, Mount, MountedMessage};
+use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::sync::Arc;
+use core::net::IpAddr;
 
 /// All of a tenant's events have this topic, which keeps them in order. Clients cannot publish to it. Their fields
 /// are User Properties.
@@ -50,6 +53,25 @@ impl ClientEvent {
     }
 }
 
+/// In a session record's `kind`: its client is connected, and a connector wants the event when that ends.
+pub(crate) const OWES_DISCONNECT: u8 = 1;
+
+/// Whether a connector of the tenant wants this kind of event about a client.
+pub(crate) fn is_wanted(cx: &Context, (tenant, client_id): (TenantId, &str), event: ClientEvent) -> bool {
+    let kinds = cx.clients.settings.client_events.get(&tenant);
+    kinds.is_some_and(|kinds| kinds & event.bit() != 0) && !client_id.starts_with(CONNECTOR_PREFIX)
+}
+
+/// The connection that an event is about.
+struct Subject {
+    tenant: TenantId,
+    client_id: Box<str>,
+    principal: Option<Box<str>>,
+    address: Option<IpAddr>,
+    uid: SessionUid,
+    epoch: u64,
+}
+
 /// Appends an event about a session's client, if a connector of its tenant wants it.
 pub(crate) fn emit(cx: &mut Context, id: SessionId, event: ClientEvent, details: &[(&str, &str)]) {
     let Some(session) =
@@ -57,17 +79,42 @@ pub(crate) fn emit(cx: &mut Context, id: SessionId, event: ClientEvent, details:
     else {
         return;
     };
-    let tenant = session.tenant();
-    let wanted = cx.clients.settings.client_events.get(&tenant).is_some_and(|kinds| kinds & event.bit() != 0);
-    if !wanted || session.client_id().starts_with(CONNECTOR_PREFIX) {
-        return;
+    if is_wanted(cx, (session.tenant(), session.client_id()), event) {
+        let subject = Subject {
+            tenant: session.tenant(),
+            client_id: session.client_id().into(),
+            principal: session.principal().map(Box::from),
+            address: session.claims().source,
+            uid: session.uid(),
+            epoch: session.epoch(),
+        };
+        append(cx, &subject, event, details);
     }
-    let (connection, time) = (session.epoch().to_string(), cx.clients.now.wall.0.to_string());
-    let address = session.claims().source.map(|address| address.to_string());
+}
+
+/// Appends the event that a failed node still owed for a session's connection. Returns whether there was one.
+pub(crate) fn emit_owed(
+    cx: &mut Context,
+    (tenant, client_id): (TenantId, &str),
+    record: &SessionRecord,
+) -> bool {
+    let is_owed = record.kind & OWES_DISCONNECT != 0 && record.away_since.is_none();
+    if is_owed {
+        let (client_id, principal, address) =
+            (client_id.into(), record.principal.clone(), record.claims.source);
+        let subject = Subject { tenant, client_id, principal, address, uid: record.uid, epoch: record.epoch };
+        append(cx, &subject, ClientEvent::Disconnect, &[("by", "broker"), ("reason", "broker failure")]);
+    }
+    is_owed
+}
+
+fn append(cx: &mut Context, subject: &Subject, event: ClientEvent, details: &[(&str, &str)]) {
+    let (connection, time) = (subject.epoch.to_string(), cx.clients.now.wall.0.to_string());
+    let address = subject.address.map(|address| address.to_string());
     let common = [
         ("event", Some(event.name())),
-        ("client_id", Some(session.client_id())),
-        ("username", session.principal()),
+        ("client_id", Some(&*subject.client_id)),
+        ("username", subject.principal.as_deref()),
         ("address", address.as_deref()),
         ("connection", Some(&*connection)),
         ("time", Some(&*time)),
@@ -85,11 +132,11 @@ pub(crate) fn emit(cx: &mut Context, id: SessionId, event: ClientEvent, details:
         qos: QoS::AtLeastOnce,
         retain: false,
         expires: None,
-        publisher: session.uid(),
+        publisher: subject.uid,
         props: props.as_props().raw(),
         payload: &[],
     };
-    let message = MountedMessage::new(session.mount().mount(EVENT_TOPIC), content).to_shared();
+    let message = MountedMessage::new(Mount::new(subject.tenant).mount(EVENT_TOPIC), content).to_shared();
     let append =
         Append { message: Arc::clone(&message), partition: EMBEDDED, log: true, retain: false, spill: None };
     let durability = cx.durability();

@@ -53,8 +53,7 @@ pub(crate) struct SessionRecord {
     /// Claims for evaluating permissions while the session is offline.
     pub claims: Claims,
     pub will: Option<Will>,
-    /// Reserved for a client kind, for retention by kind. New sessions store 0, and nothing acts on the
-    /// value.
+    /// Flags, which released versions ignore and store as 0: [`crate::report::client_events::OWES_DISCONNECT`].
     pub kind: u8,
 }
 

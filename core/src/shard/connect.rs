@@ -225,12 +225,15 @@ impl Shard {
             permissions,
             will,
         };
+        let mut owes_event = crate::field::Added::default();
+        *owes_event =
+            client_events::is_wanted(&self.cx, (mount.tenant(), client_id), ClientEvent::Disconnect);
         let Some(session) = self.cx.clients.live_session(session_id) else { return };
         let persists = !session.is_persistent() && expiry > 0;
         let replaced = session.attach(login);
         // The will to put back if the commit fails.
         let previous = if writes.is_empty() { replaced } else { published_will };
-        let must_store = session.needs_record();
+        let must_store = session.needs_record() || *owes_event;
         if must_store || !writes.is_empty() {
             session.begin_record_write();
         }
@@ -238,7 +241,8 @@ impl Shard {
             self.quotas.session_persists(&mut self.cx, id, mount.tenant());
         }
         let admission = Box::new(admission.clone());
-        let connecting = Connecting { conn: id, session: session_id, present, admission, previous };
+        let connecting =
+            Connecting { conn: id, session: session_id, owes_event, present, admission, previous };
         if must_store {
             let mut put = persistence::session_write(&mut self.cx, session_id);
             // Merge it with the delete of the discarded session's record, because a commit must not write a
@@ -288,7 +292,7 @@ impl Shard {
         self.cx.readmit.extend(session.end_record_write());
         match result {
             CommitResult::Done { last } => {
-                if session.needs_record() {
+                if session.needs_record() || *connecting.owes_event {
                     session.stored_mut().confirm_revision(Some(*last));
                     if !self.still_owned(connecting.session, *last) {
                         return;
@@ -310,7 +314,17 @@ impl Shard {
                     self.refuse_admission(id, reason);
                 }
                 // After a timeout, the previous will may have been published by the same commit.
-                let previous = connecting.previous.filter(|_| *result != CommitResult::Unknown);
+                let mut previous = connecting.previous.filter(|_| *result != CommitResult::Unknown);
+                // A will for which the tenant has no room would keep its client out for good.
+                if let Some(will) = previous.take_if(|_| *result == CommitResult::Refused(Refusal::Full)) {
+                    let lost = Lost::packet(&will.topic, will.qos, &will.payload);
+                    self.cx.clients.dropped_of(
+                        connecting.session,
+                        Role::Publisher,
+                        Drop::StoreRefused,
+                        &lost,
+                    );
+                }
                 self.connect_failed(connecting.session, connecting.present, previous);
             }
         }
@@ -360,7 +374,8 @@ impl Shard {
             self.cx.clients.dropped(Drop::ConnectionClosed, &publisher, lost);
         });
         if let Some(tenant) = self.cx.tenants.state_mut(tenant) {
-            tenant.counters.connected -= 1;
+            // The counters start again if the tenant was deleted while the CONNECT waited for the store.
+            tenant.counters.connected = tenant.counters.connected.saturating_sub(1);
             let tenant = Box::from(&*tenant.name);
             self.cx.log(LogEvent::Refused { tenant, client_id, user, source, reason });
         }
@@ -370,7 +385,7 @@ impl Shard {
 
     /// Sends the CONNACK and starts delivery.
     fn go_online(&mut self, connecting: Connecting) {
-        let Connecting { conn: id, session, present, admission, previous: _ } = connecting;
+        let Connecting { conn: id, session, present, admission, previous: _, owes_event: _ } = connecting;
         self.cx.clients.counters.connects += 1;
         let Some(connect) =
             admission.packet().ok().debug_expect("the CONNECT was decoded when it was admitted")

@@ -69,7 +69,7 @@ impl Shard {
         if let Some(tenant) = self.cx.clients.conn(conn).map(|c| c.tenant())
             && let Some(state) = self.cx.tenants.state_mut(tenant)
         {
-            state.counters.connected -= 1;
+            state.counters.connected = state.counters.connected.saturating_sub(1);
             self.quotas.release_conn(&mut self.cx, conn, tenant);
         }
         let head = self.cx.clients.head.clone();

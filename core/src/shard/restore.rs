@@ -9,6 +9,7 @@ use crate::invariant::DebugExpect;
 use crate::peer::{GroupJoin, InterestChange, MemberRef, PeerMsg};
 use crate::pending::ops::Op;
 use crate::planted::{Planted, is_planted};
+use crate::report::client_events;
 use crate::session::feed::{Feed, Source};
 use crate::session::record::{
     CursorRecord, FilterRecord, SessionRecord, decode_watermark, inbound_tail, parse_inbound_tail,
@@ -155,13 +156,16 @@ impl Shard {
     fn finish_restoring(&mut self) {
         self.cx.restoring = false;
         let Restoring { sessions, watermarks } = core::mem::take(&mut self.restored);
-        let mut orphans = Vec::new();
+        let (mut orphans, mut owing) = (Vec::new(), Vec::new());
         let mut changes: BTreeMap<TenantId, Vec<InterestChange>> = BTreeMap::new();
         for ((tenant, client_id), parts) in sessions {
             let owner = parts.record.as_ref().map(|(record, _)| record.owner);
             let watermark = owner.and_then(|owner| watermarks.get(&(tenant, owner)));
             let changes = changes.entry(tenant).or_default();
-            self.assemble_session(tenant, client_id, parts, watermark, &mut orphans, changes);
+            let record = parts.record.as_ref().map(|(record, _)| record);
+            let owed = record.filter(|record| record.kind & client_events::OWES_DISCONNECT != 0).cloned();
+            let id = self.assemble_session(tenant, client_id, parts, watermark, &mut orphans, changes);
+            owing.extend(id.zip(owed));
         }
         for changes in changes.into_values() {
             self.cx.announce(changes);
@@ -187,8 +191,18 @@ impl Shard {
             .iter()
             .map(|(idx, generation, _)| SessionId { idx, generation })
             .collect();
+        owing.into_iter().for_each(|(id, record)| self.report_failed_connection(id, &record));
         for id in ids {
             self.after_restart(id);
+        }
+    }
+
+    /// Appends the disconnect event of a client that was connected when the node failed, once.
+    fn report_failed_connection(&mut self, id: SessionId, record: &SessionRecord) {
+        let Some(session) = self.cx.clients.live_session(id) else { return };
+        let ((tenant, client_id), stays) = (session.client_key(), session.outlives_connection());
+        if client_events::emit_owed(&mut self.cx, (tenant, &client_id), record) && stays {
+            self.persistence.store_offline(&mut self.cx, id);
         }
     }
 

@@ -27,6 +27,8 @@ pub use self::TenantCreationTimes as Births;
 
 /// The most stream messages in one announcement.
 const MAX_ANNOUNCEMENT: usize = 500;
+/// The pause before a fence that was certainly not stored is written again.
+const FENCE_RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// How long the feed waits for administration to apply a tenant's creation or deletion.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -139,11 +141,11 @@ impl<'a> Announcer<'a> {
         note_deletion(self.shared, &tenant, stored, removed);
         if removed {
             self.pending.records.push(CommittedRecord { seq, key: key.clone(), value: None });
-            if let Some(former) = self.shared.registry.load_full().id(&tenant) {
-                self.announce(if replaced { Seq(seq.0 - 1) } else { seq });
-                if !wait_for_change(self.shared, &tenant, Some(former)).await {
-                    tracing::warn!(tenant, "store: a deleted tenant is still registered on this node");
-                }
+            let former = self.shared.registry.load().id(&tenant);
+            // Alone, or the deletion could be applied to the next tenant of this name.
+            self.announce(if replaced { Seq(seq.0 - 1) } else { seq });
+            if former.is_some() && !wait_for_change(self.shared, &tenant, former).await {
+                tracing::warn!(tenant, "store: a deleted tenant is still registered on this node");
             }
         }
         match value {
@@ -216,7 +218,9 @@ pub async fn fences(shared: Arc<Shared>) {
             }
             // The fence may have been stored even if the write timed out.
             let read_back = passed.wait_for(|(last, _)| *last >= number);
-            match tokio::time::timeout(shared.api.timeout().current(), read_back).await {
+            let was_refused = matches!(written, Err(ApiError::Nobody | ApiError::Busy(_)));
+            let wait = if was_refused { FENCE_RETRY_PAUSE } else { shared.api.timeout().current() };
+            match tokio::time::timeout(wait, read_back).await {
                 Ok(Ok(read_back)) => break read_back.1,
                 Ok(Err(_)) => return,
                 Err(_) => {}

@@ -10,6 +10,7 @@ use crate::ids::{ConnId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
+use crate::report::client_events;
 use crate::session::ClientKey;
 use crate::session::record::SessionRecord;
 use crate::shard::Shard;
@@ -335,6 +336,9 @@ impl Shard {
             // Another node owns the session or will inherit it.
             self.finish_takeover(&client, None);
             return;
+        }
+        if !self.cx.is_live(record.node) {
+            client_events::emit_owed(&mut self.cx, (client.0, &client.1), &record);
         }
         // A redirected client can arrive before its old node has recorded the disconnect.
         record.moved |= record.away_since.is_none() && self.cx.is_leaving(record.node);
