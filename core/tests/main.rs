@@ -15,6 +15,7 @@ mod codec_roundtrip;
 mod codec_support;
 mod connack_too_large;
 mod credential_expiry;
+mod delivery_simulation;
 mod drop_statistics;
 mod half_close;
 mod large_scale;

@@ -100,10 +100,19 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// The verdict for a request that is decided regardless of the rules: a publish to `$SYS`.
+    /// The verdict for a request that is decided regardless of the rules: a publish to `$SYS`, except for the state of a
+    /// bridge, which Mosquitto reports to the remote broker.
     #[must_use]
     pub fn before_rules(request: &Request<'_>) -> Option<Verdict> {
-        let reserved = request.access == Access::Publish && request.topic.starts_with("$SYS");
+        let is_bridge_state = || {
+            let name = request
+                .topic
+                .strip_prefix("$SYS/broker/connection/")
+                .and_then(|rest| rest.strip_suffix("/state"));
+            name.is_some_and(|name| !name.contains('/'))
+        };
+        let reserved =
+            request.access == Access::Publish && request.topic.starts_with("$SYS") && !is_bridge_state();
         reserved.then_some(Verdict::RESERVED)
     }
 

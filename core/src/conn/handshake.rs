@@ -338,8 +338,7 @@ impl Handshake {
         if will.topic.len() + will.props.raw().len() + will.payload.len() > settings.max_will_size as usize {
             return violation(Reason::PACKET_TOO_LARGE, "the will is larger than allowed", "");
         }
-        // Mosquitto bridges always put their will there. Accept it; like their publishes to that topic, it is
-        // dropped later.
+        // A bridge's client ID can contain a slash. Its will is then accepted, and dropped later.
         let is_announcement = will.topic.starts_with("$SYS/broker/connection/");
         let request = Request::publish(will.topic, will.qos, will.retain);
         if Verdict::before_rules(&request).is_some() && !is_announcement {

@@ -1,21 +1,22 @@
 //! One connection to a remote MQTT broker.
 //!
-//! Messages travel at QoS 1 at most, so a connection has no state that outlives it: the next one starts again at the
-//! oldest message that is not confirmed.
+//! Messages travel at QoS 1 at most, so a connection has no state that outlives it. The session knows which messages the
+//! next one must send.
 
-use super::next_id;
+mod outbound;
+mod subscriptions;
+
+use super::dispatch::Channel;
 use super::route::Routes;
-use super::session::{Inbound, Session, forwarded, is_permanent, state_message};
+use super::session::{Inbound, Session, state_message};
 use crate::codec::{
-    self, AckKind, ConnAck, Connect, FiltersBuf, Packet, PacketType, Property, Props, PropsBuf, Publish,
-    Reason, SubOptions, Subscribe, Version, Will,
+    self, AckKind, ConnAck, Connect, Frame, Packet, PacketType, Property, Props, PropsBuf, Publish, Reason,
+    Version, Will,
 };
 use crate::message::QoS;
 use crate::time::Mono;
-use crate::topic;
-use alloc::collections::VecDeque;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::{Buf, BytesMut};
 use core::fmt;
@@ -94,18 +95,6 @@ impl fmt::Display for BridgeError {
     }
 }
 
-/// The state of a pending message on this connection.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Sent {
-    Awaiting(u16),
-    /// Sent at QoS 0. It is confirmed once the output has been taken.
-    Unwritten,
-    Confirmed,
-    Unrouted,
-    Expired,
-    Rejected(String),
-}
-
 /// The limits that the remote broker announced in CONNACK.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
@@ -122,21 +111,21 @@ pub struct Bridge {
     options: BridgeOptions,
     /// `None` before CONNACK.
     limits: Option<Limits>,
+    has_started: bool,
     output: Vec<u8>,
-    /// One entry for each of the session's oldest pending messages.
-    sent: VecDeque<Sent>,
-    unacknowledged: usize,
+    outbound: outbound::Outbound,
     /// The number of acknowledgements in `output`.
     unwritten_responses: usize,
     last_id: u16,
     /// The packet ID of the state message, until it is acknowledged.
     state_id: Option<u16>,
-    /// The packet IDs and filters of unacknowledged SUBSCRIBE packets.
-    subscribing: Vec<(u16, String)>,
+    subscriptions: subscriptions::Subscriptions,
     /// Bytes of an oversized packet that have yet to be discarded.
     discarding: usize,
     last_received: Mono,
     last_ping: Mono,
+    /// The number of PINGREQ packets that were sent, and of PINGRESP packets that have arrived.
+    pings: (u64, u64),
 }
 
 impl Bridge {
@@ -172,30 +161,29 @@ impl Bridge {
         Bridge {
             options,
             limits: None,
+            has_started: false,
             output,
-            sent: VecDeque::new(),
-            unacknowledged: 0,
+            outbound: outbound::Outbound::default(),
             unwritten_responses: 0,
             last_id: 0,
             state_id: None,
-            subscribing: Vec::new(),
+            subscriptions: subscriptions::Subscriptions::default(),
             discarding: 0,
             last_received: now,
             last_ping: now,
+            pings: (0, 0),
         }
     }
 
-    /// Whether the remote broker has accepted the connection and answered all subscriptions.
+    /// Whether the remote broker has accepted the connection and answered all subscriptions so far.
     #[must_use]
     pub fn is_connected(&self) -> bool {
-        self.limits.is_some() && self.subscribing.is_empty()
+        self.limits.is_some() && self.subscriptions.are_settled()
     }
 
     /// The bytes to write. Call it again only after they are written.
     pub fn take_output(&mut self) -> Vec<u8> {
-        for sent in self.sent.iter_mut().filter(|sent| **sent == Sent::Unwritten) {
-            *sent = Sent::Confirmed;
-        }
+        self.outbound.output_taken();
         self.unwritten_responses = 0;
         core::mem::take(&mut self.output)
     }
@@ -253,31 +241,36 @@ impl Bridge {
                 * u64::from(props.server_keep_alive().filter(|s| *s > 0).unwrap_or(options.keep_alive)),
         };
         self.limits = Some(limits);
-        let routes = self.options.routes.clone();
-        for (filter, qos) in routes.remote_filters() {
-            self.subscribe(filter, qos);
-        }
+        self.subscriptions.connected(ack.session_present);
+        Ok(())
+    }
+
+    /// Starts to use a connection that the remote broker has accepted.
+    fn start(&mut self, now: Mono, session: &mut Session, limits: Limits) {
+        self.last_received = now;
+        session.forget_outcomes();
+        let mut policy = *session.dispatcher().policy();
+        policy.timeout_ms = self.options.timeout_ms;
+        session.dispatcher().set_policy(policy);
+        // The remote broker's window does not apply to QoS 0, so the bridge enforces it.
+        session.dispatcher().connected(Channel::Pipeline { depth: usize::MAX });
+        self.update_subscriptions(now, session);
         if let Some(topic) = self.options.state_topic.clone() {
             let state = Publish { retain: limits.retain, ..state_message(&topic, true) };
             self.state_id = self.send(state, limits.max_qos, limits).ok().filter(|id| *id != 0);
         }
-        Ok(())
     }
 
-    /// One packet per filter, because some brokers limit the filters in a packet.
-    fn subscribe(&mut self, filter: &str, qos: QoS) {
-        let options = if self.options.version.is_v5() {
-            SubOptions { qos, no_local: true, retain_as_published: true, retain_handling: 1 }
-        } else {
-            SubOptions::new(qos)
-        };
-        let mut filters = FiltersBuf::new();
-        filters.push(filter, options).unwrap_or_default();
-        self.last_id = next_id(self.last_id);
-        let packet =
-            Subscribe { packet_id: self.last_id, props: Props::EMPTY, filters: filters.as_filters() };
-        Packet::Subscribe(packet).encode(self.options.version, &mut self.output).unwrap_or_default();
-        self.subscribing.push((self.last_id, filter.into()));
+    /// Sends PINGREQ, and returns how many have been sent.
+    fn ping(&mut self, now: Mono) -> u64 {
+        (self.last_ping, self.pings.0) = (now, self.pings.0 + 1);
+        Packet::PingReq.encode(self.options.version, &mut self.output).unwrap_or_default();
+        self.pings.0
+    }
+
+    /// Reports that the socket has failed or was closed, after [`Bridge::poll`] has seen its last input.
+    pub fn closed(&self, now: Mono, why: &str, session: &mut Session) {
+        self.ended(now, None, why.into(), session);
     }
 
     /// Consumes packets from `input`, moves messages in both directions and checks the deadlines.
@@ -290,10 +283,25 @@ impl Bridge {
         input: &mut BytesMut,
         session: &mut Session,
     ) -> Result<(), BridgeError> {
-        let received = self.receive(now, input, session);
-        // Acknowledgements that preceded an error still count.
-        self.settle(session);
-        received?;
+        let polled = self.step(now, input, session);
+        match &polled {
+            Ok(()) => session.settle(),
+            Err(error @ BridgeError::Disconnected(reason)) => {
+                self.ended(now, Some(*reason), error.to_string(), session)
+            }
+            Err(error @ (BridgeError::TimedOut | BridgeError::Protocol(_))) => {
+                self.closed(now, &error.to_string(), session)
+            }
+            Err(BridgeError::Refused(_) | BridgeError::RemoteBusy(_) | BridgeError::LocalBusy(_)) => {
+                session.dispatcher().disconnected();
+                session.settle();
+            }
+        }
+        polled
+    }
+
+    fn step(&mut self, now: Mono, input: &mut BytesMut, session: &mut Session) -> Result<(), BridgeError> {
+        self.receive(now, input, session)?;
         let Some(limits) = self.limits else {
             let late = now > self.last_received.after_millis(self.options.timeout_ms);
             return if late { Err(BridgeError::TimedOut) } else { Ok(()) };
@@ -308,14 +316,18 @@ impl Bridge {
         if self.unwritten_responses > MAX_UNWRITTEN_RESPONSES {
             return Err(BridgeError::Protocol("it leaves more than 131072 acknowledgements unread"));
         }
-        self.forward(now, session, limits);
-        self.settle(session);
-        if now >= self.last_ping.after_millis(limits.keep_alive_ms) {
-            self.last_ping = now;
-            Packet::PingReq.encode(self.options.version, &mut self.output).unwrap_or_default();
+        self.check_outbound(now, session)?;
+        let silent_at = self.last_received.after_millis(limits.keep_alive_ms + self.options.timeout_ms);
+        if now > silent_at && session.dispatcher().transfer_ends().is_none_or(|at| now > at) {
+            return Err(BridgeError::TimedOut);
         }
-        let late = now > self.last_received.after_millis(limits.keep_alive_ms + self.options.timeout_ms);
-        if late { Err(BridgeError::TimedOut) } else { Ok(()) }
+        session.settle();
+        self.update_subscriptions(now, session);
+        self.forward(now, session, limits);
+        if now >= self.last_ping.after_millis(limits.keep_alive_ms) {
+            self.ping(now);
+        }
+        Ok(())
     }
 
     fn acknowledge(&mut self, kind: AckKind, packet_id: u16) {
@@ -324,12 +336,10 @@ impl Bridge {
     }
 
     fn receive(&mut self, now: Mono, input: &mut BytesMut, session: &mut Session) -> Result<(), BridgeError> {
-        if self.limits.is_none() {
-            if !self.receive_connack(input)? {
-                return Ok(());
-            }
-            self.last_received = now;
-            session.forget_outcomes();
+        if !self.has_started {
+            let (true, Some(limits)) = (self.receive_connack(input)?, self.limits) else { return Ok(()) };
+            self.has_started = true;
+            self.start(now, session, limits);
         }
         let invalid = |violation: codec::Violation| BridgeError::Protocol(violation.why);
         while session.can_publish() {
@@ -346,7 +356,12 @@ impl Bridge {
             let Some(frame) = codec::cut(input, u32::MAX).map_err(invalid)? else { break };
             let total = frame.total;
             self.last_received = now;
-            self.handle(codec::decode(&frame, self.options.version).map_err(invalid)?, session)?;
+            match any_puback(&frame) {
+                Some(ack) => self.acknowledged(now, ack, session)?,
+                None => {
+                    self.handle(codec::decode(&frame, self.options.version).map_err(invalid)?, session)?
+                }
+            }
             input.advance(total);
         }
         Ok(())
@@ -390,96 +405,23 @@ impl Bridge {
                     }
                 }
             }
-            Packet::PubAck(ack) if self.state_id == Some(ack.packet_id) => {
-                self.state_id = None;
-                self.unacknowledged -= 1;
-            }
-            Packet::PubAck(ack) if ack.reason.is_error() && !is_permanent(ack.reason) => {
-                return Err(BridgeError::RemoteBusy(ack.reason));
-            }
-            Packet::PubAck(ack) => {
-                if let Some(sent) = self.sent.iter_mut().find(|sent| **sent == Sent::Awaiting(ack.packet_id))
-                {
-                    let refused = || Sent::Rejected(format!("{}", ack.reason));
-                    *sent = if ack.reason.is_error() { refused() } else { Sent::Confirmed };
-                    self.unacknowledged -= 1;
-                }
-            }
             // A session that another client left behind can still hold QoS 2 messages.
             Packet::PubRel(ack) => self.acknowledge(AckKind::PubComp, ack.packet_id),
             Packet::SubAck(ack) => {
-                let Some(at) = self.subscribing.iter().position(|(id, _)| *id == ack.packet_id) else {
-                    return Ok(());
-                };
-                let (_, filter) = self.subscribing.remove(at);
-                if let Some(code) = ack.codes.first().map(|code| Reason(*code)).filter(|code| code.is_error())
-                {
-                    session.warn(format!("the remote broker refused the filter {filter}: {code}"));
-                }
+                self.subscriptions.answered(ack.packet_id, ack.codes.first().copied().map(Reason), session);
             }
             Packet::Disconnect(packet) => return Err(BridgeError::Disconnected(packet.reason)),
-            Packet::PingResp => {}
+            Packet::PingResp => self.pings.1 += 1,
             _ => return Err(BridgeError::Protocol("unexpected packet type")),
         }
         Ok(())
     }
+}
 
-    /// Sends pending messages, as far as the remote broker's window allows.
-    fn forward(&mut self, now: Mono, session: &Session, limits: Limits) {
-        for delivery in session.pending().range(self.sent.len()..) {
-            if self.unacknowledged >= limits.window || self.output.len() >= MAX_OUTPUT_BYTES {
-                return;
-            }
-            let (original, expiry) = (delivery.publish(), delivery.expiry(now));
-            let sent = match self.options.routes.to_remote(original.topic) {
-                None => Sent::Unrouted,
-                Some(_) if expiry == Some(0) => Sent::Expired,
-                Some((topic, qos)) => {
-                    let v5 = self.options.version.is_v5();
-                    let props = if v5 { forwarded(original.props, expiry) } else { PropsBuf::new() };
-                    let retain = original.retain && limits.retain;
-                    let publish = Publish { topic: &topic, retain, props: props.as_props(), ..original };
-                    match self.send(publish, original.qos.min(qos).min(limits.max_qos), limits) {
-                        Ok(0) => Sent::Unwritten,
-                        Ok(packet_id) => Sent::Awaiting(packet_id),
-                        Err(why) => Sent::Rejected(why.into()),
-                    }
-                }
-            };
-            self.sent.push_back(sent);
-        }
-    }
-
-    /// Encodes a PUBLISH and returns its packet ID, which is 0 at QoS 0.
-    fn send(&mut self, publish: Publish<'_>, qos: QoS, limits: Limits) -> Result<u16, &'static str> {
-        let any = topic::Limits { max_bytes: u16::MAX, max_levels: u16::MAX, max_plus: 0 };
-        topic::check_name(publish.topic, &any).map_err(|error| error.why())?;
-        let packet_id = if qos == QoS::AtMostOnce { 0 } else { next_id(self.last_id) };
-        let packet = Packet::Publish(Publish { dup: false, qos, packet_id, ..publish });
-        if packet.encoded_len(self.options.version) > limits.max_packet as usize {
-            return Err("it exceeds the remote broker's maximum packet size");
-        }
-        packet.encode(self.options.version, &mut self.output).map_err(|_| "it cannot be encoded")?;
-        if packet_id != 0 {
-            self.last_id = packet_id;
-            self.unacknowledged += 1;
-        }
-        Ok(packet_id)
-    }
-
-    /// Advances the session over the messages at the front whose outcome is known.
-    fn settle(&mut self, session: &mut Session) {
-        while let Some(sent) = self.sent.front() {
-            match sent {
-                Sent::Awaiting(_) | Sent::Unwritten => return,
-                Sent::Confirmed => session.confirm(),
-                Sent::Unrouted => session.skip(),
-                Sent::Expired => session.expire(),
-                Sent::Rejected(why) => session.reject(why),
-            }
-            self.sent.pop_front();
-        }
-    }
+/// The packet ID and reason code of a PUBACK. Brokers send codes that MQTT does not define for it.
+fn any_puback(frame: &Frame<'_>) -> Option<(u16, Reason)> {
+    let (packet_id, rest) = frame.body.split_first_chunk().filter(|_| frame.first == 0x40)?;
+    Some((u16::from_be_bytes(*packet_id), rest.first().copied().map_or(Reason::SUCCESS, Reason)))
 }
 
 fn tag(qos: QoS, packet_id: u16) -> u32 {

@@ -2,15 +2,18 @@
 //!
 //! A connector is an MQTT 5 client of its own broker, with a persistent session. [`Session`] is that client: it
 //! acknowledges a message only after the target has, so the session's cursor is the connector's progress. [`Bridge`]
-//! is the client of a remote MQTT broker. Neither performs I/O.
+//! is the client of a remote MQTT broker. For every type of target, the session's [`dispatch::Dispatcher`] decides what
+//! to send. None of them performs I/O.
 
 mod bridge;
+pub mod dispatch;
 mod route;
 mod session;
 
 pub use bridge::{Bridge, BridgeError, BridgeOptions};
 pub use route::{Direction, Route, RouteError, Routes};
-pub use session::{Counts, Delivery, Inbound, Incoming, Session, SessionError, SessionOptions};
+pub(crate) use session::RESERVED_PREFIX;
+pub use session::{Counts, DeadLetter, Delivery, Inbound, Incoming, Session, SessionError, SessionOptions};
 
 pub use crate::identity::CONNECTOR_PREFIX;
 pub use crate::report::client_events::{ClientEvent, EVENT_TOPIC};

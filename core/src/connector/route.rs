@@ -42,7 +42,7 @@ impl fmt::Display for RouteError {
             RouteError::QoS => "the QoS must be 0, 1 or 2",
             RouteError::Prefix => "a prefix cannot contain + or #",
             RouteError::Filter => {
-                "the pattern, with any prefix in front, must be one valid topic filter without $share"
+                "the pattern, with any prefix in front, must be one valid topic filter; only an inbound route can have $share"
             }
         })
     }
@@ -55,6 +55,24 @@ pub struct Route {
     qos: QoS,
     local: Side,
     remote: Side,
+    share: Option<Share>,
+}
+
+/// The shared subscription of an inbound route.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Share {
+    /// `$share/GROUP/` followed by the remote filter.
+    filter: String,
+    /// The length of `$share/GROUP/`.
+    group_len: usize,
+    /// It was written before the pattern instead of the remote prefix.
+    is_in_pattern: bool,
+}
+
+/// Splits `$share/GROUP/` from the start of `text`.
+fn split_share(text: &str) -> Option<(&str, &str)> {
+    let (group, rest) = text.strip_prefix("$share/")?.split_once('/')?;
+    (!group.is_empty() && !topic::has_wildcard(group)).then(|| (&text[..text.len() - rest.len()], rest))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,12 +141,27 @@ impl Route {
             "" => qos,
             level => level.parse().ok().and_then(QoS::from_bits).ok_or(RouteError::QoS)?,
         };
-        Ok(Route {
-            direction,
-            qos,
-            local: Side::new(word(3), word(0))?,
-            remote: Side::new(word(4), word(0))?,
-        })
+        let is_in_pattern = word(0).starts_with("$share/");
+        let shared =
+            split_share(word(if is_in_pattern { 0 } else { 4 })).filter(|_| direction == Direction::In);
+        let (pattern, remote_prefix) = match shared {
+            Some((_, pattern)) if is_in_pattern => (pattern, word(4)),
+            Some((_, prefix)) => (word(0), prefix),
+            None => (word(0), word(4)),
+        };
+        let (local, remote) = (Side::new(word(3), pattern)?, Side::new(remote_prefix, pattern)?);
+        let share = shared.map(|(group, _)| Share {
+            filter: format!("{group}{}", remote.filter),
+            group_len: group.len(),
+            is_in_pattern,
+        });
+        Ok(Route { direction, qos, local, remote, share })
+    }
+
+    /// Whether it subscribes as a member of a shared subscription.
+    #[must_use]
+    pub const fn is_shared(&self) -> bool {
+        self.share.is_some()
     }
 
     /// Its direction.
@@ -160,9 +193,15 @@ impl fmt::Display for Route {
             Direction::Out => "out",
             Direction::Both => "both",
         };
-        write!(f, "{} {direction} {}", word(&self.local.filter[self.local.prefix_len..]), self.qos as u8)?;
-        if self.local.prefix_len + self.remote.prefix_len > 0 {
-            write!(f, " {} {}", word(self.local.prefix()), word(self.remote.prefix()))?;
+        let group = |is_in_pattern| {
+            let share = self.share.as_ref().filter(|share| share.is_in_pattern == is_in_pattern);
+            share.map_or("", |share| &share.filter[..share.group_len])
+        };
+        let pattern = [group(true), &self.local.filter[self.local.prefix_len..]].concat();
+        let remote_prefix = [group(false), self.remote.prefix()].concat();
+        write!(f, "{} {direction} {}", word(&pattern), self.qos as u8)?;
+        if self.local.prefix_len + remote_prefix.len() > 0 {
+            write!(f, " {} {}", word(self.local.prefix()), word(&remote_prefix))?;
         }
         Ok(())
     }
@@ -191,6 +230,22 @@ impl Routes {
     /// The filters to subscribe to on the target, each with its QoS.
     pub fn remote_filters(&self) -> impl Iterator<Item = (&str, QoS)> {
         self.except(Direction::Out).map(|route| (&*route.remote.filter, route.qos.min(QoS::AtLeastOnce)))
+    }
+
+    /// The subscriptions at a remote broker: the filter with any `$share`, its QoS, and whether an outbound route may
+    /// carry the same topics.
+    pub(super) fn remote_subscriptions(&self) -> impl Iterator<Item = (&str, QoS, bool)> {
+        self.except(Direction::Out).map(|route| {
+            let filter = route.share.as_ref().map_or(&route.remote.filter, |share| &share.filter);
+            let is_two_way = self.except(Direction::In).any(|other| other.remote == route.remote);
+            (&**filter, route.qos.min(QoS::AtLeastOnce), is_two_way)
+        })
+    }
+
+    /// The highest QoS to send a local topic with; `None` if no route carries it.
+    pub(super) fn outbound_qos(&self, topic: &str) -> Option<QoS> {
+        let route = self.except(Direction::In).find(|route| topic::matches(&route.local.filter, topic))?;
+        Some(route.qos.min(QoS::AtLeastOnce))
     }
 
     /// The target's name for a local topic, and the highest QoS to send it with.
@@ -235,6 +290,21 @@ mod tests {
     }
 
     #[test]
+    fn an_inbound_route_can_join_a_shared_subscription() {
+        for (text, filter, remote, local) in [
+            ("$share/g/jobs/# in 1", "$share/g/jobs/#", "jobs/1", "jobs/1"),
+            ("$share/g/jobs/# in 1 here/ there/", "$share/g/there/jobs/#", "there/jobs/1", "here/jobs/1"),
+            ("jobs/# in 1 \"\" $share/g/", "$share/g/jobs/#", "jobs/1", "jobs/1"),
+        ] {
+            let route = parse(text).expect("a route");
+            assert_eq!(route.to_string(), text);
+            let routes = Routes::from_iter([route]);
+            assert!(routes.remote_subscriptions().eq([(filter, QoS::AtLeastOnce, false)]));
+            assert_eq!(routes.to_local(remote).as_deref(), Some(local));
+        }
+    }
+
+    #[test]
     fn invalid_routes_are_rejected_with_the_specific_error() {
         for (text, error) in [
             ("", RouteError::Syntax),
@@ -246,6 +316,8 @@ mod tests {
             ("# out 1 site", RouteError::Filter),
             ("\"\" out 1 a", RouteError::Filter),
             ("$share/g/a", RouteError::Filter),
+            ("$share/g/a both", RouteError::Filter),
+            ("$share/+/a in", RouteError::Filter),
         ] {
             assert_eq!(parse(text), Err(error), "{text}");
         }

@@ -1,7 +1,10 @@
 //! A connector's MQTT session with its own broker.
 
+mod dead_letters;
 mod flow;
 
+pub use dead_letters::DeadLetter;
+pub(crate) use dead_letters::RESERVED_PREFIX;
 pub use flow::Incoming;
 
 use crate::codec::{
@@ -9,6 +12,7 @@ use crate::codec::{
     SubOptions, Subscribe, Unsubscribe, Version,
 };
 use crate::conn::message_id;
+use crate::connector::dispatch::{Dispatcher, Outcome};
 use crate::connector::next_id;
 use crate::message::QoS;
 use crate::settings::Settings;
@@ -108,6 +112,15 @@ impl Delivery {
         self.packet.len()
     }
 
+    /// When it expires, if it does.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<Mono> {
+        self.publish()
+            .props
+            .message_expiry()
+            .map(|seconds| self.received.after_millis(1000 * u64::from(seconds)))
+    }
+
     /// The seconds until it expires, if it does.
     #[must_use]
     pub fn expiry(&self, now: Mono) -> Option<u32> {
@@ -123,7 +136,7 @@ pub struct Counts {
     pub delivered: u64,
     /// Received from the target and stored.
     pub received: u64,
-    /// Rejected by the target and stored under the dead-letter topic.
+    /// Rejected by the target and stored as dead letters.
     pub dead_lettered: u64,
     /// Rejected by either side, or expired.
     pub dropped: u64,
@@ -149,9 +162,23 @@ enum Awaited {
     Nothing,
 }
 
+/// Whether a remote broker has this broker's retained messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Retained {
+    Sent,
+    /// They have just been requested, and no message has been finished since [`Session::finished`] had this value.
+    Requested(u64),
+    Lost,
+}
+
 /// Whether sending the same message again cannot succeed.
-pub(super) fn is_permanent(reason: Reason) -> bool {
+fn is_permanent(reason: Reason) -> bool {
     matches!(reason, Reason::NOT_AUTHORIZED | Reason::TOPIC_NAME_INVALID | Reason::PAYLOAD_FORMAT_INVALID)
+}
+
+/// QoS 1 even for QoS 0 routes, so that their QoS 1 messages survive an outage.
+const fn subscription_options(retain_handling: u8) -> SubOptions {
+    SubOptions { qos: QoS::AtLeastOnce, no_local: true, retain_as_published: true, retain_handling }
 }
 
 /// The properties that travel with a message.
@@ -191,6 +218,9 @@ pub struct Session {
     counts: Counts,
     warning: Option<String>,
     flow: flow::Flow,
+    dispatcher: Dispatcher,
+    retained: Retained,
+    dead_letters: dead_letters::DeadLetters,
 }
 
 impl Session {
@@ -214,6 +244,9 @@ impl Session {
             counts: Counts::default(),
             warning: None,
             flow: flow::Flow::default(),
+            dispatcher: Dispatcher::default(),
+            retained: Retained::Sent,
+            dead_letters: dead_letters::DeadLetters::default(),
         }
     }
 
@@ -251,17 +284,38 @@ impl Session {
     /// Subscribes to `wanted`, and unsubscribes from the rest of `existing`. With `retained`, a new subscription also
     /// delivers the current retained messages.
     pub fn subscribe(&mut self, wanted: &[&str], existing: &[&str], retained: bool) {
-        // QoS 1 even for QoS 0 routes, so that their QoS 1 messages survive an outage.
-        let options = SubOptions {
-            qos: QoS::AtLeastOnce,
-            no_local: true,
-            retain_as_published: true,
-            retain_handling: if retained { 1 } else { 2 },
-        };
+        let options = subscription_options(if retained { 1 } else { 2 });
+        if retained && existing.is_empty() {
+            self.retained = Retained::Requested(self.finished());
+        }
         self.changes.extend(wanted.iter().map(|filter| (filter.to_string(), Some(options))));
         let removed = existing.iter().filter(|filter| !wanted.contains(filter));
         self.changes.extend(removed.map(|filter| (filter.to_string(), None)));
         self.send_change();
+    }
+
+    /// Notes that the remote broker may have lost the retained messages that it was sent.
+    pub(super) fn note_retained_lost(&mut self) {
+        if self.retained != Retained::Requested(self.finished()) || self.dispatcher.accepted() > 0 {
+            self.retained = Retained::Lost;
+        }
+    }
+
+    pub(super) fn has_lost_retained(&self) -> bool {
+        self.retained == Retained::Lost
+    }
+
+    /// Asks for the retained messages of existing subscriptions again.
+    pub(super) fn request_retained<'a>(&mut self, filters: impl Iterator<Item = &'a str>) {
+        self.retained = Retained::Sent;
+        let was_idle = self.changes.is_empty();
+        // An earlier request that has not been sent yet is replaced.
+        let (options, mut index) = (Some(subscription_options(0)), 0..);
+        self.changes.retain(|(_, other)| index.next() == Some(0) || *other != options);
+        self.changes.extend(filters.map(|filter| (filter.to_string(), options)));
+        if was_idle {
+            self.send_change();
+        }
     }
 
     fn send_change(&mut self) {
@@ -298,9 +352,10 @@ impl Session {
         {
             let packet = input.split_to(frame.total).freeze();
             match decode(&packet).ok_or(SessionError::Protocol)? {
-                Packet::Publish(Publish { packet_id, .. }) => {
+                Packet::Publish(publish) => {
+                    let (packet_id, unwrapped) = (publish.packet_id, self.dead_letters.unwrapped(&publish));
+                    let packet = unwrapped.unwrap_or_else(|| self.detached_if_paused(packet));
                     self.pending_bytes += packet.len();
-                    let packet = self.detached_if_paused(packet);
                     self.pending.push_back(Delivery { packet, packet_id, received: now });
                 }
                 Packet::PubAck(ack) => self.acknowledged(ack.reason)?,
@@ -315,9 +370,8 @@ impl Session {
                 }
                 Packet::SubAck(ack) | Packet::UnsubAck(ack) => {
                     let (filter, _) = self.changes.pop_front().ok_or(SessionError::Protocol)?;
-                    if let Some(code) =
-                        ack.codes.first().map(|code| Reason(*code)).filter(|code| code.is_error())
-                    {
+                    let code = Reason(ack.codes.first().copied().unwrap_or_default());
+                    if !self.dead_letters.subscribed(&filter, code) && code.is_error() {
                         return Err(SessionError::Filter(filter, code));
                     }
                     self.send_change();
@@ -333,30 +387,20 @@ impl Session {
 
     /// Handles a PUBACK. It belongs to the oldest awaited publish, because the broker acknowledges in order.
     fn acknowledged(&mut self, reason: Reason) -> Result<(), SessionError> {
-        let retry = reason.is_error() && !is_permanent(reason);
-        let awaited = self.awaited.pop_front().ok_or(SessionError::Protocol)?;
-        let counter = match awaited {
-            Awaited::Inbound(_) if retry => {
+        match self.awaited.pop_front().ok_or(SessionError::Protocol)? {
+            Awaited::Inbound(_) if reason.is_error() && !is_permanent(reason) => {
                 self.outcomes.push_back(Inbound::Failed(reason));
-                None
             }
-            Awaited::DeadLetter(_) if retry => return Err(SessionError::DeadLetter(reason)),
             Awaited::Inbound(tag) => {
                 self.outcomes.push_back(Inbound::Done(tag));
-                Some(&mut self.counts.received)
+                if reason.is_error() {
+                    self.count_drop(format!("this broker refused a message: {reason}"));
+                } else {
+                    self.counts.received += 1;
+                }
             }
-            Awaited::DeadLetter(packet_id) => {
-                self.acknowledge(packet_id);
-                Some(&mut self.counts.dead_lettered)
-            }
-            Awaited::Dropped(_) | Awaited::Nothing => None,
-        };
-        match counter {
-            Some(_) if reason.is_error() => {
-                self.count_drop(format!("this broker refused a message: {reason}"))
-            }
-            Some(counter) => *counter += 1,
-            None => {}
+            Awaited::DeadLetter(packet_id) => self.dead_letter_acknowledged(packet_id, reason)?,
+            Awaited::Dropped(_) | Awaited::Nothing => {}
         }
         self.release_dropped();
         Ok(())
@@ -382,6 +426,7 @@ impl Session {
 
     /// The bytes to write to the broker.
     pub fn take_output(&mut self, now: Mono) -> Vec<u8> {
+        self.dead_letters.tick(now);
         if now >= self.ping_at {
             self.ping_at = now.after_millis(PING_INTERVAL_MS);
             Packet::PingReq.encode(Version::V5, &mut self.output).unwrap_or_default();
@@ -395,6 +440,34 @@ impl Session {
         &self.pending
     }
 
+    /// Decides which pending messages to send.
+    pub const fn dispatcher(&mut self) -> &mut Dispatcher {
+        &mut self.dispatcher
+    }
+
+    /// The dispatcher with the pending messages. Those from index [`Dispatcher::len`] on have yet to be pushed.
+    pub const fn dispatch(&mut self) -> (&mut Dispatcher, &VecDeque<Delivery>) {
+        (&mut self.dispatcher, &self.pending)
+    }
+
+    /// Finishes the oldest pending messages for which the dispatcher has an outcome.
+    pub fn settle(&mut self) {
+        while let Some(outcome) = self.dispatcher.front_outcome() {
+            match outcome {
+                Outcome::Delivered => self.confirm(),
+                Outcome::Rejected(why) => {
+                    let why = why.clone();
+                    if !self.can_reject() {
+                        return;
+                    }
+                    self.reject(&why);
+                }
+                Outcome::Expired => self.expire(),
+                Outcome::Skipped => self.skip(),
+            }
+        }
+    }
+
     /// When the oldest pending message arrived.
     #[must_use]
     pub fn oldest(&self) -> Option<Mono> {
@@ -402,6 +475,7 @@ impl Session {
     }
 
     fn pop(&mut self) -> Option<Delivery> {
+        self.dispatcher.pop();
         let delivery = self.pending.pop_front()?;
         self.pending_bytes -= delivery.size();
         self.flow.count_finished();
@@ -427,24 +501,10 @@ impl Session {
         self.skip();
     }
 
-    /// The target will never accept the oldest pending message. It is acknowledged once its dead letter is stored.
-    pub fn reject(&mut self, why: &str) {
-        let Some(delivery) = self.pop() else { return };
-        let original = delivery.publish();
-        let warning = format!("a message on {} was rejected: {why}", original.topic);
-        if let Some(topic) = self.options.dead_letter_topic.clone() {
-            let mut props = forwarded(original.props, None);
-            for (name, value) in [("mast-topic", original.topic), ("mast-error", why)] {
-                props.push(&Property::UserProperty(name, value)).unwrap_or_default();
-            }
-            let dead_letter = Publish { topic: &topic, retain: false, props: props.as_props(), ..original };
-            if self.send(dead_letter, QoS::AtLeastOnce, Awaited::DeadLetter(delivery.packet_id)).is_ok() {
-                self.warning = Some(warning);
-                return;
-            }
-        }
-        self.count_drop(warning);
-        self.acknowledge(delivery.packet_id);
+    /// The properties of a delivery that stay with the message when it is published again.
+    #[must_use]
+    pub fn travelling_properties(props: Props<'_>) -> PropsBuf {
+        forwarded(props, None)
     }
 
     /// Whether there is room for [`Session::publish`].

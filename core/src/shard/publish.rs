@@ -11,6 +11,7 @@ use crate::codec::{AckKind, Publish, Reason, Version, Violation};
 use crate::conn::Conn;
 use crate::conn::acks::AckState;
 use crate::conn::alias::AliasError;
+use crate::connector::RESERVED_PREFIX;
 use crate::delivery::offline;
 use crate::delivery::permissions::{self, Requester};
 use crate::identity::CONNECTOR_PREFIX;
@@ -175,7 +176,7 @@ impl Shard {
             self.cx.meter.charge(session.rule_work());
             let request = Request::publish(topic, publish.qos, publish.retain);
             let reserved = Verdict::before_rules(&request).filter(|_| {
-                !(topic.starts_with("$SYS/broker/connection/")
+                !((topic.starts_with("$SYS/broker/connection/") || topic.starts_with(RESERVED_PREFIX))
                     && session.client_id().starts_with(CONNECTOR_PREFIX))
             });
             let (denied, per_publish) = match (reserved, session.permissions()) {

@@ -12,6 +12,7 @@ pub(crate) struct Additions {
     /// The weights and reservations in `[tenant.<name>.limits]`, by tenant.
     pub share_limits: BTreeMap<String, ShareLimits>,
     pub usage: super::usage::Usage,
+    pub listener_clients: BTreeMap<String, super::listener_clients::ListenerClients>,
 }
 
 /// The section `[connectors]`, and the [`Additions`].

@@ -31,6 +31,14 @@ choice! {
     Sasl { Plain = "plain", ScramSha256 = "scram-sha-256", ScramSha512 = "scram-sha-512" }
 }
 
+choice! {
+    /// Where an OAuth client sends its credentials.
+    OauthAuth { Basic = "basic", Body = "body" }
+}
+
+/// The values of `tls_allow`.
+pub(crate) const TLS_EXCEPTIONS: [&str; 3] = ["pinned", "common_name", "v1"];
+
 section! {
     /// Limits on the connectors that a tenant's own tokens and accounts create. See docs/connectors.md.
     Connectors {
@@ -62,9 +70,13 @@ section! {
         batch: usize = "500", Kind::Int { min: 1, max: 8192 };
         /// The most messages that await the target's acknowledgement.
         window: u16 = "1000", Kind::Int { min: 1, max: 8192 };
+        /// The most messages per second that are sent to the target. 0: unlimited.
+        rate: u32 = "0", Kind::Int { min: 0, max: 10_000_000 };
         /// Outbound messages with a larger topic, properties and payload are rejected without being sent.
         max_message_size: u32 = "256MiB", Kind::Size { min: 128, max: 268_435_460 };
-        /// Local topic for messages that the target rejects. Empty: they are dropped and counted.
+        /// Keep the messages that the target rejects, so that they can be listed and sent again.
+        keep_dead_letters: bool = "true", Kind::Bool;
+        /// Local topic to which such messages are also published.
         dead_letter_topic: Option<String> = "", Kind::Text;
         /// Local topic for the retained state: `1` while connected, otherwise `0`.
         state_topic: Option<String> = "", Kind::Text;
@@ -74,6 +86,10 @@ section! {
         retry_min: Duration = "500ms", Kind::Time { min_ms: 10, max_ms: HOUR };
         /// The longest pause after a failure.
         retry_max: Duration = "30s", Kind::Time { min_ms: 10, max_ms: 24 * HOUR };
+        /// MQTT, HTTP: stay with any address that works, instead of returning to the first.
+        round_robin: bool = "false", Kind::Bool;
+        /// Send TLS connections through the proxy in HTTPS_PROXY, unless NO_PROXY lists the host.
+        use_proxy: bool = "true", Kind::Bool;
         /// User name. HTTP uses basic authentication and Kafka uses SASL.
         username: Option<String> = "", Kind::Text;
         /// Password.
@@ -94,6 +110,8 @@ section! {
         key_file: Option<PathBuf> = "", Kind::Text;
         /// Require the target's certificate to name its host. The chain is always verified.
         verify_host: bool = "true", Kind::Bool;
+        /// Further certificates to accept from the target. `pinned`: one that is itself in `ca`. `common_name`: one that names its host only in the CN. `v1`: one of X.509 version 1 that `ca` has signed.
+        tls_allow: Vec<String> = "", Kind::List;
         /// MQTT: the TLS application protocol to offer.
         alpn: Option<String> = "", Kind::Text;
         /// MQTT: the protocol version.
@@ -118,6 +136,18 @@ section! {
         hmac_secret: Option<String> = "", Kind::Secret;
         /// HTTP: the most concurrent requests. Each topic has one at a time.
         concurrency: usize = "4", Kind::Int { min: 1, max: 64 };
+        /// HTTP: the token endpoint for OAuth 2.0 client credentials.
+        oauth_token_url: Option<String> = "", Kind::Text;
+        /// HTTP: the OAuth client ID.
+        oauth_client_id: Option<String> = "", Kind::Text;
+        /// HTTP: the OAuth client secret.
+        oauth_client_secret: Option<String> = "", Kind::Secret;
+        /// HTTP: the scopes to request, separated by spaces.
+        oauth_scope: Option<String> = "", Kind::Text;
+        /// HTTP: the audience to request.
+        oauth_audience: Option<String> = "", Kind::Text;
+        /// HTTP: whether the client ID and secret are sent with basic authentication or in the body.
+        oauth_auth: OauthAuth = "basic", Kind::Choice(OauthAuth::WORDS);
         /// Kafka: the topic, which must exist.
         kafka_topic: Option<String> = "", Kind::Text;
         /// Kafka: the level of the topic, from 1, that is the record's key. 0: the whole topic.
@@ -162,6 +192,8 @@ impl ConnectorType {
             "alpn" | "protocol" | "client_id" | "clean_start" | "session_expiry" | "keep_alive"
             | "bridge_flag" | "retain" | "remote_state_topic" => self == Mqtt,
             "headers" | "hmac_secret" | "concurrency" => self == Http,
+            _ if key.starts_with("oauth_") => self == Http,
+            "round_robin" => matches!(self, Mqtt | Http),
             "kafka_topic" | "key_level" | "sasl" => self == Kafka,
             "credentials" | "jetstream" | "stream" | "event_topic" => self == Nats,
             _ => true,
@@ -219,6 +251,12 @@ impl Address {
         Ok((kind, Address { host, port, tls, websocket, path }))
     }
 
+    /// The value of an HTTP request's `Host` header.
+    pub(crate) fn host_header(&self) -> String {
+        let authority = self.authority();
+        authority.strip_suffix(if self.tls { ":443" } else { ":80" }).unwrap_or(&authority).to_owned()
+    }
+
     /// The host and port.
     pub fn authority(&self) -> String {
         if self.host.contains(':') {
@@ -237,6 +275,8 @@ pub struct Connector {
     pub kind: ConnectorType,
     /// Never empty.
     pub addresses: Vec<Address>,
+    /// From `oauth_token_url`.
+    pub token_endpoint: Option<Address>,
     pub routes: Routes,
     /// The client events to send, as a bit set of [`ClientEvent`].
     pub events: u8,
@@ -291,7 +331,12 @@ pub(super) fn build(layers: &mut Layers, tenant: &str, name: &str) -> Option<Con
                 problems.add(key, format!("does not apply to a connector of the type {}", kind.name()));
             }
             let (routes, events) = (routes(&keys, kind, &mut problems), events(&keys, &mut problems));
-            check_access(&keys, &addresses, &mut problems);
+            let token_endpoint = token_endpoint(&keys, &set, &mut problems);
+            check_access(
+                &keys,
+                addresses.iter().chain(&token_endpoint).any(|address| address.tls),
+                &mut problems,
+            );
             check_type(&keys, kind, &routes, &mut problems);
             let shown = set
                 .iter()
@@ -307,6 +352,7 @@ pub(super) fn build(layers: &mut Layers, tenant: &str, name: &str) -> Option<Con
                 name: name.into(),
                 kind,
                 addresses,
+                token_endpoint,
                 routes,
                 events,
                 keys,
@@ -349,6 +395,29 @@ fn addresses(keys: &ConnectorKeys, problems: &mut Problems) -> Option<(Connector
     Some((*kind, parsed.into_iter().map(|(_, address)| address).collect()))
 }
 
+fn token_endpoint(keys: &ConnectorKeys, set: &[&str], problems: &mut Problems) -> Option<Address> {
+    let Some(url) = &keys.oauth_token_url else {
+        let has_others = set.iter().any(|key| key.starts_with("oauth_") && *key != "oauth_token_url");
+        problems.check(!has_others, "oauth_token_url", "is required with the other OAuth keys");
+        return None;
+    };
+    problems.check(keys.oauth_client_id.is_some(), "oauth_client_id", "is required with oauth_token_url");
+    problems.check(
+        keys.oauth_client_secret.is_some(),
+        "oauth_client_secret",
+        "is required with oauth_token_url",
+    );
+    let is_only_login = keys.token.is_none() && keys.username.is_none();
+    problems.check(is_only_login, "oauth_token_url", "cannot be combined with token or username");
+    let endpoint = Address::parse(url).ok().filter(|(kind, _)| *kind == ConnectorType::Http);
+    problems.check(
+        endpoint.is_some(),
+        "oauth_token_url",
+        "expected an http or https URL without credentials",
+    );
+    endpoint.map(|(_, address)| address)
+}
+
 fn routes(keys: &ConnectorKeys, kind: ConnectorType, problems: &mut Problems) -> Routes {
     problems.check(
         !keys.topics.is_empty() || !keys.events.is_empty(),
@@ -366,6 +435,12 @@ fn routes(keys: &ConnectorKeys, kind: ConnectorType, problems: &mut Problems) ->
             {
                 problems
                     .add("topics", format!("\"{text}\": only MQTT and NATS connectors have inbound routes"));
+            }
+            Ok(route) if route.is_shared() && kind != ConnectorType::Mqtt => {
+                problems.add(
+                    "topics",
+                    format!("\"{text}\": only MQTT connectors can join a shared subscription"),
+                );
             }
             Ok(route) => routes.push(route),
         }
@@ -393,7 +468,7 @@ fn events(keys: &ConnectorKeys, problems: &mut Problems) -> u8 {
     bits
 }
 
-fn check_access(keys: &ConnectorKeys, addresses: &[Address], problems: &mut Problems) {
+fn check_access(keys: &ConnectorKeys, tls: bool, problems: &mut Problems) {
     let pairs = [
         ("ca", keys.ca.is_some(), keys.ca_file.is_some()),
         ("cert", keys.cert.is_some(), keys.cert_file.is_some()),
@@ -408,7 +483,8 @@ fn check_access(keys: &ConnectorKeys, addresses: &[Address], problems: &mut Prob
         if cert { "key" } else { "cert" },
         "a client certificate needs both cert and key",
     );
-    let tls = addresses.iter().any(|address| address.tls);
+    let is_known = |word: &String| TLS_EXCEPTIONS.contains(&word.as_str());
+    problems.check(keys.tls_allow.iter().all(is_known), "tls_allow", "expected pinned, common_name or v1");
     problems.check(tls || !(ca || cert), "url", "certificates are set, but no URL uses TLS");
     problems.check(
         keys.username.is_some() || keys.password.is_none(),

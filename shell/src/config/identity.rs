@@ -306,6 +306,9 @@ pub(super) fn chain(
     if named.is_empty() {
         return Authenticator::ALL.into_iter().filter(|a| available.has(*a).0).collect();
     }
+    if named == ["none"] {
+        return Vec::new();
+    }
     let at = ["listener", listener, "authenticators"];
     let mut chain = Vec::new();
     for name in named {

@@ -12,6 +12,7 @@ use super::{
     identity::{CertificateKeys, Jwt, Tenant},
     kind::{Kind, Switch},
     limits::Limits,
+    listener_clients::ListenerClients,
     rules::{DefaultAccess, RuleKeys},
     table::{SectionDef, choice, section},
     tenant_limits,
@@ -109,7 +110,7 @@ section! {
         /// Access control list for this listener's clients, in place of `auth.acl_file` and the tenant's.
         acl_file: Option<PathBuf> = "", Kind::Text;
         /// Authenticator chain, in evaluation order: `certificate`, `jwt`, `password`, `http`. Each accepts the
-        /// client, refuses it, or defers to the next. Empty: all configured authenticators, in the order shown.
+        /// client, refuses it, or defers to the next. Empty: all configured authenticators, in the order shown. `none`: every client is anonymous.
         authenticators: Vec<String> = "", Kind::List;
     }
 }
@@ -342,6 +343,11 @@ pub const SECTIONS: &[SectionDef] = &[
     SectionDef { path: &["listener", "*"], doc: ListenerKeys::DOC, keys: ListenerKeys::KEYS },
     SectionDef { path: &["listener", "*", "tls"], doc: Tls::DOC, keys: Tls::KEYS },
     SectionDef { path: &["listener", "*", "proxy"], doc: Proxy::DOC, keys: Proxy::KEYS },
+    SectionDef {
+        path: &["listener", "*", "clients"],
+        doc: ListenerClients::DOC,
+        keys: ListenerClients::KEYS,
+    },
     SectionDef { path: &["tls"], doc: Tls::DOC, keys: Tls::KEYS },
     SectionDef { path: &["auth"], doc: Auth::DOC, keys: Auth::KEYS },
     SectionDef { path: &["mqtt"], doc: Mqtt::DOC, keys: Mqtt::KEYS },

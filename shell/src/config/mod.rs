@@ -18,6 +18,7 @@ pub mod keys;
 pub mod kind;
 mod layers;
 pub mod limits;
+mod listener_clients;
 pub mod listeners;
 mod nearest;
 pub mod place;
@@ -223,8 +224,14 @@ impl Sources {
             let limit = Limit::enforced(limits.max_connections_per_tenant as u64);
             tenant_limits.rows[Row::Connections as usize].get_or_insert(limit);
         }
-        let (mut own_limits, mut additions) =
-            (BTreeMap::new(), additions::Additions { share_limits: BTreeMap::new(), usage });
+        let (mut own_limits, mut additions) = (
+            BTreeMap::new(),
+            additions::Additions {
+                share_limits: BTreeMap::new(),
+                usage,
+                listener_clients: listener_clients::all(layers),
+            },
+        );
         for name in tenant_sections.keys() {
             let (own, shares) =
                 tenant_limits::build(layers, &["tenant", name, "limits"], &tenant_limits::OWN_KEYS);

@@ -1,12 +1,13 @@
 //! Opens connections to a target, within the destinations that its connector may reach.
 
+use super::proxy::Proxy;
 use super::{Failure, Target};
-use crate::config::connector::{Address, ConnectorKeys};
+use crate::config::connector::{Address, ConnectorKeys, TLS_EXCEPTIONS};
 use crate::config::destinations::Destination;
-use crate::listen::outbound::{self, HostCheck, Io};
+use crate::listen::outbound::{self, Exceptions, HostCheck, Io};
 use crate::user_file::pki::{Pem, PkiError};
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,12 +39,27 @@ impl Reach {
             Ok(permitted)
         }
     }
+}
 
-    pub(super) async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, Failure> {
-        let stream = TcpStream::connect(&self.resolve(host, port).await?[..]).await.map_err(Failure::new)?;
-        stream.set_nodelay(true).map_err(Failure::new)?;
-        Ok(stream)
-    }
+/// Opens a TCP connection, through the proxy if there is one.
+pub(super) async fn connect(target: &Target, address: &Address) -> Result<TcpStream, Failure> {
+    let resolve = || target.reach.resolve(&address.host, address.port);
+    let stream = match Proxy::of(address).filter(|_| target.connector.keys.use_proxy) {
+        None => TcpStream::connect(&resolve().await?[..]).await.map_err(Failure::new)?,
+        Some(proxy) if target.reach == Reach::Anywhere => proxy.tunnel(&address.authority()).await?,
+        // The proxy could resolve the name to another address than the one that was checked.
+        Some(proxy) => {
+            let mut tunnel = Err(Failure::new("the destination has no address"));
+            for permitted in resolve().await? {
+                if tunnel.is_err() {
+                    tunnel = proxy.tunnel(&permitted.to_string()).await;
+                }
+            }
+            tunnel?
+        }
+    };
+    stream.set_nodelay(true).map_err(Failure::new)?;
+    Ok(stream)
 }
 
 /// Loads the PEM setting `key` from its inline text or else from its file. `None` if neither is set.
@@ -65,11 +81,18 @@ fn server_name(host: &str) -> Result<ServerName<'static>, Failure> {
 }
 
 pub(super) fn tls_config(keys: &ConnectorKeys) -> Result<ClientConfig, Failure> {
+    tls_config_with(keys, false)
+}
+
+/// With `adds_system_roots`, `ca` does not replace the system's CAs.
+fn tls_config_with(keys: &ConnectorKeys, adds_system_roots: bool) -> Result<ClientConfig, Failure> {
     let authorities = load("ca", (&keys.ca, &keys.ca_file), Pem::certificates)?;
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(
-        authorities.unwrap_or_else(|| rustls_native_certs::load_native_certs().certs),
-    );
+    if authorities.is_none() || adds_system_roots {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    }
+    let authorities = authorities.unwrap_or_default();
+    roots.add_parsable_certificates(authorities.iter().cloned());
     if roots.is_empty() {
         return Err(Failure::new(
             "there is no usable CA certificate: set ca, or install the package ca-certificates",
@@ -78,7 +101,10 @@ pub(super) fn tls_config(keys: &ConnectorKeys) -> Result<ClientConfig, Failure> 
     let chain = load("cert", (&keys.cert, &keys.cert_file), Pem::certificates)?;
     let key = load("key", (&keys.key, &keys.key_file), Pem::private_key)?;
     let check = if keys.verify_host { HostCheck::Dialled } else { HostCheck::Off };
-    let mut config = outbound::tls_config(roots, check, chain.zip(key))
+    let [pinned, common_name, v1] =
+        TLS_EXCEPTIONS.map(|word| keys.tls_allow.iter().any(|allowed| allowed == word));
+    let exceptions = Exceptions { authorities, pinned, common_name, v1 };
+    let mut config = outbound::tls_config_with(roots, (check, exceptions), chain.zip(key))
         .map_err(|error| Failure::new(format!("TLS: {error}")))?;
     config.alpn_protocols = keys.alpn.iter().map(|protocol| protocol.clone().into_bytes()).collect();
     Ok(config)
@@ -86,11 +112,17 @@ pub(super) fn tls_config(keys: &ConnectorKeys) -> Result<ClientConfig, Failure> 
 
 /// Opens a TCP connection, with TLS if the address asks for it.
 pub(super) async fn open(target: &Target, address: &Address) -> Result<Box<dyn Io>, Failure> {
-    let stream = target.reach.connect(&address.host, address.port).await?;
+    let stream = connect(target, address).await?;
+    if address.tls { start_tls(target, address, stream).await } else { Ok(Box::new(stream)) }
+}
+
+/// Like [`open`], for a server that is not the target, and may therefore have a public certificate.
+pub(super) async fn open_other(target: &Target, address: &Address) -> Result<Box<dyn Io>, Failure> {
+    let stream = connect(target, address).await?;
     if !address.tls {
         return Ok(Box::new(stream));
     }
-    start_tls(target, address, stream).await
+    handshake(tls_config_with(&target.connector.keys, true)?, address, stream).await
 }
 
 pub(super) async fn start_tls(
@@ -98,16 +130,37 @@ pub(super) async fn start_tls(
     address: &Address,
     stream: TcpStream,
 ) -> Result<Box<dyn Io>, Failure> {
-    let connector = tokio_rustls::TlsConnector::from(Arc::new(tls_config(&target.connector.keys)?));
+    handshake(tls_config(&target.connector.keys)?, address, stream).await
+}
+
+async fn handshake(
+    config: ClientConfig,
+    address: &Address,
+    stream: TcpStream,
+) -> Result<Box<dyn Io>, Failure> {
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let stream = connector.connect(server_name(&address.host)?, stream).await;
     Ok(Box::new(stream.map_err(|error| Failure::new(format!("TLS: {error}{}", advice(&error))))?))
 }
 
 fn advice(error: &std::io::Error) -> &'static str {
     match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
-            "; set ca to the target's CA certificate"
-        }
+        Some(rustls::Error::InvalidCertificate(cause)) => match cause {
+            CertificateError::UnknownIssuer => "; set ca to the target's CA certificate",
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+                "; if the certificate names the host only in its CN, add common_name to tls_allow"
+            }
+            CertificateError::Other(other) => match other.0.downcast_ref() {
+                Some(webpki::Error::CaUsedAsEndEntity) => {
+                    "; for a self-signed certificate, put it in ca and add pinned to tls_allow"
+                }
+                Some(webpki::Error::UnsupportedCertVersion) => {
+                    "; for an X.509 version 1 certificate, add v1 to tls_allow"
+                }
+                Some(_) | None => "",
+            },
+            _ => "",
+        },
         Some(rustls::Error::InvalidMessage(_)) | None => "; check that this port uses TLS",
         Some(_) => "",
     }

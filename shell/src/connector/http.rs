@@ -1,7 +1,8 @@
 //! Webhooks. Redirects are not followed, and only the configured URL is requested.
 
-use super::batches::{Request, Sink, send_concurrently};
+use super::oauth::Token;
 use super::record::{Record, is_json};
+use super::requests::{Replies, Request, Sink};
 use super::resources::Sockets;
 use super::{Account, Failure, Target, dial};
 use crate::clock::Clock;
@@ -11,13 +12,16 @@ use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, RETRY_AFTER, USER_AGENT};
 use hyper::{HeaderMap, StatusCode};
 use hyper_util::rt::TokioIo;
+use mast_core::connector::dispatch::{Channel, Reply};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
+use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 /// A longer response is not read, and its connection is not reused.
@@ -31,7 +35,8 @@ const CONNECTION_BYTES: usize = 2 * MAX_HEAD_BYTES;
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 pub(super) struct Webhook {
-    senders: Vec<Sender>,
+    /// The dispatcher gives each one request at a time.
+    senders: Vec<Mutex<Sender>>,
     records_per_request: usize,
     _sockets: Sockets,
     _buffers: Option<Charge>,
@@ -41,6 +46,7 @@ pub(super) struct Webhook {
 struct Sender {
     target: Arc<Target>,
     address: Address,
+    token: Arc<Token>,
     connection: Option<Connection>,
 }
 
@@ -53,27 +59,48 @@ impl Webhook {
         target: &Arc<Target>,
         account: &Account,
         address: &Address,
+        token: &Arc<Token>,
     ) -> Result<Webhook, Failure> {
         let keys = &target.connector.keys;
         let extra = keys.concurrency.saturating_sub(FREE_CONNECTIONS);
         let buffers = (extra > 0).then(|| account.try_charge(extra * CONNECTION_BYTES)).flatten();
         let wanted = if buffers.is_some() { keys.concurrency } else { keys.concurrency - extra };
-        let take = |count| account.sockets(count).map(|sockets| (count, sockets));
+        let take = |count| {
+            account
+                .sockets(count + usize::from(target.connector.token_endpoint.is_some()))
+                .map(|sockets| (count, sockets))
+        };
+        // The token endpoint needs one more.
         let (concurrency, sockets) =
             take(wanted).or_else(|_| take(keys.concurrency - extra)).or_else(|_| take(1))?;
-        let new_sender =
-            |_| Sender { target: Arc::clone(target), address: address.clone(), connection: None };
-        let mut senders: Vec<Sender> = (0..concurrency).map(new_sender).collect();
-        target.timed(senders[0].connect()).await?;
+        let new_sender = |_| Sender {
+            target: Arc::clone(target),
+            address: address.clone(),
+            token: Arc::clone(token),
+            connection: None,
+        };
+        let mut senders: Vec<Mutex<Sender>> = (0..concurrency).map(new_sender).map(Mutex::new).collect();
+        target.timed(token.header(target, None)).await?;
+        target.timed(senders[0].get_mut().connect()).await?;
         let records_per_request = if is_json(&target.connector) { keys.batch } else { 1 };
         Ok(Webhook { senders, records_per_request, _sockets: sockets, _buffers: buffers })
     }
 }
 
 impl Sink for Webhook {
-    async fn send(&mut self, batch: &mut [Record]) -> Result<(), Failure> {
-        let hash = |record: &Record| crc32fast::hash(record.order_key().as_bytes()) as usize;
-        send_concurrently(&mut self.senders, batch, self.records_per_request, hash).await
+    fn channel(&self) -> Channel {
+        Channel::Lanes { count: self.senders.len(), batch: self.records_per_request, fail_separately: false }
+    }
+
+    async fn submit<'a>(&'a self, requests: Vec<Request>, replies: &mut Replies<'a>) -> Result<(), Failure> {
+        for Request { id, lane, records } in requests {
+            let send = async move {
+                let records = Vec::from_iter(records.iter().map(|(record, _)| &**record));
+                vec![(id, self.senders[lane].lock().await.post(&records).await)]
+            };
+            replies.push(send.boxed());
+        }
+        Ok(())
     }
 }
 
@@ -94,7 +121,7 @@ impl Sender {
         Ok(&mut self.connection.insert(connection).0)
     }
 
-    fn build(&self, records: &[&mut Record]) -> Result<hyper::Request<Full<Bytes>>, hyper::http::Error> {
+    fn build(&self, records: &[&Record]) -> Result<hyper::Request<Full<Bytes>>, hyper::http::Error> {
         let (connector, mut headers) = (&self.target.connector, HeaderMap::new());
         let keys = &connector.keys;
         let (body, content_type) = match records {
@@ -113,10 +140,7 @@ impl Sender {
                 ([b"[", &*bodies.join(&b','), b"]"].concat().into(), "application/json")
             }
         };
-        let authority = self.address.authority();
-        let host =
-            authority.strip_suffix(if self.address.tls { ":443" } else { ":80" }).unwrap_or(&authority);
-        headers.insert(HOST, host.try_into()?);
+        headers.insert(HOST, self.address.host_header().try_into()?);
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert(USER_AGENT, HeaderValue::from_static(concat!("mast/", env!("CARGO_PKG_VERSION"))));
         if let Some(token) = &keys.token {
@@ -156,36 +180,62 @@ impl Sender {
         }
         Ok((head.status, head.headers))
     }
-}
 
-impl Request for Sender {
-    async fn request(&mut self, records: &[&mut Record]) -> Result<Option<String>, Failure> {
-        let Ok(request) = self.build(records) else {
-            return Ok(Some("its properties do not fit into HTTP headers".into()));
-        };
-        let (target, reused) = (Arc::clone(&self.target), self.connection.is_some());
-        let exchange = async {
+    /// Sends a request, again on a new connection if the server may have closed the idle one.
+    async fn send(
+        &mut self,
+        request: &hyper::Request<Full<Bytes>>,
+    ) -> Result<(StatusCode, HeaderMap), Reply> {
+        if self.connection.is_some() {
             match self.exchange(request.clone()).await {
-                // The server may have closed the idle connection.
-                Err(failure) if reused && failure.message != HEAD_TOO_LARGE => {
-                    self.connection = None;
-                    self.exchange(request).await
-                }
-                outcome => outcome,
+                Err(failure) if failure.message != HEAD_TOO_LARGE => self.connection = None,
+                outcome => return outcome.map_err(|failure| Reply::Failed(failure.message)),
             }
-        };
-        let (status, headers) = target.timed(exchange).await?;
-        match status.as_u16() {
-            200..300 => Ok(None),
-            // These statuses reject the message itself. Any other is a problem of the endpoint, so the message is
-            // retried.
-            400 | 413 | 415 | 422 | 431 => Ok(Some(format!("HTTP status {status}"))),
-            _ => Err(Failure {
-                message: format!("HTTP status {status}"),
-                retry_after: retry_after(&headers).unwrap_or_default(),
-            }),
+        }
+        self.connect().await.map_err(unavailable)?;
+        self.exchange(request.clone()).await.map_err(|failure| Reply::Failed(failure.message))
+    }
+
+    /// Sends a request with the OAuth token, and once more with a new token if the server refuses it.
+    async fn send_authorized(
+        &mut self,
+        mut request: hyper::Request<Full<Bytes>>,
+    ) -> Result<(StatusCode, HeaderMap), Reply> {
+        let mut refused = None;
+        loop {
+            let header = self.token.header(&self.target, refused.as_ref()).await.map_err(unavailable)?;
+            request.headers_mut().extend(header.clone().map(|header| (AUTHORIZATION, header)));
+            let response = self.send(&request).await?;
+            if response.0 != StatusCode::UNAUTHORIZED || header.is_none() || refused.is_some() {
+                return Ok(response);
+            }
+            refused = header;
         }
     }
+
+    async fn post(&mut self, records: &[&Record]) -> Reply {
+        let Ok(request) = self.build(records) else {
+            return Reply::Rejected("its properties do not fit into HTTP headers".into());
+        };
+        let (status, headers) = match self.send_authorized(request).await {
+            Ok(response) => response,
+            Err(reply) => return reply,
+        };
+        let reason = || format!("HTTP status {status}");
+        match (status.as_u16(), retry_after(&headers)) {
+            (200..300, _) => Reply::Accepted,
+            (400 | 413 | 415 | 422 | 431, _) => Reply::Rejected(reason()),
+            (429 | 503, pause) | (_, pause @ Some(_)) => {
+                Reply::Busy { reason: reason(), retry_after_ms: pause.unwrap_or_default().as_millis() as u64 }
+            }
+            (_, None) => Reply::Failed(reason()),
+        }
+    }
+}
+
+/// The reply if the target has not seen the request.
+fn unavailable(failure: Failure) -> Reply {
+    Reply::Busy { reason: failure.message, retry_after_ms: 0 }
 }
 
 fn describe(error: hyper::Error) -> Failure {

@@ -1,12 +1,13 @@
 //! A Kafka producer. It waits for all in-sync replicas, and has one request per partition at a time.
 
-use super::batches::{Request, Sink, send_concurrently};
 use super::record::Record;
-use super::resources::Sockets;
+use super::requests::{Replies, Request, Sink};
 use super::socks::Relay;
-use super::{Account, Failure, Reach, Target, dial};
+use super::{Account, Failure, Target};
 use crate::clock::Clock;
 use crate::config::connector::{Address, Sasl};
+use futures_util::FutureExt;
+use mast_core::connector::dispatch::{Channel, Reply};
 use rskafka::BackoffConfig;
 use rskafka::chrono::DateTime;
 use rskafka::client::error::{Error, ProtocolError};
@@ -14,29 +15,21 @@ use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandl
 use rskafka::client::{Client, ClientBuilder, Credentials, SaslConfig};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OnceCell;
 
 /// The range of the limit on a response, which is 1/256 of the memory budget.
 const RESPONSE_BYTES: (usize, usize) = (1 << 20, 16 << 20);
 /// The client keeps one connection per partition.
 const MAX_PARTITIONS: usize = 1024;
+/// How often a connector that is sending checks the number of partitions.
+const METADATA_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Producer {
-    partitions: Vec<Partition>,
-    key_level: usize,
-    relay: Option<Relay>,
-    /// For the bootstrap and metadata connections. A relay charges its own.
-    _sockets: Option<Sockets>,
-}
-
-/// The producer for one partition. It connects to the partition's leader on the first record.
-struct Partition {
     target: Arc<Target>,
-    cluster: Arc<Client>,
-    number: i32,
-    client: Option<PartitionClient>,
-    /// `None` if a relay charges the connection.
-    account: Option<Arc<Account>>,
-    socket: Option<Sockets>,
+    cluster: Client,
+    /// Each partition's number and its client, which connects to the leader on the first record.
+    partitions: Vec<(i32, OnceCell<PartitionClient>)>,
+    relay: Relay,
 }
 
 fn topic(target: &Target) -> &str {
@@ -53,8 +46,8 @@ fn key(record: &Record, level: usize) -> &str {
 }
 
 /// Java's default partitioner, so that other producers put a key in the same partition.
-fn hash(key: &str) -> usize {
-    (murmur2::murmur2(key.as_bytes(), murmur2::KAFKA_SEED) & 0x7FFF_FFFF) as usize
+fn hash(key: &str) -> u32 {
+    murmur2::murmur2(key.as_bytes(), murmur2::KAFKA_SEED) & 0x7FFF_FFFF
 }
 
 impl Producer {
@@ -67,14 +60,12 @@ impl Producer {
         let keys = &target.connector.keys;
         // Short, because the connector retries with its own backoff and reports the error.
         let backoff = BackoffConfig { deadline: Some(Duration::from_secs(1)), ..BackoffConfig::default() };
+        let relay = Relay::start(target, account, address.tls, max_response_bytes).await?;
         let mut builder = ClientBuilder::new(vec![address.authority()])
-            .client_id(&*target.identity)
+            .socks5_proxy(relay.address().to_string())
+            .client_id(relay.client_id())
             .max_message_size(max_response_bytes)
             .backoff_config(backoff);
-        let is_direct = target.reach == Reach::Anywhere;
-        if address.tls && is_direct {
-            builder = builder.tls_config(Arc::new(dial::tls_config(keys)?));
-        }
         if let Some(username) = keys.username.clone() {
             let credentials = Credentials::new(username, keys.password.clone().unwrap_or_default());
             builder = builder.sasl_config(match keys.sasl {
@@ -83,17 +74,8 @@ impl Producer {
                 Sasl::ScramSha512 => SaslConfig::ScramSha512(credentials),
             });
         }
-        let mut producer =
-            Producer { partitions: Vec::new(), key_level: keys.key_level, relay: None, _sockets: None };
-        if is_direct {
-            producer._sockets = Some(account.sockets(2)?);
-        } else {
-            let relay = Relay::start(target, account, address.tls, max_response_bytes).await?;
-            builder = builder.socks5_proxy(relay.address().to_string()).client_id(relay.client_id());
-            producer.relay = Some(relay);
-        }
         let describe = async {
-            let cluster = Arc::new(builder.build().await.map_err(Failure::new)?);
+            let cluster = builder.build().await.map_err(Failure::new)?;
             let topics = cluster.list_topics().await.map_err(Failure::new)?;
             let found =
                 topics.into_iter().find(|found| found.name == topic(target) && !found.partitions.is_empty());
@@ -104,15 +86,10 @@ impl Producer {
                     "the Kafka topic exceeds the limit of {MAX_PARTITIONS} partitions"
                 )));
             }
-            let partition = |number| Partition {
-                target: Arc::clone(target),
-                cluster: Arc::clone(&cluster),
-                number,
-                client: None,
-                account: is_direct.then(|| Arc::clone(account)),
-                socket: None,
-            };
-            Ok(found.partitions.into_iter().map(partition).collect())
+            Ok((
+                cluster,
+                Vec::from_iter(found.partitions.into_iter().map(|number| (number, OnceCell::new()))),
+            ))
         };
         // The metadata of all topics is several times larger once it is parsed.
         let memory =
@@ -121,34 +98,28 @@ impl Producer {
             described = target.timed(describe) => described,
             failure = account.revoked(Some(&memory)) => Err(failure),
         };
-        producer.partitions = described.map_err(|failure| producer.cause_of(failure))?;
-        Ok(producer)
+        let (cluster, partitions) = described.map_err(|failure| relay.take_failure().unwrap_or(failure))?;
+        Ok(Producer { target: Arc::clone(target), cluster, partitions, relay })
     }
 
-    /// Prefers the relay's error, because the Kafka client sees only a closed socket.
-    fn cause_of(&self, failure: Failure) -> Failure {
-        self.relay.as_ref().and_then(Relay::take_failure).unwrap_or(failure)
-    }
-}
-
-impl Sink for Producer {
-    async fn send(&mut self, batch: &mut [Record]) -> Result<(), Failure> {
-        let (level, size) = (self.key_level, batch.len());
-        let sent =
-            send_concurrently(&mut self.partitions, batch, size, |record| hash(key(record, level))).await;
-        sent.map_err(|failure| self.cause_of(failure))
-    }
-}
-
-impl Request for Partition {
-    async fn request(&mut self, records: &[&mut Record]) -> Result<Option<String>, Failure> {
-        let Partition { target, cluster, number, client, account, socket } = self;
-        if let (Some(account), None) = (account, &socket) {
-            *socket = Some(account.sockets(1)?);
+    /// Returns when the topic has another number of partitions. A new connection asks, because the relay limits the
+    /// metadata of each.
+    pub async fn partitions_changed(&self, link: &super::Link, address: &Address) {
+        loop {
+            let finished = link.update(|session| session.finished());
+            tokio::time::sleep(METADATA_INTERVAL).await;
+            link.watch(|session| !session.pending().is_empty() || session.finished() != finished).await;
+            let current = Producer::open(&self.target, link.account(), address).await;
+            if current.is_ok_and(|current| current.partitions.len() != self.partitions.len()) {
+                return;
+            }
         }
+    }
+
+    async fn produce(&self, Request { lane, records, .. }: Request) -> Result<(), Error> {
         let timestamp = DateTime::from_timestamp_millis(Clock::wall().0 as i64).unwrap_or_default();
-        let convert = |record: &&mut Record| rskafka::record::Record {
-            key: Some(key(record, target.connector.keys.key_level).into()),
+        let convert = |record: &Record| rskafka::record::Record {
+            key: Some(key(record, self.target.connector.keys.key_level).into()),
             value: Some(record.body.to_vec()),
             headers: record
                 .headers
@@ -157,27 +128,57 @@ impl Request for Partition {
                 .collect(),
             timestamp,
         };
-        let records = records.iter().map(convert).collect();
-        let produce = async {
-            let connected = match client.take() {
-                Some(connected) => connected,
-                None => cluster
-                    .partition_client(topic(target), *number, UnknownTopicHandling::Error)
-                    .await
-                    .map_err(Failure::new)?,
-            };
-            match client.insert(connected).produce(records, Compression::NoCompression).await {
-                Ok(_) => Ok(None),
-                Err(Error::ServerError {
-                    protocol_error:
-                        error @ (ProtocolError::MessageTooLarge
-                        | ProtocolError::RecordListTooLarge
-                        | ProtocolError::InvalidRecord),
-                    ..
-                }) => Ok(Some(format!("Kafka error {error}"))),
-                Err(error) => Err(Failure::new(error)),
+        let (number, client) = &self.partitions[lane];
+        let connect =
+            || self.cluster.partition_client(topic(&self.target), *number, UnknownTopicHandling::Error);
+        let client = client.get_or_try_init(connect).await?;
+        client
+            .produce(records.iter().map(|(record, _)| convert(record)).collect(), Compression::NoCompression)
+            .await
+            .map(drop)
+    }
+
+    fn reply(&self, produced: Result<(), Error>) -> Reply {
+        match produced {
+            Ok(()) => Reply::Accepted,
+            Err(Error::ServerError {
+                protocol_error:
+                    error @ (ProtocolError::MessageTooLarge
+                    | ProtocolError::RecordListTooLarge
+                    | ProtocolError::InvalidRecord),
+                ..
+            }) => Reply::Rejected(format!("Kafka error {error}")),
+            // Kafka names the errors that a record causes. The client sees only a closed socket if the relay fails.
+            Err(error) => {
+                let reason =
+                    self.relay.take_failure().map_or_else(|| error.to_string(), |failure| failure.message);
+                Reply::Busy { reason, retry_after_ms: 0 }
             }
-        };
-        target.timed(produce).await
+        }
+    }
+}
+
+impl Sink for Producer {
+    fn channel(&self) -> Channel {
+        Channel::Lanes {
+            count: self.partitions.len(),
+            batch: self.target.connector.keys.batch,
+            fail_separately: true,
+        }
+    }
+
+    fn key(&self, record: &Record) -> u32 {
+        hash(key(record, self.target.connector.keys.key_level))
+    }
+
+    async fn submit<'a>(&'a self, requests: Vec<Request>, replies: &mut Replies<'a>) -> Result<(), Failure> {
+        for request in requests {
+            replies.push(async move { vec![(request.id, self.reply(self.produce(request).await))] }.boxed());
+        }
+        Ok(())
+    }
+
+    fn take_pause(&self) -> Duration {
+        self.relay.take_throttle()
     }
 }

@@ -8,8 +8,10 @@ use super::status::{State, Status};
 use crate::clock::Clock;
 use crate::config::connector::Connector;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use mast_core::connector::{Session, SessionError};
 use mast_core::time::Mono;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -75,11 +77,23 @@ pub(crate) struct Link {
     /// `tenant/name`, for log lines.
     name: String,
     state_topic: Option<String>,
+    /// The messages that the session has finished and the target has accepted, at the last report.
+    progress: AtomicU64,
+    count_backlog: CountBacklog,
 }
+
+/// Asks the broker how many messages the connector has yet to deliver.
+pub(crate) type CountBacklog = Box<dyn Fn() -> BoxFuture<'static, u64> + Send + Sync>;
 
 impl Link {
     /// `session` must come from [`Session::paused`].
-    pub fn new(session: Session, connector: &Connector, account: Arc<Account>, clock: Clock) -> Link {
+    pub fn new(
+        session: Session,
+        connector: &Connector,
+        account: Arc<Account>,
+        clock: Clock,
+        count_backlog: CountBacklog,
+    ) -> Link {
         Link {
             session: Mutex::new((session, ReadAhead::new(Arc::clone(&account), connector, clock.mono()))),
             changed: watch::Sender::new(()),
@@ -89,6 +103,8 @@ impl Link {
             clock,
             name: format!("{}/{}", connector.tenant, connector.name),
             state_topic: connector.keys.state_topic.clone(),
+            progress: AtomicU64::new(0),
+            count_backlog,
         }
     }
 
@@ -126,10 +142,25 @@ impl Link {
         self.with_read_ahead(|session, read_ahead| read_ahead.oldest(session).is_some())
     }
 
-    /// Frees the memory of a failed attempt. Returns whether pending messages were returned to the broker.
-    pub(super) fn release_memory(&self) -> bool {
+    pub(super) async fn backlog(&self) -> u64 {
+        (self.count_backlog)().await
+    }
+
+    /// Frees the memory of a failed attempt.
+    pub(super) fn release_memory(&self) {
+        self.with_read_ahead(|session, read_ahead| read_ahead.target_failed(session, self.now()));
         self.updated.notify_one();
-        self.with_read_ahead(|session, read_ahead| read_ahead.target_failed(session, self.now()))
+    }
+
+    /// Stops sending, and returns when all requests have ended.
+    pub(super) async fn finish_requests(&self) {
+        let step = |session: &mut Session| {
+            session.dispatcher().pause(self.now(), 2 * BUSY_TICK.as_millis() as u64);
+            session.dispatcher().in_flight()
+        };
+        while self.update(step) > 0 {
+            tokio::time::sleep(BUSY_TICK / 10).await;
+        }
     }
 
     /// Returns when the attempt must end, because another tenant needs its memory.
@@ -151,6 +182,14 @@ impl Link {
 
     pub(super) fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
+    }
+
+    /// Returns when `condition` holds. Unlike [`Link::wait`], it does not wake the socket's task.
+    pub async fn watch(&self, condition: impl Fn(&Session) -> bool) {
+        let mut changes = self.changes();
+        while !self.with(|session| condition(session)) {
+            changes.changed().await.unwrap_or_default();
+        }
     }
 
     /// Calls `step` whenever the session has changed, until it returns a value.
@@ -179,6 +218,7 @@ impl Link {
             let step = self.with_read_ahead(|session, read_ahead| {
                 let (now, unparsed) = (self.now(), input.bytes.len());
                 read_ahead.step(session, &mut input.bytes, now)?;
+                session.settle();
                 has_changed |= input.bytes.len() != unparsed;
                 if output.is_empty() {
                     output = session.take_output(now).into();
@@ -251,6 +291,14 @@ impl Link {
         status.counts.dropped += counts.dropped;
         status.oldest =
             read_ahead.oldest(session).map(|at| now.wall.0.saturating_sub(now.mono.micros_since(at) / 1000));
+        let progress = session.finished() + session.dispatcher().accepted();
+        let has_progress = self.progress.swap(progress, Ordering::Relaxed) != progress;
+        if has_progress || status.oldest.is_none() {
+            status.stalled_since = None;
+        }
+        if status.oldest.is_some() {
+            status.stalled_since.get_or_insert(now.wall.0);
+        }
         if let Some(warning) = warning {
             status.last_error = Some((shortened(warning), now.wall.0));
         }

@@ -3,7 +3,7 @@
 //! A [`Link`] holds a connector's session with this broker. [`deliver`] moves its messages to and from the target, and
 //! reconnects for as long as the link exists.
 
-mod batches;
+mod attempts;
 mod dial;
 mod http;
 #[cfg(feature = "kafka")]
@@ -11,15 +11,19 @@ mod kafka;
 mod link;
 mod mqtt;
 mod nats;
+mod oauth;
 mod pacer;
+mod proxy;
 mod read_ahead;
 mod record;
+mod requests;
 mod resources;
 #[cfg(feature = "kafka")]
 mod socks;
 mod status;
 mod threads;
 
+pub(crate) use attempts::deliver;
 pub(crate) use dial::Reach;
 pub(crate) use link::{Link, LinkError};
 pub(crate) use resources::{Account, Resources};
@@ -27,15 +31,16 @@ pub(crate) use status::{Snapshot, State, Status};
 pub(crate) use threads::Threads;
 
 use crate::config::connector::{Address, Connector, ConnectorType};
-use batches::{Batch, Sink};
-use std::convert::Infallible;
+use mast_core::connector::dispatch::Policy;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// The error of a Kafka connector in a build without Kafka. The connector keeps its backlog.
 const NO_KAFKA: &str = "this build of mast has no Kafka client: rebuild it with the `kafka` feature";
+
+/// The shortest time without progress that is an alarm.
+const MIN_STALL: Duration = Duration::from_secs(5);
 
 /// A connector with the node's settings that it depends on.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,13 +58,11 @@ pub(crate) struct Target {
 #[error("{message}")]
 pub(crate) struct Failure {
     message: String,
-    /// The retry delay that the target requested.
-    retry_after: Duration,
 }
 
 impl Failure {
     fn new(message: impl Display) -> Failure {
-        Failure { message: message.to_string(), retry_after: Duration::ZERO }
+        Failure { message: message.to_string() }
     }
 }
 
@@ -68,6 +71,19 @@ impl Target {
     async fn timed<T>(&self, step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         let outcome = tokio::time::timeout(self.connector.keys.timeout, step).await;
         outcome.unwrap_or_else(|_| Err(Failure::new("timed out")))
+    }
+
+    pub fn policy(&self) -> Policy {
+        let (keys, mut policy) = (&self.connector.keys, Policy::default());
+        [policy.timeout_ms, policy.retry_min_ms, policy.retry_max_ms] =
+            [keys.timeout, keys.retry_min, keys.retry_max].map(|time| time.as_millis() as u64);
+        policy.rate = keys.rate;
+        policy
+    }
+
+    /// A backlog that has not moved for this long is an alarm.
+    pub fn stall_limit(&self) -> Duration {
+        MIN_STALL.max(2 * self.connector.keys.timeout)
     }
 
     /// Checks the certificates and credentials without contacting the target.
@@ -85,88 +101,26 @@ impl Target {
     pub async fn test(self: Arc<Self>, account: Arc<Account>) -> Vec<(String, Result<(), Failure>)> {
         let mut outcomes = Vec::new();
         for address in &self.connector.addresses {
-            let outcome = match self.connector.kind {
-                ConnectorType::Mqtt => mqtt::test(&self, &account, address).await,
-                ConnectorType::Http => http::Webhook::open(&self, &account, address).await.map(drop),
-                #[cfg(feature = "kafka")]
-                ConnectorType::Kafka => kafka::Producer::open(&self, &account, address).await.map(drop),
-                #[cfg(not(feature = "kafka"))]
-                ConnectorType::Kafka => Err(Failure::new(NO_KAFKA)),
-                ConnectorType::Nats => nats::test(&self, &account, address).await,
-            };
-            outcomes.push((address.authority(), outcome));
+            outcomes.push((address.authority(), self.test_address(&account, address).await));
         }
         outcomes
     }
-}
 
-/// State that is kept across connection attempts.
-struct Progress {
-    batch: Batch,
-    /// The remote broker has refused Mosquitto's bridge flag.
-    plain_mqtt: bool,
-}
-
-async fn attempt(
-    link: &Link,
-    target: &Arc<Target>,
-    address: &Address,
-    progress: &mut Progress,
-) -> Result<Infallible, Failure> {
-    match target.connector.kind {
-        ConnectorType::Mqtt => mqtt::run(link, target, address, &mut progress.plain_mqtt).await,
-        ConnectorType::Http => {
-            http::Webhook::open(target, link.account(), address)
-                .await?
-                .run(link, target, &mut progress.batch)
-                .await
-        }
-        #[cfg(not(feature = "kafka"))]
-        ConnectorType::Kafka => Err(Failure::new(NO_KAFKA)),
-        #[cfg(feature = "kafka")]
-        ConnectorType::Kafka => {
-            kafka::Producer::open(target, link.account(), address)
-                .await?
-                .run(link, target, &mut progress.batch)
-                .await
-        }
-        ConnectorType::Nats => nats::run(link, target, address, &mut progress.batch).await,
-    }
-}
-
-/// Moves messages until it is cancelled. It tries the addresses in order, and pauses after the last one.
-pub(crate) async fn deliver(link: &Link, target: &Arc<Target>) -> Infallible {
-    let Connector { keys, addresses, .. } = &target.connector;
-    link.start();
-    if !keys.enabled {
-        link.set_state(State::Disabled);
-        return std::future::pending().await;
-    }
-    link.set_state(State::Connecting);
-    let (mut progress, mut pause) = (Progress { batch: Batch::default(), plain_mqtt: false }, keys.retry_min);
-    loop {
-        let mut retry_after = Duration::ZERO;
-        for address in addresses {
-            let (started, finished_count) = (Instant::now(), link.finished_count());
-            let failure = tokio::select! {
-                Err(failure) = attempt(link, target, address, &mut progress) => failure,
-                failure = link.revoked() => failure,
-            };
-            if link.release_memory() {
-                progress.batch.release();
+    async fn test_address(
+        self: &Arc<Self>,
+        account: &Arc<Account>,
+        address: &Address,
+    ) -> Result<(), Failure> {
+        match self.connector.kind {
+            ConnectorType::Mqtt => mqtt::test(self, account, address).await,
+            ConnectorType::Http => {
+                http::Webhook::open(self, account, address, &Arc::default()).await.map(drop)
             }
-            let was_healthy = link.is_connected()
-                && (link.finished_count() != finished_count || started.elapsed() > keys.retry_max);
-            link.fail(format!("{}: {failure}", address.authority()));
-            retry_after = retry_after.max(failure.retry_after);
-            if was_healthy {
-                pause = keys.retry_min;
-                break;
-            }
+            #[cfg(feature = "kafka")]
+            ConnectorType::Kafka => kafka::Producer::open(self, account, address).await.map(drop),
+            #[cfg(not(feature = "kafka"))]
+            ConnectorType::Kafka => Err(Failure::new(NO_KAFKA)),
+            ConnectorType::Nats => nats::test(self, account, address).await,
         }
-        // Jitter keeps many brokers from reconnecting at the same moment.
-        let jitter = crate::entropy::entropy().unwrap_or_default() % 250;
-        tokio::time::sleep(retry_after.max(pause - pause * jitter as u32 / 1000)).await;
-        pause = keys.retry_max.min(2 * pause);
     }
 }

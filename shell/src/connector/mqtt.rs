@@ -17,6 +17,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
 const READ_BYTES: usize = 64 << 10;
+/// How often deadlines are checked.
+const TICK: Duration = Duration::from_millis(250);
 
 /// A full-duplex stream of MQTT bytes. Both directions must move at once, or two full socket buffers would deadlock.
 struct Socket {
@@ -131,6 +133,19 @@ impl Socket {
         }
     }
 
+    /// Takes what has arrived on a failed connection. It can hold acknowledgements, and the reason for the failure.
+    fn read_rest(&mut self) {
+        let buffer = if self.websocket.is_some() { &mut self.frames } else { &mut self.input };
+        let limit = buffer.len() + 4 * READ_BYTES;
+        while buffer.len() < limit {
+            buffer.reserve(READ_BYTES);
+            if !matches!(self.reader.read_buf(buffer).now_or_never(), Some(Ok(1..))) {
+                break;
+            }
+        }
+        self.unwrap_frames().unwrap_or_default();
+    }
+
     /// Reads or writes once. Returns whether a large transfer is making progress. Cancelling it loses nothing.
     async fn step(&mut self, may_read: bool) -> Result<bool, Failure> {
         let Socket { reader, writer, websocket, input, frames, output, unflushed, .. } = self;
@@ -206,17 +221,27 @@ pub(super) async fn run(
     let options = options(target, *plain);
     let flagged = options.bridge_flag;
     let (mut bridge, mut changes) = (Bridge::new(options, link.now()), link.changes());
-    let (mut tick, mut connected) = (tokio::time::interval(Duration::from_millis(250)), false);
+    if target.connector.routes.remote_filters().next().is_some() {
+        bridge.set_backlog(link.backlog().await);
+    }
+    let (mut tick, mut connected) = (tokio::time::interval(TICK), false);
     let (mut large, mut pacer) = (LargeMessage::None, Pacer::default());
+    let mut closed = None;
     loop {
         let unparsed = socket.input.len();
         let polled = link.update(|session| {
-            bridge.poll(link.now(), &mut socket.input, session).map(|()| session.can_publish())
+            bridge
+                .poll(link.now(), &mut socket.input, session)
+                .map(|()| (session.can_publish(), session.dispatcher().wake_at(link.now())))
         });
-        let may_read = polled.map_err(|error| {
+        let (may_read, wake_at) = polled.map_err(|error| {
             *plain |= flagged && error == FLAG_REFUSED;
             Failure::new(error)
         })?;
+        if let Some(failure) = closed.take() {
+            link.update(|session| bridge.closed(link.now(), &Failure::to_string(&failure), session));
+            return Err(failure);
+        }
         let consumed = socket.input.len() < unparsed;
         large = large.update(link.account(), &mut socket.input, consumed, may_read);
         if !connected && bridge.is_connected() {
@@ -240,8 +265,19 @@ pub(super) async fn run(
         if is_waiting {
             bridge.progress(link.now());
         }
+        let wait = wake_at
+            .map(|at| Duration::from_micros(at.micros_since(link.now())))
+            .filter(|wait| !wait.is_zero() && *wait < TICK);
         tokio::select! {
-            progressed = socket.step(may_read && !is_waiting) => if progressed? { bridge.progress(link.now()) },
+            progressed = socket.step(may_read && !is_waiting) => match progressed {
+                Ok(true) => bridge.progress(link.now()),
+                Ok(false) => {}
+                Err(failure) => {
+                    socket.read_rest();
+                    closed = Some(failure);
+                }
+            },
+            () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
             Some(memory) = OptionFuture::from(reserving) => large = LargeMessage::Receiving(memory),
             failure = link.account().revoked(memory) => return Err(failure),
             _ = changes.changed() => {}
@@ -253,9 +289,14 @@ pub(super) async fn run(
 
 /// Logs in and disconnects. It acknowledges nothing, so the remote session keeps its messages.
 pub(super) async fn test(target: &Target, account: &Account, address: &Address) -> Result<(), Failure> {
-    let login = async {
+    let login = async |clean_start| {
         let mut socket = Socket::open(target, account, address).await?;
-        let options = BridgeOptions { routes: Routes::default(), state_topic: None, ..options(target, true) };
+        let options = BridgeOptions {
+            routes: Routes::default(),
+            state_topic: None,
+            clean_start,
+            ..options(target, true)
+        };
         let mut bridge = Bridge::new(options, Mono(0));
         socket.queue(bridge.take_output())?;
         while !bridge.receive_connack(&mut socket.input).map_err(Failure::new)? {
@@ -268,7 +309,13 @@ pub(super) async fn test(target: &Target, account: &Account, address: &Address) 
         while socket.unflushed || !socket.output.is_empty() {
             socket.step(false).await?;
         }
-        Ok(())
+        Ok(bridge.session_present() == Some(true))
     };
-    target.timed(login).await
+    let keys = &target.connector.keys;
+    // A session that the test has created would hide from the bridge that the remote broker has lost its data. MQTT 3.1
+    // does not tell.
+    if !target.timed(login(keys.clean_start)).await? && !keys.clean_start && keys.protocol != Protocol::V31 {
+        target.timed(login(true)).await?;
+    }
+    Ok(())
 }

@@ -91,6 +91,8 @@ pub(super) struct ReadAhead {
     finished: u64,
     /// The session was paused, and the target has taken nothing since.
     is_stalled: bool,
+    /// The dispatcher's count of failures when the session was last resumed.
+    resumed_at_failures: u32,
     waiting: Option<Waiting>,
 }
 
@@ -112,6 +114,7 @@ impl ReadAhead {
             active_at: now,
             finished: 0,
             is_stalled: false,
+            resumed_at_failures: 0,
             waiting: None,
         }
     }
@@ -125,19 +128,17 @@ impl ReadAhead {
         self.target = self.target.max(TargetState::Connected);
     }
 
-    /// Returns all but [`FREE_BYTES`] to the broker. The result is whether any pending message was removed.
-    pub fn target_failed(&mut self, session: &mut Session, now: Mono) -> bool {
+    /// Returns all but [`FREE_BYTES`] to the broker.
+    pub fn target_failed(&mut self, session: &mut Session, now: Mono) {
         self.note_progress(session, now);
         self.target = TargetState::Unavailable;
-        let (held_more, pending) = (self.limit() > FREE_BYTES, session.pending().len());
-        if held_more {
+        if self.limit() > FREE_BYTES {
             let oldest = session.oldest();
             let first_removed = session.pause(FREE_BYTES);
             self.paused(session, first_removed, oldest.unwrap_or(now));
         }
         self.charges.clear();
         self.large = Claim::None;
-        session.pending().len() < pending
     }
 
     /// When the oldest message that the target has not taken first reached the connector.
@@ -245,9 +246,10 @@ impl ReadAhead {
     }
 
     /// Tries to raise the limit for a message of `size` bytes. If only a slot would do, it starts to wait for one.
-    fn make_room(&mut self, session: &Session, size: usize) -> bool {
+    fn make_room(&mut self, session: &mut Session, size: usize) -> bool {
         let is_next = session.pending().is_empty();
-        if self.target < if is_next { TargetState::Connected } else { TargetState::Working } {
+        let is_needed = is_next || session.dispatcher().lacks_witness();
+        if self.target < if is_needed { TargetState::Connected } else { TargetState::Working } {
             return false;
         }
         let (charged, needed) = (self.charged_limit(), session.buffered() + size);
@@ -285,7 +287,10 @@ impl ReadAhead {
     }
 
     fn resume_if_possible(&mut self, session: &mut Session, now: Mono) {
-        let has_work = self.is_stalled && !session.pending().is_empty();
+        // After each failure, a message that may be bad needs another one to compare it with.
+        let failures = session.dispatcher().failures();
+        let seeks_witness = session.dispatcher().lacks_witness() && failures != self.resumed_at_failures;
+        let has_work = self.is_stalled && !session.pending().is_empty() && !seeks_witness;
         if !session.is_paused() || !session.is_ready() || self.target == TargetState::Starting {
             return;
         }
@@ -297,6 +302,7 @@ impl ReadAhead {
             if self.log_read.is_waiting() {
                 self.log_read = Claim::None;
             }
+            self.resumed_at_failures = failures;
             session.resume();
         }
     }

@@ -5,8 +5,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use mast_core::codec::Publish;
+use mast_core::connector::dispatch::Outcome;
 use mast_core::connector::{ClientEvent, Delivery, EVENT_TOPIC};
-use mast_core::time::Mono;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -14,17 +14,6 @@ use serde_json::{Map, Value, json};
 const HEADER_NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 const HEADER_VALUE: &AsciiSet = &CONTROLS.add(b'%').add(b' ');
 pub(super) const PROPERTY_PREFIX: &str = "Mast-Property-";
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
-    Pending,
-    Delivered,
-    /// The target will never accept the record. Holds the reason.
-    Rejected(String),
-    /// No route or event selection of this connector matches the record.
-    Skipped,
-    Expired,
-}
 
 #[derive(Clone, Debug)]
 pub(super) struct Record {
@@ -39,9 +28,6 @@ pub(super) struct Record {
     pub array: Bytes,
     /// Metadata that the body lacks. Names and values are arbitrary text.
     pub headers: Vec<(String, String)>,
-    /// How often the record was sent without a definite outcome.
-    pub retries: u32,
-    pub outcome: Outcome,
 }
 
 #[derive(Serialize)]
@@ -75,7 +61,8 @@ pub(super) fn is_json(connector: &Connector) -> bool {
 }
 
 impl Record {
-    pub fn new(connector: &Connector, delivery: &Delivery, now: Mono) -> Record {
+    /// Encodes a message. If it is not to be sent, the record is empty and has an outcome.
+    pub fn new(connector: &Connector, delivery: &Delivery) -> (Record, Option<Outcome>) {
         let random = || u128::from(crate::entropy::entropy().unwrap_or_default());
         let id = format!("{:032x}", delivery.id().unwrap_or_else(|| random() << 64 | random()));
         let mut record = Record {
@@ -85,27 +72,23 @@ impl Record {
             body: Bytes::new(),
             array: Bytes::new(),
             headers: Vec::new(),
-            retries: 0,
-            outcome: Outcome::Pending,
         };
         let publish = delivery.publish();
-        if publish.topic == EVENT_TOPIC {
-            record.fill_event(connector, &publish);
+        let size = publish.topic.len() + publish.props.raw().len() + publish.payload.len();
+        let outcome = if publish.topic == EVENT_TOPIC {
+            (!record.fill_event(connector, &publish)).then_some(Outcome::Skipped)
         } else if let Some((topic, _)) = connector.routes.to_remote(publish.topic) {
             record.topic = topic;
-            if delivery.expiry(now) == Some(0) {
-                record.outcome = Outcome::Expired;
-            } else if publish.topic.len() + publish.props.raw().len() + publish.payload.len()
-                > connector.keys.max_message_size as usize
-            {
-                record.outcome = Outcome::Rejected("it exceeds max_message_size".into());
+            if size > connector.keys.max_message_size as usize {
+                Some(Outcome::Rejected("it exceeds max_message_size".into()))
             } else {
                 record.fill_message(connector, &publish);
+                None
             }
         } else {
-            record.outcome = Outcome::Skipped;
-        }
-        record
+            Some(Outcome::Skipped)
+        };
+        (record, outcome)
     }
 
     fn fill_message(&mut self, connector: &Connector, publish: &Publish<'_>) {
@@ -149,12 +132,12 @@ impl Record {
         );
     }
 
-    fn fill_event(&mut self, connector: &Connector, publish: &Publish<'_>) {
+    /// Returns false if the connector has not selected this type of event.
+    fn fill_event(&mut self, connector: &Connector, publish: &Publish<'_>) -> bool {
         let mut fields = Map::from_iter([
             ("id".to_owned(), json!(self.id)),
             ("tenant".to_owned(), json!(connector.tenant)),
         ]);
-        self.outcome = Outcome::Skipped;
         for (name, text) in publish.props.user_properties() {
             let value = match name {
                 "connection" | "time" | "qos" | "session_present" => text.parse().unwrap_or(Value::Null),
@@ -170,11 +153,11 @@ impl Record {
                     .any(|event| event.name() == text && connector.events & event.bit() != 0)
             {
                 self.topic = format!("{}/{text}", connector.keys.event_topic);
-                self.outcome = Outcome::Pending;
             }
             fields.insert(if name == "event" { "type" } else { name }.to_owned(), value);
         }
         self.set_json(&fields);
+        !self.topic.is_empty()
     }
 
     fn set_json(&mut self, value: &impl Serialize) {
@@ -184,10 +167,6 @@ impl Record {
             ("Mast-Id".into(), self.id.clone()),
             ("Mast-Content-Type".into(), "application/json".into()),
         ];
-    }
-
-    pub fn is_pending(&self) -> bool {
-        self.outcome == Outcome::Pending
     }
 
     /// Records with the same key must stay in order.

@@ -1,163 +1,173 @@
-//! The loop that webhooks, Kafka and NATS share: take a batch from the session, send it, and confirm it.
+//! The loop that webhooks, Kafka and NATS share. It encodes the session's messages, sends the requests that the
+//! [dispatcher](mast_core::connector::dispatch) chooses, and reports their replies.
 
 use super::pacer::Pacer;
-use super::record::{Outcome, Record};
+use super::record::Record;
 use super::{Failure, Link, State, Target};
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use mast_core::connector::Session;
-use std::collections::BTreeMap;
+use mast_core::connector::dispatch::{Channel, Item, Message, Reply, RequestId};
+use mast_core::time::Mono;
+use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
 
-/// Kafka's default limit is 1 MiB per batch, and many HTTP servers have the same.
-const MAX_BATCH_BYTES: usize = 512 << 10;
-/// The largest `window`.
-const MAX_RELEASED: usize = 8192;
+/// One step encodes about this much, so that other connectors get their turn.
+const ENCODE_BYTES: usize = 512 << 10;
 
-/// The messages being sent, with the outcomes so far. It outlives a failed attempt.
-#[derive(Default)]
-pub(super) struct Batch {
-    /// One for each of the session's oldest pending messages.
-    records: Vec<Record>,
-    /// The retries and outcomes of released records, by ID.
-    released: BTreeMap<String, (u32, Outcome)>,
-    /// The last send failed, so a new connection alone does not show that the target works.
-    has_failed: bool,
-}
+/// The replies that are awaited. One future can yield those of several requests.
+pub(super) type Replies<'a> = FuturesUnordered<BoxFuture<'a, Vec<(RequestId, Reply)>>>;
 
-impl Batch {
-    /// Frees the records, because their messages were returned to the broker. Their outcomes apply when they come back.
-    pub fn release(&mut self) {
-        let has_history = |record: &Record| record.retries > 0 || !record.is_pending();
-        let records = std::mem::take(&mut self.records).into_iter().filter(has_history);
-        self.released.extend(records.map(|record| (record.id, (record.retries, record.outcome))));
-        // An entry stays behind if its message expires or has QoS 0.
-        while self.released.len() > MAX_RELEASED {
-            self.released.pop_first();
-        }
-    }
-
-    fn start(&mut self, mut records: Vec<Record>) {
-        for record in &mut records {
-            if let Some(history) = self.released.remove(&record.id) {
-                (record.retries, record.outcome) = history;
-            }
-        }
-        self.records = records;
-    }
+/// Records to send together.
+pub(super) struct Request {
+    pub id: RequestId,
+    pub lane: usize,
+    pub records: Vec<(Arc<Record>, Item)>,
 }
 
 /// A connected target.
-pub(super) trait Sink: Send + Sized {
-    /// Sends the pending records and sets their outcomes. It must not send a record after an earlier one with the same
-    /// key has failed, unless it leaves both pending.
-    fn send(&mut self, batch: &mut [Record]) -> impl Future<Output = Result<(), Failure>> + Send;
+pub(super) trait Sink: Sync {
+    fn channel(&self) -> Channel;
 
-    /// Sends batches until one fails. That batch stays in `batch`, so the next attempt repeats only its pending records.
-    fn run(
-        mut self,
-        link: &Link,
-        target: &Target,
-        batch: &mut Batch,
-    ) -> impl Future<Output = Result<Infallible, Failure>> + Send {
-        async move {
-            let mut pacer = Pacer::default();
-            link.target_connected();
-            loop {
-                if batch.records.is_empty() {
-                    if !batch.has_failed || !link.has_backlog() {
-                        link.set_state(State::Connected);
-                    }
-                    batch.start(link.wait(|session| next_batch(session, link, target)).await);
-                    pacer.spend(batch.records.iter().map(|record| record.body.len()).sum()).await;
-                }
-                batch.has_failed = true;
-                let sent = self.send(&mut batch.records).await;
-                link.update(|session| settle(session, &mut batch.records));
-                sent?;
-                batch.has_failed = false;
+    /// Records with the same key stay in order.
+    fn key(&self, record: &Record) -> u32 {
+        crc32fast::hash(record.order_key().as_bytes())
+    }
+
+    /// Starts the requests in order, and adds their replies to `replies`. An error ends the connection.
+    fn submit<'a>(
+        &'a self,
+        requests: Vec<Request>,
+        replies: &mut Replies<'a>,
+    ) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// The pause that the target has asked for with a successful reply.
+    fn take_pause(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
+/// The encoded form of each message in the dispatcher. It outlives a failed attempt, so that a retry has the same ID.
+#[derive(Default)]
+pub(super) struct Records {
+    records: VecDeque<Arc<Record>>,
+    /// [`Session::finished`] when the first record's message was the oldest.
+    finished: u64,
+}
+
+impl Records {
+    /// Frees the records of messages that are finished or were returned to the broker.
+    pub fn follow(&mut self, session: &mut Session) {
+        let finished = session.finished() - std::mem::replace(&mut self.finished, session.finished());
+        self.records.drain(..self.records.len().min(finished as usize));
+        self.records.truncate(session.dispatcher().len());
+    }
+
+    /// Adds further pending messages to the dispatcher. Returns the bytes that it has encoded.
+    fn encode(&mut self, session: &mut Session, sink: &impl Sink, target: &Target) -> usize {
+        let ((dispatcher, pending), mut bytes) = (session.dispatch(), 0);
+        for delivery in pending.range(dispatcher.len()..) {
+            let (record, outcome) = Record::new(&target.connector, delivery);
+            let size = record.body.len().max(delivery.size());
+            let mut message = Message::new(delivery.id(), sink.key(&record), size);
+            message.expires = delivery.expires_at();
+            dispatcher.push(message, outcome);
+            self.records.push_back(Arc::new(record));
+            bytes += size;
+            if bytes >= ENCODE_BYTES {
+                break;
             }
         }
+        bytes
+    }
+
+    fn take_requests(&self, session: &mut Session, now: Mono) -> Vec<Request> {
+        let requests = std::iter::from_fn(|| session.dispatcher().next_request(now)).map(|request| {
+            let records = request.items.iter().map(|item| (Arc::clone(&self.records[item.index]), *item));
+            Request { id: request.id, lane: request.lane, records: records.collect() }
+        });
+        requests.collect()
     }
 }
 
-fn next_batch(session: &Session, link: &Link, target: &Target) -> Option<Vec<Record>> {
-    let (mut batch, mut bytes, now) = (Vec::new(), 0, link.now());
-    for delivery in session.pending().iter().take(target.connector.keys.batch) {
-        if bytes + delivery.size() > MAX_BATCH_BYTES && !batch.is_empty() {
-            break;
-        }
-        let record = Record::new(&target.connector, delivery, now);
-        bytes += record.body.len().max(delivery.size());
-        if bytes > MAX_BATCH_BYTES && !batch.is_empty() {
-            break;
-        }
-        batch.push(record);
-    }
-    (!batch.is_empty()).then_some(batch)
+/// The result of one look at the session.
+struct Step {
+    requests: Vec<Request>,
+    encoded_bytes: usize,
+    wake_at: Option<Mono>,
+    /// The last request has succeeded.
+    is_working: bool,
 }
 
-/// Reports the finished records at the front of the batch to the session, and removes them from the batch.
-fn settle(session: &mut Session, batch: &mut Vec<Record>) {
-    let finished = batch.iter().take_while(|record| !record.is_pending()).count();
-    for record in batch.drain(..finished) {
-        match record.outcome {
-            Outcome::Delivered => session.confirm(),
-            Outcome::Rejected(why) => session.reject(&why),
-            Outcome::Expired => session.expire(),
-            Outcome::Skipped | Outcome::Pending => session.skip(),
-        }
+fn step(
+    session: &mut Session,
+    records: &mut Records,
+    (sink, target): (&impl Sink, &Target),
+    now: Mono,
+) -> Result<Step, Failure> {
+    session.dispatcher().pause(now, sink.take_pause().as_millis() as u64);
+    let has_timed_out = session.dispatcher().time_out(now);
+    if has_timed_out && matches!(sink.channel(), Channel::Pipeline { .. }) {
+        session.dispatcher().disconnected();
     }
+    session.settle();
+    records.follow(session);
+    if let Some(failure) = session.dispatcher().take_failure() {
+        return Err(Failure::new(failure));
+    }
+    let encoded_bytes = records.encode(session, sink, target);
+    let requests = records.take_requests(session, now);
+    session.settle();
+    let dispatcher = session.dispatcher();
+    Ok(Step {
+        requests,
+        encoded_bytes,
+        wake_at: dispatcher.wake_at(now),
+        is_working: dispatcher.failures() == 0,
+    })
 }
 
-/// Sends one group of records in a single request.
-pub(super) trait Request: Send {
-    /// Sends the records. Returns `Some(reason)` if the target rejects the group permanently, and an error if it should
-    /// be retried.
-    fn request(
-        &mut self,
-        records: &[&mut Record],
-    ) -> impl Future<Output = Result<Option<String>, Failure>> + Send;
-
-    /// Sends `records` in order, `size` at a time. A rejected group is halved until the offending records are isolated.
-    fn send_all(
-        &mut self,
-        mut records: Vec<&mut Record>,
-        size: usize,
-    ) -> impl Future<Output = Result<(), Failure>> + Send {
-        async move {
-            let (mut at, mut count) = (0, size);
-            while at < records.len() {
-                let end = records.len().min(at + count);
-                let outcome = match self.request(&records[at..end]).await? {
-                    Some(_) if end - at > 1 => {
-                        count = (end - at) / 2;
-                        continue;
-                    }
-                    Some(why) => Outcome::Rejected(why),
-                    None => Outcome::Delivered,
-                };
-                records[at..end].iter_mut().for_each(|record| record.outcome = outcome.clone());
-                (at, count) = (end, size.min(2 * count));
+/// Sends messages until a request has failed and the others have ended.
+pub(super) async fn run(
+    sink: &impl Sink,
+    link: &Link,
+    target: &Target,
+    records: &mut Records,
+) -> Result<Infallible, Failure> {
+    let (mut pacer, mut changes, mut replies) = (Pacer::default(), link.changes(), Replies::new());
+    let mut answered = Vec::new();
+    link.update(|session| session.dispatcher().connected(sink.channel()));
+    link.target_connected();
+    loop {
+        let now = link.now();
+        let step = link.update(|session| {
+            answered.drain(..).for_each(|(request, reply)| session.dispatcher().reply(now, request, reply));
+            step(session, records, (sink, target), now)
+        })?;
+        // After a failure, a new connection alone does not show that the target works.
+        if step.is_working || !link.has_backlog() {
+            link.set_state(State::Connected);
+        }
+        if !step.requests.is_empty() {
+            target.timed(sink.submit(step.requests, &mut replies)).await?;
+        }
+        if step.encoded_bytes > 0 {
+            pacer.spend(step.encoded_bytes).await;
+        }
+        if step.encoded_bytes < ENCODE_BYTES {
+            let wait = step.wake_at.map(|at| Duration::from_micros(at.micros_since(link.now())));
+            tokio::select! {
+                biased;
+                Some(first) = replies.next() => answered.extend(first),
+                _ = changes.changed() => {}
+                () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
             }
-            Ok(())
+        }
+        while let Some(Some(more)) = replies.next().now_or_never() {
+            answered.extend(more);
         }
     }
-}
-
-/// Distributes the pending records over `senders` by `hash`, and runs the senders concurrently. If several fail,
-/// returns the failure with the longest retry delay.
-pub(super) async fn send_concurrently<R: Request>(
-    senders: &mut [R],
-    batch: &mut [Record],
-    size: usize,
-    hash: impl Fn(&Record) -> usize,
-) -> Result<(), Failure> {
-    let mut groups: Vec<Vec<&mut Record>> = senders.iter().map(|_| Vec::new()).collect();
-    for record in batch.iter_mut().filter(|record| record.is_pending()) {
-        groups[hash(record) % senders.len()].push(record);
-    }
-    let sends = Vec::from_iter(
-        senders.iter_mut().zip(groups).map(|(sender, records)| sender.send_all(records, size)),
-    );
-    let failures = futures_util::future::join_all(sends).await.into_iter().filter_map(Result::err);
-    failures.max_by_key(|failure| failure.retry_after).map_or(Ok(()), Err)
 }

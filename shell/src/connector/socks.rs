@@ -1,6 +1,9 @@
 //! A SOCKS5 relay on loopback. The Kafka client connects to whichever brokers the cluster advertises, and a proxy is
 //! its only hook for checking those addresses and limiting what the brokers send. The relay also handles TLS, so that it
 //! can read the responses.
+//!
+//! The client takes a throttled response for a failed one, and would store its records again. The relay therefore removes
+//! the throttle time, and the connector pauses instead.
 
 use super::pacer::Pacer;
 use super::resources::Sockets;
@@ -9,7 +12,7 @@ use crate::config::connector::Address;
 use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -24,7 +27,10 @@ const SMALL_RESPONSE_BYTES: usize = 8 << 10;
 const MAX_LARGE_RESPONSES: usize = 8;
 /// The client hashes the password this often without yielding. Kafka allows 16,384.
 const MAX_SCRAM_ITERATIONS: u64 = 65_536;
-const SASL_AUTHENTICATE: [u8; 2] = [0, 36];
+const PRODUCE: u16 = 0;
+const METADATA: u16 = 3;
+const SASL_AUTHENTICATE: u16 = 36;
+const MAX_THROTTLE_MS: u32 = 300_000;
 const BUFFER_BYTES: usize = 64 << 10;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -45,8 +51,13 @@ struct Shared {
     max_response_bytes: usize,
     /// The bytes by which responses have exceeded [`SMALL_RESPONSE_BYTES`].
     metadata_bytes: AtomicUsize,
+    /// The longest throttle time since it was last taken.
+    throttle_ms: AtomicU32,
     failure: Mutex<Option<Failure>>,
 }
+
+/// The API key and version of each unanswered request. The client has few at a time.
+type Unanswered = Mutex<VecDeque<(u16, u16)>>;
 
 /// Relays connections to permitted destinations until it is dropped.
 pub(super) struct Relay {
@@ -66,8 +77,16 @@ impl Relay {
         let charge = account.sockets(1)?;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(Failure::new)?;
         let (address, secret) = (listener.local_addr().map_err(Failure::new)?, dial::relay_secret()?);
-        let (target, (metadata_bytes, failure)) = (Arc::clone(target), Default::default());
-        let shared = Arc::new(Shared { target, tls, secret, max_response_bytes, metadata_bytes, failure });
+        let (target, (metadata_bytes, throttle_ms, failure)) = (Arc::clone(target), Default::default());
+        let shared = Arc::new(Shared {
+            target,
+            tls,
+            secret,
+            max_response_bytes,
+            metadata_bytes,
+            throttle_ms,
+            failure,
+        });
         let (own, account) = (Arc::clone(&shared), Arc::clone(account));
         let accept = async move {
             let mut connections = JoinSet::new();
@@ -92,6 +111,13 @@ impl Relay {
     /// The ID that the client must use. The brokers see only the connector's identity.
     pub fn client_id(&self) -> String {
         format!("{}{}", self.shared.target.identity, self.shared.secret)
+    }
+
+    /// The pause that a broker has asked for.
+    pub fn take_throttle(&self) -> std::time::Duration {
+        std::time::Duration::from_millis(
+            self.shared.throttle_ms.swap(0, Ordering::Relaxed).min(MAX_THROTTLE_MS).into(),
+        )
     }
 
     /// Why a connection failed. The Kafka client itself sees only a closed socket.
@@ -169,7 +195,6 @@ impl Shared {
             tokio::io::split(dial::open(&self.target, address).await.map_err(violation)?);
         client.write_all(&[5, 0, 0, 1, 0, 0, 0, 0, 0, 0]).await?;
         let (from_client, to_client) = client.split();
-        // The API keys of the unanswered requests. The client has few at a time.
         let unanswered = Mutex::default();
         tokio::select! {
             ended = self.requests(from_client, to_broker, &unanswered) => ended,
@@ -179,18 +204,21 @@ impl Shared {
 
     async fn requests(
         &self,
-        mut client: impl AsyncRead + Unpin,
+        mut client: tokio::net::tcp::ReadHalf<'_>,
         mut broker: impl AsyncWrite + Unpin,
-        unanswered: &Mutex<VecDeque<[u8; 2]>>,
+        unanswered: &Unanswered,
     ) -> io::Result<()> {
         let (identity, mut pacer) = (self.target.identity.as_bytes(), Pacer::default());
         loop {
             // The size, and then the API key, the version, the correlation ID and the client ID with its length.
             let size = client.read_u32().await? as usize;
+            // The client leaves Nagle's algorithm on, so the rest would wait 40 ms for a delayed acknowledgement.
+            client.as_ref().set_quickack(true)?;
             let header = read_bytes(&mut client, 10 + identity.len() + self.secret.len()).await?;
             let body = size.checked_sub(header.len()).filter(|_| header.ends_with(self.secret.as_bytes()));
             let body = body.ok_or(io::ErrorKind::PermissionDenied)?;
-            lock(unanswered).push_back([header[0], header[1]]);
+            lock(unanswered)
+                .push_back([0, 2].map(|at| u16::from_be_bytes([header[at], header[at + 1]])).into());
             let (size, id_length) = ((size - self.secret.len()) as u32, identity.len() as u16);
             let head = [&size.to_be_bytes(), &header[..8], &id_length.to_be_bytes(), identity].concat();
             forward(head, (&mut client, body), &mut broker, &mut pacer).await?;
@@ -201,13 +229,13 @@ impl Shared {
         &self,
         mut broker: impl AsyncRead + Unpin,
         mut client: impl AsyncWrite + Unpin,
-        unanswered: &Mutex<VecDeque<[u8; 2]>>,
+        unanswered: &Unanswered,
     ) -> io::Result<()> {
         let mut pacer = Pacer::default();
         loop {
             let size = broker.read_u32().await?;
             let (mut head, mut left) = (size.to_be_bytes().to_vec(), size as usize);
-            let key = lock(unanswered)
+            let (key, version) = lock(unanswered)
                 .pop_front()
                 .ok_or_else(|| violation("it sent a response without a request"))?;
             self.check_size(left, key)?;
@@ -219,12 +247,29 @@ impl Shared {
                     )));
                 }
             }
+            // These are the versions without tagged fields. The client supports no later ones.
+            let through_throttle = match (key, version) {
+                (PRODUCE, 1..=8) => left,
+                (METADATA, 3..=8) => left.min(8),
+                _ => 0,
+            };
+            if through_throttle >= 8 {
+                head.extend(read_bytes(&mut broker, through_throttle).await?);
+                left -= through_throttle;
+                let millis =
+                    head.last_chunk_mut().map_or(0, |bytes| i32::from_be_bytes(std::mem::take(bytes)));
+                self.throttle_ms.fetch_max(millis.try_into().unwrap_or(0), Ordering::Relaxed);
+            }
             forward(head, (&mut broker, left), &mut client, &mut pacer).await?;
         }
     }
 
-    fn check_size(&self, size: usize, key: [u8; 2]) -> io::Result<()> {
-        let limit = if key == SASL_AUTHENTICATE { SMALL_RESPONSE_BYTES } else { self.max_response_bytes };
+    fn check_size(&self, size: usize, key: u16) -> io::Result<()> {
+        let limit = if [PRODUCE, SASL_AUTHENTICATE].contains(&key) {
+            SMALL_RESPONSE_BYTES
+        } else {
+            self.max_response_bytes
+        };
         if size > limit {
             return Err(violation(format!("a response of {size} bytes exceeds the limit of {limit} bytes")));
         }

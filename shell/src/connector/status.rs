@@ -26,9 +26,20 @@ pub(crate) struct Snapshot {
     pub counts: Counts,
     /// When the oldest message that the target has not acknowledged reached the connector.
     pub oldest: Option<u64>,
+    /// Since when it has had a backlog without delivering any of it.
+    pub stalled_since: Option<u64>,
     pub last_error: Option<(String, u64)>,
     /// The shared resource of which its tenant has used up its share.
     pub waiting_for: Option<&'static str>,
+}
+
+impl Snapshot {
+    /// [`Snapshot::stalled_since`], if that is long enough ago to be an alarm.
+    pub fn alarming_stall(&self, target: &super::Target, now: u64) -> Option<u64> {
+        let is_long =
+            |since: &u64| u128::from(now.saturating_sub(*since)) >= target.stall_limit().as_millis();
+        self.stalled_since.filter(is_long).filter(|_| self.state != State::Disabled)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -47,6 +58,7 @@ impl Status {
     pub fn stop(&self, error: Option<(String, u64)>) {
         let mut status = self.lock();
         (status.state, status.oldest, status.waiting_for) = (State::Standby, None, None);
+        status.stalled_since = None;
         status.last_error = error.or(status.last_error.take());
     }
 }

@@ -1,14 +1,14 @@
 //! The client side of TLS and of the WebSocket upgrade, for connectors and the command line clients.
 
+pub(crate) use super::server_verifier::{Exceptions, HostCheck};
+
+use super::server_verifier::Verifier;
 use super::ws::accept_value;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error as RustlsError, RootCertStore,
-    SignatureScheme,
-};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, Error as RustlsError, RootCertStore};
 use std::io;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -81,72 +81,32 @@ pub(crate) async fn upgrade(
     }
 }
 
-/// The name that a server's certificate must have. Its chain is always verified.
-#[derive(Debug)]
-pub(crate) enum HostCheck {
-    /// The host that the client connects to.
-    Dialled,
-    Off,
-}
+pub(crate) type ClientIdentity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 pub(crate) fn tls_config(
     roots: RootCertStore,
     check: HostCheck,
-    identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+    identity: Option<ClientIdentity>,
+) -> Result<ClientConfig, RustlsError> {
+    tls_config_with(roots, (check, Exceptions::default()), identity)
+}
+
+pub(crate) fn tls_config_with(
+    roots: RootCertStore,
+    (check, exceptions): (HostCheck, Exceptions),
+    identity: Option<ClientIdentity>,
 ) -> Result<ClientConfig, RustlsError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let chain = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build();
     let chain = chain.map_err(|error| RustlsError::General(error.to_string()))?;
+    let identity =
+        identity.map(|(chain, key)| super::x509_v1::certified_key(chain, key, &provider)).transpose()?;
+    let verifier =
+        Verifier { chain, check, exceptions, algorithms: provider.signature_verification_algorithms };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { chain, check }));
-    match identity {
-        Some((certificates, key)) => builder.with_client_auth_cert(certificates, key),
-        None => Ok(builder.with_no_client_auth()),
-    }
-}
-
-#[derive(Debug)]
-struct Verifier {
-    chain: Arc<WebPkiServerVerifier>,
-    check: HostCheck,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        dialled: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, RustlsError> {
-        match self.chain.verify_server_cert(end_entity, intermediates, dialled, ocsp_response, now) {
-            Err(RustlsError::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if matches!(self.check, HostCheck::Off) => Ok(ServerCertVerified::assertion()),
-            other => other,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, RustlsError> {
-        self.chain.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, RustlsError> {
-        self.chain.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
-    }
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    Ok(match identity {
+        Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
+        None => builder.with_no_client_auth(),
+    })
 }

@@ -1,6 +1,7 @@
-//! The layers between the socket and MQTT: TLS, WebSocket, both or neither. They perform no I/O and only transform bytes,
+//! The layers between the socket and MQTT: any of TLS, WebSocket and a mount point. They perform no I/O and only transform bytes,
 //! so a connection can change threads between any two calls.
 
+use crate::listen::mount_point::MountPoint;
 use crate::listen::revocation::TrackedCertificate;
 use crate::listen::ws_codec::{CloseCode, WsCodec, WsState, wrap, write_close};
 use rustls::ServerConnection;
@@ -11,6 +12,7 @@ use std::io::{self, Read, Write};
 pub struct Transport {
     tls: Option<Box<ServerConnection>>,
     ws: Option<Box<WsCodec>>,
+    mount: Option<Box<MountPoint>>,
     /// The status code for the WebSocket Close frame.
     ws_end: CloseCode,
     /// Travels with the TLS session from the acceptor to the shard.
@@ -30,7 +32,7 @@ impl Transport {
     /// A transport with these layers.
     #[must_use]
     pub fn new(tls: Option<Box<ServerConnection>>, ws: Option<Box<WsCodec>>) -> Transport {
-        Transport { tls, ws, ws_end: CloseCode::Normal, certificate: None }
+        Transport { tls, ws, mount: None, ws_end: CloseCode::Normal, certificate: None }
     }
 
     pub(crate) fn with_certificate(self, certificate: Option<TrackedCertificate>) -> Transport {
@@ -44,7 +46,7 @@ impl Transport {
     /// True if socket bytes are MQTT bytes.
     #[must_use]
     pub const fn is_plain(&self) -> bool {
-        self.tls.is_none() && self.ws.is_none()
+        self.tls.is_none() && self.ws.is_none() && self.mount.is_none()
     }
 
     /// The TLS session, for its handshake and the client's certificate.
@@ -57,11 +59,25 @@ impl Transport {
         self.ws = Some(Box::new(codec));
     }
 
+    /// Adds a mount point, before the first packet. `mqtt` holds the bytes that have already been decoded.
+    pub(crate) fn set_mount_point(&mut self, prefix: &str, mqtt: &mut Vec<u8>) -> io::Result<()> {
+        self.mount.insert(Box::new(MountPoint::new(prefix))).receive(&std::mem::take(mqtt), mqtt)
+    }
+
     /// Decodes bytes from the socket. MQTT bytes are appended to `mqtt`, and the responses of TLS and WebSocket to `out`.
     ///
     /// # Errors
     /// A layer's protocol error. Send `out`, then close.
-    pub fn receive(&mut self, mut raw: &[u8], mqtt: &mut Vec<u8>, out: &mut Vec<u8>) -> io::Result<Flow> {
+    pub fn receive(&mut self, raw: &[u8], mqtt: &mut Vec<u8>, out: &mut Vec<u8>) -> io::Result<Flow> {
+        let start = mqtt.len();
+        let flow = self.decode(raw, mqtt, out);
+        if let Some(mount) = &mut self.mount {
+            mount.receive(&mqtt.split_off(start), mqtt)?;
+        }
+        flow
+    }
+
+    fn decode(&mut self, mut raw: &[u8], mqtt: &mut Vec<u8>, out: &mut Vec<u8>) -> io::Result<Flow> {
         let Some(tls) = &mut self.tls else {
             return Transport::unframe(&mut self.ws, &mut self.ws_end, raw, mqtt, out);
         };
@@ -123,7 +139,13 @@ impl Transport {
     /// # Errors
     /// The TLS session cannot encrypt more data.
     pub fn send(&mut self, mqtt: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
-        let framed;
+        let (framed, mut unmounted);
+        let mut mqtt = mqtt;
+        if let Some(mount) = &mut self.mount {
+            unmounted = Vec::with_capacity(mqtt.len());
+            mount.send(mqtt, &mut unmounted)?;
+            mqtt = &unmounted;
+        }
         let plain = if let Some(ws) = &self.ws {
             if ws.is_closed() {
                 // RFC 6455, 5.5.1: no data after the Close frame.

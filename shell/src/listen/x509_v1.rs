@@ -13,13 +13,13 @@ use rustls::{
 use std::sync::Arc;
 use x509_parser::prelude::{X509Certificate, X509Version, parse_x509_certificate};
 
-fn parse_v1(der: &[u8]) -> Option<X509Certificate<'_>> {
+pub(super) fn parse_v1(der: &[u8]) -> Option<X509Certificate<'_>> {
     let (rest, certificate) = parse_x509_certificate(der).ok()?;
     (rest.is_empty() && certificate.version() == X509Version::V1 && certificate.extensions().is_empty())
         .then_some(certificate)
 }
 
-/// Pairs a server certificate of any version with its key.
+/// Pairs a certificate of any version with its key.
 pub(super) fn certified_key(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -48,6 +48,62 @@ pub(super) fn has_signed(
     })
 }
 
+pub(super) fn check_validity(leaf: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    if now < leaf.validity().not_before.timestamp() {
+        return Err(CertificateError::NotValidYet);
+    }
+    if now > leaf.validity().not_after.timestamp() {
+        return Err(CertificateError::Expired);
+    }
+    Ok(())
+}
+
+/// Checks that a certificate is valid, and that one of `authorities` has signed it directly.
+pub(super) fn verify_issued(
+    leaf: &X509Certificate<'_>,
+    authorities: &[CertificateDer<'_>],
+    algorithms: &WebPkiSupportedAlgorithms,
+    now: UnixTime,
+) -> Result<(), CertificateError> {
+    let (signed, signature) = (leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);
+    let issued = |ca: X509Certificate<'_>| {
+        ca.subject().as_raw() == leaf.issuer().as_raw()
+            // Name constraints are not evaluated here, so such a CA cannot issue version 1.
+            && matches!(ca.name_constraints(), Ok(None))
+            && has_signed(ca.public_key().raw, algorithms.all, signed, signature)
+    };
+    if !authorities.iter().any(|der| parse_x509_certificate(der).is_ok_and(|(_, ca)| issued(ca))) {
+        return Err(CertificateError::UnknownIssuer);
+    }
+    check_validity(leaf, now)
+}
+
+pub(super) fn verify_tls12_signature(
+    leaf: &X509Certificate<'_>,
+    message: &[u8],
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let scheme = algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
+    if scheme.is_some_and(|(_, algorithms)| {
+        has_signed(leaf.public_key().raw, algorithms, message, signed.signature())
+    }) {
+        Ok(HandshakeSignatureValid::assertion())
+    } else {
+        Err(CertificateError::BadSignature.into())
+    }
+}
+
+pub(super) fn verify_tls13_signature(
+    leaf: &X509Certificate<'_>,
+    message: &[u8],
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    verify_tls13_signature_with_raw_key(message, &leaf.public_key().raw.into(), signed, algorithms)
+}
+
 /// Accepts version 1 certificates signed directly by a configured CA, and leaves other versions to `standard`.
 #[derive(Debug)]
 pub(super) struct V1Verifier {
@@ -63,27 +119,6 @@ impl V1Verifier {
         provider: &CryptoProvider,
     ) -> V1Verifier {
         V1Verifier { standard, authorities, algorithms: provider.signature_verification_algorithms }
-    }
-
-    fn verify(&self, leaf: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
-        let issuer = leaf.issuer().as_raw();
-        let issued = |ca: X509Certificate<'_>| {
-            ca.subject().as_raw() == issuer
-                // Name constraints are not evaluated here, so such a CA cannot issue version 1.
-                && matches!(ca.name_constraints(), Ok(None))
-                && has_signed(ca.public_key().raw, self.algorithms.all, leaf.tbs_certificate.as_ref(), &leaf.signature_value.data)
-        };
-        if !self.authorities.iter().any(|der| parse_x509_certificate(der).is_ok_and(|(_, ca)| issued(ca))) {
-            return Err(CertificateError::UnknownIssuer);
-        }
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if now < leaf.validity().not_before.timestamp() {
-            return Err(CertificateError::NotValidYet);
-        }
-        if now > leaf.validity().not_after.timestamp() {
-            return Err(CertificateError::Expired);
-        }
-        Ok(())
     }
 }
 
@@ -109,7 +144,7 @@ impl ClientCertVerifier for V1Verifier {
         let Some(leaf) = parse_v1(der) else {
             return self.standard.verify_client_cert(der, intermediates, now);
         };
-        self.verify(&leaf, now)?;
+        verify_issued(&leaf, &self.authorities, &self.algorithms, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -122,14 +157,7 @@ impl ClientCertVerifier for V1Verifier {
         let Some(leaf) = parse_v1(der) else {
             return self.standard.verify_tls12_signature(message, der, signed);
         };
-        let scheme = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
-        if scheme.is_some_and(|(_, algorithms)| {
-            has_signed(leaf.public_key().raw, algorithms, message, signed.signature())
-        }) {
-            Ok(HandshakeSignatureValid::assertion())
-        } else {
-            Err(CertificateError::BadSignature.into())
-        }
+        verify_tls12_signature(&leaf, message, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -141,6 +169,6 @@ impl ClientCertVerifier for V1Verifier {
         let Some(leaf) = parse_v1(der) else {
             return self.standard.verify_tls13_signature(message, der, signed);
         };
-        verify_tls13_signature_with_raw_key(message, &leaf.public_key().raw.into(), signed, &self.algorithms)
+        verify_tls13_signature(&leaf, message, signed, &self.algorithms)
     }
 }

@@ -308,7 +308,7 @@ fn all_import_errors_are_reported_at_once_and_nothing_is_written() {
 #[test]
 fn a_listener_with_an_unsupported_restriction_is_imported_refusing_all_clients() {
     let options = [
-        "mount_point a/",
+        "bind_interface lo",
         "psk_hint h",
         "use_username_as_clientid true",
         "use_identity_as_username true",
@@ -326,4 +326,58 @@ fn a_listener_with_an_unsupported_restriction_is_imported_refusing_all_clients()
         (2000..2006).map(|port| is_refused(&broker, port, anonymous())).collect::<Vec<_>>(),
         [true, true, true, true, true, false]
     );
+}
+
+/// Imports `options`, in which `{ip}` is the broker's address, with the files of the dynamic security case.
+fn imported_options(options: &str) -> Broker {
+    let mut broker = prepare("06-dynamic-security", "");
+    broker.write("case/acl", "topic readwrite public/#\n");
+    broker.write("case/mosquitto.conf", &options.replace("{ip}", &broker.admin().ip().to_string()));
+    import_and_start(&mut broker, 0);
+    broker
+}
+
+#[test]
+fn mount_points_isolate_their_listeners_and_others_see_the_prefix() {
+    let broker = imported_options(
+        "allow_anonymous true\nlistener 2000 {ip}\nlistener 2001 {ip}\nmount_point a/\n\
+         listener 2002 {ip}\nmount_point b/\nprotocol websockets\n",
+    );
+    let (mut all, mut a) =
+        (listening(at(&broker, 2000, anonymous())), listening(at(&broker, 2001, Connect::v5(""))));
+    let mut b = listening(over_websocket(&broker, 2002, anonymous()));
+    expect(&mut at(&broker, 2001, anonymous()), "lamp", &mut all, Some("a/lamp"));
+    assert_eq!(a.message().topic, "lamp");
+    expect(&mut at(&broker, 2000, anonymous()), "b/door", &mut b, Some("door"));
+    a.assert_quiet();
+    at(&broker, 2000, anonymous()).retain("a/kept", vec![7; 300_000], 1);
+    assert_eq!(a.message().payload.len(), 300_000);
+    assert_eq!(listening(at(&broker, 2001, anonymous())).message().topic, "kept");
+    drop(over_websocket(&broker, 2002, anonymous().will("gone", "x", 1, false)));
+    assert_eq!(b.message().topic, "gone");
+    assert_eq!(
+        Vec::from_iter(all.messages(3).into_iter().map(|message| message.topic)),
+        ["b/door", "a/kept", "b/gone"]
+    );
+}
+
+#[test]
+fn dynamic_security_on_one_listener_leaves_the_others_as_they_were() {
+    let case =
+        mast_tests::broker::workspace().join("tests/fixtures/mosquitto/06-dynamic-security/mosquitto.conf");
+    let conf = std::fs::read_to_string(case).expect("the case");
+    let plugin = String::from_iter(
+        conf.lines().filter(|line| line.starts_with("plugin")).map(|line| format!("{line}\n")),
+    );
+    let broker = imported_options(&format!(
+        "per_listener_settings true\nlistener 2000 {{ip}}\n{plugin}listener 2001 {{ip}}\nallow_anonymous true\n\
+         listener 2002 {{ip}}\nallow_anonymous true\nacl_file acl\n"
+    ));
+    assert!(is_refused(&broker, 2000, user("stranger", "")));
+    let mut open = listening(at(&broker, 2001, user("stranger", "")));
+    expect(&mut at(&broker, 2001, anonymous()), "any/topic", &mut open, Some("any/topic"));
+    let mut limited = at(&broker, 2002, anonymous());
+    expect(&mut limited, "public/a", &mut open, Some("public/a"));
+    expect(&mut limited, "any/topic", &mut open, None);
+    expect(&mut at(&broker, 2000, user("pump", "pump-1")), "any/topic", &mut open, None);
 }

@@ -11,16 +11,16 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-const PATH: &str = "/api/v1/tenants/default/connectors/c";
+pub const PATH: &str = "/api/v1/tenants/default/connectors/c";
 const TOPICS: usize = 3;
 const STEP: usize = 300;
 
-fn create(api: &Api, mut settings: Value) {
+pub fn create(api: &Api, mut settings: Value) {
     (settings["retry_min"], settings["retry_max"]) = (json!("20ms"), json!("200ms"));
     api.put(PATH, &json!({ "settings": settings })).ok();
 }
 
-fn envelopes(body: &str) -> Vec<Value> {
+pub fn envelopes(body: &str) -> Vec<Value> {
     serde_json::from_str(body).expect("an array")
 }
 
@@ -105,7 +105,7 @@ fn a_kafka_connector_survives_an_outage_and_the_loss_of_its_edge() {
 }
 
 /// The subject, headers and payload of each message in the stream `s`.
-fn stream_messages(servers: &Servers) -> Vec<(String, String, String)> {
+pub fn stream_messages(servers: &Servers) -> Vec<(String, String, String)> {
     let get = |seq: usize| {
         let answer = servers.tell(0, "STREAM.MSG.GET.s", &json!({ "seq": seq }).to_string())?;
         let message = answer.get("message")?;
@@ -120,7 +120,7 @@ fn stream_messages(servers: &Servers) -> Vec<(String, String, String)> {
     (1..).map_while(get).collect()
 }
 
-fn with_stream(subjects: &str) -> Servers {
+pub fn with_stream(subjects: &str) -> Servers {
     let servers = Servers::start(1);
     let config = json!({ "name": "s", "subjects": [subjects] }).to_string();
     let created = (0..600).any(|_| {
@@ -264,6 +264,45 @@ fn client_events_reach_a_webhook_in_order() {
             "{events:?}"
         );
     }
+}
+
+#[test]
+fn the_clients_of_a_killed_node_or_edge_get_one_disconnect_event() {
+    let (server, servers) = (Server::start(|_| Response::ok("")), Servers::start(1));
+    let settings = json!({ "url": [server.url("/")], "events": ["disconnect"] });
+    let reasons = |client: &str| {
+        let events = Vec::from_iter(server.seen().iter().flat_map(|request| envelopes(&request.body)));
+        let own = events.iter().filter(|event| event["client_id"] == client);
+        let by_id =
+            BTreeMap::from_iter(own.map(|event| (event["id"].to_string(), event["reason"].to_string())));
+        Vec::from_iter(by_id.into_values())
+    };
+    let expect = |broker: &Broker, prefix: &str| {
+        let clients = ["clean", "persistent"].map(|kind| format!("{prefix}-{kind}"));
+        broker.until("the events", || clients.iter().all(|client| !reasons(client).is_empty()));
+        let marker = format!("{prefix}-{}", server.seen().len());
+        broker.client(&marker).disconnect();
+        broker.until("a later event", || !reasons(&marker).is_empty());
+        clients.iter().for_each(|client| assert_eq!(reasons(client), ["\"broker failure\""], "{client}"));
+    };
+    let connect = |broker: &Broker, prefix: &str| {
+        [Connect::v5(&format!("{prefix}-clean")), Connect::v5(&format!("{prefix}-persistent")).persistent()]
+            .map(|connect| connect.open(broker))
+    };
+
+    let mut node = Broker::start();
+    create(&Api::bootstrap(&node), settings.clone());
+    let _clients = connect(&node, "node");
+    for _ in 0..2 {
+        node.crash();
+        expect(&node, "node");
+    }
+
+    let [a, mut b] = ["a", "b"].map(|name| edge(&servers, name, 8, "lease = '5s'\ngrace = '1s'"));
+    create(&mast_tests::cluster::apis([&a, &b])[0], settings);
+    let _clients = connect(&b, "edge");
+    b.kill();
+    expect(&a, "edge");
 }
 
 #[test]

@@ -245,11 +245,11 @@ fn h12_a_connect_with_a_forbidden_invalid_or_oversized_will_is_refused() {
     let broker = Broker::with("[limits]\nmax_will_size = \"1KiB\"\nmax_connect_packet = \"64KiB\"\n");
     Connect::v5("c").will("$SYS/x", "gone", 0, false).expect_refusal(&broker, 0x87);
     Connect::v5("c").will("a/#", "gone", 0, false).expect_refusal(&broker, 0x90);
-    // Mosquitto bridges set a will under `$SYS`. It is accepted but never delivered.
+    // Mosquitto bridges set a will under `$SYS`. Only the state of a bridge is delivered.
     let mut all = Connect::v5("all").open(&broker);
     all.subscribe("$SYS/broker/connection/#", 1);
     all.subscribe("$dev/#", 1);
-    for topic in ["$SYS/broker/connection/site.plant/state", "$dev/1"] {
+    for topic in ["$SYS/broker/connection/site/plant/state", "$dev/1"] {
         drop(Connect::v311("bridge").will(topic, "0", 1, true).open(&broker));
     }
     assert_eq!(all.expect_publish().topic, "$dev/1");

@@ -97,6 +97,7 @@ impl Session {
             first_removed = Some(Incoming::of(&delivery));
         }
         self.pending.shrink_to_fit();
+        self.dispatcher.truncate(self.pending.len());
         let dead_letters = self.awaited.iter().filter_map(|awaited| match awaited {
             Awaited::DeadLetter(packet_id) => Some(*packet_id),
             Awaited::Inbound(_) | Awaited::Dropped(_) | Awaited::Nothing => None,

@@ -3,7 +3,9 @@
 use super::change::removed_by_put;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, escape, page_of};
 use super::{Routes, nodes};
-use crate::admin::connectors::{ActivationError, ConnectorObject, activate, client_id, discard_session};
+use crate::admin::connectors::{
+    ActivationError, ConnectorObject, activate, backlog, client_id, discard_session,
+};
 use crate::admin::{Admin, drops};
 use crate::config::connector::{ConnectorKeys, ConnectorType, HIDDEN, is_secret, is_valid_name};
 use crate::config::given::Settings;
@@ -13,7 +15,6 @@ use crate::connector::{Snapshot, State, Target};
 use crate::model::problem::Problem;
 use axum::Extension;
 use axum::response::Response;
-use mast_core::ask::{Answer, Ask};
 use mast_core::ids::TenantId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -45,6 +46,9 @@ struct ConnectorView {
     backlog: Option<u64>,
     /// When the oldest of them reached the connector, in milliseconds since the epoch. It may have been published earlier.
     oldest: Option<u64>,
+    /// Since when it has had a backlog without delivering any of it, once that is an alarm.
+    #[serde(default)]
+    stalled_since: Option<u64>,
     /// Messages that the target acknowledged. Counters cover all running edges since their start.
     delivered: u64,
     /// Messages from the target.
@@ -113,12 +117,7 @@ fn is_of_file(admin: &Admin, tenant: &str, name: &str) -> bool {
 async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapshot) -> ConnectorView {
     let (admin, connector) = (&caller.admin, &target.connector);
     let (client, runs) = (client_id(&connector.name), status.state != State::Standby);
-    let ask = Ask::SessionWithBacklog { tenant, client: client.as_str().into() };
-    // `ask_of` sends the request to the shard that serves this client.
-    let backlog = match if runs { admin.ask_of(tenant, &client, ask).await.ok() } else { None } {
-        Some((Answer::Session(info), _)) => Some(u64::from(info.queued) + u64::from(info.inflight)),
-        _ => None,
-    };
+    let backlog = if runs { backlog(admin, tenant, &connector.name).await } else { None };
     let of_file = is_of_file(admin, &connector.tenant, &connector.name);
     let stored = admin
         .state()
@@ -126,6 +125,7 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
         .map(|stored| stored.revision);
     // File paths on the node are hidden from tenants.
     let shown = connector.shown.iter().filter(|(key, _)| caller.tenant.is_none() || !key.ends_with("_file"));
+    let stalled_since = status.alarming_stall(target, admin.now());
     let (last_error, last_error_at) = status.last_error.unzip();
     ConnectorView {
         name: connector.name.clone(),
@@ -138,6 +138,7 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
         client_id: client,
         backlog,
         oldest: status.oldest,
+        stalled_since,
         delivered: status.counts.delivered,
         received: status.counts.received,
         dead_lettered: status.counts.dead_lettered,
@@ -344,6 +345,8 @@ fn prepare(
             target.connector.addresses.clone(),
             target.connector.keys.ca.clone(),
             target.connector.keys.verify_host,
+            target.connector.keys.tls_allow.clone(),
+            target.connector.token_endpoint.clone(),
         )
     };
     if destination(&before) == destination(&target) {
@@ -381,7 +384,7 @@ async fn write(
         && !object.trusted
         && target.connector.keys.enabled
     {
-        for address in &target.connector.addresses {
+        for address in target.connector.addresses.iter().chain(&target.connector.token_endpoint) {
             target.reach.resolve(&address.host, address.port).await.map_err(|failure| {
                 let what = format!("{}: {failure}", address.authority());
                 Problem::new(422, "destination", what, "check the URL, or ask the operator to allow it")
@@ -500,7 +503,7 @@ async fn patch_connector(
     write(caller, names, new.settings, true).await
 }
 
-/// Deletes a connector and its backlog.
+/// Deletes a connector with its backlog and dead letters.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/connectors/{name}", tag = "connectors",
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector")),
     responses((status = 204), (status = "4XX", body = Problem)))]

@@ -12,6 +12,7 @@ mod clients;
 pub mod cluster;
 mod confirm;
 mod connectors;
+mod dead_letters;
 pub mod drops;
 pub mod explain;
 pub(super) mod fair_use;
@@ -105,6 +106,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(branding::routes())
         .merge(clients::routes(handle))
         .merge(connectors::routes())
+        .merge(dead_letters::routes())
         .merge(hosts::routes())
         .merge(tenant_identity::routes())
         .merge(login::routes())

@@ -185,9 +185,16 @@ async fn alarms(
     for (target, status) in
         admin.connectors.list(|(tenant, _)| only.as_ref().is_none_or(|only| only == tenant))
     {
-        if let (crate::connector::State::Retrying, Some((error, _))) = (status.state, status.last_error) {
-            let subject = format!("{}/{}", target.connector.tenant, target.connector.name);
-            let message = format!("connector {subject} cannot reach its target: {error}");
+        let subject = format!("{}/{}", target.connector.tenant, target.connector.name);
+        let stalled_since = status.alarming_stall(&target, admin.now());
+        let error = status.last_error.map(|(error, _)| format!(": {error}")).unwrap_or_default();
+        if let Some(since) = stalled_since {
+            let seconds = admin.now().saturating_sub(since) / 1000;
+            let message =
+                format!("connector {subject} has delivered none of its backlog for {seconds} seconds{error}");
+            alarms.push(Alarm { kind: "connector", critical: true, subject, message });
+        } else if status.state == crate::connector::State::Retrying {
+            let message = format!("connector {subject} cannot reach its target{error}");
             alarms.push(Alarm { kind: "connector", critical: false, subject, message });
         }
     }

@@ -40,6 +40,12 @@ impl Admin {
                 &labels,
                 age,
             );
+            out.gauge(
+                "mast_connector_stalled_seconds",
+                "How long a connector has had a backlog without delivering any of it.",
+                &labels,
+                status.stalled_since.map_or(0, |at| self.now().saturating_sub(at) / 1000),
+            );
         }
     }
 }

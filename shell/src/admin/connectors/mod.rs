@@ -1,13 +1,15 @@
 //! The connectors of the configuration file and of the API, and their stored form.
 
 mod activation;
+pub(super) mod dead_letters;
+mod identity;
 mod metrics;
 mod owner;
 mod task;
 
 pub(super) use activation::{ActivationError, Start, activate};
 pub(crate) use owner::{Connectors, supervise};
-pub(super) use task::{client_id, discard_session};
+pub(super) use task::{backlog, client_id, discard_session};
 
 use super::Admin;
 use super::reconcile::{Cause, Resource};
@@ -72,8 +74,8 @@ impl ConnectorObject {
 fn target(config: &Config, connector: Connector, reach: Reach) -> Target {
     let Connector { tenant, name, .. } = &connector;
     let identity = match (config.cluster.role, config.default_tenant.as_ref() == Some(tenant)) {
-        (crate::config::Role::AllInOne, true) => format!("{}.{name}", config.node_name),
-        (crate::config::Role::AllInOne, false) => format!("{}.{tenant}.{name}", config.node_name),
+        (crate::config::Role::AllInOne, true) => format!("{}.{name}", identity::node_name(config)),
+        (crate::config::Role::AllInOne, false) => format!("{}.{tenant}.{name}", identity::node_name(config)),
         _ => format!("{}.{tenant}.{name}", config.cluster.name),
     };
     Target { connector, reach, identity, cluster: config.cluster.name.clone() }

@@ -9,9 +9,10 @@ use crate::cluster::members::{Question, Recipients};
 use crate::connector::{Account, Resources, Snapshot, Status, Target};
 use crate::nats::shared::lock;
 use crate::obs::budget::Budget;
+use mast_core::ids::TenantId;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -69,6 +70,7 @@ pub(crate) struct Connectors {
     entries: Mutex<BTreeMap<Name, Entry>>,
     started: AtomicBool,
     resources: OnceLock<Arc<Resources>>,
+    collector_turns: Mutex<BTreeMap<TenantId, Weak<tokio::sync::Mutex<()>>>>,
     pub threads: crate::connector::Threads,
 }
 
@@ -82,6 +84,18 @@ impl Connectors {
             Arc::new(Resources::new(control.auth.shares(), Budget::of(&config), max_packet, admission))
         });
         Account::new(resources, tenant, status)
+    }
+
+    /// Waits until no other task of this node uses a session for the tenant's dead letters, which it would take over.
+    pub(super) async fn collector_turn(&self, tenant: TenantId) -> tokio::sync::OwnedMutexGuard<()> {
+        let turn = {
+            let mut turns = lock(&self.collector_turns);
+            turns.retain(|_, turn| turn.strong_count() > 0);
+            let turn = turns.get(&tenant).and_then(Weak::upgrade).unwrap_or_default();
+            turns.insert(tenant, Arc::downgrade(&turn));
+            turn
+        };
+        turn.lock_owned().await
     }
 
     /// Applies a reloaded `mqtt.max_packet_size` to the running connectors.

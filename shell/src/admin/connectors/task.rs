@@ -1,13 +1,16 @@
 //! Runs one connector on this node: resumes its session, updates its subscriptions and delivers its messages.
 
-use super::Start;
+use super::{Start, dead_letters};
 use crate::accept::local::{self, LocalClient};
 use crate::admin::Admin;
 use crate::config::connector::{Connector, ConnectorType};
 use crate::connector::{self, Link, LinkError, Status, Target};
+use futures_util::FutureExt;
 use mast_core::ask::{Answer, Ask};
 use mast_core::codec::{Packet, Reason};
-use mast_core::connector::{CONNECTOR_PREFIX, EVENT_TOPIC, Session, SessionError, SessionOptions};
+use mast_core::connector::{
+    CONNECTOR_PREFIX, DeadLetter, EVENT_TOPIC, Session, SessionError, SessionOptions,
+};
 use mast_core::identity::{Claims, ClientType, Identity};
 use mast_core::ids::TenantId;
 use std::io;
@@ -16,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-const SOURCE: &str = "connector";
+pub(super) const SOURCE: &str = "connector";
 /// The pause before a session that failed is resumed.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
@@ -26,7 +29,7 @@ pub(in crate::admin) fn client_id(name: &str) -> String {
 }
 
 /// A connector's identity: an application client and a superuser of its tenant, so only the node rules apply.
-fn identity(tenant: TenantId) -> Identity {
+pub(super) fn identity(tenant: TenantId) -> Identity {
     let claims =
         Claims { superuser: true, ..Claims::default() }.with_client_type(Some(ClientType::Application));
     Identity { claims, ..Identity::new(tenant, Some("$connector".into())) }
@@ -69,7 +72,7 @@ pub(super) fn spawn(
 }
 
 async fn run(
-    admin: &Admin,
+    admin: &Arc<Admin>,
     tenant: TenantId,
     target: &Arc<Target>,
     status: &Arc<Status>,
@@ -81,7 +84,9 @@ async fn run(
     let broker = Arc::clone(&acceptor.in_force.load().handshake.settings);
     let options =
         SessionOptions { window: keys.window, dead_letter_topic: keys.dead_letter_topic.clone(), broker };
-    let (session, connect) = Session::paused(&client, options, admin.clock.mono());
+    let (mut session, connect) = Session::paused(&client, options, admin.clock.mono());
+    session.dispatcher().set_policy(target.policy());
+    session.set_dead_letters(name, keys.keep_dead_letters, admin.clock.now());
     // The shard's end of the socket pair counts as a connection.
     let Some(_own_end) = acceptor.admission.take_descriptors(1) else {
         return LinkError::Io(io::Error::other("the limit on open files is reached"));
@@ -91,7 +96,12 @@ async fn run(
         Err(error) => return error.into(),
     };
     let account = admin.connectors.account(admin, &target.connector.tenant, Arc::clone(status));
-    let link = Link::new(session, &target.connector, account, admin.clock);
+    let (own_admin, own_name) = (Arc::clone(admin), name.clone());
+    let count_backlog = Box::new(move || {
+        let (admin, name) = (Arc::clone(&own_admin), own_name.clone());
+        async move { backlog(&admin, tenant, &name).await.unwrap_or(0) }.boxed()
+    });
+    let link = Link::new(session, &target.connector, account, admin.clock, count_backlog);
     let work = async {
         link.wait(|session| session.is_ready().then_some(())).await;
         let ask = Ask::Subscriptions { tenant, client: client.as_str().into(), after: None, max: u32::MAX };
@@ -101,7 +111,9 @@ async fn run(
             return LinkError::Io(io::Error::other("its subscriptions cannot be read"));
         };
         *new_session = subscriptions.is_empty();
-        let existing = Vec::from_iter(subscriptions.iter().map(|subscription| &*subscription.filter));
+        let (filters, retry_topic) =
+            (subscriptions.iter().map(|subscription| &*subscription.filter), DeadLetter::retry_topic(name));
+        let existing = Vec::from_iter(filters.filter(|filter| *filter != retry_topic));
         let wanted = Vec::from_iter(routes.local_filters().chain((*events != 0).then_some(EVENT_TOPIC)));
         link.update(|session| session.subscribe(&wanted, &existing, *kind == ConnectorType::Mqtt));
         let report = async {
@@ -113,12 +125,31 @@ async fn run(
     tokio::select! {
         error = link.pump(stream) => error,
         error = work => error,
+        never = dead_letters::provide_collector(admin, tenant, name, &link) => match never {},
     }
 }
 
-/// Ends a connector's session, on whichever edge it is, and with it the backlog.
+/// The messages that a connector on this node has yet to deliver. `None` if the log cannot be read.
+pub(in crate::admin) async fn backlog(admin: &Admin, tenant: TenantId, name: &str) -> Option<u64> {
+    let client = client_id(name);
+    // `ask_of` sends the request to the shard that serves this client.
+    match admin
+        .ask_of(tenant, &client, Ask::SessionWithBacklog { tenant, client: client.as_str().into() })
+        .await
+    {
+        Ok((Answer::Session(info), _)) => Some(u64::from(info.queued) + u64::from(info.inflight)),
+        _ => None,
+    }
+}
+
+/// Ends a connector's sessions, on whichever edge they are, and with them its backlog and dead letters.
 pub(in crate::admin) async fn discard_session(admin: &Admin, tenant: TenantId, name: &str) -> io::Result<()> {
-    let connect = Session::connect_packet(&client_id(name), 1, true);
+    discard(admin, tenant, &client_id(name)).await?;
+    discard(admin, tenant, &dead_letters::collector_id(name)).await
+}
+
+async fn discard(admin: &Admin, tenant: TenantId, client_id: &str) -> io::Result<()> {
+    let connect = Session::connect_packet(client_id, 1, true);
     let mut client = LocalClient::with(admin.control.acceptor(), identity(tenant), &connect, SOURCE)?;
     match local::decode(&client.receive().await?) {
         Some(Packet::ConnAck(ack)) if ack.code.is_error() => Err(io::Error::other(ack.code.to_string())),

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
 /// Keys that take several values.
-const LISTS: [&str; 4] = ["url", "topics", "events", "headers"];
+const LISTS: [&str; 5] = ["url", "topics", "events", "headers", "tls_allow"];
 
 #[derive(Debug, Args)]
 pub struct ConnectorArgs {
@@ -35,6 +35,15 @@ struct WithSettings {
     settings: Vec<String>,
 }
 
+#[derive(Debug, Args)]
+struct Oldest {
+    /// Connector name.
+    name: String,
+    /// Only this many of the oldest dead letters.
+    #[arg(long)]
+    count: Option<u64>,
+}
+
 #[derive(Debug, Subcommand)]
 enum ConnectorCommand {
     /// List a tenant's connectors with their state and backlog.
@@ -51,7 +60,13 @@ enum ConnectorCommand {
     Enable(Named),
     /// Stop contacting the target. The backlog is kept.
     Disable(Named),
-    /// Delete a connector and its backlog.
+    /// List the oldest 100 messages that the target has rejected. --json includes the payloads.
+    DeadLetters(Named),
+    /// Send the dead letters again.
+    Resend(Oldest),
+    /// Delete the dead letters.
+    Purge(Oldest),
+    /// Delete a connector with its backlog and dead letters.
     Delete(Named),
 }
 
@@ -68,8 +83,10 @@ fn body(arguments: &[String]) -> Result<Value, Failure> {
             }
             rest => rest.unwrap_or(text).to_owned(),
         };
-        // Commas can be part of a topic or header, but not of an event's name.
-        let items = text.split(|c| c == '\n' || c == ',' && key == "events").map(|item| json!(item.trim()));
+        // Commas can be part of a topic or header, but not of a keyword.
+        let items = text
+            .split(|c| c == '\n' || c == ',' && ["events", "tls_allow"].contains(&key))
+            .map(|item| json!(item.trim()));
         match settings.entry(key).or_insert(Value::Null) {
             value if text.is_empty() => *value = Value::Null,
             Value::Array(earlier) => earlier.extend(items),
@@ -86,6 +103,18 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
     let at = |name: &str| format!("{base}/{}", escape(name));
     let enable =
         |name: &str, on: bool| job.send("PATCH", &at(name), Some(&json!({ "settings": { "enabled": on } })));
+    // A request takes as many as it has time for.
+    let take = |method: &str, Oldest { name, count }: Oldest, action: &str, label: &str| {
+        let (mut wanted, mut total) = (count, 0);
+        while wanted != Some(0) {
+            let query = wanted.map(|count| format!("?count={count}")).unwrap_or_default();
+            let taken =
+                job.client.send(method, &format!("{}/dead-letters{action}{query}", at(&name)), None)?;
+            total += taken["count"].as_u64().unwrap_or(0);
+            wanted = Some(taken["remaining"].as_u64().unwrap_or(0));
+        }
+        job.show(&json!({ label: total }))
+    };
     match args.command {
         ConnectorCommand::List => {
             let columns = [
@@ -131,6 +160,19 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
         }
         ConnectorCommand::Enable(Named { name }) => enable(&name, true),
         ConnectorCommand::Disable(Named { name }) => enable(&name, false),
+        ConnectorCommand::DeadLetters(Named { name }) => {
+            let page = job.client.send("GET", &format!("{}/dead-letters", at(&name)), None)?;
+            if job.json {
+                return job.show(&page["items"]);
+            }
+            let items = page["items"].as_array().map_or(&[][..], Vec::as_slice);
+            if page["total"].as_u64() > Some(items.len() as u64) {
+                eprintln!("mast: showing the oldest {} of {}", items.len(), page["total"]);
+            }
+            super::print(super::show::table(items, &["time", "id", "topic", "size", "reason"]).as_bytes())
+        }
+        ConnectorCommand::Resend(oldest) => take("POST", oldest, "/resend", "resent"),
+        ConnectorCommand::Purge(oldest) => take("DELETE", oldest, "", "deleted"),
         ConnectorCommand::Delete(Named { name }) => job.send("DELETE", &at(&name), None),
     }
 }

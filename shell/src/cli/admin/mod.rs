@@ -393,7 +393,7 @@ pub fn session(args: SessionArgs) -> Result<(), Failure> {
                     "client",
                     "user",
                     "connected",
-                    "queued",
+                    "backlog",
                     "dropped",
                     "connection.address",
                     "last_disconnect",

@@ -1,6 +1,7 @@
 //! Enforces limits on a NATS server. The client library has none and opens its own sockets, so it connects to a relay on
 //! loopback, which holds the connection to the server and parses everything that the server sends.
 
+use super::barrier::Pings;
 use crate::config::connector::Address;
 use crate::connector::pacer::Pacer;
 use crate::connector::resources::{FREE_BYTES, Reservation, Sockets};
@@ -54,10 +55,12 @@ pub(super) struct Guard {
     /// The client appends this to its name, so that no other process can use the connection.
     secret: String,
     account: Arc<Account>,
+    pings: Arc<Pings>,
+    uses_jetstream: bool,
     _sockets: Sockets,
 }
 
-fn lost<E>(_: E) -> Failure {
+pub(super) fn lost<E>(_: E) -> Failure {
     Failure::new(LOST)
 }
 
@@ -85,7 +88,7 @@ impl Guard {
     /// Connects to the server, reads its `INFO` and starts TLS if either side requires it.
     pub async fn open(target: &Target, account: &Arc<Account>, address: &Address) -> Result<Guard, Failure> {
         let sockets = account.sockets(SOCKETS)?;
-        let mut stream = target.reach.connect(&address.host, address.port).await?;
+        let mut stream = dial::connect(target, address).await?;
         let (mut input, mut searched) = (BytesMut::new(), 0);
         let length = loop {
             read_more(&mut stream, &mut input).await?;
@@ -116,12 +119,18 @@ impl Guard {
             info: format!("INFO {}\r\n", serde_json::Value::Object(info)).into_bytes(),
             secret: dial::relay_secret()?,
             account: Arc::clone(account),
+            pings: Arc::default(),
+            uses_jetstream: target.connector.keys.jetstream,
             _sockets: sockets,
         })
     }
 
     pub fn address(&self) -> Result<SocketAddr, Failure> {
         self.listener.local_addr().map_err(Failure::new)
+    }
+
+    pub fn pings(&self) -> Arc<Pings> {
+        Arc::clone(&self.pings)
     }
 
     pub fn secret(&self) -> &str {
@@ -131,7 +140,7 @@ impl Guard {
     /// Relays one connection until it ends or the server exceeds a limit. The port stays bound until this is dropped,
     /// so that a client that reconnects cannot reach another process.
     pub async fn run(self, barriers: mpsc::Sender<Barrier>, ended: oneshot::Sender<Failure>) {
-        let Guard { listener, server, info, secret, account, _sockets } = self;
+        let Guard { listener, server, info, secret, account, pings, uses_jetstream, _sockets } = self;
         // The client must not see its socket close before the cause is reported.
         let mut client_socket = None;
         let relay = async {
@@ -147,22 +156,10 @@ impl Guard {
                 return Err(Failure::new("another process connected to the connector's relay"));
             }
             to_server.write_all(connect.replace(&secret, "").as_bytes()).await.map_err(lost)?;
-            let requests = async {
-                let mut pacer = Pacer::default();
-                loop {
-                    to_server.flush().await.map_err(lost)?;
-                    let bytes = from_client.fill_buf().await.ok().filter(|bytes| !bytes.is_empty());
-                    let bytes = bytes.ok_or_else(|| lost(()))?;
-                    to_server.write_all(bytes).await.map_err(lost)?;
-                    let count = bytes.len();
-                    from_client.consume(count);
-                    pacer.spend(count).await;
-                }
-            };
             let mut responses = Responses::new(from_server, to_client, &account, barriers);
             tokio::select! {
-                ended = requests => ended,
-                ended = responses.run() => ended,
+                ended = pings.relay(from_client, to_server) => ended,
+                ended = responses.run(|line| pings.intercept(line, !uses_jetstream)) => ended,
             }
         };
         let Err(failure): Result<Infallible, Failure> = relay.await;
@@ -243,13 +240,16 @@ impl<'a> Responses<'a> {
         }
     }
 
-    async fn run(&mut self) -> Result<Infallible, Failure> {
+    /// The client does not get the control lines for which `intercept` returns true.
+    async fn run(&mut self, intercept: impl Fn(&[u8]) -> bool) -> Result<Infallible, Failure> {
         loop {
             let length = self.next_line().await?;
             let line = self.input.split_to(length + 2);
             let Some(message) = Announced::parse(&line[..length])? else {
                 self.check_control_line(&line)?;
-                self.output.extend_from_slice(&line);
+                if !intercept(&line) {
+                    self.output.extend_from_slice(&line);
+                }
                 continue;
             };
             self.messages += 1;

@@ -1,20 +1,23 @@
 //! NATS subjects and JetStream, in both directions.
 
+mod barrier;
 mod guard;
+mod outbound;
 mod subject;
 
-use super::batches::{Batch, Sink};
 use super::pacer::Pacer;
-use super::record::{Outcome, PROPERTY_PREFIX, Record};
+use super::record::PROPERTY_PREFIX;
+use super::requests::{self, Records};
 use super::{Account, Failure, Link, Target};
 use crate::config::connector::Address;
 use async_nats::jetstream::consumer::{AckPolicy, PullConsumer, pull};
 use async_nats::jetstream::{self, message::Acker};
 use async_nats::{Client, ConnectOptions, Event, HeaderMap, Message};
 use futures_util::stream::select_all;
-use futures_util::{Stream, StreamExt, TryStreamExt};
+use futures_util::{Stream, StreamExt, TryFutureExt, TryStreamExt};
 use guard::{Barrier, Guard, OVERSIZED};
 use mast_core::codec::{Property, PropsBuf, Publish};
+use mast_core::connector::dispatch::Reply;
 use mast_core::connector::{Inbound, Session};
 use mast_core::message::QoS;
 use percent_encoding::percent_decode_str;
@@ -27,8 +30,6 @@ use tokio::task::JoinSet;
 
 /// The header that identifies the publishing connector, so that it does not import its own messages.
 const ORIGIN: &str = "Mast-Origin";
-/// A longer subject would exceed the server's default limit for a protocol line, which closes the connection.
-const MAX_SUBJECT_BYTES: usize = 3900;
 /// The number of messages that a subscription may buffer. The guard stops reading before that.
 const SUBSCRIPTION_CAPACITY: usize = 16_384;
 
@@ -37,6 +38,7 @@ struct Connection<'a> {
     client: Client,
     jetstream: jetstream::Context,
     origin: String,
+    pings: Arc<barrier::Pings>,
     _guard: JoinSet<()>,
 }
 
@@ -106,11 +108,13 @@ impl<'a> Connection<'a> {
             });
         let (relay, (requests, barriers), (report, mut ended)) =
             (guard.address()?, mpsc::channel(1), oneshot::channel());
+        let pings = guard.pings();
         let task = JoinSet::from_iter([guard.run(requests, report)]);
         let connect = async { options.connect(relay.to_string()).await.map_err(Failure::new) };
         let client = target.timed(connect).await.map_err(|failure| cause_of(failure, &mut ended))?;
         let mut jetstream = jetstream::new(client.clone());
-        jetstream.set_timeout(keys.timeout);
+        // The dispatcher times the publishes, and other requests are timed where they are made.
+        jetstream.set_timeout(Duration::from_secs(24 * 3600));
         // Use a random origin, because separate brokers can have the same identity. JetStream needs a stable one,
         // because a stream also returns messages from earlier connections.
         let origin = match keys.jetstream {
@@ -119,51 +123,9 @@ impl<'a> Connection<'a> {
             false => format!("{:016x}", crate::entropy::entropy().map_err(Failure::new)?),
         };
         Ok((
-            Connection { target, client, jetstream, origin, _guard: task },
+            Connection { target, client, jetstream, origin, pings, _guard: task },
             Reports { events, barriers, ended },
         ))
-    }
-
-    /// Waits until the server has processed everything sent so far. Fails if the client has reconnected, since messages
-    /// may have been lost.
-    async fn round_trip(&self) -> Result<(), Failure> {
-        // A request without responders would not do, because any subscriber of `>` counts as one.
-        let inbox = self.client.new_inbox();
-        let echo = async {
-            let mut own = self.client.subscribe(inbox.clone()).await.map_err(Failure::new)?;
-            self.client.publish(inbox, "".into()).await.map_err(Failure::new)?;
-            Ok(own.next().await.is_some() && self.client.statistics().connects.load(Ordering::Relaxed) == 1)
-        };
-        if self.target.timed(echo).await? { Ok(()) } else { Err(Failure::new(guard::LOST)) }
-    }
-
-    /// The subject and headers of a record, or why it can never be sent.
-    fn prepare(&self, record: &Record) -> Result<(String, HeaderMap), &'static str> {
-        let subject = subject::of_topic(&record.topic);
-        if subject::is_reserved(&subject, &self.target.cluster) {
-            return Err("its subject is reserved");
-        }
-        let mut headers = HeaderMap::new();
-        let mut size = record.body.len() + self.origin.len() + 128;
-        for (name, value) in record.escaped_headers() {
-            size += name.len() + value.len() + 4;
-            headers.append(name, value);
-        }
-        headers.insert(ORIGIN, &*self.origin);
-        if self.target.connector.keys.jetstream {
-            // A record sent after a failed one gets a new id. Otherwise JetStream would deduplicate its retry, leaving
-            // it out of order.
-            let id = if record.retries == 0 {
-                record.id.clone()
-            } else {
-                format!("{}.{}", record.id, record.retries)
-            };
-            headers.insert(async_nats::header::NATS_MESSAGE_ID, id);
-        }
-        let fits = size <= self.client.max_payload()
-            && size - record.body.len() < 1 << 16
-            && subject.len() <= MAX_SUBJECT_BYTES;
-        if fits { Ok((subject, headers)) } else { Err("it exceeds the NATS server's size limits") }
     }
 
     /// Publishes a message from NATS to this broker. Returns false if it is skipped as an echo, reserved or without a
@@ -325,7 +287,9 @@ impl<'a> Connection<'a> {
             max_ack_pending: keys.window.into(),
             ..pull::Config::default()
         };
-        self.jetstream.create_consumer_on_stream(config, stream).await.map_err(Failure::new)
+        self.target
+            .timed(self.jetstream.create_consumer_on_stream(config, stream).map_err(Failure::new))
+            .await
     }
 
     /// Forwards a stream, and acknowledges each message once it is stored here.
@@ -371,72 +335,6 @@ impl<'a> Connection<'a> {
     }
 }
 
-impl Sink for &Connection<'_> {
-    async fn send(&mut self, batch: &mut [Record]) -> Result<(), Failure> {
-        let mut sent = Vec::new();
-        let publish = async {
-            for record in batch.iter_mut().filter(|record| record.is_pending()) {
-                let (subject, headers) = match self.prepare(record) {
-                    Ok(prepared) => prepared,
-                    Err(why) => {
-                        record.outcome = Outcome::Rejected(why.into());
-                        continue;
-                    }
-                };
-                let ack = if self.target.connector.keys.jetstream {
-                    Some(
-                        self.jetstream
-                            .publish_with_headers(subject, headers, record.body.clone())
-                            .await
-                            .map_err(Failure::new)?,
-                    )
-                } else {
-                    self.client
-                        .publish_with_headers(subject, headers, record.body.clone())
-                        .await
-                        .map_err(Failure::new)?;
-                    None
-                };
-                sent.push((record, ack));
-            }
-            Ok(())
-        };
-        self.target.timed(publish).await?;
-        if !self.target.connector.keys.jetstream {
-            self.round_trip().await?;
-            // The server reports a refused publish as an event. Give that event time to fail this attempt.
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        let mut sent = sent.into_iter();
-        while let Some((record, ack)) = sent.next() {
-            record.outcome = match ack {
-                Some(ack) => match ack.await {
-                    Ok(_) => Outcome::Delivered,
-                    Err(error) if is_too_large(&error) => Outcome::Rejected(error.to_string()),
-                    Err(error) => {
-                        sent.for_each(|(later, _)| later.retries += 1);
-                        return Err(Failure::new(format!(
-                            "subject {}: {error}",
-                            subject::of_topic(&record.topic)
-                        )));
-                    }
-                },
-                None => Outcome::Delivered,
-            };
-        }
-        Ok(())
-    }
-}
-
-fn is_too_large(error: &jetstream::context::PublishError) -> bool {
-    use jetstream::ErrorCode;
-    let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<jetstream::Error>());
-    cause.is_some_and(|cause| {
-        [ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM, ErrorCode::STREAM_HEADER_EXCEEDS_MAXIMUM]
-            .contains(&cause.error_code())
-    })
-}
-
 /// Returns an error when the connection is lost or the server reports one.
 async fn watch(link: &Link, mut events: mpsc::Receiver<Event>) -> Result<Infallible, Failure> {
     loop {
@@ -464,7 +362,7 @@ pub(super) async fn run(
     link: &Link,
     target: &Target,
     address: &Address,
-    batch: &mut Batch,
+    records: &mut Records,
 ) -> Result<Infallible, Failure> {
     let (connection, Reports { events, barriers, mut ended }) =
         Connection::open(target, link.account(), address).await?;
@@ -479,9 +377,9 @@ pub(super) async fn run(
         };
         let outbound = async {
             if has_subscriptions {
-                connection.round_trip().await?;
+                target.timed(connection.barrier().await?).await?;
             }
-            (&connection).run(link, target, batch).await
+            requests::run(&connection, link, target, records).await
         };
         tokio::select! {
             ended = outbound => ended,
@@ -493,12 +391,16 @@ pub(super) async fn run(
         ended = watch(link, events) => ended,
         ended = both => ended,
     };
-    Err(cause_of(failure, &mut ended))
+    let failure = cause_of(failure, &mut ended);
+    link.update(|session| {
+        session.dispatcher().connection_lost(link.now(), Reply::Failed(failure.to_string()))
+    });
+    Err(failure)
 }
 
 pub(super) async fn test(target: &Target, account: &Arc<Account>, address: &Address) -> Result<(), Failure> {
     let (connection, mut reports) = Connection::open(target, account, address).await?;
     let Some(stream) = &target.connector.keys.stream else { return Ok(()) };
-    let found = connection.jetstream.get_stream(stream).await;
-    found.map(drop).map_err(|error| cause_of(Failure::new(error), &mut reports.ended))
+    let found = target.timed(connection.jetstream.get_stream(stream).map_err(Failure::new)).await;
+    found.map(drop).map_err(|failure| cause_of(failure, &mut reports.ended))
 }

@@ -47,6 +47,17 @@ struct Security {
     controls: Vec<(Line, Control)>,
 }
 
+/// The imported dynamic security plugin. Its rules become tenant rules.
+struct Dynamic {
+    line: Line,
+    /// It may not apply to every listener, so its rules require [`DYNAMIC_ACCESS`].
+    is_partial: bool,
+}
+
+/// The attributes of the clients of a listener with dynamic security, and of one without any rules.
+const DYNAMIC_ACCESS: &str = "access=dynamic-security";
+const OPEN_ACCESS: &str = "access=open";
+
 /// The files that a listener uses in the new configuration.
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Files {
@@ -62,16 +73,16 @@ pub(super) fn convert(plan: &mut Plan<'_>, conf: &mut Conf) -> Users {
             .controls
             .push((line, Control::Unsupported("bind users to client ID patterns with `mast user`")));
     }
-    let mut dynamic = None;
-    let plugins: Vec<_> = std::mem::take(&mut conf.plugins)
-        .into_iter()
-        .map(|mut plugin| (control_of(plan, &mut plugin, &mut users, &mut dynamic), plugin))
-        .collect();
-
     let first = &conf.listeners[0];
     let has_default = listener::opens_default(&first.options, &first.security)
-        || plugins.iter().any(|(_, plugin)| plugin.scope == Scope::Listener(0));
+        || conf.plugins.iter().any(|plugin| plugin.scope == Scope::Listener(0));
     let local_only = !has_default && conf.listeners.len() == 1;
+    let (mut dynamic, has_several) = (None, conf.listeners.len() > if has_default { 1 } else { 2 });
+    let plugins: Vec<_> = std::mem::take(&mut conf.plugins)
+        .into_iter()
+        .map(|mut plugin| (control_of(plan, &mut plugin, &mut users, (&mut dynamic, has_several)), plugin))
+        .collect();
+
     let mut listeners = Vec::new();
     for (index, mut scope) in std::mem::take(&mut conf.listeners).into_iter().enumerate() {
         if index == 0 && !has_default && !local_only {
@@ -146,13 +157,12 @@ fn write(plan: &mut Plan<'_>, listeners: &[(Converted, Files, bool)]) {
     }
 }
 
-/// Selects a listener's password and ACL files, and locks it if its controls cannot be converted. `dynamic` is the line
-/// of the imported dynamic security plugin, whose rules become tenant rules and so apply to every listener.
+/// Selects a listener's password and ACL files, and locks it if its controls cannot be converted.
 fn files_of(
     plan: &mut Plan<'_>,
     listener: &mut Converted,
     controls: &[(Line, Control)],
-    dynamic: Option<&Line>,
+    dynamic: Option<&Dynamic>,
 ) -> Files {
     let mut files = Files::default();
     for (line, control) in controls {
@@ -171,20 +181,9 @@ fn files_of(
             listener.lock(plan, line, "a listener can have only one file of this kind; merge them");
         }
     }
-    if let Some(line) = dynamic {
-        if !controls.iter().any(|(_, control)| matches!(control, Control::DynamicSecurity)) {
-            listener.lock(
-                plan,
-                line,
-                "its rules apply to all listeners in mast, including one that did not use it",
-            );
-        } else if files != Files::default() || listener.certificate_users {
-            listener.lock(
-                plan,
-                line,
-                "cannot be combined with a password file, an ACL file or certificate users",
-            );
-        }
+    if let Some(dynamic) = dynamic {
+        let is_used = controls.iter().any(|(_, control)| matches!(control, Control::DynamicSecurity));
+        scope_dynamic_security(plan, listener, &files, dynamic, is_used);
     }
     let by_user =
         controls.iter().find(|(_, control)| matches!(control, Control::Acl { names_users: true, .. }));
@@ -195,6 +194,41 @@ fn files_of(
         plan.note(line, Outcome::Decision, note);
     }
     files
+}
+
+/// Makes the rules of dynamic security apply to a listener only if it has used the plugin.
+fn scope_dynamic_security(
+    plan: &mut Plan<'_>,
+    listener: &mut Converted,
+    files: &Files,
+    dynamic: &Dynamic,
+    is_used: bool,
+) {
+    let (line, table) = (&dynamic.line, format!("{}.clients", listener.table));
+    if is_used && (*files != Files::default() || listener.certificate_users) {
+        listener.lock(
+            plan,
+            line,
+            "cannot be combined with a password file, an ACL file or certificate users",
+        );
+    } else if !dynamic.is_partial && !is_used {
+        listener.lock(
+            plan,
+            line,
+            "its rules apply to all listeners in mast, including one that did not use it",
+        );
+    } else if dynamic.is_partial && is_used {
+        plan.document.table(&table, &listener.place).set("attributes", [DYNAMIC_ACCESS]);
+    } else if dynamic.is_partial && files.acl.is_none() {
+        let name = format!("open {}", listener.table);
+        let rule = plan.document.element(&format!("tenant.{}.rule", super::TENANT), &listener.place);
+        rule.set("name", name).set("effect", "allow").set("attributes", [OPEN_ACCESS]);
+        plan.document.table(&table, &listener.place).set("attributes", [OPEN_ACCESS]);
+    }
+    if !is_used && files.passwords.is_none() && !listener.certificate_users && !listener.locked {
+        // The plugin's users are stored users, which would make this listener check passwords.
+        plan.table(&listener.table).set("authenticators", ["none"]);
+    }
 }
 
 fn security(plan: &mut Plan<'_>, mut options: Options, users: &mut Users) -> Security {
@@ -224,7 +258,7 @@ fn control_of(
     plan: &mut Plan<'_>,
     plugin: &mut Plugin,
     users: &mut Users,
-    dynamic: &mut Option<Line>,
+    (dynamic, has_several_listeners): (&mut Option<Dynamic>, bool),
 ) -> Option<Control> {
     let known =
         [("password_file", "password_file"), ("acl_file", "acl_file"), ("dynamic_security", "config_file")];
@@ -247,8 +281,9 @@ fn control_of(
             Some(Control::Unsupported("only the first dynamic security file is imported"))
         }
         _ => {
-            *dynamic = Some(plugin.line.clone());
-            users.stored = dynsec::convert(plan, &file);
+            let is_partial = has_several_listeners && plugin.scope != Scope::Global;
+            *dynamic = Some(Dynamic { line: plugin.line.clone(), is_partial });
+            users.stored = dynsec::convert(plan, &file, is_partial.then_some(DYNAMIC_ACCESS));
             users.names.extend(users.stored.iter().map(|user| user.name.clone()));
             Some(Control::DynamicSecurity)
         }

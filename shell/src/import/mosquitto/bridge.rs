@@ -14,7 +14,6 @@ const OTHER_OPTIONS: &[(&[&str], Outcome, &str)] = &[
         "a connector does not log in to its own broker",
     ),
     (&["local_cleansession"], Outcome::NotNeeded, "a connector always keeps its backlog"),
-    (&["round_robin"], Outcome::Changed, "addresses are always tried in order"),
     (&["idle_timeout", "threshold"], Outcome::NotNeeded, "a connector stays connected"),
     (
         &["bridge_tls_version", "bridge_ciphers", "bridge_ciphers_tls1.3"],
@@ -43,8 +42,12 @@ const TEXT_OPTIONS: &[(&[&str], &str)] = &[
     (&["remote_password", "password"], "password"),
     (&["bridge_alpn"], "alpn"),
 ];
-const FLAG_OPTIONS: &[(&str, &str)] =
-    &[("cleansession", "clean_start"), ("try_private", "bridge_flag"), ("bridge_outgoing_retain", "retain")];
+const FLAG_OPTIONS: &[(&str, &str)] = &[
+    ("cleansession", "clean_start"),
+    ("try_private", "bridge_flag"),
+    ("bridge_outgoing_retain", "retain"),
+    ("round_robin", "round_robin"),
+];
 /// Numeric options: the Mosquitto option, and the connector key with its unit and range.
 const NUMBER_OPTIONS: &[(&str, &str, &str, (i64, i64))] = &[
     ("keepalive_interval", "keep_alive", "s", (5, 65_535)),
@@ -213,6 +216,10 @@ fn tls(plan: &mut Plan<'_>, options: &mut Options, table: &str) -> bool {
             }
             None => {}
         }
+    }
+    if secure {
+        // OpenSSL accepts all of these, and Mosquitto uses no proxy.
+        plan.table(table).set("tls_allow", crate::config::connector::TLS_EXCEPTIONS).set("use_proxy", false);
     }
     if let Some((line, insecure)) = options.flag(plan, &["bridge_insecure"]) {
         if secure && insecure {

@@ -40,7 +40,6 @@ const OTHER_OPTIONS: &[(&[&str], Outcome, &str)] = &[
 
 /// Options that mast lacks, each with advice. Ignoring one would widen access, so it locks the listener.
 const RESTRICTIONS: &[(&str, &str)] = &[
-    ("mount_point", "use a tenant in place of a mount point"),
     ("psk_hint", "mast has no TLS-PSK; use certificates or passwords"),
     ("bind_interface", "put the interface's addresses in `bind`"),
     ("accept_protocol_versions", "see mqtt.accept_v3 and mqtt.accept_v5, which apply to all listeners"),
@@ -125,6 +124,12 @@ pub(super) fn convert(plan: &mut Plan<'_>, mut options: Options, local_only: boo
             .set("origins", origins.iter().map(|line| &*line.value).collect::<Vec<_>>());
     }
     origins.iter().for_each(|line| plan.note(line, Outcome::CarriedOver, ""));
+    if let Some(line) = options.take(plan, &["mount_point"]) {
+        plan.document
+            .table(&format!("{}.clients", listener.table), &line.place)
+            .set("mount_point", &line.value);
+        plan.note(&line, Outcome::CarriedOver, "");
+    }
     for (option, advice) in RESTRICTIONS {
         match options.take(plan, &[option]) {
             Some(line) if option.starts_with("use_") && line.flag() == Ok(false) => {

@@ -21,6 +21,8 @@ struct Text {
     text: String,
     /// The line on which each JSON string first occurs.
     lines: HashMap<String, usize>,
+    /// The attribute that the file's rules require.
+    attribute: Option<&'static str>,
 }
 
 impl Text {
@@ -32,7 +34,7 @@ impl Text {
             lines.entry(string).or_insert_with(|| breaks.at(quote));
             at = quote + strings.byte_offset();
         }
-        Text { file, text, lines }
+        Text { file, text, lines, attribute: None }
     }
 
     fn place_of(&self, value: &str) -> Place {
@@ -81,9 +83,14 @@ impl<'a> Groups<'a> {
     }
 }
 
-pub(super) fn convert(plan: &mut Plan<'_>, option: &Line) -> Vec<UserObject> {
+/// With `attribute`, the rules apply only to clients that have it.
+pub(super) fn convert(
+    plan: &mut Plan<'_>,
+    option: &Line,
+    attribute: Option<&'static str>,
+) -> Vec<UserObject> {
     let Some((path, text)) = plan.text_of(option) else { return Vec::new() };
-    let text = Text::new(Place::file(&path), text);
+    let text = Text { attribute, ..Text::new(Place::file(&path), text) };
     let file: File = match serde_json::from_str(&text.text) {
         Ok(file) => file,
         Err(error) => {

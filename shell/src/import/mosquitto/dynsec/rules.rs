@@ -83,6 +83,9 @@ fn add(plan: &mut Plan<'_>, text: &Text, name: &str, rule: &Rule, condition: Opt
     if let Some((key, pattern)) = condition {
         section.set(key, [pattern]);
     }
+    if let Some(attribute) = text.attribute {
+        section.set("attributes", [attribute]);
+    }
     if !rule.topics.is_empty() {
         section.set("topics", &rule.topics);
     }

@@ -1,0 +1,277 @@
+//! The state of each pending message, and the order of messages with the same key.
+//!
+//! A target can accept a message after it has failed an earlier one with the same key. If it accepts the earlier one later,
+//! the messages that overtook it are queued again, so that the last copies are in order. A stream that deduplicates does not
+//! store a retry, so there the positions that it reports show which messages have overtaken which.
+
+use super::evidence::Suspicion;
+use super::interface::{Item, Message, Outcome};
+use crate::time::Mono;
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// More than a session holds. An entry stays behind if its message expires in the broker.
+const MAX_RETURNED: usize = 16_384;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum State {
+    Waiting,
+    Sent,
+    Done(Outcome),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub message: Message,
+    state: State,
+    /// How often its current repetition was sent.
+    sends: u32,
+    repetition: u32,
+    /// Where a stream has stored it.
+    position: Option<u64>,
+    pub suspicion: Option<Box<Suspicion>>,
+}
+
+impl Entry {
+    pub fn is_waiting(&self) -> bool {
+        self.state == State::Waiting
+    }
+
+    const fn is_delivered(&self) -> bool {
+        matches!(self.state, State::Done(Outcome::Delivered))
+    }
+
+    pub const fn is_retry(&self) -> bool {
+        self.sends > 0 || self.repetition > 0
+    }
+
+    fn repeat(&mut self) {
+        (self.state, self.sends, self.repetition) = (State::Waiting, 0, self.repetition + 1);
+    }
+
+    /// How often it has failed alone.
+    pub fn failures(&self) -> u32 {
+        self.suspicion.as_ref().map_or(0, |suspicion| suspicion.failures())
+    }
+}
+
+/// The messages that can show whether the target takes others.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Witnesses {
+    /// The waiting message with the fewest failures that overtakes none of its key, and that number.
+    pub in_order: Option<(u32, u64)>,
+    /// The same among those that would.
+    pub overtaking: Option<(u32, u64)>,
+    /// The newest message that was delivered, which is therefore the last of its key.
+    pub delivered: Option<u64>,
+}
+
+/// The pending messages, numbered from 0.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    entries: VecDeque<Entry>,
+    /// The number of the first entry.
+    front: u64,
+    /// No entry before this one is waiting.
+    cursor: u64,
+    /// No entry from this one on is delivered.
+    delivered_end: u64,
+    /// The entries of messages that were returned to the broker after they had been sent, by ID.
+    returned: BTreeMap<u128, Entry>,
+    /// Includes the keys of the delivered ones.
+    returned_keys: BTreeSet<u32>,
+    /// The stream position of each key's latest message that was sent more than once.
+    retried_positions: BTreeMap<u32, u64>,
+}
+
+impl Queue {
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    fn end(&self) -> u64 {
+        self.front + self.entries.len() as u64
+    }
+
+    pub fn entry(&self, seq: u64) -> &Entry {
+        &self.entries[(seq - self.front) as usize]
+    }
+
+    pub fn entry_mut(&mut self, seq: u64) -> &mut Entry {
+        &mut self.entries[(seq - self.front) as usize]
+    }
+
+    fn from(&self, seq: u64) -> impl DoubleEndedIterator<Item = (u64, &Entry)> {
+        let entries = self.entries.range((seq - self.front) as usize..);
+        entries.enumerate().map(move |(offset, entry)| (seq + offset as u64, entry))
+    }
+
+    /// Returns whether the message waits and has never been sent.
+    pub fn push(&mut self, message: Message, outcome: Option<Outcome>) -> bool {
+        let entry = match message.id.and_then(|id| self.returned.remove(&id)) {
+            Some(entry) if outcome.is_none() || entry.state != State::Waiting => Entry { message, ..entry },
+            _ => {
+                let state = outcome.map_or(State::Waiting, State::Done);
+                Entry { message, state, sends: 0, repetition: 0, position: None, suspicion: None }
+            }
+        };
+        if entry.is_delivered() {
+            self.delivered_end = self.end() + 1;
+        }
+        let is_untried = entry.is_waiting() && !entry.is_retry();
+        self.entries.push_back(entry);
+        if self.returned.is_empty() {
+            self.returned_keys.clear();
+        }
+        is_untried
+    }
+
+    /// The outcome of the oldest message, if it has one.
+    pub fn front_outcome(&self) -> Option<&Outcome> {
+        if let State::Done(outcome) = &self.entries.front()?.state { Some(outcome) } else { None }
+    }
+
+    pub fn pop(&mut self) {
+        self.front += u64::from(self.entries.pop_front().is_some());
+        self.cursor = self.cursor.max(self.front);
+        if self.returned.is_empty() && self.entries.is_empty() || self.retried_positions.len() > MAX_RETURNED
+        {
+            self.retried_positions.clear();
+        }
+    }
+
+    /// Removes the entries from index `len` on, and remembers them until their messages come back.
+    pub fn truncate(&mut self, len: usize) {
+        for entry in self.entries.drain(len.min(self.entries.len())..).filter(Entry::is_retry) {
+            debug_assert!(entry.state != State::Sent);
+            let Some(id) = entry.message.id else { continue };
+            self.returned_keys.extend(entry.is_delivered().then_some(entry.message.key));
+            self.returned.insert(id, entry);
+        }
+        while self.returned.len() > MAX_RETURNED {
+            self.returned.pop_first();
+        }
+        self.entries.shrink_to_fit();
+        self.cursor = self.cursor.min(self.end());
+    }
+
+    /// The oldest waiting message.
+    pub fn first_waiting(&mut self) -> Option<u64> {
+        let first = self.next_waiting(self.cursor, |_| true);
+        self.cursor = first.unwrap_or_else(|| self.end());
+        first
+    }
+
+    /// The first waiting message from `seq` on whose key is `wanted`.
+    pub fn next_waiting(&self, seq: u64, wanted: impl Fn(u32) -> bool) -> Option<u64> {
+        self.from(seq).find(|(_, entry)| entry.is_waiting() && wanted(entry.message.key)).map(|(seq, _)| seq)
+    }
+
+    /// Ends a waiting message if it has expired, and returns whether it has.
+    pub fn expire(&mut self, seq: u64, now: Mono) -> bool {
+        let entry = self.entry_mut(seq);
+        let has_expired = entry.is_waiting() && entry.message.expires.is_some_and(|at| now >= at);
+        if has_expired {
+            entry.state = State::Done(Outcome::Expired);
+        }
+        has_expired
+    }
+
+    /// Marks a message as sent. A delivered one stays delivered.
+    pub fn send(&mut self, seq: u64) -> Item {
+        let index = (seq - self.front) as usize;
+        let entry = &mut self.entries[index];
+        let item = Item { index, repetition: entry.repetition, is_retry: entry.is_retry() };
+        entry.sends = entry.sends.saturating_add(1);
+        if entry.is_waiting() {
+            entry.state = State::Sent;
+        }
+        item
+    }
+
+    /// Makes a message that was sent wait again. Returns false if it had been delivered before.
+    pub fn unsend(&mut self, seq: u64) -> bool {
+        self.cursor = self.cursor.min(seq);
+        let entry = self.entry_mut(seq);
+        let was_sent = entry.state == State::Sent;
+        if was_sent {
+            entry.state = State::Waiting;
+        }
+        was_sent
+    }
+
+    pub fn reject(&mut self, seq: u64, reason: alloc::string::String) {
+        let entry = self.entry_mut(seq);
+        if !entry.is_delivered() {
+            entry.state = State::Done(Outcome::Rejected(reason));
+        }
+    }
+
+    /// Whether a later message with the same key is delivered.
+    pub fn is_overtaken(&self, seq: u64) -> bool {
+        let key = self.entry(seq).message.key;
+        let mut later = self.from(seq + 1).take_while(|(seq, _)| *seq < self.delivered_end);
+        self.returned_keys.contains(&key)
+            || later.any(|(_, entry)| entry.message.key == key && entry.is_delivered())
+    }
+
+    /// Ends a message that the target has accepted, and returns the suspicion against it.
+    pub fn deliver(&mut self, seq: u64, position: Option<u64>) -> Option<Box<Suspicion>> {
+        self.delivered_end = self.delivered_end.max(seq + 1);
+        let entry = self.entry_mut(seq);
+        (entry.state, entry.position) = (State::Done(Outcome::Delivered), position);
+        entry.suspicion.take()
+    }
+
+    /// Queues the messages again that a stream has stored in the wrong order relative to `seq`, which it has just
+    /// confirmed. Returns whether there are any.
+    pub fn restore_stream_order(&mut self, seq: u64) -> bool {
+        let Entry { message: Message { key, .. }, sends, repetition, position, .. } = *self.entry(seq);
+        if sends > 1 && position < self.retried_positions.get(&key).copied() {
+            self.entry_mut(seq).repeat();
+            self.cursor = self.cursor.min(seq);
+            return true;
+        }
+        if sends == 1 && repetition == 0 {
+            return false;
+        }
+        self.retried_positions.extend(position.map(|position| (key, position)));
+        self.is_overtaken(seq)
+            && self.repeat_after(seq, |later| later.message.key == key && later.position < position)
+    }
+
+    /// Queues the delivered messages again that follow `seq` and are `chosen`. Returns whether there are any.
+    pub fn repeat_after(&mut self, seq: u64, chosen: impl Fn(&Entry) -> bool) -> bool {
+        let later =
+            self.entries.range_mut((seq + 1 - self.front) as usize..).chain(self.returned.values_mut());
+        let mut count = 0;
+        for entry in later.filter(|entry| entry.is_delivered() && chosen(entry)) {
+            entry.repeat();
+            count += 1;
+        }
+        let delivered = self.returned.values().filter(|entry| entry.is_delivered());
+        self.returned_keys = delivered.map(|entry| entry.message.key).collect();
+        self.cursor = self.cursor.min(seq + 1);
+        count > 0
+    }
+
+    /// The possible witnesses against `suspect` among the messages whose key is `eligible`.
+    pub fn witnesses(&self, suspect: u64, eligible: impl Fn(u32) -> bool) -> Witnesses {
+        let (mut found, mut unfinished_keys) = (Witnesses::default(), BTreeSet::new());
+        for (seq, entry) in self.from(self.front).filter(|(_, entry)| eligible(entry.message.key)) {
+            let is_first =
+                !matches!(entry.state, State::Done(_)) && unfinished_keys.insert(entry.message.key);
+            if seq <= suspect || !entry.message.is_acknowledged {
+                continue;
+            }
+            if entry.is_delivered() {
+                found.delivered = Some(seq);
+            } else if entry.is_waiting() {
+                let best = if is_first { &mut found.in_order } else { &mut found.overtaking };
+                let candidate = (entry.failures(), seq);
+                *best = Some(best.map_or(candidate, |best| best.min(candidate)));
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,230 @@
+//! Messages that the target will never accept.
+//!
+//! They are published to the connector's dead-letter topic, and to a reserved topic on which an offline session collects
+//! them. To send one again, that session publishes it to a second reserved topic, to which the connector subscribes.
+
+use super::{Awaited, Session, SessionError, forwarded, subscription_options};
+use crate::codec::{Packet, Place, Property, Props, PropsBuf, Publish, Reason, Version};
+use crate::conn::message_id;
+use crate::ids::SessionUid;
+use crate::message::{Message, QoS};
+use crate::store::position::Seq;
+use crate::time::{Mono, Now, Wall};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// Only connectors can publish under this prefix.
+pub(crate) const RESERVED_PREFIX: &str = "$SYS-connector/";
+/// The collecting session is checked again after this long, because it can expire or be deleted.
+const CHECK_INTERVAL_MS: u64 = 3_600_000;
+/// The same after it was refused.
+const REFUSED_INTERVAL_MS: u64 = 60_000;
+/// The User Properties that follow a dead letter's own.
+const FIELDS: [&str; 5] = ["mast-topic", "mast-error", "mast-id", "mast-time", "mast-retain"];
+
+/// What a dead letter says about its message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeadLetter<'a> {
+    /// The message's topic.
+    pub topic: &'a str,
+    /// Why it was rejected.
+    pub reason: &'a str,
+    /// The message's ID; `None` if it had QoS 0.
+    pub id: Option<u128>,
+    /// When it was rejected.
+    pub time: Wall,
+    /// The message's RETAIN flag.
+    pub retain: bool,
+}
+
+impl<'a> DeadLetter<'a> {
+    /// The topic on which a connector's dead letters are collected.
+    #[must_use]
+    pub fn queue_topic(connector: &str) -> String {
+        format!("{RESERVED_PREFIX}{connector}/dead")
+    }
+
+    /// The topic that returns a dead letter to its connector.
+    #[must_use]
+    pub fn retry_topic(connector: &str) -> String {
+        format!("{RESERVED_PREFIX}{connector}/retry")
+    }
+
+    /// Reads a stored dead letter. `None` if it is another message.
+    #[must_use]
+    pub fn of(message: &'a Message) -> Option<DeadLetter<'a>> {
+        DeadLetter::parse(Props::parse(message.props(), Place::Publish).ok()?)
+    }
+
+    fn parse(props: Props<'a>) -> Option<DeadLetter<'a>> {
+        let all = Vec::from_iter(props.user_properties());
+        let fields = all.last_chunk::<5>().filter(|fields| fields.map(|(name, _)| name) == FIELDS)?;
+        let [topic, reason, id, time, retain] = fields.map(|(_, value)| value);
+        let (id, time) = (u128::from_str_radix(id, 16).ok(), Wall(time.parse().ok()?));
+        Some(DeadLetter { topic, reason, id, time, retain: retain == "true" })
+    }
+
+    fn append_to(&self, props: &mut PropsBuf) {
+        let id = self.id.map(|id| format!("{id:032x}")).unwrap_or_default();
+        // A reason can quote the target, and must be valid MQTT text.
+        let reason = String::from_iter(self.reason.chars().filter(|c| !c.is_control()).take(500));
+        let values = [self.topic, &reason, &id, &self.time.0.to_string(), &self.retain.to_string()];
+        for (name, value) in FIELDS.into_iter().zip(values) {
+            props.push(&Property::UserProperty(name, value)).unwrap_or_default();
+        }
+    }
+}
+
+/// Whether the collecting session exists.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Collector {
+    /// Dead letters are not collected.
+    #[default]
+    Off,
+    Unchecked,
+    /// A message waits until the connector has subscribed to the retry topic.
+    Subscribing,
+    /// A message waits until the caller has created the session.
+    Wanted,
+    Checked {
+        exists: bool,
+        until: Mono,
+    },
+}
+
+#[derive(Debug, Default)]
+pub(super) struct DeadLetters {
+    collector: Collector,
+    connector: String,
+    retry_topic: String,
+    /// The wall clock at one moment, and the latest time seen.
+    clock: (Now, Mono),
+}
+
+impl DeadLetters {
+    pub fn tick(&mut self, now: Mono) {
+        self.clock.1 = now;
+        if matches!(self.collector, Collector::Checked { until, .. } if now >= until) {
+            self.collector = Collector::Unchecked;
+        }
+    }
+
+    /// Handles the SUBACK of `filter`. Returns false if it is not the retry topic.
+    pub fn subscribed(&mut self, filter: &str, code: Reason) -> bool {
+        let is_retry_topic = filter == self.retry_topic && self.collector == Collector::Subscribing;
+        if is_retry_topic {
+            let refused =
+                Collector::Checked { exists: false, until: self.clock.1.after_millis(REFUSED_INTERVAL_MS) };
+            self.collector = if code.is_error() { refused } else { Collector::Wanted };
+        }
+        is_retry_topic
+    }
+
+    /// The packet of the message that a returned dead letter holds; `None` for any other message.
+    pub fn unwrapped(&self, letter: &Publish<'_>) -> Option<Bytes> {
+        let DeadLetter { topic, id, retain, .. } =
+            (letter.topic == self.retry_topic).then(|| DeadLetter::parse(letter.props))??;
+        let (mut props, mut own) = (PropsBuf::new(), letter.props.user_properties().count() - FIELDS.len());
+        let ids = id.map(|id| message_id::encode(SessionUid((id >> 64) as u64), Seq(id as u64)));
+        for property in forwarded(letter.props, None).as_props().iter() {
+            if matches!(property, Property::UserProperty(..)) {
+                let Some(left) = own.checked_sub(1) else { continue };
+                own = left;
+            }
+            props.push(&property).ok()?;
+        }
+        ids.into_iter().flatten().try_for_each(|id| props.push(&Property::SubscriptionId(id))).ok()?;
+        let mut packet = Vec::new();
+        let original = Publish { topic, retain, props: props.as_props(), ..*letter };
+        Packet::Publish(original).encode(Version::V5, &mut packet).ok()?;
+        super::decode(&packet).is_some().then(|| packet.into())
+    }
+}
+
+impl Session {
+    /// Names the connector, so that its dead letters can be returned to it. With `collects`, it also keeps them, and
+    /// the caller must serve [`Session::wants_collector`].
+    pub fn set_dead_letters(&mut self, connector: &str, collects: bool, now: Now) {
+        self.dead_letters = DeadLetters {
+            collector: if collects { Collector::Unchecked } else { Collector::Off },
+            connector: connector.into(),
+            retry_topic: DeadLetter::retry_topic(connector),
+            clock: (now, now.mono),
+        };
+    }
+
+    /// Whether a dead letter waits for a session that subscribes to [`DeadLetter::queue_topic`].
+    #[must_use]
+    pub fn wants_collector(&self) -> bool {
+        self.dead_letters.collector == Collector::Wanted
+    }
+
+    /// Reports whether that session exists, or was refused.
+    pub fn collector_checked(&mut self, exists: bool) {
+        let interval = if exists { CHECK_INTERVAL_MS } else { REFUSED_INTERVAL_MS };
+        self.dead_letters.collector =
+            Collector::Checked { exists, until: self.dead_letters.clock.1.after_millis(interval) };
+        self.settle();
+    }
+
+    /// Whether [`Session::reject`] can store a dead letter now. If not, it starts to prepare for one.
+    pub(super) fn can_reject(&mut self) -> bool {
+        if self.dead_letters.collector == Collector::Unchecked {
+            self.dead_letters.collector = Collector::Subscribing;
+            self.changes.push_back((self.dead_letters.retry_topic.clone(), Some(subscription_options(2))));
+            if self.changes.len() == 1 {
+                self.send_change();
+            }
+        }
+        matches!(self.dead_letters.collector, Collector::Off | Collector::Checked { .. })
+    }
+
+    /// The target will never accept the oldest pending message. It is acknowledged once its dead letter is stored.
+    pub fn reject(&mut self, why: &str) {
+        let Some(delivery) = self.pop() else { return };
+        let (original, (start, now)) = (delivery.publish(), self.dead_letters.clock);
+        let (topic, retain, time) =
+            (original.topic, original.retain, Wall(start.wall.0 + now.micros_since(start.mono) / 1000));
+        let mut props = forwarded(original.props, None);
+        DeadLetter { topic, reason: why, id: delivery.id(), time, retain }.append_to(&mut props);
+        let is_collected = matches!(self.dead_letters.collector, Collector::Checked { exists: true, .. });
+        let queue = is_collected.then(|| DeadLetter::queue_topic(&self.dead_letters.connector));
+        let topics = Vec::from_iter(queue.into_iter().chain(self.options.dead_letter_topic.clone()));
+        let mut is_sent = false;
+        for (index, topic) in topics.iter().enumerate() {
+            // The broker acknowledges in order, so the last copy stands for both.
+            let is_last = index + 1 == topics.len();
+            let awaited = if is_last { Awaited::DeadLetter(delivery.packet_id) } else { Awaited::Nothing };
+            let letter = Publish { topic, retain: false, props: props.as_props(), ..original };
+            is_sent = self.send(letter, QoS::AtLeastOnce, awaited).is_ok();
+        }
+        let warning = format!("a message on {topic} was rejected: {why}");
+        if is_sent {
+            self.warning = Some(warning);
+        } else {
+            self.count_drop(warning);
+            self.acknowledge(delivery.packet_id);
+        }
+    }
+
+    /// Handles the PUBACK of a dead letter. One that does not fit is dropped, because waiting would keep the backlog
+    /// that fills the store.
+    pub(super) fn dead_letter_acknowledged(
+        &mut self,
+        packet_id: u16,
+        reason: Reason,
+    ) -> Result<(), SessionError> {
+        if !reason.is_error() {
+            self.counts.dead_lettered += 1;
+        } else if super::is_permanent(reason) || reason == Reason::QUOTA_EXCEEDED {
+            self.count_drop(format!("this broker refused a dead letter: {reason}"));
+        } else {
+            return Err(SessionError::DeadLetter(reason));
+        }
+        self.acknowledge(packet_id);
+        Ok(())
+    }
+}
