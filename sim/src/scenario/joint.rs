@@ -256,10 +256,13 @@ fn move_while_publishing(scenario: &mut Scenario, draw: &mut Draw) {
     scenario.calm_at_ms = cut_at + 6_000;
 }
 
+/// The client ID of the publisher in [`hoard_retained`].
+pub(crate) const HOARDER: &str = "hoarder";
+
 /// A tenant retains more than the store can hold. Trimming cannot free that space, so its publishes are refused.
 fn hoard_retained(scenario: &mut Scenario, max_bytes: u64) {
     const TOPICS: u64 = 24;
-    let hoarder = add_client(scenario, "hoarder");
+    let hoarder = add_client(scenario, HOARDER);
     add_ops(scenario, [(500, hoarder, connect())]);
     for n in 0..TOPICS {
         let mut op = publish(&format!("hoard/{n}"), 1, 1, (max_bytes / TOPICS) as usize);

@@ -94,9 +94,12 @@ impl World {
 
     /// Whether two MQTT 3.1.1 clients with full sessions block each other. Each publishes to the other right after
     /// connecting, and is disconnected because the other's offline queue is full (docs/offline-queues.md, "refuse-new").
+    /// One such client is enough if its tenant has filled its share of the store with retained messages.
     fn are_deadlocked(&self) -> bool {
-        let stuck = |c: &&crate::client::Client| !c.online() && !c.idle() && !c.spec.v5;
-        self.scenario.knobs.offline_refuse_new && self.clients.iter().filter(stuck).count() > 1
+        let stuck = || self.clients.iter().filter(|c| !c.online() && !c.idle() && !c.spec.v5);
+        let hoarder = self.clients.iter().find(|c| c.spec.name == crate::scenario::joint::HOARDER);
+        self.scenario.knobs.offline_refuse_new && stuck().count() > 1
+            || hoarder.is_some_and(|hoarder| stuck().any(|c| c.spec.tenant == hoarder.spec.tenant))
     }
 
     /// Waits for the system to come to rest and checks it: every client must be connected and idle. Then the observers

@@ -147,7 +147,9 @@ fn retained_scans(noisy: &Noisy<'_>) {
 /// Publishes small messages as fast as possible to 500 subscribers that do not read.
 fn publish_flood(noisy: &Noisy<'_>) {
     let _subscribers = Vec::from_iter((0..500).filter_map(|_| subscriber(noisy, Connect::v5(""), "t/#", 0)));
-    noisy.parallel(64, |_| noisy.send(ENDLESS, |_, _| raw::publish5(0x30, b"t/flood", None, &[], b"x")));
+    // Encoding each packet on 64 threads would take the CPUs from the broker.
+    let burst = raw::publish5(0x30, b"t/flood", None, &[], b"x").repeat(5000);
+    noisy.parallel(64, |_| noisy.send(ENDLESS, |_, _| burst.clone()));
 }
 
 /// Saves 1,000 rules that share 14 of their 15 topics, again and again.
