@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# Installs the real clients that tests/tests/mqtt/real_clients.rs drives: mosquitto from the distribution, paho-mqtt into
-# a virtual environment, MQTT.js beside it; and schemathesis, which tests/tests/broker/admin_schema.rs sends at the API; and nats-server, on
-# which the tests of the shared store run. Idempotent; says only what it does. The place is
-# <target directory>/real-clients. The console's tests also need Chromium and shell/console/node_modules.
+# Installs the counterparts that tests use: Mosquitto, PostgreSQL, InfluxDB and Chromium from the distribution, nats-server,
+# and Python and Node.js clients. Whatever is not a system package goes into <target directory>/real-clients, or into
+# shell/console/node_modules. It can run repeatedly.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -26,6 +25,7 @@ command -v chromium >/dev/null || missing+=(chromium)
 command -v prlimit >/dev/null || missing+=(util-linux)
 command -v ip >/dev/null || missing+=(iproute2)
 command -v nft >/dev/null || missing+=(nftables)
+compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || command -v initdb >/dev/null || missing+=(postgresql)
 python3 -c 'import venv, ensurepip' >/dev/null 2>&1 || missing+=(python3 python3-venv)
 if ((${#missing[@]})); then
   if (($(id -u) != 0)); then
@@ -33,21 +33,39 @@ if ((${#missing[@]})); then
     exit 1
   fi
   echo "setup: apt-get install ${missing[*]}"
-  had_service="$(systemctl cat mosquitto 2>/dev/null || true)"
+  new_services=()
+  for service in mosquitto postgresql; do
+    if [[ " ${missing[*]} " == *" $service "* ]] && ! systemctl cat "$service" >/dev/null 2>&1; then
+      new_services+=("$service")
+    fi
+  done
   export DEBIAN_FRONTEND=noninteractive
   apt-get -qq update
   apt-get -qq install -y --no-install-recommends "${missing[@]}" >/dev/null
-  # Installing the package starts a broker that the tests do not use. A service that was already there stays.
-  if [[ " ${missing[*]} " == *" mosquitto "* && -z "$had_service" ]]; then
-    systemctl disable --now mosquitto >/dev/null 2>&1 || true
-  fi
+  # Installing these packages starts servers that the tests do not use. A service that was already there stays.
+  for service in "${new_services[@]}"; do
+    systemctl disable --now "$service" >/dev/null 2>&1 || true
+  done
 fi
 
-if ! "$place/venv/bin/python" -c 'import paho.mqtt.client, confluent_kafka, scramp' 2>/dev/null; then
-  echo "setup: paho-mqtt, confluent-kafka and scramp into $place/venv"
+# The package is only unpacked, because it would replace another InfluxDB.
+if [[ ! -x "$place/influxdb/usr/bin/influxd" ]]; then
+  echo "setup: the distribution's InfluxDB into $place/influxdb"
+  mkdir -p "$place/influxdb"
+  (
+    cd "$place/influxdb"
+    apt-get -qq download influxdb 2>/dev/null || { apt-get -qq update && apt-get -qq download influxdb; }
+    dpkg-deb --extract influxdb_*.deb .
+    rm influxdb_*.deb
+  )
+fi
+
+if ! "$place/venv/bin/python" -c 'import paho.mqtt.client, confluent_kafka, scramp, psycopg' 2>/dev/null; then
+  echo "setup: paho-mqtt, confluent-kafka, scramp and psycopg into $place/venv"
   rm -rf "$place/venv"
   python3 -m venv "$place/venv"
-  "$place/venv/bin/pip" install --quiet --disable-pip-version-check 'paho-mqtt==2.1.0' 'confluent-kafka==2.*' 'scramp==1.*'
+  "$place/venv/bin/pip" install --quiet --disable-pip-version-check 'paho-mqtt==2.1.0' 'confluent-kafka==2.*' 'scramp==1.*' \
+    'psycopg[binary]==3.*'
 fi
 
 if ! "$place/schemathesis/bin/python" -c 'import schemathesis' 2>/dev/null; then

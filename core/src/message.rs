@@ -2,6 +2,7 @@
 
 use crate::field::{Field, Sink, Source};
 use crate::ids::{SessionUid, TenantId};
+use crate::origin::{self, Origin};
 use crate::time::Wall;
 use alloc::sync::Arc;
 use bytes::Bytes;
@@ -49,7 +50,7 @@ pub struct Message {
     pub kind: u8,
     topic_len: u16,
     props_len: u32,
-    /// The topic, forwardable properties and payload, in this order.
+    /// The topic, [stored properties](Message::stored_props) and payload, in this order.
     body: Bytes,
 }
 
@@ -68,7 +69,8 @@ pub struct MessageParts<'a> {
     pub publisher: SessionUid,
     /// The tenant-local topic name, at most 65,535 bytes.
     pub topic: &'a str,
-    /// Raw MQTT 5 properties that are forwarded unaltered [MQTT-3.3.2-4, -15, -16, -17, -18, -20].
+    /// Raw MQTT 5 properties that are forwarded unaltered [MQTT-3.3.2-4, -15, -16, -17, -18, -20]. An encoded
+    /// [`Origin`] can precede them.
     pub props: &'a [u8],
     /// Application payload.
     pub payload: &'a [u8],
@@ -106,6 +108,18 @@ impl Message {
     /// Forwardable MQTT 5 properties, raw and validated.
     #[must_use]
     pub fn props(&self) -> &[u8] {
+        origin::split(self.stored_props()).1
+    }
+
+    /// Who published it, and when. `None` for `$SYS` messages, and for those that an earlier version stored.
+    #[must_use]
+    pub fn origin(&self) -> Option<Origin<'_>> {
+        Origin::decode(self.stored_props())
+    }
+
+    /// The origin and the properties, as [`MessageParts::props`] takes them back.
+    #[must_use]
+    pub fn stored_props(&self) -> &[u8] {
         &self.body[self.topic_len as usize..self.topic_len as usize + self.props_len as usize]
     }
 
@@ -121,9 +135,16 @@ impl Message {
         self.body.slice(self.topic_len as usize + self.props_len as usize..)
     }
 
-    /// Total bytes of topic, properties and payload. This is the size that limits and quotas count.
+    /// Total bytes of topic, properties and payload. This is the size that limits and quotas count. Only an unusually
+    /// long origin adds to it.
     #[must_use]
     pub fn size(&self) -> usize {
+        self.body.len() - self.props_len as usize + origin::counted_len(self.stored_props())
+    }
+
+    /// Total bytes of topic, origin, properties and payload.
+    #[must_use]
+    pub fn stored_size(&self) -> usize {
         self.body.len()
     }
 
@@ -136,7 +157,7 @@ impl Message {
             expires: self.expires,
             publisher: self.publisher,
             topic: self.topic(),
-            props: self.props(),
+            props: self.stored_props(),
             payload: self.payload(),
         }
     }
@@ -161,6 +182,12 @@ impl Field for Message {
 }
 
 impl MessageParts<'_> {
+    /// See [`Message::size`].
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.topic.len() + origin::counted_len(self.props) + self.payload.len()
+    }
+
     pub(crate) fn put(&self, out: &mut Sink) {
         let MessageParts { tenant, qos, retain, expires, publisher, topic, props, payload } = self;
         tenant.put(out);

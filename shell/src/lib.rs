@@ -53,6 +53,7 @@ pub mod driver;
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod engine;
 pub(crate) mod entropy;
+pub(crate) mod expression;
 #[doc(hidden)]
 pub mod import;
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]

@@ -14,6 +14,7 @@ use mast_core::cluster::moving::MoveOrder;
 use mast_core::codec::Reason;
 use mast_core::conn::handshake::{Admission, AuthAnswer};
 use mast_core::ids::{NodeId, OpId, ShardIx};
+use mast_core::intake::Intake;
 use mast_core::settings::Settings;
 use mast_core::shard::peer::PeerMsg;
 use mast_core::tenant::Tenancy;
@@ -139,12 +140,22 @@ pub struct Mailbox {
     /// Notified when a congested queue is emptied.
     emptied: Notify,
     lagging: AtomicBool,
+    /// Settings that accompany [`ShardMessage::Reconfigure`], which cannot gain a field.
+    intake: Mutex<Arc<Intake>>,
 }
 
 // `AtomicWaker` stays usable after a panic, but does not declare it.
 impl std::panic::RefUnwindSafe for Mailbox {}
 
 impl Mailbox {
+    pub(crate) fn intake(&self) -> Arc<Intake> {
+        Arc::clone(&self.intake.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
+    }
+
+    pub(crate) fn set_intake(&self, intake: Arc<Intake>) {
+        *self.intake.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = intake;
+    }
+
     /// A mailbox that is also congested once its messages take about `bytes`.
     pub(crate) fn within(bytes: usize) -> Mailbox {
         Mailbox { unit: bytes / CONGESTED_LEN, ..Mailbox::default() }

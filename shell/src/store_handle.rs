@@ -21,6 +21,16 @@ pub enum StoreHandle {
 }
 
 impl StoreHandle {
+    /// Whether every reader of this store understands a message with an origin.
+    pub(crate) fn accepts_origin(&self) -> bool {
+        match self {
+            StoreHandle::Own(_) => true,
+            StoreHandle::Shared(store) => {
+                store.log().is_some_and(|log| log.supports(crate::nats::cluster_record::ORIGIN))
+            }
+        }
+    }
+
     /// Queues a commit. The result is delivered to the sink of `shard`, tagged with `op`.
     ///
     /// # Errors

@@ -73,7 +73,7 @@ pub(crate) fn take(
     followups: &mut Vec<Followup>,
 ) -> bool {
     let Some(Some(limiter)) = rates.get_mut(parts.tenant.0 as usize) else { return true };
-    let amounts = [1, (parts.topic.len() + parts.props.len() + parts.payload.len()) as u64];
+    let amounts = [1, parts.size() as u64];
     let behind =
         conn.quota().waits_for_delivery() || !limiter.waiting.is_empty() && !conn.quota().has_delivery_turn();
     let mut ready = true;
@@ -113,7 +113,7 @@ pub(crate) fn take(
 /// Takes the tokens for a message that is sent even if none are available.
 pub(crate) fn charge(rates: &mut DeliveryRates, parts: &MessageParts<'_>, now: Mono) {
     let Some(Some(limiter)) = rates.get_mut(parts.tenant.0 as usize) else { return };
-    let amounts = [1, (parts.topic.len() + parts.props.len() + parts.payload.len()) as u64];
+    let amounts = [1, parts.size() as u64];
     let mut hits = limiter.hits;
     for ((rate, n), hit) in limiter.rates().into_iter().zip(amounts).zip(&mut hits) {
         match rate {

@@ -8,6 +8,7 @@ use crate::conn::{Conn, message_id};
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::{Message, MessageParts, QoS};
+use crate::origin;
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::{Queued, Source};
 use crate::session::outgoing::{Grant, Outgoing};
@@ -58,7 +59,10 @@ impl Clients {
             self.drops.note(counters, Drop::NotAuthorized, &session.receiver(), &lost);
             return self.skip_message(id, item);
         }
-        let qos = item.parts.qos.min(grant.qos);
+        let qos = match item.pos {
+            Some(_) => session.qos_of_logged(&item.parts, grant.qos),
+            None => item.parts.qos.min(grant.qos),
+        };
         // A QoS 0 message that was logged for a durable subscription is treated like other logged messages.
         let kept = item.pos.is_some() && grant.qos > QoS::AtMostOnce;
         if qos == QoS::AtMostOnce && !kept {
@@ -193,7 +197,8 @@ impl Clients {
         // subscriber may receive more, and it would overtake those that the session has yet to read. For a
         // clean session, only the same topic counts: nothing has to be logged for it, and it would lose
         // messages needlessly.
-        let keeps = self.settings.keep_qos0 && session.is_persistent();
+        let keeps =
+            (self.settings.keep_qos0 || origin::is_stored_qos0(item.parts.props)) && session.is_persistent();
         let overtakes = grant.qos > QoS::AtMostOnce
             && (keeps && session.feed().is_behind() || session.feed().may_overtake(item.parts.topic));
         let slow = conn.is_slow(self.settings.out_high_water);
@@ -484,8 +489,17 @@ fn put_publish(
         AliasOut::New(alias) => (parts.topic, Some(alias)),
         AliasOut::Known(alias) => ("", Some(alias)),
     };
-    let id =
-        head.pos.filter(|_| conn.is_connector()).map(|(_, seq)| message_id::encode(parts.publisher, seq));
+    let (origin, props) = origin::split(parts.props);
+    let (mut ids, mut prefix) = (None, &[][..]);
+    if conn.is_connector() {
+        let number = head.pos.map(|(_, seq)| origin::serial(origin).unwrap_or(seq.0));
+        ids = Some(message_id::encode(
+            number.map(|number| message_id::of(parts.publisher, number)),
+            !origin.is_empty(),
+        ));
+        prefix = origin;
+    }
+    let with_origin = conn.origin().is_wanted().then(|| conn.origin().with_user_properties(parts.props));
     let mut out = PublishHead {
         dup: head.dup,
         qos: head.qos,
@@ -494,9 +508,9 @@ fn put_publish(
         packet_id: head.packet_id,
         alias: alias_number,
         expiry: parts.expires.map(|at| expiry_left(at, now.wall)),
-        sub_ids: id.as_ref().map_or(head.sub_ids, |id| id),
-        props: parts.props,
-        payload_len: parts.payload.len(),
+        sub_ids: ids.as_deref().unwrap_or(head.sub_ids),
+        props: with_origin.as_ref().map_or(props, |props| props.as_props().raw()),
+        payload_len: prefix.len() + parts.payload.len(),
     };
     let (version, max) = (conn.version(), conn.max_packet_out());
     let fits = |out: &_| max == u32::MAX || codec::publish_len(out, version) <= max as usize;
@@ -510,6 +524,9 @@ fn put_publish(
     }
     if codec::put_publish_head(&out, conn.version(), conn.out_mut().tail()).is_err() {
         return false;
+    }
+    if !prefix.is_empty() {
+        conn.out_mut().put_payload(prefix);
     }
     conn.put_payload(parts.payload, shared);
     if let AliasOut::New(alias) = alias {

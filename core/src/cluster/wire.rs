@@ -135,7 +135,7 @@ fn put_message(out: &mut Out, message: &Message, registry: &Registry) -> Option<
     }
     out.u64(message.publisher.0);
     out.bytes(message.topic().as_bytes());
-    out.bytes(message.props());
+    out.bytes(message.stored_props());
     out.bytes(message.payload());
     Some(())
 }

@@ -8,6 +8,7 @@ pub(crate) mod acks;
 pub(crate) mod alias;
 pub(crate) mod disconnected;
 pub(crate) mod message_id;
+pub(crate) mod origin;
 pub(crate) mod pipeline;
 pub(crate) mod quota;
 

@@ -5,11 +5,13 @@ use crate::conn::acks::AckQueue;
 use crate::conn::alias::{AliasesIn, AliasesOut};
 use crate::conn::frame::complete_frame;
 use crate::conn::handshake::Admission;
+use crate::conn::origin::ConnOrigin;
 use crate::conn::outbuf::{OutBuf, SHARE_FROM};
 use crate::conn::pipeline::{Fence, Pipeline, Reauth};
 use crate::conn::publishes::Publishes;
 use crate::conn::quota::ConnQuota;
 use crate::conn::timeouts::Activity;
+use crate::field::Added;
 use crate::field::{Sink, Source};
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{ConnId, SessionId, TenantId};
@@ -105,6 +107,7 @@ pub(crate) struct Conn {
     max_packet_out: u32,
     /// The Maximum Packet Size announced to the client, in bytes.
     max_packet_in: u32,
+    origin: Added<ConnOrigin>,
     /// The client accepts Reason Strings and User Properties [MQTT-3.1.2-29].
     problem_info: bool,
     aliases_in: AliasesIn,
@@ -133,7 +136,7 @@ crate::field::variants! { Phase { 0 Connecting, 1 Online, 2 Closing } }
 crate::field::fields! {
     Conn {
         id, phase, version, mount, session, out, out_max, dirty, paused, unread, arrived, ended, fence, activity,
-        max_packet_out, problem_info, aliases_in, aliases_out, route, acks, reauth, publishes, username, expires,
+        max_packet_out, origin, problem_info, aliases_in, aliases_out, route, acks, reauth, publishes, username, expires,
         bridge, auth_method, max_packet_in, quota, applicant, out_largest, pipeline, traffic;
         hold(put_hold, take_hold)
     }
@@ -175,6 +178,14 @@ impl Conn {
 
     pub const fn wants_problem_info(&self) -> bool {
         self.problem_info
+    }
+
+    pub fn origin(&self) -> &ConnOrigin {
+        &self.origin
+    }
+
+    pub fn origin_mut(&mut self) -> &mut ConnOrigin {
+        &mut self.origin
     }
 
     pub const fn is_bridge(&self) -> bool {
@@ -287,6 +298,7 @@ impl Conn {
             activity: Activity::new(now),
             max_packet_out: u32::MAX,
             max_packet_in: u32::MAX,
+            origin: Added::default(),
             problem_info: true,
             aliases_in: AliasesIn::default(),
             aliases_out: AliasesOut::default(),

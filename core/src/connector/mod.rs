@@ -13,7 +13,9 @@ mod session;
 pub use bridge::{Bridge, BridgeError, BridgeOptions};
 pub use route::{Direction, Route, RouteError, Routes};
 pub(crate) use session::RESERVED_PREFIX;
-pub use session::{Counts, DeadLetter, Delivery, Inbound, Incoming, Session, SessionError, SessionOptions};
+pub use session::{
+    Counts, DeadLetter, Delivery, Inbound, Incoming, Prepared, Session, SessionError, SessionOptions,
+};
 
 pub use crate::identity::CONNECTOR_PREFIX;
 pub use crate::report::client_events::{ClientEvent, EVENT_TOPIC};

@@ -1,17 +1,20 @@
 //! A connector's MQTT session with its own broker.
 
 mod dead_letters;
+mod delivery;
 mod flow;
 
 pub use dead_letters::DeadLetter;
 pub(crate) use dead_letters::RESERVED_PREFIX;
+pub use delivery::{Delivery, Prepared};
 pub use flow::Incoming;
+
+use delivery::decode;
 
 use crate::codec::{
     self, AckKind, Connect, FiltersBuf, NamesBuf, Packet, Property, Props, PropsBuf, Publish, Reason,
     SubOptions, Subscribe, Unsubscribe, Version,
 };
-use crate::conn::message_id;
 use crate::connector::dispatch::{Dispatcher, Outcome};
 use crate::connector::next_id;
 use crate::message::QoS;
@@ -24,7 +27,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use core::fmt;
 
 /// The session outlives a broker that is down for this long.
@@ -74,58 +77,6 @@ impl fmt::Display for SessionError {
             SessionError::DeadLetter(reason) => write!(f, "a dead letter was not stored: {reason}"),
             SessionError::Protocol => f.write_str("unexpected packet in the connector's session"),
         }
-    }
-}
-
-/// A message for the target.
-#[derive(Clone, Debug)]
-pub struct Delivery {
-    packet: Bytes,
-    packet_id: u16,
-    received: Mono,
-}
-
-fn decode(packet: &[u8]) -> Option<Packet<'_>> {
-    codec::decode(&codec::cut(packet, u32::MAX).ok()??, Version::V5).ok()
-}
-
-impl Delivery {
-    /// The message.
-    #[must_use]
-    pub fn publish(&self) -> Publish<'_> {
-        match decode(&self.packet) {
-            Some(Packet::Publish(publish)) => publish,
-            _ => unreachable!("a delivery is made from a decoded PUBLISH"),
-        }
-    }
-
-    /// The message's ID, which is the same for every delivery on any node. `None` for QoS 0 messages that are not
-    /// stored.
-    #[must_use]
-    pub fn id(&self) -> Option<u128> {
-        message_id::decode(self.publish().props.subscription_ids())
-    }
-
-    /// The size of its packet.
-    #[must_use]
-    pub fn size(&self) -> usize {
-        self.packet.len()
-    }
-
-    /// When it expires, if it does.
-    #[must_use]
-    pub fn expires_at(&self) -> Option<Mono> {
-        self.publish()
-            .props
-            .message_expiry()
-            .map(|seconds| self.received.after_millis(1000 * u64::from(seconds)))
-    }
-
-    /// The seconds until it expires, if it does.
-    #[must_use]
-    pub fn expiry(&self, now: Mono) -> Option<u32> {
-        let waited = u32::try_from(now.micros_since(self.received) / 1_000_000).unwrap_or(u32::MAX);
-        self.publish().props.message_expiry().map(|seconds| seconds.saturating_sub(waited))
     }
 }
 
@@ -216,6 +167,9 @@ pub struct Session {
     last_id: u16,
     ping_at: Mono,
     counts: Counts,
+    filtered: u64,
+    /// A bridge sends only the messages that [`Session::prepare`] has seen.
+    needs_preparation: bool,
     warning: Option<String>,
     flow: flow::Flow,
     dispatcher: Dispatcher,
@@ -242,6 +196,8 @@ impl Session {
             last_id: 0,
             ping_at: now.after_millis(PING_INTERVAL_MS),
             counts: Counts::default(),
+            filtered: 0,
+            needs_preparation: false,
             warning: None,
             flow: flow::Flow::default(),
             dispatcher: Dispatcher::default(),
@@ -353,10 +309,12 @@ impl Session {
             let packet = input.split_to(frame.total).freeze();
             match decode(&packet).ok_or(SessionError::Protocol)? {
                 Packet::Publish(publish) => {
-                    let (packet_id, unwrapped) = (publish.packet_id, self.dead_letters.unwrapped(&publish));
-                    let packet = unwrapped.unwrap_or_else(|| self.detached_if_paused(packet));
-                    self.pending_bytes += packet.len();
-                    self.pending.push_back(Delivery { packet, packet_id, received: now });
+                    let delivery = Delivery::new(self.detached_if_paused(packet.clone()), &publish, now);
+                    let is_returned = self.dead_letters.is_retry_topic(publish.topic);
+                    let delivery =
+                        is_returned.then(|| dead_letters::unwrapped(&delivery)).flatten().unwrap_or(delivery);
+                    self.pending_bytes += delivery.size();
+                    self.pending.push_back(delivery);
                 }
                 Packet::PubAck(ack) => self.acknowledged(ack.reason)?,
                 Packet::ConnAck(ack) if ack.code.is_error() => return Err(SessionError::Closed(ack.code)),
@@ -450,6 +408,40 @@ impl Session {
         (&mut self.dispatcher, &self.pending)
     }
 
+    /// Makes a bridge wait for [`Session::prepare`] before it sends a message.
+    pub const fn require_preparation(&mut self) {
+        self.needs_preparation = true;
+    }
+
+    pub(super) const fn needs_preparation(&self) -> bool {
+        self.needs_preparation
+    }
+
+    /// Whether a pending message has not reached the dispatcher.
+    #[must_use]
+    pub fn has_new_messages(&self) -> bool {
+        self.pending.len() > self.dispatcher.len()
+    }
+
+    /// Shows new messages to `decide` until it returns `None`, or the payloads that it has returned for pending messages
+    /// exceed `max_bytes`.
+    pub fn prepare(&mut self, max_bytes: usize, mut decide: impl FnMut(&Delivery) -> Option<Prepared>) {
+        let size = |delivery: &Delivery| delivery.new_payload().map_or(0, <[u8]>::len);
+        let mut bytes = 0;
+        for delivery in &mut self.pending {
+            if delivery.prepared().is_none() {
+                let Some(prepared) = (bytes <= max_bytes).then(|| decide(delivery)).flatten() else { return };
+                delivery.set_prepared(prepared);
+            }
+            bytes += size(delivery);
+        }
+    }
+
+    /// Resets the count of messages that ended as [`Outcome::Filtered`], and returns it.
+    pub const fn take_filtered(&mut self) -> u64 {
+        core::mem::replace(&mut self.filtered, 0)
+    }
+
     /// Finishes the oldest pending messages for which the dispatcher has an outcome.
     pub fn settle(&mut self) {
         while let Some(outcome) = self.dispatcher.front_outcome() {
@@ -464,6 +456,10 @@ impl Session {
                 }
                 Outcome::Expired => self.expire(),
                 Outcome::Skipped => self.skip(),
+                Outcome::Filtered => {
+                    self.filtered += 1;
+                    self.skip();
+                }
             }
         }
     }
@@ -471,7 +467,7 @@ impl Session {
     /// When the oldest pending message arrived.
     #[must_use]
     pub fn oldest(&self) -> Option<Mono> {
-        self.pending.front().map(|delivery| delivery.received)
+        self.pending.front().map(Delivery::received)
     }
 
     fn pop(&mut self) -> Option<Delivery> {
@@ -491,7 +487,7 @@ impl Session {
     /// The oldest pending message is not meant for the target.
     pub fn skip(&mut self) {
         if let Some(delivery) = self.pop() {
-            self.acknowledge(delivery.packet_id);
+            self.acknowledge(delivery.packet_id());
         }
     }
 
@@ -501,10 +497,14 @@ impl Session {
         self.skip();
     }
 
-    /// The properties of a delivery that stay with the message when it is published again.
+    /// The properties and payload of a packet for a connector that stay with the message when it is published again.
     #[must_use]
-    pub fn travelling_properties(props: Props<'_>) -> PropsBuf {
-        forwarded(props, None)
+    pub fn travelling_parts<'a>(publish: &Publish<'a>) -> (PropsBuf, &'a [u8]) {
+        let (_, has_origin) = crate::conn::message_id::decode(publish.props.subscription_ids());
+        (
+            forwarded(publish.props, None),
+            if has_origin { crate::origin::split(publish.payload).1 } else { publish.payload },
+        )
     }
 
     /// Whether there is room for [`Session::publish`].

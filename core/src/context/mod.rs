@@ -16,8 +16,10 @@ use crate::conn::handshake::Admission;
 use crate::context::meter::Meter;
 use crate::effect::{Effect, LogEvent};
 use crate::field::{Added, put_skipped, take_default};
-use crate::ids::{ConnId, NodeId, ShardIx, TenantId};
+use crate::ids::{ConnId, NodeId, SessionId, ShardIx, TenantId};
+use crate::intake::Intake;
 use crate::invariant::DebugExpect;
+use crate::origin::Origin;
 use crate::peer::PeerMsg;
 use crate::peer::batch::{BATCHED_MAX, RouteBatch};
 use crate::pending::ops::{Op, Ops};
@@ -87,6 +89,9 @@ pub(crate) struct Context {
     pub restoring_shards: BTreeSet<ShardIx>,
     pub draining: bool,
     pub restrictions: Added<Restrictions>,
+    pub intake: Added<Intake, 3>,
+    /// How often [`Context::first_serial`] was called.
+    serials: Added<u64, 4>,
     /// Connections whose buffered input can be processed again.
     pub resumable: Vec<ConnId>,
     /// Admitted connections whose session is no longer busy.
@@ -94,6 +99,8 @@ pub(crate) struct Context {
     pub effects: Vec<Effect>,
     /// Scratch space for topic matching.
     pub lists: Vec<ListId>,
+    /// Scratch space for a message's origin and properties.
+    pub props: Vec<u8>,
     pub ops: Ops,
     pub wheel: Wheel<Timer>,
     /// Messages from this shard to itself.
@@ -108,8 +115,8 @@ pub(crate) struct Context {
 crate::field::fields! {
     Context {
         me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, meter, membership, links, demand,
-        restoring, restoring_shards, restrictions, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
-        effects(put_skipped, take_default), lists(put_skipped, take_default)
+        restoring, restoring_shards, restrictions, intake, serials, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
+        effects(put_skipped, take_default), lists(put_skipped, take_default), props(put_skipped, take_default)
     }
 }
 
@@ -150,6 +157,9 @@ impl Context {
             restoring_shards: (0..config.shards).map(ShardIx).filter(|s| *s != config.shard).collect(),
             draining: false,
             restrictions: Added::default(),
+            intake: Added::default(),
+            serials: Added::default(),
+            props: Vec::new(),
             resumable: Vec::new(),
             readmit: Vec::new(),
             effects: Vec::new(),
@@ -175,6 +185,48 @@ impl Context {
     #[inline]
     pub(crate) fn charge_rule_work(&mut self) {
         self.meter.charge(core::mem::take(&mut self.clients.rule_work));
+    }
+
+    /// A random number from which to count a publisher's messages.
+    fn first_serial(serials: &mut u64, seed: u64) -> u64 {
+        use core::hash::BuildHasher;
+        *serials += 1;
+        foldhash::quality::FixedState::with_seed(seed).hash_one(*serials)
+    }
+
+    /// The encoded origin of a message that the broker publishes for a client now. Empty if messages get none.
+    pub(crate) fn origin_on_behalf_of(&mut self, client_id: &str, username: Option<&str>) -> Vec<u8> {
+        let mut encoded = Vec::new();
+        if self.intake.adds_origin() {
+            let serial = Context::first_serial(&mut self.serials, self.hash_seed);
+            Origin { serial, ..Origin::new(self.clients.now.wall, client_id, username) }.encode(&mut encoded);
+        }
+        encoded
+    }
+
+    /// Appends the origin of the message that a client has just published.
+    #[inline]
+    pub(crate) fn put_origin(
+        &mut self,
+        (conn, session): (ConnId, SessionId),
+        is_stored_qos0: bool,
+        out: &mut Vec<u8>,
+    ) {
+        let (time, start) =
+            (self.clients.now.wall, || Context::first_serial(&mut self.serials, self.hash_seed));
+        let Some(serial) = self.clients.live_conn(conn).map(|conn| conn.origin_mut().next_serial(start))
+        else {
+            return;
+        };
+        let Some(session) = self.clients.live_session(session) else { return };
+        Origin {
+            time,
+            client_id: session.client_id(),
+            username: session.principal(),
+            serial,
+            is_stored_qos0,
+        }
+        .encode(out);
     }
 
     /// Begins a commit.

@@ -284,7 +284,8 @@ pub(crate) fn take_page(
             continue;
         }
         let Some(grant) = grant_of(cx, id, &entry.message, entry.spilled, pos) else { continue };
-        let qos = entry.message.qos.min(grant.qos);
+        let Some(session) = cx.clients.session(id) else { return };
+        let qos = session.qos_of_logged(&entry.message.parts(), grant.qos);
         if grant.qos == QoS::AtMostOnce {
             // A QoS 0 subscription receives messages only live.
             continue;

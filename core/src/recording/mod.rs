@@ -19,6 +19,7 @@ use crate::conn::outbuf::OutBuf;
 use crate::context::ShardConfig;
 use crate::field::{Field, Sink, Source, variants};
 use crate::ids::ConnId;
+use crate::intake::Intake;
 use crate::recording::checksum::OutputChecksum;
 use crate::recording::steps::{kind, kind_of, put_input, put_kind};
 use crate::redaction::parser::{Stream, Streams};
@@ -237,6 +238,15 @@ impl Recorded {
             recorder.unread(now, conn, unread);
         }
         self.shard.set_unread(now, conn, unread);
+    }
+
+    /// See [`Shard::set_intake`].
+    pub fn set_intake(&mut self, now: Now, intake: Intake) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.step(kind::INTAKE, now);
+            intake.put(&mut recorder.out);
+        }
+        self.shard.set_intake(intake);
     }
 
     /// See [`Shard::restrict`].

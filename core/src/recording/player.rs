@@ -196,6 +196,7 @@ impl Player {
                 see(now, Seen::Unread { conn, unread });
                 self.shard.set_unread(now, conn, unread);
             }
+            kind::INTAKE => self.shard.set_intake(Field::take(&mut from)?),
             kind::RESTRICT => self.shard.restrict(Field::take(&mut from)?),
             kind::END => {
                 let (why, steps) = <(End, u64)>::take(&mut from)?;

@@ -25,6 +25,7 @@ pub(super) mod kind {
     pub const SNAPSHOT: u8 = 6;
     /// A poll that left the pending work for later.
     pub const POLL_EFFECTS: u8 = 7;
+    pub const INTAKE: u8 = 14;
     pub const RESTRICT: u8 = 15;
     pub const ADMIT: u8 = 16;
     pub const RECEIVED: u8 = 17;

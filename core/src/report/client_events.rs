@@ -128,12 +128,14 @@ fn append(cx: &mut Context, subject: &Subject, event: ClientEvent, details: &[(&
             props.push(&Property::UserProperty(name, value)).unwrap_or_default();
         }
     }
+    let mut stored = cx.origin_on_behalf_of(&subject.client_id, subject.principal.as_deref());
+    stored.extend_from_slice(props.as_props().raw());
     let content = Content {
         qos: QoS::AtLeastOnce,
         retain: false,
         expires: None,
         publisher: subject.uid,
-        props: props.as_props().raw(),
+        props: &stored,
         payload: &[],
     };
     let message = MountedMessage::new(Mount::new(subject.tenant).mount(EVENT_TOPIC), content).to_shared();

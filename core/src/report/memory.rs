@@ -103,8 +103,9 @@ impl MemorySweep {
 fn queue_bytes<T>(queue: &VecDeque<T>, message_of: impl Fn(&T) -> Option<&Arc<Message>>) -> u64 {
     let stride = queue.len().div_ceil(QUEUE_SAMPLES).max(1);
     let sampled = queue.iter().step_by(stride).filter_map(message_of);
-    let bytes: usize =
-        sampled.map(|message| (message.size() + size_of::<Message>()) / Arc::strong_count(message)).sum();
+    let bytes: usize = sampled
+        .map(|message| (message.stored_size() + size_of::<Message>()) / Arc::strong_count(message))
+        .sum();
     (bytes * stride + queue.capacity() * size_of::<T>()) as u64
 }
 

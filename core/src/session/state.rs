@@ -217,6 +217,16 @@ impl Session {
         (self.tenant(), self.client_id.clone())
     }
 
+    /// The QoS at which a logged message is delivered. A connector acknowledges the QoS 0 messages that were stored for
+    /// it, or it would lose those that its target has not taken yet.
+    #[inline]
+    pub fn qos_of_logged(&self, message: &crate::message::MessageParts<'_>, granted: QoS) -> QoS {
+        let is_raised = message.qos == QoS::AtMostOnce
+            && crate::origin::is_stored_qos0(message.props)
+            && self.client_id().starts_with(crate::identity::CONNECTOR_PREFIX);
+        granted.min(if is_raised { QoS::AtLeastOnce } else { message.qos })
+    }
+
     pub fn principal(&self) -> Option<&str> {
         self.principal.as_deref()
     }

@@ -40,13 +40,13 @@ impl Will {
     }
 
     /// Builds the message to publish. Its expiry interval starts at `now` (MQTT 5, 3.1.3.2.4).
-    pub fn message(&self, mount: Mount, publisher: SessionUid, now: Wall) -> Arc<Message> {
+    pub fn message(&self, mount: Mount, (publisher, origin): (SessionUid, &[u8]), now: Wall) -> Arc<Message> {
         let content = Content {
             qos: self.qos,
             retain: self.retain,
             expires: self.expiry_secs.map(|s| now.after_secs(u64::from(s))),
             publisher,
-            props: &self.props,
+            props: &[origin, &self.props].concat(),
             payload: &self.payload,
         };
         MountedMessage::new(mount.mount(&self.topic), content).to_shared()

@@ -44,6 +44,7 @@ use crate::field::Added;
 use crate::field::{put_skipped, take_default};
 use crate::group::Groups;
 use crate::ids::ConnId;
+use crate::intake::Intake;
 use crate::pending::timer::Timer;
 use crate::persistence::Persistence;
 use crate::quota::Quotas;
@@ -389,6 +390,11 @@ impl Shard {
     pub fn set_unread(&mut self, now: Now, id: ConnId, unread: bool) {
         let Some(conn) = self.cx.clients.conn(id) else { return };
         conn.set_unread(unread, now.mono);
+    }
+
+    /// Replaces the settings for messages that are accepted from now on.
+    pub fn set_intake(&mut self, intake: Intake) {
+        *self.cx.intake = intake;
     }
 
     /// Replaces the restrictions of the tenants that hold too much memory.

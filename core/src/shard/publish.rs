@@ -82,7 +82,9 @@ pub(crate) fn check_publish(
         count += 1;
         bytes += (name.len() + value.len()) as u32;
     }
-    if count > settings.max_user_properties || bytes > settings.max_user_property_bytes {
+    // A dead letter adds properties to those of its message.
+    let is_limited = !topic.starts_with(RESERVED_PREFIX);
+    if is_limited && (count > settings.max_user_properties || bytes > settings.max_user_property_bytes) {
         return Err(violation(Reason::QUOTA_EXCEEDED, "too many user properties", ""));
     }
     if settings.payload_format_check
@@ -236,23 +238,24 @@ impl Shard {
             self.deny(id, version, publish, verdict);
             return Ok(());
         }
-        let mut scratch = Vec::new();
-        let props = if publish.props.forwardable_is_all() {
-            publish.props.raw()
-        } else {
-            publish.props.forwardable(&mut scratch);
-            &scratch
-        };
+        let mut props = core::mem::take(&mut self.cx.props);
+        props.clear();
+        if self.cx.intake.adds_origin() {
+            let is_stored_qos0 =
+                publish.qos == QoS::AtMostOnce && self.cx.intake.stores_qos0(mount.tenant(), topic);
+            self.cx.put_origin((id, session_id), is_stored_qos0, &mut props);
+        }
+        publish.props.forwardable(&mut props);
         let content = Content {
             qos: publish.qos,
             retain: publish.retain,
             expires: expiry.map(|secs| wall.after_secs(u64::from(secs))),
             publisher: uid,
-
-            props,
+            props: &props,
             payload: publish.payload,
         };
         self.accept(id, session_id, publish.packet_id, MountedMessage::new(mount.mount(topic), content));
+        self.cx.props = props;
         Ok(())
     }
 
@@ -319,9 +322,9 @@ impl Shard {
     /// Whether matching the topic visits too many nodes of this shard's indexes. The matches are cached for
     /// the later steps, so a repeat of the connection's last topic costs two comparisons.
     pub(crate) fn is_over_match_budget(&mut self, topic: TenantTopic<'_>, qos: QoS) -> bool {
+        let may_log = self.may_log(topic, qos);
         let (tenant, topic) = (topic.tenant(), topic.local());
         let budget = self.cx.clients.settings.max_match_nodes;
-        let may_log = self.may_log(qos);
         let Some(tenant) = self.cx.tenants.get_mut(tenant.0 as usize) else { return false };
         let cache = &mut self.publisher_cache;
         let (live, durable) = (tenant.index().generation(), tenant.durable().generation());
@@ -372,7 +375,7 @@ impl Shard {
                 let refusal = (Refused::RetainedLimit, AckState::OverMemoryShare);
                 return self.refuse((id, session_id), packet_id, kind, &parts, refusal);
             }
-            let size = (parts.topic.len() + parts.props.len() + parts.payload.len()) as u64;
+            let size = parts.size() as u64;
             match self.quotas.acquire_retained(&mut self.cx, id, topic, size) {
                 Ok(held) => retained = held.then(|| (parts.tenant, Box::from(parts.topic))),
                 Err(()) => {
@@ -386,7 +389,7 @@ impl Shard {
             let (key, now) = (self.order_key(parts.topic, parts.qos), self.cx.clients.now.mono);
             self.cx.clients.conn(id).is_some_and(|c| c.publishes_mut().must_be_stored(key, now))
         };
-        let mut log = self.may_log(parts.qos) && self.wants_log(topic);
+        let mut log = self.may_log(topic, parts.qos) && self.wants_log(topic);
         if log && parts.qos == QoS::AtMostOnce && offline::is_offline_full(&mut self.cx, topic) {
             // QoS 0 cannot be refused, so only online subscribers receive it.
             let lost = Lost::parts(&parts, parts.qos);
@@ -544,9 +547,12 @@ impl Shard {
         hasher.finish()
     }
 
-    /// Whether messages of this QoS are kept for offline sessions.
-    fn may_log(&self, qos: QoS) -> bool {
-        qos > QoS::AtMostOnce || self.cx.clients.settings.keep_qos0
+    /// Whether such messages are stored for offline sessions.
+    #[inline]
+    fn may_log(&self, topic: TenantTopic<'_>, qos: QoS) -> bool {
+        qos > QoS::AtMostOnce
+            || self.cx.clients.settings.keep_qos0
+            || self.cx.intake.stores_qos0(topic.tenant(), topic.local())
     }
 
     /// Whether a persistent session or a durable group on any shard may need this topic logged.
@@ -602,7 +608,7 @@ impl Shard {
     pub(crate) fn append_of(&mut self, message: &Arc<Message>, always: bool) -> Option<Append> {
         let retain = message.retain && self.quotas.may_retain_will(&mut self.cx, message);
         let topic = MountedMessage::of(message).tenant_topic();
-        let log = self.may_log(message.qos)
+        let log = self.may_log(topic, message.qos)
             && (self.wants_log(topic) || (message.retain || always) && self.wants_live(topic));
         (log || retain || always).then(|| Append {
             message: Arc::clone(message),

@@ -32,7 +32,11 @@ impl Shard {
         if is_planted(Planted::WillTwice) {
             session.return_will(will.clone());
         }
-        let message = will.message(session.mount(), session.uid(), wall);
+        let (client_id, principal) =
+            (session.client_key().1, session.principal().map(alloc::string::String::from));
+        let origin = self.cx.origin_on_behalf_of(&client_id, principal.as_deref());
+        let Some(session) = self.cx.clients.live_session(id) else { return Vec::new() };
+        let message = will.message(session.mount(), (session.uid(), &origin), wall);
         let stored = session.is_stored();
         // The permission may have been revoked since CONNECT.
         let request = Request::publish(message.topic(), message.qos, message.retain);

@@ -176,6 +176,21 @@ impl Control {
         self.reconfigure_shards();
     }
 
+    /// Tells the shards which QoS 0 messages to store: those of the configuration, and these of each tenant.
+    pub(crate) fn set_stored_qos0<'a>(&self, filters: impl Iterator<Item = (&'a str, &'a str)>) {
+        let (config, mut intake) = (self.config.load(), mast_core::intake::Intake::default());
+        intake.hide_usernames(!config.messages().show_usernames);
+        config.messages().keep_qos0_topics.iter().for_each(|filter| intake.store_qos0(None, filter));
+        for (tenant, filter) in filters.filter_map(|(tenant, filter)| Some((self.tenant(tenant)?, filter))) {
+            intake.store_qos0(Some(tenant), filter);
+        }
+        if self.mailboxes.first().is_some_and(|mailbox| *mailbox.intake() != intake) {
+            let intake = Arc::new(intake);
+            self.mailboxes.iter().for_each(|mailbox| mailbox.set_intake(Arc::clone(&intake)));
+            self.update_shards();
+        }
+    }
+
     /// Tells the shards which client events to append, if that has changed.
     pub(crate) fn set_client_events(&self, events: BTreeMap<String, u8>) {
         if **self.client_events.load() != events {

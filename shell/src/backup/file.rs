@@ -14,7 +14,8 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"MASTBACK";
-const FORMAT: u32 = 1;
+/// In format 2, messages can have an origin.
+const FORMAT: u32 = 2;
 /// The first bytes of a compressed file, and the program that unpacks it.
 const COMPRESSED: [(&[u8], &str); 4] =
     [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"\xfd7zXZ", "xz"), (b"BZh", "bzip2")];
@@ -81,7 +82,7 @@ fn put_message(body: &mut Vec<u8>, seq: Seq, message: &Message) {
     body.put_u64(message.publisher.0);
     message.expires.into_iter().for_each(|at| body.put_u64(at.0));
     put_part(body, message.topic().as_bytes());
-    put_part(body, message.props());
+    put_part(body, message.stored_props());
     put_part(body, message.payload());
 }
 
@@ -272,7 +273,7 @@ impl<R: Read> Reader<R> {
         }
         read?;
         match reader.fill(4)?.get_u32() {
-            FORMAT => Ok(reader),
+            1..=FORMAT => Ok(reader),
             0 => Err(FileError::NotABackup),
             newer => Err(FileError::Newer(newer)),
         }

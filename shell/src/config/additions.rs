@@ -11,6 +11,7 @@ use std::ops::{Deref, DerefMut};
 pub(crate) struct Additions {
     /// The weights and reservations in `[tenant.<name>.limits]`, by tenant.
     pub share_limits: BTreeMap<String, ShareLimits>,
+    pub messages: super::messages::Messages,
     pub usage: super::usage::Usage,
     pub listener_clients: BTreeMap<String, super::listener_clients::ListenerClients>,
 }

@@ -1,4 +1,4 @@
-//! Settings for connectors: MQTT bridges, webhooks, Kafka and NATS.
+//! Settings for connectors: MQTT bridges, webhooks, Kafka, NATS and PostgreSQL.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -6,11 +6,15 @@ use mast_core::connector::{ClientEvent, Direction, EVENT_TOPIC, Route, Routes};
 use mast_core::message::QoS;
 use mast_core::topic;
 
+use crate::expression::Mapping;
+
+pub use super::connector_address::Address;
 use super::{
     destinations::Destination,
     invalid,
     kind::Kind,
     layers::Layers,
+    mapping::{self, Layout},
     table::{choice, section},
 };
 
@@ -18,7 +22,7 @@ const HOUR: u64 = 3_600_000;
 
 choice! {
     /// The body of a webhook request, Kafka record or NATS message.
-    Format { Auto = "auto", Raw = "raw", Json = "json" }
+    Format { Auto = "auto", Raw = "raw", Json = "json", JsonEachRow = "jsoneachrow", Influx = "influx" }
 }
 
 choice! {
@@ -51,22 +55,28 @@ section! {
 }
 
 section! {
-    /// A connector of a tenant: an MQTT bridge, a webhook, or a link to Kafka or NATS. Its name is 1 to 64 of A-Z,
+    /// A connector of a tenant: an MQTT bridge, a webhook, or a link to Kafka, NATS or PostgreSQL. Its name is 1 to 64 of A-Z,
     /// a-z, 0-9, _ and -. See docs/connectors.md.
     ConnectorKeys {
         /// The target's addresses, tried in order. The scheme selects the type: `mqtt`, `mqtts`, `ws`, `wss`, `http`,
-        /// `https`, `kafka`, `kafkas`, `nats` or `natss`. Schemes with an added `s` use TLS.
+        /// `https`, `kafka`, `kafkas`, `nats`, `natss` or `postgres`. Schemes with an added `s` use TLS, as does `postgres://HOST/DATABASE?sslmode=verify-full`.
         url: Vec<String> = "", Kind::List;
         /// Routes, each "PATTERN [DIRECTION [QOS [LOCAL_PREFIX [REMOTE_PREFIX]]]]". The direction is `out` (default),
         /// `in` or `both`, and the default QoS is 1.
         topics: Vec<String> = "", Kind::List;
+        /// An expression that selects the outbound messages, such as "payload.value > 0". See docs/expressions.md.
+        r#where: Option<String> = "", Kind::Text;
+        /// Fields, each "NAME=EXPRESSION". They replace the message with a JSON object, or are the fields of an InfluxDB point.
+        fields: Vec<String> = "", Kind::List;
+        /// Store the QoS 0 messages of the outbound routes, and deliver them like those of QoS 1.
+        keep_qos0: bool = "false", Kind::Bool;
         /// A disabled connector keeps its backlog and does not contact the target.
         enabled: bool = "true", Kind::Bool;
         /// HTTP, Kafka, NATS: client events to send: `connect`, `disconnect`, `subscribe`.
         events: Vec<String> = "", Kind::List;
-        /// HTTP, Kafka, NATS: the bare payload or a JSON envelope. `auto` is `json` for HTTP and `raw` otherwise.
+        /// HTTP, Kafka, NATS: the bare payload or a JSON envelope. `auto` is `json` for HTTP and `raw` otherwise. HTTP also has `jsoneachrow` for ClickHouse and `influx` for line protocol.
         format: Format = "auto", Kind::Choice(Format::WORDS);
-        /// HTTP, Kafka, NATS: the most messages that are sent at once.
+        /// All but MQTT: the most messages that are sent at once.
         batch: usize = "500", Kind::Int { min: 1, max: 8192 };
         /// The most messages that await the target's acknowledgement.
         window: u16 = "1000", Kind::Int { min: 1, max: 8192 };
@@ -86,7 +96,7 @@ section! {
         retry_min: Duration = "500ms", Kind::Time { min_ms: 10, max_ms: HOUR };
         /// The longest pause after a failure.
         retry_max: Duration = "30s", Kind::Time { min_ms: 10, max_ms: 24 * HOUR };
-        /// MQTT, HTTP: stay with any address that works, instead of returning to the first.
+        /// MQTT, HTTP, PostgreSQL: stay with any address that works, instead of returning to the first.
         round_robin: bool = "false", Kind::Bool;
         /// Send TLS connections through the proxy in HTTPS_PROXY, unless NO_PROXY lists the host.
         use_proxy: bool = "true", Kind::Bool;
@@ -134,7 +144,7 @@ section! {
         headers: Vec<String> = "", Kind::List;
         /// HTTP: the key of the HMAC-SHA-256 in the `Mast-Signature` header.
         hmac_secret: Option<String> = "", Kind::Secret;
-        /// HTTP: the most concurrent requests. Each topic has one at a time.
+        /// HTTP, PostgreSQL: the most concurrent requests. Each topic has one at a time.
         concurrency: usize = "4", Kind::Int { min: 1, max: 64 };
         /// HTTP: the token endpoint for OAuth 2.0 client credentials.
         oauth_token_url: Option<String> = "", Kind::Text;
@@ -148,6 +158,14 @@ section! {
         oauth_audience: Option<String> = "", Kind::Text;
         /// HTTP: whether the client ID and secret are sent with basic authentication or in the body.
         oauth_auth: OauthAuth = "basic", Kind::Choice(OauthAuth::WORDS);
+        /// InfluxDB: the measurement.
+        measurement: String = "mqtt", Kind::Text;
+        /// InfluxDB: the tags, each "NAME=EXPRESSION". Empty: the topic.
+        tags: Vec<String> = "", Kind::List;
+        /// PostgreSQL: the table, optionally with its schema. It must exist.
+        table: String = "mqtt_messages", Kind::Text;
+        /// PostgreSQL: the columns, each "NAME=EXPRESSION". `id` and `time` are added. Empty: those of the default table.
+        columns: Vec<String> = "", Kind::List;
         /// Kafka: the topic, which must exist.
         kafka_topic: Option<String> = "", Kind::Text;
         /// Kafka: the level of the topic, from 1, that is the record's key. 0: the whole topic.
@@ -172,6 +190,7 @@ pub enum ConnectorType {
     Http,
     Kafka,
     Nats,
+    Postgres,
 }
 
 impl ConnectorType {
@@ -181,88 +200,27 @@ impl ConnectorType {
             ConnectorType::Http => "http",
             ConnectorType::Kafka => "kafka",
             ConnectorType::Nats => "nats",
+            ConnectorType::Postgres => "postgres",
         }
     }
 
     fn has_key(self, key: &str) -> bool {
-        use ConnectorType::{Http, Kafka, Mqtt, Nats};
+        use ConnectorType::{Http, Kafka, Mqtt, Nats, Postgres};
         match key {
-            "events" | "format" | "batch" => self != Mqtt,
+            "events" | "format" => matches!(self, Http | Kafka | Nats),
+            "batch" => self != Mqtt,
+            "fields" => self != Postgres,
+            "table" | "columns" => self == Postgres,
+            "concurrency" => matches!(self, Http | Postgres),
             "token" => matches!(self, Http | Nats),
             "alpn" | "protocol" | "client_id" | "clean_start" | "session_expiry" | "keep_alive"
             | "bridge_flag" | "retain" | "remote_state_topic" => self == Mqtt,
-            "headers" | "hmac_secret" | "concurrency" => self == Http,
+            "headers" | "hmac_secret" | "measurement" | "tags" => self == Http,
             _ if key.starts_with("oauth_") => self == Http,
-            "round_robin" => matches!(self, Mqtt | Http),
+            "round_robin" => matches!(self, Mqtt | Http | Postgres),
             "kafka_topic" | "key_level" | "sasl" => self == Kafka,
             "credentials" | "jetstream" | "stream" | "event_topic" => self == Nats,
             _ => true,
-        }
-    }
-}
-
-/// One address of a target.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Address {
-    /// A name, or an IP address without brackets.
-    pub host: String,
-    pub port: u16,
-    pub tls: bool,
-    pub websocket: bool,
-    /// The path, including the query.
-    pub path: String,
-}
-
-impl Address {
-    fn parse(url: &str) -> Result<(ConnectorType, Address), &'static str> {
-        const EXPECTED: &str =
-            "expected a URL with the scheme mqtt, mqtts, ws, wss, http, https, kafka, kafkas, nats or natss";
-        let uri: hyper::Uri = url.trim().parse().map_err(|_| EXPECTED)?;
-        let scheme = uri.scheme_str().unwrap_or_default().to_ascii_lowercase();
-        let (kind, tls, port) = match &*scheme {
-            "mqtt" => (ConnectorType::Mqtt, false, 1883),
-            "mqtts" => (ConnectorType::Mqtt, true, 8883),
-            "ws" => (ConnectorType::Mqtt, false, 80),
-            "wss" => (ConnectorType::Mqtt, true, 443),
-            "http" => (ConnectorType::Http, false, 80),
-            "https" => (ConnectorType::Http, true, 443),
-            "kafka" => (ConnectorType::Kafka, false, 9092),
-            "kafkas" => (ConnectorType::Kafka, true, 9093),
-            "nats" => (ConnectorType::Nats, false, 4222),
-            "natss" => (ConnectorType::Nats, true, 4222),
-            _ => return Err(EXPECTED),
-        };
-        let authority = uri.authority().filter(|authority| !authority.host().is_empty()).ok_or(EXPECTED)?;
-        if authority.as_str().contains('@') {
-            return Err("put credentials in username and password, not in the URL");
-        }
-        let port = match &authority.as_str()[authority.host().len()..] {
-            "" => port,
-            _ => authority.port_u16().filter(|port| *port != 0).ok_or("the port must be 1 to 65535")?,
-        };
-        let websocket = scheme.starts_with("ws");
-        let path =
-            [uri.path(), if uri.query().is_some() { "?" } else { "" }, uri.query().unwrap_or_default()]
-                .concat();
-        if path != "/" && !websocket && kind != ConnectorType::Http {
-            return Err("only HTTP and WebSocket URLs have a path");
-        }
-        let host = authority.host().trim_matches(['[', ']']).to_ascii_lowercase();
-        Ok((kind, Address { host, port, tls, websocket, path }))
-    }
-
-    /// The value of an HTTP request's `Host` header.
-    pub(crate) fn host_header(&self) -> String {
-        let authority = self.authority();
-        authority.strip_suffix(if self.tls { ":443" } else { ":80" }).unwrap_or(&authority).to_owned()
-    }
-
-    /// The host and port.
-    pub fn authority(&self) -> String {
-        if self.host.contains(':') {
-            format!("[{}]:{}", self.host, self.port)
-        } else {
-            format!("{}:{}", self.host, self.port)
         }
     }
 }
@@ -280,6 +238,8 @@ pub struct Connector {
     pub routes: Routes,
     /// The client events to send, as a bit set of [`ClientEvent`].
     pub events: u8,
+    pub(crate) mapping: Mapping,
+    pub(crate) layout: Layout,
     pub keys: ConnectorKeys,
     /// The keys that were set, as text, with secrets hidden.
     pub shown: Vec<(&'static str, super::kind::Value)>,
@@ -338,6 +298,8 @@ pub(super) fn build(layers: &mut Layers, tenant: &str, name: &str) -> Option<Con
                 &mut problems,
             );
             check_type(&keys, kind, &routes, &mut problems);
+            check_format(&keys, (kind, &addresses), &set, &mut problems);
+            let (layout, mapping) = mapping::build(&keys, kind, &mut problems);
             let shown = set
                 .iter()
                 .filter(|key| !is_secret(key))
@@ -355,6 +317,8 @@ pub(super) fn build(layers: &mut Layers, tenant: &str, name: &str) -> Option<Con
                 token_endpoint,
                 routes,
                 events,
+                mapping,
+                layout,
                 keys,
                 shown,
             })
@@ -370,14 +334,14 @@ pub(super) fn build(layers: &mut Layers, tenant: &str, name: &str) -> Option<Con
 pub(crate) const HIDDEN: &str = "********";
 
 #[derive(Default)]
-struct Problems(Vec<(&'static str, String)>);
+pub(super) struct Problems(Vec<(&'static str, String)>);
 
 impl Problems {
-    fn add(&mut self, key: &'static str, problem: impl Into<String>) {
+    pub fn add(&mut self, key: &'static str, problem: impl Into<String>) {
         self.0.push((key, problem.into()));
     }
 
-    fn check(&mut self, holds: bool, key: &'static str, problem: &str) {
+    pub fn check(&mut self, holds: bool, key: &'static str, problem: &str) {
         if !holds {
             self.add(key, problem);
         }
@@ -431,7 +395,7 @@ fn routes(keys: &ConnectorKeys, kind: ConnectorType, problems: &mut Problems) ->
             Err(error) => problems.add("topics", format!("\"{}\": {error}", text.escape_debug())),
             Ok(route)
                 if route.direction() != Direction::Out
-                    && matches!(kind, ConnectorType::Http | ConnectorType::Kafka) =>
+                    && !matches!(kind, ConnectorType::Mqtt | ConnectorType::Nats) =>
             {
                 problems
                     .add("topics", format!("\"{text}\": only MQTT and NATS connectors have inbound routes"));
@@ -536,6 +500,16 @@ fn check_type(keys: &ConnectorKeys, kind: ConnectorType, routes: &Routes, proble
         let valid = keys.kafka_topic.as_deref().is_some_and(|name| is_name(name, b"._-"));
         problems.check(valid, "kafka_topic", "is required, and consists of A-Z, a-z, 0-9, ., _ and -");
     }
+    if kind == ConnectorType::Postgres {
+        problems.check(keys.username.is_some(), "username", "is required");
+        let is_table =
+            keys.table.split('.').count() <= 2 && keys.table.split('.').all(mapping::is_valid_name);
+        problems.check(
+            is_table,
+            "table",
+            "must be NAME or SCHEMA.NAME, each with 1 to 63 bytes without backslashes",
+        );
+    }
     problems.check(
         keys.stream.as_deref().is_none_or(|name| is_name(name, b"_-")),
         "stream",
@@ -547,4 +521,33 @@ fn check_type(keys: &ConnectorKeys, kind: ConnectorType, routes: &Routes, proble
         "stream",
         "is required for inbound routes with jetstream, and only then",
     );
+}
+
+fn check_format(
+    keys: &ConnectorKeys,
+    (kind, addresses): (ConnectorType, &[Address]),
+    set: &[&'static str],
+    problems: &mut Problems,
+) {
+    let is_for_webhooks = matches!(keys.format, Format::JsonEachRow | Format::Influx);
+    problems.check(
+        !is_for_webhooks || kind == ConnectorType::Http,
+        "format",
+        "only a webhook has this format",
+    );
+    if keys.format != Format::Influx {
+        for key in
+            set.iter().filter(|key| kind == ConnectorType::Http && ["measurement", "tags"].contains(key))
+        {
+            problems.add(key, "needs format=influx");
+        }
+        return;
+    }
+    problems.check(keys.events.is_empty(), "events", "line protocol cannot hold client events");
+    let mut precisions = addresses
+        .iter()
+        .flat_map(|address| address.path.split(['?', '&']))
+        .filter_map(|part| part.strip_prefix("precision="));
+    let is_nanoseconds = precisions.all(|precision| ["n", "ns", "nanosecond"].contains(&precision));
+    problems.check(is_nanoseconds, "url", "times are in nanoseconds, so remove the parameter precision");
 }

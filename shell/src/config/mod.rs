@@ -6,6 +6,7 @@ pub mod bans;
 pub(crate) mod certificate_rule;
 pub mod cluster;
 pub(crate) mod connector;
+mod connector_address;
 pub(crate) mod console;
 pub(crate) mod core_settings;
 pub(crate) mod destinations;
@@ -20,6 +21,8 @@ mod layers;
 pub mod limits;
 mod listener_clients;
 pub mod listeners;
+pub(crate) mod mapping;
+pub(crate) mod messages;
 mod nearest;
 pub mod place;
 pub mod reference;
@@ -209,6 +212,8 @@ impl Sources {
         let oidc = section!(console::Oidc, "oidc");
         console::check(layers, &admin, &oidc);
         let record = section!(Record, "record");
+        let messages = section!(messages::Messages, "messages");
+        messages::check(layers, &messages);
         let usage = section!(usage::Usage, "usage");
         let tenants = section!(Tenants, "tenants");
         let jwt = section!(Jwt, "jwt");
@@ -228,6 +233,7 @@ impl Sources {
             BTreeMap::new(),
             additions::Additions {
                 share_limits: BTreeMap::new(),
+                messages,
                 usage,
                 listener_clients: listener_clients::all(layers),
             },

@@ -50,6 +50,11 @@ impl SectionDef {
     }
 }
 
+/// A field's name without the prefix of a raw identifier.
+pub(crate) const fn key_name(field: &'static str) -> &'static str {
+    if let [b'r', b'#', ..] = field.as_bytes() { field.split_at(2).1 } else { field }
+}
+
 /// The values of one section, complete with defaults.
 pub type SectionValues = BTreeMap<&'static str, Value>;
 
@@ -164,13 +169,13 @@ macro_rules! section {
         impl $name {
             pub const DOC: &'static str = concat!($($sdoc),+);
             pub const KEYS: &'static [$crate::config::table::Key] = &[$($crate::config::table::Key {
-                name: stringify!($field), kind: $kind, default: $default, doc: concat!($($doc),+),
+                name: $crate::config::table::key_name(stringify!($field)), kind: $kind, default: $default, doc: concat!($($doc),+),
             }),+];
             /// Builds the section; the error is the name of a key whose value has the wrong shape.
             pub fn build(values: &$crate::config::table::SectionValues) -> Result<Self, &'static str> {
-                Ok(Self { $($field: values.get(stringify!($field))
+                Ok(Self { $($field: values.get($crate::config::table::key_name(stringify!($field)))
                     .and_then($crate::config::table::Field::from_value)
-                    .ok_or(stringify!($field))?),+ })
+                    .ok_or($crate::config::table::key_name(stringify!($field)))?),+ })
             }
         }
     };

@@ -48,6 +48,13 @@ async fn attempt(
                 () = outdated => return Ok(()),
             }
         }
+        #[cfg(not(feature = "postgres"))]
+        ConnectorType::Postgres => Err(Failure::new(super::NO_POSTGRES)),
+        #[cfg(feature = "postgres")]
+        ConnectorType::Postgres => {
+            let database = super::postgres::Database::open(target, link.account(), address).await?;
+            requests::run(&database, link, target, &mut progress.records).await
+        }
         ConnectorType::Nats => nats::run(link, target, address, &mut progress.records).await,
     };
     ended.map(|never| match never {})
@@ -72,7 +79,8 @@ pub(crate) async fn deliver(link: &Link, target: &Arc<Target>) -> Infallible {
         return std::future::pending().await;
     }
     link.set_state(State::Connecting);
-    let prefers_first = matches!(kind, ConnectorType::Mqtt | ConnectorType::Http) && !keys.round_robin;
+    let prefers_first = matches!(kind, ConnectorType::Mqtt | ConnectorType::Http | ConnectorType::Postgres)
+        && !keys.round_robin;
     let (mut progress, mut backoff, mut return_interval) =
         (Progress::default(), keys.retry_min, RETURN_INTERVALS.0);
     'round: loop {

@@ -1,13 +1,13 @@
 //! Webhooks. Redirects are not followed, and only the configured URL is requested.
 
 use super::oauth::Token;
-use super::record::{Record, is_json};
+use super::record::{Record, is_encoded};
 use super::requests::{Replies, Request, Sink};
-use super::resources::Sockets;
+use super::resources::Connections;
 use super::{Account, Failure, Target, dial};
 use crate::clock::Clock;
-use crate::config::connector::Address;
-use crate::shares::Charge;
+use crate::config::connector::{Address, Format};
+use crate::config::mapping::Layout;
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -29,17 +29,13 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// A response with a longer status line and headers fails the attempt.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 const HEAD_TOO_LARGE: &str = "the response headers exceed the limit of 65536 bytes or 100 fields";
-/// The buffers of each connection beyond the default `concurrency` are charged to the tenant.
-const FREE_CONNECTIONS: usize = 4;
-const CONNECTION_BYTES: usize = 2 * MAX_HEAD_BYTES;
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 pub(super) struct Webhook {
     /// The dispatcher gives each one request at a time.
     senders: Vec<Mutex<Sender>>,
     records_per_request: usize,
-    _sockets: Sockets,
-    _buffers: Option<Charge>,
+    _connections: Connections,
 }
 
 /// Sends requests over one connection, one at a time.
@@ -62,28 +58,21 @@ impl Webhook {
         token: &Arc<Token>,
     ) -> Result<Webhook, Failure> {
         let keys = &target.connector.keys;
-        let extra = keys.concurrency.saturating_sub(FREE_CONNECTIONS);
-        let buffers = (extra > 0).then(|| account.try_charge(extra * CONNECTION_BYTES)).flatten();
-        let wanted = if buffers.is_some() { keys.concurrency } else { keys.concurrency - extra };
-        let take = |count| {
-            account
-                .sockets(count + usize::from(target.connector.token_endpoint.is_some()))
-                .map(|sockets| (count, sockets))
-        };
-        // The token endpoint needs one more.
-        let (concurrency, sockets) =
-            take(wanted).or_else(|_| take(keys.concurrency - extra)).or_else(|_| take(1))?;
+        // The token endpoint needs one more socket.
+        let connections =
+            account.connections(keys.concurrency, usize::from(target.connector.token_endpoint.is_some()))?;
         let new_sender = |_| Sender {
             target: Arc::clone(target),
             address: address.clone(),
             token: Arc::clone(token),
             connection: None,
         };
-        let mut senders: Vec<Mutex<Sender>> = (0..concurrency).map(new_sender).map(Mutex::new).collect();
+        let mut senders: Vec<Mutex<Sender>> =
+            (0..connections.count()).map(new_sender).map(Mutex::new).collect();
         target.timed(token.header(target, None)).await?;
         target.timed(senders[0].get_mut().connect()).await?;
-        let records_per_request = if is_json(&target.connector) { keys.batch } else { 1 };
-        Ok(Webhook { senders, records_per_request, _sockets: sockets, _buffers: buffers })
+        let records_per_request = if is_encoded(&target.connector) { keys.batch } else { 1 };
+        Ok(Webhook { senders, records_per_request, _connections: connections })
     }
 }
 
@@ -124,21 +113,24 @@ impl Sender {
     fn build(&self, records: &[&Record]) -> Result<hyper::Request<Full<Bytes>>, hyper::http::Error> {
         let (connector, mut headers) = (&self.target.connector, HeaderMap::new());
         let keys = &connector.keys;
-        let (body, content_type) = match records {
-            [record] if !is_json(connector) => {
+        let joined =
+            |separator: u8| Vec::from_iter(records.iter().map(|record| &*record.body)).join(&separator);
+        let (body, content_type) = match (keys.format, records) {
+            (Format::Influx, _) => {
+                ([joined(b'\n'), vec![b'\n']].concat().into(), "text/plain; charset=utf-8")
+            }
+            (Format::JsonEachRow, _) => {
+                ([joined(b'\n'), vec![b'\n']].concat().into(), "application/x-ndjson")
+            }
+            (Format::Raw, [record]) => {
                 for (name, value) in record.escaped_headers() {
                     headers.try_append(HeaderName::try_from(name)?, HeaderValue::try_from(value)?)?;
                 }
-                (
-                    record.body.clone(),
-                    if record.client.is_some() { "application/json" } else { "application/octet-stream" },
-                )
+                let is_json = record.client.is_some() || connector.layout == Layout::Object;
+                (record.body.clone(), if is_json { "application/json" } else { "application/octet-stream" })
             }
-            [record] => (record.array.clone(), "application/json"),
-            _ => {
-                let bodies: Vec<&[u8]> = records.iter().map(|record| &*record.body).collect();
-                ([b"[", &*bodies.join(&b','), b"]"].concat().into(), "application/json")
-            }
+            (_, [record]) => (record.array.clone(), "application/json"),
+            _ => ([b"[", &*joined(b','), b"]"].concat().into(), "application/json"),
         };
         headers.insert(HOST, self.address.host_header().try_into()?);
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));

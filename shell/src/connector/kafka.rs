@@ -117,7 +117,7 @@ impl Producer {
     }
 
     async fn produce(&self, Request { lane, records, .. }: Request) -> Result<(), Error> {
-        let timestamp = DateTime::from_timestamp_millis(Clock::wall().0 as i64).unwrap_or_default();
+        let now = Clock::wall();
         let convert = |record: &Record| rskafka::record::Record {
             key: Some(key(record, self.target.connector.keys.key_level).into()),
             value: Some(record.body.to_vec()),
@@ -126,7 +126,8 @@ impl Producer {
                 .iter()
                 .map(|(name, value)| (name.clone(), value.clone().into_bytes()))
                 .collect(),
-            timestamp,
+            timestamp: DateTime::from_timestamp_millis(record.time.unwrap_or(now).0 as i64)
+                .unwrap_or_default(),
         };
         let (number, client) = &self.partitions[lane];
         let connect =

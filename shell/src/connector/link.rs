@@ -142,6 +142,10 @@ impl Link {
         self.with_read_ahead(|session, read_ahead| read_ahead.oldest(session).is_some())
     }
 
+    pub(super) fn has_new_messages(&self) -> bool {
+        self.with(|session| session.has_new_messages())
+    }
+
     pub(super) async fn backlog(&self) -> u64 {
         (self.count_backlog)().await
     }
@@ -289,6 +293,7 @@ impl Link {
         status.counts.received += counts.received;
         status.counts.dead_lettered += counts.dead_lettered;
         status.counts.dropped += counts.dropped;
+        status.filtered += session.take_filtered();
         status.oldest =
             read_ahead.oldest(session).map(|at| now.wall.0.saturating_sub(now.mono.micros_since(at) / 1000));
         let progress = session.finished() + session.dispatcher().accepted();

@@ -1,18 +1,23 @@
-//! The I/O of connectors: MQTT bridges, webhooks, Kafka and NATS.
+//! The I/O of connectors: MQTT bridges, webhooks, Kafka, NATS and PostgreSQL.
 //!
 //! A [`Link`] holds a connector's session with this broker. [`deliver`] moves its messages to and from the target, and
 //! reconnects for as long as the link exists.
 
 mod attempts;
+mod bridge_mapping;
 mod dial;
 mod http;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod line_protocol;
 mod link;
 mod mqtt;
 mod nats;
 mod oauth;
 mod pacer;
+#[cfg(feature = "postgres")]
+mod postgres;
+mod preview;
 mod proxy;
 mod read_ahead;
 mod record;
@@ -21,13 +26,16 @@ mod resources;
 #[cfg(feature = "kafka")]
 mod socks;
 mod status;
+mod table;
 mod threads;
 
 pub(crate) use attempts::deliver;
 pub(crate) use dial::Reach;
 pub(crate) use link::{Link, LinkError};
+pub(crate) use preview::preview;
 pub(crate) use resources::{Account, Resources};
 pub(crate) use status::{Snapshot, State, Status};
+pub(crate) use table::ddl;
 pub(crate) use threads::Threads;
 
 use crate::config::connector::{Address, Connector, ConnectorType};
@@ -38,6 +46,8 @@ use std::time::Duration;
 
 /// The error of a Kafka connector in a build without Kafka. The connector keeps its backlog.
 const NO_KAFKA: &str = "this build of mast has no Kafka client: rebuild it with the `kafka` feature";
+const NO_POSTGRES: &str =
+    "this build of mast has no PostgreSQL client: rebuild it with the `postgres` feature";
 
 /// The shortest time without progress that is an alarm.
 const MIN_STALL: Duration = Duration::from_secs(5);
@@ -53,7 +63,7 @@ pub(crate) struct Target {
     pub cluster: String,
 }
 
-/// Why an attempt ended. Its message is shown to the tenant, so it never contains a response body.
+/// Why an attempt ended. Its message is shown to the tenant, so it never contains an HTTP response body.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct Failure {
@@ -91,6 +101,9 @@ impl Target {
         if !cfg!(feature = "kafka") && self.connector.kind == ConnectorType::Kafka {
             return Err(Failure::new(NO_KAFKA));
         }
+        if !cfg!(feature = "postgres") && self.connector.kind == ConnectorType::Postgres {
+            return Err(Failure::new(NO_POSTGRES));
+        }
         if self.connector.addresses.iter().any(|address| address.tls) {
             dial::tls_config(&self.connector.keys)?;
         }
@@ -120,6 +133,10 @@ impl Target {
             ConnectorType::Kafka => kafka::Producer::open(self, account, address).await.map(drop),
             #[cfg(not(feature = "kafka"))]
             ConnectorType::Kafka => Err(Failure::new(NO_KAFKA)),
+            #[cfg(feature = "postgres")]
+            ConnectorType::Postgres => postgres::Database::open(self, account, address).await.map(drop),
+            #[cfg(not(feature = "postgres"))]
+            ConnectorType::Postgres => Err(Failure::new(NO_POSTGRES)),
             ConnectorType::Nats => nats::test(self, account, address).await,
         }
     }

@@ -2,7 +2,7 @@
 
 use super::pacer::Pacer;
 use super::resources::{FREE_BYTES, Reservation, Sockets};
-use super::{Account, Failure, Link, State, Target, dial};
+use super::{Account, Failure, Link, State, Target, bridge_mapping, dial};
 use crate::config::connector::{Address, Protocol};
 use crate::listen::outbound::{self, Io};
 use crate::listen::ws_codec::{WsCodec, WsState, wrap_masked};
@@ -10,7 +10,7 @@ use bytes::{Buf, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
 use mast_core::codec::{self, Disconnect, Packet, Props, Reason, Version};
-use mast_core::connector::{Bridge, BridgeError, BridgeOptions, Routes};
+use mast_core::connector::{Bridge, BridgeError, BridgeOptions, Routes, Session};
 use mast_core::time::Mono;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -227,7 +227,13 @@ pub(super) async fn run(
     let (mut tick, mut connected) = (tokio::time::interval(TICK), false);
     let (mut large, mut pacer) = (LargeMessage::None, Pacer::default());
     let mut closed = None;
+    let has_expressions = !target.connector.mapping.is_empty();
+    if has_expressions {
+        link.update(Session::require_preparation);
+    }
     loop {
+        let prepare = || link.update(|session| bridge_mapping::prepare(&target.connector, session));
+        let has_more = has_expressions && link.has_new_messages() && link.account().in_turn(prepare).await;
         let unparsed = socket.input.len();
         let polled = link.update(|session| {
             bridge
@@ -282,6 +288,7 @@ pub(super) async fn run(
             failure = link.account().revoked(memory) => return Err(failure),
             _ = changes.changed() => {}
             _ = tick.tick() => {}
+            () = std::future::ready(()), if has_more => {}
         }
         pacer.spend(std::mem::take(&mut socket.moved)).await;
     }

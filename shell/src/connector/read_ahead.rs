@@ -4,7 +4,7 @@
 //! When it makes no progress, it pauses its session, so that the shard holds nothing for it either.
 
 use super::Failure;
-use super::record::is_json;
+use super::record::is_encoded;
 use super::resources::{Account, FREE_BYTES, Slot, Waiting};
 use crate::config::connector::{Connector, ConnectorType};
 use crate::shares::Charge;
@@ -17,6 +17,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+/// JSON escapes a byte with up to six.
+pub(super) const ENCODED_COPIES: usize = 6;
 /// The session is paused after this long without progress.
 const STALL_MICROS: u64 = 1_000_000;
 /// A log read that has produced nothing for this long is taken to have found nothing.
@@ -98,8 +100,9 @@ pub(super) struct ReadAhead {
 
 impl ReadAhead {
     pub fn new(account: Arc<Account>, connector: &Connector, now: Mono) -> ReadAhead {
-        // JSON escapes a byte with up to six. The Kafka client copies a record three times.
-        let encoded = if is_json(connector) { 6 } else { 1 };
+        // The Kafka client copies a record three times.
+        let encoded =
+            if is_encoded(connector) || !connector.mapping.fields().is_empty() { ENCODED_COPIES } else { 1 };
         let copies = 2 + encoded * if connector.kind == ConnectorType::Kafka { 4 } else { 1 };
         ReadAhead {
             account,

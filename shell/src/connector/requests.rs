@@ -1,9 +1,12 @@
-//! The loop that webhooks, Kafka and NATS share. It encodes the session's messages, sends the requests that the
+//! The loop that all connectors but bridges share. It encodes the session's messages, sends the requests that the
 //! [dispatcher](mast_core::connector::dispatch) chooses, and reports their replies.
 
 use super::pacer::Pacer;
+use super::read_ahead::ENCODED_COPIES;
 use super::record::Record;
+use super::resources::FREE_BYTES;
 use super::{Failure, Link, State, Target};
+use crate::expression::BYTES_PER_UNIT;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -16,7 +19,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// One step encodes about this much, so that other connectors get their turn.
-const ENCODE_BYTES: usize = 512 << 10;
+pub(super) const ENCODE_BYTES: usize = 512 << 10;
+
+/// Expressions can turn a small message into a large record, so encoding waits at the memory that the connector is
+/// charged for.
+pub(super) fn max_encoded_bytes(session: &Session) -> usize {
+    FREE_BYTES + ENCODED_COPIES * session.buffered()
+}
 
 /// The replies that are awaited. One future can yield those of several requests.
 pub(super) type Replies<'a> = FuturesUnordered<BoxFuture<'a, Vec<(RequestId, Reply)>>>;
@@ -54,6 +63,7 @@ pub(super) trait Sink: Sync {
 #[derive(Default)]
 pub(super) struct Records {
     records: VecDeque<Arc<Record>>,
+    bytes: usize,
     /// [`Session::finished`] when the first record's message was the oldest.
     finished: u64,
 }
@@ -62,24 +72,33 @@ impl Records {
     /// Frees the records of messages that are finished or were returned to the broker.
     pub fn follow(&mut self, session: &mut Session) {
         let finished = session.finished() - std::mem::replace(&mut self.finished, session.finished());
-        self.records.drain(..self.records.len().min(finished as usize));
-        self.records.truncate(session.dispatcher().len());
+        let size = |record: Arc<Record>| record.size();
+        self.bytes -=
+            self.records.drain(..self.records.len().min(finished as usize)).map(size).sum::<usize>();
+        self.bytes -=
+            self.records.drain(self.records.len().min(session.dispatcher().len())..).map(size).sum::<usize>();
     }
 
-    /// Adds further pending messages to the dispatcher. Returns the bytes that it has encoded.
+    /// Adds further pending messages to the dispatcher. Returns its work, in bytes.
     fn encode(&mut self, session: &mut Session, sink: &impl Sink, target: &Target) -> usize {
+        let max_bytes = max_encoded_bytes(session);
         let ((dispatcher, pending), mut bytes) = (session.dispatch(), 0);
         for delivery in pending.range(dispatcher.len()..) {
-            let (record, outcome) = Record::new(&target.connector, delivery);
-            let size = record.body.len().max(delivery.size());
+            if bytes >= ENCODE_BYTES || self.bytes > max_bytes {
+                break;
+            }
+            let mut work = 0;
+            let (record, outcome) = match Record::new(&target.connector, delivery, &mut work) {
+                Ok(record) => (record, None),
+                Err(outcome) => (Record::default(), Some(outcome)),
+            };
+            let size = record.size().max(delivery.size());
             let mut message = Message::new(delivery.id(), sink.key(&record), size);
             message.expires = delivery.expires_at();
             dispatcher.push(message, outcome);
+            self.bytes += record.size();
             self.records.push_back(Arc::new(record));
-            bytes += size;
-            if bytes >= ENCODE_BYTES {
-                break;
-            }
+            bytes += size + work * BYTES_PER_UNIT;
         }
         bytes
     }
@@ -142,11 +161,20 @@ pub(super) async fn run(
     link.update(|session| session.dispatcher().connected(sink.channel()));
     link.target_connected();
     loop {
-        let now = link.now();
-        let step = link.update(|session| {
-            answered.drain(..).for_each(|(request, reply)| session.dispatcher().reply(now, request, reply));
-            step(session, records, (sink, target), now)
-        })?;
+        let mut advance = || {
+            let now = link.now();
+            link.update(|session| {
+                answered
+                    .drain(..)
+                    .for_each(|(request, reply)| session.dispatcher().reply(now, request, reply));
+                step(session, records, (sink, target), now)
+            })
+        };
+        let step = if target.connector.mapping.is_empty() {
+            advance()
+        } else {
+            link.account().in_turn(advance).await
+        }?;
         // After a failure, a new connection alone does not show that the target works.
         if step.is_working || !link.has_backlog() {
             link.set_state(State::Connected);

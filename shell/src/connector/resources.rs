@@ -26,6 +26,9 @@ const INBOUND_COPIES: usize = 3;
 const MIN_SLOT_TIME: Duration = Duration::from_secs(15);
 const MAX_SLOT_TIME: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The buffers of each connection beyond the default `concurrency` are charged to the tenant.
+const FREE_CONNECTIONS: usize = 4;
+const CONNECTION_BYTES: usize = 128 << 10;
 /// Each connector waits for at most one slot of a kind.
 const MAX_WAITING: usize = 1 << 20;
 
@@ -42,6 +45,8 @@ pub(crate) struct Resources {
     log_reads: Arc<Slots>,
     large_outbound: Arc<Slots>,
     large_inbound: Arc<Slots>,
+    /// The time of the connector threads that goes into expressions.
+    expressions: Arc<Turns>,
     max_packet: AtomicUsize,
 }
 
@@ -57,12 +62,14 @@ impl Resources {
             let turns = Turns::new(shares, name, (count, count - count.div_ceil(4)), MAX_WAITING);
             Arc::new(Slots { turns, count, demand: Mutex::default() })
         };
+        let threads = super::threads::count();
         Resources {
             memory: shares.pool(MEMORY, budget.share(8) as u64),
             sockets: shares.pool(SOCKETS, (admission.usable_files() / 4).max(8) as u64),
             log_reads: slots("connector_log_reads", 8, 2, 4),
             large_outbound: slots("connector_large_outbound", 4, OUTBOUND_COPIES, 2),
             large_inbound: slots("connector_large_inbound", 16, INBOUND_COPIES, 2),
+            expressions: Turns::new(shares, "connector_expressions", (threads, threads), MAX_WAITING),
             admission,
             max_packet: max_packet.into(),
         }
@@ -155,6 +162,19 @@ pub(super) struct Sockets {
     _descriptors: Descriptors,
 }
 
+/// The sockets and buffers of concurrent connections to a target.
+pub(super) struct Connections {
+    count: usize,
+    _sockets: Sockets,
+    _buffers: Option<Charge>,
+}
+
+impl Connections {
+    pub const fn count(&self) -> usize {
+        self.count
+    }
+}
+
 /// Shows in a connector's status that it waits for memory, until it is dropped.
 pub(super) struct Waiting(Arc<Status>);
 
@@ -241,6 +261,26 @@ impl Account {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Runs `evaluate` when it is the tenant's turn, and charges the time to it.
+    pub(super) async fn in_turn<T>(&self, evaluate: impl FnOnce() -> T) -> T {
+        let _turn = self.resources.expressions.wait(&self.tenant).await;
+        let result = evaluate();
+        // Other connectors can join the queue only while this one is suspended.
+        tokio::task::yield_now().await;
+        result
+    }
+
+    /// Takes `wanted` connections, or fewer if the tenant's share does not cover them, and `spare` further sockets.
+    pub(super) fn connections(&self, wanted: usize, spare: usize) -> Result<Connections, Failure> {
+        let free = wanted.min(FREE_CONNECTIONS);
+        let buffers = (wanted > free).then(|| self.try_charge((wanted - free) * CONNECTION_BYTES)).flatten();
+        let take = |count| self.sockets(count + spare).map(|sockets| (count, sockets));
+        let (count, sockets) = take(if buffers.is_some() { wanted } else { free })
+            .or_else(|_| take(free))
+            .or_else(|_| take(1))?;
+        Ok(Connections { count, _sockets: sockets, _buffers: buffers })
     }
 
     /// Takes `count` descriptors for connections to the target.

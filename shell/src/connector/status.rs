@@ -24,6 +24,8 @@ pub(crate) enum State {
 pub(crate) struct Snapshot {
     pub state: State,
     pub counts: Counts,
+    /// Messages for which `where` was false.
+    pub filtered: u64,
     /// When the oldest message that the target has not acknowledged reached the connector.
     pub oldest: Option<u64>,
     /// Since when it has had a backlog without delivering any of it.

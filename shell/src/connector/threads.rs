@@ -4,6 +4,11 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 use tokio::runtime::{Builder, Handle, Runtime};
 
+/// The number of threads.
+pub(super) fn count() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from).div_ceil(4)
+}
+
 /// The threads start with the first connector.
 #[derive(Default)]
 pub(crate) struct Threads(Mutex<Option<Runtime>>);
@@ -14,7 +19,7 @@ impl Threads {
         let runtime = match slot.take() {
             Some(runtime) => runtime,
             None => Builder::new_multi_thread()
-                .worker_threads(std::thread::available_parallelism().map_or(1, usize::from).div_ceil(4))
+                .worker_threads(count())
                 .thread_name("mast-connector")
                 .enable_all()
                 .build()?,

@@ -10,6 +10,7 @@ pub mod metrics;
 mod conn;
 mod effects;
 mod flush;
+mod intake;
 mod memory;
 mod reads;
 mod revocation;
@@ -86,6 +87,7 @@ pub(crate) struct Driver {
     worker: Option<Waker>,
     rounds: rounds::Rounds,
     input_meter: InputMeter,
+    intake: intake::Applied,
     /// The shard has more to do than its slice allowed. That work waits for the next round, while inputs are still handled.
     has_deferred_work: bool,
     /// Other shards have been told that this one has too many deliveries waiting.

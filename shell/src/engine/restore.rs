@@ -45,6 +45,8 @@ pub(crate) struct Backup {
     pub totals: Totals,
     tenants: Vec<String>,
     objects: Vec<AdminRecord>,
+    /// One of its messages has an origin.
+    has_origins: bool,
 }
 
 /// The admin objects to write to a target.
@@ -80,10 +82,17 @@ impl Backup {
         let (mut manifest, mut tenants, mut objects) = (Manifest::default(), Vec::new(), Vec::new());
         // Unreadable records are reported only after the checksum is verified, because a checksum error explains most of
         // them better.
-        let (mut records, mut unreadable) = (Records::default(), None);
+        let (mut records, mut unreadable, mut has_origins) = (Records::default(), None, false);
         loop {
             let frame = reader.next(TenantId(0))?;
             unreadable = unreadable.or(records.follow(frame.as_ref()).err());
+            if let Some(
+                Frame::Retained(_, message)
+                | Frame::Logged(crate::store::export::Logged::Message(_, message, _)),
+            ) = &frame
+            {
+                has_origins |= message.origin().is_some();
+            }
             match frame {
                 None => break,
                 Some(Frame::Manifest(found)) => manifest = found,
@@ -112,7 +121,7 @@ impl Backup {
             )));
         }
         let totals = reader.totals().clone();
-        Ok(Backup { file, manifest, totals, tenants, objects })
+        Ok(Backup { file, manifest, totals, tenants, objects, has_origins })
     }
 
     fn plan(&self, config: &Config, target: &State) -> io::Result<Plan> {
@@ -184,6 +193,9 @@ impl Backup {
             .any(|object| object.kind == crate::admin::tenant_identity::IdentityObject::KIND)
         {
             target.check_level(crate::nats::cluster_record::TENANT_IDENTITY)?;
+        }
+        if self.has_origins {
+            target.check_level(crate::nats::cluster_record::ORIGIN)?;
         }
         target.store.export().begin()?;
         if let Some(earlier) = &target.unfinished

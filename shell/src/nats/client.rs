@@ -36,7 +36,7 @@ pub struct NatsClient {
 
 fn bytes_of(writes: &[Write]) -> usize {
     let each = writes.iter().map(|write| match write {
-        Write::Append(append) => append.message.size(),
+        Write::Append(append) => append.message.stored_size(),
         Write::Put { key, value, .. } => key.as_bytes().len() + value.len(),
         Write::Delete { key, .. } | Write::Check { key, .. } => key.as_bytes().len(),
     });

@@ -18,6 +18,8 @@ pub(crate) const RESTRICTED_MESSAGES: u64 = 3;
 pub(crate) const TENANT_IDENTITY: u64 = 4;
 /// The format level at which the offline queues of several filters can share a chunk.
 pub(crate) const SHARED_CHUNKS: u64 = 4;
+/// The format level at which messages have an origin.
+pub(crate) const ORIGIN: u64 = 4;
 pub(crate) const NEWEST: u64 = SHARED_CHUNKS;
 
 /// The stream was written by a newer version.

@@ -84,7 +84,7 @@ impl Ring {
 
     /// Adds the newest message, and evicts the oldest ones above the size limit.
     pub fn push(&mut self, cached: CachedMessage) {
-        self.bytes += cached.message.size() + OVERHEAD;
+        self.bytes += cached.message.stored_size() + OVERHEAD;
         let topics = self.topics.entry(cached.message.tenant).or_default();
         if let Some(seqs) = topics.get_mut(cached.index_key()) {
             seqs.push_back(cached.seq);
@@ -94,7 +94,7 @@ impl Ring {
         self.messages.push_back(cached);
         while self.bytes > self.max_bytes {
             let Some(evicted) = self.messages.pop_front() else { break };
-            self.bytes -= evicted.message.size() + OVERHEAD;
+            self.bytes -= evicted.message.stored_size() + OVERHEAD;
             self.from = evicted.seq;
             let topics = self.topics.entry(evicted.message.tenant).or_default();
             let Some(seqs) = topics.get_mut(evicted.index_key()) else { continue };

@@ -82,15 +82,15 @@ pub fn head_of(append: &Append) -> String {
         flags |= if on { bit } else { 0 };
     }
     let expires = message.expires.map_or_else(|| "-".to_owned(), |at| format!("{:x}", at.0));
-    let large = message.props().len() > HEADER_PROPS_MAX;
+    let large = message.stored_props().len() > HEADER_PROPS_MAX;
     let format = if large { FORMAT_LARGE_PROPS } else { FORMAT };
     let mut out = format!("{format} {flags:x} {:x} {:x} {expires} ", message.kind, message.publisher.0);
-    if message.props().is_empty() {
+    if message.stored_props().is_empty() {
         out.push('-');
     } else if large {
-        out.push_str(&format!("{:x}", message.props().len()));
+        out.push_str(&format!("{:x}", message.stored_props().len()));
     } else {
-        STANDARD_NO_PAD.encode_string(message.props(), &mut out);
+        STANDARD_NO_PAD.encode_string(message.stored_props(), &mut out);
     }
     out.push(' ');
     match append.spill.as_deref() {
@@ -105,8 +105,8 @@ pub fn head_of(append: &Append) -> String {
 
 /// The body that goes with [`head_of`].
 pub(super) fn body_of(message: &Message) -> Bytes {
-    if message.props().len() > HEADER_PROPS_MAX {
-        [message.props(), message.payload()].concat().into()
+    if message.stored_props().len() > HEADER_PROPS_MAX {
+        [message.stored_props(), message.payload()].concat().into()
     } else {
         message.payload_shared()
     }

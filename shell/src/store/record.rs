@@ -91,7 +91,7 @@ impl AppendView<'_> {
     /// Bytes of topic, properties and payload.
     #[must_use]
     pub fn size(&self) -> u32 {
-        (self.message.topic.len() + self.message.props.len() + self.message.payload.len()) as u32
+        self.message.size() as u32
     }
 
     /// Builds the message for `tenant`.
@@ -137,7 +137,7 @@ pub fn append_len(tenant: &str, message: &Message, spill: Option<&[SessionUid]>)
         + if message.expires.is_some() { 8 } else { 0 }
         + spill.map_or(0, |s| 4 + 8 * s.len())
         + tenant.len()
-        + message.size()
+        + message.stored_size()
 }
 
 /// Bytes of the record of a put.
@@ -207,7 +207,7 @@ impl<'a> GroupWriter<'a> {
         let out = &mut *self.out;
         out.extend_from_slice(&[APPEND, flags, message.kind, tenant.len() as u8]);
         out.extend_from_slice(&(message.topic().len() as u16).to_le_bytes());
-        out.extend_from_slice(&(message.props().len() as u32).to_le_bytes());
+        out.extend_from_slice(&(message.stored_props().len() as u32).to_le_bytes());
         out.extend_from_slice(&message.publisher.0.to_le_bytes());
         if let Some(at) = message.expires {
             out.extend_from_slice(&at.0.to_le_bytes());
@@ -220,7 +220,7 @@ impl<'a> GroupWriter<'a> {
         }
         out.extend_from_slice(tenant.as_bytes());
         out.extend_from_slice(message.topic().as_bytes());
-        out.extend_from_slice(message.props());
+        out.extend_from_slice(message.stored_props());
         out.extend_from_slice(message.payload());
         self.end_record(at)
     }

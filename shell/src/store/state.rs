@@ -19,8 +19,8 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
-/// Version of this file's format.
-pub const FORMAT: u64 = 1;
+/// Version of the store's format. In 2, messages can have an origin. A store of format 1 is marked as 2 when it is opened.
+pub const FORMAT: u64 = 2;
 /// The name of the checkpoint file.
 pub const FILE: &str = "state.redb";
 /// The name of a replacement checkpoint file while it is being written.
@@ -214,12 +214,16 @@ impl State {
             catch_redb_panic(|| state.open_file(FILE, false)).map_err(|e| state.state_error(FILE, e))??;
         let found = catch_redb_panic(|| read_format(&db)).map_err(|e| state.state_error(FILE, e))?;
         let found = found.map_err(|e| state.state_error(FILE, e))?;
-        if found != FORMAT {
+        if !(1..=FORMAT).contains(&found) {
             return Err(StoreError::Format {
                 place: state.files.describe(FILE),
                 found: found as u32,
                 known: FORMAT as u32,
             });
+        }
+        if found < FORMAT {
+            let marked = catch_redb_panic(|| write_format(&db)).map_err(|e| state.state_error(FILE, e))?;
+            marked.map_err(|e| state.redb_error(FILE, "write", e))?;
         }
         state.db.set(Some(db));
         Ok(state)
@@ -432,6 +436,12 @@ fn write_loaded(db: &Database, loaded: &Loaded) -> Result<(), redb::Error> {
 /// invalid one.
 pub(super) fn catch_redb_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).map_err(|_| "a page is damaged".to_owned())
+}
+
+fn write_format(db: &Database) -> Result<(), redb::Error> {
+    let tx = begin(db)?;
+    tx.open_table(META)?.insert("format", FORMAT)?;
+    Ok(tx.commit()?)
 }
 
 fn read_format(db: &Database) -> Result<u64, redb::Error> {

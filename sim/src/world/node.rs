@@ -133,7 +133,11 @@ impl World {
                 cluster,
             };
             let record = self.probe.record.filter(|_| self.probe.segment == 0);
-            shards.push(Recorded::new(config, now, record));
+            let (mut shard, mut intake) =
+                (Recorded::new(config, now, record), mast_core::intake::Intake::default());
+            intake.set_origin(true);
+            shard.set_intake(now, intake);
+            shards.push(shard);
         }
         self.lives[node] += 1;
         let id = cluster.map_or(NodeId(0), |c| c.node);

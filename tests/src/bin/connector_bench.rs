@@ -5,16 +5,19 @@
 //! Set `MAST_BIN` to a release build.
 
 use mast_core::codec;
-use mast_tests::broker::fresh_ip;
+use mast_tests::broker::{fresh_ip, target_dir, workspace};
 use mast_tests::http::{Response, Server};
 use mast_tests::kafka::{self, Kafka};
 use mast_tests::mosquitto::Mosquitto;
 use mast_tests::nats::Servers;
+use mast_tests::postgres::{self, Postgres};
 use mast_tests::usage::cpu_of;
 use mast_tests::{Api, Broker, Client, Connect, raw};
 use serde_json::{Value, json};
-use std::io::{Read, Write};
+use std::cell::RefCell;
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -27,8 +30,11 @@ type Figures = (f64, f64);
 type Scenario = (&'static str, fn() -> Figures);
 
 fn fill(mut writer: Client) {
+    let payload = |id: u16| format!("{:64}", format!(r#"{{"value": {id}.5, "unit": "C"}}"#));
     let burst: Vec<u8> = (1..=WINDOW)
-        .flat_map(|id| raw::publish3(0x32, format!("t/{}", id % 100).as_bytes(), Some(id), &[b'x'; 64]))
+        .flat_map(|id| {
+            raw::publish3(0x32, format!("t/{}", id % 100).as_bytes(), Some(id), payload(id).as_bytes())
+        })
         .collect();
     for _ in 0..MESSAGES / usize::from(WINDOW) {
         writer.send_bytes(&burst);
@@ -133,8 +139,49 @@ fn nats(jetstream: bool) -> Figures {
     integration(json!({ "url": servers.urls(), "jetstream": jetstream }))
 }
 
+/// A database with a table for three values of each message.
+fn database() -> Postgres {
+    let database = Postgres::start();
+    database.sql("CREATE TABLE readings (id uuid PRIMARY KEY, time timestamptz, device text, value double precision, unit text)");
+    database
+}
+
+fn postgres(mut settings: Value) -> Figures {
+    let database = database();
+    (settings["url"], settings["table"]) = (json!([database.url()]), json!("readings"));
+    (settings["username"], settings["password"]) = (json!(postgres::USER), json!(postgres::PASSWORD));
+    settings["where"] = json!("payload.value > -50");
+    settings["columns"] = json!(["device=levels[1]", "value=payload.value", "unit=payload.unit"]);
+    let figures = integration(settings);
+    assert_eq!(database.sql("SELECT count(*) FROM readings"), MESSAGES.to_string());
+    figures
+}
+
+/// The same work in a plain subscriber, whose CPU is reported without the broker's.
+fn postgres_script() -> Figures {
+    let (database, broker) = (database(), Broker::with("[offline]\napplication_clients = ['script']"));
+    let mut subscriber = Connect::v5("script").persistent().open(&broker);
+    subscriber.subscribe("t/#", 1);
+    subscriber.disconnect();
+    fill(Connect::v311("").open(&broker));
+    let mut command = Command::new(target_dir().join("real-clients/venv/bin/python"));
+    command
+        .arg(workspace().join("tests/clients/insert_rows.py"))
+        .arg(broker.address().ip().to_string())
+        .arg(database.url());
+    command.env("PGUSER", postgres::USER).env("PGPASSWORD", postgres::PASSWORD).stdout(Stdio::piped());
+    let mut script = command.spawn().expect("tests/setup.sh installs paho-mqtt and psycopg");
+    let counts = RefCell::new(BufReader::new(script.stdout.take().expect("a pipe")).lines());
+    let next = || {
+        counts.borrow_mut().by_ref().flatten().filter_map(|line| line.parse().ok()).next().expect("a count")
+    };
+    let figures = drain(script.id(), next);
+    script.kill().and_then(|()| script.wait()).expect("a status");
+    figures
+}
+
 fn main() {
-    let scenarios: [Scenario; 7] = [
+    let scenarios: [Scenario; 10] = [
         ("bridge", || bridge(false)),
         ("Mosquitto's bridge", || bridge(true)),
         ("webhook", || {
@@ -145,6 +192,9 @@ fn main() {
         ("Kafka, large batches", || kafka(json!({ "batch": 4000, "window": 8000 }))),
         ("NATS", || nats(false)),
         ("JetStream", || nats(true)),
+        ("PostgreSQL", || postgres(json!({}))),
+        ("PostgreSQL, large window", || postgres(json!({ "window": 8000 }))),
+        ("PostgreSQL, subscriber script", postgres_script),
     ];
     let chosen = std::env::args().nth(1).unwrap_or_default();
     let scenarios = Vec::from_iter(scenarios.into_iter().filter(|(name, _)| name.contains(&chosen)));

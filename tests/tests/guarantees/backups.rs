@@ -22,7 +22,7 @@ fn edge_config(servers: &Servers, more: &str) -> String {
 }
 
 /// Restores the file `backup` of `source`, and gives `target` the token that comes with it.
-fn restore(source: &Broker, mut target: Broker) -> Broker {
+pub fn restore(source: &Broker, mut target: Broker) -> Broker {
     let (from, token) = (source.dir().display(), "data/bootstrap-token");
     sh(&target, &format!("{RESTORE} {from}/backup"));
     target.launch();

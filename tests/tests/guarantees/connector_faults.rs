@@ -18,21 +18,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-fn started(settings: Value) -> (Broker, Api) {
+pub fn started(settings: Value) -> (Broker, Api) {
     let broker = Broker::start();
     let api = Api::bootstrap(&broker);
     create(&api, settings);
     (broker, api)
 }
 
-fn until_counts(broker: &Broker, api: &Api, delivered: usize, dead_lettered: usize) {
+pub fn until_counts(broker: &Broker, api: &Api, delivered: usize, dead_lettered: usize) {
     broker.until("the counts", || {
         let view = api.get(PATH).ok();
         [&view["delivered"], &view["dead_lettered"], &view["backlog"]] == [delivered, dead_lettered, 0]
     });
 }
 
-fn dead_letters(api: &Api) -> Vec<Value> {
+pub fn dead_letters(api: &Api) -> Vec<Value> {
     api.get(&format!("{PATH}/dead-letters")).ok()["items"].as_array().expect("a list").clone()
 }
 

@@ -5,7 +5,7 @@ use super::{Bridge, BridgeError, Limits, MAX_OUTPUT_BYTES};
 use crate::codec::{Packet, PropsBuf, Publish, Reason};
 use crate::connector::dispatch::{DeliveryBug, Message, Outcome, Reply, RequestId};
 use crate::connector::next_id;
-use crate::connector::session::{Delivery, Session, forwarded};
+use crate::connector::session::{Delivery, Prepared, Session, forwarded};
 use crate::message::QoS;
 use crate::time::Mono;
 use crate::topic;
@@ -185,8 +185,10 @@ impl Bridge {
 
     /// Sends pending messages, as far as the dispatcher and the remote broker's window allow.
     pub(super) fn forward(&mut self, now: Mono, session: &mut Session, limits: Limits) {
+        let needs_preparation = session.needs_preparation();
         let (dispatcher, pending) = session.dispatch();
-        for delivery in pending.range(dispatcher.len()..) {
+        let is_ready = |delivery: &&Delivery| !needs_preparation || delivery.prepared().is_some();
+        for delivery in pending.range(dispatcher.len()..).take_while(is_ready) {
             let (message, outcome) = self.describe(delivery, limits);
             dispatcher.push(message, outcome);
         }
@@ -220,7 +222,11 @@ impl Bridge {
                 .is_some_and(|qos| qos.min(publish.qos).min(limits.max_qos) > QoS::AtMostOnce),
             ..Message::new(delivery.id(), key, delivery.size())
         };
-        (message, qos.is_none().then_some(Outcome::Skipped))
+        match delivery.prepared() {
+            _ if qos.is_none() => (message, Some(Outcome::Skipped)),
+            Some(Prepared::Ended(outcome)) => (message, Some(outcome.clone())),
+            Some(Prepared::Unchanged | Prepared::Payload(_)) | None => (message, None),
+        }
     }
 
     fn send_delivery(&mut self, now: Mono, delivery: &Delivery, limits: Limits) -> Result<u16, &'static str> {
@@ -229,7 +235,8 @@ impl Bridge {
         let is_v5 = self.options.version.is_v5();
         let props = if is_v5 { forwarded(original.props, delivery.expiry(now)) } else { PropsBuf::new() };
         let retain = original.retain && limits.retain;
-        let publish = Publish { topic: &topic, retain, props: props.as_props(), ..original };
+        let payload = delivery.new_payload().unwrap_or(original.payload);
+        let publish = Publish { topic: &topic, retain, props: props.as_props(), payload, ..original };
         self.send(publish, original.qos.min(qos).min(limits.max_qos), limits)
     }
 

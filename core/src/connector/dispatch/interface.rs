@@ -121,6 +121,8 @@ pub enum Outcome {
     Expired,
     /// It is not meant for the target.
     Skipped,
+    /// The connector's condition has not selected it.
+    Filtered,
 }
 
 /// Identifies a request. Later requests have higher IDs.

@@ -3,17 +3,15 @@
 //! They are published to the connector's dead-letter topic, and to a reserved topic on which an offline session collects
 //! them. To send one again, that session publishes it to a second reserved topic, to which the connector subscribes.
 
-use super::{Awaited, Session, SessionError, forwarded, subscription_options};
+use super::{Awaited, Delivery, Session, SessionError, forwarded, subscription_options};
 use crate::codec::{Packet, Place, Property, Props, PropsBuf, Publish, Reason, Version};
 use crate::conn::message_id;
-use crate::ids::SessionUid;
 use crate::message::{Message, QoS};
-use crate::store::position::Seq;
+use crate::origin::Origin;
 use crate::time::{Mono, Now, Wall};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use bytes::Bytes;
 
 /// Only connectors can publish under this prefix.
 pub(crate) const RESERVED_PREFIX: &str = "$SYS-connector/";
@@ -22,7 +20,16 @@ const CHECK_INTERVAL_MS: u64 = 3_600_000;
 /// The same after it was refused.
 const REFUSED_INTERVAL_MS: u64 = 60_000;
 /// The User Properties that follow a dead letter's own.
-const FIELDS: [&str; 5] = ["mast-topic", "mast-error", "mast-id", "mast-time", "mast-retain"];
+const FIELDS: [&str; 8] = [
+    "mast-topic",
+    "mast-error",
+    "mast-id",
+    "mast-time",
+    "mast-retain",
+    "mast-received",
+    "mast-client-id",
+    "mast-username",
+];
 
 /// What a dead letter says about its message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +45,8 @@ pub struct DeadLetter<'a> {
     pub time: Wall,
     /// The message's RETAIN flag.
     pub retain: bool,
+    /// Who published the message, and when.
+    pub origin: Option<Origin<'a>>,
 }
 
 impl<'a> DeadLetter<'a> {
@@ -61,17 +70,25 @@ impl<'a> DeadLetter<'a> {
 
     fn parse(props: Props<'a>) -> Option<DeadLetter<'a>> {
         let all = Vec::from_iter(props.user_properties());
-        let fields = all.last_chunk::<5>().filter(|fields| fields.map(|(name, _)| name) == FIELDS)?;
-        let [topic, reason, id, time, retain] = fields.map(|(_, value)| value);
+        let fields = all.last_chunk::<8>().filter(|fields| fields.map(|(name, _)| name) == FIELDS)?;
+        let [topic, reason, id, time, retain, received, client_id, username] = fields.map(|(_, value)| value);
         let (id, time) = (u128::from_str_radix(id, 16).ok(), Wall(time.parse().ok()?));
-        Some(DeadLetter { topic, reason, id, time, retain: retain == "true" })
+        let origin = received.parse().ok().map(|received| Origin {
+            serial: id.unwrap_or_default() as u64,
+            ..Origin::new(Wall(received), client_id, Some(username).filter(|name| !name.is_empty()))
+        });
+        Some(DeadLetter { topic, reason, id, time, retain: retain == "true", origin })
     }
 
     fn append_to(&self, props: &mut PropsBuf) {
         let id = self.id.map(|id| format!("{id:032x}")).unwrap_or_default();
         // A reason can quote the target, and must be valid MQTT text.
         let reason = String::from_iter(self.reason.chars().filter(|c| !c.is_control()).take(500));
-        let values = [self.topic, &reason, &id, &self.time.0.to_string(), &self.retain.to_string()];
+        let received = self.origin.map(|origin| origin.time.0.to_string()).unwrap_or_default();
+        let client_id = self.origin.map_or("", |origin| origin.client_id);
+        let username = self.origin.and_then(|origin| origin.username).unwrap_or_default().replace('\0', "");
+        let (time, retain) = (self.time.0.to_string(), self.retain.to_string());
+        let values = [self.topic, &reason, &id, &time, &retain, &received, client_id, &username];
         for (name, value) in FIELDS.into_iter().zip(values) {
             props.push(&Property::UserProperty(name, value)).unwrap_or_default();
         }
@@ -123,25 +140,31 @@ impl DeadLetters {
         is_retry_topic
     }
 
-    /// The packet of the message that a returned dead letter holds; `None` for any other message.
-    pub fn unwrapped(&self, letter: &Publish<'_>) -> Option<Bytes> {
-        let DeadLetter { topic, id, retain, .. } =
-            (letter.topic == self.retry_topic).then(|| DeadLetter::parse(letter.props))??;
-        let (mut props, mut own) = (PropsBuf::new(), letter.props.user_properties().count() - FIELDS.len());
-        let ids = id.map(|id| message_id::encode(SessionUid((id >> 64) as u64), Seq(id as u64)));
-        for property in forwarded(letter.props, None).as_props().iter() {
-            if matches!(property, Property::UserProperty(..)) {
-                let Some(left) = own.checked_sub(1) else { continue };
-                own = left;
-            }
-            props.push(&property).ok()?;
-        }
-        ids.into_iter().flatten().try_for_each(|id| props.push(&Property::SubscriptionId(id))).ok()?;
-        let mut packet = Vec::new();
-        let original = Publish { topic, retain, props: props.as_props(), ..*letter };
-        Packet::Publish(original).encode(Version::V5, &mut packet).ok()?;
-        super::decode(&packet).is_some().then(|| packet.into())
+    pub fn is_retry_topic(&self, topic: &str) -> bool {
+        topic == self.retry_topic
     }
+}
+
+/// The message that a returned dead letter holds; `None` if it is malformed.
+pub(super) fn unwrapped(returned: &Delivery) -> Option<Delivery> {
+    let letter = returned.publish();
+    let DeadLetter { topic, id, retain, origin, .. } = DeadLetter::parse(letter.props)?;
+    let (mut props, mut own) = (PropsBuf::new(), letter.props.user_properties().count() - FIELDS.len());
+    for property in forwarded(letter.props, None).as_props().iter() {
+        if matches!(property, Property::UserProperty(..)) {
+            let Some(left) = own.checked_sub(1) else { continue };
+            own = left;
+        }
+        props.push(&property).ok()?;
+    }
+    let ids = message_id::encode(id, origin.is_some());
+    ids.into_iter().try_for_each(|id| props.push(&Property::SubscriptionId(id))).ok()?;
+    let (mut payload, mut packet) = (Vec::new(), Vec::new());
+    origin.iter().for_each(|origin| origin.encode(&mut payload));
+    payload.extend_from_slice(letter.payload);
+    let original = Publish { topic, retain, props: props.as_props(), payload: &payload, ..letter };
+    Packet::Publish(original).encode(Version::V5, &mut packet).ok()?;
+    super::decode(&packet).is_some().then(|| Delivery::new(packet.into(), &original, returned.received()))
 }
 
 impl Session {
@@ -189,7 +212,8 @@ impl Session {
         let (topic, retain, time) =
             (original.topic, original.retain, Wall(start.wall.0 + now.micros_since(start.mono) / 1000));
         let mut props = forwarded(original.props, None);
-        DeadLetter { topic, reason: why, id: delivery.id(), time, retain }.append_to(&mut props);
+        DeadLetter { topic, reason: why, id: delivery.id(), time, retain, origin: delivery.origin() }
+            .append_to(&mut props);
         let is_collected = matches!(self.dead_letters.collector, Collector::Checked { exists: true, .. });
         let queue = is_collected.then(|| DeadLetter::queue_topic(&self.dead_letters.connector));
         let topics = Vec::from_iter(queue.into_iter().chain(self.options.dead_letter_topic.clone()));
@@ -197,7 +221,7 @@ impl Session {
         for (index, topic) in topics.iter().enumerate() {
             // The broker acknowledges in order, so the last copy stands for both.
             let is_last = index + 1 == topics.len();
-            let awaited = if is_last { Awaited::DeadLetter(delivery.packet_id) } else { Awaited::Nothing };
+            let awaited = if is_last { Awaited::DeadLetter(delivery.packet_id()) } else { Awaited::Nothing };
             let letter = Publish { topic, retain: false, props: props.as_props(), ..original };
             is_sent = self.send(letter, QoS::AtLeastOnce, awaited).is_ok();
         }
@@ -206,7 +230,7 @@ impl Session {
             self.warning = Some(warning);
         } else {
             self.count_drop(warning);
-            self.acknowledge(delivery.packet_id);
+            self.acknowledge(delivery.packet_id());
         }
     }
 

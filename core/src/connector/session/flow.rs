@@ -47,7 +47,7 @@ pub struct Incoming {
 
 impl Incoming {
     fn of(delivery: &Delivery) -> Incoming {
-        Incoming::new(delivery.size(), delivery.packet_id != 0)
+        Incoming::new(delivery.size(), delivery.packet_id() != 0)
     }
 
     const fn new(packet_bytes: usize, is_stored: bool) -> Incoming {
@@ -91,7 +91,7 @@ impl Session {
             && let Some(delivery) = self.pending.pop_back()
         {
             self.pending_bytes -= delivery.size();
-            if delivery.packet_id == 0 {
+            if delivery.packet_id() == 0 {
                 self.count_qos0_drop();
             }
             first_removed = Some(Incoming::of(&delivery));
@@ -102,7 +102,7 @@ impl Session {
             Awaited::DeadLetter(packet_id) => Some(*packet_id),
             Awaited::Inbound(_) | Awaited::Dropped(_) | Awaited::Nothing => None,
         });
-        let mut kept = dead_letters.chain(self.pending.iter().map(|delivery| delivery.packet_id));
+        let mut kept = dead_letters.chain(self.pending.iter().map(Delivery::packet_id));
         WindowUpdate::Close { last_kept: kept.rfind(|id| *id != 0).unwrap_or(0) }.encode(&mut self.output);
         self.flow.is_paused = true;
         self.flow.unconfirmed_pauses += 1;

@@ -1,4 +1,4 @@
-//! Routes for a tenant's connectors: MQTT bridges, webhooks, Kafka and NATS.
+//! Routes for a tenant's connectors: MQTT bridges, webhooks, Kafka, NATS and PostgreSQL.
 
 use super::change::removed_by_put;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, escape, page_of};
@@ -29,7 +29,7 @@ const MAX_SETTINGS_BYTES: usize = 128 << 10;
 #[derive(Serialize, Deserialize, ToSchema)]
 struct ConnectorView {
     name: String,
-    /// `mqtt`, `http`, `kafka` or `nats`.
+    /// `mqtt`, `http`, `kafka`, `nats` or `postgres`.
     r#type: String,
     /// `file`: the configuration sets it. `store`: this API does.
     owner: String,
@@ -53,6 +53,9 @@ struct ConnectorView {
     delivered: u64,
     /// Messages from the target.
     received: u64,
+    /// Messages for which `where` was false.
+    #[serde(default)]
+    filtered: u64,
     dead_lettered: u64,
     /// Messages that were rejected without a dead letter, or that the broker dropped from the session.
     dropped: u64,
@@ -62,6 +65,9 @@ struct ConnectorView {
     /// Set while it waits for its tenant's share of `connector_memory` or `connector_sockets`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     waiting_for: Option<String>,
+    /// PostgreSQL without `columns`: the statement that creates the default table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ddl: Option<String>,
     /// In the response to PUT: the stored keys that were removed because the request omitted them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
@@ -141,11 +147,13 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
         stalled_since,
         delivered: status.counts.delivered,
         received: status.counts.received,
+        filtered: status.filtered,
         dead_lettered: status.counts.dead_lettered,
         dropped: status.counts.dropped,
         last_error,
         last_error_at,
         waiting_for: status.waiting_for.map(str::to_owned),
+        ddl: crate::connector::ddl(connector, None),
         warnings: Vec::new(),
     }
 }
@@ -158,6 +166,7 @@ impl ConnectorView {
         }
         self.delivered += other.delivered;
         self.received += other.received;
+        self.filtered += other.filtered;
         self.dead_lettered += other.dead_lettered;
         self.dropped += other.dropped;
         if other.last_error_at > self.last_error_at && self.state == State::Standby {
@@ -255,7 +264,7 @@ fn invalid_key(key: &str, what: String, hint: &str) -> Problem {
     Problem { field, ..Problem::invalid(what, hint) }
 }
 
-fn invalid_settings(errors: &ConfigErrors, tenant: &str, name: &str) -> Problem {
+pub(super) fn invalid_settings(errors: &ConfigErrors, tenant: &str, name: &str) -> Problem {
     let prefix = format!("tenant.{tenant}.connector.{name}.");
     let key = match errors.0.first() {
         Some(ConfigError::Invalid { key, .. } | ConfigError::WrongValue { key, .. }) => {
@@ -271,7 +280,7 @@ fn invalid_settings(errors: &ConfigErrors, tenant: &str, name: &str) -> Problem 
 }
 
 /// The settings after a change. With `merge`, keys that it omits stay.
-fn changed(former: &Settings, change: Settings, merge: bool) -> Result<Settings, Problem> {
+pub(super) fn changed(former: &Settings, change: Settings, merge: bool) -> Result<Settings, Problem> {
     let mut settings = former.clone();
     settings.retain(|key, _| merge || is_secret(key));
     for (key, value) in change {
@@ -519,7 +528,7 @@ async fn delete_connector(
 }
 
 /// Connects to each of a connector's addresses and logs in, without sending a message. For a webhook it checks only TCP
-/// and TLS. A connected bridge is reported as working, because a second login would take its session over.
+/// and TLS, and for PostgreSQL also the table, its columns and its unique key. A connected bridge is reported as working, because a second login would take its session over.
 #[utoipa::path(post, path = "/api/v1/tenants/{tenant}/connectors/{name}/test", tag = "connectors",
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector")),
     responses((status = 200, body = ConnectorTest), (status = "4XX", body = Problem)))]

@@ -1,5 +1,6 @@
 //! Routes that list, resend and delete a connector's dead letters.
 
+use super::origin::OriginView;
 use super::wire::{Caller, Names, Page, Params, answer, escape};
 use super::{Routes, nodes, sessions};
 use crate::admin::connectors::dead_letters::{self, Fate, collector_id};
@@ -31,6 +32,8 @@ struct DeadLetterView {
     size: usize,
     /// The first 4 KiB, in base64.
     payload: String,
+    /// Null if the message was stored without one.
+    origin: Option<OriginView>,
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
@@ -80,6 +83,7 @@ async fn local(
             topic: letter.topic.to_owned(),
             reason: letter.reason.to_owned(),
             size,
+            origin: letter.origin.map(OriginView::from),
             payload: STANDARD.encode(&message.payload()[..size.min(MAX_PAYLOAD)]),
         })
     });

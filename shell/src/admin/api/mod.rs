@@ -11,6 +11,7 @@ pub mod change;
 mod clients;
 pub mod cluster;
 mod confirm;
+mod connector_preview;
 mod connectors;
 mod dead_letters;
 pub mod drops;
@@ -25,6 +26,7 @@ mod memory_alarm;
 pub(super) mod mqtt;
 pub mod nodes;
 mod operators;
+mod origin;
 mod overview;
 mod publish;
 mod queue;
@@ -106,6 +108,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(branding::routes())
         .merge(clients::routes(handle))
         .merge(connectors::routes())
+        .merge(connector_preview::routes())
         .merge(dead_letters::routes())
         .merge(hosts::routes())
         .merge(tenant_identity::routes())

@@ -1,5 +1,6 @@
 //! Routes that show and purge a session's queued messages.
 
+use super::origin::OriginView;
 use super::sessions;
 use super::wire::{AdminHandle, Caller, Names, Page, answer};
 use super::{Routes, nodes};
@@ -32,6 +33,8 @@ struct QueuedMessage {
     payload: String,
     /// Milliseconds since the epoch.
     expires: Option<u64>,
+    /// Null if the message was stored without one.
+    origin: Option<OriginView>,
 }
 
 #[derive(Serialize, utoipa::ToSchema)]
@@ -61,6 +64,7 @@ async fn respond(
                     topic: message.topic().to_owned(),
                     qos: message.qos as u8,
                     inflight,
+                    origin: message.origin().map(OriginView::from),
                     size,
                     payload: STANDARD.encode(&message.payload()[..size.min(MAX_PAYLOAD)]),
                     expires: message.expires.map(|at| at.0),

@@ -1,6 +1,7 @@
 //! Routes that list, read and delete a tenant's retained messages.
 
 use super::Routes;
+use super::origin::OriginView;
 use super::wire::{Caller, Names, Page, Params, answer, bad_cursor, done, page_size};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
@@ -39,6 +40,15 @@ pub struct RetainedMessage {
     pub about: RetainedView,
     /// In base64.
     pub payload: String,
+}
+
+/// A retained message with its origin.
+#[derive(Serialize, utoipa::ToSchema)]
+struct RetainedDetails {
+    #[serde(flatten)]
+    message: RetainedMessage,
+    /// Null if the message was stored without one.
+    origin: Option<OriginView>,
 }
 
 /// The filter and paging for the list of retained messages.
@@ -146,7 +156,7 @@ async fn find(admin: &Admin, tenant: TenantId, topic: &str) -> Result<Arc<Messag
 /// Returns the retained message of a topic, with its payload.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/retained/message", tag = "retained",
     params(("tenant" = String, Path, description = "The tenant"), TopicQuery),
-    responses((status = 200, body = RetainedMessage), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = RetainedDetails), (status = "4XX", body = Problem)))]
 pub async fn read(
     caller: Caller,
     Names(tenant): Names<String>,
@@ -155,7 +165,8 @@ pub async fn read(
     let id = caller.tenant(&tenant)?;
     let message = find(&caller.admin, id, &query.topic).await?;
     let payload = STANDARD.encode(message.payload());
-    Ok(answer(200, &RetainedMessage { about: view(&message), payload }))
+    let origin = message.origin().map(OriginView::from);
+    Ok(answer(200, &RetainedDetails { message: RetainedMessage { about: view(&message), payload }, origin }))
 }
 
 /// Removes the retained message of a topic, as an empty retained publish does.

@@ -185,12 +185,10 @@ async fn delete_identity(
 
 /// Fails in a cluster that may have an edge that cannot read these records.
 pub(super) fn check_format_level(admin: &Admin) -> Result<(), Problem> {
-    let is_supported = admin.control.shared_store().is_none_or(|store| {
-        store.log().is_some_and(|log| {
-            log.level() >= TENANT_IDENTITY
-                && log.edge_levels().iter().all(|(_, level)| *level >= TENANT_IDENTITY)
-        })
-    });
+    let is_supported = admin
+        .control
+        .shared_store()
+        .is_none_or(|store| store.log().is_some_and(|log| log.supports(TENANT_IDENTITY)));
     if is_supported {
         return Ok(());
     }

@@ -158,9 +158,15 @@ pub(in crate::admin) async fn take(
             }
             Some(Packet::Publish(letter)) if wants_more(sent) => {
                 let packet_id = (sent % u64::from(u16::MAX)) as u16 + 1;
-                let props = Session::travelling_properties(letter.props);
-                let copy =
-                    Publish { dup: false, topic: &topic, packet_id, props: props.as_props(), ..letter };
+                let (props, payload) = Session::travelling_parts(&letter);
+                let copy = Publish {
+                    dup: false,
+                    topic: &topic,
+                    packet_id,
+                    props: props.as_props(),
+                    payload,
+                    ..letter
+                };
                 collector.send(Packet::Publish(copy)).await?;
                 awaited.insert(packet_id, letter.packet_id);
                 sent += 1;

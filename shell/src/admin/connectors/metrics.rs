@@ -14,6 +14,7 @@ impl Admin {
                 ("received", counts.received),
                 ("dead_lettered", counts.dead_lettered),
                 ("dropped", counts.dropped),
+                ("filtered", status.filtered),
             ] {
                 let labels = [labels[0], labels[1], ("outcome", outcome)];
                 out.counter(

@@ -110,6 +110,11 @@ impl Resource for ConnectorObject {
             *events.entry(connector.tenant.clone()).or_default() |= connector.events;
         }
         admin.control.set_client_events(events);
+        let storing =
+            wanted.values().map(|target| &target.connector).filter(|connector| connector.keys.keep_qos0);
+        admin.control.set_stored_qos0(storing.flat_map(|connector| {
+            connector.routes.local_filters().map(|filter| (&*connector.tenant, filter))
+        }));
         // The edge that took the request starts a new connector, so that the request can wait for its subscriptions.
         admin.connectors.apply(admin, wanted, !matches!(cause, Cause::Remote(_))).await;
         Ok(())

@@ -3,11 +3,13 @@
 use super::args::{Access, TenantArg};
 use super::http::escape;
 use crate::cli::Failure;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
 /// Keys that take several values.
-const LISTS: [&str; 5] = ["url", "topics", "events", "headers", "tls_allow"];
+const LISTS: [&str; 8] = ["url", "topics", "events", "headers", "tls_allow", "fields", "tags", "columns"];
 
 #[derive(Debug, Args)]
 pub struct ConnectorArgs {
@@ -44,6 +46,33 @@ struct Oldest {
     count: Option<u64>,
 }
 
+#[derive(Debug, Args)]
+struct Sample {
+    /// Connector name.
+    name: String,
+    /// Settings to try without storing them, as for `set`. For a connector that does not exist yet, all of them.
+    #[arg(value_name = "KEY=VALUE")]
+    settings: Vec<String>,
+    /// The sample's topic.
+    #[arg(long)]
+    topic: String,
+    /// The sample's payload. @FILE reads it from a file, and @@TEXT is a payload that starts with @.
+    #[arg(long, default_value = "", allow_hyphen_values = true)]
+    payload: String,
+    /// The publisher's client ID.
+    #[arg(long)]
+    client_id: Option<String>,
+    /// The publisher's user name.
+    #[arg(long)]
+    username: Option<String>,
+    /// A User Property. Repeatable.
+    #[arg(long = "property", value_name = "NAME=VALUE")]
+    properties: Vec<String>,
+    /// PostgreSQL: print the CREATE TABLE statement that fits the sample instead of the row.
+    #[arg(long)]
+    ddl: bool,
+}
+
 #[derive(Debug, Subcommand)]
 enum ConnectorCommand {
     /// List a tenant's connectors with their state and backlog.
@@ -54,8 +83,10 @@ enum ConnectorCommand {
     Create(WithSettings),
     /// Change some of a connector's settings.
     Set(WithSettings),
-    /// Check that the target accepts a connection. Exits with 1 if it does not.
+    /// Check that the target accepts a connection, and a PostgreSQL table fits. Exits with 1 if it does not.
     Test(Named),
+    /// Show what a connector would send for a sample message. Exits with 1 if it would become a dead letter.
+    Preview(Sample),
     /// Resume a disabled connector.
     Enable(Named),
     /// Stop contacting the target. The backlog is kept.
@@ -97,6 +128,49 @@ fn body(arguments: &[String]) -> Result<Value, Failure> {
     Ok(json!({ "settings": settings }))
 }
 
+fn preview(job: &super::Job, path: &str, sample: &Sample) -> Result<(), Failure> {
+    let payload = match sample.payload.strip_prefix('@') {
+        Some(path) if !path.starts_with('@') => crate::user_file::Limit::mebibytes(1)
+            .read(path)
+            .map_err(|error| Failure::new(format!("{path}: {error}")))?
+            .to_vec(),
+        rest => rest.unwrap_or(&sample.payload).into(),
+    };
+    let properties = sample
+        .properties
+        .iter()
+        .map(|property| property.split_once('=').map(|(name, value)| (name.to_owned(), json!(value))));
+    let properties: Option<Map<_, _>> = properties.collect();
+    let request = json!({
+        "topic": sample.topic,
+        "payload_base64": STANDARD.encode(payload),
+        "client_id": sample.client_id,
+        "username": sample.username,
+        "user_properties": properties.ok_or_else(|| Failure::usage("write each property as NAME=VALUE"))?,
+        "settings": body(&sample.settings)?["settings"],
+    });
+    let preview = job.client.send("POST", path, Some(&request))?;
+    let shown = preview[if sample.ddl { "ddl" } else { "body" }].as_str();
+    if job.json {
+        job.show(&preview)?;
+    } else if let Some(text) = shown {
+        super::print(format!("{text}\n").as_bytes())?;
+    }
+    match preview["outcome"].as_str() {
+        Some("rejected") => Err(Failure::new(format!(
+            "it would become a dead letter: {}",
+            preview["error"].as_str().unwrap_or_default()
+        ))),
+        Some("no_route") => Err(Failure::new("no outbound route in topics matches this topic")),
+        Some("filtered") => {
+            eprintln!("mast: it would not be sent, because `where` is false");
+            Ok(())
+        }
+        _ if shown.is_none() => Err(Failure::usage("--ddl applies only to a PostgreSQL connector")),
+        _ => Ok(()),
+    }
+}
+
 pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let base = format!("{}/connectors", args.scope.base(&job)?);
@@ -126,6 +200,7 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
                 "oldest",
                 "delivered",
                 "received",
+                "filtered",
                 "dead_lettered",
                 "dropped",
                 "last_error",
@@ -158,6 +233,7 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
             job.show(&if job.json { outcome.clone() } else { json!({ "ok": outcome["ok"] }) })?;
             if errors.is_empty() { Ok(()) } else { Err(Failure::new(errors)) }
         }
+        ConnectorCommand::Preview(sample) => preview(&job, &format!("{}/preview", at(&sample.name)), &sample),
         ConnectorCommand::Enable(Named { name }) => enable(&name, true),
         ConnectorCommand::Disable(Named { name }) => enable(&name, false),
         ConnectorCommand::DeadLetters(Named { name }) => {

@@ -120,10 +120,10 @@ impl Log {
                 && (!retain || names.retained(token, topic).is_some());
         // Properties in a header grow by a third (base64). Each session ID takes 16 hex digits and a comma, and 1024
         // bytes are allowed for the other headers.
-        let headers = message.props().len().min(crate::nats::wire::HEADER_PROPS_MAX) / 3
+        let headers = message.stored_props().len().min(crate::nats::wire::HEADER_PROPS_MAX) / 3
             + 1024
             + 17 * spill.as_ref().map_or(0, |readers| readers.len());
-        named && message.size() + headers + pack::OVERHEAD <= self.state.api.connection().max_payload()
+        named && message.stored_size() + headers + pack::OVERHEAD <= self.state.api.connection().max_payload()
     }
 
     /// Delivers commit results, and frees the queue space that the commits held.

@@ -44,6 +44,11 @@ impl Log {
         edges.map(|(name, seen)| (name, seen.report.level.max(PARTITIONED))).collect()
     }
 
+    /// Whether the cluster is at `level`, and has no edge that does not support it.
+    pub(crate) fn supports(&self, level: u64) -> bool {
+        self.level() >= level && self.edge_levels().iter().all(|(_, supported)| *supported >= level)
+    }
+
     /// The other edges that have renewed their registration recently.
     pub(crate) fn other_edges(&self) -> Vec<String> {
         self.readers.running().into_iter().map(|(name, _)| name).filter(|name| name != self.node()).collect()

@@ -67,9 +67,9 @@ pub(super) fn push(pack: &mut Vec<u8>, seq: Option<Seq>, append: &Append) {
         readers.iter().for_each(|reader| pack.put_u64(reader.0));
     }
     pack.put_u16(message.topic().len() as u16);
-    pack.put_u32(message.props().len() as u32);
+    pack.put_u32(message.stored_props().len() as u32);
     pack.put_u32(message.payload().len() as u32);
-    [message.topic().as_bytes(), message.props(), message.payload()]
+    [message.topic().as_bytes(), message.stored_props(), message.payload()]
         .into_iter()
         .for_each(|part| pack.put_slice(part));
 }

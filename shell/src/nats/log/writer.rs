@@ -241,13 +241,13 @@ impl Writer {
                 parts.push(Part::Single(Put::new(names.in_partition(self.partition, "cancelled"), "")));
                 continue;
             }
-            bytes += append.message.size();
+            bytes += append.message.stored_size();
             // The pack that the message belongs in; `None` if it is stored singly.
             let key = telemetry(&settings, item)
                 .filter(|filter| is_packed(epoch, token, filter))
                 .map(|filter| (&**token, &**filter));
             // A pack ends before a retained message, which is stored singly, so that the topic keeps its order.
-            let fits = |at: &usize| matches!(&parts[*at], Part::Pack { body, count, .. } if *count < Seq::PACK && body.len() + append.message.size() < max_pack);
+            let fits = |at: &usize| matches!(&parts[*at], Part::Pack { body, count, .. } if *count < Seq::PACK && body.len() + append.message.stored_size() < max_pack);
             if let Some(key) = key.filter(|key| append.retain || !open.get(key).is_none_or(fits)) {
                 open.remove(&key);
             }

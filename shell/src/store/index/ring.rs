@@ -24,11 +24,11 @@ impl TailRing {
 
     /// Adds the newest message, and evicts the oldest ones beyond the limit.
     pub fn push(&mut self, seq: u64, message: Arc<Message>) {
-        self.bytes += message.size() + OVERHEAD;
+        self.bytes += message.stored_size() + OVERHEAD;
         self.entries.push_back((seq, message));
         while self.bytes > self.limit {
             let Some((_, old)) = self.entries.pop_front() else { break };
-            self.bytes -= old.size() + OVERHEAD;
+            self.bytes -= old.stored_size() + OVERHEAD;
         }
     }
 

@@ -184,7 +184,7 @@ impl Rebuild {
         let table = |name: &str| tables.get(name.as_bytes()).copied().unwrap_or_default();
         let meta = BTreeMap::from_iter(pages.read_whole(&table("meta")).unwrap_or_default());
         let meta = |name: &str| number(meta.get(name.as_bytes())?);
-        if let Some(found) = meta("format").filter(|found| *found != state::FORMAT) {
+        if let Some(found) = meta("format").filter(|found| !(1..=state::FORMAT).contains(found)) {
             return Err(StoreError::Format { place, found: found as u32, known: state::FORMAT as u32 });
         }
         let unreadable = rebuild.read_entries(&mut pages, &table("keys"), &table("retained"));

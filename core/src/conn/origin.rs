@@ -1,0 +1,67 @@
+//! A connection's part in [origins](crate::origin): numbering its messages, and receiving those of others.
+
+use crate::codec::{Connect, Place, Property, Props, PropsBuf};
+use crate::intake::Intake;
+use crate::origin::{self, Origin};
+use alloc::string::ToString;
+
+/// The User Property of a CONNECT that asks for origins, and the start of the names under which they arrive.
+const PROPERTY: &str = "mast-origin";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ConnOrigin {
+    is_wanted: bool,
+    hides_username: bool,
+    /// The serial number of the latest message. 0 before the first.
+    serial: u64,
+}
+
+crate::field::fields! { ConnOrigin { is_wanted, hides_username, serial } }
+
+impl ConnOrigin {
+    pub fn of(connect: &Connect<'_>, intake: &Intake) -> ConnOrigin {
+        let is_wanted = connect.props.user_properties().any(|property| property == (PROPERTY, "true"));
+        ConnOrigin { is_wanted, hides_username: is_wanted && intake.hides_usernames(), serial: 0 }
+    }
+
+    /// Whether the client receives origins as User Properties.
+    #[inline]
+    pub const fn is_wanted(&self) -> bool {
+        self.is_wanted
+    }
+
+    #[inline]
+    pub fn next_serial(&mut self, start: impl FnOnce() -> u64) -> u64 {
+        self.serial = if self.serial == 0 { start() } else { self.serial.wrapping_add(1) };
+        self.serial
+    }
+
+    /// A message's properties for a client that wants origins. Those with which its publisher imitates one are removed.
+    #[cold]
+    pub fn with_user_properties(&self, stored: &[u8]) -> PropsBuf {
+        let is_imitation = |property: &Property<'_>| {
+            let Property::UserProperty(name, _) = property else { return false };
+            name.get(..PROPERTY.len()).is_some_and(|start| start.eq_ignore_ascii_case(PROPERTY))
+        };
+        let (mut out, own) = (PropsBuf::new(), Props::parse(origin::split(stored).1, Place::Publish));
+        for property in own.unwrap_or(Props::EMPTY).iter().filter(|property| !is_imitation(property)) {
+            out.push(&property).unwrap_or_default();
+        }
+        let Some(origin) = Origin::decode(stored) else { return out };
+        let time = origin.time.0.to_string();
+        for (name, value) in [
+            ("mast-origin-time", Some(&*time)),
+            ("mast-origin-client-id", Some(origin.client_id)),
+            // A user name from a token may not be valid MQTT text.
+            (
+                "mast-origin-username",
+                origin.username.filter(|name| !self.hides_username && !name.contains('\0')),
+            ),
+        ] {
+            value
+                .into_iter()
+                .for_each(|value| out.push(&Property::UserProperty(name, value)).unwrap_or_default());
+        }
+        out
+    }
+}

@@ -1,0 +1,64 @@
+//! What a shard adds to the messages that it accepts, and which QoS 0 messages it stores.
+
+use crate::ids::TenantId;
+use crate::topic;
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+
+/// Up to this many filters are compared one by one.
+const MATCH_ONE_BY_ONE: usize = 16;
+
+/// By default, messages have no [origin](crate::origin), and only [`Settings::keep_qos0`](crate::settings::Settings)
+/// stores QoS 0.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Intake {
+    adds_origin: bool,
+    hides_usernames: bool,
+    /// The filters of each tenant, and under `None` those of all tenants. The values are unused.
+    stored_qos0: BTreeMap<Option<TenantId>, BTreeMap<Box<str>, bool>>,
+}
+
+crate::field::fields! { Intake { adds_origin, hides_usernames, stored_qos0 } }
+
+impl Intake {
+    /// Whether new messages get an origin. Every node that may read them must understand it.
+    pub const fn set_origin(&mut self, on: bool) {
+        self.adds_origin = on;
+    }
+
+    /// See [`Intake::set_origin`].
+    #[inline]
+    #[must_use]
+    pub const fn adds_origin(&self) -> bool {
+        self.adds_origin
+    }
+
+    /// Whether subscribers that ask for origins get them without the user. It applies from their next connection on.
+    pub const fn hide_usernames(&mut self, on: bool) {
+        self.hides_usernames = on;
+    }
+
+    pub(crate) const fn hides_usernames(&self) -> bool {
+        self.hides_usernames
+    }
+
+    /// Stores the QoS 0 messages that match a valid `filter`, in one tenant or in all.
+    pub fn store_qos0(&mut self, tenant: Option<TenantId>, filter: &str) {
+        self.stored_qos0.entry(tenant).or_default().insert(filter.into(), true);
+    }
+
+    #[inline]
+    pub(crate) fn stores_qos0(&self, tenant: TenantId, name: &str) -> bool {
+        !self.stored_qos0.is_empty() && [None, Some(tenant)].iter().any(|of| self.matches(*of, name))
+    }
+
+    fn matches(&self, of: Option<TenantId>, name: &str) -> bool {
+        let Some(filters) = self.stored_qos0.get(&of) else { return false };
+        if filters.len() <= MATCH_ONE_BY_ONE {
+            return filters.keys().any(|filter| topic::matches(filter, name));
+        }
+        let mut found = false;
+        topic::ordered::for_each_match(filters, name, |_| found = true);
+        found
+    }
+}

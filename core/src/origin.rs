@@ -1,0 +1,158 @@
+//! Who published a message, and when the broker received it.
+//!
+//! A message's stored properties start with its origin, so every format that holds a message holds its origin too:
+//!
+//! ```text
+//! 0 | flags u8 | client ID length u8 | user length u8 | time u48, ms | serial u64 | client ID | user
+//! ```
+//! Numbers are little-endian. No MQTT property has the identifier 0, so a publisher cannot send an origin.
+
+use crate::time::Wall;
+use alloc::vec::Vec;
+
+const MARKER: u8 = 0;
+const HEAD_BYTES: usize = 18;
+/// A longer name is cut, and ends with [`CUT`].
+const MAX_NAME_BYTES: usize = u8::MAX as usize;
+const CUT: &str = "…";
+/// Limits and quotas count the bytes of an origin beyond these.
+const FREE_BYTES: usize = 128;
+const STORED_QOS_0: u8 = 1;
+
+/// Who published a message, and when.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Origin<'a> {
+    /// When the broker received it. For a will, when the broker published it.
+    pub time: Wall,
+    /// The publisher's client ID, cut to 255 bytes.
+    pub client_id: &'a str,
+    /// The publisher's authenticated user, cut to 255 bytes.
+    pub username: Option<&'a str>,
+    /// Counts a connection's messages from a random start. With the publisher's session, it identifies the message
+    /// wherever it is stored.
+    pub serial: u64,
+    /// The message has QoS 0, and a [filter](crate::intake::Intake) asked for it to be stored.
+    pub is_stored_qos0: bool,
+}
+
+impl<'a> Origin<'a> {
+    /// The origin of a message with the serial number 0.
+    #[must_use]
+    pub const fn new(time: Wall, client_id: &'a str, username: Option<&'a str>) -> Origin<'a> {
+        Origin { time, client_id, username, serial: 0, is_stored_qos0: false }
+    }
+
+    /// Appends the encoded form, which the message's properties then follow.
+    #[inline]
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let names = [self.client_id, self.username.unwrap_or_default()].map(shortened);
+        let mut head = [MARKER; HEAD_BYTES];
+        head[1] = if self.is_stored_qos0 { STORED_QOS_0 } else { 0 };
+        [head[2], head[3]] = names.map(|(kept, suffix)| (kept.len() + suffix.len()) as u8);
+        head[4..10].copy_from_slice(&self.time.0.to_le_bytes()[..6]);
+        head[10..].copy_from_slice(&self.serial.to_le_bytes());
+        out.extend_from_slice(&head);
+        for (kept, suffix) in names {
+            out.extend_from_slice(kept.as_bytes());
+            if !suffix.is_empty() {
+                out.extend_from_slice(suffix.as_bytes());
+            }
+        }
+    }
+
+    /// Reads the origin at the start of stored properties. `None` if they have none.
+    #[must_use]
+    pub fn decode(stored: &'a [u8]) -> Option<Origin<'a>> {
+        let (head, names) = split(stored).0.split_first_chunk::<HEAD_BYTES>()?;
+        let (client_id, username) = names.split_at(head[2].into());
+        let mut time = [0; 8];
+        time[..6].copy_from_slice(&head[4..10]);
+        Some(Origin {
+            time: Wall(u64::from_le_bytes(time)),
+            client_id: core::str::from_utf8(client_id).ok()?,
+            username: Some(core::str::from_utf8(username).ok()?).filter(|name| !name.is_empty()),
+            serial: serial(stored)?,
+            is_stored_qos0: is_stored_qos0(stored),
+        })
+    }
+}
+
+#[inline]
+fn shortened(name: &str) -> (&str, &str) {
+    if name.len() <= MAX_NAME_BYTES {
+        (name, "")
+    } else {
+        (&name[..name.floor_char_boundary(MAX_NAME_BYTES - CUT.len())], CUT)
+    }
+}
+
+/// Divides stored properties into the encoded origin, which can be empty, and the MQTT properties.
+#[inline]
+pub(crate) fn split(stored: &[u8]) -> (&[u8], &[u8]) {
+    let len = match stored {
+        [MARKER, _, client_id, username, ..] => HEAD_BYTES + usize::from(*client_id) + usize::from(*username),
+        _ => 0,
+    };
+    stored.split_at_checked(len).unwrap_or((&[], stored))
+}
+
+/// The bytes of stored properties that limits and quotas count.
+#[inline]
+pub(crate) fn counted_len(stored: &[u8]) -> usize {
+    stored.len() - split(stored).0.len().min(FREE_BYTES)
+}
+
+/// [`Origin::serial`], without checking the names.
+pub(crate) fn serial(stored: &[u8]) -> Option<u64> {
+    split(stored).0.get(10..HEAD_BYTES)?.try_into().ok().map(u64::from_le_bytes)
+}
+
+/// [`Origin::is_stored_qos0`], without checking the names.
+#[inline]
+pub(crate) fn is_stored_qos0(stored: &[u8]) -> bool {
+    matches!(stored, [MARKER, flags, ..] if flags & STORED_QOS_0 != 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn encoded(origin: &Origin<'_>, props: &[u8]) -> Vec<u8> {
+        let mut stored = Vec::new();
+        origin.encode(&mut stored);
+        stored.extend_from_slice(props);
+        stored
+    }
+
+    #[test]
+    fn an_origin_round_trips_in_front_of_the_properties() {
+        for (username, is_stored_qos0) in [(None, true), (Some("zoë"), false)] {
+            let origin = Origin {
+                serial: u64::MAX - 1,
+                is_stored_qos0,
+                ..Origin::new(Wall(1_800_000_000_123), "c", username)
+            };
+            let stored = encoded(&origin, &[1, 1]);
+            assert_eq!(Origin::decode(&stored), Some(origin));
+            assert_eq!((split(&stored).1, counted_len(&stored)), (&[1, 1][..], 2));
+        }
+    }
+
+    #[test]
+    fn properties_without_an_origin_are_left_whole() {
+        for stored in [&[][..], &[1, 1], &[0, 0, 9, 9, 1]] {
+            assert_eq!((Origin::decode(stored), split(stored).1), (None, stored));
+        }
+    }
+
+    #[test]
+    fn long_names_are_marked_as_cut_and_counted() {
+        let name = "é".repeat(30_000);
+        let stored = encoded(&Origin::new(Wall(1), &name, Some(&name)), &[]);
+        let origin = Origin::decode(&stored).expect("an origin");
+        assert_eq!(origin.client_id.strip_suffix(CUT), Some(&*"é".repeat(126)));
+        assert_eq!(origin.username, Some(origin.client_id));
+        assert_eq!(counted_len(&stored), HEAD_BYTES + 2 * 255 - FREE_BYTES);
+    }
+}
