@@ -72,10 +72,15 @@ export class ConsolePage {
     return within.getByRole("button", { name, exact: true }).click();
   }
 
-  /** Fills in the open dialog and submits it. */
-  async submit(fields: Record<string, string> = {}) {
+  /** Fills in the open dialog's inputs by label. */
+  async fill(fields: Record<string, string>) {
     const inputs = this.dialog.locator("input, textarea");
     for (const [label, value] of Object.entries(fields)) await this.dialog.getByLabel(label).and(inputs).fill(value);
+  }
+
+  /** Fills in the open dialog and submits it. */
+  async submit(fields: Record<string, string> = {}) {
+    await this.fill(fields);
     await this.dialog.locator("[type=submit]").click();
   }
 

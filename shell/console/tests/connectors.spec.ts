@@ -1,24 +1,9 @@
 import { expect } from "@playwright/test";
-import { once } from "node:events";
-import { createServer } from "node:http";
-import type { AddressInfo } from "node:net";
-import { text } from "node:stream/consumers";
 import { freePorts } from "../scripts/broker.js";
 import { test } from "./fixtures";
+import { startTarget } from "./target";
 
 const HOOK = "/tenants/default/connectors/hook";
-
-/** A webhook target that records each request as its Authorization header and body, and answers with `status()`. */
-async function startTarget(status: () => number = () => 200) {
-  const requests: string[] = [];
-  const server = createServer(async (request, response) => {
-    requests.push(`${request.headers.authorization} ${await text(request)}`);
-    response.writeHead(status()).end();
-  });
-  await once(server.listen(0, "127.0.0.1"), "listening");
-  const stop = () => server.close().closeAllConnections();
-  return { url: `http://127.0.0.1:${(server.address() as AddressInfo).port}/events`, requests, stop };
-}
 
 test("creates, tests, pauses and deletes a webhook", async ({ page, ui, broker, defer }) => {
   const target = await startTarget();
@@ -88,7 +73,7 @@ test("lists dead letters, sends them again and deletes them", async ({ page, ui,
   await ui.logInAs("vic", "only looking");
   await page.getByRole("link", { name: "View dead letters of hook" }).click();
   const cells = ui.row("site/first").getByRole("cell");
-  await expect(cells).toHaveText([/\d:\d\d/, "site/first", /422/, "6 B", "21.5 C", "View"]);
+  await expect(cells).toHaveText([/\d:\d\d/, "site/first", /^meter.*\d:\d\d/, /422/, "6 B", "21.5 C", "View"]);
   await expect(page.getByText("1 in total")).toBeVisible();
   await expect(page.getByRole("main").getByRole("button")).toHaveText(["View"]);
   await broker.api("PATCH", "/operators/vic", { role: "admin" });

@@ -656,6 +656,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/tenants/{tenant}/connectors/{name}/preview": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["preview_connector"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/tenants/{tenant}/connectors/{name}/test": {
         parameters: {
             query?: never;
@@ -1271,6 +1287,26 @@ export interface components {
             since: number;
             version: string;
         };
+        ConnectorPreview: {
+            body?: string | null;
+            ddl?: string | null;
+            error?: string | null;
+            outcome: components["schemas"]["PreviewOutcome"];
+            topic?: string | null;
+        };
+        ConnectorSample: {
+            client_id?: string | null;
+            payload?: string | null;
+            payload_base64?: string | null;
+            settings?: {
+                [key: string]: unknown;
+            };
+            topic: string;
+            user_properties?: {
+                [key: string]: string;
+            };
+            username?: string | null;
+        };
         ConnectorSettings: {
             settings: {
                 [key: string]: unknown;
@@ -1284,9 +1320,11 @@ export interface components {
         ConnectorView: {
             backlog?: number | null;
             client_id: string;
+            ddl?: string | null;
             dead_lettered: number;
             delivered: number;
             dropped: number;
+            filtered?: number;
             last_error?: string | null;
             last_error_at?: number | null;
             name: string;
@@ -1321,6 +1359,7 @@ export interface components {
         };
         DeadLetterView: {
             id?: string | null;
+            origin?: null | components["schemas"]["OriginView"];
             payload: string;
             reason: string;
             size: number;
@@ -1563,6 +1602,11 @@ export interface components {
             role: components["schemas"]["Role"];
             tenant?: string | null;
         };
+        OriginView: {
+            client_id: string;
+            time: number;
+            username?: string | null;
+        };
         Overview: {
             history: components["schemas"]["Sample"][];
             missing?: string[] | null;
@@ -1626,9 +1670,11 @@ export interface components {
             items: {
                 backlog?: number | null;
                 client_id: string;
+                ddl?: string | null;
                 dead_lettered: number;
                 delivered: number;
                 dropped: number;
+                filtered?: number;
                 last_error?: string | null;
                 last_error_at?: number | null;
                 name: string;
@@ -1652,6 +1698,7 @@ export interface components {
         Page_DeadLetterView: {
             items: {
                 id?: string | null;
+                origin?: null | components["schemas"]["OriginView"];
                 payload: string;
                 reason: string;
                 size: number;
@@ -1746,6 +1793,7 @@ export interface components {
             items: {
                 expires?: number | null;
                 inflight: boolean;
+                origin?: null | components["schemas"]["OriginView"];
                 payload: string;
                 qos: number;
                 size: number;
@@ -1906,6 +1954,7 @@ export interface components {
             current: string;
             password: string;
         };
+        PreviewOutcome: "sent" | "filtered" | "no_route" | "rejected";
         Problem: {
             code: string;
             field?: string | null;
@@ -1934,6 +1983,7 @@ export interface components {
         QueuedMessage: {
             expires?: number | null;
             inflight: boolean;
+            origin?: null | components["schemas"]["OriginView"];
             payload: string;
             qos: number;
             size: number;
@@ -2016,6 +2066,9 @@ export interface components {
             lag: number;
             name: string;
             offline: boolean;
+        };
+        RetainedDetails: components["schemas"]["RetainedMessage"] & {
+            origin?: null | components["schemas"]["OriginView"];
         };
         RetainedMessage: components["schemas"]["RetainedView"] & {
             payload: string;
@@ -4167,6 +4220,40 @@ export interface operations {
             };
         };
     };
+    preview_connector: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ConnectorSample"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ConnectorPreview"];
+                };
+            };
+        };
+    };
     test_connector: {
         parameters: {
             query?: never;
@@ -4789,7 +4876,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["RetainedMessage"];
+                    "application/json": components["schemas"]["RetainedDetails"];
                 };
             };
         };

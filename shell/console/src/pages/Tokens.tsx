@@ -1,8 +1,8 @@
-import { Button, CopyButton } from "@mantine/core";
 import { api, bodyOf, hasCode, type Schemas } from "../api/client";
 import { logIn } from "../api/login";
 import { useScope, type Role } from "../app/scope";
 import { Warning } from "../ui/alerts";
+import { CopyButton } from "../ui/CopyButton";
 import { ConfirmButton, Dialog, DialogButton, FormDialog } from "../ui/dialog";
 import { ExpiryField, RoleField, TenantField } from "../ui/fields";
 import type { FormValues } from "../ui/form";
@@ -17,15 +17,7 @@ function Secret({ created }: { created: Schemas["MadeToken"] }) {
       Save this token now. It cannot be shown again.
       <CodeBlock>{created.token}</CodeBlock>
       {created.bootstrap_revoked && <Warning>This token replaces the bootstrap token, which is now revoked.</Warning>}
-      {isSecureContext && (
-        <CopyButton value={created.token}>
-          {({ copied, copy }) => (
-            <Button ml="auto" onClick={copy}>
-              {copied ? "Copied" : "Copy"}
-            </Button>
-          )}
-        </CopyButton>
-      )}
+      <CopyButton value={created.token} />
     </Dialog>
   );
 }

@@ -1,7 +1,9 @@
 import { Code } from "@mantine/core";
+import type { Schemas } from "../api/client";
 import { Warning } from "./alerts";
 import { Dialog, RowButton } from "./dialog";
 import { formatBytes } from "./format";
+import { OriginFacts } from "./Origin";
 import { TabSet } from "./TabSet";
 import { CodeBlock, Literal } from "./values";
 
@@ -47,12 +49,14 @@ interface Props {
   /** The start of the payload, whose whole length is `size`. */
   bytes: Uint8Array;
   size: number;
+  origin?: Schemas["OriginView"] | null;
 }
 
-export function Payload({ bytes, size }: Props) {
+export function Payload({ bytes, size, origin }: Props) {
   const text = new TextDecoder().decode(bytes);
   return (
     <>
+      <OriginFacts origin={origin} />
       {size > bytes.length && (
         <Warning>
           Showing the first {formatBytes(bytes.length)} of {formatBytes(size)}.
@@ -79,10 +83,10 @@ export function PayloadPreview({ bytes }: Pick<Props, "bytes">) {
   return <Literal>{text.replace(/\s+/g, " ") + (cut ? "…" : "")}</Literal>;
 }
 
-export const PayloadButton = ({ topic, bytes, size }: Props & { topic: string }) => (
+export const PayloadButton = ({ topic, ...payload }: Props & { topic: string }) => (
   <RowButton label="View" needs="viewer">
     <Dialog title={topic}>
-      <Payload bytes={bytes} size={size} />
+      <Payload {...payload} />
     </Dialog>
   </RowButton>
 );

@@ -9,6 +9,13 @@ export const Literal = ({ children }: { children?: string | null }) => (
   <span className="literal">{children || "–"}</span>
 );
 
+/** The second line of a cell. */
+export const Detail = ({ children }: { children: ReactNode }) => (
+  <Text size="xs" c="dimmed" miw="max-content">
+    {children}
+  </Text>
+);
+
 export const CodeBlock = ({ children }: { children: string }) => (
   <Code block className="wrap" p="sm">
     {children}

@@ -3,6 +3,7 @@ import { api, bodyOf } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { Dialog, DialogButton, FormDialog } from "../../ui/dialog";
 import { formatBytes, formatCount } from "../../ui/format";
+import { OriginCell } from "../../ui/Origin";
 import { Note } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { fromBase64, PayloadButton, PayloadPreview } from "../../ui/Payload";
@@ -35,6 +36,7 @@ export function Queue({ client }: { client: string }) {
         columns={{
           Topic: (message) => <Literal>{message.topic}</Literal>,
           Payload: (message) => <PayloadPreview bytes={fromBase64(message.payload)} />,
+          "Published by": ({ origin }) => <OriginCell origin={origin} />,
           State: ({ inflight }) => (
             <Status color={inflight ? "blue" : "gray"}>{inflight ? "In flight" : "Waiting"}</Status>
           ),
@@ -42,7 +44,9 @@ export function Queue({ client }: { client: string }) {
           Size: (message) => formatBytes(message.size),
           Expires: (message) => <Time ms={message.expires} absent="Never" />,
         }}
-        actions={({ topic, payload, size }) => <PayloadButton topic={topic} bytes={fromBase64(payload)} size={size} />}
+        actions={({ topic, payload, size, origin }) => (
+          <PayloadButton topic={topic} bytes={fromBase64(payload)} size={size} origin={origin} />
+        )}
       />
     </>
   );

@@ -1,4 +1,4 @@
-import { Divider, Stack } from "@mantine/core";
+import { Box, Divider, Stack } from "@mantine/core";
 import { Fragment, useState } from "react";
 import { api, ApiError, fieldError, ifMatch } from "../../api/client";
 import { useScope } from "../../app/scope";
@@ -8,9 +8,12 @@ import { NativeSelect, TextInput } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
 import { HIDDEN, KeyField, readChange } from "./KeyField";
 import { keysOf, typeOf, TYPES, type Connector, type ConnectorType, type Key } from "./keys";
+import { Preview } from "./Preview";
 
 const ROUTE = "/tenants/{tenant}/connectors/{name}";
 const TYPE_CHOICES = Object.entries(TYPES).map(([value, { label }]) => ({ value, label }));
+/** A new connector is previewed under this name. Its own may be missing, or taken, which would merge in other settings. */
+const UNUSED_NAME = `unsaved-${Math.random().toString(36).slice(2)}`;
 
 /** The broker derives the type from the scheme, so another scheme would not fit the form's keys. */
 function checkSchemes(type: ConnectorType, urls: string[]) {
@@ -41,10 +44,14 @@ export function ConnectorForm({ connector }: { connector?: Connector }) {
   const { common, advanced } = keysOf(type);
   const current = connector?.settings ?? {};
 
-  async function save(form: FormValues) {
+  function readChanges(form: FormValues): Connector["settings"] {
     checkSchemes(type, form.lines("url"));
     const keys = [...common, ...advanced.flatMap((group) => group.keys)];
-    const settings = Object.fromEntries(keys.map((key) => [key.name, readChange(key, current, form)]));
+    return Object.fromEntries(keys.map((key) => [key.name, readChange(key, current, form)]));
+  }
+
+  async function save(form: FormValues) {
+    const settings = readChanges(form);
     if (!connector) return create(tenant, form.text("name"), settings);
     const params = { path: { tenant, name: connector.name } };
     await api.PATCH(ROUTE, { params, headers: ifMatch(connector), body: { settings } });
@@ -91,6 +98,12 @@ export function ConnectorForm({ connector }: { connector?: Connector }) {
             </Fragment>
           ))}
         </Stack>
+      </details>
+      <details className="advanced">
+        <summary>Preview</summary>
+        <Box mt="sm">
+          <Preview name={connector?.name ?? UNUSED_NAME} type={type} readChanges={readChanges} />
+        </Box>
       </details>
     </FormDialog>
   );

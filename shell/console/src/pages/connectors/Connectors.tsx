@@ -7,7 +7,7 @@ import { ConfirmButton, DialogButton, FormDialog, RowButton } from "../../ui/dia
 import { formatAge, formatCount } from "../../ui/format";
 import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { Locked, Status } from "../../ui/values";
+import { Detail, Locked, Status } from "../../ui/values";
 import { ConnectorForm } from "./ConnectorForm";
 import { DeadLetters } from "./DeadLetters";
 import { ConnectionTest, ConnectorDetails } from "./dialogs";
@@ -53,13 +53,6 @@ function Changes({ connector }: { connector: Connector }) {
   );
 }
 
-/** The second line of a cell. */
-const Detail = ({ children }: { children: ReactNode }) => (
-  <Text size="xs" c="dimmed" miw="max-content">
-    {children}
-  </Text>
-);
-
 function LastError({ connector: { last_error, last_error_at } }: { connector: Connector }) {
   if (!last_error) return "–";
   return (
@@ -97,7 +90,7 @@ function ConnectorList(): ReactNode {
   return (
     <Page
       title="Connectors"
-      summary="MQTT bridges, webhooks, Kafka and NATS. Messages wait in a backlog until the target acknowledges them."
+      summary="MQTT bridges, webhooks, Kafka, NATS and PostgreSQL. Messages wait in a backlog until the target acknowledges them."
       actions={
         <DialogButton label="New connector">
           <ConnectorForm />
@@ -126,7 +119,12 @@ function ConnectorList(): ReactNode {
               {oldest && <Detail>oldest {formatAge(oldest)}</Detail>}
             </>
           ),
-          Delivered: ({ delivered }) => formatCount(delivered),
+          Delivered: ({ delivered, filtered }) => (
+            <>
+              {formatCount(delivered)}
+              {!!filtered && <Detail>{formatCount(filtered)} filtered</Detail>}
+            </>
+          ),
           Dropped: ({ dropped }) => formatCount(dropped),
           "Dead letters": ({ name }) => (
             <Anchor
@@ -149,8 +147,8 @@ function ConnectorList(): ReactNode {
         )}
       />
       <Note>
-        Select a name for its settings and all counters. Counters restart with the node. A stalled connector has a
-        backlog but is delivering none of it.
+        Select a name for its settings, all counters and a preview. Counters restart with the node. A stalled connector
+        has a backlog but is delivering none of it.
       </Note>
     </Page>
   );

@@ -7,6 +7,7 @@ import { useScope } from "../../app/scope";
 import { ErrorAlert } from "../../ui/alerts";
 import { DataTable, type TableProps } from "../../ui/DataTable";
 import { formatBytes, formatCount } from "../../ui/format";
+import { OriginCell } from "../../ui/Origin";
 import { Loading, Note, Page } from "../../ui/Page";
 import { fromBase64, PayloadButton, PayloadPreview } from "../../ui/Payload";
 import { Literal, Time } from "../../ui/values";
@@ -15,8 +16,9 @@ import { DeadLetterActions } from "./DeadLetterActions";
 type DeadLetter = Schemas["DeadLetterView"];
 
 const COLUMNS: TableProps<DeadLetter>["columns"] = {
-  Time: ({ time }) => <Time ms={time} />,
+  Rejected: ({ time }) => <Time ms={time} />,
   Topic: ({ topic }) => <Literal>{topic}</Literal>,
+  "Published by": ({ origin }) => <OriginCell origin={origin} />,
   Reason: ({ reason }) => (
     <Text size="sm" className="last-error">
       {reason}
@@ -53,8 +55,8 @@ export function DeadLetters({ name }: { name: string }): ReactNode {
           empty="This connector has no dead letters."
           items={data.items}
           columns={COLUMNS}
-          actions={({ topic, payload, size }) => (
-            <PayloadButton topic={topic} bytes={fromBase64(payload)} size={size} />
+          actions={({ topic, payload, size, origin }) => (
+            <PayloadButton topic={topic} bytes={fromBase64(payload)} size={size} origin={origin} />
           )}
         />
       )}

@@ -6,13 +6,21 @@ import { useScope } from "../../app/scope";
 import { ErrorAlert } from "../../ui/alerts";
 import { Dialog } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
-import { Heading, Loading, Note } from "../../ui/Page";
+import { Loading, Note } from "../../ui/Page";
+import { TabSet } from "../../ui/TabSet";
 import { CodeBlock, Facts, Time } from "../../ui/values";
 import { ClientLink } from "../clients/ClientLink";
-import { typeOf, TYPES, type Connector } from "./keys";
+import { typeOf, TYPES, type Connector, type ConnectorType } from "./keys";
+import { Preview } from "./Preview";
+import { TableDefinition } from "./TableDefinition";
+
+const TEST_SCOPES: Partial<Record<ConnectorType, string>> = {
+  http: "The test checks only TCP and TLS. It sends no request, so it does not check the path or credentials.",
+  postgres: "The test logs in and checks the table, its columns and its unique key. It inserts no row.",
+};
 
 export function ConnectorDetails({ connector }: { connector: Connector }) {
-  const { last_error, last_error_at, stalled_since } = connector;
+  const { ddl, last_error, last_error_at, stalled_since } = connector;
   const settings = Object.entries(connector.settings).map(([key, value]) => `${key} = ${JSON.stringify(value)}`);
   return (
     <Dialog title={connector.name}>
@@ -22,6 +30,7 @@ export function ConnectorDetails({ connector }: { connector: Connector }) {
           Session: <ClientLink client={connector.client_id} />,
           "Stalled since": stalled_since ? <Time ms={stalled_since} /> : null,
           Delivered: formatCount(connector.delivered),
+          "Filtered by the condition": formatCount(connector.filtered ?? 0),
           "Received from the target": formatCount(connector.received),
           "Dead letters": formatCount(connector.dead_lettered),
           Dropped: formatCount(connector.dropped),
@@ -29,14 +38,26 @@ export function ConnectorDetails({ connector }: { connector: Connector }) {
           "Time of the error": last_error_at ? <Time ms={last_error_at} /> : null,
         }}
       />
-      <Heading>Settings</Heading>
-      <CodeBlock>{settings.join("\n")}</CodeBlock>
+      <TabSet
+        tabs={{
+          Settings: <CodeBlock>{settings.join("\n")}</CodeBlock>,
+          ...(ddl && {
+            Table: (
+              <TableDefinition ddl={ddl}>
+                The connector does not create its table. Run this statement once.
+              </TableDefinition>
+            ),
+          }),
+          Preview: <Preview name={connector.name} type={typeOf(connector)} />,
+        }}
+      />
     </Dialog>
   );
 }
 
 /** Tests the stored settings once, when it opens. */
-export function ConnectionTest({ connector: { name, type } }: { connector: Connector }) {
+export function ConnectionTest({ connector }: { connector: Connector }) {
+  const { name } = connector;
   const { tenant } = useScope();
   const { data, error, isPending } = useQuery({
     queryKey: ["connector-test", tenant, name],
@@ -44,6 +65,8 @@ export function ConnectionTest({ connector: { name, type } }: { connector: Conne
     ...ON_DEMAND,
     gcTime: 0,
   });
+  // A PostgreSQL test can also fail after connecting, because of the table.
+  const failure = connector.type === "postgres" ? "Cannot write to" : "Cannot connect to";
   return (
     <Dialog title={`Connection test of ${name}`}>
       <ErrorAlert error={error} />
@@ -54,16 +77,12 @@ export function ConnectionTest({ connector: { name, type } }: { connector: Conne
           key={index}
           className="wrap"
           color={error ? "red" : "green"}
-          title={`${error ? "Cannot connect" : "Connected"} to ${address}`}
+          title={`${error ? failure : "Connected to"} ${address}`}
         >
           {error}
         </Alert>
       ))}
-      <Note>
-        {type === "http"
-          ? "The test checks only TCP and TLS. It sends no request, so it does not check the path or credentials."
-          : "The test connects and logs in. It sends no message."}
-      </Note>
+      <Note>{TEST_SCOPES[typeOf(connector)] ?? "The test connects and logs in. It sends no message."}</Note>
     </Dialog>
   );
 }

@@ -9,6 +9,11 @@ export const TYPES = {
   http: { label: "Webhook", schemes: ["http", "https"], example: "https://example.com/events" },
   kafka: { label: "Kafka", schemes: ["kafka", "kafkas"], example: "kafka://kafka.example.com:9092" },
   nats: { label: "NATS", schemes: ["nats", "natss"], example: "nats://nats.example.com:4222" },
+  postgres: {
+    label: "PostgreSQL",
+    schemes: ["postgres", "postgresql"],
+    example: "postgres://db.example.com:5432/iot?sslmode=verify-full",
+  },
 };
 
 export const typeOf = (connector: Connector) => connector.type as ConnectorType;
@@ -31,7 +36,9 @@ export interface Key {
   types?: ConnectorType[];
 }
 
-const NOT_MQTT: ConnectorType[] = ["http", "kafka", "nats"];
+const NOT_MQTT: ConnectorType[] = ["http", "kafka", "nats", "postgres"];
+const WITH_FORMAT: ConnectorType[] = ["http", "kafka", "nats"];
+const FIELD_SYNTAX = "One NAME=EXPRESSION per line.";
 const ROUTE_SYNTAX = "One per line: PATTERN [DIRECTION [QOS [LOCAL_PREFIX [REMOTE_PREFIX]]]].";
 
 const only = (type: ConnectorType, keys: Key[]) => keys.map((key) => ({ ...key, types: [type] }));
@@ -53,9 +60,37 @@ function common(type: ConnectorType): Key[] {
       help: `${ROUTE_SYNTAX} ${inbound ? "The direction is out, in or both. " : ""}Example: sensors/# out 1`,
     },
     { name: "kafka_topic", label: "Kafka topic", required: true, help: "It must exist.", types: ["kafka"] },
-    { name: "username", label: "User name" },
+    { name: "username", label: "User name", required: type === "postgres" },
     { name: "password", label: "Password", secret: true },
     { name: "token", label: type === "http" ? "Bearer token" : "Token", secret: true, types: ["http", "nats"] },
+    {
+      name: "table",
+      label: "Table",
+      fallback: "mqtt_messages",
+      help: "NAME or SCHEMA.NAME. It must exist.",
+      types: ["postgres"],
+    },
+    {
+      name: "where",
+      label: "Condition (where)",
+      input: "block",
+      help: "A CEL expression that selects outbound messages. Empty: all. Example: payload.value > 0",
+    },
+    {
+      name: "fields",
+      label: "Fields",
+      input: "lines",
+      help: `${FIELD_SYNTAX} They replace the message with a JSON object${type === "http" ? ", or are the fields of an InfluxDB point" : ""}. Example: device=levels[1]`,
+      types: ["mqtt", ...WITH_FORMAT],
+    },
+    {
+      name: "columns",
+      label: "Columns",
+      input: "lines",
+      help: `${FIELD_SYNTAX} id and time are added. Empty: the default table. Example: device=levels[1]`,
+      types: ["postgres"],
+    },
+    { name: "keep_qos0", label: "Store QoS 0 messages and deliver them like QoS 1", input: "checkbox" },
     { name: "enabled", label: "Enabled", input: "checkbox", fallback: true },
   ];
 }
@@ -75,8 +110,8 @@ const ADVANCED: Record<string, Key[]> = {
     ...only("http", [
       { name: "headers", label: "Headers", input: "lines", secret: true, help: "One name: value per line." },
       { name: "hmac_secret", label: "Signing secret", secret: true, help: "Key of the Mast-Signature header." },
-      { name: "concurrency", label: "Concurrent requests", input: "number", fallback: "4" },
     ]),
+    { name: "concurrency", label: "Concurrent requests", input: "number", fallback: "4", types: ["http", "postgres"] },
     ...only("kafka", [
       { name: "sasl", label: "SASL mechanism", input: ["plain", "scram-sha-256", "scram-sha-512"] },
       { name: "key_level", label: "Record key", input: "number", fallback: "0", help: "Topic level. 0: whole topic." },
@@ -102,14 +137,21 @@ const ADVANCED: Record<string, Key[]> = {
     { name: "oauth_audience", label: "Audience" },
   ]),
   Messages: [
+    { name: "format", label: "Format", input: ["auto", "raw", "json"], help: "auto: raw.", types: ["kafka", "nats"] },
     {
       name: "format",
       label: "Format",
-      input: ["auto", "raw", "json"],
-      help: "auto: json for webhooks, otherwise raw.",
-      types: NOT_MQTT,
+      input: ["auto", "raw", "json", "jsoneachrow", "influx"],
+      help: "auto: json. jsoneachrow: ClickHouse. influx: line protocol.",
+      types: ["http"],
     },
-    { name: "events", label: "Client events", input: "words", help: "connect, disconnect, subscribe", types: NOT_MQTT },
+    {
+      name: "events",
+      label: "Client events",
+      input: "words",
+      help: "connect, disconnect, subscribe",
+      types: WITH_FORMAT,
+    },
     { name: "batch", label: "Messages per batch", input: "number", fallback: "500", types: NOT_MQTT },
     { name: "window", label: "Unacknowledged messages", input: "number", fallback: "1000" },
     { name: "rate", label: "Messages per second", input: "number", fallback: "0", help: "0: unlimited." },
@@ -117,6 +159,10 @@ const ADVANCED: Record<string, Key[]> = {
     { name: "dead_letter_topic", label: "Dead letter topic", help: "Receives messages that the target rejects." },
     { name: "keep_dead_letters", label: "Keep dead letters to send them again", input: "checkbox", fallback: true },
   ],
+  "InfluxDB (format influx)": only("http", [
+    { name: "measurement", label: "Measurement", fallback: "mqtt" },
+    { name: "tags", label: "Tags", input: "lines", help: `${FIELD_SYNTAX} Empty: the topic.` },
+  ]),
   Connection: [
     { name: "timeout", label: "Timeout", fallback: "15s" },
     { name: "state_topic", label: "Local state topic", help: "Retained 1 while connected, otherwise 0." },
@@ -126,7 +172,7 @@ const ADVANCED: Record<string, Key[]> = {
       name: "round_robin",
       label: "Stay with any address that works instead of returning to the first",
       input: "checkbox",
-      types: ["mqtt", "http"],
+      types: ["mqtt", "http", "postgres"],
     },
     { name: "use_proxy", label: "Use the broker's HTTPS_PROXY for TLS connections", input: "checkbox", fallback: true },
   ],

@@ -18,7 +18,7 @@ function Message({ topic }: { topic: string }) {
     <Dialog title={topic}>
       <ErrorAlert error={error} />
       {isPending && <Loading />}
-      {data && <Payload bytes={fromBase64(data.payload)} size={data.size} />}
+      {data && <Payload bytes={fromBase64(data.payload)} size={data.size} origin={data.origin} />}
     </Dialog>
   );
 }
