@@ -9,6 +9,8 @@ use core::net::IpAddr;
 
 /// The client IDs of connectors start with this. Listeners refuse such IDs.
 pub const CONNECTOR_PREFIX: &str = "$connector/";
+/// Only connectors can publish or subscribe under this prefix.
+pub(crate) const RESERVED_PREFIX: &str = "$SYS-connector/";
 
 /// Attributes that the broker sets. Their names contain NUL, so no rule can refer to them.
 const LISTENER: &str = "\0listener";

@@ -1,4 +1,4 @@
-//! A connection's part in [origins](crate::origin): numbering its messages, and receiving those of others.
+//! Gives [origins](crate::origin) to the subscribers that ask for them.
 
 use crate::codec::{Connect, Place, Property, Props, PropsBuf};
 use crate::intake::Intake;
@@ -12,28 +12,20 @@ const PROPERTY: &str = "mast-origin";
 pub(crate) struct ConnOrigin {
     is_wanted: bool,
     hides_username: bool,
-    /// The serial number of the latest message. 0 before the first.
-    serial: u64,
 }
 
-crate::field::fields! { ConnOrigin { is_wanted, hides_username, serial } }
+crate::field::fields! { ConnOrigin { is_wanted, hides_username } }
 
 impl ConnOrigin {
     pub fn of(connect: &Connect<'_>, intake: &Intake) -> ConnOrigin {
         let is_wanted = connect.props.user_properties().any(|property| property == (PROPERTY, "true"));
-        ConnOrigin { is_wanted, hides_username: is_wanted && intake.hides_usernames(), serial: 0 }
+        ConnOrigin { is_wanted, hides_username: is_wanted && intake.hides_usernames() }
     }
 
     /// Whether the client receives origins as User Properties.
     #[inline]
     pub const fn is_wanted(&self) -> bool {
         self.is_wanted
-    }
-
-    #[inline]
-    pub fn next_serial(&mut self, start: impl FnOnce() -> u64) -> u64 {
-        self.serial = if self.serial == 0 { start() } else { self.serial.wrapping_add(1) };
-        self.serial
     }
 
     /// A message's properties for a client that wants origins. Those with which its publisher imitates one are removed.

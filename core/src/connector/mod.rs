@@ -12,7 +12,6 @@ mod session;
 
 pub use bridge::{Bridge, BridgeError, BridgeOptions};
 pub use route::{Direction, Route, RouteError, Routes};
-pub(crate) use session::RESERVED_PREFIX;
 pub use session::{
     Counts, DeadLetter, Delivery, Inbound, Incoming, Prepared, Session, SessionError, SessionOptions,
 };

@@ -5,7 +5,6 @@ mod delivery;
 mod flow;
 
 pub use dead_letters::DeadLetter;
-pub(crate) use dead_letters::RESERVED_PREFIX;
 pub use delivery::{Delivery, Prepared};
 pub use flow::Incoming;
 

@@ -188,17 +188,17 @@ impl Context {
     }
 
     /// A random number from which to count a publisher's messages.
-    fn first_serial(serials: &mut u64, seed: u64) -> u64 {
+    pub(crate) fn first_serial(&mut self) -> u64 {
         use core::hash::BuildHasher;
-        *serials += 1;
-        foldhash::quality::FixedState::with_seed(seed).hash_one(*serials)
+        *self.serials += 1;
+        foldhash::quality::FixedState::with_seed(self.hash_seed).hash_one(*self.serials)
     }
 
     /// The encoded origin of a message that the broker publishes for a client now. Empty if messages get none.
     pub(crate) fn origin_on_behalf_of(&mut self, client_id: &str, username: Option<&str>) -> Vec<u8> {
         let mut encoded = Vec::new();
         if self.intake.adds_origin() {
-            let serial = Context::first_serial(&mut self.serials, self.hash_seed);
+            let serial = self.first_serial();
             Origin { serial, ..Origin::new(self.clients.now.wall, client_id, username) }.encode(&mut encoded);
         }
         encoded
@@ -208,16 +208,11 @@ impl Context {
     #[inline]
     pub(crate) fn put_origin(
         &mut self,
-        (conn, session): (ConnId, SessionId),
-        is_stored_qos0: bool,
+        session: SessionId,
+        (serial, is_stored_qos0): (u64, bool),
         out: &mut Vec<u8>,
     ) {
-        let (time, start) =
-            (self.clients.now.wall, || Context::first_serial(&mut self.serials, self.hash_seed));
-        let Some(serial) = self.clients.live_conn(conn).map(|conn| conn.origin_mut().next_serial(start))
-        else {
-            return;
-        };
+        let time = self.clients.now.wall;
         let Some(session) = self.clients.live_session(session) else { return };
         Origin {
             time,

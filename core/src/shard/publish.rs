@@ -11,10 +11,9 @@ use crate::codec::{AckKind, Publish, Reason, Version, Violation};
 use crate::conn::Conn;
 use crate::conn::acks::AckState;
 use crate::conn::alias::AliasError;
-use crate::connector::RESERVED_PREFIX;
 use crate::delivery::offline;
 use crate::delivery::permissions::{self, Requester};
-use crate::identity::CONNECTOR_PREFIX;
+use crate::identity::{CONNECTOR_PREFIX, RESERVED_PREFIX};
 use crate::ids::{ConnId, SessionId};
 use crate::message::{Message, MessageParts, QoS};
 use crate::pending::ops::{InboundId, Op, RetainReservation};
@@ -243,7 +242,8 @@ impl Shard {
         if self.cx.intake.adds_origin() {
             let is_stored_qos0 =
                 publish.qos == QoS::AtMostOnce && self.cx.intake.stores_qos0(mount.tenant(), topic);
-            self.cx.put_origin((id, session_id), is_stored_qos0, &mut props);
+            let serial = self.publisher_cache.get_or_insert_default().next_serial(|| self.cx.first_serial());
+            self.cx.put_origin(session_id, (serial, is_stored_qos0), &mut props);
         }
         publish.props.forwardable(&mut props);
         let content = Content {

@@ -7,6 +7,7 @@ use crate::conn::protocol_error;
 use crate::context::meter::FILTER_WORK;
 use crate::delivery::permissions::{self, Requester};
 use crate::delivery::{offline, sharing};
+use crate::identity::{CONNECTOR_PREFIX, RESERVED_PREFIX};
 use crate::ids::{ConnId, SessionId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
@@ -183,9 +184,14 @@ impl Shard {
         let head = self.cx.clients.head.clone();
         let Some(session) = self.cx.clients.live_session(id) else { return Reason::UNSPECIFIED_ERROR };
         self.cx.meter.charge(session.rule_work());
-        let verdict = session
-            .permissions()
-            .map_or(Verdict::OPEN, |r| r.check(&Request::subscribe(filter, options.qos)));
+        // Dead letters hold messages of topics that the rules may deny this client.
+        let verdict = if filter.starts_with(RESERVED_PREFIX)
+            && !session.client_id().starts_with(CONNECTOR_PREFIX)
+        {
+            Verdict::RESERVED
+        } else {
+            session.permissions().map_or(Verdict::OPEN, |r| r.check(&Request::subscribe(filter, options.qos)))
+        };
         if !verdict.allowed {
             self.deny_filter(id, raw, verdict, batch);
             return Reason::NOT_AUTHORIZED;

@@ -117,7 +117,15 @@ pub(crate) async fn deliver(link: &Link, target: &Arc<Target>) -> Infallible {
         // Jitter keeps many brokers from reconnecting at the same moment.
         let jitter = crate::entropy::entropy().unwrap_or_default() as u32 % 250;
         let jittered = backoff - backoff * jitter / 1000;
-        tokio::time::sleep(pause.map_or(jittered, |pause| pause + pause * jitter / 2000)).await;
+        // The first message does not wait for a pause that has grown while there was nothing to send.
+        let first_message = async {
+            tokio::time::sleep(keys.retry_min).await;
+            link.watch(|session| !session.pending().is_empty()).await;
+        };
+        tokio::select! {
+            () = tokio::time::sleep(pause.map_or(jittered, |pause| pause + pause * jitter / 2000)) => {}
+            () = first_message, if pause.is_none() && !link.has_backlog() => {}
+        }
         backoff = keys.retry_max.min(2 * backoff);
     }
 }

@@ -127,7 +127,15 @@ fn parse_error(source: &str, errors: &cel::ParseErrors) -> SyntaxError {
     let line_start: usize = source.split_inclusive('\n').take(line - 1).map(str::len).sum();
     let before = &source[..source.floor_char_boundary(line_start + column - 1)];
     let problem = first.map_or("it is invalid", |error| error.msg.trim_start_matches("Syntax error: "));
-    SyntaxError { position: before.chars().count() + 1, problem: problem.replace("<EOF>", "the end") }
+    let problem = [
+        ("mismatched input", "unexpected"),
+        ("'<EOF>'", "end"),
+        ("<EOF>", "the end"),
+        (" expecting ", "; expected "),
+    ]
+    .into_iter()
+    .fold(problem.to_owned(), |text, (old, new)| text.replace(old, new));
+    SyntaxError { position: before.chars().count() + 1, problem }
 }
 
 fn call(function: &str, args: Vec<IdedExpr>) -> Expr {
@@ -273,7 +281,12 @@ impl Rewriter<'_> {
         if !known.contains(&name) {
             return Err(self.unknown("function", name, known.iter().copied()));
         }
-        if name == "replace" {
+        // A number from JSON is a decimal, and one in an expression may be either.
+        if name.starts_with("math.bit") {
+            call.args.iter_mut().for_each(|arg| wrap(arg, meter::WHOLE));
+        } else if ["math.ceil", "math.floor", "math.isFinite", "math.round", "math.trunc"].contains(&name) {
+            call.args.iter_mut().for_each(|arg| wrap(arg, "double"));
+        } else if name == "replace" {
             call.args.splice(..0, call.target.take().map(|target| *target));
             call.func_name = meter::REPLACE.to_owned();
         }
@@ -283,7 +296,7 @@ impl Rewriter<'_> {
     fn key(&mut self, key: &mut IdedExpr) -> Result<(), SyntaxError> {
         self.value(key)?;
         if !matches!(key.expr, Expr::Literal(LiteralValue::Int(_) | LiteralValue::String(_))) {
-            wrap(key, meter::KEY);
+            wrap(key, meter::WHOLE);
         }
         Ok(())
     }

@@ -167,6 +167,10 @@ impl<'a> Scope<'a> {
                 };
                 format!("wrong type: {name} does not apply to {}", call.argument_types().join(" and "))
             }
+            ExecutionError::UnsupportedBinaryOperator(name, left, right) => {
+                format!("wrong type: {name} does not apply to {} and {}", left.type_of(), right.type_of())
+            }
+            ExecutionError::InternalError(cause) => cause.clone(),
             _ => error.to_string(),
         }
     }

@@ -21,8 +21,8 @@ pub(super) const MAX_UNITS: usize = 100_000;
 pub(super) const USE: &str = "@use";
 /// Counts the weight of a loop's body for each element, and returns the elements.
 pub(super) const EACH: &str = "@each";
-/// Refuses a fractional index, whose error in the engine would copy the whole list.
-pub(super) const KEY: &str = "@key";
+/// Converts a decimal to an integer, or fails. The engine's own error for a fractional index would copy the whole list.
+pub(super) const WHOLE: &str = "@whole";
 pub(super) const REPLACE: &str = "@replace";
 
 type Outcome<'b, 'v> = Result<CowVal<'b, 'v>, ExecutionError>;
@@ -36,7 +36,7 @@ pub(super) static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| {
     let own: [(&str, usize, Function); 9] = [
         (USE, 1, use_whole),
         (EACH, 2, each),
-        (KEY, 1, key),
+        (WHOLE, 1, whole),
         (REPLACE, 3, replace),
         ("@add", 2, add),
         ("@subtract", 2, subtract),
@@ -118,14 +118,12 @@ fn each<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
     charge(count.saturating_mul(integer(&weight).unwrap_or(1)) as usize).map(|()| range)
 }
 
-fn key<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
-    let [key] = arguments(args)?;
-    if key.downcast_ref::<CelDouble>().is_none() {
-        return Ok(key);
-    }
-    let index = integer(&key)
-        .ok_or_else(|| ExecutionError::function_error("[]", "the index is not a whole number"))?;
-    Ok(CowVal::owned(CelInt::from(index)))
+fn whole<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
+    let [value] = arguments(args)?;
+    let Some(decimal) = value.downcast_ref::<CelDouble>() else { return Ok(value) };
+    let number = integer(&value)
+        .ok_or_else(|| ExecutionError::InternalError(format!("{} is not a whole number", decimal.inner())))?;
+    Ok(CowVal::owned(CelInt::from(number)))
 }
 
 fn replace<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {

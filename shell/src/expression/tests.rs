@@ -37,7 +37,7 @@ fn expressions_compute_with_the_message() {
         ("payload.?other", "null"),
         ("payload.name.lowerAscii().replace(' ', '_') + string(payload.value)", r#""a_b215""#),
         ("{'t': time, 'by': [client_id, username]}", r#"{"by":["c1",null],"t":1500}"#),
-        ("math.bitAnd(int(payload.value), 15)", "7"),
+        ("math.bitAnd(payload.value, 15) + math.round(7 / 2)", "10"),
         ("type(payload.name) == string", "true"),
         ("base64.encode(b'ab') in ['YWI=']", "true"),
     ] {
@@ -60,7 +60,7 @@ fn a_payload_that_is_not_json_fails_only_the_expressions_that_reach_it() {
 #[test]
 fn errors_name_their_position_or_cause() {
     for (source, expected) in [
-        ("payload.value >", "at position 16: "),
+        ("payload.value >", "at position 16: unexpected end; expected"),
         ("'é' + ) 1", "at position 7: "),
         ("1 +\n  paylod.value", "at position 7: unknown variable `paylod`"),
         ("topic.matches('a')", "at position 7: unknown function `matches`"),
@@ -72,6 +72,7 @@ fn errors_name_their_position_or_cause() {
         (&" ".repeat(3000), "at position 2049: an expression has at most 2048 bytes"),
         ("payload.other", "f: there is no field `other`"),
         ("payload.name > 1", "f: wrong type: > does not apply to string and int"),
+        ("payload.name + 1", "f: wrong type: add does not apply to string and int"),
         ("1.0 / 0", "f: the result is not a finite number"),
     ] {
         let result = evaluate(source, br#"{"name": "a"}"#).0;

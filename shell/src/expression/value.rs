@@ -105,14 +105,14 @@ impl Value {
         } else if let Some(list) = value.downcast_ref::<CelList>() {
             Value::List(list.iter().map(|item| Value::from_engine(&**item)).collect::<Result<_, _>>()?)
         } else if let Some(map) = value.downcast_ref::<CelMap>() {
-            let entry = |(key, item): (&CelMapKey<'_>, &Box<dyn Val + '_>)| {
+            let entry = |key: &CelMapKey<'_>, item: &dyn Val| {
                 let key = match Value::from_engine(key.inner())? {
                     Value::Text(text) => text,
                     other => other.to_json(),
                 };
-                Ok((key, Value::from_engine(&**item)?))
+                Ok((key, Value::from_engine(item)?))
             };
-            Value::Map(map.iter().map(entry).collect::<Result<_, String>>()?)
+            Value::Map(map.iter().map(|(key, item)| entry(key, &**item)).collect::<Result<_, String>>()?)
         } else if let Some(optional) = value.downcast_ref::<CelOptional>() {
             optional.option().map_or(Ok(Value::Null), Value::from_engine)?
         } else if value.downcast_ref::<CelNull>().is_some() {

@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// POST routes that create a new object or perform an action, and never change a stored one.
-const NOT_UPDATES: [&str; 19] = [
+const NOT_UPDATES: [&str; 21] = [
     "/backup",
     "/cluster/nodes/{node}/drain",
     "/cluster/rebalance",
@@ -23,6 +23,8 @@ const NOT_UPDATES: [&str; 19] = [
     "/recordings",
     "/reload",
     "/tenants",
+    "/tenants/{tenant}/connectors/{name}/dead-letters/resend",
+    "/tenants/{tenant}/connectors/{name}/preview",
     "/tenants/{tenant}/connectors/{name}/test",
     "/tenants/{tenant}/explain",
     "/tenants/{tenant}/publish",

@@ -9,7 +9,7 @@ use std::net::TcpStream;
 
 const ROLES: [&str; 3] = ["viewer", "operator", "admin"];
 /// The changes that need less than an admin, by the end of their paths.
-const FOR_VIEWERS: &str = "/explain /password";
+const FOR_VIEWERS: &str = "/explain /password /preview";
 const FOR_OPERATORS: &str =
     "/{client} /disconnect /queue /publish /retained/message /bans /bans/{id} /drain /test";
 /// Routes that need no role.
@@ -26,7 +26,7 @@ fn body(path: &str) -> &'static str {
         "tokens" => r#"{"expires_in": 60}"#,
         "password" => r#"{"current": "password", "password": ""}"#,
         "explain" => r#"{"client_id": "c", "action": "publish", "topic": "t"}"#,
-        "publish" => r#"{"topic": "t"}"#,
+        "publish" | "preview" => r#"{"topic": "t"}"#,
         "user-import" => r#"{"csv": ""}"#,
         "rules" => r#"{"rules": []}"#,
         "limits" => r#"{"value": 1}"#,

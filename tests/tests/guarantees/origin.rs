@@ -142,6 +142,7 @@ fn a_dead_letter_is_sent_again_with_its_id_and_origin() {
     });
     until_counts(&broker, &api, 0, 1);
     assert_eq!(dead_letters(&api)[0]["origin"]["client_id"], "sensor");
+    assert_eq!(broker.client("").subscribe("$SYS-connector/#", 1), 0x87);
     is_fixed.store(true, Ordering::SeqCst);
     api.post(&format!("{PATH}/dead-letters/resend"), &json!({})).ok();
     until_counts(&broker, &api, 1, 1);
@@ -190,9 +191,8 @@ fn a_connector_that_keeps_qos_0_loses_none_in_an_outage_and_a_crash() {
     until_counts(&broker, &api, COUNT, 0);
     let stored = stored.lock().expect("a lock");
     assert!(
-        stored
-            .iter()
-            .enumerate()
-            .all(|(n, envelope)| envelope["payload"] == n.to_string() && envelope["qos"] == 0)
+        stored.iter().enumerate().all(
+            |(n, envelope)| envelope["payload"].as_str() == Some(&*n.to_string()) && envelope["qos"] == 0
+        )
     );
 }

@@ -6,6 +6,7 @@
 use super::{Awaited, Delivery, Session, SessionError, forwarded, subscription_options};
 use crate::codec::{Packet, Place, Property, Props, PropsBuf, Publish, Reason, Version};
 use crate::conn::message_id;
+use crate::identity::RESERVED_PREFIX;
 use crate::message::{Message, QoS};
 use crate::origin::Origin;
 use crate::time::{Mono, Now, Wall};
@@ -13,8 +14,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-/// Only connectors can publish under this prefix.
-pub(crate) const RESERVED_PREFIX: &str = "$SYS-connector/";
 /// The collecting session is checked again after this long, because it can expire or be deleted.
 const CHECK_INTERVAL_MS: u64 = 3_600_000;
 /// The same after it was refused.
@@ -211,9 +210,7 @@ impl Session {
         let (original, (start, now)) = (delivery.publish(), self.dead_letters.clock);
         let (topic, retain, time) =
             (original.topic, original.retain, Wall(start.wall.0 + now.micros_since(start.mono) / 1000));
-        let mut props = forwarded(original.props, None);
-        DeadLetter { topic, reason: why, id: delivery.id(), time, retain, origin: delivery.origin() }
-            .append_to(&mut props);
+        let (id, origin) = (delivery.id(), delivery.origin());
         let is_collected = matches!(self.dead_letters.collector, Collector::Checked { exists: true, .. });
         let queue = is_collected.then(|| DeadLetter::queue_topic(&self.dead_letters.connector));
         let topics = Vec::from_iter(queue.into_iter().chain(self.options.dead_letter_topic.clone()));
@@ -222,6 +219,13 @@ impl Session {
             // The broker acknowledges in order, so the last copy stands for both.
             let is_last = index + 1 == topics.len();
             let awaited = if is_last { Awaited::DeadLetter(delivery.packet_id()) } else { Awaited::Nothing };
+            // Ordinary subscribers may not be allowed to see user names.
+            let origin = origin.map(|origin| Origin {
+                username: origin.username.filter(|_| is_collected && index == 0),
+                ..origin
+            });
+            let mut props = forwarded(original.props, None);
+            DeadLetter { topic: original.topic, reason: why, id, time, retain, origin }.append_to(&mut props);
             let letter = Publish { topic, retain: false, props: props.as_props(), ..original };
             is_sent = self.send(letter, QoS::AtLeastOnce, awaited).is_ok();
         }

@@ -276,7 +276,9 @@ pub(super) fn invalid_settings(errors: &ConfigErrors, tenant: &str, name: &str) 
     let lines = Vec::from_iter(
         lines.map(|line| line.split_once(": ").map_or(line.clone(), |(_, rest)| rest.to_owned())),
     );
-    invalid_key(key, lines.join("; "), "correct the settings; docs/connectors.md describes them")
+    let page =
+        if ["where", "fields", "tags", "columns"].contains(&key) { "expressions" } else { "connectors" };
+    invalid_key(key, lines.join("; "), &format!("correct the settings; docs/{page}.md describes them"))
 }
 
 /// The settings after a change. With `merge`, keys that it omits stay.

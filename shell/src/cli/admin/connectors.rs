@@ -57,7 +57,7 @@ struct Sample {
     #[arg(long)]
     topic: String,
     /// The sample's payload. @FILE reads it from a file, and @@TEXT is a payload that starts with @.
-    #[arg(long, default_value = "", allow_hyphen_values = true)]
+    #[arg(long, default_value = "{}", allow_hyphen_values = true)]
     payload: String,
     /// The publisher's client ID.
     #[arg(long)]

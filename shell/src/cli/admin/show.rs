@@ -16,8 +16,20 @@ pub fn table(items: &[Value], columns: &[&str]) -> String {
 }
 
 /// Columns with times, which the API gives in milliseconds since 1970.
-const TIME_COLUMNS: [&str; 10] =
-    ["created", "first", "since", "away_since", "at", "last", "until", "expires", "oldest", "last_error_at"];
+const TIME_COLUMNS: [&str; 12] = [
+    "created",
+    "first",
+    "since",
+    "away_since",
+    "at",
+    "last",
+    "until",
+    "expires",
+    "oldest",
+    "last_error_at",
+    "stalled_since",
+    "time",
+];
 
 fn shown(item: &Value, column: &str) -> String {
     field(column.rsplit('.').next().unwrap_or(column), find(item, column))
