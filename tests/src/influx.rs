@@ -54,7 +54,7 @@ impl Influx {
 
     /// The rows of a query's first series. Times are in milliseconds.
     pub fn query(&self, query: &str) -> Value {
-        self.try_query(query).expect("a response")["results"][0]["series"][0]["values"].take()
+        self.try_query(query).expect("a response")["results"][0]["series"][0]["values"].clone()
     }
 }
 

@@ -72,7 +72,9 @@ impl<'a> Local<'a> {
         {
             let (topic, payload) = (format!("t/{}", message.topic), self.cursor.to_string());
             let (packet_id, mut id) = (self.cursor as u16 + 1, PropsBuf::new());
-            id.push(&Property::SubscriptionId(packet_id.into())).expect("a property");
+            for part in [packet_id.into(), 1, 1, 1, 1] {
+                id.push(&Property::SubscriptionId(part)).expect("a property");
+            }
             let (qos, props, payload) = (QoS::AtLeastOnce, id.as_props(), payload.as_bytes());
             let publish =
                 Publish { dup: false, qos, retain: false, topic: &topic, packet_id, props, payload };

@@ -32,8 +32,10 @@ fn text_of(value: &Value) -> String {
     }
 }
 
-fn field_value(value: &Value) -> String {
+fn field_value(value: &Value, is_payload: bool) -> String {
     match value {
+        // A field keeps its first type, and the other numbers of a payload are floats.
+        Value::Int(_) | Value::Uint(_) if is_payload => value.to_json(),
         Value::Bool(_) | Value::Double(_) => value.to_json(),
         Value::Int(number) => format!("{number}i"),
         // InfluxDB 1 has no unsigned integers.
@@ -86,7 +88,7 @@ pub(super) fn encode(
                 line.push(std::mem::replace(&mut separator, ','));
                 push_name(&mut line, name, KEY)?;
                 line.push('=');
-                line.push_str(&field_value(value));
+                line.push_str(&field_value(value, is_payload));
             }
         }
     }

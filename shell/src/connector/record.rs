@@ -86,7 +86,7 @@ pub(super) fn id_of(delivery: &Delivery) -> String {
     // `format!` takes several times as long for 128 bits.
     let digits: [u8; 32] =
         std::array::from_fn(|at| b"0123456789abcdef"[(id >> (124 - 4 * at)) as usize % 16]);
-    String::from_utf8_lossy(&digits).into_owned()
+    String::from_utf8(digits.into()).unwrap_or_default()
 }
 
 /// Names and values as a JSON object, in their order.

@@ -160,15 +160,21 @@ impl<'a> Scope<'a> {
                 failure_of(name).unwrap_or_else(|| error.to_string())
             }
             ExecutionError::NoSuchKey(key) => format!("there is no field `{key}`"),
+            ExecutionError::NoSuchOverload(call) if call.function() == "_._" => {
+                format!(
+                    "wrong type: a value of the type {} has no fields",
+                    call.argument_types().first().map_or("", String::as_str)
+                )
+            }
             ExecutionError::NoSuchOverload(call) => {
-                let name = match call.function() {
-                    "_._" => "a field access",
-                    name => name.trim_matches(['_', '@']),
-                };
+                let name = call.function().trim_matches(['_', '@']);
                 format!("wrong type: {name} does not apply to {}", call.argument_types().join(" and "))
             }
             ExecutionError::UnsupportedBinaryOperator(name, left, right) => {
                 format!("wrong type: {name} does not apply to {} and {}", left.type_of(), right.type_of())
+            }
+            ExecutionError::IndexOutOfBounds(cel::Value::Int(index)) => {
+                format!("there is no element at index {index}")
             }
             ExecutionError::InternalError(cause) => cause.clone(),
             _ => error.to_string(),

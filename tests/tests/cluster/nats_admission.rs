@@ -69,8 +69,8 @@ fn messages_that_are_not_stored_yet_count_against_their_tenant() {
         cluster.model.edit().set_link(edge.link, LinkState::Stalled);
         (0..1000)
             .for_each(|_| edge.submit(logged(message(ACME, "t", &PAYLOAD))).expect("the queue has room"));
-        // The excess first waits for a trim, which cannot happen.
-        sleep(40 * SECOND).await;
+        // A stalled link admits a small window every few seconds. The excess then waits for a trim, which cannot happen.
+        sleep(600 * SECOND).await;
         let refused = edge.take_results();
         assert!(refused.iter().all(|result| *result == CommitResult::Refused(Refusal::Full)));
         let percent = ((1000 - refused.len()) * PAYLOAD.len()) as u64 * 100 / LIMIT;

@@ -196,6 +196,23 @@ fn values_are_written_for_the_types_of_their_columns() {
 }
 
 #[test]
+fn a_column_whose_type_is_altered_takes_the_values_of_its_new_type() {
+    let database = Postgres::start();
+    database.sql("CREATE TABLE r (id uuid PRIMARY KEY, n int)");
+    let (broker, api) = started(settings(&database, json!({ "table": "r", "columns": ["n=payload"] })));
+    let mut writer = broker.client("");
+    writer.publish("t/1", "1.5", 1);
+    until_counts(&broker, &api, 0, 1);
+    database.sql("ALTER TABLE r ALTER n TYPE real");
+    sh(&broker, "mast connector resend c");
+    until_counts(&broker, &api, 1, 1);
+    database.sql("ALTER TABLE r ALTER n TYPE double precision");
+    writer.publish("t/1", "123456.789012", 1);
+    until_counts(&broker, &api, 2, 1);
+    assert_eq!(database.sql("SELECT n FROM r ORDER BY n"), "1.5\n123456.789012");
+}
+
+#[test]
 fn a_table_that_does_not_fit_is_reported_and_its_messages_wait_with_an_alarm() {
     let database = Postgres::start();
     let (broker, api) =

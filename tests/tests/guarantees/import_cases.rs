@@ -381,3 +381,16 @@ fn dynamic_security_on_one_listener_leaves_the_others_as_they_were() {
     expect(&mut limited, "any/topic", &mut open, None);
     expect(&mut at(&broker, 2000, user("pump", "pump-1")), "any/topic", &mut open, None);
 }
+
+#[test]
+fn a_dynamic_security_file_from_mosquitto_ctrl_is_imported_unedited() {
+    let plugin = mast_tests::mosquitto::Mosquitto::dynamic_security();
+    let script = format!(
+        "mosquitto_ctrl dynsec init dynsec.json admin secret
+         printf 'listener 1883 127.0.0.1\\nplugin {}\\nplugin_opt_config_file dynsec.json\\n' > mosquitto.conf
+         mast import mosquitto mosquitto.conf --dry-run",
+        plugin.display()
+    );
+    let report = crate::support::sh(&mast_tests::Broker::prepared(), &script);
+    assert!(!report.contains("unknown field"), "{report}");
+}

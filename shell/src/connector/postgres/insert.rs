@@ -10,13 +10,17 @@ use std::borrow::Cow;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Statement};
 
-/// Each column's name, its type without a length, and whether it needs a value. A cast to a type with a length would cut
-/// text silently, whereas the assignment to the column fails.
+/// Each column's name, its type without a length, whether it needs a value, and its part of [`SIGNATURE`]. A cast to a type
+/// with a length would cut text silently, whereas the assignment to the column fails.
 const COLUMNS: &str = "\
     SELECT a.attname::text, format_type(CASE t.typtype WHEN 'd' THEN t.typbasetype ELSE t.oid END, -1), \
-           a.attnotnull AND NOT a.atthasdef AND a.attidentity = '' \
+           a.attnotnull AND NOT a.atthasdef AND a.attidentity = '', a.attnum || ':' || a.atttypid \
     FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid \
     WHERE a.attrelid = to_regclass($1) AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum";
+/// Identifies the columns and types of the table in parameter 1.
+const SIGNATURE: &str = "\
+    SELECT string_agg(attnum || ':' || atttypid, ',' ORDER BY attnum) FROM pg_attribute \
+    WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped";
 /// The columns of each unique index that ON CONFLICT can use, narrowest first.
 const KEYS: &str = "\
     SELECT ARRAY(SELECT attname::text FROM pg_attribute \
@@ -31,10 +35,13 @@ struct Column {
     name: String,
     sql_type: String,
     is_required: bool,
+    signature: String,
 }
 
 pub(super) struct Insert {
     statement: Statement,
+    table: String,
+    signature: String,
     /// For each parameter: its index in a row, its column's name and how it is written.
     columns: Vec<(usize, String, Kind)>,
 }
@@ -42,7 +49,12 @@ pub(super) struct Insert {
 async fn columns_of(client: &Client, table: &str) -> Result<Vec<Column>, tokio_postgres::Error> {
     let rows = client.query(COLUMNS, &[&table]).await?;
     let column = |row: &tokio_postgres::Row| {
-        Ok(Column { name: row.try_get(0)?, sql_type: row.try_get(1)?, is_required: row.try_get(2)? })
+        Ok(Column {
+            name: row.try_get(0)?,
+            sql_type: row.try_get(1)?,
+            is_required: row.try_get(2)?,
+            signature: row.try_get(3)?,
+        })
     };
     rows.iter().map(column).collect()
 }
@@ -107,12 +119,14 @@ impl Insert {
             ))
         })?;
         let list = |each: &dyn Fn(usize, &Column) -> String| {
-            Vec::from_iter(columns.iter().enumerate().map(|(at, (_, column))| each(at + 1, column)))
+            Vec::from_iter(columns.iter().enumerate().map(|(at, (_, column))| each(at + 3, column)))
                 .join(", ")
         };
-        // With a named key, a conflict on any other one is an error instead of a row that is silently lost.
+        // With a named key, a conflict on any other one is an error instead of a row that is silently lost. The
+        // division fails once the table has been altered, because the casts could then round or refuse valid values.
         let sql = format!(
-            "INSERT INTO {table} ({}) SELECT {} FROM unnest({}) AS batch({}) ON CONFLICT ({}) DO NOTHING",
+            "INSERT INTO {table} ({}) SELECT {} FROM unnest({}) AS batch({}) \
+             WHERE 1 / (({SIGNATURE}) = $2)::int = 1 ON CONFLICT ({}) DO NOTHING",
             list(&|_, column| quoted(&column.name)),
             list(&|at, column| format!("c{at}::{}", column.sql_type)),
             list(&|at, _| format!("${at}::text[]")),
@@ -121,10 +135,16 @@ impl Insert {
         );
         let columns =
             columns.iter().map(|(index, column)| (*index, column.name.clone(), Kind::of(&column.sql_type)));
-        let insert = Insert { columns: columns.collect(), statement: client.prepare(&sql).await? };
-        // Permissions are checked only when a statement runs.
-        insert.execute(client, &vec![Vec::new(); insert.columns.len()]).await?;
+        let signature = Vec::from_iter(existing.iter().map(|column| &*column.signature)).join(",");
+        let insert =
+            Insert { columns: columns.collect(), statement: client.prepare(&sql).await?, table, signature };
+        insert.check(client).await?;
         Ok(insert)
+    }
+
+    /// Runs the statement without rows, which checks the permissions and that the table has not been altered.
+    pub async fn check(&self, client: &Client) -> Result<(), tokio_postgres::Error> {
+        self.execute(client, &vec![Vec::new(); self.columns.len()]).await.map(drop)
     }
 
     /// The values of each column, or why one of the records can never be inserted.
@@ -141,7 +161,8 @@ impl Insert {
         client: &Client,
         columns: &[Vec<Option<Cow<'_, str>>>],
     ) -> Result<u64, tokio_postgres::Error> {
-        let parameters = Vec::from_iter(columns.iter().map(|column| column as &(dyn ToSql + Sync)));
+        let mut parameters: Vec<&(dyn ToSql + Sync)> = vec![&self.table, &self.signature];
+        parameters.extend(columns.iter().map(|column| column as &(dyn ToSql + Sync)));
         client.execute(&self.statement, &parameters).await
     }
 }

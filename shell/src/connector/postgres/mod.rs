@@ -89,20 +89,33 @@ impl Writer {
         Ok(Writer { client, insert, _task: task })
     }
 
-    async fn write(&self, records: &[&Record]) -> Reply {
+    /// The error is the reply if the table may have been altered since [`Writer::connect`].
+    async fn write(&self, records: &[&Record]) -> Result<Reply, Reply> {
         let columns = match self.insert.parameters(records) {
             Ok(columns) => columns,
-            Err(reason) => return Reply::Rejected(reason),
+            Err(reason) => {
+                let checked = self.insert.check(&self.client).await;
+                return checked.map_or_else(|error| reply_to(&error), |()| Ok(Reply::Rejected(reason)));
+            }
         };
-        let Err(error) = self.insert.execute(&self.client, &columns).await else { return Reply::Accepted };
-        let Some(refusal) = error.as_db_error() else { return Reply::Failed(describe(&error)) };
-        // A missing partition has the code of a check constraint, but no constraint.
-        let lacks_partition = *refusal.code() == SqlState::CHECK_VIOLATION && refusal.constraint().is_none();
-        if ["22", "23"].iter().any(|class| refusal.code().code().starts_with(class)) && !lacks_partition {
-            Reply::Rejected(describe(&error))
-        } else {
-            Reply::Busy { reason: describe(&error), retry_after_ms: 0 }
-        }
+        self.insert
+            .execute(&self.client, &columns)
+            .await
+            .map_or_else(|error| reply_to(&error), |_| Ok(Reply::Accepted))
+    }
+}
+
+/// See [`Writer::write`].
+fn reply_to(error: &tokio_postgres::Error) -> Result<Reply, Reply> {
+    let Some(refusal) = error.as_db_error() else { return Ok(Reply::Failed(describe(error))) };
+    // A missing partition has the code of a check constraint, but no constraint.
+    let lacks_partition = *refusal.code() == SqlState::CHECK_VIOLATION && refusal.constraint().is_none();
+    if *refusal.code() == SqlState::DIVISION_BY_ZERO {
+        Err(Reply::Rejected(describe(error)))
+    } else if ["22", "23"].iter().any(|class| refusal.code().code().starts_with(class)) && !lacks_partition {
+        Ok(Reply::Rejected(describe(error)))
+    } else {
+        Ok(Reply::Busy { reason: describe(error), retry_after_ms: 0 })
     }
 }
 
@@ -127,14 +140,16 @@ impl Database {
     async fn write(&self, lane: usize, records: &[&Record]) -> Reply {
         let mut slot = self.writers[lane].lock().await;
         // The server may have closed an idle connection.
-        let writer = match slot.take().filter(|writer| !writer.client.is_closed()) {
-            Some(writer) => writer,
-            None => match Writer::connect(&self.target, &self.address).await {
-                Ok(writer) => writer,
-                Err(failure) => return Reply::Busy { reason: failure.message, retry_after_ms: 0 },
-            },
-        };
-        slot.insert(writer).write(records).await
+        if let Some(writer) = slot.as_ref().filter(|writer| !writer.client.is_closed())
+            && let Ok(reply) = writer.write(records).await
+        {
+            return reply;
+        }
+        *slot = None;
+        match Writer::connect(&self.target, &self.address).await {
+            Ok(writer) => slot.insert(writer).write(records).await.unwrap_or_else(|reply| reply),
+            Err(failure) => Reply::Busy { reason: failure.message, retry_after_ms: 0 },
+        }
     }
 }
 

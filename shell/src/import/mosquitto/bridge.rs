@@ -93,6 +93,8 @@ pub(super) fn convert(plan: &mut Plan<'_>, mut options: Options) -> Option<Bridg
     }
     let protocol = protocol(plan, &mut options);
     plan.table(table).set("protocol", protocol);
+    // Mosquitto's default, unless `keepalive_interval` replaces it.
+    plan.table(table).set("keep_alive", "60s");
     let topics = options.take_all(&["topic"]);
     plan.checked(&connection, topics.first().ok_or("the bridge has no topic"));
     let routes = routes(plan, &topics, protocol);

@@ -125,7 +125,13 @@ fn packet_size(plan: &mut Plan<'_>, options: &mut Options) {
         } else if wanted == value {
             plan.note(&line, Outcome::CarriedOver, "mqtt.max_packet_size");
         } else {
-            plan.note(&line, Outcome::Changed, format!("mast limits the whole packet, to {wanted} bytes"));
+            plan.note(
+                &line,
+                Outcome::Changed,
+                format!(
+                    "mast limits the whole packet, to {wanted} bytes, so a payload of almost that size passes"
+                ),
+            );
         }
     }
     if size == MAX_PACKET_SIZE {

@@ -128,7 +128,8 @@ pub(super) fn convert(plan: &mut Plan<'_>, mut options: Options, local_only: boo
         plan.document
             .table(&format!("{}.clients", listener.table), &line.place)
             .set("mount_point", &line.value);
-        plan.note(&line, Outcome::CarriedOver, "");
+        let note = "the prefix is removed from every delivered topic and applies to $share filters, unlike in Mosquitto 2.0.11";
+        plan.note(&line, Outcome::Changed, note);
     }
     for (option, advice) in RESTRICTIONS {
         match options.take(plan, &[option]) {

@@ -32,10 +32,11 @@ const OTHER_FIELDS: &[&str] = &[
     "roles",
     "salt",
     "subscribe",
-    "textdescription",
-    "textname",
     "unsubscribe",
 ];
+
+/// Fields without an effect. `mosquitto_ctrl` spells them in more than one case.
+const COMMENT_FIELDS: &[&str] = &["textdescription", "textname"];
 
 /// The outcome, the text to locate, and the note.
 type Findings<'a> = BTreeSet<(Outcome, &'a str, String)>;
@@ -68,7 +69,7 @@ fn visit<'a>(value: &'a Value, findings: &mut Findings<'a>) {
             }
         } else if OTHER_FIELDS.contains(&field.as_str()) {
             visit(value, findings);
-        } else {
+        } else if !COMMENT_FIELDS.iter().any(|known| known.eq_ignore_ascii_case(field)) {
             // Mosquitto ignores the case of field names, so it obeys `Disabled`.
             let lower: String = field.to_lowercase().chars().take(64).collect();
             let distance = |known: &str| strsim::osa_distance(&lower, &known.to_lowercase());
