@@ -1,5 +1,5 @@
 // Starts real brokers on free loopback ports, for the tests and the type generator.
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
@@ -11,6 +11,9 @@ const START_TIMEOUT_MS = 30_000;
 const repository = fileURLToPath(new URL("../../..", import.meta.url));
 const target = resolve(repository, process.env.CARGO_TARGET_DIR ?? "target");
 const binary = resolve(repository, process.env.MAST_BIN ?? join(target, "debug/mast"));
+
+/** Runs a command of the binary and returns its output. Throws if it fails. */
+export const runMast = (...args) => execFileSync(binary, args, { encoding: "utf8" });
 
 export async function freePorts(count) {
   const servers = Array.from({ length: count }, () => createServer());

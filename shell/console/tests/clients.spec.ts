@@ -50,9 +50,17 @@ test("finds a backlog, purges it and traces the client", async ({ page, ui, brok
   await page.getByLabel("Receivers of this topic").fill("jobs/1");
   await expect(ui.row("Offline")).toHaveText([/valve/]);
   await ui.tab("Shared groups");
-  await expect(ui.row("crew").getByRole("cell")).toHaveText(["crew", "tasks", "0 of 1", "0", "2", "Members"]);
-  await ui.press("Members");
-  await ui.dismiss("worker");
+  await expect(ui.row("crew").getByRole("cell")).toHaveText([
+    "crewUndeclared",
+    "tasks",
+    "None",
+    "0 of 1",
+    "0",
+    "2",
+    "",
+  ]);
+  await page.getByRole("link", { name: "crew" }).click();
+  await expect(ui.row("worker")).toContainText("Offline");
 
   await ui.open("Clients");
   await page.getByLabel("Order").selectOption("Largest backlog");
@@ -79,4 +87,26 @@ test("finds a backlog, purges it and traces the client", async ({ page, ui, brok
   await ui.open("Clients");
   await page.getByLabel("Drops").selectOption("With drops");
   await expect(page.getByRole("table").getByRole("link")).toHaveText(["valve"]);
+});
+
+test("Back restores the filters of the client list", async ({ page, ui, broker }) => {
+  for (const clientId of ["meter-1", "meter-2", "valve"]) await broker.connect({ clientId });
+  await ui.logIn(broker.consoleUrl, broker.token());
+  await ui.open("Clients");
+  const search = page.getByLabel("Client ID, user or address");
+  const clients = page.getByRole("table").getByRole("link");
+  await page.getByLabel("Order").selectOption("Newest first");
+  await search.fill("meter");
+  await expect(clients).toHaveText(["meter-2", "meter-1"]);
+  await expect(search).toBeFocused();
+  await clients.first().click();
+  await expect(page.getByRole("heading", { level: 1 })).toHaveText("meter-2");
+
+  await page.goBack();
+  await expect(clients).toHaveText(["meter-2", "meter-1"]);
+  await expect(search).toHaveValue("meter");
+  await expect(page.getByLabel("Order")).toHaveValue("since");
+  await ui.open("Clients");
+  await expect(search).toHaveValue("");
+  await expect(clients).toHaveCount(3);
 });

@@ -21,3 +21,21 @@ test("usage is listed by tenant and by hour, and downloads as CSV", async ({ pag
   await page.getByLabel("Last day").fill("2001-01-01");
   await expect(page.getByText("is not before to")).toBeVisible();
 });
+
+test("the overview charts a day or a week of usage, for all tenants or one", async ({ page, ui, start }) => {
+  const broker = await start("usage", '[usage]\nsave_interval = "1s"');
+  await broker.api("POST", "/tenants", { name: "acme" });
+  const client = await broker.connect({});
+  for (const payload of ["a", "b", "c"]) await client.publishAsync("t", payload, { qos: 1 });
+  const total = async () => (await broker.api("GET", "/usage?period=total&tenant=default")).items[0]?.messages_in;
+  await expect.poll(total).toBe(3);
+  await ui.logIn(broker.consoleUrl, broker.token());
+
+  const chart = page.getByRole("figure", { name: "Messages per hour" });
+  await page.getByLabel("Range").selectOption("Last 24 hours");
+  await expect(chart).toContainText("Received3");
+  await ui.expectAccessible();
+  await page.getByLabel("Current tenant").selectOption("acme");
+  await page.getByLabel("Range").selectOption("Last 7 days");
+  await expect(chart).toContainText("Received0");
+});

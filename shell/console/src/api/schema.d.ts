@@ -672,6 +672,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/tenants/{tenant}/connectors/{name}/rewind": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["rewind_connector"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/tenants/{tenant}/connectors/{name}/test": {
         parameters: {
             query?: never;
@@ -682,6 +698,22 @@ export interface paths {
         get?: never;
         put?: never;
         post: operations["test_connector"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/declared-groups": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_declared_groups"];
+        put?: never;
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -744,6 +776,70 @@ export interface paths {
             cookie?: never;
         };
         get: operations["list_groups"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/groups/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["read_group"];
+        put: operations["put_group"];
+        post?: never;
+        delete: operations["delete_group"];
+        options?: never;
+        head?: never;
+        patch: operations["patch_group"];
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/groups/{name}/queue": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["peek_group"];
+        put?: never;
+        post?: never;
+        delete: operations["purge_group"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/groups/{name}/rewind": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["rewind_group"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/history": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["read_history"];
         put?: never;
         post?: never;
         delete?: never;
@@ -990,6 +1086,38 @@ export interface paths {
         options?: never;
         head?: never;
         patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/streams": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_streams"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/streams/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["read_stream"];
+        put: operations["put_stream"];
+        post?: never;
+        delete: operations["delete_stream"];
+        options?: never;
+        head?: never;
+        patch: operations["patch_stream"];
         trace?: never;
     };
     "/api/v1/tenants/{tenant}/subscribers": {
@@ -1366,6 +1494,19 @@ export interface components {
             time: number;
             topic: string;
         };
+        DeclarationView: {
+            name: string;
+            owner: string;
+            revision: number;
+            settings: {
+                [key: string]: unknown;
+            };
+        };
+        DeclaredSettings: {
+            settings: {
+                [key: string]: unknown;
+            };
+        };
         Deed: "publish" | "subscribe" | "receive";
         DeniedView: {
             action: string;
@@ -1428,6 +1569,22 @@ export interface components {
             allowed: boolean;
             why: string;
         };
+        GroupDetails: components["schemas"]["GroupLoad"] & {
+            filter: string;
+            name: string;
+            owner?: string | null;
+            revision: number;
+            settings?: {
+                [key: string]: unknown;
+            } | null;
+        };
+        GroupLoad: {
+            backlog?: number | null;
+            inflight: number;
+            members: components["schemas"]["MemberView"][];
+            node?: string | null;
+            oldest?: number | null;
+        };
         GroupView: {
             connected: number;
             filter: string;
@@ -1436,6 +1593,14 @@ export interface components {
             members: number;
             name: string;
             node?: string | null;
+            order?: string | null;
+        };
+        HistoryView: {
+            begins: number;
+            incomplete: boolean;
+            items: components["schemas"]["StoredMessage"][];
+            next?: string | null;
+            position?: string | null;
         };
         Hits: {
             enforced: number;
@@ -1500,6 +1665,15 @@ export interface components {
         MadeToken: components["schemas"]["TokenView"] & {
             bootstrap_revoked: boolean;
             token: string;
+        };
+        MemberView: {
+            acknowledged: number;
+            client?: string | null;
+            connected: boolean;
+            id: string;
+            inflight: number;
+            lag_ms?: number | null;
+            waiting: number;
         };
         NewAuthenticator: {
             enabled?: boolean | null;
@@ -1708,6 +1882,18 @@ export interface components {
             next?: string | null;
             total?: number | null;
         };
+        Page_DeclarationView: {
+            items: {
+                name: string;
+                owner: string;
+                revision: number;
+                settings: {
+                    [key: string]: unknown;
+                };
+            }[];
+            next?: string | null;
+            total?: number | null;
+        };
         Page_DeniedView: {
             items: {
                 action: string;
@@ -1857,6 +2043,15 @@ export interface components {
                 user?: string | null;
                 will: boolean;
             }[];
+            next?: string | null;
+            total?: number | null;
+        };
+        Page_StreamView: {
+            items: (components["schemas"]["DeclarationView"] & {
+                bytes?: number | null;
+                messages?: number | null;
+                since: number;
+            })[];
             next?: string | null;
             total?: number | null;
         };
@@ -2012,6 +2207,7 @@ export interface components {
                 members: number;
                 name: string;
                 node?: string | null;
+                order?: string | null;
             }[];
             limit: number;
             missing?: string[] | null;
@@ -2078,6 +2274,11 @@ export interface components {
             qos: number;
             size: number;
             topic: string;
+        };
+        Rewound: {
+            count: number;
+            incomplete: boolean;
+            next?: string | null;
         };
         Role: "viewer" | "operator" | "admin";
         RuleAction: "publish" | "subscribe" | "receive" | "all" | "subscribe-pattern" | "subscribe-literal";
@@ -2148,6 +2349,14 @@ export interface components {
             warnings: string[];
         };
         Source: "none" | "all_tenants" | "file" | "api";
+        StoredMessage: {
+            content_type?: string | null;
+            origin?: null | components["schemas"]["OriginView"];
+            payload: string;
+            qos: number;
+            topic: string;
+            user_properties: string[][];
+        };
         StreamView: {
             bytes: number;
             leader?: string | null;
@@ -4254,6 +4463,39 @@ export interface operations {
             };
         };
     };
+    rewind_connector: {
+        parameters: {
+            query: {
+                after?: string;
+                to: string;
+            };
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rewound"];
+                };
+            };
+        };
+    };
     test_connector: {
         parameters: {
             query?: never;
@@ -4280,6 +4522,38 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["ConnectorTest"];
+                };
+            };
+        };
+    };
+    list_declared_groups: {
+        parameters: {
+            query?: {
+                after?: string;
+                limit?: number;
+            };
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_DeclarationView"];
                 };
             };
         };
@@ -4413,6 +4687,263 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Ranked_GroupView"];
+                };
+            };
+        };
+    };
+    read_group: {
+        parameters: {
+            query?: {
+                filter?: string;
+            };
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["GroupDetails"];
+                };
+            };
+        };
+    };
+    put_group: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["DeclaredSettings"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["GroupDetails"];
+                };
+            };
+        };
+    };
+    delete_group: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    patch_group: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["DeclaredSettings"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["GroupDetails"];
+                };
+            };
+        };
+    };
+    peek_group: {
+        parameters: {
+            query?: {
+                filter?: string;
+            };
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_QueuedMessage"];
+                };
+            };
+        };
+    };
+    purge_group: {
+        parameters: {
+            query?: {
+                filter?: string;
+            };
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Purged"];
+                };
+            };
+        };
+    };
+    rewind_group: {
+        parameters: {
+            query: {
+                to: string;
+            };
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    read_history: {
+        parameters: {
+            query: {
+                after?: string;
+                filter: string;
+                limit?: number;
+                since?: string;
+                until?: string;
+            };
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["HistoryView"];
                 };
             };
         };
@@ -5209,6 +5740,164 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Page_SubscriptionView"];
+                };
+            };
+        };
+    };
+    list_streams: {
+        parameters: {
+            query?: {
+                after?: string;
+                limit?: number;
+            };
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_StreamView"];
+                };
+            };
+        };
+    };
+    read_stream: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StreamView"];
+                };
+            };
+        };
+    };
+    put_stream: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["DeclaredSettings"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StreamView"];
+                };
+            };
+        };
+    };
+    delete_stream: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    patch_stream: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["DeclaredSettings"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StreamView"];
                 };
             };
         };

@@ -26,7 +26,7 @@ export function Console({ caller }: { caller: Schemas["Scope"] }) {
   return (
     <ScopeContext value={{ tenant, tenantChosen: Boolean(chosen), selectedTenant, isGlobal, caller }}>
       <Frame pages={pages} tenants={names}>
-        <DialogHost key={`${route.page}?${route.params}`}>
+        <DialogHost key={route.visit}>
           {caller.bootstrap && ["overview", "accounts", "profile"].includes(route.page) && <FirstAccount />}
           <View />
         </DialogHost>

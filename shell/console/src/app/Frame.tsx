@@ -36,7 +36,7 @@ function ThemeSwitch() {
 /** The top bar and navigation around a page. */
 export function Frame({ pages, tenants, children }: { pages: PageEntry[]; tenants: string[]; children: ReactNode }) {
   const { page, params } = useRoute();
-  const client = params.get("client");
+  const subject = params.get("client") ?? params.get("group");
   const { tenant, tenantChosen, selectedTenant, isGlobal, caller } = useScope();
   const linkTo = (path: string) => href(path, tenantChosen ? { tenant } : {});
   const offersAll = !needsTenant(page);
@@ -47,7 +47,7 @@ export function Frame({ pages, tenants, children }: { pages: PageEntry[]; tenant
   useEffect(() => {
     main.current?.focus({ preventScroll: true });
     scrollTo(0, 0);
-  }, [page, client]);
+  }, [page, subject]);
 
   return (
     <div className="frame">

@@ -7,6 +7,7 @@ import {
   CircleHelp,
   Fingerprint,
   Gauge,
+  History,
   KeyRound,
   ListTree,
   Network,
@@ -17,6 +18,7 @@ import {
   Send,
   Settings2,
   ShieldCheck,
+  Split,
   UserRoundCog,
   UsersRound,
   Waypoints,
@@ -30,17 +32,19 @@ import { Bans } from "../pages/bans/Bans";
 import { Clients } from "../pages/clients/Clients";
 import { Cluster } from "../pages/Cluster";
 import { Connectors } from "../pages/connectors/Connectors";
+import { Groups } from "../pages/groups/Groups";
 import { Identity } from "../pages/identity/Identity";
 import { Listeners } from "../pages/listeners/Listeners";
 import { MqttClient } from "../pages/mqtt/MqttClient";
 import { Overview } from "../pages/overview/Overview";
-import { Retained } from "../pages/retained/Retained";
 import { Rules } from "../pages/rules/Rules";
 import { Settings } from "../pages/settings/Settings";
+import { Streams } from "../pages/streams/Streams";
 import { Subscriptions } from "../pages/subscriptions/Subscriptions";
 import { Limits } from "../pages/tenants/Limits";
 import { Tenants } from "../pages/tenants/Tenants";
 import { Tokens } from "../pages/Tokens";
+import { Topics } from "../pages/topics/Topics";
 import { Usage } from "../pages/Usage";
 import { Users } from "../pages/users/Users";
 import { Why } from "../pages/why/Why";
@@ -64,13 +68,15 @@ export const PAGES: PageEntry[] = [
   { path: "overview", label: "Overview", section: "Monitor", Icon: Activity, View: Overview },
   { path: "clients", label: "Clients", section: "Monitor", Icon: Plug, View: Clients },
   { path: "subscriptions", label: "Subscriptions", section: "Monitor", Icon: Rss, View: Subscriptions },
-  { path: "topics", label: "Topics", section: "Monitor", Icon: ListTree, View: Retained },
+  { path: "groups", label: "Groups", section: "Monitor", Icon: Split, View: Groups },
+  { path: "topics", label: "Topics", section: "Monitor", Icon: ListTree, View: Topics },
   { path: "why", label: "Why", section: "Monitor", Icon: CircleHelp, View: Why },
   { path: "mqtt", label: "MQTT client", section: "Monitor", Icon: Send, View: MqttClient },
   { path: "users", label: "Users", section: "Tenant settings", Icon: UsersRound, View: Users },
   { path: "identity", label: "Identity", section: "Tenant settings", Icon: BadgeCheck, View: Identity },
   { path: "rules", label: "Rules", section: "Tenant settings", Icon: ShieldCheck, View: Rules },
   { path: "connectors", label: "Connectors", section: "Tenant settings", Icon: Waypoints, View: Connectors },
+  { path: "streams", label: "Streams", section: "Tenant settings", Icon: History, View: Streams },
   { path: "limits", label: "Limits", section: "Tenant settings", Icon: Gauge, View: Limits },
   { path: "tenants", label: "Tenants", section: "Administration", Icon: Building2, View: Tenants, globalOnly: true },
   {

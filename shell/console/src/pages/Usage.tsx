@@ -5,6 +5,7 @@ import { Download } from "lucide-react";
 import { api, bodyOf, type Schemas } from "../api/client";
 import { useScope } from "../app/scope";
 import { ErrorAlert } from "../ui/alerts";
+import { downloadBlob } from "../ui/download";
 import { formatBytes, formatCount } from "../ui/format";
 import { NativeSelect, TextInput } from "../ui/inputs";
 import { Note, Page } from "../ui/Page";
@@ -58,9 +59,7 @@ export function Usage() {
           fetch: (request) => fetch(request, { cache: "no-store", signal: AbortSignal.timeout(DOWNLOAD_TIMEOUT_MS) }),
         }),
       );
-      const href = URL.createObjectURL(file);
-      Object.assign(document.createElement("a"), { href, download: `usage-${first}-${last}.csv` }).click();
-      setTimeout(() => URL.revokeObjectURL(href), 60_000);
+      downloadBlob(`usage-${first}-${last}.csv`, file);
     },
   });
   return (

@@ -7,7 +7,7 @@ interface Props {
   origin?: Schemas["OriginView"] | null;
 }
 
-export function OriginCell({ origin }: Props): ReactNode {
+export function SenderCell({ origin }: Props): ReactNode {
   if (!origin) return "–";
   return (
     <>
@@ -17,9 +17,19 @@ export function OriginCell({ origin }: Props): ReactNode {
           as <Literal>{origin.username}</Literal>
         </div>
       )}
-      <Detail>
-        <Time ms={origin.time} />
-      </Detail>
+    </>
+  );
+}
+
+export function OriginCell({ origin }: Props): ReactNode {
+  return (
+    <>
+      <SenderCell origin={origin} />
+      {origin && (
+        <Detail>
+          <Time ms={origin.time} />
+        </Detail>
+      )}
     </>
   );
 }

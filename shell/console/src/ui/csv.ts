@@ -1,3 +1,5 @@
+import { downloadBlob } from "./download";
+
 export type Cell = string | number | boolean | null | undefined;
 
 /**
@@ -13,9 +15,7 @@ function escapeCell(cell: Cell) {
 export function downloadCsv(name: string, rows: Cell[][]) {
   const lines = rows.map((row) => `${row.map(escapeCell).join(",")}\r\n`);
   // Excel needs the byte order mark to recognise UTF-8.
-  const href = URL.createObjectURL(new Blob(["\uFEFF", lines.join("")], { type: "text/csv" }));
-  Object.assign(document.createElement("a"), { href, download: name }).click();
-  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+  downloadBlob(name, new Blob(["\uFEFF", lines.join("")], { type: "text/csv" }));
 }
 
 /** Without a byte order mark, UTF-16 shows in the zero byte of the header's first letter. */

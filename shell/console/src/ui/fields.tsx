@@ -32,13 +32,20 @@ export function TenantField({ initial = "" }: { initial?: string }) {
   );
 }
 
-export function SearchField({ label, onSearch }: { label: string; onSearch: (text: string | undefined) => void }) {
+interface SearchProps {
+  label: string;
+  initial?: string | null;
+  onSearch: (text: string | undefined) => void;
+}
+
+export function SearchField({ label, initial, onSearch }: SearchProps) {
   const search = useDebouncedCallback(onSearch, 350);
   return (
     <TextInput
       type="search"
       aria-label={label}
       placeholder={label}
+      defaultValue={initial ?? ""}
       flex="1 1 220px"
       maw={360}
       leftSection={<Search size={15} />}

@@ -16,12 +16,14 @@ export function formatBytes(bytes: number) {
 
 export const formatClock = (ms: number) => clock.format(ms);
 
-/** The time since `ms` in its largest whole unit, such as "3 min". */
-export function formatAge(ms: number) {
-  const seconds = Math.max(0, (Date.now() - ms) / 1000);
+/** A duration in its largest whole unit, such as "3 min". */
+export function formatDuration(ms: number) {
+  const seconds = Math.max(0, ms / 1000);
   const [unit, size] = Object.entries({ d: 86_400, h: 3600, min: 60 }).find(([, size]) => seconds >= size) ?? ["s", 1];
   return `${Math.floor(seconds / size)}\u00a0${unit}`;
 }
+
+export const formatAge = (ms: number) => formatDuration(Date.now() - ms);
 
 export const yesNo = (value: boolean) => (value ? "Yes" : "No");
 

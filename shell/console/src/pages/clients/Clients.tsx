@@ -1,41 +1,73 @@
 import { Group } from "@mantine/core";
-import { useSetState } from "@mantine/hooks";
-import { useRoute } from "../../app/route";
+import { replaceParams, useRoute } from "../../app/route";
 import { useScope } from "../../app/scope";
 import { DialogButton } from "../../ui/dialog";
-import { Choice, SearchField } from "../../ui/fields";
+import { SearchField } from "../../ui/fields";
 import { formatCount } from "../../ui/format";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { RefreshButton } from "../../ui/RefreshButton";
+import { chosen, UrlChoice, type Menu } from "../../ui/UrlChoice";
 import { ConnectionState, Literal, Time } from "../../ui/values";
 import { ClientDetail } from "./ClientDetail";
 import { ClientLink } from "./ClientLink";
 import { ExportForm } from "./ExportForm";
 import { searchClients, type Filters } from "./search";
 
-/** The options of each menu, by label. */
-const MENUS: Record<string, Record<string, Filters>> = {
-  State: { "Any state": { connected: undefined }, Connected: { connected: true }, Offline: { connected: false } },
-  Type: {
-    "Any type": { client_type: undefined },
-    Devices: { client_type: "device" },
-    Applications: { client_type: "application" },
+/** The URL has the same parameters as the API. */
+const MENUS: Menu[] = [
+  {
+    label: "State",
+    param: "connected",
+    options: [
+      { value: "", label: "Any state" },
+      { value: "true", label: "Connected" },
+      { value: "false", label: "Offline" },
+    ],
   },
-  Backlog: {
-    "Any backlog": { min_backlog: undefined },
-    "With backlog": { min_backlog: 1 },
-    "Backlog ≥ 100": { min_backlog: 100 },
+  {
+    label: "Type",
+    param: "client_type",
+    options: [
+      { value: "", label: "Any type" },
+      { value: "device", label: "Devices" },
+      { value: "application", label: "Applications" },
+    ],
   },
-  Drops: { "Any drops": { min_drops: undefined }, "With drops": { min_drops: 1 } },
-  Order: {
-    "By client ID": { sort: "client" },
-    "Largest backlog": { sort: "backlog" },
-    "Most drops": { sort: "drops" },
-    "Most filters": { sort: "subscriptions" },
-    "Newest first": { sort: "since" },
+  {
+    label: "Backlog",
+    param: "min_backlog",
+    options: [
+      { value: "", label: "Any backlog" },
+      { value: "1", label: "With backlog" },
+      { value: "100", label: "Backlog ≥ 100" },
+    ],
   },
-};
+  {
+    label: "Drops",
+    param: "min_drops",
+    options: [
+      { value: "", label: "Any drops" },
+      { value: "1", label: "With drops" },
+    ],
+  },
+  {
+    label: "Order",
+    param: "sort",
+    options: [
+      { value: "", label: "By client ID" },
+      { value: "backlog", label: "Largest backlog" },
+      { value: "drops", label: "Most drops" },
+      { value: "subscriptions", label: "Most filters" },
+      { value: "since", label: "Newest first" },
+    ],
+  },
+];
+
+function filtersOf(params: URLSearchParams): Filters {
+  const choices = MENUS.map((menu) => [menu.param, chosen(menu, params).value || undefined]);
+  return { ...Object.fromEntries(choices), search: params.get("search") ?? undefined };
+}
 
 export function Clients() {
   const client = useRoute().params.get("client");
@@ -44,7 +76,8 @@ export function Clients() {
 
 function ClientList() {
   const { tenant } = useScope();
-  const [filters, update] = useSetState<Filters>({});
+  const { params } = useRoute();
+  const filters = filtersOf(params);
   const actions = (
     <>
       <DialogButton label="Export CSV" variant="default" needs="viewer">
@@ -57,9 +90,13 @@ function ClientList() {
   return (
     <Page title="Clients" summary={`Connected clients and offline sessions of tenant ${tenant}.`} actions={actions}>
       <Group gap="xs">
-        <SearchField label="Client ID, user or address" onSearch={(search) => update({ search })} />
-        {Object.entries(MENUS).map(([label, options]) => (
-          <Choice key={label} label={label} options={options} onChoose={update} />
+        <SearchField
+          label="Client ID, user or address"
+          initial={filters.search}
+          onSearch={(search) => replaceParams({ search })}
+        />
+        {MENUS.map((menu) => (
+          <UrlChoice key={menu.param} menu={menu} params={params} />
         ))}
       </Group>
       <PagedTable

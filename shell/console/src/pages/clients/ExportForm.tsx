@@ -1,10 +1,11 @@
-import { useEffect, useRef, useState } from "react";
+import { useState } from "react";
 import { loadPage, type PageLoader } from "../../api/paging";
 import { useScope } from "../../app/scope";
 import { MissingEdges } from "../../ui/alerts";
 import { downloadCsv, type Cell } from "../../ui/csv";
 import { Dialog, FormDialog } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
+import { useCloseSignal } from "../../ui/useCloseSignal";
 import type { Client } from "./search";
 
 const COLUMNS: Record<string, (client: Client) => Cell> = {
@@ -27,13 +28,7 @@ const COLUMNS: Record<string, (client: Client) => Cell> = {
 export function ExportForm({ load }: { load: PageLoader<Client> }) {
   const { tenant } = useScope();
   const [loaded, setLoaded] = useState(0);
-  const open = useRef(false);
-  useEffect(() => {
-    open.current = true;
-    return () => {
-      open.current = false;
-    };
-  }, []);
+  const closeSignal = useCloseSignal();
 
   async function download() {
     const rows: Cell[][] = [];
@@ -41,7 +36,7 @@ export function ExportForm({ load }: { load: PageLoader<Client> }) {
     let after: string | undefined;
     do {
       const page = await loadPage(load, 1000, after);
-      if (!open.current) return;
+      if (closeSignal().aborted) return;
       rows.push(...page.items.map((client) => Object.values(COLUMNS).map((cell) => cell(client))));
       page.missing?.forEach((edge) => missing.add(edge));
       setLoaded(rows.length);

@@ -1,5 +1,6 @@
 import { Group } from "@mantine/core";
-import { api, bodyOf } from "../../api/client";
+import { api, bodyOf, type Schemas } from "../../api/client";
+import type { PageLoader } from "../../api/paging";
 import { useScope } from "../../app/scope";
 import { Dialog, DialogButton, FormDialog } from "../../ui/dialog";
 import { formatBytes, formatCount } from "../../ui/format";
@@ -9,6 +10,39 @@ import { PagedTable } from "../../ui/PagedTable";
 import { fromBase64, PayloadButton, PayloadPreview } from "../../ui/Payload";
 import { RefreshButton } from "../../ui/RefreshButton";
 import { Literal, Status, Time } from "../../ui/values";
+
+/** The oldest messages of a session or group. */
+export function QueueTable({
+  inputs,
+  load,
+}: {
+  inputs: unknown[];
+  load: PageLoader<Schemas["Page_QueuedMessage"]["items"][number]>;
+}) {
+  return (
+    <PagedTable
+      onDemand
+      label="Queued messages"
+      empty="The queue is empty."
+      inputs={inputs}
+      load={load}
+      columns={{
+        Topic: (message) => <Literal>{message.topic}</Literal>,
+        Payload: (message) => <PayloadPreview bytes={fromBase64(message.payload)} />,
+        "Published by": ({ origin }) => <OriginCell origin={origin} />,
+        State: ({ inflight }) => (
+          <Status color={inflight ? "blue" : "gray"}>{inflight ? "In flight" : "Waiting"}</Status>
+        ),
+        QoS: (message) => message.qos,
+        Size: (message) => formatBytes(message.size),
+        Expires: (message) => <Time ms={message.expires} absent="Never" />,
+      }}
+      actions={({ topic, payload, size, origin }) => (
+        <PayloadButton topic={topic} bytes={fromBase64(payload)} size={size} origin={origin} />
+      )}
+    />
+  );
+}
 
 export function Queue({ client }: { client: string }) {
   const params = { path: { tenant: useScope().tenant, client } };
@@ -27,27 +61,7 @@ export function Queue({ client }: { client: string }) {
         </DialogButton>
         <Note>Up to 100 of the oldest messages. Viewing does not remove them.</Note>
       </Group>
-      <PagedTable
-        onDemand
-        label="Queued messages"
-        empty="The queue is empty."
-        inputs={[params]}
-        load={() => api.GET("/tenants/{tenant}/sessions/{client}/queue", { params })}
-        columns={{
-          Topic: (message) => <Literal>{message.topic}</Literal>,
-          Payload: (message) => <PayloadPreview bytes={fromBase64(message.payload)} />,
-          "Published by": ({ origin }) => <OriginCell origin={origin} />,
-          State: ({ inflight }) => (
-            <Status color={inflight ? "blue" : "gray"}>{inflight ? "In flight" : "Waiting"}</Status>
-          ),
-          QoS: (message) => message.qos,
-          Size: (message) => formatBytes(message.size),
-          Expires: (message) => <Time ms={message.expires} absent="Never" />,
-        }}
-        actions={({ topic, payload, size, origin }) => (
-          <PayloadButton topic={topic} bytes={fromBase64(payload)} size={size} origin={origin} />
-        )}
-      />
+      <QueueTable inputs={[params]} load={() => api.GET("/tenants/{tenant}/sessions/{client}/queue", { params })} />
     </>
   );
 }

@@ -147,8 +147,8 @@ function ConnectorList(): ReactNode {
         )}
       />
       <Note>
-        Select a name for its settings, all counters and a preview. Counters restart with the node. A stalled connector
-        has a backlog but is delivering none of it.
+        Select a name for its settings, all counters, a preview and Rewind. Counters restart with the node. A stalled
+        connector has a backlog but is delivering none of it.
       </Note>
     </Page>
   );

@@ -4,7 +4,7 @@ import { ON_DEMAND } from "../../api/cache";
 import { api, bodyOf } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { ErrorAlert } from "../../ui/alerts";
-import { Dialog } from "../../ui/dialog";
+import { Dialog, DialogButton } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 import { Loading, Note } from "../../ui/Page";
 import { TabSet } from "../../ui/TabSet";
@@ -12,6 +12,7 @@ import { CodeBlock, Facts, Time } from "../../ui/values";
 import { ClientLink } from "../clients/ClientLink";
 import { typeOf, TYPES, type Connector, type ConnectorType } from "./keys";
 import { Preview } from "./Preview";
+import { RewindForm } from "./RewindForm";
 import { TableDefinition } from "./TableDefinition";
 
 const TEST_SCOPES: Partial<Record<ConnectorType, string>> = {
@@ -38,6 +39,9 @@ export function ConnectorDetails({ connector }: { connector: Connector }) {
           "Time of the error": last_error_at ? <Time ms={last_error_at} /> : null,
         }}
       />
+      <DialogButton label="Rewind" variant="default" mr="auto">
+        <RewindForm name={connector.name} />
+      </DialogButton>
       <TabSet
         tabs={{
           Settings: <CodeBlock>{settings.join("\n")}</CodeBlock>,

@@ -1,14 +1,28 @@
 import { Paper, Text } from "@mantine/core";
+import { useRoute } from "../../app/route";
 import { useScope } from "../../app/scope";
 import { ErrorAlert, MissingEdges } from "../../ui/alerts";
+import { Chart, type Series } from "../../ui/Chart";
 import { formatBytes, formatCount } from "../../ui/format";
 import { Loading, Note, Page } from "../../ui/Page";
+import { chosen, UrlChoice, type Menu } from "../../ui/UrlChoice";
 import { Alarms } from "./Alarms";
-import { Chart, type Series } from "./Chart";
 import { FirstClient } from "./FirstClient";
 import { rateOf, useSamples, type Sample } from "./samples";
+import { UsageCharts } from "./UsageCharts";
 
-const CHARTS: Record<string, Series[]> = {
+/** The values are hours of stored usage. Without one, the charts show live samples. */
+const RANGES: Menu = {
+  label: "Range",
+  param: "hours",
+  options: [
+    { value: "", label: "Last 15 minutes" },
+    { value: "24", label: "Last 24 hours" },
+    { value: "168", label: "Last 7 days" },
+  ],
+};
+
+const CHARTS: Record<string, Series<Sample>[]> = {
   "Messages per second": [
     { label: "Received", color: "#5c7cfa", read: rateOf("published") },
     { label: "Delivered", color: "#12b886", read: rateOf("delivered") },
@@ -57,13 +71,20 @@ export function Overview() {
   const scope = useScope();
   const tenant = scope.tenantChosen ? scope.tenant : undefined;
   const { data, error, isPending } = useSamples(tenant);
+  const { params } = useRoute();
+  const range = chosen(RANGES, params);
   const samples = data?.samples ?? [];
   const latest = samples.at(-1);
   return (
     <Page
       title="Overview"
-      summary={`The last 15 minutes of ${tenant ? `tenant ${tenant}` : "all tenants"}. Totals are counted since startup.`}
-      actions={data && <Note>Version {data.version}</Note>}
+      summary={`The ${range.label.toLowerCase()} of ${tenant ? `tenant ${tenant}` : "all tenants"}. Totals are counted since startup.`}
+      actions={
+        <>
+          {data && <Note>Version {data.version}</Note>}
+          <UrlChoice menu={RANGES} params={params} />
+        </>
+      }
     >
       <ErrorAlert error={error} />
       <Alarms tenant={tenant} />
@@ -73,11 +94,15 @@ export function Overview() {
           <MissingEdges edges={latest.missing} />
           {latest.connections <= 1 && latest.published === 0 && <FirstClient />}
           <Totals sample={latest} />
-          <div className="charts">
-            {Object.entries(CHARTS).map(([title, series]) => (
-              <Chart key={title} title={title} series={series} samples={samples} />
-            ))}
-          </div>
+          {range.value ? (
+            <UsageCharts tenant={tenant} count={Number(range.value)} now={latest.at} />
+          ) : (
+            <div className="charts">
+              {Object.entries(CHARTS).map(([title, series]) => (
+                <Chart key={title} title={title} series={series} samples={samples} />
+              ))}
+            </div>
+          )}
         </>
       )}
     </Page>

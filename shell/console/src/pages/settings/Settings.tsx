@@ -4,8 +4,9 @@ import { useConsoleSettings } from "../../api/login";
 import { useBranding } from "../../app/branding";
 import { ErrorAlert, MissingEdges } from "../../ui/alerts";
 import { Dialog, DialogButton, FormDialog } from "../../ui/dialog";
-import { Heading, Page } from "../../ui/Page";
+import { Heading, Note, Page } from "../../ui/Page";
 import { Facts, Locked } from "../../ui/values";
+import { BackupForm } from "./BackupForm";
 import { BrandingForm } from "./BrandingForm";
 
 async function reload() {
@@ -33,7 +34,7 @@ export function Settings() {
   const { data, error } = useConsoleSettings();
   const { name, color, logo } = useBranding();
   return (
-    <Page title="Settings" summary="The console's appearance for all tenants, and the configuration file.">
+    <Page title="Settings" summary="The console's appearance for all tenants, the configuration file and backups.">
       <ErrorAlert error={error} />
       <Group justify="space-between">
         <Heading>Branding</Heading>
@@ -66,6 +67,13 @@ export function Settings() {
           }}
         />
       )}
+      <Group justify="space-between" mt="md">
+        <Heading>Backup</Heading>
+        <DialogButton label="Download backup" variant="default">
+          <BackupForm />
+        </DialogButton>
+      </Group>
+      <Note>An admin can save the whole broker or one tenant to a file while clients stay connected.</Note>
     </Page>
   );
 }

@@ -3,20 +3,21 @@ import { useScope } from "../../app/scope";
 import type { TableProps } from "../../ui/DataTable";
 import { yesNo } from "../../ui/format";
 import { PagedTable } from "../../ui/PagedTable";
-import { ConnectionState, Literal } from "../../ui/values";
+import { ConnectionState } from "../../ui/values";
 import { ClientLink } from "../clients/ClientLink";
+import { SubscriptionFilter } from "../groups/GroupLink";
 
 const RETAIN_HANDLING = ["Always", "If new", "Never"];
 
 export const SUBSCRIPTION_COLUMNS: TableProps<Schemas["SubscriptionView"]>["columns"] = {
-  "Topic filter": (subscription) => <Literal>{subscription.filter}</Literal>,
+  "Topic filter": (subscription) => <SubscriptionFilter filter={subscription.filter} />,
   QoS: (subscription) => subscription.qos,
   "No Local": (subscription) => yesNo(subscription.no_local),
   "Retain As Published": (subscription) => yesNo(subscription.retain_as_published),
   "Send retained": (subscription) => RETAIN_HANDLING[subscription.retain_handling],
 };
 
-export function SubscriberTable(filters: { topic?: string; search?: string; filter?: string }) {
+export function SubscriberTable(filters: { topic?: string; search?: string }) {
   const { tenant } = useScope();
   return (
     <PagedTable<Schemas["Ranked_SubscriberView"]["items"][number]>
@@ -34,7 +35,7 @@ export function SubscriberTable(filters: { topic?: string; search?: string; filt
             <ConnectionState connected={connected} /> {node}
           </>
         ),
-        ...(filters.filter ? { QoS: ({ qos }) => qos } : SUBSCRIPTION_COLUMNS),
+        ...SUBSCRIPTION_COLUMNS,
       }}
     />
   );

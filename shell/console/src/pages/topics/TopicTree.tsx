@@ -1,20 +1,16 @@
 import { Button, Group, Paper, UnstyledButton } from "@mantine/core";
-import { useInfiniteQuery } from "@tanstack/react-query";
 import { ChevronDown, ChevronRight, Dot } from "lucide-react";
 import { useState } from "react";
-import { ON_DEMAND } from "../../api/cache";
-import { api, bodyOf, type Schemas } from "../../api/client";
-import { useScope } from "../../app/scope";
 import { ErrorAlert } from "../../ui/alerts";
 import { Empty } from "../../ui/DataTable";
 import { formatBytes, formatCount } from "../../ui/format";
 import { Loading, Note } from "../../ui/Page";
 import { Literal, Status } from "../../ui/values";
 import { MessageActions } from "./MessageActions";
+import { useTopicLevel, type TopicNode } from "./topicLevel";
+import { TopicLink } from "./TopicLink";
 
-const PAGE_SIZE = 50;
-
-function Branch({ topic, size, descendants }: Schemas["Page_TopicView"]["items"][number]) {
+function Branch({ topic, retainedBytes, descendants }: TopicNode) {
   const [open, setOpen] = useState(false);
   const level = topic.slice(topic.lastIndexOf("/") + 1);
   const name = level ? <Literal>{level}</Literal> : <i>empty level</i>;
@@ -33,9 +29,10 @@ function Branch({ topic, size, descendants }: Schemas["Page_TopicView"]["items"]
             {name}
           </span>
         )}
-        {size != null && (
+        {retainedBytes !== undefined && (
           <Group gap={4} ml="auto" role="group" aria-label={topic}>
-            <Note>{formatBytes(size)}</Note>
+            <Note>{formatBytes(retainedBytes)}</Note>
+            <TopicLink topic={topic} label="History" />
             <MessageActions topic={topic} />
           </Group>
         )}
@@ -47,33 +44,19 @@ function Branch({ topic, size, descendants }: Schemas["Page_TopicView"]["items"]
 
 /** One level of the tree. Each branch loads when it is opened. */
 export function TopicTree({ prefix }: { prefix?: string }) {
-  const { tenant } = useScope();
-  const { data, error, hasNextPage, fetchNextPage } = useInfiniteQuery({
-    ...ON_DEMAND,
-    gcTime: 0,
-    queryKey: ["topics", tenant, prefix],
-    initialPageParam: undefined as string | undefined,
-    queryFn: ({ pageParam: after }) =>
-      bodyOf(
-        api.GET("/tenants/{tenant}/topics", {
-          params: { path: { tenant }, query: { prefix, after, limit: PAGE_SIZE } },
-        }),
-      ),
-    getNextPageParam: (page) => page.next,
-  });
-  if (!data) return error ? <ErrorAlert error={error} /> : <Loading />;
-  const children = data.pages.flatMap((page) => page.items);
-  if (children.length === 0 && !error) return <Empty>No retained messages found.</Empty>;
+  const { nodes, total, error, loadMore } = useTopicLevel(prefix);
+  if (!nodes) return error ? <ErrorAlert error={error} /> : <Loading />;
+  if (nodes.length === 0 && !error) return <Empty>No retained messages found.</Empty>;
   const level = (
     <>
       <ul className="tree">
-        {children.map((child) => (
-          <Branch key={child.topic} {...child} />
+        {nodes.map((node) => (
+          <Branch key={node.topic} {...node} />
         ))}
-        {hasNextPage && (
+        {loadMore && (
           <li>
-            <Button variant="subtle" size="compact-sm" onClick={() => fetchNextPage({ cancelRefetch: false })}>
-              Show more ({formatCount(children.length)} of {formatCount(data.pages.at(-1)?.total ?? 0)})
+            <Button variant="subtle" size="compact-sm" onClick={loadMore}>
+              Show more ({formatCount(nodes.length)} of {formatCount(total)})
             </Button>
           </li>
         )}

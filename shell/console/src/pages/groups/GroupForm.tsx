@@ -1,0 +1,61 @@
+import { Checkbox } from "@mantine/core";
+import { useState } from "react";
+import { api } from "../../api/client";
+import { useScope } from "../../app/scope";
+import { FormDialog } from "../../ui/dialog";
+import type { FormValues } from "../../ui/form";
+import { NativeSelect, TextInput } from "../../ui/inputs";
+import { Note } from "../../ui/Page";
+import { NameAndFilter, saveDeclaration, settingOf, type Declaration } from "../streams/declaration";
+import { ORDERS } from "./order";
+
+/** Edits `group`, or declares one for which `name` and `filter` are suggested. */
+export function GroupForm({ group, ...suggested }: { group?: Declaration; name?: string; filter?: string }) {
+  const { tenant } = useScope();
+  const [initialOrder, level = "2"] = settingOf(group, "order").split(":");
+  const [order, setOrder] = useState(initialOrder || "none");
+  const input = (name: string) => ({ name, defaultValue: settingOf(group, name) });
+  function save(form: FormValues) {
+    const settings = {
+      filter: form.text("filter"),
+      order: order === "level" ? `level:${form.number("level")}` : order,
+      single_active: form.checked("single_active"),
+      max_messages: form.number("max_messages"),
+      max_size: form.optional("max_size"),
+      ack_timeout: form.optional("ack_timeout"),
+    };
+    return saveDeclaration(form, group, (name, headers) =>
+      api.PUT("/tenants/{tenant}/groups/{name}", { params: { path: { tenant, name } }, headers, body: { settings } }),
+    );
+  }
+  return (
+    <FormDialog title={group ? `Edit ${group.name}` : "New group"} submit={save}>
+      <div className="columns">
+        <NameAndFilter former={group} {...suggested} />
+        <NativeSelect
+          name="order"
+          label="Order"
+          data={Object.entries(ORDERS).map(([value, label]) => ({ value, label }))}
+          value={order}
+          onChange={(event) => setOrder(event.target.value)}
+        />
+        {order === "level" && (
+          <TextInput name="level" label="Topic level, from 1" type="number" min={1} defaultValue={level} required />
+        )}
+        <TextInput label="Acknowledgement timeout" placeholder="30s" {...input("ack_timeout")} />
+        <TextInput label="Maximum messages" type="number" min={1} placeholder="1000000" {...input("max_messages")} />
+        <TextInput label="Maximum size" placeholder="1GiB" {...input("max_size")} />
+      </div>
+      <Checkbox
+        name="single_active"
+        label="Single active member"
+        description="One member receives all messages in order. The others stand by."
+        defaultChecked={group?.settings.single_active === true}
+      />
+      <Note>
+        Members subscribe to $share/NAME/FILTER. Beyond a maximum, the oldest messages are dropped. The filter cannot be
+        changed later.
+      </Note>
+    </FormDialog>
+  );
+}

@@ -1,0 +1,48 @@
+import { Checkbox } from "@mantine/core";
+import { api } from "../../api/client";
+import { useScope } from "../../app/scope";
+import { FormDialog } from "../../ui/dialog";
+import type { FormValues } from "../../ui/form";
+import { TextInput } from "../../ui/inputs";
+import { Note } from "../../ui/Page";
+import { NameAndFilter, saveDeclaration, settingOf, type Declaration } from "./declaration";
+
+/** Edits `stream`, or creates one for which `filter` is suggested. */
+export function StreamForm({ stream, filter }: { stream?: Declaration; filter?: string }) {
+  const { tenant } = useScope();
+  function save(form: FormValues) {
+    const settings = {
+      filter: form.text("filter"),
+      keep: form.optional("keep"),
+      max_size: form.optional("max_size"),
+      keep_qos0: form.checked("keep_qos0"),
+    };
+    return saveDeclaration(form, stream, (name, headers) =>
+      api.PUT("/tenants/{tenant}/streams/{name}", { params: { path: { tenant, name } }, headers, body: { settings } }),
+    );
+  }
+  return (
+    <FormDialog title={stream ? `Edit ${stream.name}` : "New stream"} submit={save}>
+      <div className="columns">
+        <NameAndFilter former={stream} name={filter?.match(/[\w-]{1,64}/)?.[0]} filter={filter} />
+        <TextInput name="keep" label="Keep for" placeholder="7d" defaultValue={settingOf(stream, "keep")} />
+        <TextInput
+          name="max_size"
+          label="Maximum size"
+          placeholder="1GiB"
+          defaultValue={settingOf(stream, "max_size")}
+        />
+      </div>
+      <Checkbox
+        name="keep_qos0"
+        label="Keep QoS 0 messages too"
+        defaultChecked={stream?.settings.keep_qos0 !== false}
+      />
+      <Note>
+        {stream
+          ? "Lowering a limit deletes the oldest messages. The filter cannot be changed."
+          : "The history starts now. The filter cannot be changed later, or overlap that of another stream."}
+      </Note>
+    </FormDialog>
+  );
+}

@@ -1,0 +1,137 @@
+import { Alert, Button, Group } from "@mantine/core";
+import { useQuery } from "@tanstack/react-query";
+import { useState } from "react";
+import { ON_DEMAND } from "../../api/cache";
+import { hasCode } from "../../api/client";
+import { useRoute } from "../../app/route";
+import { useHasRole, useScope } from "../../app/scope";
+import { ErrorAlert, Warning } from "../../ui/alerts";
+import { DataTable } from "../../ui/DataTable";
+import { DialogButton } from "../../ui/dialog";
+import { formatCount } from "../../ui/format";
+import { SenderCell } from "../../ui/Origin";
+import { Loading, Note } from "../../ui/Page";
+import { fromBase64, PayloadButton, PayloadPreview } from "../../ui/Payload";
+import { chosen, UrlChoice, type Menu } from "../../ui/UrlChoice";
+import { Literal, Time } from "../../ui/values";
+import { StreamForm } from "../streams/StreamForm";
+import { loadHistory, timeOf, type History, type StoredMessage } from "./history";
+import { Plot } from "./Plot";
+import { readingsOf } from "./readings";
+
+const ROWS_PER_STEP = 50;
+const RANGES: Menu = {
+  label: "Range",
+  param: "range",
+  options: [
+    { value: "15m", label: "Last 15 minutes" },
+    { value: "1h", label: "Last hour" },
+    { value: "1d", label: "Last day" },
+    { value: "7d", label: "Last week" },
+  ],
+};
+
+function NoStream({ filter }: { filter: string }) {
+  const mayCreate = useHasRole("admin");
+  return (
+    <Alert role="note" title="No stream keeps these messages">
+      <Group justify="space-between">
+        <span>
+          A history needs one stream whose filter covers <Literal>{filter}</Literal>.{" "}
+          {mayCreate ? "It starts when you create the stream." : "An admin can create it."}
+        </span>
+        <DialogButton label="Create a stream" m={4}>
+          <StreamForm filter={filter} />
+        </DialogButton>
+      </Group>
+    </Alert>
+  );
+}
+
+function Coverage({ history: { messages, isCut, begins } }: { history: History }) {
+  return (
+    <>
+      {isCut && (
+        <Warning>
+          The range was cut short, because it has too many messages to load.{" "}
+          {messages.length > 0 && (
+            <>
+              These are from <Time ms={timeOf(messages[0])} /> to <Time ms={timeOf(messages.at(-1))} />.
+            </>
+          )}
+        </Warning>
+      )}
+      {begins !== undefined && (
+        <Note>
+          The history begins only at <Time ms={begins} />.
+        </Note>
+      )}
+    </>
+  );
+}
+
+function MessageTable({ messages }: { messages: StoredMessage[] }) {
+  const [rows, setRows] = useState(ROWS_PER_STEP);
+  return (
+    <>
+      <DataTable
+        label="Recent messages"
+        empty="No messages found in this range."
+        items={messages.slice(-rows).reverse()}
+        columns={{
+          Time: (message) => <Time ms={timeOf(message)} />,
+          Topic: ({ topic }) => <Literal>{topic}</Literal>,
+          Payload: ({ payload }) => <PayloadPreview bytes={fromBase64(payload)} />,
+          "Published by": ({ origin }) => <SenderCell origin={origin} />,
+          QoS: ({ qos }) => qos,
+        }}
+        actions={({ topic, payload, origin }) => (
+          <PayloadButton topic={topic} bytes={fromBase64(payload)} size={atob(payload).length} origin={origin} />
+        )}
+      />
+      {messages.length > rows && (
+        <Button variant="default" size="xs" mr="auto" onClick={() => setRows(rows + ROWS_PER_STEP)}>
+          Show more ({formatCount(rows)} of {formatCount(messages.length)})
+        </Button>
+      )}
+    </>
+  );
+}
+
+/** The history of a topic or filter, with a plot of its numbers. */
+export function RecentMessages({ filter }: { filter: string }) {
+  const { tenant } = useScope();
+  const { params } = useRoute();
+  const range = chosen(RANGES, params).value;
+  const { data, error, isPending } = useQuery({
+    ...ON_DEMAND,
+    gcTime: 0,
+    structuralSharing: false,
+    queryKey: ["history", tenant, filter, range],
+    async queryFn({ signal }) {
+      const history = await loadHistory(tenant, filter, range, signal);
+      return { ...history, ...readingsOf(history.messages) };
+    },
+  });
+  if (hasCode(error, "no_stream")) return <NoStream filter={filter} />;
+  const [first, ...others] = data?.fields.map((field) => ({ value: field, label: field })) ?? [];
+  const fields: Menu | undefined = first && { label: "Field to plot", param: "field", options: [first, ...others] };
+  return (
+    <>
+      <Group gap="xs">
+        <UrlChoice menu={RANGES} params={params} />
+        {fields && others.length > 0 && <UrlChoice menu={fields} params={params} />}
+        {data && <Note>Messages: {formatCount(data.messages.length)}</Note>}
+      </Group>
+      <ErrorAlert error={error} />
+      {isPending && <Loading />}
+      {data && (
+        <>
+          <Coverage history={data} />
+          {fields && <Plot readings={data.readings} field={chosen(fields, params).value} />}
+          <MessageTable messages={data.messages} />
+        </>
+      )}
+    </>
+  );
+}

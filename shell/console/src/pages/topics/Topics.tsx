@@ -1,0 +1,67 @@
+import { Group } from "@mantine/core";
+import { api } from "../../api/client";
+import { replaceParams, useRoute } from "../../app/route";
+import { useScope } from "../../app/scope";
+import { SearchField } from "../../ui/fields";
+import { formatBytes } from "../../ui/format";
+import { Page } from "../../ui/Page";
+import { PagedTable } from "../../ui/PagedTable";
+import { RefreshButton } from "../../ui/RefreshButton";
+import { TabSet } from "../../ui/TabSet";
+import { Literal, Time } from "../../ui/values";
+import { MessageActions } from "./MessageActions";
+import { RecentMessages } from "./RecentMessages";
+import { TopicTree } from "./TopicTree";
+
+function RetainedMessages({ filter }: { filter: string }) {
+  const { tenant } = useScope();
+  return (
+    <PagedTable
+      onDemand
+      label="Retained topics"
+      empty="No retained messages found."
+      inputs={[tenant, filter]}
+      load={(page) =>
+        api.GET("/tenants/{tenant}/retained", { params: { path: { tenant }, query: { ...page, filter } } })
+      }
+      rowKey={(message) => message.topic}
+      columns={{
+        Topic: (message) => <Literal>{message.topic}</Literal>,
+        Size: (message) => formatBytes(message.size),
+        QoS: (message) => message.qos,
+        Expires: (message) => <Time ms={message.expires} absent="Never" />,
+      }}
+      actions={({ topic }) => <MessageActions topic={topic} />}
+    />
+  );
+}
+
+export function Topics() {
+  const { tenant } = useScope();
+  const filter = useRoute().params.get("topic");
+  return (
+    <Page
+      title="Topics"
+      summary={`The retained topics of tenant ${tenant}. Enter any topic or filter to see and plot its recent messages.`}
+      actions={<RefreshButton />}
+    >
+      <Group>
+        <SearchField
+          label="Topic or filter, such as site/#"
+          initial={filter}
+          onSearch={(topic) => replaceParams({ topic })}
+        />
+      </Group>
+      {filter ? (
+        <TabSet
+          tabs={{
+            "Recent messages": <RecentMessages filter={filter} />,
+            "Retained messages": <RetainedMessages filter={filter} />,
+          }}
+        />
+      ) : (
+        <TopicTree />
+      )}
+    </Page>
+  );
+}

@@ -1,0 +1,58 @@
+import { writeFileSync } from "node:fs";
+import { expect } from "@playwright/test";
+import { runMast } from "../scripts/broker.js";
+import { test } from "./fixtures";
+
+const WITHOUT_PICKER = "window.showSaveFilePicker = undefined";
+// A test cannot operate the native dialog, so it gets a file in the browser's private file system.
+const WITH_PICKER = `window.showSaveFilePicker = async () =>
+  (await navigator.storage.getDirectory()).getFileHandle("picked", { create: true })`;
+
+test("downloads a backup in three steps", async ({ page, ui, broker }) => {
+  await (await broker.connect({})).publishAsync("state", "x".repeat(200_000), { qos: 1, retain: true });
+  await page.addInitScript(WITHOUT_PICKER);
+  await ui.logIn(broker.consoleUrl, broker.token());
+  await ui.open("Settings");
+  await ui.press("Download backup");
+  await ui.expectAccessible();
+  const [download] = await Promise.all([page.waitForEvent("download"), ui.submit()]);
+  await ui.dismiss("Backup downloaded");
+  expect(download.suggestedFilename()).toMatch(/^mast-.*\.backup$/);
+  expect(runMast("restore", await download.path(), "--check")).toMatch(/retained messages: 1,/);
+});
+
+test("streams the selected tenant's backup into a file", async ({ page, ui, broker }, testInfo) => {
+  await broker.api("POST", "/tenants", { name: "acme" });
+  await page.addInitScript(WITH_PICKER);
+  await ui.logIn(`${broker.consoleUrl}#/settings?tenant=acme`, broker.token());
+  await ui.press("Download backup");
+  await ui.submit();
+  await ui.dismiss("Backup downloaded");
+  const bytes = await page.evaluate(async () => {
+    const handle = await (await navigator.storage.getDirectory()).getFileHandle("picked");
+    return [...new Uint8Array(await (await handle.getFile()).arrayBuffer())];
+  });
+  const file = testInfo.outputPath("acme.backup");
+  writeFileSync(file, Buffer.from(bytes));
+  expect(runMast("restore", file, "--check")).toMatch(/acme/);
+});
+
+test("reports a backup that fails after its response has started", async ({ page, ui, broker }) => {
+  const END_FRAME_BYTES = 37;
+  let ending = "";
+  let downloads = 0;
+  page.on("download", () => downloads++);
+  await page.route("**/backup", async (route) => {
+    const start = (await (await route.fetch()).body()).subarray(0, -END_FRAME_BYTES);
+    await route.fulfill({ body: Buffer.concat([start, Buffer.from(ending)]) });
+  });
+  await page.addInitScript(WITHOUT_PICKER);
+  await ui.logIn(`${broker.consoleUrl}#/settings`, broker.token());
+  await ui.press("Download backup");
+  await ui.submit();
+  await expect(ui.dialog).toContainText("The backup failed: the download ended early");
+  ending = "\x09\0\0\0\x09disk full";
+  await ui.submit();
+  await expect(ui.dialog).toContainText("The backup failed: disk full");
+  expect(downloads).toBe(0);
+});
