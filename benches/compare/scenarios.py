@@ -37,6 +37,7 @@ SCENARIOS = [
     Scenario("fanin.q1", "Fan-in, QoS 1", "fanin --pubs 50 --subs 1 --qos 1 --window 8", "all"),
     Scenario("p2p.q0", "Point to point, QoS 0", f"{PAIRS} --qos 0", "pair"),
     Scenario("p2p.q1", "Point to point, QoS 1", f"{PAIRS} --qos 1", "pair"),
+    Scenario("p2p.q1.persistent", "Point to point, QoS 1, persistent sessions", f"{PAIRS} --qos 1 --sub-expiry 600"),
     Scenario("p2p.q2", "Point to point, QoS 2", f"{PAIRS} --qos 2"),
     Scenario("p2p.q1.1k", "Point to point, QoS 1, 1 KiB", f"{PAIRS} --qos 1 --size 1024", "pair"),
     Scenario("fanout100.q0", "Fan-out to 100, QoS 0", "fanout --subs 100 --qos 0 --window 50", "all"),

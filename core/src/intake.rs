@@ -1,5 +1,6 @@
-//! What a shard adds to the messages that it accepts, and which QoS 0 messages it stores.
+//! What a shard adds to the messages that it accepts, and which messages it stores for whom.
 
+use crate::declared::{Declared, GroupPolicy, StreamPolicy};
 use crate::ids::TenantId;
 use crate::topic;
 use alloc::boxed::Box;
@@ -16,9 +17,10 @@ pub struct Intake {
     hides_usernames: bool,
     /// The filters of each tenant, and under `None` those of all tenants. The values are unused.
     stored_qos0: BTreeMap<Option<TenantId>, BTreeMap<Box<str>, bool>>,
+    declared: BTreeMap<TenantId, Declared>,
 }
 
-crate::field::fields! { Intake { adds_origin, hides_usernames, stored_qos0 } }
+crate::field::fields! { Intake { adds_origin, hides_usernames, stored_qos0, declared } }
 
 impl Intake {
     /// Whether new messages get an origin. Every node that may read them must understand it.
@@ -45,6 +47,37 @@ impl Intake {
     /// Stores the QoS 0 messages that match a valid `filter`, in one tenant or in all.
     pub fn store_qos0(&mut self, tenant: Option<TenantId>, filter: &str) {
         self.stored_qos0.entry(tenant).or_default().insert(filter.into(), true);
+    }
+
+    /// Declares a group of a tenant.
+    #[doc(hidden)]
+    pub fn declare_group(&mut self, tenant: TenantId, name: &str, policy: GroupPolicy) {
+        self.declared.entry(tenant).or_default().groups.insert(name.into(), policy);
+    }
+
+    /// Declares a stream of a tenant.
+    #[doc(hidden)]
+    pub fn declare_stream(&mut self, tenant: TenantId, policy: StreamPolicy) {
+        self.declared.entry(tenant).or_default().streams.push(policy);
+    }
+
+    #[inline]
+    pub(crate) fn declared(&self, tenant: TenantId) -> Option<&Declared> {
+        self.declared.get(&tenant)
+    }
+
+    pub(crate) fn has_groups(&self) -> bool {
+        self.declared.values().any(|declared| !declared.groups.is_empty())
+    }
+
+    pub(crate) fn streams(&self) -> impl Iterator<Item = (TenantId, &StreamPolicy)> {
+        self.declared.iter().flat_map(|(tenant, own)| own.streams.iter().map(|stream| (*tenant, stream)))
+    }
+
+    /// Whether a stream holds all messages of a filter or topic.
+    #[inline]
+    pub(crate) fn is_in_stream(&self, tenant: TenantId, filter: &str) -> bool {
+        self.declared(tenant).is_some_and(|declared| declared.stream_of(filter).is_some())
     }
 
     #[inline]

@@ -19,6 +19,10 @@ pub mod codec;
 pub mod conn;
 #[doc(hidden)]
 pub mod connector;
+#[doc(hidden)]
+pub mod declared;
+#[doc(hidden)]
+pub mod history;
 pub mod identity;
 pub mod ids;
 pub mod intake;

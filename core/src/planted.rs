@@ -102,6 +102,10 @@ pub enum ClusterBug {
     GroupStartNotStored,
     /// A commit queue's error state is cleared only by its next successful commit.
     FaultOutlivesCommit,
+    /// An ordered group gives a key's next message to any member with room.
+    KeyHolderIgnored,
+    /// A replay goes live after a page, although the log has more.
+    ReplayGoesLiveEarly,
 }
 
 const CAN_INJECT: bool = cfg!(any(debug_assertions, feature = "planted"));
@@ -115,6 +119,8 @@ impl ClusterBug {
         ClusterBug::TenantTokenReused,
         ClusterBug::GroupStartNotStored,
         ClusterBug::FaultOutlivesCommit,
+        ClusterBug::KeyHolderIgnored,
+        ClusterBug::ReplayGoesLiveEarly,
     ];
 
     /// Enables this bug for the whole process. Returns false if the build does not contain it.

@@ -7,6 +7,7 @@ use crate::admin::Admin;
 use crate::admin::api::wire::Door;
 use crate::admin::connectors;
 use crate::admin::control::Control;
+use crate::admin::declared;
 use crate::admin::drops;
 use crate::admin::edge;
 use crate::admin::handover;
@@ -206,6 +207,10 @@ impl AllInOne {
         client.set_log_limits(&registry, &limits_of(&registry, &config));
         let recordings = RecordingDirectory::new(&config);
         let recorders = open_recordings(&config, &recordings, shards)?;
+        // Once the shards run, the store trims and groups deliver.
+        client.set_streams(&declared::all_streams(&records));
+        let intake = Arc::new(crate::admin::intake::initial(&config, &registry, &records));
+        mailboxes.iter().for_each(|mailbox| mailbox.set_intake(Arc::clone(&intake)));
         let handles =
             start_shards(&config, platform, &common, &registry, &auth, (&client, restored), recorders)?;
         let open_files = process::open_file_limit().unwrap_or(1024);
@@ -484,6 +489,8 @@ impl Engine for AllInOne {
             let Shared { admin, door, health, .. } = &self.context;
             edge::join(admin, door, health, store).await?;
         }
+        declared::apply_configured(&self.context.admin).await;
+        self.loops.push(tokio::spawn(declared::maintain(Arc::clone(&self.context.admin))));
         self.context.admin.connectors.start(&self.context.admin).await;
         self.loops.push(tokio::spawn(connectors::supervise(Arc::clone(&self.context.admin))));
         for listener in self.bound_listeners.drain(..) {
@@ -530,6 +537,7 @@ impl Engine for AllInOne {
                     "reload incomplete; banned clients may stay connected"
                 );
             }
+            declared::apply_configured(&admin).await;
         });
         self.context.admin.doors.failures()
     }

@@ -1,5 +1,6 @@
 //! A common handle to the two stores: the embedded store, and the NATS store that a cluster's nodes share.
 
+use crate::model::declared::{HistoryUse, StreamObject};
 use crate::nats::NatsClient;
 use crate::store::{LogUse, StoreClient, StoreHealth, StoreStats};
 use mast_core::ids::{OpId, ShardIx, TenantId};
@@ -10,6 +11,7 @@ use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
 use mast_core::topic::Shapes;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A handle to either store. No call blocks on the disk or the network.
 #[derive(Clone)]
@@ -115,6 +117,21 @@ impl StoreHandle {
         match self {
             StoreHandle::Own(store) => store.set_log_limits(registry, limits),
             StoreHandle::Shared(store) => store.set_log_limits(registry, limits),
+        }
+    }
+
+    /// Replaces the streams of all tenants. A cluster's store reads them from the admin records.
+    pub(crate) fn set_streams(&self, streams: &[StreamObject]) {
+        if let StoreHandle::Own(store) = self {
+            store.set_streams(streams);
+        }
+    }
+
+    /// What is stored of each stream, by ID. `None` if the store does not respond.
+    pub(crate) async fn history_use(&self) -> Option<Arc<BTreeMap<String, HistoryUse>>> {
+        match self {
+            StoreHandle::Own(store) => Some(Arc::new(store.history_use())),
+            StoreHandle::Shared(store) => store.log()?.history_use().await.ok(),
         }
     }
 

@@ -16,6 +16,11 @@ pub(crate) fn rfc3339(epoch_ms: u64) -> String {
     iso(Duration::from_millis(epoch_ms), false).replace("+0000", "Z")
 }
 
+/// RFC 3339 in milliseconds.
+pub(crate) fn rfc3339_millis(epoch_ms: u64) -> String {
+    rfc3339(epoch_ms).replace('Z', &format!(".{:03}Z", epoch_ms % 1000))
+}
+
 /// The calendar time. Saturates at the year 9999.
 pub(crate) fn utc(since_epoch: Duration) -> UtcDateTime {
     UtcDateTime::from_unix_timestamp_nanos(since_epoch.as_nanos() as i128).unwrap_or(UtcDateTime::MAX)

@@ -13,6 +13,7 @@ use crate::facts::{AuthVerdict, Delivery, End, Fact, Publication};
 use crate::rights::Rights;
 use crate::scenario::{ClientSpec, FilterSpec};
 use crate::session_facts::AbandonedOwner;
+use crate::subscription::is_shared;
 
 /// A session with a shorter expiry interval may expire before its client notices the disconnect.
 const SHORT_EXPIRY_SECS: u32 = 1_000;
@@ -453,7 +454,7 @@ impl DeliveryTracker {
         let names = filters.iter().map(|f| f.filter.clone()).collect();
         session.pending.insert(packet_id, (names, true, session.sent));
         for spec in filters {
-            if spec.filter.starts_with("$share/") {
+            if is_shared(&spec.filter) {
                 if !session.ever_shared.contains(&spec.filter) {
                     session.ever_shared.push(spec.filter.clone());
                 }

@@ -4,6 +4,7 @@ use clap::Parser;
 use mast_core::planted::ClusterBug;
 use mast_sim::marks::{JOINT, Marks, RARELY, SOMETIMES};
 use mast_sim::scenario::Scenario;
+use mast_sim::scenario::declared::{declared, declared_joint};
 use mast_sim::scenario::generate::generate;
 use mast_sim::scenario::joint::joint;
 use mast_sim::scenario::new_groups::new_groups;
@@ -53,6 +54,9 @@ struct Options {
     /// Run three edges on the real cluster store, over the JetStream model.
     #[arg(long, conflicts_with_all = ["nodes", "quiet"])]
     joint: bool,
+    /// Run only the scenarios with declared groups and a stream.
+    #[arg(long, conflicts_with_all = ["quiet", "all_marks", "replay"])]
+    declared: bool,
     /// Inject a cluster bug, which the run is then expected to find. Needs a debug build or the feature `planted`.
     #[arg(long, value_name = "NAME", value_parser = cluster_bug)]
     inject: Option<ClusterBug>,
@@ -221,12 +225,24 @@ fn run_seeds(options: &Options) -> Totals {
 fn scenarios_of(options: &Options, seed: u64) -> Vec<(String, Scenario)> {
     let also_quiet = options.seed.is_none() && seed.is_multiple_of(QUIET_EVERY);
     let shards = options.shards;
+    if options.declared && options.joint {
+        return vec![(
+            format!("--declared --joint --shards {shards} --seed {seed}"),
+            declared_joint(seed, shards),
+        )];
+    }
     if options.joint {
         return vec![(format!("--joint --shards {shards} --seed {seed}"), joint(seed, shards))];
     }
     let mut runs = Vec::new();
     for nodes in &options.nodes {
         let name = format!("--nodes {nodes} --shards {shards}");
+        if options.declared || also_quiet {
+            runs.push((format!("{name} --declared --seed {seed}"), declared(seed, *nodes, shards)));
+        }
+        if options.declared {
+            continue;
+        }
         if !options.quiet {
             runs.push((format!("{name} --seed {seed}"), generate(seed, *nodes, shards)));
         }
@@ -280,7 +296,7 @@ fn main() -> ExitCode {
     println!("{}", all.marks);
     let wanted = if options.joint { JOINT.to_vec() } else { [SOMETIMES, RARELY].concat() };
     let never: Vec<_> = wanted.iter().filter(|what| all.marks.count(what) == 0).collect();
-    for what in &never {
+    for what in never.iter().filter(|_| !options.declared) {
         println!("    never  {what}");
     }
     println!("{all}");

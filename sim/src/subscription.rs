@@ -42,15 +42,24 @@ impl SubFacts {
         naive_matches(self.inner(), topic)
     }
 
-    /// Whether this is a shared subscription.
+    /// Whether this is a shared subscription or a replay.
     #[must_use]
     pub fn shared(&self) -> bool {
-        self.spec.filter.starts_with("$share/")
+        is_shared(&self.spec.filter)
     }
 }
 
-/// The filter without `$share/group/`.
+/// Whether a filter is that of a shared subscription, or of a replay, which behaves like a group with one member.
+pub(crate) fn is_shared(filter: &str) -> bool {
+    filter.starts_with("$share/") || filter.starts_with("$since/")
+}
+
+/// The filter without `$share/group/` or `$since/start/`.
 #[must_use]
 pub fn inner(filter: &str) -> &str {
-    filter.strip_prefix("$share/").and_then(|rest| rest.split_once('/')).map_or(filter, |(_, inner)| inner)
+    filter
+        .strip_prefix("$share/")
+        .or_else(|| filter.strip_prefix("$since/"))
+        .and_then(|rest| rest.split_once('/'))
+        .map_or(filter, |(_, inner)| inner)
 }

@@ -2,6 +2,7 @@
 
 use mast_core::planted::ClusterBug;
 use mast_sim::marks::{JOINT, Marks};
+use mast_sim::scenario::declared::declared_joint;
 use mast_sim::scenario::joint::joint;
 use mast_sim::world::run;
 use std::process::Command;
@@ -36,6 +37,17 @@ fn seeds_that_exposed_bugs_pass() {
 }
 
 #[test]
+fn declared_groups_keep_their_order_and_replays_have_no_gap() {
+    for seed in 0..8 {
+        assert_eq!(
+            run(&declared_joint(seed, SHARDS)).failure.map(|failure| failure.how),
+            None,
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
 fn the_same_seed_twice_gives_the_same_hash() {
     for seed in 1000..1003 {
         let scenario = joint(seed, SHARDS);
@@ -54,10 +66,13 @@ fn every_injected_bug_is_found() {
             ClusterBug::TenantTokenReused => (13, "origin"),
             ClusterBug::GroupStartNotStored => (159, "shared groups"),
             ClusterBug::FaultOutlivesCommit => (18, "liveness"),
+            ClusterBug::KeyHolderIgnored => (0, "key order"),
+            ClusterBug::ReplayGoesLiveEarly => (0, "replay"),
             other => panic!("choose a seed for {other:?}"),
         };
         let output = Command::new(env!("CARGO_BIN_EXE_mast-sim"))
             .args(["--joint", "--jobs", "1", "--seeds", "100", "--start", &start.to_string()])
+            .args(["key order", "replay"].contains(&oracle).then_some("--declared"))
             .args(["--inject", &format!("{bug:?}")])
             .output()
             .expect("mast-sim starts");

@@ -1,6 +1,7 @@
 //! Runs fixed seeds: every guarantee holds, the coverage points are reached, and runs are reproducible.
 
 use mast_sim::marks::{Marks, SOMETIMES};
+use mast_sim::scenario::declared::declared;
 use mast_sim::scenario::generate::generate;
 use mast_sim::scenario::new_groups::new_groups;
 use mast_sim::scenario::pipelined::pipelined;
@@ -66,4 +67,12 @@ fn a_new_shared_group_loses_nothing_when_its_node_dies() {
         }
     }
     assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn declared_groups_keep_their_order_and_replays_have_no_gap() {
+    for (seed, nodes) in (0..30).map(|seed| (seed, 1)).chain((0..10).map(|seed| (seed, 3))) {
+        let failure = run(&declared(seed, nodes, SHARDS)).failure;
+        assert_eq!(failure.map(|failure| failure.how), None, "seed {seed} of {nodes} nodes");
+    }
 }

@@ -30,6 +30,7 @@ pub mod nats_client;
 pub mod net;
 pub mod noisy_neighbour;
 pub mod noisy_tenant;
+pub mod ordered_group;
 pub mod packet;
 pub mod postgres;
 pub mod pressure;

@@ -6,13 +6,19 @@ use crate::ask::{Answer, SubscriptionInfo};
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::group::Groups;
-use crate::ids::TenantId;
+use crate::history::Replay;
+use crate::ids::{SessionUid, TenantId};
 use crate::pending::ops::{AdminRead, Op};
 use crate::persistence::Persistence;
+use crate::store::port::{LogFilter, LogRead};
+use crate::store::position::{EMBEDDED, Position};
+use crate::store::reads::Reader;
 use crate::tenant_state::Tenants;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+
+const HISTORY_PAGE_BYTES: u32 = 1 << 20;
 
 fn totals(clients: &Clients, tenants: &Tenants) -> Inspected {
     let mut all: Vec<Totals> = tenants
@@ -72,10 +78,19 @@ fn subscriptions(clients: &Clients, tenant: TenantId, from: u32, name: Option<&s
     Inspected::Subscriptions(found, None)
 }
 
+fn members(clients: &Clients, tenant: TenantId, filter: &str, from: u32) -> Inspected {
+    let mut sessions = clients.sessions.iter_from(from);
+    let visited = sessions.by_ref().take(MAX_SESSIONS_VISITED).map(|(_, _, session)| session);
+    let found =
+        visited.filter(|session| session.tenant() == tenant && session.subscriptions().contains_key(filter));
+    let found = found.map(|session| (session.uid(), session.client_id().into())).collect();
+    Inspected::Members(found, sessions.next().map(|(idx, ..)| idx))
+}
+
 /// `None` if the response follows a read from the store.
 pub(crate) fn run(
     cx: &mut Context,
-    groups: &Groups,
+    groups: &mut Groups,
     persistence: &mut Persistence,
     token: u64,
     inspection: Inspection,
@@ -90,10 +105,11 @@ pub(crate) fn run(
         Inspection::Groups { tenant } => Inspected::Groups(
             groups
                 .of_tenant(tenant)
+                .filter(|group| Replay::of_group(&group.name).is_none())
                 .map(|group| GroupInfo {
                     name: group.name.clone(),
                     filter: group.filter.clone(),
-                    members: group.members.len(),
+                    members: group.members.len().saturating_sub(group.is_declared().into()),
                     connected: group.members.iter().filter(|member| member.window > 0).count(),
                     queued: group.feed.pending().len(),
                     inflight: group.outstanding.len(),
@@ -110,6 +126,26 @@ pub(crate) fn run(
             };
             let read = group.reader(&cx.clients).bound(queue::NO_LIMIT, u64::MAX);
             cx.read(Op::Inspect { token, purpose: AdminRead::Count }, read);
+            return None;
+        }
+        Inspection::Group { tenant, name, filter, action } => {
+            return groups.inspect(cx, token, &(tenant, name, filter), action);
+        }
+        Inspection::Members { tenant, filter, from } => members(&cx.clients, tenant, &filter, from),
+        Inspection::History { tenant, filter, after, since, max } => {
+            let read = LogRead {
+                tenant,
+                filters: [LogFilter { filter, start: Position::start() }].into(),
+                // No session has this ID, so messages that were stored for particular sessions are left out.
+                spill_of: Some(SessionUid(u64::MAX - 1)),
+                partition: EMBEDDED,
+                after: after.get(EMBEDDED),
+                max_entries: max,
+                max_bytes: HISTORY_PAGE_BYTES,
+                now: cx.clients.now.wall,
+            };
+            let read = Reader::new(read, &after, cx.is_partitioned(), true).history(Some(since), true);
+            cx.read(Op::Inspect { token, purpose: AdminRead::History(cx.clients.head.clone()) }, read);
             return None;
         }
         Inspection::Queue { tenant, client } => {

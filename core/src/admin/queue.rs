@@ -1,7 +1,7 @@
 //! Shows and purges the messages that a session is owed.
 
 use crate::ask::Answer;
-use crate::ask::inspect::Inspected;
+use crate::ask::inspect::{HistoryPage, Inspected};
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
 use crate::delivery::{offline, pages};
@@ -124,6 +124,16 @@ pub(crate) fn finish(
             pages::read_next(cx, quotas, id);
             answer
         }
+        AdminRead::History(end) => reads::page(result)
+            .map(|page| {
+                Answer::Inspected(Inspected::History(HistoryPage {
+                    has_gap: page.trimmed > 0,
+                    is_last: page.upto.covers_all(&end),
+                    messages: page.entries.into_iter().map(|entry| entry.message).collect(),
+                    upto: page.upto,
+                }))
+            })
+            .or(failed),
         AdminRead::Purge(..) => Some(Answer::Busy),
     }
 }

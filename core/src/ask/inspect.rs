@@ -2,8 +2,10 @@
 #![allow(missing_docs, reason = "each type describes its fields")]
 
 use crate::ask::SubscriptionInfo;
-use crate::ids::TenantId;
+use crate::ids::{SessionUid, TenantId};
 use crate::message::Message;
+use crate::store::position::Position;
+use crate::time::Wall;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -26,13 +28,34 @@ pub enum Inspection {
     CollectTraffic { from: u32 },
     /// The meters of the tenants from the ID `from` on. Each starts a new connection peak.
     Meters { from: u32 },
+    /// Acts on a group. The response is `Answer::Missing` unless this shard leads it.
+    Group { tenant: TenantId, name: Box<str>, filter: Box<str>, action: GroupAction },
+    /// The sessions from slot `from` on that subscribe to this filter, which includes its `$share` prefix.
+    Members { tenant: TenantId, filter: Box<str>, from: u32 },
+    /// At most `max` messages of a filter that follow `after` and were received at or after `since`.
+    History { tenant: TenantId, filter: Box<str>, after: Position, since: Wall, max: u32 },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupAction {
+    /// Answered with [`Inspected::Group`].
+    Show,
+    /// Answered with [`Inspected::Queue`].
+    Peek,
+    /// Drops the messages that no member has, and counts them.
+    Purge,
+    /// Delivers the messages since this time again. Answered with `Answer::Done`.
+    Rewind(Wall),
 }
 
 crate::field::variants! {
     Inspection {
         0 Totals, 1 Subscriptions { tenant, from, topic }, 2 Groups { tenant }, 3 GroupLag { tenant, name, filter },
-        4 Queue { tenant, client }, 5 Purge { tenant, client }, 6 CollectTraffic { from }, 7 Meters { from }
+        4 Queue { tenant, client }, 5 Purge { tenant, client }, 6 CollectTraffic { from }, 7 Meters { from },
+        8 Group { tenant, name, filter, action }, 9 Members { tenant, filter, from },
+        10 History { tenant, filter, after, since, max }
     }
+    GroupAction { 0 Show, 1 Peek, 2 Purge, 3 Rewind(since) }
 }
 
 /// The response to an [`Inspection`].
@@ -47,6 +70,41 @@ pub enum Inspected {
     Count(u64),
     /// The meters that are not all zero, and the value of `from` with which to continue.
     Meters(Vec<(TenantId, Meters)>, Option<u32>),
+    Group(GroupState),
+    /// Each with its client ID, and the slot at which to continue.
+    Members(Vec<(SessionUid, Box<str>)>, Option<u32>),
+    History(HistoryPage),
+}
+
+/// A group's state in memory. `waiting` messages are with no member; if it `is_behind`, the log has more. `oldest` is the
+/// receive time of the oldest unacknowledged one.
+#[derive(Clone, Debug)]
+pub struct GroupState {
+    pub members: Vec<MemberState>,
+    pub waiting: u64,
+    pub inflight: u64,
+    pub oldest: Option<Wall>,
+    pub is_behind: bool,
+}
+
+/// `waiting` messages have a key that this member holds. `acknowledged` counts since it joined the current leader.
+#[derive(Clone, Copy, Debug)]
+pub struct MemberState {
+    pub uid: SessionUid,
+    pub is_receiving: bool,
+    pub inflight: u64,
+    pub waiting: u64,
+    pub oldest: Option<Wall>,
+    pub acknowledged: u64,
+}
+
+/// The next page follows `upto`. `has_gap` if messages before it have been evicted.
+#[derive(Clone, Debug)]
+pub struct HistoryPage {
+    pub messages: Vec<Arc<Message>>,
+    pub upto: Position,
+    pub has_gap: bool,
+    pub is_last: bool,
 }
 
 /// A tenant's billable usage on one shard. Times, messages and MQTT bytes count from the shard's start.

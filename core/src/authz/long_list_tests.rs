@@ -1,12 +1,12 @@
 //! Long rule lists decide like short ones, at a cost that does not grow with their length.
 
-use super::cover::covers;
 use super::shadowing;
 use super::*;
 use crate::field::{Field, Source, encoded};
 use crate::identity::Claims;
 use crate::message::QoS;
 use crate::rng::Rng;
+use crate::topic::covers;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -11,7 +11,6 @@
 //! checked against its topic with [`Access::Receive`].
 
 mod condition;
-mod cover;
 mod credential;
 pub mod denied;
 mod glob;

@@ -1,11 +1,11 @@
 //! A session's resolved rules, against which every publish, subscription and delivery is checked.
 
-use super::cover::{covers, overlap};
 use super::ordered::{Action, Effect, QosSet};
 use super::shared::SharedRules;
 use crate::field::{Field, Sink, Source};
 use crate::message::QoS;
 use crate::topic::matches;
+use crate::topic::{covers, overlap};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 

@@ -1,9 +1,9 @@
 //! Finds rules that are unreachable because an earlier rule matches all their requests.
 
-use super::cover::covers;
 use super::index::{Index, Uses, cost_of};
 use super::ordered::OrderedRule;
 use super::template::Template;
+use crate::topic::covers;
 use alloc::vec::Vec;
 
 /// The analysis may do this much work per unit of the list's size, plus [`BASE_WORK`]. The unit is that of [`cost_of`].

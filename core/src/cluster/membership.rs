@@ -68,6 +68,11 @@ impl Membership {
         self.config
     }
 
+    /// Changes the lease period. The other nodes get a whole period from now on to do the same.
+    pub const fn set_lease_ms(&mut self, lease_ms: u64, now: Mono) {
+        (self.config.lease_ms, self.connected_since) = (lease_ms, now);
+    }
+
     /// The nodes that hold a lease, including this one.
     pub fn nodes(&self) -> impl ExactSizeIterator<Item = NodeId> {
         self.leases.keys().copied()

@@ -92,6 +92,10 @@ pub(crate) struct Context {
     pub intake: Added<Intake, 3>,
     /// How often [`Context::first_serial`] was called.
     serials: Added<u64, 4>,
+    /// Set while declared groups shorten the lease: the configured period in ms, and when the next renewal is due.
+    pub short_lease: Added<Option<(u64, Mono)>, 5>,
+    /// A drain waits for this shard's groups until this time at most.
+    pub drain_ends: Added<Mono, 6>,
     /// Connections whose buffered input can be processed again.
     pub resumable: Vec<ConnId>,
     /// Admitted connections whose session is no longer busy.
@@ -115,7 +119,7 @@ pub(crate) struct Context {
 crate::field::fields! {
     Context {
         me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, meter, membership, links, demand,
-        restoring, restoring_shards, restrictions, intake, serials, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
+        restoring, restoring_shards, restrictions, intake, serials, short_lease, drain_ends, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
         effects(put_skipped, take_default), lists(put_skipped, take_default), props(put_skipped, take_default)
     }
 }
@@ -158,6 +162,8 @@ impl Context {
             draining: false,
             restrictions: Added::default(),
             intake: Added::default(),
+            short_lease: Added::default(),
+            drain_ends: Added::default(),
             serials: Added::default(),
             props: Vec::new(),
             resumable: Vec::new(),

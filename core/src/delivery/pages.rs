@@ -263,7 +263,7 @@ pub(crate) fn take_page(
     cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(page.trimmed, None));
     let Some(session) = cx.clients.live_session(id) else { return };
     let after = session.feed().read_pos().get(EMBEDDED);
-    if page.first.0 > after.0 + 1 && session.is_persistent() && !cx.is_clustered() {
+    if page.first.0 > after.0 + 1 && session.is_persistent() && !session.only_shares() && !cx.is_clustered() {
         // The gap was trimmed by age or by the tenant's byte limit. In a cluster, gaps can also be other
         // records.
         cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(1, None));

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::delivery::permissions;
 use crate::ids::{SessionId, SessionUid};
 use crate::message::{Message, QoS};
-use crate::peer::{GroupRef, MemberRef, PeerMsg, Settled};
+use crate::peer::{GroupRef, KEPT, MemberRef, ORDERED, PeerMsg, STARTS_RUN, Settled};
 use crate::session::feed::{Queued, Source};
 use crate::session::window::{Inflight, Stage};
 use crate::settings::Settings;
@@ -37,6 +37,11 @@ pub(crate) fn deliver(
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Returned });
         return;
     }
+    if delivery & ORDERED != 0 && !continues_order(&mut cx.clients, id, group, delivery) {
+        cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Returned });
+        // The leader takes a return to mean that the member is offline.
+        return report_presence(cx, id);
+    }
     if !permissions::may_receive(&mut cx.clients, id, &message, qos) {
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Done });
         return;
@@ -52,6 +57,12 @@ pub(crate) fn deliver(
         Queued { message, pos: seq, source: Source::Group { group, delivery }, qos, retain, sub_ids };
     cx.clients.enqueue(id, queued);
     cx.clients.pump(id);
+}
+
+/// Whether a delivery of an ordered group overtakes none that the session has returned or missed.
+fn continues_order(clients: &mut Clients, id: SessionId, group: GroupRef, delivery: u64) -> bool {
+    let subscription = clients.session(id).and_then(|session| session.member_mut(group));
+    subscription.is_some_and(|subscription| subscription.continues_order(delivery & STARTS_RUN != 0))
 }
 
 /// Returns a session's queued deliveries to their leaders. When it ends, [`return_inflight`] also returns its unacknowledged
@@ -121,6 +132,9 @@ fn return_matching(
 pub(crate) fn window_of(clients: &mut Clients, id: SessionId) -> u16 {
     let Settings { max_inflight_out, max_inflight_clean, .. } = *clients.settings;
     let Some(session) = clients.session(id) else { return 0 };
+    if crate::declared::is_anchor(session.client_id()) {
+        return 0;
+    }
     let widened = !session.is_persistent() && session.window().size() <= max_inflight_clean;
     session.window().size().min(if widened { max_inflight_out } else { u16::MAX })
 }
@@ -155,9 +169,27 @@ pub(crate) fn keep_inflight(cx: &mut Context, id: SessionId, only: Option<GroupR
             Source::Group { .. } | Source::Log | Source::Live | Source::Retained { .. } => None,
         })
         .collect();
-    for (group, delivery) in kept {
-        cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Done });
+    kept.into_iter().for_each(|(group, delivery)| settle_as_kept(cx, group, delivery, member));
+}
+
+fn settle_as_kept(cx: &mut Context, group: GroupRef, delivery: u64, member: MemberRef) {
+    let delivery = if delivery & ORDERED == 0 { delivery } else { delivery | KEPT };
+    cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Done });
+}
+
+/// Before a cluster node shuts down, settles the QoS 2 deliveries that its stored sessions have started. A group's next
+/// leader could otherwise repeat one before that session has rejoined.
+pub(crate) fn keep_started(cx: &mut Context) {
+    let mut started = Vec::new();
+    for (idx, generation, session) in cx.clients.sessions.iter().filter(|_| cx.is_clustered()) {
+        let member = MemberRef { shard: cx.me, session: SessionId { idx, generation }, uid: session.uid() };
+        for entry in session.window().inflight().iter().filter(|entry| entry.stage != Stage::Reserving) {
+            if let (Source::Group { group, delivery }, QoS::ExactlyOnce) = (entry.source, entry.qos) {
+                started.push((group, delivery, member));
+            }
+        }
     }
+    started.into_iter().for_each(|(group, delivery, member)| settle_as_kept(cx, group, delivery, member));
 }
 
 /// Handles a leader's request to return an offline member's deliveries.

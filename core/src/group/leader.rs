@@ -9,11 +9,12 @@ use crate::codec::SubOptions;
 use crate::context::Context;
 use crate::group::deliveries::Deliveries;
 use crate::group::first_cursor::{FirstCursor, HeldJoin};
-use crate::group::{Finished, Group, Groups, Member, Outstanding, Waiting, election, rejoin};
+use crate::group::{Finished, Group, Groups, Member, Outstanding, Waiting, election, managed, rejoin};
+use crate::history::Replay;
 use crate::ids::{SessionUid, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
-use crate::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg, Settled};
+use crate::peer::{GroupJoin, GroupRef, KEPT, MemberRef, ORDERED, PeerMsg, STARTS_RUN, Settled};
 use crate::pending::timer::Timer;
 use crate::quota::Quotas;
 use crate::session::feed::{Feed, Queued, Source};
@@ -144,15 +145,18 @@ impl Groups {
             && needs_cursor(cx.is_clustered(), join.persistent, join.qos)
             && !group.start.is_stored()
             && !crate::planted::ClusterBug::GroupStartNotStored.is_injected();
+        // A backlog must not reach the session before it knows of its membership. It then reports its window.
+        let window = if group.managed.is_some() { 0 } else { join.window };
         let member = Member {
             at: join.member,
             qos: join.qos,
             persistent: join.persistent,
-            window: if link_closed || waits && !is_member { 0 } else { join.window },
+            window: if link_closed || waits && !is_member { 0 } else { window },
             held: 0,
             away_since: link_closed.then_some(now),
             since: join.since,
             holds: join.holds,
+            progress: Default::default(),
         };
         let (has, stored) = (group.members.len(), join.start.is_some());
         // A member from before a restart is readmitted regardless of the limits.
@@ -163,7 +167,7 @@ impl Groups {
             // This join is from the session's previous location, so it is ignored.
             Some(present) if present.since > member.since => true,
             Some(present) => {
-                *present = Member { held: present.held, ..member };
+                *present = Member { held: present.held, progress: present.progress.clone(), ..member };
                 true
             }
             None if room => {
@@ -184,7 +188,7 @@ impl Groups {
         } else {
             let response = announced.unwrap_or_else(|| cx.new_token());
             self.waiting.insert(response, Waiting { left, to: from, reply });
-            let held = HeldJoin { response, token: join.token, member: join.member, window: join.window };
+            let held = HeldJoin { response, token: join.token, member: join.member, window };
             if waits && self.get(id).is_some_and(|group| group.start.hold(held)) {
                 self.write_cursor(cx, id);
             }
@@ -214,12 +218,15 @@ impl Groups {
                 at.lower(entry.pos.0, crate::store::position::Seq(entry.pos.1.0.saturating_sub(1)));
             }
             feed = Feed::reading_from(at);
-            finished =
-                Finished { base: record.base, unfinished: record.inflight.iter().map(|e| e.pos.1).collect() };
+            let mut unfinished = Vec::from_iter(record.inflight.iter().map(|e| e.pos.1));
+            unfinished.sort_unstable();
+            finished = Finished { base: record.base, unfinished };
+        } else if let Some(replay) = Replay::of_group(&join.group) {
+            feed = Feed::reading_from(replay.position());
         } else if let Some(start) = &join.start {
             feed = Feed::reading_from(start.clone());
         }
-        let group = Group {
+        let mut group = Group {
             tenant: join.tenant,
             name: join.group.clone(),
             filter: join.filter.clone(),
@@ -235,7 +242,12 @@ impl Groups {
             moved: false,
             inherited: None,
             start,
+            managed: Default::default(),
         };
+        group.follow(&cx.intake, cx.hash_seed);
+        if group.managed.is_some() {
+            managed::arm_check(cx);
+        }
         let id = self.slab.insert(group);
         self.by_name.insert(key, id);
         if let Some(tenant) = cx.tenants.state_mut(join.tenant) {
@@ -411,6 +423,9 @@ impl Groups {
             cx.clients.counters.canary += 1;
             return;
         }
+        if let Some(managed) = group.managed.as_mut() {
+            managed.backlog.add(item.parts.size());
+        }
         let source = if item.pos.is_some() { Source::Log } else { Source::Live };
         let live_only = item.parts.qos == QoS::AtMostOnce && item.pos.is_none();
         if live_only {
@@ -423,11 +438,16 @@ impl Groups {
         } else if let Some((partition, seq)) = item.pos
             && (group.feed.read_pos().covers(partition, seq)
                 || group.feed.is_behind()
-                || group.finished.contains(seq)
-// A new leader's feed can be behind that of the previous one.
-|| item.parts.qos == QoS::ExactlyOnce && group.members.iter().any(|m| m.holds.contains(&(partition, seq))))
+                || group.finished.contains(seq))
         {
             group.feed.leave_to_log((partition, seq));
+            return;
+        } else if let Some(at) = item.pos.filter(|_| item.parts.qos == QoS::ExactlyOnce)
+            && group.members.iter().any(|member| member.holds.contains(&at))
+        {
+            // A new leader's feed can be behind that of the previous one.
+            group.inherit(at, &item.message());
+            group.feed.leave_to_log(at);
             return;
         }
         let logged = item.pos.is_some();
@@ -478,7 +498,13 @@ impl Groups {
 
     /// Assigns the queued messages to members with room in their windows.
     pub(super) fn assign(&mut self, cx: &mut Context, id: (u32, u32)) {
-        let at = group_ref(cx.me, id);
+        if cx.draining && cx.is_clustered() {
+            return;
+        }
+        if let Some(group) = self.get(id).filter(|group| group.keys().is_some()) {
+            group.assign_in_order(cx, id);
+            return self.read_next(cx, id);
+        }
         let strategy = cx.clients.settings.share_strategy;
         let wall = cx.clients.now.wall;
         loop {
@@ -487,29 +513,12 @@ impl Groups {
             let Some(group) = self.slab.get_mut(id.0, id.1) else { return };
             let Some(first) = group.feed.pending().front() else { break };
             if first.message.is_expired(wall) {
-                let Some(next) = group.feed.pop().debug_expect("the message was just seen") else { break };
-                let lost = Lost::message(&next.message, next.qos);
-                cx.clients.dropped(Drop::Expired, &group.party(), &lost);
-                if group.stores_cursor {
-                    group.moved = true;
-                    cx.arm_flush();
-                }
+                group.drop_front(cx, Drop::Expired);
                 continue;
             }
             let Some(chosen) = group.choose(strategy, first, random) else { return };
             let Some(next) = group.feed.pop().debug_expect("the message was just seen") else { break };
-            group.turn = chosen;
-            let delivery = group.next_delivery;
-            group.next_delivery += 1;
-            let member = &mut group.members[chosen];
-            let qos = next.qos.min(member.qos);
-            let to = member.at;
-            let (message, seq) = (Arc::clone(&next.message), next.pos);
-            if qos > QoS::AtMostOnce {
-                member.held += 1;
-                group.outstanding.push(delivery, Outstanding { queued: next, to, unsure: false });
-            }
-            cx.send(to.shard, PeerMsg::GroupDeliver { group: at, delivery, member: to, message, seq, qos });
+            group.deliver(cx, id, chosen, next);
         }
         self.read_next(cx, id);
     }
@@ -523,7 +532,8 @@ impl Groups {
         member: MemberRef,
         outcome: Settled,
     ) {
-        let (id, by) = ((at.idx, at.generation), member);
+        let is_kept = delivery & KEPT != 0;
+        let (id, by, delivery) = ((at.idx, at.generation), member, delivery & !(ORDERED | STARTS_RUN | KEPT));
         let Some(group) = self.get(id) else { return };
         // A reused link number can bring a settlement that was meant for another leader. An ended session reports uid 0.
         if by.uid != SessionUid(0)
@@ -545,8 +555,16 @@ impl Groups {
         let Some(Outstanding { queued: outstanding, .. }) = group.outstanding.remove(delivery) else {
             return;
         };
+        let is_ordered = group.keys().is_some();
+        let kept = outstanding.pos.filter(|_| is_kept && outstanding.qos == QoS::ExactlyOnce);
         if let Some(member) = group.members.iter_mut().find(|m| m.at.uid == member.uid) {
             member.held = member.held.saturating_sub(1);
+            member.holds.extend(kept.filter(|_| member.persistent));
+            if group.managed.is_some() {
+                member.progress.at = cx.clients.now.mono;
+                member.progress.acknowledged += u64::from(outcome == Settled::Done);
+                member.progress.is_draining |= is_ordered && outcome == Settled::Returned;
+            }
             // Its session may have moved to another node since, and joined from there.
             let at_same_place = (member.at.shard, member.at.session) == (by.shard, by.session);
             if outcome == Settled::Returned && at_same_place {
@@ -555,9 +573,8 @@ impl Groups {
                 member.window = 0;
             }
         }
-        if outcome == Settled::Returned {
-            group.feed.put_back(outstanding);
-        }
+        kept.into_iter().for_each(|at| group.inherit(at, &outstanding.message));
+        group.end_delivery(delivery, outstanding, outcome == Settled::Returned);
         if group.stores_cursor && !group.moved {
             group.moved = true;
             cx.arm_flush();
@@ -571,6 +588,31 @@ impl Groups {
         let (tenant, name, filter): (TenantId, Box<str>, Box<str>) =
             (group.tenant, group.name.clone(), group.filter.clone());
         Some(tenants.key(tenant, Space::Group, &[name.as_bytes(), filter.as_bytes()]))
+    }
+}
+
+impl Group {
+    /// Sends a message to the member with the index `chosen`.
+    pub(super) fn deliver(&mut self, cx: &mut Context, id: (u32, u32), chosen: usize, queued: Queued) {
+        let (number, is_ordered) = (self.next_delivery, self.keys().is_some());
+        (self.turn, self.next_delivery) = (chosen, number + 1);
+        let member = &mut self.members[chosen];
+        let (qos, to, seq) = (queued.qos.min(member.qos), member.at, queued.pos);
+        let mut delivery = if is_ordered { number | ORDERED } else { number };
+        if self.managed.is_some() && member.held == 0 {
+            (member.progress.at, member.progress.is_draining) = (cx.clients.now.mono, false);
+            delivery |= if is_ordered { STARTS_RUN } else { 0 };
+        }
+        let message = Arc::clone(&queued.message);
+        // A backlog would flood a member with QoS 0 unless its window applied.
+        if qos > QoS::AtMostOnce || self.managed.is_some() {
+            member.held += 1;
+            self.outstanding.push(number, Outstanding { queued, to, unsure: false });
+        }
+        cx.send(
+            to.shard,
+            PeerMsg::GroupDeliver { group: group_ref(cx.me, id), delivery, member: to, message, seq, qos },
+        );
     }
 }
 

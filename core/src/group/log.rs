@@ -10,10 +10,13 @@ use crate::ids::{OpId, SessionUid, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::pending::ops::Op;
+use crate::planted::ClusterBug;
 use crate::session::feed::{Queued, Source};
 use crate::session::record::{CursorRecord, StoredInflight};
 use crate::store::key::Space;
-use crate::store::port::{Append, CommitResult, Durability, Expect, LogFilter, LogRead, ReadResult, Write};
+use crate::store::port::{
+    Append, CommitResult, Durability, Expect, LogFilter, LogRead, Read, ReadResult, Write,
+};
 use crate::store::position::{EMBEDDED, Position, Seq};
 use crate::store::reads::{self, Reader};
 use crate::sys::Drop;
@@ -43,6 +46,17 @@ impl Group {
             now,
         };
         Reader::new(read, feed.read_pos(), clients.head.is_partitioned(), false)
+    }
+
+    /// The read of the next page. A replay or a rewind can go back into the history of a stream.
+    pub(super) fn next_page(&self, cx: &Context) -> Read {
+        let reader = self.reader(&cx.clients);
+        match self.managed.as_ref().map(|managed| managed.since) {
+            Some(since) if since.is_some() || cx.intake.is_in_stream(self.tenant, &self.filter) => {
+                reader.history(since, false)
+            }
+            _ => reader.page(),
+        }
     }
 }
 
@@ -96,7 +110,7 @@ impl Groups {
         if all_offline || !group.feed.wants_page(max_messages, max_bytes) {
             return;
         }
-        let read = group.reader(&cx.clients).page();
+        let read = group.next_page(cx);
         let op = cx.read(Op::GroupPage { idx: id.0, generation: id.1 }, read);
         if let Some(group) = self.get(id) {
             group.feed.begin_read(op);
@@ -121,13 +135,18 @@ impl Groups {
         // Collect these once per page, because members may hold thousands of messages.
         let outstanding = group.outstanding.values().filter_map(|o| o.queued.pos);
         let held = group.members.iter().flat_map(|m| m.holds.iter().copied());
-        let mut known: Vec<Seq> = outstanding.chain(held).map(|(_, seq)| seq).collect();
+        let is_rewound = group.managed.as_ref().is_some_and(|managed| managed.rewound.is_some());
+        let parked = is_rewound.then(|| group.parked().filter_map(|queued| queued.pos)).into_iter().flatten();
+        let mut known: Vec<Seq> = outstanding.chain(held).chain(parked).map(|(_, seq)| seq).collect();
         known.sort_unstable();
         let is_known =
             |group: &Group, seq: Seq| group.finished.contains(seq) || known.binary_search(&seq).is_ok();
         let lost = page.lost.iter().filter(|seq| !is_known(group, **seq)).count();
         for entry in page.entries {
-            if is_known(group, entry.seq) {
+            if is_known(group, entry.seq)
+                || group.managed.iter().any(|managed| managed.precedes_rewind(&entry))
+            {
+                group.inherit((entry.seq.partition(), entry.seq), &entry.message);
                 continue;
             }
             replayed += 1;
@@ -142,8 +161,19 @@ impl Groups {
                 sub_ids: SmallVec::new(),
             });
         }
+        // A single node's store reports only that its limits have trimmed past the group's position.
+        let has_gap = group.managed.is_some() && page.first.0 > group.feed.read_pos().get(EMBEDDED).0 + 1;
         group.feed.page_ended(&page.upto);
-        cx.clients.dropped(Drop::LogTrimmed, &group.party(), &Lost::unseen(page.trimmed, None));
+        if ClusterBug::ReplayGoesLiveEarly.is_injected()
+            && group.managed.iter().any(|managed| managed.since.is_some())
+        {
+            group.feed.skip_to(&head);
+        }
+        cx.clients.dropped(
+            Drop::LogTrimmed,
+            &group.party(),
+            &Lost::unseen(page.trimmed + u64::from(has_gap), None),
+        );
         group.feed.catch_up(&head);
         cx.clients.counters.replayed += replayed;
         cx.clients.dropped(Drop::StoreDamaged, &group.party(), &Lost::unseen(lost as u64, None));
@@ -193,9 +223,7 @@ impl Groups {
     pub(super) fn write_cursor(&mut self, cx: &mut Context, id: (u32, u32)) {
         let Some(group) = self.live(id) else { return };
         let inflight = group
-            .outstanding
-            .values()
-            .map(|o| &o.queued)
+            .unfinished()
             .filter_map(|o| {
                 Some(StoredInflight {
                     packet_id: 0,

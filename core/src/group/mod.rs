@@ -8,16 +8,21 @@
 //! its outstanding messages. A group's `id` is its index and generation in the leader's table. The member's
 //! side is in `delivery/sharing.rs`.
 
+mod backlog;
 mod deliveries;
 pub(crate) mod election;
 mod first_cursor;
+mod inspect;
 mod leader;
 mod log;
+mod managed;
 pub(crate) mod memberships;
+mod order;
 mod orphans;
 mod rejoin;
 
 use crate::context::Context;
+use crate::field::Added;
 use crate::ids::{NodeId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
@@ -53,11 +58,12 @@ pub(crate) struct Member {
     /// The log positions of the QoS 2 messages that its session had in flight when it joined. They must not
     /// be assigned again.
     pub holds: Vec<(Partition, Seq)>,
+    pub progress: Added<managed::Progress>,
 }
 
 impl Member {
     fn is_free(&self) -> bool {
-        self.held < u32::from(self.window)
+        self.held < u32::from(self.window) && !(self.progress.is_draining && self.held > 0)
     }
 }
 
@@ -75,12 +81,13 @@ pub(crate) struct Outstanding {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Finished {
     pub base: Position,
+    /// Ascending.
     pub unfinished: Vec<Seq>,
 }
 
 impl Finished {
     fn contains(&self, seq: Seq) -> bool {
-        self.base.covers(seq.partition(), seq) && !self.unfinished.contains(&seq)
+        self.base.covers(seq.partition(), seq) && self.unfinished.binary_search(&seq).is_err()
     }
 }
 
@@ -112,6 +119,8 @@ pub(crate) struct Group {
     pub inherited: Option<Mono>,
     /// Whether the group's cursor has been stored yet, and the joins that wait for that.
     pub start: first_cursor::FirstCursor,
+    /// Set for a declared group or a replay.
+    pub managed: Added<Option<Box<managed::Managed>>>,
 }
 
 impl Group {
@@ -123,12 +132,24 @@ impl Group {
     /// The low-water mark: the group needs nothing from the log up to this position.
     pub fn floor(&self, head: &Position) -> Position {
         let mut floor = self.feed.floor(head);
-        for outstanding in self.outstanding.values() {
-            if let Some((partition, seq)) = outstanding.queued.pos {
-                floor.lower(partition, Seq(seq.0.saturating_sub(1)));
-            }
+        for (partition, seq) in self.unfinished().filter_map(|queued| queued.pos) {
+            floor.lower(partition, Seq(seq.0.saturating_sub(1)));
         }
         floor
+    }
+
+    /// The messages that have left the feed and are not acknowledged.
+    fn unfinished(&self) -> impl Iterator<Item = &Queued> {
+        self.outstanding.values().map(|sent| &sent.queued).chain(self.parked())
+    }
+
+    /// Ends the delivery with this number. With `is_returned`, its message is assigned again.
+    fn end_delivery(&mut self, number: u64, queued: Queued, is_returned: bool) {
+        match self.managed.as_mut().and_then(|managed| managed.keys.as_mut()) {
+            Some(keys) => keys.release(number, queued, is_returned),
+            None if is_returned => self.feed.put_back(queued),
+            None => {}
+        }
     }
 
     /// The member that gets the next message, if one has room.
@@ -183,9 +204,10 @@ impl Group {
                 member.held = member.held.saturating_sub(1);
                 outstanding.queued.pos.is_some_and(|pos| member.holds.contains(&pos))
             });
-            if !holds {
-                self.feed.put_back(outstanding.queued);
+            if let Some(at) = outstanding.queued.pos.filter(|_| holds) {
+                self.inherit(at, &outstanding.queued.message);
             }
+            self.end_delivery(number, outstanding.queued, !holds);
         }
     }
 
@@ -239,9 +261,12 @@ pub(crate) struct Groups {
 crate::field::fields! { Groups { slab, by_name, waiting, restored, rejoining, records, candidacies, resigning, joins, orphans } }
 
 impl Groups {
-    /// The index, tenant, filter and queue of each group, from the index `from` on.
-    pub(crate) fn queues_from(&self, from: u32) -> impl Iterator<Item = (u32, TenantId, &str, &Feed)> {
-        self.slab.iter_from(from).map(|(index, _, group)| (index, group.tenant, &*group.filter, &group.feed))
+    /// The index, tenant, filter, queue and parked bytes of each group, from the index `from` on.
+    pub(crate) fn queues_from(&self, from: u32) -> impl Iterator<Item = (u32, TenantId, &str, &Feed, usize)> {
+        self.slab.iter_from(from).map(|(index, _, group)| {
+            let (count, bytes) = group.keys().map_or((0, 0), order::Keys::parked);
+            (index, group.tenant, &*group.filter, &group.feed, bytes + 2 * count * size_of::<Queued>())
+        })
     }
 
     pub fn of_tenant(&self, tenant: TenantId) -> impl Iterator<Item = &Group> {
@@ -325,25 +350,18 @@ impl Groups {
         self.get(id).debug_expect("the group exists")
     }
 
-    /// Lowers each tenant's low-water mark to what its durable or lagging groups still need.
-    pub fn lower_floors(&self, head: &Position, floors: &mut [Position]) {
-        let mut lower = |tenant: TenantId, own: Position| {
-            if let Some(floor) = floors.get_mut(tenant.0 as usize) {
-                floor.lower_to(&own);
-            }
-        };
-        for (_, _, group) in self.slab.iter() {
-            if group.durable || group.feed.is_behind() {
-                lower(group.tenant, group.floor(head));
-            }
-        }
-        for ((tenant, _, _), record) in &self.restored {
+    /// The tenant, filter and low-water mark of each durable or lagging group.
+    pub fn floors(&self, head: &Position) -> impl Iterator<Item = (TenantId, &str, Position)> {
+        let groups = self.slab.iter().map(|(_, _, group)| group);
+        let led = groups.filter(|group| group.durable || group.feed.is_behind());
+        let restored = self.restored.iter().map(|((tenant, _, filter), record)| {
             let mut own = record.base.clone();
             for entry in &record.inflight {
                 own.lower(entry.pos.0, Seq(entry.pos.1.0.saturating_sub(1)));
             }
-            lower(*tenant, own);
-        }
+            (*tenant, &**filter, own)
+        });
+        led.map(|group| (group.tenant, &*group.filter, group.floor(head))).chain(restored)
     }
 }
 

@@ -92,6 +92,13 @@ pub struct GroupJoin {
     pub token: u64,
 }
 
+/// Set in the `delivery` of [`PeerMsg::GroupDeliver`] if the group is ordered. The member echoes it.
+pub(crate) const ORDERED: u64 = 1 << 63;
+/// Set likewise if the member has settled all earlier deliveries of that group.
+pub(crate) const STARTS_RUN: u64 = 1 << 62;
+/// Set by a member when it settles an ordered delivery that its session has yet to complete, possibly on another node.
+pub(crate) const KEPT: u64 = 1 << 61;
+
 /// How a delivery to a group member ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settled {
@@ -246,7 +253,8 @@ pub enum PeerMsg {
         /// Effective QoS.
         qos: QoS,
     },
-    /// Asks an offline member to return its unacknowledged QoS 1 messages.
+    /// Asks an offline member to return its unacknowledged QoS 1 messages. With the `uid` 0, a connected member is
+    /// disconnected first.
     GroupRecall {
         /// The group.
         group: GroupRef,

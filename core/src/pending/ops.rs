@@ -92,6 +92,8 @@ pub(crate) enum Op {
     GroupSpill { idx: u32, generation: u32 },
     /// Reads a page of the log for a group.
     GroupPage { idx: u32, generation: u32 },
+    /// Any other read for a group.
+    GroupRead { id: (u32, u32), purpose: GroupRead },
     /// Writes a group's cursor.
     GroupCursor { idx: u32, generation: u32 },
     /// Writes the position that this shard's idle live sessions have reached.
@@ -210,6 +212,22 @@ pub(crate) enum AdminRead {
     Peek(SessionId),
     /// Includes the position at which the purge ends, and the number of messages dropped so far.
     Purge(SessionId, Position, u64),
+    /// A page of a history, which is complete once it reaches this position.
+    History(Position),
 }
 
-crate::field::variants! { AdminRead { 0 Count, 1 Peek(session), 2 Purge(session, end, count) } }
+/// The purpose of an [`Op::GroupRead`]. Admin requests have their token.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum GroupRead {
+    /// Measures the backlog against the group's limits.
+    Limits,
+    Purge(u64),
+    Peek(u64),
+    /// Finds the position of a time.
+    Rewind(u64, crate::time::Wall),
+}
+
+crate::field::variants! {
+    AdminRead { 0 Count, 1 Peek(session), 2 Purge(session, end, count), 3 History(end) }
+    GroupRead { 0 Limits, 1 Purge(token), 2 Peek(token), 3 Rewind(token, since) }
+}

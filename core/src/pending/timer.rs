@@ -47,4 +47,6 @@ pub(crate) enum Timer {
     Move,
     /// Repeats the next batch of client claims.
     Claims,
+    /// Applies the limits and timeouts of declared groups.
+    GroupCheck,
 }

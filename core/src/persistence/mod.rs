@@ -304,6 +304,11 @@ fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
         .window()
         .inflight()
         .iter()
+        // An ordered group sends its QoS 1 messages again itself. A second copy could follow later ones.
+        .filter(|entry| {
+            !matches!(entry.source, Source::Group { delivery, .. } if delivery & crate::peer::ORDERED != 0)
+                || entry.qos == QoS::ExactlyOnce
+        })
         .filter_map(|entry| {
             // The client may know the packet ID of an unlogged QoS 2 message, so the ID must not be reused.
             let unlogged = (entry.qos == QoS::ExactlyOnce).then_some((EMBEDDED, Seq(0)));

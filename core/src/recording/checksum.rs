@@ -212,6 +212,9 @@ fn put_answer(answer: &Answer, out: &mut Sink) {
         Answer::Inspected(crate::ask::inspect::Inspected::Queue(messages)) => {
             out.number(messages.len() as u64)
         }
+        Answer::Inspected(crate::ask::inspect::Inspected::History(page)) => {
+            out.number(page.messages.len() as u64)
+        }
         // Snapshots omit the connection meters.
         Answer::Inspected(crate::ask::inspect::Inspected::Meters(_, next)) => next.put(out),
         // Only the totals: the details include a hash map, whose order depends on the machine.

@@ -47,7 +47,7 @@ impl MemorySweep {
     /// Visits the next `rows` rows. `groups` lists the groups from an index on. Returns true when the pass is complete.
     pub(crate) fn step<'a, G>(&mut self, cx: &Context, groups: impl Fn(u32) -> G, rows: u32) -> bool
     where
-        G: Iterator<Item = (u32, TenantId, &'a str, &'a Feed)>,
+        G: Iterator<Item = (u32, TenantId, &'a str, &'a Feed, usize)>,
     {
         let (from, to) = (self.next, self.next.saturating_add(rows));
         self.next = to;
@@ -66,9 +66,10 @@ impl MemorySweep {
             self.add_session(session);
         }
         let mut groups = groups(from).peekable();
-        while let Some((_, tenant, filter, feed)) = groups.next_if(|(index, ..)| *index < to) {
+        while let Some((_, tenant, filter, feed, parked)) = groups.next_if(|(index, ..)| *index < to) {
             self.of(tenant).subscriptions += u64::from(subscription_bytes(filter));
-            self.of(tenant).output += queue_bytes(feed.pending(), |queued| Some(&queued.message));
+            self.of(tenant).output +=
+                queue_bytes(feed.pending(), |queued| Some(&queued.message)) + parked as u64;
         }
         let tables = cx.tenants.len().max(cx.clients.conns.len());
         tables <= to as usize && sessions.peek().is_none() && groups.peek().is_none()

@@ -207,6 +207,12 @@ impl Feed {
         self.pending.push_back(queued);
     }
 
+    pub fn push_front(&mut self, queued: Queued) {
+        self.pending_bytes += queued.message.size();
+        self.pending_qos0 += usize::from(queued.qos == QoS::AtMostOnce);
+        self.pending.push_front(queued);
+    }
+
     pub fn pop(&mut self) -> Option<Queued> {
         let queued = self.pending.pop_front()?;
         self.pending_bytes -= queued.message.size();
@@ -330,6 +336,13 @@ impl Feed {
         self.behind = true;
         self.read_pos = at;
         lost
+    }
+
+    /// Like [`Feed::rewind`], but goes back to `position` if that is earlier.
+    pub fn rewind_to(&mut self, head: &Position, position: &Position) {
+        self.cancel_read();
+        self.rewind(head);
+        self.read_pos.lower_to(position);
     }
 
     /// Makes a connected receiver read from the log, and returns its queue there. A queue with other messages stays,

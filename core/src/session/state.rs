@@ -567,6 +567,17 @@ impl Session {
             .filter(|(filter, s)| s.is_durable() && matches!(topic::split_share(filter), Ok(None)))
     }
 
+    /// The subscription through which it is a member of `group`.
+    pub fn member_mut(&mut self, group: crate::peer::GroupRef) -> Option<&mut Subscription> {
+        self.subscriptions.values_mut().find(|subscription| subscription.group() == Some(group))
+    }
+
+    /// Whether it has shared subscriptions and no others, and so reads nothing from the log.
+    pub fn only_shares(&self) -> bool {
+        let ends = [self.subscriptions.first_key_value(), self.subscriptions.last_key_value()];
+        ends.into_iter().all(|end| end.is_some_and(|(filter, _)| filter.starts_with("$share/")))
+    }
+
     /// Whether the logged message at `pos` may predate one of the subscriptions.
     pub fn may_predate_subscription(&self, (partition, seq): (Partition, Seq)) -> bool {
         self.newest_start.covers(partition, seq)
@@ -674,7 +685,12 @@ impl Session {
 
     /// The low-water mark: the session needs nothing from the log up to this position.
     pub fn floor(&self, head: &Position) -> Position {
-        let mut floor = self.feed.floor(head);
+        self.inflight_floor(&self.feed.floor(head))
+    }
+
+    /// `position`, lowered to before the session's in-flight messages.
+    pub fn inflight_floor(&self, position: &Position) -> Position {
+        let mut floor = position.clone();
         for inflight in self.window.inflight() {
             if let Some((partition, seq)) = inflight.pos {
                 floor.lower(partition, Seq(seq.0.saturating_sub(1)));

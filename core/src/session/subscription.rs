@@ -2,6 +2,7 @@
 //! confirmed it.
 
 use crate::codec::SubOptions;
+use crate::field::Added;
 use crate::ids::SessionUid;
 use crate::message::QoS;
 use crate::peer::GroupRef;
@@ -24,6 +25,8 @@ pub(crate) struct Subscription {
     group: Option<GroupRef>,
     /// Identifies the SUBSCRIBE that last changed it, so that a late failure of an earlier one is ignored.
     serial: u64,
+    /// It has had every delivery of its ordered group since one that started a new run.
+    is_in_order: Added<bool>,
     /// It has been granted at least once, so a failed change does not remove it.
     confirmed: bool,
     /// The commit of an UNSUBSCRIBE for it is in flight.
@@ -33,7 +36,7 @@ pub(crate) struct Subscription {
 }
 
 crate::field::fields! {
-    Subscription { options, id, start, own_from, group, serial, confirmed, leaving, doubtful }
+    Subscription { options, id, start, own_from, group, serial, is_in_order, confirmed, leaving, doubtful }
 }
 
 impl Subscription {
@@ -60,6 +63,7 @@ impl Subscription {
             own_from,
             group: existing.and_then(|e| e.group),
             serial,
+            is_in_order: existing.map(|e| e.is_in_order.clone()).unwrap_or_default(),
             confirmed: !stored || existing.is_some_and(|e| e.confirmed),
             leaving: false,
             doubtful: existing.is_some_and(|e| e.doubtful),
@@ -75,6 +79,7 @@ impl Subscription {
             own_from,
             group: None,
             serial: 0,
+            is_in_order: Added::default(),
             confirmed: true,
             leaving: false,
             doubtful: false,
@@ -144,8 +149,20 @@ impl Subscription {
         self.doubtful = true;
     }
 
-    pub const fn join_group(&mut self, group: GroupRef) {
+    pub fn join_group(&mut self, group: GroupRef) {
         self.group = Some(group);
+        self.interrupt_order();
+    }
+
+    /// Records that deliveries may have been returned or lost, so that later ones would overtake them.
+    pub fn interrupt_order(&mut self) {
+        *self.is_in_order = false;
+    }
+
+    /// Whether a delivery of its ordered group may be accepted. With `starts_run`, no earlier one is unsettled.
+    pub fn continues_order(&mut self, starts_run: bool) -> bool {
+        *self.is_in_order |= starts_run;
+        *self.is_in_order
     }
 
     /// Forgets the group's location, without telling its leader.

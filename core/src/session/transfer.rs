@@ -120,6 +120,8 @@ pub struct Transfer {
     index: TopicIndex<FeedIx>,
     /// Sessions and packet IDs by sequence, and by whether a retained replay sent the message.
     inflight: BTreeMap<(Seq, bool), Vec<(usize, u16)>>,
+    /// The filters of the tenant's streams.
+    streams: Vec<Box<str>>,
 }
 
 /// Splits the rest of a key at its first NUL, into the client ID or group name and what follows it.
@@ -198,6 +200,7 @@ impl Transfer {
             feeds: Vec::new(),
             index: TopicIndex::new(seed),
             inflight: BTreeMap::new(),
+            streams: Vec::new(),
         };
         for (client, record) in core::mem::take(&mut records.sessions) {
             transfer.add_session(client, record, &mut records);
@@ -289,6 +292,12 @@ impl Transfer {
         at
     }
 
+    /// Notes that a stream's history is transferred first. Its messages that are still owed are then appended for their
+    /// readers only, or the history would have them twice.
+    pub fn add_stream(&mut self, filter: &str) {
+        self.streams.push(filter.into());
+    }
+
     /// The number of sessions that outlive their connection.
     pub fn persistent_sessions(&self) -> usize {
         self.sessions.iter().filter(|session| session.record.persistent).count()
@@ -358,6 +367,7 @@ impl Transfer {
         // the message, the message must be restricted to the readers that are.
         let conflict =
             matching.iter().map(|at| &self.feeds[*at]).any(|f| f.started && !owed.contains(&f.reader));
+        let conflict = conflict || self.streams.iter().any(|filter| topic::matches(filter, message.topic()));
         Some(Planned { only: conflict.then(|| owed.into_iter().collect()), dependents })
     }
 

@@ -34,7 +34,7 @@ impl Shard {
         let answer = match ask {
             Ask::Fence => Some(Answer::Done),
             Ask::Inspect(inspection) => {
-                inspect::run(&mut self.cx, &self.groups, &mut self.persistence, token, inspection)
+                inspect::run(&mut self.cx, &mut self.groups, &mut self.persistence, token, inspection)
             }
             Ask::Connections => {
                 let open = self.cx.clients.conns.iter().flatten().filter(|c| !c.is_closing());

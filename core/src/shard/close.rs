@@ -271,7 +271,23 @@ impl Shard {
                 self.close(id, true);
             }
         }
+        crate::delivery::sharing::keep_started(&mut self.cx);
+        self.groups.begin_drain(&mut self.cx);
         self.flush_cursors();
+    }
+
+    /// Takes an ordered group's messages back from a member that does not acknowledge them.
+    pub(crate) fn disconnect_stalled_member(
+        &mut self,
+        group: crate::peer::GroupRef,
+        id: crate::ids::SessionId,
+    ) {
+        if let Some(conn) = self.cx.clients.session(id).and_then(|session| session.conn()) {
+            let why = "no message of an ordered group was acknowledged within its ack_timeout";
+            let props = permissions::reason_string(&mut self.cx.clients, conn, why);
+            self.disconnect_with_props(conn, Reason::ADMINISTRATIVE_ACTION, props.as_props());
+        }
+        crate::delivery::sharing::return_inflight(&mut self.cx, id, Some(group));
     }
 
     /// Writes the acknowledgement of a publish whose outcome is known.

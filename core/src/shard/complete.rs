@@ -148,6 +148,7 @@ impl Shard {
             | Op::Inspect { .. }
             | Op::Reload { .. }
             | Op::GroupPage { .. }
+            | Op::GroupRead { .. }
             | Op::ConnectBarrier { .. }
             | Op::Fence { .. }
             | Op::CatchUp { .. }
@@ -197,6 +198,9 @@ impl Shard {
             Op::Reload { session } => pages::bodies_read(&mut self.cx, &self.quotas, id, session, result),
             Op::GroupPage { idx, generation } => {
                 self.groups.page_read(&mut self.cx, id, (idx, generation), result)
+            }
+            Op::GroupRead { id: group, purpose } => {
+                self.groups.read_done(&mut self.cx, (id, group), purpose, result)
             }
             Op::ConnectBarrier { conn, admission } => {
                 let found = match result {
@@ -254,6 +258,7 @@ impl Shard {
             | Op::Inspect { .. }
             | Op::Reload { .. }
             | Op::GroupPage { .. }
+            | Op::GroupRead { .. }
             | Op::ConnectBarrier { .. }
             | Op::Owned { .. }
             | Op::Verify { .. }
@@ -348,6 +353,9 @@ impl Shard {
             }
             PeerMsg::Remains { node, any: None } => self.report_remaining_sessions(from, node),
             PeerMsg::Remains { node, any: Some(any) } => self.remaining_sessions_reported(node, any),
+            PeerMsg::GroupRecall { group, member } if member.uid.0 == 0 => {
+                self.disconnect_stalled_member(group, member.session)
+            }
             PeerMsg::GroupRecall { group, member } => sharing::recall(&mut self.cx, group, member),
             PeerMsg::GroupAsk { group, member } => self.groups.join_if_member(&mut self.cx, group, member),
             PeerMsg::Quota(msg) => match self.quotas.receive(&mut self.cx, from, *msg) {
@@ -411,7 +419,7 @@ fn name(op: &Op) -> &'static str {
         Op::Subscription { .. } => "subscription",
         Op::Cursor { .. } => "cursor",
         Op::Spill { .. } | Op::GroupSpill { .. } => "overflow of a slow consumer",
-        Op::Page { .. } | Op::GroupPage { .. } => "replay",
+        Op::Page { .. } | Op::GroupPage { .. } | Op::GroupRead { .. } => "replay",
         Op::Bound { .. } | Op::Backlog { .. } | Op::Expire { .. } | Op::Count { .. } | Op::Inspect { .. } => {
             "offline limit"
         }

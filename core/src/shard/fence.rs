@@ -21,6 +21,7 @@ use crate::shard::fanout::Work;
 use crate::store::port::Read;
 use crate::store::position::Seq;
 use crate::topic;
+use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -77,7 +78,7 @@ impl Shard {
         if shared {
             let (filters, uses_log) =
                 (self.permitted_filters(id, frame), !cut_off && self.cx.is_partitioned());
-            let is_new = |(filter, _): &(&str, bool)| !self.cx.demand.covers(tenant, filter);
+            let is_new = |(filter, _): &(Cow<'_, str>, bool)| !self.cx.demand.covers(tenant, filter);
             if uses_log && !has_caught_up && filters.iter().any(is_new) {
                 self.catch_up(id);
                 return false;
@@ -113,10 +114,10 @@ impl Shard {
     }
 
     /// The topic filters of a SUBSCRIBE that are valid and permitted, each with whether it wants retained messages.
-    fn permitted_filters<'a>(&mut self, id: ConnId, frame: &codec::Frame<'a>) -> Vec<(&'a str, bool)> {
+    fn permitted_filters<'a>(&mut self, id: ConnId, frame: &codec::Frame<'a>) -> Vec<(Cow<'a, str>, bool)> {
         let mut filters = Vec::new();
-        let Some((session, version)) =
-            self.cx.clients.live_conn(id).map(|conn| (conn.session(), conn.version()))
+        let Some((session, version, tenant)) =
+            self.cx.clients.live_conn(id).map(|conn| (conn.session(), conn.version(), conn.tenant()))
         else {
             return filters;
         };
@@ -124,15 +125,16 @@ impl Shard {
         for (filter, options) in
             packet.filters.iter().take(self.cx.clients.settings.max_filters_per_subscribe as usize)
         {
-            let shared = topic::split_share(filter).ok().flatten();
-            let retained = shared.is_none() && options.retain_handling < 2;
-            let filter = shared.map_or(filter, |shared| shared.filter);
-            let valid = topic::check_filter(filter, &self.cx.clients.settings.topic_limits).is_ok();
+            let shared = topic::split_share(filter).ok().flatten().map(|shared| shared.filter);
+            let inner =
+                shared.map(Cow::from).or_else(|| Some(self.split_since(tenant, filter)?.filter.into()));
+            let retained = inner.is_none() && options.retain_handling < 2;
+            let filter = inner.unwrap_or(filter.into());
+            let valid = topic::check_filter(&filter, &self.cx.clients.settings.topic_limits).is_ok();
             let Some(session) = self.cx.clients.session(session).filter(|_| valid) else { continue };
-            if session
-                .permissions()
-                .is_none_or(|permissions| permissions.check(&Request::subscribe(filter, options.qos)).allowed)
-            {
+            if session.permissions().is_none_or(|permissions| {
+                permissions.check(&Request::subscribe(&filter, options.qos)).allowed
+            }) {
                 filters.push((filter, retained));
             }
         }
@@ -141,10 +143,15 @@ impl Shard {
 
     /// Requests the filters of a SUBSCRIBE from the cluster, so that they are in effect after its barrier.
     /// With `preload`, the SUBSCRIBE also waits for their retained messages.
-    fn want_filters(&mut self, (id, tenant): (ConnId, TenantId), filters: &[(&str, bool)], preload: bool) {
+    fn want_filters(
+        &mut self,
+        (id, tenant): (ConnId, TenantId),
+        filters: &[(Cow<'_, str>, bool)],
+        preload: bool,
+    ) {
         filters.iter().for_each(|(filter, _)| self.cx.add_demand(tenant, filter));
         let retained = filters.iter().filter(|(_, retained)| preload && *retained);
-        let filters = Vec::from_iter(retained.map(|(filter, _)| Box::from(*filter)));
+        let filters = Vec::from_iter(retained.map(|(filter, _)| Box::from(&**filter)));
         if !filters.is_empty() {
             self.commits.loading.push(id);
             self.cx.send(self.cx.home(tenant), PeerMsg::RetainedLoad { tenant, filters, conn: id });

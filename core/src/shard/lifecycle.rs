@@ -52,6 +52,9 @@ impl Shard {
                 && let Some(mut entry) = self.cx.tenants.filter(mount.mount(filter))
             {
                 entry.insert(Sub::new(SubKey::session(id), *options, *sub_id));
+            } else if let Some(shared) = self.cx.clients.session(id).and_then(|s| s.subscription_mut(filter))
+            {
+                shared.interrupt_order();
             }
         }
         debug_assert!(self.cx.clients.conn(conn).is_some_and(|c| c.is_online()));

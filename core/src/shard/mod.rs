@@ -18,6 +18,7 @@ mod lifecycle;
 mod parts;
 pub(crate) mod publish;
 mod receive;
+mod replay;
 mod restore;
 mod schedule;
 mod stats;
@@ -382,7 +383,10 @@ impl Shard {
     }
 
     fn is_quiet(&self) -> bool {
-        self.cx.ops.is_empty() && self.work.is_empty() && self.cx.clients.conns.iter().all(Option::is_none)
+        self.cx.ops.is_empty()
+            && self.work.is_empty()
+            && self.cx.clients.conns.iter().all(Option::is_none)
+            && !self.groups.is_handing_over(&self.cx)
     }
 
     /// Reports that the driver has stopped or resumed reading a connection. Keep alive is suspended
@@ -392,9 +396,12 @@ impl Shard {
         conn.set_unread(unread, now.mono);
     }
 
-    /// Replaces the settings for messages that are accepted from now on.
+    /// Replaces the settings for messages that are accepted from now on, and the declared groups and streams. Poll
+    /// afterwards.
     pub fn set_intake(&mut self, intake: Intake) {
         *self.cx.intake = intake;
+        self.adapt_lease();
+        self.groups.follow_declarations(&mut self.cx);
     }
 
     /// Replaces the restrictions of the tenants that hold too much memory.

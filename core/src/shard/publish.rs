@@ -562,6 +562,9 @@ impl Shard {
             // The subscriptions on other nodes are unknown.
             return true;
         }
+        if self.cx.intake.is_in_stream(crate::ids::TenantId(tenant as u32), topic) {
+            return true;
+        }
         if !self.cx.restoring_shards.is_empty() || self.groups.is_rejoining() {
             // After startup, log everything until the other shards have announced their interest and the
             // groups have rejoined.

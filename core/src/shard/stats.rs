@@ -182,7 +182,7 @@ impl Shard {
                     filter: Box::from(shared.filter),
                     session: session.uid(),
                 };
-                places.insert((place, online && reads));
+                places.insert((place, online && reads && !crate::declared::is_anchor(session.client_id())));
             }
         }
         places

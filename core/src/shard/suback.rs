@@ -48,7 +48,7 @@ pub(crate) struct PendingSubAck {
     pub session: SessionId,
     pub packet_id: u16,
     pub codes: Vec<u8>,
-    /// Names the rules that denied filters, for the Reason String. Empty unless denials may be explained.
+    /// The Reason String. It names the rules that denied filters only if denials may be explained.
     pub why: String,
     /// Number of responses still missing from the store, other shards and group leaders.
     pub pending: u32,
@@ -58,6 +58,16 @@ pub(crate) struct PendingSubAck {
     pub stored: Vec<FilterWrite>,
     /// The token, filter and index in `codes` of each group join, sorted by token.
     pub joins: Vec<(u64, Box<str>, usize)>,
+}
+
+impl PendingSubAck {
+    /// Adds to the Reason String.
+    pub fn explain(&mut self, why: &str) {
+        if !self.why.is_empty() && !why.is_empty() {
+            self.why.push_str("; ");
+        }
+        self.why.push_str(why);
+    }
 }
 
 impl Shard {
@@ -105,10 +115,7 @@ impl Shard {
         let Some((ack, first)) = self.parts.take_ack(id) else { return Some(part) };
         let whole = self.whole_ack(ack)?;
         whole.codes[first..][..part.codes.len()].copy_from_slice(&part.codes);
-        if !whole.why.is_empty() && !part.why.is_empty() {
-            whole.why.push_str("; ");
-        }
-        whole.why.push_str(&part.why);
+        whole.explain(&part.why);
         whole.scans.append(&mut part.scans);
         whole.pending -= 1;
         self.send_ack_if_ready(ack);
@@ -350,7 +357,9 @@ impl Shard {
         }
         let mut props = if ack.why.is_empty() {
             PropsBuf::new()
-        } else if ack.why == crate::tenant::memory::OVER_SHARE {
+        } else if ack.why == crate::tenant::memory::OVER_SHARE
+            || ack.why.starts_with(super::replay::NOTE_PREFIX)
+        {
             permissions::reason_string(&mut self.cx.clients, ack.conn, &ack.why)
         } else {
             permissions::explanation(&mut self.cx.clients, ack.conn, &ack.why)

@@ -7,6 +7,7 @@ use crate::conn::protocol_error;
 use crate::context::meter::FILTER_WORK;
 use crate::delivery::permissions::{self, Requester};
 use crate::delivery::{offline, sharing};
+use crate::history::{self, Replay};
 use crate::identity::{CONNECTOR_PREFIX, RESERVED_PREFIX};
 use crate::ids::{ConnId, SessionId};
 use crate::invariant::DebugExpect;
@@ -19,6 +20,7 @@ use crate::retained::scan::ScanRequest;
 use crate::session::feed::Source;
 use crate::session::{Sub, SubKey, Subscription};
 use crate::shard::Shard;
+use crate::shard::replay::Resolved;
 use crate::shard::suback::{FilterWrite, PendingSubAck, RequestKind};
 use crate::store::key::Space;
 use crate::store::port::{Expect, Write};
@@ -96,6 +98,7 @@ impl Shard {
             joins: Vec::new(),
         };
         let mut batch = SubscribeBatch { ack, writes: Vec::new(), changes: Vec::new() };
+        let since = packet.props.user_properties().find(|(name, _)| *name == history::SINCE_PROPERTY);
         for (filter, mut options) in packet.filters.iter() {
             self.cx.meter.charge(FILTER_WORK);
             if bridge && !filter.starts_with("$share") {
@@ -106,7 +109,21 @@ impl Shard {
             {
                 Reason::QUOTA_EXCEEDED
             } else {
-                self.subscribe_one(id, session, filter, options, sub_id, &mut batch)
+                match self.resolve_replay((id, session), filter, since.map(|(_, start)| start)) {
+                    Resolved::Ordinary => {
+                        self.subscribe_one(id, session, filter, options, sub_id, &mut batch)
+                    }
+                    Resolved::Replay(stored, warning) => {
+                        let options = SubOptions { no_local: false, ..options };
+                        let code = self.subscribe_one(id, session, &stored, options, sub_id, &mut batch);
+                        warning.filter(|_| !code.is_error()).inspect(|warning| batch.ack.explain(warning));
+                        code
+                    }
+                    Resolved::Refused(code, why) => {
+                        batch.ack.explain(&why);
+                        code
+                    }
+                }
             };
             if let Some(qos) = ["0", "1", "2"].get(usize::from(code.0)) {
                 client_events::emit(
@@ -167,7 +184,8 @@ impl Shard {
         if topic::check_filter(filter, &settings.topic_limits).is_err() {
             return Reason::TOPIC_FILTER_INVALID;
         }
-        if shared.is_some() && !settings.shared_available {
+        let is_shared = shared.is_some_and(|shared| Replay::of_group(shared.group).is_none());
+        if is_shared && !settings.shared_available {
             return Reason::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED;
         }
         if !settings.wildcard_available && topic::filter::has_wildcard(filter) {
@@ -176,7 +194,7 @@ impl Shard {
         let max_filters = settings.max_filters_per_session as usize;
         let limited = self.cx.clients.conn(conn).filter(|c| c.quota().limits_packets()).map(|c| c.tenant());
         if let Some(tenant) = limited
-            && let Err(reason) = self.quotas.check_filter(tenant, filter, shared.is_some(), &mut options)
+            && let Err(reason) = self.quotas.check_filter(tenant, filter, is_shared, &mut options)
         {
             return reason;
         }
@@ -193,7 +211,7 @@ impl Shard {
             session.permissions().map_or(Verdict::OPEN, |r| r.check(&Request::subscribe(filter, options.qos)))
         };
         if !verdict.allowed {
-            self.deny_filter(id, raw, verdict, batch);
+            self.deny_filter(id, history::filter_as_sent(raw).as_deref().unwrap_or(raw), verdict, batch);
             return Reason::NOT_AUTHORIZED;
         }
         let existing = session.subscriptions().get(raw).cloned();
@@ -278,13 +296,7 @@ impl Shard {
         let Some(tenant) = self.cx.clients.live_session(id).map(|s| s.tenant()) else { return };
         if self.cx.clients.settings.explain_denials {
             let why = permissions::reason_of_denial(&self.cx.tenancy, tenant, verdict);
-            let why_all = &mut batch.ack.why;
-            if !why_all.is_empty() {
-                why_all.push_str("; ");
-            }
-            why_all.push_str(raw);
-            why_all.push_str(": ");
-            why_all.push_str(&why);
+            batch.ack.explain(&alloc::format!("{raw}: {why}"));
         }
     }
 
@@ -328,6 +340,8 @@ impl Shard {
         let mut removals = Removals::default();
         for filter in packet.filters.iter() {
             self.cx.meter.charge(FILTER_WORK);
+            let replay = self.stored_replay(session, filter);
+            let filter = replay.as_deref().unwrap_or(filter);
             let malformed = match topic::split_share(filter) {
                 Ok(shared) => {
                     let inner = shared.map_or(filter, |s| s.filter);

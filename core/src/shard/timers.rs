@@ -111,6 +111,7 @@ impl Shard {
                 #[cfg(debug_assertions)]
                 self.cx.clients.check_invariants();
                 self.report_low_water_marks();
+                self.report_stream_floors();
                 self.narrow_demand();
                 self.review_directory();
                 self.scans.cache().evict(&mut self.cx, &self.quotas);
@@ -158,6 +159,7 @@ impl Shard {
                     self.cx.arm_once(Timer::Retransmit, RESEND_MS);
                 }
             }
+            Timer::GroupCheck => self.groups.check_managed(&mut self.cx),
             Timer::Claims => self.claim_next_clients(),
             Timer::Move => self.redirect_due_clients(),
         }
@@ -175,10 +177,19 @@ impl Shard {
                 && !session.subscriptions().is_empty()
                 && let Some(floor) = floors.get_mut(session.tenant().0 as usize)
             {
-                floor.lower_to(&session.floor(&head));
+                // Otherwise a declared group's anchor, which is always offline, would keep the whole log.
+                let only_shares =
+                    self.cx.intake.declared(session.tenant()).is_some() && session.only_shares();
+                floor.lower_to(&if only_shares {
+                    session.inflight_floor(&head)
+                } else {
+                    session.floor(&head)
+                });
             }
         }
-        self.groups.lower_floors(&head, &mut floors);
+        for (tenant, _, own) in self.groups.floors(&head) {
+            floors.get_mut(tenant.0 as usize).into_iter().for_each(|floor| floor.lower_to(&own));
+        }
         for (index, floor) in floors.into_iter().enumerate() {
             self.cx.effects.push(Effect::Floor { tenant: TenantId(index as u32), floor });
         }

@@ -13,6 +13,7 @@ use super::port::{CommittedRecord, LogEntry, LogRead, Read, ReadResult};
 use super::position::{Position, Seq};
 use crate::ids::{NodeId, TenantId};
 use crate::tenant::registry::OWN;
+use crate::time::Wall;
 
 /// In place of a filter: all topics of a tenant, including those that start with `$`.
 pub const ALL_TOPICS: &str = "";
@@ -57,11 +58,19 @@ pub enum Query {
     /// A page of a filter's retained messages; `after` is `None` for the first. Every update that the pages miss is
     /// announced after the first request, provided that the filter is [`ALL_TOPICS`] or in the shard's interest.
     Retained { tenant: TenantId, filter: Box<str>, after: Option<Seq> },
-    /// The reply to [`Notice::ReportLowWater`]: the positions of lagging readers that have no stored cursor.
+    /// The reply to [`Notice::ReportLowWater`]: the positions of lagging readers that have no stored cursor. A single
+    /// node's store receives it unasked, with the low-water mark of each stream.
     LowWater { request: u64, floors: Floors },
     /// The retained messages with these topics and sequences, as [`Response::Retained`] in the same order. One that has been
     /// replaced is missing or newer. Only a single node's store receives this.
     Payloads { tenant: TenantId, wanted: Vec<(Box<str>, Seq)> },
+    /// Like [`Query::Log`] for one filter, but it includes the history of a stream, and skips the messages that were
+    /// received before `since`. With `catch_up`, it covers everything that was acknowledged before the request. Both stores
+    /// receive this.
+    History { read: LogRead, from: Position, since: Wall, catch_up: bool },
+    /// Finds a position shortly before a filter's first message since a time, as the `upto` of an empty [`Response::Log`].
+    /// Both stores receive this.
+    Seek { read: LogRead, since: Wall },
 }
 
 /// The response to the [`Query`] of the same name.
@@ -175,7 +184,9 @@ crate::field::variants! {
         4 Owned { node, after },
         5 Retained { tenant, filter, after },
         6 LowWater { request, floors },
-        7 Payloads { tenant, wanted }
+        7 Payloads { tenant, wanted },
+        8 History { read, from, since, catch_up },
+        9 Seek { read, since }
     }
     Response {
         0 Log { entries, upto, trimmed },

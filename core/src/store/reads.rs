@@ -7,6 +7,7 @@ use crate::store::port::LogPage;
 use crate::store::port::{LogEntry, LogRead, Read, ReadResult};
 use crate::store::position::Position;
 use crate::store::position::Seq;
+use crate::time::Wall;
 use alloc::vec::Vec;
 
 /// A reader's filters and position.
@@ -30,6 +31,18 @@ impl Reader {
             Some(from) => Query::Log { read, from, stored }.into(),
             None => Read::Log(read),
         }
+    }
+
+    /// Reads the next page, including the history of a stream. With `since`, earlier and expired messages are skipped.
+    pub fn history(self, since: Option<Wall>, catch_up: bool) -> Read {
+        let from = self.from.unwrap_or_else(|| Position::at(self.read.partition, self.read.after));
+        let read = if since.is_some() { self.read } else { self.read.with_expired() };
+        Query::History { read, from, since: since.unwrap_or_default(), catch_up }.into()
+    }
+
+    /// Finds the position of a time.
+    pub fn seek(self, since: Wall) -> Read {
+        Query::Seek { read: self.read, since }.into()
     }
 
     /// Reads only the next message.

@@ -5,6 +5,7 @@
 //! shard could have a match. [`naive`] is the reference implementation that all of them are tested against.
 
 mod chunked;
+mod cover;
 pub mod filter;
 mod hash;
 pub mod index;
@@ -22,6 +23,7 @@ mod sorted;
 mod text_table;
 mod trie;
 
+pub use cover::{covers, overlap};
 pub use filter::{check_filter, has_wildcard, matches};
 pub use index::{ListId, TopicIndex};
 pub use interest::{CoarseKey, Interest, TopicKeys};

@@ -44,6 +44,7 @@ pub(crate) fn contents(
         tenants: tenants
             .filter(|(_, name)| !deleting(name) && only.as_ref().is_none_or(|only| only == name))
             .collect(),
+        streams: state.streams.values().map(|stored| stored.value.clone()).collect(),
         only,
     })
 }

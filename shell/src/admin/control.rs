@@ -18,6 +18,7 @@ use crate::store_handle::StoreHandle;
 use arc_swap::ArcSwap;
 use mast_core::authz::{Request, RuleList, Verdict, Who};
 use mast_core::ids::TenantId;
+use mast_core::intake::Intake;
 use mast_core::store::key::Key;
 use mast_core::store::port::CommitResult;
 use mast_core::tenant::Tenancy;
@@ -176,19 +177,14 @@ impl Control {
         self.reconfigure_shards();
     }
 
-    /// Tells the shards which QoS 0 messages to store: those of the configuration, and these of each tenant.
-    pub(crate) fn set_stored_qos0<'a>(&self, filters: impl Iterator<Item = (&'a str, &'a str)>) {
-        let (config, mut intake) = (self.config.load(), mast_core::intake::Intake::default());
-        intake.hide_usernames(!config.messages().show_usernames);
-        config.messages().keep_qos0_topics.iter().for_each(|filter| intake.store_qos0(None, filter));
-        for (tenant, filter) in filters.filter_map(|(tenant, filter)| Some((self.tenant(tenant)?, filter))) {
-            intake.store_qos0(Some(tenant), filter);
-        }
-        if self.mailboxes.first().is_some_and(|mailbox| *mailbox.intake() != intake) {
+    /// Sends new intake settings to the shards. Returns false if they had them already.
+    pub(super) fn set_intake(&self, intake: Intake) -> bool {
+        let is_new = self.mailboxes.first().is_some_and(|mailbox| *mailbox.intake() != intake);
+        if is_new {
             let intake = Arc::new(intake);
             self.mailboxes.iter().for_each(|mailbox| mailbox.set_intake(Arc::clone(&intake)));
-            self.update_shards();
         }
+        is_new
     }
 
     /// Tells the shards which client events to append, if that has changed.

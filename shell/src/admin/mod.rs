@@ -15,6 +15,7 @@ mod catalog;
 mod closed_listeners;
 pub(crate) mod connectors;
 pub mod control;
+pub(crate) mod declared;
 pub mod drops;
 pub mod edge;
 pub mod eviction;
@@ -22,6 +23,8 @@ pub(crate) mod handover;
 mod hashing;
 mod history;
 mod identity;
+pub(crate) mod intake;
+mod internal_client;
 mod listener_tls;
 pub mod listeners;
 mod oidc;
@@ -114,6 +117,7 @@ pub struct Admin {
     backlogs: backlogs::Backlogs,
     pub(crate) connectors: connectors::Connectors,
     history: history::History,
+    intake: intake::Sources,
     login_throttle: identity::Throttle,
     traces: traces::Traces,
     /// Set once the node accepts clients.
@@ -296,6 +300,7 @@ impl Admin {
             backlogs: backlogs::Backlogs::default(),
             connectors: connectors::Connectors::default(),
             history: history::History::default(),
+            intake: intake::Sources::default(),
             login_throttle: identity::Throttle::new(),
             traces: traces::Traces::default(),
             usage: OnceLock::new(),
@@ -322,6 +327,16 @@ impl Admin {
     /// Whether other nodes share the store, and so can make changes too.
     pub fn is_shared(&self) -> bool {
         self.writer.is_shared()
+    }
+
+    /// Fails in a cluster that may have an edge that cannot read the records of `level`. `feature` names them.
+    fn require_format_level(&self, level: u64, feature: &str) -> Result<(), Problem> {
+        if self.control.shared_store().is_none_or(|store| store.log().is_some_and(|log| log.supports(level)))
+        {
+            return Ok(());
+        }
+        let hint = "the operator must upgrade every edge and run `mast cluster upgrade`";
+        Err(Problem::new(409, "format_level", format!("{feature} need format level {level}"), hint))
     }
 
     /// Milliseconds since the epoch.

@@ -15,6 +15,7 @@ use super::records::{
 use super::rules::RulesObject;
 use super::tenant_identity::{ClaimObject, IdentityObject};
 use super::{Admin, Batch};
+use crate::model::declared::{GroupObject, StreamObject};
 use crate::model::operators::{BrandingObject, LoginObject, OperatorObject};
 use crate::store::AdminRecord;
 use mast_core::store::key::Key;
@@ -68,6 +69,8 @@ pub(super) fn is_named_by_tenant(kind: &str) -> bool {
         LimitObject::KIND,
         ConnectorObject::KIND,
         DropsObject::KIND,
+        GroupObject::KIND,
+        StreamObject::KIND,
     ]
     .contains(&kind)
 }
@@ -174,6 +177,8 @@ kinds! {
     AuthenticatorObject => authenticators,
     IdentityObject => identities,
     ClaimObject => claims,
+    StreamObject => streams,
+    GroupObject => groups,
     ListenerObject => listeners,
     ChainObject => chains,
     ConnectorObject => connectors,

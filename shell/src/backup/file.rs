@@ -14,7 +14,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"MASTBACK";
-/// In format 2, messages can have an origin.
+/// In format 2, messages can have an origin, and streams have a history.
 const FORMAT: u32 = 2;
 /// The first bytes of a compressed file, and the program that unpacks it.
 const COMPRESSED: [(&[u8], &str); 4] =
@@ -29,6 +29,7 @@ const LOST: u8 = 6;
 const RETAINED: u8 = 7;
 const END: u8 = 8;
 const FAILED: u8 = 9;
+const HISTORY: u8 = 10;
 
 const RETAIN_FLAG: u8 = 1 << 2;
 const EXPIRES: u8 = 1 << 3;
@@ -62,7 +63,7 @@ pub(crate) struct Manifest {
     pub tenant: Option<String>,
 }
 
-/// In file order. The last three belong to the preceding [`Frame::Tenant`].
+/// In file order. The last four belong to the preceding [`Frame::Tenant`].
 #[derive(Clone, Debug)]
 pub(crate) enum Frame {
     Manifest(Manifest),
@@ -71,6 +72,8 @@ pub(crate) enum Frame {
     Tenant(String),
     /// A record of a session or group.
     Record(Key, Bytes),
+    /// A message of a stream.
+    History(Arc<Message>),
     Logged(Logged),
     Retained(Seq, Arc<Message>),
 }
@@ -139,6 +142,10 @@ impl Frame {
                 body.put_u64(*count);
                 LOST
             }
+            Frame::History(message) => {
+                put_message(body, Seq(0), message);
+                HISTORY
+            }
             Frame::Retained(seq, message) => {
                 put_message(body, *seq, message);
                 RETAINED
@@ -164,6 +171,7 @@ impl Frame {
                 Frame::Logged(Logged::Message(seq, message, only))
             }
             LOST => Frame::Logged(Logged::Lost(body.try_get_u64().ok()?)),
+            HISTORY => Frame::History(take_message(&mut body, tenant)?.1),
             RETAINED => {
                 take_message(&mut body, tenant).map(|(seq, message)| Frame::Retained(seq, message))?
             }
@@ -225,20 +233,37 @@ pub(crate) struct Totals {
     pub sessions: u64,
     pub queued_messages: u64,
     pub retained_messages: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub history_messages: u64,
     /// Queued messages that the store had already lost to a limit or to damage.
     pub lost_messages: u64,
     pub bytes: u64,
 }
 
+const fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Totals { tenants, objects, sessions, queued_messages, retained_messages, lost_messages, bytes } =
-            self;
+        let Totals {
+            tenants,
+            objects,
+            sessions,
+            queued_messages,
+            retained_messages,
+            lost_messages,
+            bytes,
+            ..
+        } = self;
         write!(
             f,
             "tenants: {tenants}, admin objects: {objects}, sessions: {sessions}, queued messages: {queued_messages}, \
              retained messages: {retained_messages}, bytes: {bytes}"
         )?;
+        if self.history_messages > 0 {
+            write!(f, ", messages of streams: {}", self.history_messages)?;
+        }
         if *lost_messages > 0 {
             write!(f, "; the store had already lost {lost_messages} queued messages to limits or damage")?;
         }
@@ -305,7 +330,7 @@ impl<R: Read> Reader<R> {
             MANIFEST => self.previous == 0,
             OBJECT => matches!(self.previous, MANIFEST | OBJECT),
             RECORD => matches!(self.previous, TENANT | RECORD),
-            LOGGED | LOST | RETAINED => self.previous >= TENANT,
+            HISTORY | LOGGED | LOST | RETAINED => self.previous >= TENANT,
             TENANT | END | FAILED => self.previous > 0,
             _ => false,
         };
@@ -327,6 +352,7 @@ impl<R: Read> Reader<R> {
             Frame::Object(key, _) => totals.objects += u64::from(key.space() == Some(Space::Admin)),
             Frame::Tenant(_) => totals.tenants += 1,
             Frame::Record(key, _) => totals.sessions += u64::from(key.space() == Some(Space::Session)),
+            Frame::History(_) => totals.history_messages += 1,
             Frame::Logged(Logged::Message(..)) => totals.queued_messages += 1,
             Frame::Logged(Logged::Lost(count)) => {
                 totals.lost_messages = totals.lost_messages.saturating_add(*count)

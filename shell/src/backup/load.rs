@@ -213,6 +213,16 @@ impl Loader {
         Ok(())
     }
 
+    /// Covers everything that has been written.
+    pub fn position(&mut self) -> io::Result<Position> {
+        self.flush().map(|()| self.head.clone())
+    }
+
+    pub fn history(&mut self, message: Arc<Message>) -> io::Result<()> {
+        let append = Append { message, partition: Partition(0), log: true, retain: false, spill: None };
+        self.submit(Write::Append(append), None, Durability::Stored)
+    }
+
     pub fn logged(&mut self, logged: Logged) -> io::Result<()> {
         let (Logged::Message(seq, message, only), Some(sessions)) = (logged, &mut self.sessions) else {
             return Ok(());

@@ -6,12 +6,14 @@ pub(crate) mod file;
 pub(crate) mod load;
 
 use crate::clock::Clock;
+use crate::model::declared::StreamObject;
 use crate::store::export::Logged;
 use crate::store_handle::StoreHandle;
 use bytes::Bytes;
 use file::{Frame, Manifest, Writer};
 use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
+use mast_core::time::Wall;
 use mast_core::transfer::{Transfer, Unreadable};
 use std::io;
 
@@ -22,6 +24,8 @@ pub(crate) struct Contents {
     /// Users, rules, tokens and the other admin objects.
     pub objects: Vec<(Key, Bytes)>,
     pub tenants: Vec<(TenantId, String)>,
+    /// The streams of those tenants, and possibly others.
+    pub streams: Vec<StreamObject>,
 }
 
 pub(crate) fn read_sessions(tenant: &str, records: &[(Key, Bytes)]) -> io::Result<Transfer> {
@@ -60,8 +64,14 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
     for (tenant, name) in contents.tenants {
         let (records, head) = store.sessions(tenant)?;
         let sessions = read_sessions(&name, &records)?;
-        out.write(&Frame::Tenant(name))?;
+        out.write(&Frame::Tenant(name.clone()))?;
         records.into_iter().try_for_each(|(key, value)| out.write(&Frame::Record(key, value)))?;
+        for stream in contents.streams.iter().filter(|stream| stream.tenant == name) {
+            let since = stream.policy(Wall(0)).start(now);
+            store.history(tenant, (&stream.filter, since), &head, &mut |message| {
+                if message.is_expired(now) { Ok(()) } else { out.write(&Frame::History(message)) }
+            })?;
+        }
         // The log is copied first: there can be many retained messages, and queued messages leave the log as they are
         // delivered.
         store.logged(tenant, &sessions, &head, &mut |logged| match &logged {

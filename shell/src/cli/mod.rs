@@ -106,6 +106,12 @@ enum Command {
     Listener(Box<admin::ListenerArgs>),
     /// List, create, test and delete bridges and integrations.
     Connector(admin::ConnectorArgs),
+    /// Declare shared subscription groups, and show, purge and rewind their backlogs.
+    Group(admin::GroupArgs),
+    /// List, create and delete streams, which keep messages for later reading.
+    Stream(admin::StreamArgs),
+    /// Print the past messages of a topic or filter from its stream.
+    History(admin::HistoryArgs),
     /// Set a tenant's own client CA, token issuer, HTTP authenticator and host name.
     Identity(admin::IdentityArgs),
     /// List, approve and delete tenants' host names.
@@ -327,6 +333,9 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Rule(args) => admin::rule(args),
         Command::Listener(args) => admin::listener(*args),
         Command::Connector(args) => admin::connector(args),
+        Command::Group(args) => admin::group(args),
+        Command::Stream(args) => admin::stream(args),
+        Command::History(args) => admin::history(&args),
         Command::Identity(args) => admin::identity(args),
         Command::Host(args) => admin::host(args),
         Command::Session(args) => admin::session(args),

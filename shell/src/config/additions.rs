@@ -14,6 +14,7 @@ pub(crate) struct Additions {
     pub messages: super::messages::Messages,
     pub usage: super::usage::Usage,
     pub listener_clients: BTreeMap<String, super::listener_clients::ListenerClients>,
+    pub declared: super::declared::Declarations,
 }
 
 /// The section `[connectors]`, and the [`Additions`].

@@ -72,9 +72,14 @@ pub(crate) fn connector(tenant: &str, name: &str, settings: &Settings) -> Result
 }
 
 pub(super) fn layers(section: &str, settings: &Settings) -> Layers {
+    layers_at(&[section], settings)
+}
+
+pub(super) fn layers_at(section: &[&str], settings: &Settings) -> Layers {
     let mut layers = Layers::default();
     for (key, value) in settings {
-        layers.add(vec![section.to_owned(), key.clone()], &raw(value), Origin::Api);
+        let path = section.iter().copied().chain([key.as_str()]).map(str::to_owned);
+        layers.add(path.collect(), &raw(value), Origin::Api);
     }
     layers
 }

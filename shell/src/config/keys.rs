@@ -8,6 +8,7 @@ use super::{
     bans::{BanKeys, Flapping},
     cluster::Cluster,
     connector::{ConnectorKeys, Connectors},
+    declared::{GroupKeys, StreamKeys},
     http_auth::HttpAuth,
     identity::{CertificateKeys, Jwt, Tenant},
     kind::{Kind, Switch},
@@ -374,6 +375,8 @@ pub const SECTIONS: &[SectionDef] = &[
         doc: ConnectorKeys::DOC,
         keys: ConnectorKeys::KEYS,
     },
+    SectionDef { path: &["tenant", "*", "group", "*"], doc: GroupKeys::DOC, keys: GroupKeys::KEYS },
+    SectionDef { path: &["tenant", "*", "stream", "*"], doc: StreamKeys::DOC, keys: StreamKeys::KEYS },
     SectionDef { path: &["connectors"], doc: Connectors::DOC, keys: Connectors::KEYS },
     SectionDef { path: &["rule", "*"], doc: RuleKeys::DOC, keys: RuleKeys::KEYS },
     SectionDef {

@@ -9,6 +9,7 @@ pub(crate) mod connector;
 mod connector_address;
 pub(crate) mod console;
 pub(crate) mod core_settings;
+pub(crate) mod declared;
 pub(crate) mod destinations;
 pub mod error;
 pub mod given;
@@ -236,6 +237,7 @@ impl Sources {
                 messages,
                 usage,
                 listener_clients: listener_clients::all(layers),
+                declared: declared::all(layers, &names),
             },
         );
         for name in tenant_sections.keys() {

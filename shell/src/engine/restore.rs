@@ -4,12 +4,13 @@
 use super::merge;
 use super::offline::Offline;
 use crate::admin::drops::DropsObject;
-use crate::admin::records::{AuditObject, MarkObject, Object, TenantObject, key, key_of};
+use crate::admin::records::{AuditObject, MarkObject, Object, TenantObject, encode, key, key_of};
 use crate::admin::state::{Kept, State, StoredObject, UNFINISHED_RESTORE};
 use crate::backup::file::{FileError, Frame, Manifest, Reader, Totals};
 use crate::backup::load::{delete, put};
 use crate::backup::read_sessions;
 use crate::config::{Config, Role};
+use crate::model::declared::{GroupObject, StreamObject};
 use crate::model::usage::RecordId;
 use crate::platform::Machine;
 use crate::store::AdminRecord;
@@ -54,6 +55,7 @@ struct Plan {
     objects: Vec<StoredObject>,
     /// The target's audit records that make room for the restored ones.
     evicted: Vec<Key>,
+    streams: Vec<StreamObject>,
 }
 
 /// Collects the records that follow a tenant's frame.
@@ -88,6 +90,7 @@ impl Backup {
             unreadable = unreadable.or(records.follow(frame.as_ref()).err());
             if let Some(
                 Frame::Retained(_, message)
+                | Frame::History(message)
                 | Frame::Logged(crate::store::export::Logged::Message(_, message, _)),
             ) = &frame
             {
@@ -100,7 +103,9 @@ impl Backup {
                     if manifest.tenant.is_none() && RecordId::parse(&key).is_some() => {}
                 Some(Frame::Object(key, value)) => objects.push(AdminRecord { key, value, revision: Seq(0) }),
                 Some(Frame::Tenant(name)) => tenants.push(name),
-                Some(Frame::Record(..) | Frame::Logged(_) | Frame::Retained(..)) => progress(reader.totals()),
+                Some(Frame::Record(..) | Frame::History(_) | Frame::Logged(_) | Frame::Retained(..)) => {
+                    progress(reader.totals())
+                }
             }
         }
         unreadable.map_or(Ok(()), |error| Err(FileError::Corrupt(error.to_string())))?;
@@ -140,7 +145,8 @@ impl Backup {
             merge::keep_name_holders(&mut state, target, tenant);
             evicted = merge::append_audit(&mut state, target)?;
         }
-        Ok(Plan { objects: state.stored()?, evicted })
+        let streams = state.streams.values().map(|stored| stored.value.clone()).collect();
+        Ok(Plan { objects: state.stored()?, evicted, streams })
     }
 
     /// Whether the restore replaces the data of the tenant `owner`, or with `None`, the broker's own data.
@@ -193,6 +199,9 @@ impl Backup {
             .any(|object| object.kind == crate::admin::tenant_identity::IdentityObject::KIND)
         {
             target.check_level(crate::nats::cluster_record::TENANT_IDENTITY)?;
+        }
+        if plan.objects.iter().any(|object| [GroupObject::KIND, StreamObject::KIND].contains(&object.kind)) {
+            target.check_level(crate::nats::cluster_record::DECLARATIONS)?;
         }
         if self.has_origins {
             target.check_level(crate::nats::cluster_record::ORIGIN)?;
@@ -252,7 +261,7 @@ impl Backup {
             // An edge that started just before the marker has registered by now.
             target.check_cluster()?;
             self.write_objects(&plan, &mut target, &existing)?;
-            self.write_tenants(&mut target, progress)?;
+            self.write_tenants(&plan, &mut target, progress)?;
             Ok(target.loader.write_durably(delete(marker.clone()))?)
         };
         write().map_err(RestoreError::Incomplete)?;
@@ -267,7 +276,13 @@ impl Backup {
         for tenant in Vec::from_iter(self.replaced_tenants(target).into_iter().map(|(id, _)| id)) {
             target.loader.clear(tenant)?;
         }
-        let objects = BTreeMap::from_iter(plan.objects.iter().map(|o| (o.key.clone(), o.value.clone())));
+        let mut objects = BTreeMap::from_iter(plan.objects.iter().map(|o| (o.key.clone(), o.value.clone())));
+        // Each stream starts anew, without any history that the target has.
+        let starts_after = Vec::from_iter(target.loader.position()?.iter().map(|(_, seq)| seq.0));
+        for stream in &plan.streams {
+            let (id, starts_after) = (format!("{:016x}", crate::entropy::entropy()?), starts_after.clone());
+            objects.insert(key(stream), encode(&StreamObject { id, starts_after, ..stream.clone() })?);
+        }
         plan.evicted.iter().try_for_each(|key| target.loader.write(delete(key.clone())))?;
         for object in
             existing.iter().filter(|o| self.replaces(o.tenant.as_deref()) && !objects.contains_key(&o.key))
@@ -285,13 +300,21 @@ impl Backup {
         objects.into_iter().try_for_each(|object| target.loader.write(put(object)))
     }
 
-    fn write_tenants(&self, target: &mut Offline, progress: Progress<'_>) -> Result<(), FileError> {
+    fn write_tenants(
+        &self,
+        plan: &Plan,
+        target: &mut Offline,
+        progress: Progress<'_>,
+    ) -> Result<(), FileError> {
         (&self.file).rewind()?;
         let mut reader = Reader::new(BufReader::new(&self.file))?;
         let (mut records, mut tenant) = (Records::default(), TenantId(u32::MAX));
         loop {
             let frame = reader.next(tenant)?;
-            if let Some(sessions) = records.follow(frame.as_ref())? {
+            if let Some(mut sessions) = records.follow(frame.as_ref())? {
+                let own =
+                    plan.streams.iter().filter(|stream| target.registry.name(tenant) == Some(&stream.tenant));
+                own.for_each(|stream| sessions.add_stream(&stream.filter));
                 target.loader.begin_tenant(sessions)?;
             }
             match frame {
@@ -301,6 +324,7 @@ impl Backup {
                     tenant =
                         id.ok_or_else(|| FileError::Corrupt("it changed during the restore".to_owned()))?;
                 }
+                Some(Frame::History(message)) => target.loader.history(message)?,
                 Some(Frame::Logged(logged)) => target.loader.logged(logged)?,
                 Some(Frame::Retained(seq, message)) => target.loader.retained(seq, message)?,
                 Some(Frame::Object(key, value)) => {

@@ -1,6 +1,8 @@
 //! The admin objects in the store. Each is one record, keyed by its kind and name. A value starts with a format number,
 //! so that later versions can read what earlier ones wrote.
 
+#[doc(hidden)]
+pub use super::declared::StreamObject;
 use super::excerpt::Excerpt;
 use crate::model::client_type::ClientType;
 use bytes::Bytes;

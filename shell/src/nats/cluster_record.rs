@@ -20,6 +20,8 @@ pub(crate) const TENANT_IDENTITY: u64 = 4;
 pub(crate) const SHARED_CHUNKS: u64 = 4;
 /// The format level at which messages have an origin.
 pub(crate) const ORIGIN: u64 = 4;
+/// The format level at which tenants can declare groups and streams.
+pub(crate) const DECLARATIONS: u64 = 4;
 pub(crate) const NEWEST: u64 = SHARED_CHUNKS;
 
 /// The stream was written by a newer version.

@@ -39,6 +39,8 @@ pub(super) struct Space {
     full_at_segment: AtomicU64,
     /// No tenant uses more than this many bytes.
     used: AtomicU64,
+    /// The bytes that all segments can take.
+    capacity: AtomicU64,
     /// The bytes that are reserved for tenants, but not used by them.
     reserved: AtomicU64,
     /// The disk limits the store, rather than its maximum size.
@@ -49,13 +51,18 @@ pub(super) struct Space {
 impl Default for Space {
     fn default() -> Space {
         let (used, reserved, is_disk_bound, claims) = Default::default();
-        Space { full_at_segment: AtomicU64::new(u64::MAX), used, reserved, is_disk_bound, claims }
+        let (full_at_segment, capacity) = (AtomicU64::new(u64::MAX), AtomicU64::new(u64::MAX));
+        Space { full_at_segment, capacity, used, reserved, is_disk_bound, claims }
     }
 }
 
 impl Space {
     pub fn set_claims(&self, claims: Claims) {
         self.claims.store(Arc::new(claims));
+    }
+
+    pub fn capacity(&self) -> u64 {
+        self.capacity.load(Ordering::Relaxed)
     }
 
     /// Updates the measurement, given the file system's free bytes. Returns true if less than half of the space is left.
@@ -71,6 +78,7 @@ impl Space {
         let unused = claims.entitlements.iter().map(|(tenant, entitlement)| {
             entitlement.reserved_storage.saturating_sub(self.stored_by(&index, *tenant))
         });
+        self.capacity.store((count + left).saturating_mul(segment), Ordering::Relaxed);
         let half = (count + left).saturating_mul(segment) / 2;
         self.reserved.store(unused.fold(0, u64::saturating_add).min(half), Ordering::Relaxed);
         self.used.store(count * segment + claims.retained.values().sum::<u64>(), Ordering::Relaxed);

@@ -3,6 +3,7 @@
 use super::index::tenants::Floor;
 use super::shared::{CommitRequest, ReadRequest, Request, Shared, StoreHealth};
 use super::stats::StoreStats;
+use crate::model::declared::{HistoryUse, StreamObject};
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
 use mast_core::store::port::{Durability, Read, Refusal, Write};
@@ -127,6 +128,16 @@ impl StoreClient {
     /// Applies the tenants' log size limits, starting with the next trim.
     pub fn set_log_limits(&self, registry: &Registry, limits: &Limits) {
         self.shared.index().tenants.set_limits(registry, limits);
+    }
+
+    /// Replaces the streams of all tenants.
+    pub(crate) fn set_streams(&self, streams: &[StreamObject]) {
+        self.shared.index().set_streams(streams);
+    }
+
+    /// What is stored of each stream, by ID.
+    pub(crate) fn history_use(&self) -> BTreeMap<String, HistoryUse> {
+        self.shared.index().history_use()
     }
 
     /// Replaces what the division of space needs to know about the tenants.

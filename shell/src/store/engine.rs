@@ -456,10 +456,7 @@ impl Engine {
     pub fn take_changes(&mut self) -> Option<Changes> {
         self.flush();
         self.recent.checkpoint_started();
-        let trimmed: Vec<(Box<str>, u64)> = {
-            let index = self.shared.index();
-            index.tenants.iter().map(|t| (t.name.clone(), t.trimmed)).collect()
-        };
+        let trimmed = self.shared.index().marks();
         // The checkpoint advances even if no key changed, so that segments can be freed.
         let advanced = self.journal.next - 1 > self.changes.covers || trimmed != self.changes.trimmed;
         let changed = !self.changes.keys.is_empty() || !self.changes.retained.is_empty();

@@ -4,13 +4,14 @@
 //! fresh checkpoint. Queued messages are read from the log.
 
 use super::client::StoreClient;
-use super::reader;
+use super::{history, reader};
 use crate::model::usage;
 use bytes::Bytes;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
 use mast_core::store::key::Key;
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::time::Wall;
 use mast_core::transfer::Transfer;
 use std::io;
 use std::sync::Arc;
@@ -55,6 +56,15 @@ pub(crate) trait Export {
         sessions: &Transfer,
         head: &Position,
         each: Each<'_, Logged>,
+    ) -> io::Result<()>;
+
+    /// Passes to `each` the history of a stream's `filter` from `since` up to `head`, in order within a topic.
+    fn history(
+        &self,
+        tenant: TenantId,
+        stream: (&str, Wall),
+        head: &Position,
+        each: Each<'_, Arc<Message>>,
     ) -> io::Result<()>;
 
     /// The usage records of the groups with these names (see [`usage::group_name`]), once each. In a cluster, they are
@@ -147,6 +157,23 @@ impl Export for StoreClient {
             after = last.topic().to_owned();
             page.into_iter().try_for_each(&mut *each)?;
         }
+    }
+
+    fn history(
+        &self,
+        tenant: TenantId,
+        (filter, since): (&str, Wall),
+        head: &Position,
+        each: Each<'_, Arc<Message>>,
+    ) -> io::Result<()> {
+        let (mut after, upto) = (0, head.get(Partition(0)).0);
+        while after < upto {
+            let page = history::page(&self.shared, &history::read_of(tenant, filter, after), since, upto);
+            let entries;
+            (entries, after, _) = page.map_err(|_| io::Error::other("the log cannot be read"))?;
+            entries.into_iter().try_for_each(|entry| each(entry.message))?;
+        }
+        Ok(())
     }
 
     fn logged(

@@ -279,9 +279,17 @@ impl Maintenance {
             || self.journal_bytes() > rules.retention_bytes
             || self.shared.low_space.load(Ordering::Relaxed);
         let head = self.shared.head.load(Ordering::Acquire);
-        if !self.shared.index().raise_marks(rules, now, head, hurry) {
-            return;
+        if self.shared.index().raise_marks(rules, now, head, hurry) {
+            self.sweep();
         }
+        // After that sweep, so that no history is deleted for messages that were due to go.
+        super::history::evict(&self.shared, now, head);
+        if std::mem::take(&mut self.shared.index().needs_sweep) {
+            self.sweep();
+        }
+    }
+
+    fn sweep(&self) {
         let mut from = Some(0);
         while let Some(at) = from {
             from = self.shared.index().sweep(at, SWEEP_STEPS);

@@ -35,6 +35,7 @@ pub mod engine;
 pub mod error;
 pub(crate) mod export;
 pub mod files;
+mod history;
 pub mod index;
 pub mod inline;
 pub mod journal;

@@ -123,10 +123,7 @@ pub fn open(
     }
     let mut index = Index::new(options.entropy, shards, options.ring_bytes);
     index.limit_memory(files, options.index_bytes);
-    for (tenant, seq) in &loaded.trimmed {
-        let slot = index.tenants.slot(tenant);
-        index.tenants.get_mut(slot).trimmed = *seq;
-    }
+    index.restore_marks(&loaded.trimmed);
     let mut opening = Opening {
         files,
         options,

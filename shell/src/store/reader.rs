@@ -17,9 +17,9 @@ use super::shared::{Event, ReadRequest, Shared};
 use super::stats::add;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
-use mast_core::store::partitioned::Query;
+use mast_core::store::partitioned::{Query, Response};
 use mast_core::store::port::{LogEntry, LogPage, LogRead, Read, ReadResult, Refusal};
-use mast_core::store::position::Seq;
+use mast_core::store::position::{Partition, Seq};
 use mast_core::time::Wall;
 use std::collections::BTreeMap;
 use std::io;
@@ -50,6 +50,18 @@ pub fn serve(shared: &Shared, request: ReadRequest) {
             .unwrap_or(Err(Refusal::Unavailable)),
         Read::Partitioned(query) => match &*query {
             Query::Payloads { tenant, wanted } => super::retained::read(shared, *tenant, wanted),
+            Query::History { read, since, .. } if !shared.index().has_failed() => {
+                super::history::respond(shared, read, *since, announced).map(ReadResult::from)
+            }
+            Query::Seek { read, since } => Ok(super::history::seek(shared, read, *since).into()),
+            Query::LowWater { floors, .. } => {
+                let mut index = shared.index();
+                for ((tenant, filter), floor) in floors {
+                    let Some(slot) = index.tenants.slot_of(*tenant) else { continue };
+                    index.set_stream_floor(slot, filter, shard.0.into(), floor.get(Partition(0)).0);
+                }
+                Ok(Response::LowWater.into())
+            }
             _ => Err(Refusal::Unavailable),
         },
         // Only the cluster store supports these reads.
@@ -63,15 +75,16 @@ pub fn serve(shared: &Shared, request: ReadRequest) {
 }
 
 /// Calls `take` for each message up to `upto` that `read` selects. Returns the sequence at which `take` stopped, or
-/// `None` if it reached the end.
-fn select(
+/// `None` if it reached the end. `floor` replaces the tenant's trim mark.
+pub(super) fn select(
     shared: &Shared,
     read: &LogRead,
     upto: u64,
+    floor: Option<u64>,
     take: &mut dyn FnMut(Pick) -> bool,
 ) -> Result<Option<u64>, Refusal> {
     let slot = shared.index().tenants.slot_of(read.tenant).ok_or(Refusal::Unavailable)?;
-    let mut wanted = Wanted::new(slot, read);
+    let mut wanted = Wanted::new(slot, read).above(floor);
     // First resolve the read's filters against the index, then walk the messages. Both loops release the lock
     // regularly.
     let mut from = Some(0);
@@ -92,8 +105,13 @@ fn select(
     }
 }
 
-/// Reads the next page of a session's or group's backlog, up to the sequence `announced`.
-fn read_log(shared: &Shared, read: &LogRead, announced: u64) -> Result<ReadResult, Refusal> {
+/// Reads one page up to the sequence `upto`. Returns its messages, the damaged ones, and the sequence at which it ends.
+pub(super) fn page(
+    shared: &Shared,
+    read: &LogRead,
+    upto: u64,
+    floor: Option<u64>,
+) -> Result<(Vec<LogEntry>, Vec<Seq>, u64), Refusal> {
     let mut picks: Vec<Pick> = Vec::new();
     let mut bytes = 0u64;
     let max_entries = read.max_entries.max(1) as usize;
@@ -102,15 +120,20 @@ fn read_log(shared: &Shared, read: &LogRead, announced: u64) -> Result<ReadResul
         picks.push(pick);
         picks.len() < max_entries && bytes <= u64::from(read.max_bytes)
     };
-    let stopped = select(shared, read, announced, &mut take)?;
+    let stopped = select(shared, read, upto, floor, &mut take)?;
     let (entries, lost) = fetch(shared, picks, Some(read.tenant))?;
+    // The caller can be ahead of the last announcement, because commits without messages are not announced.
+    Ok((entries, lost, stopped.unwrap_or(upto).max(read.after.0)))
+}
+
+/// Reads the next page of a session's or group's backlog, up to the sequence `announced`.
+fn read_log(shared: &Shared, read: &LogRead, announced: u64) -> Result<ReadResult, Refusal> {
+    let (entries, lost, upto) = page(shared, read, announced, None)?;
     let first = {
         let index = shared.index();
         index.tenants.slot_of(read.tenant).map_or(0, |slot| index.tenants.trimmed(slot) + 1)
     };
-    // The caller can be ahead of the last announcement, because commits without messages are not announced.
-    let upto = Seq(stopped.unwrap_or(announced).max(read.after.0));
-    Ok(ReadResult::Page(LogPage { entries, lost, upto, first: Seq(first) }))
+    Ok(ReadResult::Page(LogPage { entries, lost, upto: Seq(upto), first: Seq(first) }))
 }
 
 /// Reads one page of a tenant's log for an export: the messages after `after` and up to `upto`, whatever their topic or
@@ -178,14 +201,14 @@ fn bound_backlog(
     // Two passes, so that memory does not grow with the backlog. The first counts messages (`left`) and bytes
     // (`total`). The second subtracts the oldest ones until the rest fits; `floor` is the last sequence that it drops.
     let (mut left, mut total) = (0u64, 0u64);
-    select(shared, read, announced, &mut |pick| {
+    select(shared, read, announced, None, &mut |pick| {
         (left, total) = (left + 1, total + u64::from(pick.place.size));
         true
     })?;
     let (mut floor, mut dropped, mut dropped_bytes) = (0, 0, 0);
     let is_over = |left, total| left > max_count || total > max_bytes;
     if is_over(left, total) {
-        select(shared, read, announced, &mut |Pick { seq, place, .. }| {
+        select(shared, read, announced, None, &mut |Pick { seq, place, .. }| {
             (left, total) = (left - 1, total.saturating_sub(place.size.into()));
             (floor, dropped, dropped_bytes) = (seq, dropped + 1, dropped_bytes + u64::from(place.size));
             is_over(left, total) && left > 0
@@ -212,7 +235,7 @@ struct Fetched {
 type Recipients = Arc<[SessionUid]>;
 
 /// Loads the selected messages in sequence order. Messages that were trimmed meanwhile are omitted.
-fn fetch(
+pub(super) fn fetch(
     shared: &Shared,
     picks: Vec<Pick>,
     tenant: Option<TenantId>,

@@ -386,6 +386,8 @@ fn write(db: &Database, changes: &Changes) -> Result<(), redb::Error> {
             }
         }
         let mut trimmed = tx.open_table(TRIMMED)?;
+        // The rows of the streams that still exist are inserted again.
+        trimmed.retain(|name, _| !name.contains(super::index::streams::SEPARATOR))?;
         for (tenant, seq) in &changes.trimmed {
             trimmed.insert(&**tenant, seq)?;
         }

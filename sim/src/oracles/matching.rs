@@ -8,6 +8,7 @@
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact};
 use crate::ledger::{DeliveryTracker, SubFacts, inner};
+use crate::subscription::is_shared;
 use mast_core::topic::naive::naive_matches;
 
 /// Compares each delivery with the receiver's subscriptions.
@@ -93,7 +94,7 @@ fn predates_subscriptions(delivery: &Delivery, matching: &[&SubFacts], ledger: &
     };
     let ever = session.ever_qos.keys().filter(|f| naive_matches(inner(f), &delivery.topic)).count();
     // A new member of a shared group receives the group's backlog.
-    if session.ever_qos.keys().any(|f| f.starts_with("$share/") && naive_matches(inner(f), &delivery.topic)) {
+    if session.ever_qos.keys().any(|f| is_shared(f) && naive_matches(inner(f), &delivery.topic)) {
         return false;
     }
     // A node without access to the store still accepts subscriptions, but cannot know what other nodes have stored.

@@ -16,6 +16,7 @@ pub mod auth;
 pub mod duplicates;
 pub mod expiry;
 pub mod foreign;
+mod key_order;
 pub mod loss;
 pub mod matching;
 pub mod order;
@@ -24,6 +25,7 @@ pub mod permissions;
 pub(crate) mod pipelining;
 pub mod present;
 pub mod reference;
+mod replay;
 pub mod retained;
 pub mod retained_replay;
 pub mod shared;
@@ -105,6 +107,8 @@ impl Default for Oracles {
                 Box::new(matching::Matching),
                 Box::new(duplicates::Duplicates),
                 Box::new(order::Order::default()),
+                Box::new(key_order::KeyOrder::default()),
+                Box::new(replay::Replay::default()),
                 Box::new(shared::SharedGroups::default()),
                 Box::new(wills::Wills::default()),
                 Box::new(retained::Retained::default()),

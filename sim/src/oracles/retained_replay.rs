@@ -42,7 +42,7 @@ impl Oracle for RetainedReplay {
             Fact::Subscribed { client, packet_id, codes } => {
                 let Some((at, filters)) = self.pending.remove(&(*client, *packet_id)) else { return Ok(()) };
                 for (spec, code) in filters.iter().zip(codes) {
-                    let plain = !spec.filter.starts_with("$share/");
+                    let plain = !crate::subscription::is_shared(&spec.filter);
                     if plain && spec.retain_handling == 0 && (1..=2).contains(code) {
                         self.expect_replay(*client, spec, at, ledger);
                     }

@@ -10,6 +10,7 @@ use super::{FinalState, Oracle};
 use crate::facts::{AuthVerdict, Delivery, Fact, Uid};
 use crate::ledger::{DeliveryTracker, Known, SubFacts};
 use crate::scenario::Role;
+use mast_core::declared::OrderKey;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The deliveries of one message to one group.
@@ -142,7 +143,12 @@ impl SharedGroups {
         // A second delivery is an error only if nothing can have caused it: no membership change or crash since the
         // message was sent, and no resend by the publisher. Scenarios that move clients between nodes are exempt,
         // because a moved member notices its disconnect late.
+        // An ordered group disconnects a member that stalls, which may notice that only later.
+        let policy = filter.split('/').nth(1).and_then(crate::scenario::declared::policy_of);
+        let may_time_out =
+            policy.is_some_and(|policy| policy.single_active || policy.order != OrderKey::None);
         let undisturbed = !failed_auth
+            && !may_time_out
             && !ledger.moves_clients
             && !leader_may_change
             && changed_at < sent

@@ -122,7 +122,7 @@ pub fn joint(seed: u64, shards: u16) -> Scenario {
     Scenario { joint: Some(knobs), ..scenario }
 }
 
-fn add_faults(scenario: &mut Scenario, draw: &mut Draw) {
+pub(super) fn add_faults(scenario: &mut Scenario, draw: &mut Draw) {
     let mut add = |percent, draw: &mut Draw, fault: &dyn Fn(&mut Draw) -> Fault| {
         for _ in 0..if draw.chance(percent) { draw.range(1, 2) } else { 0 } {
             scenario

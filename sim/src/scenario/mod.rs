@@ -2,6 +2,7 @@
 //! and [`crate::world::run`] executes it. Times are milliseconds of simulated time.
 
 mod cluster;
+pub mod declared;
 mod extras;
 mod file;
 pub mod generate;

@@ -210,6 +210,7 @@ impl World {
                 }
             }
         }
+        self.store_stream(false);
         self.record(Fact::AllGone);
         self.schedule(self.now + FINAL_STEP_US, Event::Final(3));
     }

@@ -136,6 +136,7 @@ impl World {
             let (mut shard, mut intake) =
                 (Recorded::new(config, now, record), mast_core::intake::Intake::default());
             intake.set_origin(true);
+            self.scenario.declare(&mut intake);
             shard.set_intake(now, intake);
             shards.push(shard);
         }

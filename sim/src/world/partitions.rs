@@ -35,7 +35,7 @@ use std::sync::Arc;
 const MIN_PAGE_ENTRIES: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
-/// Assigns messages to partitions by topic. Partition 0 carries the keys.
+/// Assigns messages to partitions by the first two levels of their topics. Partition 0 carries the keys.
 pub(super) struct Layout {
     count: u16,
     /// From this sequence on, messages go to a new set with one more partition.
@@ -44,8 +44,10 @@ pub(super) struct Layout {
 
 impl Layout {
     fn seq(self, seq: u64, message: &Message) -> Seq {
-        let hash =
-            message.topic().bytes().fold(0u16, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+        let levels = message.topic().split_inclusive('/').take(2);
+        let hash = levels
+            .flat_map(str::bytes)
+            .fold(0u16, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
         let index =
             if seq < self.grows_at { hash % self.count } else { self.count + hash % (self.count + 1) };
         Seq::packed(Partition(1 + index), seq, 0)
@@ -241,8 +243,11 @@ impl World {
         }
         let (head, state) = (node.feeds.announced.clone(), &self.store.state);
         let response = match &**query {
-            Query::Log { read, from, .. } => {
+            Query::Log { read, from, .. } | Query::History { read, from, .. } => {
                 let (mut entries, mut upto) = (self.backlog(layout, read, from, &head), head);
+                if let Query::History { since, .. } = &**query {
+                    entries.retain(|entry| mast_core::history::is_since(&entry.message, *since));
+                }
                 for later in entries.split_off(entries.len().min(read.max_entries.max(1) as usize)) {
                     upto.lower(later.seq.partition(), Seq(later.seq.0 - 1));
                 }
@@ -300,7 +305,9 @@ impl World {
                 let next = next.map(|next| if next.0 % 4 == 0 { next } else { Seq(next.0 | CURRENT_PAGE) });
                 Response::Retained { entries, next }
             }
-            Query::Session { .. } | Query::LowWater { .. } | Query::Payloads { .. } => return None,
+            Query::Session { .. } | Query::LowWater { .. } | Query::Payloads { .. } | Query::Seek { .. } => {
+                return None;
+            }
         };
         Some(response.into())
     }

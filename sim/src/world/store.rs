@@ -5,12 +5,15 @@
 
 use super::state::{Applied, State, announcement};
 use crate::draw::Draw;
+use mast_core::history::is_since;
 use mast_core::ids::{OpId, TenantId};
 use mast_core::shard::input::Input;
 use mast_core::store::key::Space;
 use mast_core::store::partitioned::{Query, Response};
-use mast_core::store::port::{CommitResult, Durability, Expect, LogEntry, Read, ReadResult, Refusal, Write};
-use mast_core::store::position::Seq;
+use mast_core::store::port::{
+    CommitResult, Durability, Expect, LogEntry, LogPage, Read, ReadResult, Refusal, Write,
+};
+use mast_core::store::position::{Position, Seq};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A queued commit or barrier.
@@ -277,6 +280,11 @@ impl SimStore {
                     spilled: false,
                 });
                 Response::Retained { entries: entries.collect(), next: None }.into()
+            }
+            Read::Partitioned(query) if let Query::History { read, since, .. } = &**query => {
+                let LogPage { mut entries, upto, .. } = self.state.read(read, self.announced);
+                entries.retain(|entry| is_since(&entry.message, *since));
+                Response::Log { entries, upto: Position::at(read.partition, upto), trimmed: 0 }.into()
             }
             // Barriers go through the commit queue, and a single node never reads a client's records.
             Read::Client { .. } | Read::Barrier | Read::Partitioned(_) => {

@@ -86,6 +86,12 @@ fn case(kind: &str) -> Case {
         "connector" => owned("mast connector create c url=mqtt://$HOST:1 topics=t -t acme", |node, first| {
             api(node, first).get("/api/v1/tenants/acme/connectors/c").status == 200
         }),
+        "stream" => owned("mast stream create s 'kept/#' -t acme", |node, _| {
+            probe(node).subscribe("$since/1h/other", 1) == 0x83
+        }),
+        "group" => {
+            owned("mast group create g jobs -t acme", |node, _| probe(node).publish("jobs", "x", 1) == 0)
+        }
         "branding" => global("mast branding --name Acme", |node, _| {
             Api::at(node, "").get("/api/v1/console").text.contains("Acme")
         }),

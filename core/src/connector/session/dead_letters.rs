@@ -67,6 +67,20 @@ impl<'a> DeadLetter<'a> {
         DeadLetter::parse(Props::parse(message.props(), Place::Publish).ok()?)
     }
 
+    /// The properties with which a stored message is sent to a connector's [retry topic](DeadLetter::retry_topic). It keeps
+    /// its ID and origin. `None` if it has no origin.
+    #[must_use]
+    pub fn props_of_rewound(message: &Message, now: Wall) -> Option<PropsBuf> {
+        let origin = message.origin()?;
+        let expiry =
+            message.expires.map(|at| u32::try_from(at.millis_since(now).div_ceil(1000)).unwrap_or(u32::MAX));
+        let mut props = forwarded(Props::parse(message.props(), Place::Publish).ok()?, expiry);
+        let (topic, id) = (message.topic(), Some(message_id::of(message.publisher, origin.serial)));
+        DeadLetter { topic, reason: "", id, time: now, retain: false, origin: Some(origin) }
+            .append_to(&mut props);
+        Some(props)
+    }
+
     fn parse(props: Props<'a>) -> Option<DeadLetter<'a>> {
         let all = Vec::from_iter(props.user_properties());
         let fields = all.last_chunk::<8>().filter(|fields| fields.map(|(name, _)| name) == FIELDS)?;
@@ -130,8 +144,8 @@ impl DeadLetters {
 
     /// Handles the SUBACK of `filter`. Returns false if it is not the retry topic.
     pub fn subscribed(&mut self, filter: &str, code: Reason) -> bool {
-        let is_retry_topic = filter == self.retry_topic && self.collector == Collector::Subscribing;
-        if is_retry_topic {
+        let is_retry_topic = filter == self.retry_topic;
+        if is_retry_topic && self.collector == Collector::Subscribing {
             let refused =
                 Collector::Checked { exists: false, until: self.clock.1.after_millis(REFUSED_INTERVAL_MS) };
             self.collector = if code.is_error() { refused } else { Collector::Wanted };
@@ -192,14 +206,19 @@ impl Session {
         self.settle();
     }
 
+    /// Subscribes to [`DeadLetter::retry_topic`], on which dead letters and rewound messages arrive.
+    pub fn subscribe_to_returns(&mut self) {
+        self.changes.push_back((self.dead_letters.retry_topic.clone(), Some(subscription_options(2))));
+        if self.changes.len() == 1 {
+            self.send_change();
+        }
+    }
+
     /// Whether [`Session::reject`] can store a dead letter now. If not, it starts to prepare for one.
     pub(super) fn can_reject(&mut self) -> bool {
         if self.dead_letters.collector == Collector::Unchecked {
             self.dead_letters.collector = Collector::Subscribing;
-            self.changes.push_back((self.dead_letters.retry_topic.clone(), Some(subscription_options(2))));
-            if self.changes.len() == 1 {
-                self.send_change();
-            }
+            self.subscribe_to_returns();
         }
         matches!(self.dead_letters.collector, Collector::Off | Collector::Checked { .. })
     }

@@ -36,6 +36,8 @@ const MAX_CONCURRENT_TAKEOVERS: usize = 128;
 const TAKEOVER_INTERVAL_MS: u64 = 100;
 /// The same interval while there is nothing to take over before a grace period ends.
 const IDLE_INTERVAL_MS: u64 = 1000;
+/// The longest lease while a group is declared, in ms. A group pauses until its leader's lease has expired.
+const GROUP_LEASE_MS: u64 = 5000;
 
 impl Shard {
     /// Handles a sequenced message from a shard of another node. If that shard has restarted the link, the
@@ -95,6 +97,22 @@ impl Shard {
         }
     }
 
+    /// Shortens the lease while a group is declared, and restores it afterwards.
+    pub(crate) fn adapt_lease(&mut self) {
+        let (now, is_wanted) = (self.cx.clients.now.mono, self.cx.intake.has_groups());
+        let Some(membership) = &mut self.cx.membership else { return };
+        let lease_ms = membership.config().lease_ms;
+        if let Some((configured_ms, _)) = self.cx.short_lease.take_if(|_| !is_wanted) {
+            membership.set_lease_ms(configured_ms, now);
+        } else if is_wanted && lease_ms > GROUP_LEASE_MS {
+            membership.set_lease_ms(GROUP_LEASE_MS, now);
+            *self.cx.short_lease = Some((lease_ms, now));
+            if self.renews_lease() && !self.cx.restoring {
+                self.cx.set_timer(now, Timer::Lease);
+            }
+        }
+    }
+
     /// Renews this node's lease and deletes the expired ones.
     pub(crate) fn lease_due(&mut self) {
         let now = self.cx.clients.now.mono;
@@ -103,6 +121,13 @@ impl Shard {
             return;
         };
         let (expired, period) = (membership.expired(now), membership.config().lease_ms * 1000);
+        if let Some((_, due)) = &mut *self.cx.short_lease {
+            if now < *due {
+                // This timer predates `adapt_lease`, which has set another.
+                return;
+            }
+            *due = now.after_micros(period / 4);
+        }
         self.cx.set_timer(now.after_micros(period / 4), Timer::Lease);
         self.renew_lease();
         for (node, revision) in expired {

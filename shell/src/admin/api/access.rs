@@ -23,6 +23,8 @@ pub(super) fn required_role(method: &str, path: &str) -> Role {
             "/sessions/{client}"
             | "/sessions/{client}/disconnect"
             | "/sessions/{client}/queue"
+            | "/groups/{name}/queue"
+            | "/groups/{name}/rewind"
             | "/traces/{client}"
             | "/publish"
             | "/connectors/{name}/test"

@@ -4,12 +4,26 @@ use super::wire::{Caller, done};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
 use crate::admin::state::Kind;
+use crate::config::{ConfigError, ConfigErrors};
 use axum::response::Response;
 use std::sync::Arc;
 
 /// The warning for a stored setting that a PUT omitted.
 pub(super) fn removed_by_put(key: &str) -> String {
     format!("{key} was removed because PUT replaces all settings; use PATCH to change only some")
+}
+
+/// The key of the first error in a request's settings, and the text of all. `prefix` is the path of their section.
+pub(super) fn describe_errors<'a>(errors: &'a ConfigErrors, prefix: &str) -> (&'a str, String) {
+    let key = match errors.0.first() {
+        Some(ConfigError::Invalid { key, .. } | ConfigError::WrongValue { key, .. }) => {
+            key.trim_start_matches(prefix)
+        }
+        _ => "",
+    };
+    let lines = errors.0.iter().map(|error| error.to_string().replace(prefix, ""));
+    let lines = lines.map(|line| line.split_once(": ").map_or(line.clone(), |(_, rest)| rest.to_owned()));
+    (key, Vec::from_iter(lines).join("; "))
 }
 
 impl Caller {
@@ -22,6 +36,22 @@ impl Caller {
         let recorded = self.requester().change(|admin| async move {
             let mut batch = admin.batch(&who);
             batch.note(action, object, None)?;
+            admin.commit(batch).await
+        });
+        recorded.await.map(|_| ())
+    }
+
+    /// Like [`Caller::note`], for something of `kind` that a tenant owns.
+    pub(super) async fn note_in(
+        &self,
+        action: &'static str,
+        kind: &str,
+        (tenant, name): (&str, &str),
+    ) -> Result<(), Problem> {
+        let (who, object, tenant) = (self.who.clone(), format!("{kind}/{tenant}/{name}"), tenant.to_owned());
+        let recorded = self.requester().change(|admin| async move {
+            let mut batch = admin.batch(&who);
+            batch.note(action, object, Some(&tenant))?;
             admin.commit(batch).await
         });
         recorded.await.map(|_| ())

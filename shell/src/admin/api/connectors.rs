@@ -1,6 +1,6 @@
 //! Routes for a tenant's connectors: MQTT bridges, webhooks, Kafka, NATS and PostgreSQL.
 
-use super::change::removed_by_put;
+use super::change::{describe_errors, removed_by_put};
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, escape, page_of};
 use super::{Routes, nodes};
 use crate::admin::connectors::{
@@ -10,7 +10,7 @@ use crate::admin::{Admin, drops};
 use crate::config::connector::{ConnectorKeys, ConnectorType, HIDDEN, is_secret, is_valid_name};
 use crate::config::given::Settings;
 use crate::config::kind::Value as Setting;
-use crate::config::{Config, ConfigError, ConfigErrors};
+use crate::config::{Config, ConfigErrors};
 use crate::connector::{Snapshot, State, Target};
 use crate::model::problem::Problem;
 use axum::Extension;
@@ -213,6 +213,11 @@ async fn views(
     Ok(all)
 }
 
+/// The messages that a connector has yet to deliver, on whichever edge it runs.
+pub(super) async fn backlog_of(caller: &Caller, tenant: &str, name: &str) -> Result<Option<u64>, Problem> {
+    Ok(one(caller, tenant, name, false).await?.backlog)
+}
+
 async fn one(caller: &Caller, tenant: &str, name: &str, forwarded: bool) -> Result<ConnectorView, Problem> {
     views(caller, tenant, Some(name), forwarded)
         .await?
@@ -265,20 +270,10 @@ fn invalid_key(key: &str, what: String, hint: &str) -> Problem {
 }
 
 pub(super) fn invalid_settings(errors: &ConfigErrors, tenant: &str, name: &str) -> Problem {
-    let prefix = format!("tenant.{tenant}.connector.{name}.");
-    let key = match errors.0.first() {
-        Some(ConfigError::Invalid { key, .. } | ConfigError::WrongValue { key, .. }) => {
-            key.trim_start_matches(&prefix)
-        }
-        _ => "",
-    };
-    let lines = errors.0.iter().map(|error| error.to_string().replace(&prefix, ""));
-    let lines = Vec::from_iter(
-        lines.map(|line| line.split_once(": ").map_or(line.clone(), |(_, rest)| rest.to_owned())),
-    );
+    let (key, what) = describe_errors(errors, &format!("tenant.{tenant}.connector.{name}."));
     let page =
         if ["where", "fields", "tags", "columns"].contains(&key) { "expressions" } else { "connectors" };
-    invalid_key(key, lines.join("; "), &format!("correct the settings; docs/{page}.md describes them"))
+    invalid_key(key, what, &format!("correct the settings; docs/{page}.md describes them"))
 }
 
 /// The settings after a change. With `merge`, keys that it omits stay.

@@ -12,11 +12,15 @@ mod clients;
 pub mod cluster;
 mod confirm;
 mod connector_preview;
+mod connector_rewind;
 mod connectors;
 mod dead_letters;
+mod declared;
 pub mod drops;
 pub mod explain;
 pub(super) mod fair_use;
+mod groups;
+mod history;
 mod hosts;
 pub mod limits;
 pub mod listeners;
@@ -37,6 +41,7 @@ pub mod retained;
 pub mod rules;
 pub mod sessions;
 mod share_limits;
+mod streams;
 mod subscribers;
 mod tenant_identity;
 pub mod tenants;
@@ -110,6 +115,10 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(connectors::routes())
         .merge(connector_preview::routes())
         .merge(dead_letters::routes())
+        .merge(connector_rewind::routes())
+        .merge(groups::routes(handle))
+        .merge(history::routes())
+        .merge(streams::routes())
         .merge(hosts::routes())
         .merge(tenant_identity::routes())
         .merge(login::routes())

@@ -2,7 +2,7 @@
 
 use super::origin::OriginView;
 use super::sessions;
-use super::wire::{AdminHandle, Caller, Names, Page, answer};
+use super::wire::{AdminHandle, Caller, Names, Page, answer, done};
 use super::{Routes, nodes};
 use crate::admin::Admin;
 use crate::model::problem::Problem;
@@ -21,7 +21,7 @@ use utoipa_axum::routes;
 const MAX_PAYLOAD: usize = 4096;
 
 #[derive(Serialize, utoipa::ToSchema)]
-struct QueuedMessage {
+pub(super) struct QueuedMessage {
     topic: String,
     /// The QoS at which it was published.
     qos: u8,
@@ -38,7 +38,7 @@ struct QueuedMessage {
 }
 
 #[derive(Serialize, utoipa::ToSchema)]
-struct Purged {
+pub(super) struct Purged {
     purged: u64,
 }
 
@@ -55,7 +55,16 @@ async fn respond(
     inspection: Inspection,
 ) -> Result<Response, Problem> {
     // `ask_of` sends the request to the shard that serves this client.
-    match admin.ask_of(tenant, client, Ask::Inspect(inspection)).await.map_err(|_| Problem::slow())?.0 {
+    response(
+        admin.ask_of(tenant, client, Ask::Inspect(inspection)).await.map_err(|_| Problem::slow())?.0,
+        "session",
+    )
+}
+
+/// The response for a shard's answer about the queue of a session or group, which `kind` names.
+pub(super) fn response(found: Answer, kind: &str) -> Result<Response, Problem> {
+    match found {
+        Answer::Done => Ok(done()),
         Answer::Inspected(Inspected::Count(purged)) => Ok(answer(200, &Purged { purged })),
         Answer::Inspected(Inspected::Queue(messages)) => {
             let items = messages.into_iter().map(|(message, inflight)| {
@@ -72,17 +81,17 @@ async fn respond(
             });
             Ok(answer(200, &Page { items: items.collect(), next: None, total: None }))
         }
-        Answer::Busy => {
+        Answer::Busy if kind == "session" => {
             Err(Problem::new(409, "busy", "this client is connecting or disconnecting", "try again"))
         }
-        Answer::Failed(_) => Err(Problem::new(
-            503,
-            "store_unavailable",
-            "the log cannot be read",
-            "check /readyz, and try again",
-        )),
-        _ => Err(Problem::missing("session")),
+        Answer::Busy => Err(Problem::new(409, "busy", format!("this {kind} is busy"), "try again")),
+        Answer::Failed(_) => Err(unreadable_log()),
+        _ => Err(Problem::missing(kind)),
     }
+}
+
+pub(super) fn unreadable_log() -> Problem {
+    Problem::new(503, "store_unavailable", "the log cannot be read", "check /readyz, and try again")
 }
 
 /// Shows up to 100 of a session's oldest queued messages, without removing them.

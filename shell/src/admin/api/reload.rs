@@ -31,10 +31,11 @@ async fn reload(caller: Caller, forwarded: Option<Extension<nodes::Forwarded>>) 
     if forwarded.is_none() {
         caller.note("reload", "configuration".to_owned()).await?;
     }
-    let outcome = caller.admin.reload().await.ok_or_else(Problem::slow)?;
-    if outcome.is_ok() {
+    let mut outcome = caller.admin.reload().await.ok_or_else(Problem::slow)?;
+    if let Ok(warnings) = &mut outcome {
         // The reload itself applies bans and connectors in the background.
         caller.admin.reconcile(Cause::Reload).await?;
+        warnings.extend(crate::admin::declared::apply_configured(&caller.admin).await);
         caller.admin.connectors.ready(|_| true).await;
     }
     Ok(answer(

@@ -6,12 +6,15 @@ use super::wire::AdminHandle;
 use super::wire::{Caller, Names, Page, Params, answer, bad_cursor, done, page_size};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
+use crate::model::declared::GroupObject;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use futures_util::StreamExt as _;
 use mast_core::ask::Disconnected;
 use mast_core::ask::{Answer, Ask, SessionFilter, SessionInfo, SubscriptionInfo};
 use mast_core::codec::{Reason, Version};
+use mast_core::declared::anchor_id;
+use mast_core::history::filter_as_sent;
 use mast_core::ids::{ShardIx, TenantId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -163,7 +166,7 @@ pub(super) fn view(admin: &Admin, info: &SessionInfo, peer: &str) -> SessionView
 pub(super) fn subscription_view(client: &str, info: &SubscriptionInfo) -> SubscriptionView {
     SubscriptionView {
         client: client.to_owned(),
-        filter: info.filter.to_string(),
+        filter: filter_as_sent(&info.filter).unwrap_or_else(|| info.filter.to_string()),
         qos: info.options.qos as u8,
         no_local: info.options.no_local,
         retain_as_published: info.options.retain_as_published,
@@ -307,13 +310,7 @@ pub(super) async fn note(
     tenant: &str,
     client: &str,
 ) -> Result<(), Problem> {
-    let (who, tenant, client) = (caller.who.clone(), tenant.to_owned(), client.to_owned());
-    let recorded = caller.requester().change(|admin| async move {
-        let mut batch = admin.batch(&who);
-        batch.note(action, format!("session/{tenant}/{client}"), Some(&tenant))?;
-        admin.commit(batch).await
-    });
-    recorded.await.map(|_| ())
+    caller.note_in(action, "session", (tenant, client)).await
 }
 
 /// Disconnects a client (MQTT 5: 0x98). Its session is treated as after any lost connection, and its will is
@@ -352,6 +349,19 @@ pub async fn delete(
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
     caller.may_write()?;
+    if caller
+        .admin
+        .state()
+        .of_tenant::<GroupObject>(&tenant)
+        .any(|group| anchor_id(&group.value.name) == client)
+    {
+        return Err(Problem::new(
+            409,
+            "group",
+            "this session holds a declared group",
+            "delete the group instead",
+        ));
+    }
     one(&caller.admin, id, &client).await?;
     note(&caller, "delete", &tenant, &client).await?;
     let ask = Ask::EndSession { tenant: id, client: client.as_str().into() };

@@ -7,6 +7,7 @@ use super::ranking::{Ranked, Ranking};
 use super::sessions::{SubscriptionView, subscription_view};
 use super::wire::{AdminHandle, Caller, Names, Params, Part, answer};
 use crate::admin::Admin;
+use crate::model::declared::GroupObject;
 use crate::model::problem::Problem;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
@@ -52,6 +53,8 @@ struct SubscriberView {
 struct GroupView {
     name: String,
     filter: String,
+    /// Set if the group is declared: the key of the messages that stay in order, or `none`.
+    order: Option<String>,
     /// In a cluster: the edge that leads it.
     node: Option<String>,
     members: usize,
@@ -69,7 +72,7 @@ pub(super) fn routes(handle: &AdminHandle) -> Routes {
         .routes(routes!(list_groups).layer(from_fn_with_state(handle.clone(), of_all_edges)))
 }
 
-async fn inspect(admin: &Admin, shard: u16, inspection: Inspection) -> Option<Inspected> {
+pub(super) async fn inspect(admin: &Admin, shard: u16, inspection: Inspection) -> Option<Inspected> {
     // `desk` is the RPC client for this node's shards.
     match admin.desk.ask(ShardIx(shard), Ask::Inspect(inspection)).await.ok()?.0 {
         Answer::Inspected(found) => Some(found),
@@ -124,8 +127,8 @@ async fn list_groups(
     Names(tenant): Names<String>,
     Params(part): Params<Part>,
 ) -> Result<Response, Problem> {
-    let (admin, tenant, mut ranking) =
-        (&caller.admin, caller.tenant(&tenant)?, Ranking::new(part.limit, part.after)?);
+    let (admin, tenant_name) = (&caller.admin, &*tenant);
+    let (tenant, mut ranking) = (caller.tenant(tenant_name)?, Ranking::new(part.limit, part.after)?);
     for shard in 0..admin.desk.shards() {
         let Some(Inspected::Groups(groups)) = inspect(admin, shard, Inspection::Groups { tenant }).await
         else {
@@ -150,7 +153,14 @@ async fn list_groups(
             {
                 logged = Some(count);
             }
+            let declared = admin
+                .state()
+                .get::<GroupObject>(&[tenant_name, &group.name])
+                .map(|stored| stored.value.clone());
             GroupView {
+                order: declared
+                    .filter(|declared| *declared.filter == *group.filter)
+                    .map(|declared| declared.order),
                 name: group.name.into(),
                 filter: group.filter.into(),
                 node: admin.control.node(),

@@ -185,20 +185,7 @@ async fn delete_identity(
 
 /// Fails in a cluster that may have an edge that cannot read these records.
 pub(super) fn check_format_level(admin: &Admin) -> Result<(), Problem> {
-    let is_supported = admin
-        .control
-        .shared_store()
-        .is_none_or(|store| store.log().is_some_and(|log| log.supports(TENANT_IDENTITY)));
-    if is_supported {
-        return Ok(());
-    }
-    let what = format!("identity settings need format level {TENANT_IDENTITY}");
-    Err(Problem::new(
-        409,
-        "format_level",
-        what,
-        "the operator must upgrade every edge and run `mast cluster upgrade`",
-    ))
+    admin.require_format_level(TENANT_IDENTITY, "identity settings")
 }
 
 /// The settings that determine where requests go.

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
 /// The routes whose requests describe the same object as their responses.
-const ROUTES: [&str; 13] = [
+const ROUTES: [&str; 15] = [
     "/api/v1/authenticators/{name}",
     "/api/v1/bans",
     CHAIN,
@@ -19,9 +19,11 @@ const ROUTES: [&str; 13] = [
     "/api/v1/tenants",
     "/api/v1/tenants/{tenant}",
     "/api/v1/tenants/{tenant}/connectors/{name}",
+    "/api/v1/tenants/{tenant}/groups/{name}",
     "/api/v1/tenants/{tenant}/identity/{name}",
     "/api/v1/tenants/{tenant}/limits/{name}",
     "/api/v1/tenants/{tenant}/rules",
+    "/api/v1/tenants/{tenant}/streams/{name}",
     "/api/v1/tenants/{tenant}/users",
     "/api/v1/tenants/{tenant}/users/{user}",
 ];

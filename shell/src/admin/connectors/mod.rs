@@ -5,6 +5,7 @@ pub(super) mod dead_letters;
 mod identity;
 mod metrics;
 mod owner;
+pub(super) mod rewind;
 mod task;
 
 pub(super) use activation::{ActivationError, Start, activate};
@@ -112,9 +113,10 @@ impl Resource for ConnectorObject {
         admin.control.set_client_events(events);
         let storing =
             wanted.values().map(|target| &target.connector).filter(|connector| connector.keys.keep_qos0);
-        admin.control.set_stored_qos0(storing.flat_map(|connector| {
-            connector.routes.local_filters().map(|filter| (&*connector.tenant, filter))
+        admin.intake.set_connector_filters(storing.flat_map(|connector| {
+            connector.routes.local_filters().map(|filter| (connector.tenant.clone(), filter.to_owned()))
         }));
+        admin.apply_intake().await?;
         // The edge that took the request starts a new connector, so that the request can wait for its subscriptions.
         admin.connectors.apply(admin, wanted, !matches!(cause, Cause::Remote(_))).await;
         Ok(())

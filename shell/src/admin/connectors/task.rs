@@ -1,17 +1,18 @@
 //! Runs one connector on this node: resumes its session, updates its subscriptions and delivers its messages.
 
-use super::{Start, dead_letters};
-use crate::accept::local::{self, LocalClient};
+use super::{Start, dead_letters, rewind};
+use crate::accept::local;
 use crate::admin::Admin;
+use crate::admin::internal_client::{ClientError, InternalClient, SOURCE, identity};
 use crate::config::connector::{Connector, ConnectorType};
 use crate::connector::{self, Link, LinkError, Status, Target};
 use futures_util::FutureExt;
 use mast_core::ask::{Answer, Ask};
-use mast_core::codec::{Packet, Reason};
+use mast_core::codec::Reason;
 use mast_core::connector::{
     CONNECTOR_PREFIX, DeadLetter, EVENT_TOPIC, Session, SessionError, SessionOptions,
 };
-use mast_core::identity::{Claims, ClientType, Identity};
+use mast_core::identity::ClientType;
 use mast_core::ids::TenantId;
 use std::io;
 use std::sync::Arc;
@@ -19,20 +20,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-pub(super) const SOURCE: &str = "connector";
 /// The pause before a session that failed is resumed.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// The client ID of a connector's session.
 pub(in crate::admin) fn client_id(name: &str) -> String {
     format!("{CONNECTOR_PREFIX}{name}")
-}
-
-/// A connector's identity: an application client and a superuser of its tenant, so only the node rules apply.
-pub(super) fn identity(tenant: TenantId) -> Identity {
-    let claims =
-        Claims { superuser: true, ..Claims::default() }.with_client_type(Some(ClientType::Application));
-    Identity { claims, ..Identity::new(tenant, Some("$connector".into())) }
 }
 
 /// Runs a connector until its session ends. The task returns whether another edge took it over. `None` if its tenant is
@@ -91,7 +84,7 @@ async fn run(
     let Some(_own_end) = acceptor.admission.take_descriptors(1) else {
         return LinkError::Io(io::Error::other("the limit on open files is reached"));
     };
-    let stream = match local::attach(acceptor, identity(tenant), &connect, SOURCE) {
+    let stream = match local::attach(acceptor, identity(tenant, ClientType::Application), &connect, SOURCE) {
         Ok(stream) => stream,
         Err(error) => return error.into(),
     };
@@ -119,6 +112,7 @@ async fn run(
         let report = async {
             link.wait(|session| session.is_ready().then_some(())).await;
             start.send_replace(Start::Subscribed);
+            rewind::prepare(admin, &target.connector.tenant, &link).await;
         };
         match tokio::join!(report, connector::deliver(&link, target)).1 {}
     };
@@ -143,16 +137,11 @@ pub(in crate::admin) async fn backlog(admin: &Admin, tenant: TenantId, name: &st
 }
 
 /// Ends a connector's sessions, on whichever edge they are, and with them its backlog and dead letters.
-pub(in crate::admin) async fn discard_session(admin: &Admin, tenant: TenantId, name: &str) -> io::Result<()> {
-    discard(admin, tenant, &client_id(name)).await?;
-    discard(admin, tenant, &dead_letters::collector_id(name)).await
-}
-
-async fn discard(admin: &Admin, tenant: TenantId, client_id: &str) -> io::Result<()> {
-    let connect = Session::connect_packet(client_id, 1, true);
-    let mut client = LocalClient::with(admin.control.acceptor(), identity(tenant), &connect, SOURCE)?;
-    match local::decode(&client.receive().await?) {
-        Some(Packet::ConnAck(ack)) if ack.code.is_error() => Err(io::Error::other(ack.code.to_string())),
-        _ => Ok(()),
-    }
+pub(in crate::admin) async fn discard_session(
+    admin: &Admin,
+    tenant: TenantId,
+    name: &str,
+) -> Result<(), ClientError> {
+    InternalClient::discard(admin, tenant, &client_id(name)).await?;
+    InternalClient::discard(admin, tenant, &dead_letters::collector_id(name)).await
 }

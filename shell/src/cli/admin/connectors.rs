@@ -2,6 +2,7 @@
 
 use super::args::{Access, TenantArg};
 use super::http::escape;
+use super::progress::Progress;
 use crate::cli::Failure;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -97,6 +98,14 @@ enum ConnectorCommand {
     Resend(Oldest),
     /// Delete the dead letters.
     Purge(Oldest),
+    /// Send the messages since a time again, as far as streams hold them. They keep their IDs.
+    Rewind {
+        /// Connector name.
+        name: String,
+        /// An age such as 2h, a time such as 2026-12-01T08:00Z, or earliest.
+        #[arg(long, value_name = "TIME")]
+        to: String,
+    },
     /// Delete a connector with its backlog and dead letters.
     Delete(Named),
 }
@@ -172,6 +181,25 @@ fn preview(job: &super::Job, path: &str, sample: &Sample) -> Result<(), Failure>
         _ if shown.is_none() => Err(Failure::usage("--ddl applies only to a PostgreSQL connector")),
         _ => Ok(()),
     }
+}
+
+/// Each request sends as much as the connector's backlog has room for.
+fn rewind(job: &super::Job, path: &str) -> Result<(), Failure> {
+    let (mut after, mut total, mut progress) = (String::new(), 0, Progress::start());
+    loop {
+        let step = job.client.send("POST", &format!("{path}{after}"), None)?;
+        total += step["count"].as_u64().unwrap_or(0);
+        if step["incomplete"] == true {
+            eprintln!("mast: some messages were evicted from the stream before they could be sent");
+        }
+        let Some(next) = step["next"].as_str() else { break };
+        let waiting =
+            if step["count"] == 0 { "; waiting for the connector to deliver its backlog" } else { "" };
+        progress.update(format_args!("{total} messages added{waiting}"));
+        after = format!("&after={}", escape(next));
+    }
+    drop(progress);
+    job.show(&json!({ "rewound": total }))
 }
 
 pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
@@ -252,6 +280,9 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
         }
         ConnectorCommand::Resend(oldest) => take("POST", oldest, "/resend", "resent"),
         ConnectorCommand::Purge(oldest) => take("DELETE", oldest, "", "deleted"),
+        ConnectorCommand::Rewind { name, to } => {
+            rewind(&job, &format!("{}/rewind?to={}", at(&name), escape(&to)))
+        }
         ConnectorCommand::Delete(Named { name }) => job.send("DELETE", &at(&name), None),
     }
 }

@@ -5,16 +5,20 @@ mod authenticators;
 mod bans;
 mod cluster;
 mod connectors;
+mod groups;
+mod history;
 mod http;
 mod identity;
 mod limits;
 mod listeners;
 mod messages;
 mod operators;
+mod progress;
 mod recordings;
 mod rules;
 mod show;
 mod status;
+mod streams;
 mod usage;
 
 use super::{ConfigArgs, Failure, print};
@@ -30,6 +34,8 @@ pub use authenticators::{AuthenticatorArgs, run as authenticator};
 pub use bans::{BanArgs, run as ban};
 pub use cluster::{ClusterArgs, DrainArgs, cluster, drain};
 pub use connectors::{ConnectorArgs, run as connector};
+pub use groups::{GroupArgs, run as group};
+pub use history::{HistoryArgs, run as history};
 use http::{Client, escape};
 pub use identity::{HostArgs, IdentityArgs, host, identity};
 pub use limits::{LimitArgs, LoginsArgs, limit, logins};
@@ -42,6 +48,7 @@ use serde_json::{Map, Value, json};
 pub use status::{StatusArgs, health, reload, status};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Read};
+pub use streams::{StreamArgs, run as stream};
 pub use usage::{UsageArgs, run as usage};
 
 /// The context of an admin command: its API client and output format.
@@ -147,6 +154,25 @@ impl Job {
         self.show(&self.client.send(method, path, body)?)
     }
 
+    /// Prints a list that has no pages.
+    fn items(&self, path: &str, columns: &[&str]) -> Result<(), Failure> {
+        match self.client.send("GET", path, None)?["items"].take() {
+            Value::Array(items) if !self.json => print(show::table(&items, columns).as_bytes()),
+            items => self.show(&items),
+        }
+    }
+
+    /// Creates an object from its settings, unless it exists. `kind` is its command.
+    fn declare(&mut self, kind: &str, path: &str, settings: Value) -> Result<Value, Failure> {
+        if self.client.exists(path)? {
+            return Err(Failure::new(format!(
+                "this {kind} already exists; change it with `mast {kind} set`"
+            )));
+        }
+        self.client.revision = Some(0);
+        self.client.send("PUT", path, Some(&settings_body(settings)))
+    }
+
     /// Fetches up to `at_most` items of a paged list and prints them.
     fn list(&self, path: &str, columns: &[&str], at_most: u64) -> Result<(), Failure> {
         let (mut items, mut after) = (Vec::new(), String::new());
@@ -171,6 +197,12 @@ impl Job {
         }
         print(show::table(&items, columns).as_bytes())
     }
+}
+
+/// A request body with the settings that were given.
+fn settings_body(mut settings: Value) -> Value {
+    settings.as_object_mut().into_iter().for_each(|keys| keys.retain(|_, value| !value.is_null()));
+    json!({ "settings": settings })
 }
 
 /// Warns about each edge that did not respond.
@@ -412,12 +444,7 @@ pub fn session(args: SessionArgs) -> Result<(), Failure> {
             u64::MAX,
         ),
         SessionCommand::Queue { client } => {
-            match job.client.send("GET", &format!("{}/queue", at(&client)), None)?["items"].take() {
-                Value::Array(items) if !job.json => {
-                    print(show::table(&items, &["topic", "qos", "inflight", "size", "expires"]).as_bytes())
-                }
-                items => job.show(&items),
-            }
+            job.items(&format!("{}/queue", at(&client)), &["topic", "qos", "inflight", "size", "expires"])
         }
         SessionCommand::Purge { client } => job.send("DELETE", &format!("{}/queue", at(&client)), None),
         SessionCommand::Show { client } => job.get(&at(&client)),

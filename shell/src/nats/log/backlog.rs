@@ -10,12 +10,14 @@
 //! message is stored for specific sessions only, such as a slow consumer's overflow.
 
 use super::chunk::{self, Chunk};
+use super::history::Selection;
 use super::scan::{Concurrency, Scan, retry};
 use super::{Log, pack};
 use crate::nats::api::ApiError;
 use crate::nats::ring::CachedMessage;
 use crate::nats::shared::lock;
 use futures_util::future::try_join_all;
+use mast_core::history::is_since;
 use mast_core::store::partitioned::{ALL_TOPICS, Response};
 use mast_core::store::port::{CommittedEntry, LogEntry, LogRead};
 use mast_core::store::position::{Partition, Position, Seq};
@@ -67,6 +69,7 @@ pub(super) struct Reader {
     filters: Vec<(Box<str>, Seq)>,
     /// The reader has a stored cursor, so its filters have queues.
     stored: bool,
+    history: Selection,
     /// Everything up to this sequence has been returned to the caller.
     position: Seq,
     /// Everything up to this sequence has been read from the sources.
@@ -90,11 +93,17 @@ impl Reader {
             read: LogRead { after: Seq(0), ..read.clone() },
             filters,
             stored,
+            history: Selection::default(),
             position: after,
             covered,
             found: BTreeMap::new(),
             source: Source::None,
         })
+    }
+
+    /// Includes the history of streams.
+    pub fn with_history(self, history: Selection) -> Reader {
+        Reader { history, ..self }
     }
 
     /// The stream subjects to read, each with the stream sequence before its first message.
@@ -124,7 +133,10 @@ impl Reader {
             self.filters.iter().map(|(filter, start)| (&**filter, self.covered.max(*start))).collect();
         // A reader without a stored cursor may have its messages in the tenant-wide queue.
         filters.extend((!self.stored).then_some((ALL_TOPICS, self.covered)));
-        chunk::list(log, &self.token, self.position.partition(), &filters).await
+        filters.retain(|_| !self.history.is_exclusive);
+        let (mut chunks, end) = chunk::list(log, &self.token, self.position.partition(), &filters).await?;
+        self.history.extend(log, &self.token, (self.covered, end), &mut chunks).await?;
+        Ok((chunks, end))
     }
 
     /// Converts a message to a page entry if the reader needs it. A read without a session also gets the messages that are
@@ -270,11 +282,12 @@ pub(super) struct Paused {
 }
 
 impl Paused {
-    fn take(&self, read: &LogRead, after: Seq, stored: bool) -> Option<Reader> {
+    fn take(&self, read: &LogRead, after: Seq, stored: bool, history: &Selection) -> Option<Reader> {
         let mut readers = lock(&self.readers);
         let at = readers.iter().position(|(_, _, reader)| {
             (reader.position, reader.read.tenant, reader.stored) == (after, read.tenant, stored)
                 && reader.read.filters == read.filters
+                && reader.history == *history
                 // Messages can be restricted to sessions, so what was read ahead suits only the same session.
                 && reader.read.spill_of == read.spill_of
         })?;
@@ -321,7 +334,9 @@ pub(super) async fn page(
     read: &LogRead,
     from: &Position,
     stored: bool,
+    history: &Selection,
 ) -> Result<Response, ApiError> {
+    let from = &history.start(from);
     let (mut entries, mut upto, mut trimmed, mut bytes) = (Vec::new(), from.clone(), 0, 0);
     let mut ranges = ranges(from, &log.head());
     let newest = Partition(log.layout.borrow().newest().first);
@@ -331,8 +346,10 @@ pub(super) async fn page(
         % (ranges.len() - older).max(1);
     ranges[older..].rotate_left(turn);
     for (after, end) in ranges {
-        let mut reader =
-            log.paused.take(read, after, stored).map_or_else(|| Reader::new(log, read, after, stored), Ok)?;
+        let mut reader = match log.paused.take(read, after, stored, history) {
+            Some(reader) => reader,
+            None => Reader::new(log, read, after, stored)?.with_history(history.clone()),
+        };
         let started = Instant::now();
         loop {
             // A reader that wants few of the messages in its packs or chunks can take long to fill a page. It returns a
@@ -346,8 +363,9 @@ pub(super) async fn page(
             match reader.next(log, end.min(reader.covered)).await? {
                 Some(found) => {
                     trimmed += found.trimmed;
-                    bytes += found.entry.as_ref().map_or(0, |entry| entry.message.size());
-                    entries.extend(found.entry);
+                    let entry = found.entry.filter(|entry| is_since(&entry.message, history.since));
+                    bytes += entry.as_ref().map_or(0, |entry| entry.message.size());
+                    entries.extend(entry);
                 }
                 None if reader.covered >= end => break,
                 None => reader.fill(log, end).await?,

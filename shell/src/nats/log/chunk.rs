@@ -133,6 +133,28 @@ impl Chunk {
         }
     }
 
+    /// A chunk of a stream's history. If it is evicted before it is loaded, that counts as one lost message.
+    pub const fn of_history(data_subject: String, (first, last): (Seq, Seq), whole: Amount) -> Chunk {
+        Chunk {
+            data_subject,
+            first,
+            last,
+            deleted: false,
+            whole,
+            unread: 1.0,
+            listed: whole,
+            listed_as_lost: 1,
+        }
+    }
+
+    /// Stands for the history that was evicted up to `last`.
+    pub fn gap(last: Seq) -> Chunk {
+        Chunk {
+            deleted: true,
+            ..Chunk::of_history(String::new(), (last, last), Amount { bytes: 0, count: 1 })
+        }
+    }
+
     /// Adds the entry of a queue that is read after the sequence `after`.
     fn add(&mut self, entry: &IndexEntry, after: u64) {
         (self.first, self.last) = (self.first.min(Seq(entry.first)), self.last.max(Seq(entry.last)));

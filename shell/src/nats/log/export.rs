@@ -8,6 +8,7 @@
 //! A tenant's *token* stands for it in subjects: its name, plus a suffix if that name was deleted before.
 
 use super::backlog::{self, Reader};
+use super::history::Selection;
 use super::scan::Scan;
 use super::sessions::key_of;
 use super::{Log, outbox, retained};
@@ -17,6 +18,7 @@ use crate::nats::api::ApiError;
 use crate::nats::wire::Stored;
 use crate::store::export::{Each, Export, Logged, deleted_tenant};
 use bytes::Bytes;
+use mast_core::history::is_since;
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
 use mast_core::store::key::Key;
@@ -170,7 +172,11 @@ impl Log {
         }
         for (number, batch) in filters.chunks(BATCH).enumerate() {
             let read = read_of(tenant, batch.iter().map(|(floor, filter)| (*filter, *floor)));
-            let mut reader = Reader::new(self, &read, batch[0].0, true).map_err(|_| deleted_tenant())?;
+            // A replay's backlog can be in the history of a stream.
+            let history = Selection::new(self, &read, Wall(0), false);
+            let mut reader = Reader::new(self, &read, batch[0].0, true)
+                .map_err(|_| deleted_tenant())?
+                .with_history(history);
             while let Some(found) = step(reader.next(self, upto)).await? {
                 if found.trimmed > 0 {
                     each(Logged::Lost(found.trimmed))?;
@@ -233,6 +239,29 @@ impl Export for NatsClient {
 
     fn retained(&self, tenant: TenantId, each: Each<'_, (Seq, Arc<Message>)>) -> io::Result<()> {
         self.run(async |log| log.export_retained(tenant, each).await)
+    }
+
+    fn history(
+        &self,
+        tenant: TenantId,
+        (filter, since): (&str, Wall),
+        head: &Position,
+        each: Each<'_, Arc<Message>>,
+    ) -> io::Result<()> {
+        let read = read_of(tenant, [(filter, Seq(0))].into_iter());
+        self.run(async |log| {
+            let history = Selection::new(log, &read, since, true);
+            for (after, upto) in backlog::ranges(&history.start(&Position::start()), head) {
+                let reader = Reader::new(log, &read, after, true).map_err(|_| deleted_tenant())?;
+                let mut reader = reader.with_history(history.clone());
+                while let Some(found) = step(reader.next(log, upto)).await? {
+                    let entry =
+                        found.entry.filter(|entry| found.only.is_none() && is_since(&entry.message, since));
+                    entry.into_iter().try_for_each(|entry| each(entry.message))?;
+                }
+            }
+            Ok(())
+        })
     }
 
     fn logged(

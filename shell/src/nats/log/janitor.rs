@@ -5,7 +5,7 @@
 //!
 //! 1. Choose the oldest part of the log.
 //! 2. Rewrite the trim record and wait until all edges (the *readers*) acknowledge it, reporting what they still need.
-//! 3. Copy that part's retained updates and undelivered messages to their buckets, and apply the limits.
+//! 3. Copy that part's retained updates, undelivered messages and history to their buckets, and apply the limits.
 //! 4. Store the new trim position in the record, and wait for the edges again.
 //! 5. Purge the partitions up to that position.
 //!
@@ -19,7 +19,9 @@ use super::records::{Trim, largest, numbers, position};
 use super::scan::{Scan, retry};
 use super::slice::Slice;
 use super::subscribers::{self, Subscribers};
-use super::{Log, backlog, copier, generations, outbox, placement, readers, retained_usage, sessions, space};
+use super::{
+    Log, archive, backlog, copier, generations, outbox, placement, readers, retained_usage, sessions, space,
+};
 use crate::nats::api::ApiError;
 use crate::nats::shared::lock;
 use futures_util::future::try_join_all;
@@ -255,13 +257,19 @@ async fn trim(log: &Log, waited: &mut Waited) -> Result<(), ApiError> {
     }
     trim.enforced.retain(|token, _| lock(&log.tenants).is_current(token));
 
+    let (mut queued, (mut bucket, queue_bytes)) = (queues.amounts(), queues.finish());
+    if trim.has_history || !log.streams.all().is_empty() {
+        let budget = sizes.queue_budget.saturating_sub(queue_bytes);
+        trim.has_history = archive::run(log, &mut bucket, &ranges, (&mut queued, budget)).await?;
+    }
+
     // The commit point. Once every edge has acknowledged it, all of them read the trimmed range from the queues, and only
     // then may the log lose it.
     trim = Trim {
         trimmed: numbers(&trimmed),
-        queues_revision: queues.flush().await?,
+        queues_revision: bucket.flush().await?,
         completed: (trim.revision, sizes.step),
-        queued: largest(&queues.amounts(), &log.writes.state),
+        queued: largest(&queued, &log.writes.state),
         ..trim
     };
     waited.during(publish(log, &mut trim)).await?;

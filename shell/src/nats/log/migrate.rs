@@ -268,10 +268,11 @@ impl<'a> OldStream<'a> {
             }
             next = slice.next();
         }
+        let queued = super::records::largest(&queues.amounts(), &self.api);
         let trim = Trim {
             trimmed: vec![end],
-            queues_revision: queues.flush().await?,
-            queued: super::records::largest(&queues.amounts(), &self.api),
+            queues_revision: queues.finish().0.flush().await?,
+            queued,
             ..Trim::default()
         };
         for put in [Put::json(names.control("trim"), &trim), complete] {

@@ -38,6 +38,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 mod admission;
+mod archive;
 mod backend;
 mod backlog;
 mod batch;
@@ -55,6 +56,7 @@ mod feed_filter;
 mod generations;
 mod grouping;
 mod held;
+mod history;
 mod intake;
 mod interest;
 mod janitor;
@@ -169,6 +171,8 @@ pub(crate) struct Log {
     retained_usage: retained_usage::RetainedUsage,
     /// Whether this node is an edge or a core, and what it knows about the janitor.
     duty: duty::Duty,
+    /// The tenants' streams.
+    streams: history::Streams,
     /// Makes a trim due early.
     triggers: janitor::Triggers,
     /// The cluster's format level, which determines the stored formats that this edge may write.
@@ -199,6 +203,7 @@ impl Log {
             admissions: admission::Admissions::new(),
             retained_usage: retained_usage::RetainedUsage::default(),
             duty,
+            streams: history::Streams::default(),
             triggers: janitor::Triggers::default(),
             level: 0.into(),
             state,
@@ -346,6 +351,11 @@ impl Log {
                 if let Some(Named::Key(key)) = self.names().state.read(&stored.subject) {
                     lock(&self.tenants).record_seen(&key, &stored.body);
                     self.retained_usage.generation_seen(&key, stored.seq);
+                }
+            }
+            None if key.starts_with("meta._sys.stream.") => {
+                if let Some(Named::Key(key)) = self.names().state.read(&stored.subject) {
+                    self.streams.record_seen(&key, stored);
                 }
             }
             None if key.ends_with(".retained-totals.watermark") => {

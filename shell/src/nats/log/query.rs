@@ -3,6 +3,7 @@
 //!
 //! A *barrier* waits until the node's shards have been sent everything that was stored earlier.
 
+use super::history::{self, Selection};
 use super::records::Amount;
 use super::{Log, backlog, bound, retained_pages, searches, sessions};
 use crate::nats::api::ApiError;
@@ -21,6 +22,7 @@ fn bulk_reader(read: &Read) -> Option<TenantId> {
     let Read::Partitioned(query) = read else { return None };
     match &**query {
         Query::Log { read, .. } | Query::Bound { read, .. } | Query::At { read, .. } => Some(read.tenant),
+        Query::History { read, .. } | Query::Seek { read, .. } => Some(read.tenant),
         Query::Retained { tenant, .. } => Some(*tenant),
         Query::Session { .. } | Query::Owned { .. } | Query::LowWater { .. } | Query::Payloads { .. } => None,
     }
@@ -72,15 +74,28 @@ impl Log {
             Read::Partitioned(query) => *query,
             Read::Log(_) | Read::At { .. } | Read::Bound { .. } => return Err(single_node_only()),
         };
+        if let Query::History { catch_up: true, .. } = query {
+            self.barriers.wait().await?;
+        }
         // Backlogs must not delay CONNECT and SUBSCRIBE.
         let _permit = match query {
-            Query::Log { .. } | Query::Bound { .. } | Query::At { .. } => {
-                self.state.reads.acquire().await.ok()
-            }
+            Query::Log { .. }
+            | Query::Bound { .. }
+            | Query::At { .. }
+            | Query::History { .. }
+            | Query::Seek { .. } => self.state.reads.acquire().await.ok(),
             _ => None,
         };
         let response = match query {
-            Query::Log { read, from, stored } => backlog::page(self, &read, &from, stored).await?,
+            Query::Log { read, from, stored } => {
+                backlog::page(self, &read, &from, stored, &Selection::default()).await?
+            }
+            Query::History { read, from, since, catch_up } => {
+                // Only admin requests catch up, and they have no backlog.
+                backlog::page(self, &read, &from, false, &Selection::new(self, &read, since, catch_up))
+                    .await?
+            }
+            Query::Seek { read, since } => history::seek(self, &read, since).await?,
             Query::Bound { read, from, max_count, max_bytes } => Response::Bound(
                 bound::measure(self, &read, &from, Amount { bytes: max_bytes, count: max_count }).await?,
             ),

@@ -443,8 +443,9 @@ impl Queues {
         self.sizes().map(|(token, amount, _)| (token.clone(), amount)).collect()
     }
 
-    /// Stores all changes and returns the bucket's revision.
-    pub async fn flush(&mut self) -> Result<u64, ApiError> {
-        self.bucket.flush().await
+    /// Returns the bucket, which may have changes to flush, and the bytes that the queues need in it.
+    pub fn finish(self) -> (Fenced, u64) {
+        let bytes = self.sizes().map(|(.., bytes)| bytes).sum();
+        (self.bucket, bytes)
     }
 }

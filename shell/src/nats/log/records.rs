@@ -199,6 +199,9 @@ pub(super) struct Trim {
     /// the edge then reads to the log's end.
     #[serde(default)]
     pub target: Option<Vec<u64>>,
+    /// The last trim has found streams, so the queue bucket may hold history.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_history: bool,
 }
 
 /// An edge's requests to the janitor. Each is a counter that the edge increases to repeat the request.

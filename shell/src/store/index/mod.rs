@@ -11,6 +11,7 @@ mod pages;
 pub mod ring;
 pub mod select;
 mod seqs;
+pub(super) mod streams;
 pub mod tenants;
 pub mod trim;
 
@@ -86,6 +87,8 @@ pub struct Index {
     pub ages: VecDeque<(Wall, u64)>,
     /// The most recent such pair, even if it was not sampled.
     latest: (Wall, u64),
+    /// A stream has been removed, or its mark has risen, since the last sweep.
+    pub(super) needs_sweep: bool,
 }
 
 impl Index {
@@ -100,6 +103,7 @@ impl Index {
             ring: TailRing::new(ring),
             ages: VecDeque::new(),
             latest: (Wall(0), 0),
+            needs_sweep: false,
         }
     }
 
@@ -135,6 +139,7 @@ impl Index {
             None => place.topic = self.tenants.push(new.tenant, new.topic, new.seq),
         }
         self.blocks.push(new.seq, &place);
+        self.tenants.account_topic(place.topic, i64::from(new.size), 1);
         self.tenants.account(new.tenant, i64::from(new.size), 1);
         self.account(new.segment, i64::from(new.size), 1);
     }
@@ -186,6 +191,7 @@ impl Index {
     /// Removes a message that is no longer needed. The caller has already removed it from its topic's list.
     fn forget(&mut self, tenant: u32, seq: u64) {
         if let Some(place) = self.blocks.remove(seq) {
+            self.tenants.account_topic(place.topic, -i64::from(place.size), -1);
             self.tenants.account(tenant, -i64::from(place.size), -1);
             self.account(place.segment, -i64::from(place.size), -1);
         }
@@ -196,14 +202,21 @@ impl Index {
     pub fn load(&mut self, segment: u64, base: u64, sealed: &SegmentIndex) {
         self.blocks.begin(segment, base, 0);
         let slots: Vec<u32> = sealed.topics.iter().map(|(tenant, _)| self.tenants.slot(tenant)).collect();
+        let stream_mark = |(slot, (_, topic)): (&u32, &(_, Box<str>))| {
+            let tenant = self.tenants.get(*slot);
+            tenant.stream_of(topic).map(|at| tenant.streams[at].mark)
+        };
+        let marks: Vec<Option<u64>> = slots.iter().zip(&sealed.topics).map(stream_mark).collect();
         let mut topics = vec![u32::MAX; sealed.topics.len()];
         for entry in &sealed.entries {
             let ix = entry.topic as usize;
             let tenant = slots[ix];
-            if entry.seq <= self.tenants.trimmed(tenant) {
+            let owners = sealed.owners.get(&entry.seq);
+            if entry.seq
+                <= marks[ix].filter(|_| owners.is_none()).unwrap_or_else(|| self.tenants.trimmed(tenant))
+            {
                 continue;
             }
-            let owners = sealed.owners.get(&entry.seq);
             if owners.is_none() && topics[ix] == u32::MAX {
                 topics[ix] = self.tenants.topic(tenant, &sealed.topics[ix].1);
             }
@@ -228,6 +241,7 @@ impl Index {
                     Some(owners) => self.tenants.spill(tenant, entry.seq, owners),
                     None => self.tenants.load(topics[ix], entry.seq),
                 }
+                self.tenants.account_topic(place.topic, i64::from(entry.size), 1);
                 self.tenants.account(tenant, i64::from(entry.size), 1);
             }
             self.account(segment, i64::from(entry.size), 1);

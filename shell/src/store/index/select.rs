@@ -39,6 +39,8 @@ pub struct Wanted {
     spill_of: Option<SessionUid>,
     /// Whether to include the spilled messages of all sessions.
     all_spills: bool,
+    /// Replaces the tenant's trim mark, for a read that includes history.
+    floor: Option<u64>,
     /// Caches each topic's generation and start sequence during a log scan. The start is `None` if no filter matches.
     start_cache: HashMap<u32, (u32, Option<u64>), FixedState>,
 }
@@ -85,8 +87,14 @@ impl Wanted {
             broad_filters: Vec::new(),
             spill_of: read.spill_of,
             all_spills: false,
+            floor: None,
             start_cache: HashMap::with_hasher(FixedState::default()),
         }
+    }
+
+    /// Selects the messages after `floor` instead of those after the tenant's trim mark.
+    pub(in crate::store) fn above(self, floor: Option<u64>) -> Wanted {
+        Wanted { floor, ..self }
     }
 
     /// All messages of the tenant in `slot`.
@@ -98,6 +106,8 @@ impl Wanted {
             broad_filters: Vec::new(),
             spill_of: None,
             all_spills: true,
+            // A replay's backlog can be in the history of a stream.
+            floor: (!index.tenants.get(slot).streams.is_empty()).then_some(0),
             start_cache,
         };
         index.tenants.with_prefix(slot, "").take(RESOLVE_LIMIT).for_each(|(_, ix)| wanted.add(index, ix, 0));
@@ -200,7 +210,7 @@ impl Wanted {
         budget: u32,
         take: &mut dyn FnMut(u64, &Place) -> bool,
     ) -> Slice {
-        let after = after.max(index.tenants.trimmed(self.slot));
+        let after = after.max(self.floor.unwrap_or_else(|| index.tenants.trimmed(self.slot)));
         if after >= upto {
             return Slice::Exhausted;
         }

@@ -5,6 +5,7 @@
 //! sessions, are listed by session instead of by topic.
 
 use super::seqs::{Older, PER_PAGE, SeqPages, Seqs};
+use super::streams::Stream;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use mast_core::ids::{SessionUid, TenantId};
@@ -40,6 +41,10 @@ pub struct Topic {
     older: Option<Box<Older>>,
     /// Sequences were loaded out of order at startup, and must be sorted.
     unsorted: bool,
+    /// The number of its stream among its tenant's.
+    stream: Option<u16>,
+    /// The size and number of its messages.
+    amount: (u64, u64),
 }
 
 /// A tenant.
@@ -74,6 +79,9 @@ pub struct Tenant {
     pub over: bool,
     /// The estimated memory of its topics.
     topic_memory: u64,
+    pub(in crate::store) streams: Vec<Stream>,
+    /// The tenant is over its limit, and no more history can be evicted.
+    pub(in crate::store) is_history_spent: bool,
 }
 
 impl Tenant {
@@ -183,6 +191,8 @@ impl Tenants {
             hits: (0, 0),
             over: false,
             topic_memory: 0,
+            streams: Vec::new(),
+            is_history_spent: false,
         });
         self.slots.insert(name.into(), slot);
         slot
@@ -235,18 +245,58 @@ impl Tenants {
         tenant.count = tenant.count.saturating_add_signed(count);
     }
 
+    /// Changes the totals of a topic and its stream. A spilled message has neither.
+    pub(super) fn account_topic(&mut self, ix: u32, bytes: i64, count: i64) {
+        let Some(Topic { tenant, stream, amount, .. }) = self.topics.get_mut(ix as usize) else { return };
+        *amount = (amount.0.saturating_add_signed(bytes), amount.1.saturating_add_signed(count));
+        if let Some(stream) =
+            stream.and_then(|at| self.tenants[*tenant as usize].streams.get_mut(usize::from(at)))
+        {
+            stream.bytes = stream.bytes.saturating_add_signed(bytes);
+            stream.count = stream.count.saturating_add_signed(count);
+        }
+    }
+
+    /// Finds the stream of each of a tenant's topics, and totals the streams.
+    pub(super) fn assign_streams(&mut self, slot: u32) {
+        let tenant = &mut self.tenants[slot as usize];
+        let mut totals = vec![(0, 0); tenant.streams.len()];
+        for (name, ix) in &tenant.in_order {
+            let (topic, stream) = (&mut self.topics[*ix as usize], tenant.stream_of(name));
+            topic.stream = stream.map(|at| at as u16);
+            stream
+                .into_iter()
+                .for_each(|at| totals[at] = (totals[at].0 + topic.amount.0, totals[at].1 + topic.amount.1));
+        }
+        tenant
+            .streams
+            .iter_mut()
+            .zip(totals)
+            .for_each(|(stream, total)| (stream.bytes, stream.count) = total);
+    }
+
+    /// The sequence up to which a topic's messages count as deleted.
+    pub(super) fn mark_of(&self, topic: &Topic) -> u64 {
+        let tenant = self.get(topic.tenant);
+        let stream =
+            topic.stream.and_then(|at| tenant.streams.get(usize::from(at))).filter(|_| !tenant.ended);
+        stream.map_or(tenant.trimmed, |stream| stream.mark)
+    }
+
     /// Returns a topic's number, creating the topic if necessary.
     pub fn topic(&mut self, slot: u32, name: &str) -> u32 {
         let tenant = &mut self.tenants[slot as usize];
         if let Some(&topic) = tenant.by_name.get(name) {
             return topic;
         }
+        let stream = tenant.stream_of(name).map(|at| at as u16);
         let name: Arc<str> = name.into();
         let ix = match self.free.pop() {
             Some(ix) => {
                 let topic = &mut self.topics[ix as usize];
                 topic.tenant = slot;
                 topic.name = name.clone();
+                topic.stream = stream;
                 ix
             }
             None => {
@@ -257,6 +307,8 @@ impl Tenants {
                     seqs: VecDeque::new(),
                     older: None,
                     unsorted: false,
+                    stream,
+                    amount: (0, 0),
                 };
                 self.topics.push(topic);
                 (self.topics.len() - 1) as u32

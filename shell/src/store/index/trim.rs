@@ -29,6 +29,11 @@ fn before(now: Wall, age: Duration) -> Option<Wall> {
 }
 
 impl super::tenants::Tenant {
+    /// The size above which its oldest messages are deleted.
+    pub(in crate::store) fn enforced_limit(&self, rules: &TrimRules) -> u64 {
+        self.limit.filter(|limit| !limit.observe).map_or(rules.tenant_bytes, |limit| limit.value)
+    }
+
     /// Updates the counters of how often the tenant exceeded its own limit.
     fn count_limit(&mut self) {
         let Some(limit) = self.limit else { return };
@@ -64,8 +69,8 @@ impl Index {
             unneeded_upto = unneeded_upto.min(self.older_than(now, rules.min_retention));
         }
         let mut target = unneeded_upto.max(self.older_than(now, rules.max_age)).max(tenant.trimmed);
-        let enforced = tenant.limit.filter(|l| !l.observe).map_or(rules.tenant_bytes, |l| l.value);
-        if tenant.bytes > enforced {
+        let enforced = tenant.enforced_limit(rules);
+        if tenant.bytes > enforced && (tenant.streams.is_empty() || tenant.is_history_spent) {
             target = target.max(self.over_limit(slot, enforced));
         }
         target.min(head)
@@ -122,7 +127,7 @@ impl Index {
         while ix < self.tenants.topic_slots() {
             let Some(topic) = self.tenants.topic_at(ix) else { break };
             let tenant = topic.tenant;
-            let floor = self.tenants.trimmed(tenant);
+            let floor = self.tenants.mark_of(topic);
             let mut popped = false;
             while let Some(seq) = self.tenants.pop(ix, floor) {
                 self.forget(tenant, seq);

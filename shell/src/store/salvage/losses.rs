@@ -11,20 +11,26 @@ pub(super) const RETAINED: &str = "retained message";
 pub(super) const QUEUED: &str = "queued message";
 
 /// The kinds of admin object that the report names.
-pub(super) const ADMIN_KINDS: [&str; 16] = [
+pub(super) const ADMIN_KINDS: [&str; 22] = [
+    "alarms",
     "audit",
     "authenticator",
     "ban",
     "branding",
     "chain",
+    "claim",
     "connector",
     "drops",
+    "group",
+    "identity",
     "limit",
     "listener",
     "login",
     "mark",
     "operator",
+    "presence",
     "rules",
+    "stream",
     "tenant",
     "token",
     "user",

@@ -196,7 +196,10 @@ impl Admin {
 
     /// Reads the tenant's record at startup, and returns the edge's tenants.
     pub fn restore(&self, records: &[AdminRecord]) -> Registry {
-        let record = records.first().map(|record| Record::of(&record.value, record.revision));
+        let record = records
+            .iter()
+            .find(|record| tenant_of(&record.key).is_some())
+            .map(|record| Record::of(&record.value, record.revision));
         let is_new = !self.deletion.created.load(Ordering::Relaxed);
         let created = record.map(|record| record.created).or(is_new.then_some(FIRST));
         let mut state = lock(&self.state);

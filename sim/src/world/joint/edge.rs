@@ -140,6 +140,9 @@ impl World {
         if self.now > self.started {
             self.record(Fact::Restarted);
         }
+        if self.lives[node] == 1 {
+            self.store_stream(true);
+        }
     }
 
     /// Ends an edge's process.

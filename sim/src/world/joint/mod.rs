@@ -10,6 +10,7 @@ mod edge;
 mod faults;
 mod liveness;
 pub(super) mod scripted;
+mod stream;
 
 use super::World;
 use super::event::Event;

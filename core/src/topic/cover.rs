@@ -6,7 +6,8 @@ fn wildcard_misses_dollar(wild: &str, other: &str) -> bool {
 }
 
 /// Whether every topic that `inner` (a filter or a topic) matches is matched by `outer`.
-pub(super) fn covers(outer: &str, inner: &str) -> bool {
+#[must_use]
+pub fn covers(outer: &str, inner: &str) -> bool {
     if wildcard_misses_dollar(outer, inner) {
         return false;
     }
@@ -26,7 +27,8 @@ pub(super) fn covers(outer: &str, inner: &str) -> bool {
 }
 
 /// Whether two filters have a topic in common.
-pub(super) fn overlap(a: &str, b: &str) -> bool {
+#[must_use]
+pub fn overlap(a: &str, b: &str) -> bool {
     if wildcard_misses_dollar(a, b) || wildcard_misses_dollar(b, a) {
         return false;
     }

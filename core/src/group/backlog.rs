@@ -1,0 +1,168 @@
+//! Applies a declared group's limits, and purges or rewinds its backlog.
+
+use crate::ask::Answer;
+use crate::ask::inspect::Inspected;
+use crate::context::Context;
+use crate::effect::Effect;
+use crate::group::{Finished, Group, Groups};
+use crate::ids::OpId;
+use crate::pending::ops::{GroupRead, Op};
+use crate::store::partitioned::Measured;
+use crate::store::port::{CommitResult, ReadResult, Refusal};
+use crate::store::reads;
+use crate::sys::Drop;
+use crate::sys::drops::Lost;
+use crate::time::{Mono, Wall};
+
+/// A measurement visits each message, so the next one waits a millisecond for this many of them.
+const MEASURED_PER_MS: u64 = 20;
+
+/// The part of a group's backlog that is only in the log.
+#[derive(Debug, Default)]
+pub(super) struct Estimate {
+    /// At least its number of messages and bytes; `None` until it has been measured.
+    at_most: Option<(u64, u64)>,
+    /// It is not measured again before this time.
+    due: Mono,
+}
+
+crate::field::fields! { Estimate { at_most, due } }
+
+impl Estimate {
+    /// Counts a message that matches the group.
+    pub fn add(&mut self, size: usize) {
+        self.at_most = self.at_most.map(|(count, bytes)| (count + 1, bytes + size as u64));
+    }
+}
+
+impl Group {
+    /// The number and size of the messages that wait in memory.
+    pub(super) fn in_memory(&self) -> (u64, u64) {
+        let parked = self.keys().map_or((0, 0), |keys| keys.parked());
+        ((self.feed.pending().len() + parked.0) as u64, (self.feed.pending_bytes() + parked.1) as u64)
+    }
+
+    /// Whether the backlog exceeds a limit if the log holds these messages and bytes of it.
+    fn is_over(&self, logged: (u64, u64)) -> bool {
+        let (count, bytes) = self.in_memory();
+        self.managed.as_ref().is_some_and(|managed| {
+            count.saturating_add(logged.0) > managed.policy.max_messages
+                || bytes.saturating_add(logged.1) > managed.policy.max_bytes
+        })
+    }
+
+    /// Drops the oldest messages in memory while `is_over`, and returns their number.
+    fn drop_oldest(&mut self, cx: &mut Context, reason: Drop, is_over: impl Fn(&Group) -> bool) -> u64 {
+        if is_over(self) {
+            self.unpark();
+        }
+        let before = self.feed.pending().len();
+        while !self.feed.pending().is_empty() && is_over(self) {
+            self.drop_front(cx, reason);
+        }
+        (before - self.feed.pending().len()) as u64
+    }
+
+    /// Measures the backlog in place of the next page. `limits` are the messages and bytes that may stay.
+    fn measure(&mut self, cx: &mut Context, id: (u32, u32), limits: (u64, u64), purpose: GroupRead) {
+        let read = self.reader(&cx.clients).bound(limits.0, limits.1);
+        self.feed.begin_read(cx.read(Op::GroupRead { id, purpose }, read));
+    }
+
+    /// Drops the oldest messages beyond the limits. Those that a rewind has added do not count.
+    pub(super) fn apply_limits(&mut self, cx: &mut Context, id: (u32, u32)) {
+        let now = cx.clients.now.mono;
+        let Some(managed) = self.managed.as_mut().filter(|managed| managed.since.is_none()) else { return };
+        if !self.feed.is_behind() {
+            (managed.backlog.at_most, managed.rewound) = (Some((0, 0)), None);
+            self.drop_oldest(cx, Drop::OfflineLimit, |group| group.is_over((0, 0)));
+            return;
+        }
+        managed.rewound.take_if(|(end, _)| self.feed.read_pos().covers_all(end));
+        let (at_most, limits) =
+            (managed.backlog.at_most, (managed.policy.max_messages, managed.policy.max_bytes));
+        let is_due = managed.rewound.is_none() && now >= managed.backlog.due;
+        if is_due && at_most.is_none_or(|logged| self.is_over(logged)) {
+            self.postpone_measurement(Mono(u64::MAX));
+            self.measure(cx, id, limits, GroupRead::Limits);
+        }
+    }
+
+    fn postpone_measurement(&mut self, until: Mono) {
+        self.managed.iter_mut().for_each(|managed| managed.backlog.due = until);
+    }
+
+    fn limits_measured(&mut self, cx: &mut Context, measured: &Measured) {
+        let Measured { floor, dropped, kept, kept_bytes, .. } = measured;
+        self.drop_oldest(cx, Drop::OfflineLimit, |group| *dropped > 0 || group.is_over((*kept, *kept_bytes)));
+        self.feed.skip_to(floor);
+        cx.clients.dropped(Drop::OfflineLimit, &self.party(), &Lost::unseen(*dropped, None));
+        self.postpone_measurement(cx.clients.now.mono.after_millis(kept / MEASURED_PER_MS));
+        self.managed.iter_mut().for_each(|managed| managed.backlog.at_most = Some((*kept, *kept_bytes)));
+    }
+
+    /// Drops all messages that no member has. `None` if the response follows a read.
+    pub(super) fn purge(&mut self, cx: &mut Context, id: (u32, u32), token: u64) -> Option<Answer> {
+        if self.feed.is_behind() {
+            self.measure(cx, id, (0, 0), GroupRead::Purge(token));
+            return None;
+        }
+        Some(Answer::Inspected(Inspected::Count(self.drop_oldest(cx, Drop::Purged, |_| true))))
+    }
+
+    fn purge_measured(&mut self, cx: &mut Context, measured: &Measured) -> Answer {
+        let logged = measured.dropped + measured.kept;
+        cx.clients.dropped(Drop::Purged, &self.party(), &Lost::unseen(logged, None));
+        self.feed.skip_to(&measured.upto);
+        Answer::Inspected(Inspected::Count(logged + self.drop_oldest(cx, Drop::Purged, |_| true)))
+    }
+
+    /// Moves the read position back to where the store has found `since`.
+    fn rewind(&mut self, cx: &Context, found: &reads::Page, since: Wall) -> Answer {
+        self.unpark();
+        let end = self.feed.floor(&cx.clients.head);
+        self.feed.rewind_to(&cx.clients.head, &found.upto);
+        self.finished = Finished::default();
+        if let Some(managed) = self.managed.as_mut() {
+            managed.rewound = Some((end, since));
+        }
+        Answer::Done
+    }
+}
+
+impl Groups {
+    /// Handles the result of an [`Op::GroupRead`].
+    pub(crate) fn read_done(
+        &mut self,
+        cx: &mut Context,
+        (op, id): (OpId, (u32, u32)),
+        purpose: GroupRead,
+        result: ReadResult,
+    ) {
+        let answer = self.get(id).map_or(Some(Answer::Missing), |group| {
+            let answer = match purpose {
+                GroupRead::Limits => {
+                    group.postpone_measurement(Mono::default());
+                    let measured = reads::measured(result).filter(|_| group.feed.end_read(op));
+                    measured.map(|measured| group.limits_measured(cx, &measured)).map(|()| Answer::Done)
+                }
+                GroupRead::Purge(_) => reads::measured(result)
+                    .filter(|_| group.feed.end_read(op))
+                    .map(|measured| group.purge_measured(cx, &measured)),
+                GroupRead::Rewind(_, since) => reads::page(result).map(|page| group.rewind(cx, &page, since)),
+                GroupRead::Peek(_) => return reads::page(result).map(|page| group.oldest(&page.entries)),
+            };
+            // A failed read has to make way for the next page too.
+            group.feed.end_read(op);
+            group.moved = true;
+            cx.arm_flush();
+            answer
+        });
+        if let GroupRead::Purge(token) | GroupRead::Peek(token) | GroupRead::Rewind(token, _) = purpose {
+            let answer = answer.unwrap_or(Answer::Failed(CommitResult::Refused(Refusal::Unavailable)));
+            cx.effects.push(Effect::Answer { token, answer });
+        }
+        self.assign(cx, id);
+        self.read_next(cx, id);
+    }
+}

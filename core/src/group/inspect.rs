@@ -1,0 +1,94 @@
+//! Responds to admin requests about one group.
+
+use crate::ask::Answer;
+use crate::ask::inspect::{GroupAction, GroupState, Inspected, MemberState};
+use crate::context::Context;
+use crate::group::{Group, Groups};
+use crate::ids::SessionUid;
+use crate::peer::GroupName;
+use crate::pending::ops::{GroupRead, Op};
+use crate::session::feed::Queued;
+use crate::store::port::LogEntry;
+use crate::time::Wall;
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+
+/// The most messages that are shown.
+const MAX_SHOWN: usize = 100;
+
+fn received(queued: &Queued) -> Option<Wall> {
+    queued.message.origin().map(|origin| origin.time)
+}
+
+impl Group {
+    fn state(&self) -> GroupState {
+        let mut members = BTreeMap::<SessionUid, MemberState>::new();
+        for member in &self.members {
+            let (uid, acknowledged) = (member.at.uid, member.progress.acknowledged);
+            let (inflight, is_receiving) = (member.held.into(), member.window > 0);
+            members.insert(
+                uid,
+                MemberState { uid, is_receiving, inflight, waiting: 0, oldest: None, acknowledged },
+            );
+        }
+        for sent in self.outstanding.values() {
+            if let Some(member) = members.get_mut(&sent.to.uid) {
+                member.oldest = member.oldest.into_iter().chain(received(&sent.queued)).min();
+            }
+        }
+        for (holder, _) in self.keys().into_iter().flat_map(|keys| keys.waiting()) {
+            if let Some(member) = holder.and_then(|uid| members.get_mut(&uid)) {
+                member.waiting += 1;
+            }
+        }
+        let sent = self.outstanding.values().map(|sent| &sent.queued);
+        GroupState {
+            members: members.into_values().collect(),
+            waiting: self.in_memory().0,
+            inflight: self.outstanding.len() as u64,
+            oldest: sent.chain(self.parked()).chain(self.feed.pending().front()).filter_map(received).min(),
+            is_behind: self.feed.is_behind(),
+        }
+    }
+
+    /// The first messages of the backlog, given the next page of the log.
+    pub(super) fn oldest(&self, logged: &[LogEntry]) -> Answer {
+        let is_unread = |entry: &&LogEntry| {
+            !self.feed.read_pos().covers(entry.seq.partition(), entry.seq)
+                && !self.finished.contains(entry.seq)
+                && !self.managed.as_ref().is_some_and(|managed| managed.precedes_rewind(entry))
+        };
+        let sent = self.outstanding.values().map(|sent| (&sent.queued.message, true));
+        let waiting = self.parked().chain(self.feed.pending()).map(|queued| &queued.message);
+        let waiting = waiting.chain(logged.iter().filter(is_unread).map(|entry| &entry.message));
+        let all = sent.chain(waiting.map(|message| (message, false))).take(MAX_SHOWN);
+        Answer::Inspected(Inspected::Queue(
+            all.map(|(message, is_sent)| (Arc::clone(message), is_sent)).collect(),
+        ))
+    }
+}
+
+impl Groups {
+    /// `None` if the response follows a read from the store.
+    pub(crate) fn inspect(
+        &mut self,
+        cx: &mut Context,
+        token: u64,
+        name: &GroupName,
+        action: GroupAction,
+    ) -> Option<Answer> {
+        let Some(id) = self.by_name.get(name).copied() else { return Some(Answer::Missing) };
+        let Some(group) = self.live(id) else { return Some(Answer::Missing) };
+        let (purpose, read) = match action {
+            GroupAction::Show => return Some(Answer::Inspected(Inspected::Group(group.state()))),
+            GroupAction::Peek if !group.feed.is_behind() => return Some(group.oldest(&[])),
+            GroupAction::Peek => (GroupRead::Peek(token), group.next_page(cx)),
+            GroupAction::Purge => return group.purge(cx, id, token),
+            GroupAction::Rewind(since) => {
+                (GroupRead::Rewind(token, since), group.reader(&cx.clients).seek(since))
+            }
+        };
+        cx.read(Op::GroupRead { id, purpose }, read);
+        None
+    }
+}

@@ -1,0 +1,248 @@
+//! The part of a group that only [declared groups](crate::declared) and [replays](crate::history) have: a policy, and the
+//! periodic check that applies its limits and takes messages back from members that do not acknowledge them.
+
+use crate::context::Context;
+use crate::declared::GroupPolicy;
+use crate::group::leader::group_ref;
+use crate::group::order::{Keys, Next};
+use crate::group::{Group, Groups};
+use crate::history::{self, Replay};
+use crate::ids::SessionUid;
+use crate::intake::Intake;
+use crate::message::{Message, QoS};
+use crate::peer::{MemberRef, PeerMsg};
+use crate::pending::timer::Timer;
+use crate::session::feed::Queued;
+use crate::store::port::LogEntry;
+use crate::store::position::{Partition, Position, Seq};
+use crate::sys::Drop;
+use crate::sys::drops::Lost;
+use crate::time::{Mono, Wall};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+const CHECK_INTERVAL_MS: u64 = 1000;
+/// An offline member of an ordered group loses its keys after this long.
+const OFFLINE_MS: u64 = 2000;
+/// An idle group stores its cursor this often. Otherwise it would count the log that was trimmed meanwhile as lost.
+const CURSOR_REFRESH_MS: u64 = 60_000;
+/// How long a node that shuts down waits for its groups' QoS 2 deliveries.
+const DRAIN_MS: u64 = 3000;
+
+#[derive(Debug)]
+pub(crate) struct Managed {
+    pub(super) policy: GroupPolicy,
+    /// Set for a replay, which skips earlier messages.
+    pub(super) since: Option<Wall>,
+    /// Set if the policy has an order.
+    pub(super) keys: Option<Keys>,
+    pub(super) backlog: super::backlog::Estimate,
+    /// After a rewind: the messages up to this position are delivered again if they are at least this recent.
+    pub(super) rewound: Option<(Position, Wall)>,
+    refreshed: Mono,
+}
+
+crate::field::fields! { Managed { policy, since, keys, backlog, rewound, refreshed } }
+
+/// Only whether a group has this state is ever compared.
+impl PartialEq for Managed {
+    fn eq(&self, other: &Managed) -> bool {
+        core::ptr::eq(self, other)
+    }
+}
+
+impl Managed {
+    /// Whether a rewind has gone back further than this message.
+    pub(super) fn precedes_rewind(&self, entry: &LogEntry) -> bool {
+        self.rewound.as_ref().is_some_and(|(end, since)| {
+            end.covers(entry.seq.partition(), entry.seq) && !history::is_since(&entry.message, *since)
+        })
+    }
+}
+
+/// A member's progress in a managed group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Progress {
+    /// When it last settled a message, or received one while it held none.
+    pub(super) at: Mono,
+    /// It has returned a message of an ordered group. It gets no more until it has settled the rest.
+    pub(super) is_draining: bool,
+    pub(super) acknowledged: u64,
+}
+
+crate::field::fields! { Progress { at, is_draining, acknowledged } }
+
+impl Group {
+    /// Whether it is declared, so that one of its members is the anchor.
+    pub(crate) fn is_declared(&self) -> bool {
+        self.managed.as_ref().is_some_and(|managed| managed.since.is_none())
+    }
+
+    pub(super) fn keys(&self) -> Option<&Keys> {
+        self.managed.as_ref()?.keys.as_ref()
+    }
+
+    /// The messages that have left the feed and wait for their key's holder.
+    pub(super) fn parked(&self) -> impl Iterator<Item = &Queued> {
+        self.keys().into_iter().flat_map(Keys::waiting).map(|(_, queued)| queued)
+    }
+
+    /// Notes a message that is skipped because a member may have started its QoS 2 delivery.
+    pub(super) fn inherit(&mut self, at: (Partition, Seq), message: &Message) {
+        if let Some(keys) = self.managed.as_mut().and_then(|managed| managed.keys.as_mut()) {
+            keys.inherit(at, message, &self.members);
+        }
+    }
+
+    /// Asks the connected members whether they have completed their inherited messages.
+    fn check_inherited(&mut self, cx: &mut Context, id: (u32, u32)) {
+        let Some(keys) = self.managed.as_mut().and_then(|managed| managed.keys.as_mut()) else { return };
+        keys.release_inherited(&self.members);
+        for member in
+            self.members.iter().filter(|member| member.window > 0 && keys.has_inherited_from(member))
+        {
+            cx.send(member.at.shard, PeerMsg::GroupAsk { group: group_ref(cx.me, id), member: member.at });
+        }
+    }
+
+    /// Returns parked messages to the feed.
+    pub(super) fn unpark(&mut self) {
+        if let Some(keys) = self.managed.as_mut().and_then(|managed| managed.keys.as_mut()) {
+            keys.unpark(&mut self.feed, false);
+        }
+    }
+
+    /// Adopts the current declaration of this group, or its absence.
+    pub(super) fn follow(&mut self, intake: &Intake, seed: u64) {
+        let since = Replay::of_group(&self.name).map(|replay| replay.since);
+        let declared = intake.declared(self.tenant).and_then(|declared| declared.groups.get(&self.name));
+        let policy = match since {
+            Some(_) => Some(GroupPolicy { single_active: true, ..GroupPolicy::new(&self.filter) }),
+            None => declared.filter(|policy| policy.filter == self.filter).cloned(),
+        };
+        if policy.as_ref() == self.managed.as_ref().map(|managed| &managed.policy) {
+            return;
+        }
+        let mut former = self.managed.take();
+        if let Some(keys) = former.as_mut().and_then(|managed| managed.keys.as_mut()) {
+            keys.unpark(&mut self.feed, true);
+        }
+        let Some(policy) = policy else { return };
+        let mut keys = policy.is_ordered().then(|| Keys::new(&policy, seed));
+        if let Some(keys) = &mut keys {
+            self.outstanding.values().for_each(|sent| keys.hold(&sent.queued.message, sent.to.uid));
+        }
+        let (rewound, (backlog, refreshed)) =
+            (former.and_then(|managed| managed.rewound), Default::default());
+        *self.managed = Some(Box::new(Managed { policy, since, keys, backlog, rewound, refreshed }));
+    }
+
+    /// Like the assignment in `leader.rs`, for an ordered group.
+    pub(super) fn assign_in_order(&mut self, cx: &mut Context, id: (u32, u32)) {
+        let (wall, may_park) = (cx.clients.now.wall, cx.restrictions.of(self.tenant).is_none());
+        while let Some(keys) = self.managed.as_mut().and_then(|managed| managed.keys.as_mut()) {
+            if self.feed.pending().front().is_some_and(|queued| queued.message.is_expired(wall)) {
+                self.drop_front(cx, Drop::Expired);
+                continue;
+            }
+            match keys.next(&mut self.feed, &self.members, self.turn, may_park) {
+                Next::Deliver(member, queued) => {
+                    keys.hold(&queued.message, self.members[member].at.uid);
+                    self.deliver(cx, id, member, queued);
+                }
+                Next::Again => {}
+                Next::Blocked => return,
+            }
+        }
+    }
+
+    /// Drops the oldest message of the feed.
+    pub(super) fn drop_front(&mut self, cx: &mut Context, reason: Drop) {
+        let Some(queued) = self.feed.pop() else { return };
+        cx.clients.dropped(reason, &self.party(), &Lost::message(&queued.message, queued.qos));
+        if self.stores_cursor {
+            self.moved = true;
+            cx.arm_flush();
+        }
+    }
+
+    /// Takes keys back from the members that are offline or stalled, if another member can have them.
+    fn recall_keys(&mut self, cx: &mut Context, id: (u32, u32)) {
+        let Some(managed) = self.managed.as_ref().filter(|managed| managed.keys.is_some()) else { return };
+        let (now, timeout_ms) = (cx.clients.now.mono, managed.policy.ack_timeout_ms);
+        let receiving = self.members.iter().filter(|member| member.window > 0).count();
+        for member in self.members.iter_mut().filter(|member| member.held > 0) {
+            let recalled = match member.away_since {
+                _ if receiving <= usize::from(member.window > 0) => continue,
+                Some(since) if now.micros_since(since) / 1000 >= OFFLINE_MS => member.at,
+                _ if now.micros_since(member.progress.at) / 1000 >= timeout_ms => {
+                    member.progress.at = now;
+                    MemberRef { uid: SessionUid(0), ..member.at }
+                }
+                _ => continue,
+            };
+            cx.send(recalled.shard, PeerMsg::GroupRecall { group: group_ref(cx.me, id), member: recalled });
+        }
+    }
+}
+
+pub(super) fn arm_check(cx: &mut Context) {
+    cx.arm_once(Timer::GroupCheck, CHECK_INTERVAL_MS);
+}
+
+impl Groups {
+    fn ids(&self, chosen: impl Fn(&Group) -> bool) -> Vec<(u32, u32)> {
+        self.slab
+            .iter()
+            .filter(|(_, _, group)| chosen(group))
+            .map(|(idx, generation, _)| (idx, generation))
+            .collect()
+    }
+
+    /// Applies changed declarations.
+    pub(crate) fn follow_declarations(&mut self, cx: &mut Context) {
+        for id in self.ids(|group| group.managed.is_some() || cx.intake.declared(group.tenant).is_some()) {
+            let Some(group) = self.live(id) else { continue };
+            group.follow(&cx.intake, cx.hash_seed);
+            arm_check(cx);
+            self.assign(cx, id);
+        }
+    }
+
+    /// Handles [`Timer::GroupCheck`].
+    pub(crate) fn check_managed(&mut self, cx: &mut Context) {
+        let now = cx.clients.now.mono;
+        for id in self.ids(|group| group.managed.is_some()) {
+            arm_check(cx);
+            let Some(group) = self.live(id) else { continue };
+            group.recall_keys(cx, id);
+            group.check_inherited(cx, id);
+            group.apply_limits(cx, id);
+            let Some(managed) = group.managed.as_mut() else { continue };
+            if group.stores_cursor && now >= managed.refreshed.after_millis(CURSOR_REFRESH_MS) {
+                (managed.refreshed, group.moved) = (now, true);
+                cx.arm_flush();
+            }
+            self.assign(cx, id);
+        }
+    }
+
+    /// Starts to hand this node's groups over. They assign nothing more, so that their final cursors list no QoS 2 message
+    /// that a member may still complete. The next leader would repeat it.
+    pub(crate) fn begin_drain(&self, cx: &mut Context) {
+        if cx.is_clustered() && self.slab.len() > 0 {
+            *cx.drain_ends = cx.clients.now.mono.after_millis(DRAIN_MS);
+            cx.set_timer(*cx.drain_ends, Timer::GroupCheck);
+        }
+    }
+
+    /// Whether a drain still has to wait for an acknowledgement or a cursor write.
+    pub(crate) fn is_handing_over(&self, cx: &Context) -> bool {
+        let is_awaited = |group: &Group| {
+            group.moved && group.stores_cursor
+                || group.outstanding.values().any(|sent| sent.queued.qos == QoS::ExactlyOnce)
+                    && group.members.iter().any(|member| member.held > 0 && member.qos == QoS::ExactlyOnce)
+        };
+        cx.clients.now.mono < *cx.drain_ends && self.slab.iter().any(|(_, _, group)| is_awaited(group))
+    }
+}

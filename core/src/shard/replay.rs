@@ -1,0 +1,156 @@
+//! Recognizes the subscriptions that start in the past, and tells a single node's store which history it may delete.
+
+use crate::codec::{Reason, Version};
+use crate::history::{self, Replay, Request, STORED_PREFIX, Start, StartError};
+use crate::ids::{ConnId, SessionId, TenantId};
+use crate::pending::ops::Op;
+use crate::shard::Shard;
+use crate::store::partitioned::Query;
+use crate::store::position::Position;
+use crate::sys::Drop;
+use crate::sys::drops::{Lost, Role};
+use crate::topic;
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+/// Starts the Reason Strings about replays. Unlike those about rules, they are always sent.
+pub(super) const NOTE_PREFIX: &str = "history: ";
+
+/// What a filter of a SUBSCRIBE means.
+pub(super) enum Resolved {
+    /// It is not a replay.
+    Ordinary,
+    /// A replay with this stored filter, and possibly a warning.
+    Replay(Box<str>, Option<String>),
+    Refused(Reason, String),
+}
+
+impl Shard {
+    /// Splits `$since/START/FILTER`. In a tenant without a stream, that is an ordinary filter.
+    pub(super) fn split_since<'a>(&self, tenant: TenantId, raw: &'a str) -> Option<Request<'a>> {
+        self.cx.intake.declared(tenant).filter(|declared| !declared.streams.is_empty())?;
+        Request::from_filter(raw)
+    }
+
+    /// The stored filter of the session's replay that the client knows as `raw`.
+    pub(super) fn stored_replay(&mut self, id: SessionId, raw: &str) -> Option<Box<str>> {
+        let filters = self.cx.clients.session(id)?.subscriptions();
+        let replays = filters.range::<str, _>((Bound::Included(STORED_PREFIX), Bound::Unbounded));
+        let mut replays =
+            replays.map(|(stored, _)| stored).take_while(|stored| stored.starts_with(STORED_PREFIX));
+        let meter = &mut self.cx.meter;
+        let found = replays.find(|stored| {
+            meter.charge(1);
+            history::filter_as_sent(stored).is_some_and(|sent| sent == raw)
+        });
+        found.cloned()
+    }
+
+    /// `property` is the start that the SUBSCRIBE gives all its filters. A replay that exists keeps its position.
+    pub(super) fn resolve_replay(
+        &mut self,
+        (conn, id): (ConnId, SessionId),
+        raw: &str,
+        property: Option<&str>,
+    ) -> Resolved {
+        let refused = |reason, why: &str| Resolved::Refused(reason, format!("{NOTE_PREFIX}{raw}: {why}"));
+        if history::filter_as_sent(raw).is_some() {
+            return refused(Reason::TOPIC_FILTER_INVALID, "this group name is reserved");
+        }
+        if let Some(stored) = self.stored_replay(id, raw) {
+            return Resolved::Replay(stored, None);
+        }
+        let Some(session) = self.cx.clients.live_session(id) else { return Resolved::Ordinary };
+        let (tenant, owner) = (session.tenant(), session.uid());
+        let property = property.filter(|_| !session.subscriptions().contains_key(raw));
+        let request = self.split_since(tenant, raw).or_else(|| Some(Request::from_property(property?, raw)));
+        let declared = self.cx.intake.declared(tenant).filter(|declared| !declared.streams.is_empty());
+        let Some((declared, request)) = declared.zip(request) else { return Resolved::Ordinary };
+        let (text, filter) = (request.start, &*request.filter);
+        let now = self.cx.clients.now.wall;
+        let start = Start::parse(text, now).and_then(|start| match start {
+            Start::After(position) if !self.cx.clients.head.covers_all(&position) => {
+                Err(StartError::Position)
+            }
+            start => Ok(start),
+        });
+        let start = match start {
+            Ok(start) => start,
+            Err(error) => {
+                return refused(Reason::TOPIC_FILTER_INVALID, &format!("invalid start `{text}`: {error}"));
+            }
+        };
+        if filter.starts_with("$share/")
+            || topic::check_filter(filter, &self.cx.clients.settings.topic_limits).is_err()
+        {
+            return refused(
+                Reason::TOPIC_FILTER_INVALID,
+                "a valid filter without $share must follow the start",
+            );
+        }
+        let Some(oldest) = declared.stream_of(filter).map(|stream| stream.start(now)) else {
+            return refused(
+                Reason::IMPLEMENTATION_SPECIFIC_ERROR,
+                "no stream holds all topics of this filter",
+            );
+        };
+        let (since, is_too_old) = match start {
+            Start::Time(time) => (time.max(oldest), time < oldest),
+            Start::Earliest => (oldest, false),
+            // The store reports it if messages after the position are gone.
+            Start::After(_) => (Default::default(), false),
+        };
+        if is_too_old && self.cx.clients.conn(conn).is_some_and(|conn| conn.version() < Version::V5) {
+            // It gets no Reason String.
+            self.cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(1, None));
+        }
+        let warning = is_too_old.then(|| {
+            let seconds = now.millis_since(oldest) / 1000;
+            format!("{NOTE_PREFIX}{raw}: the history begins only {seconds} s ago, at {}", oldest.0)
+        });
+        Resolved::Replay(Replay::stored_filter(owner, since, &request).into(), warning)
+    }
+
+    /// Reports each stream's low-water mark: no session or group on this shard needs its messages up to there.
+    pub(super) fn report_stream_floors(&mut self) {
+        if self.cx.is_clustered() {
+            return;
+        }
+        let head = &self.cx.clients.head;
+        let mut floors = BTreeMap::<TenantId, Vec<(&str, Position)>>::new();
+        for (tenant, stream) in self.cx.intake.streams() {
+            floors.entry(tenant).or_default().push((&stream.filter, head.clone()));
+        }
+        if floors.is_empty() {
+            return;
+        }
+        let mut lower = |tenant, filter: &str, floor: &Position| {
+            let streams = floors.get_mut(&tenant).into_iter().flatten();
+            streams.filter(|(own, _)| topic::overlap(own, filter)).for_each(|(_, own)| own.lower_to(floor));
+        };
+        for (_, _, session) in self.cx.clients.sessions.iter().filter(|(_, _, session)| session.needs_log()) {
+            let floor = session.floor(head);
+            // A group's member may have to send its messages again after a restart.
+            let has_inflight = !session.window().inflight().is_empty();
+            for filter in session.subscriptions().keys() {
+                match topic::split_share(filter) {
+                    Ok(Some(shared)) if has_inflight => {
+                        lower(session.tenant(), shared.filter, &session.inflight_floor(head))
+                    }
+                    Ok(Some(_)) => {}
+                    Ok(None) | Err(_) => lower(session.tenant(), filter, &floor),
+                }
+            }
+        }
+        self.groups.floors(head).for_each(|(tenant, filter, floor)| lower(tenant, filter, &floor));
+        let floors = floors.into_iter().flat_map(|(tenant, streams)| {
+            streams.into_iter().map(move |(filter, floor)| ((tenant, Box::from(filter)), floor))
+        });
+        let query = Query::LowWater { request: 0, floors: floors.collect() };
+        self.cx.read(Op::LowWater { request: 0 }, query.into());
+    }
+}

@@ -1,0 +1,146 @@
+//! `mast group`: shared subscription groups.
+
+use super::args::{Access, TenantArg};
+use super::http::escape;
+use super::{Job, settings_body, show};
+use crate::cli::{Failure, print};
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+#[derive(Debug, Args)]
+pub struct GroupArgs {
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    scope: TenantArg,
+    #[command(subcommand)]
+    command: GroupCommand,
+}
+
+#[derive(Debug, Args)]
+struct GroupFlags {
+    /// The messages that stay in order: topic, publisher, level:N (a topic level, from 1) or none. Default: none.
+    #[arg(long, value_name = "KEY")]
+    order: Option<String>,
+    /// Send all messages to one member, in order. The others stand by.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    single_active: Option<bool>,
+    /// The most messages that wait for a member. Default: 1000000.
+    #[arg(long, value_name = "COUNT")]
+    max_messages: Option<u64>,
+    /// The same in bytes. Default: 1GiB.
+    #[arg(long, value_name = "SIZE")]
+    max_size: Option<String>,
+    /// In an ordered group, disconnect a member that acknowledges nothing for this long. Default: 30s.
+    #[arg(long, value_name = "DURATION")]
+    ack_timeout: Option<String>,
+}
+
+#[derive(Debug, Args)]
+struct Selected {
+    /// Group name.
+    name: String,
+    /// The filter of a group that is not declared, without $share/NAME/.
+    filter: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+enum GroupCommand {
+    /// List a tenant's groups with their backlog. Only declared ones have an ORDER.
+    List,
+    /// Show a group, and the lag of each member.
+    Show(Selected),
+    /// Declare a group, such as: create billing 'meters/#' --order topic
+    Create {
+        /// Group name. Members subscribe to $share/NAME/FILTER.
+        name: String,
+        /// Topic filter.
+        filter: String,
+        #[command(flatten)]
+        flags: GroupFlags,
+    },
+    /// Change some of a declared group's settings.
+    Set {
+        /// Group name.
+        name: String,
+        #[command(flatten)]
+        flags: GroupFlags,
+    },
+    /// Show a group's oldest messages. --json includes the payloads.
+    Peek(Selected),
+    /// Drop the messages that no member has received.
+    Purge(Selected),
+    /// Deliver a declared group's messages since a time again. A stream must hold them.
+    Rewind {
+        /// Group name.
+        name: String,
+        /// An age such as 2h, a time such as 2026-12-01T08:00Z, or earliest.
+        #[arg(long, value_name = "TIME")]
+        to: String,
+    },
+    /// Delete a declaration. Without members, the backlog is dropped.
+    Delete {
+        /// Group name.
+        name: String,
+    },
+}
+
+impl GroupFlags {
+    fn settings(self, filter: Option<String>) -> Value {
+        let GroupFlags { order, single_active, max_messages, max_size, ack_timeout } = self;
+        json!({
+            "filter": filter, "order": order, "single_active": single_active,
+            "max_messages": max_messages, "max_size": max_size, "ack_timeout": ack_timeout,
+        })
+    }
+}
+
+fn show_group(job: &Job, mut group: Value) -> Result<(), Failure> {
+    if job.json {
+        return job.show(&group);
+    }
+    let members = group["members"].take();
+    job.show(&group)?;
+    let Some(members) = members.as_array().filter(|members| !members.is_empty()) else {
+        return print(b"members: 0\n");
+    };
+    let table =
+        show::table(members, &["client", "connected", "inflight", "waiting", "lag_ms", "acknowledged"]);
+    print(format!("\n{table}").as_bytes())
+}
+
+pub fn run(args: GroupArgs) -> Result<(), Failure> {
+    let mut job = args.access.job()?;
+    let base = format!("{}/groups", args.scope.base(&job)?);
+    let at = |name: &str| format!("{base}/{}", escape(name));
+    let select = |Selected { name, filter }: Selected, rest: &str| {
+        format!(
+            "{}{rest}{}",
+            at(&name),
+            filter.map(|filter| format!("?filter={}", escape(&filter))).unwrap_or_default()
+        )
+    };
+    match args.command {
+        GroupCommand::List => {
+            job.list(&base, &["name", "filter", "order", "members", "connected", "inflight", "lag"], u64::MAX)
+        }
+        GroupCommand::Show(group) => show_group(&job, job.client.send("GET", &select(group, ""), None)?),
+        GroupCommand::Create { name, filter, flags } => {
+            let group = job.declare("group", &at(&name), flags.settings(Some(filter)))?;
+            show_group(&job, group)
+        }
+        GroupCommand::Set { name, flags } => show_group(
+            &job,
+            job.client.send("PATCH", &at(&name), Some(&settings_body(flags.settings(None))))?,
+        ),
+        GroupCommand::Peek(group) => job.items(
+            &select(group, "/queue"),
+            &["origin.time", "topic", "origin.client_id", "qos", "inflight", "size"],
+        ),
+        GroupCommand::Purge(group) => job.send("DELETE", &select(group, "/queue"), None),
+        GroupCommand::Rewind { name, to } => {
+            job.send("POST", &format!("{}/rewind?to={}", at(&name), escape(&to)), None)
+        }
+        GroupCommand::Delete { name } => job.send("DELETE", &at(&name), None),
+    }
+}

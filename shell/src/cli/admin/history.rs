@@ -1,0 +1,113 @@
+//! `mast history`: prints a stream's messages, a page at a time.
+
+use super::args::{Access, TenantArg};
+use super::http::escape;
+use super::show;
+use crate::cli::Failure;
+use crate::timestamp::{rfc3339, rfc3339_millis};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use clap::Args;
+use serde_json::{Value, json};
+use std::io::{self, Write};
+
+const CSV_COLUMNS: [&str; 7] = ["time", "topic", "client_id", "username", "qos", "payload", "payload_base64"];
+
+#[derive(Debug, Args)]
+pub struct HistoryArgs {
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    scope: TenantArg,
+    /// A topic or filter that a stream holds.
+    filter: String,
+    /// An age such as 2h, a time such as 2026-12-01T08:00Z, a position, or earliest.
+    #[arg(long, value_name = "START", default_value = "earliest")]
+    since: String,
+    /// Leave out the messages after this age or time.
+    #[arg(long, value_name = "TIME")]
+    until: Option<String>,
+    /// Print at most this many messages.
+    #[arg(long, value_name = "COUNT")]
+    limit: Option<u64>,
+    /// Print CSV with a header. --json prints one object per line.
+    #[arg(long, conflicts_with = "json")]
+    csv: bool,
+    /// At the end, print the position from which to continue, on standard error.
+    #[arg(long, conflicts_with_all = ["until", "limit"])]
+    show_position: bool,
+}
+
+/// A message with its origin's fields beside its own. The payload is text if it is valid UTF-8.
+fn flatten(mut item: Value) -> Value {
+    let (mut origin, encoded) = (item["origin"].take(), item["payload"].take());
+    let mut flat = json!({
+        "time": origin["time"].as_u64().map(|time| rfc3339_millis(time)),
+        "topic": item["topic"].take(), "qos": item["qos"].take(),
+        "client_id": origin["client_id"].take(), "username": origin["username"].take(),
+        "content_type": item["content_type"].take(), "user_properties": item["user_properties"].take(),
+    });
+    match String::from_utf8(STANDARD.decode(encoded.as_str().unwrap_or_default()).unwrap_or_default()) {
+        Ok(text) => flat["payload"] = json!(text),
+        Err(_) => flat["payload_base64"] = encoded,
+    }
+    flat
+}
+
+fn write_page(args: &HistoryArgs, messages: impl Iterator<Item = Value>, is_first: bool) -> io::Result<()> {
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    if args.csv {
+        let mut text = csv::Writer::from_writer(Vec::new());
+        is_first.then(|| text.write_record(CSV_COLUMNS)).transpose()?;
+        for message in messages {
+            text.write_record(CSV_COLUMNS.map(|column| match &message[column] {
+                Value::String(text) => text.clone(),
+                Value::Null => String::new(),
+                other => other.to_string(),
+            }))?;
+        }
+        out.write_all(&text.into_inner().map_err(io::Error::other)?)?;
+        return out.flush();
+    }
+    for message in messages {
+        if args.access.json {
+            writeln!(out, "{message}")?;
+            continue;
+        }
+        let [time, client, topic, text, encoded] =
+            ["time", "client_id", "topic", "payload", "payload_base64"]
+                .map(|field| show::cell(&message[field]));
+        let payload = if message["payload"].is_null() { format!("base64:{encoded}") } else { text };
+        writeln!(out, "{time}  {client}  {topic}  {payload}")?;
+    }
+    out.flush()
+}
+
+pub fn run(args: &HistoryArgs) -> Result<(), Failure> {
+    let job = args.access.job()?;
+    let base = format!("{}/history?filter={}", args.scope.base(&job)?, escape(&args.filter));
+    let until = args.until.as_deref().map(|until| format!("&until={}", escape(until))).unwrap_or_default();
+    let (mut range, mut left) =
+        (format!("since={}{until}", escape(&args.since)), args.limit.unwrap_or(u64::MAX));
+    while left > 0 {
+        let mut page = job.client.send("GET", &format!("{base}&{range}&limit={}", left.min(1000)), None)?;
+        if page["incomplete"] == true {
+            let begins = rfc3339(page["begins"].as_u64().unwrap_or(0));
+            eprintln!("mast: the history begins only at {begins}; older messages are missing");
+        }
+        let items: Vec<Value> = serde_json::from_value(page["items"].take()).unwrap_or_default();
+        left = left.saturating_sub(items.len() as u64);
+        match write_page(args, items.into_iter().map(flatten), range.starts_with("since")) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,
+            written => written.map_err(|error| Failure::new(error.to_string()))?,
+        }
+        let Some(next) = page["next"].as_str() else {
+            if args.show_position {
+                eprintln!("{}", show::cell(&page["position"]));
+            }
+            break;
+        };
+        range = format!("after={}", escape(next));
+    }
+    Ok(())
+}

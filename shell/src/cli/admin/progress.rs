@@ -1,0 +1,37 @@
+//! Shows how far long work has come, on standard error.
+
+use std::io::IsTerminal;
+use std::time::{Duration, Instant};
+
+/// How often a terminal's line is rewritten, and how often a log gets a new line.
+const TERMINAL_INTERVAL: Duration = Duration::from_millis(250);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Work that ends quickly shows nothing.
+pub(in crate::cli) struct Progress {
+    last: Instant,
+    is_terminal: bool,
+    is_shown: bool,
+}
+
+impl Progress {
+    pub fn start() -> Progress {
+        Progress { last: Instant::now(), is_terminal: std::io::stderr().is_terminal(), is_shown: false }
+    }
+
+    pub fn update(&mut self, text: std::fmt::Arguments<'_>) {
+        if self.last.elapsed() < if self.is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL } {
+            return;
+        }
+        (self.last, self.is_shown) = (Instant::now(), true);
+        if self.is_terminal { eprint!("\r\x1b[K{text}") } else { eprintln!("mast: {text}") }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if self.is_terminal && self.is_shown {
+            eprint!("\r\x1b[K");
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! `mast stream`: the filters whose messages are kept.
+
+use super::args::{Access, TenantArg};
+use super::http::escape;
+use super::settings_body;
+use crate::cli::Failure;
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+#[derive(Debug, Args)]
+pub struct StreamArgs {
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    scope: TenantArg,
+    #[command(subcommand)]
+    command: StreamCommand,
+}
+
+#[derive(Debug, Args)]
+struct StreamFlags {
+    /// How long messages are kept. Default: 7d.
+    #[arg(long, value_name = "DURATION")]
+    keep: Option<String>,
+    /// The size above which the oldest messages are deleted. Default: 1GiB.
+    #[arg(long, value_name = "SIZE")]
+    max_size: Option<String>,
+    /// Store QoS 0 messages too. Default: true.
+    #[arg(long, value_name = "BOOL")]
+    keep_qos0: Option<bool>,
+}
+
+#[derive(Debug, Subcommand)]
+enum StreamCommand {
+    /// List a tenant's streams with their size.
+    List,
+    /// Show a stream.
+    Show {
+        /// Stream name.
+        name: String,
+    },
+    /// Create a stream, such as: create meters 'meters/#' --keep 30d --max-size 20GiB
+    Create {
+        /// Stream name.
+        name: String,
+        /// Topic filter. It must not overlap another stream's.
+        filter: String,
+        #[command(flatten)]
+        flags: StreamFlags,
+    },
+    /// Change some of a stream's settings.
+    Set {
+        /// Stream name.
+        name: String,
+        #[command(flatten)]
+        flags: StreamFlags,
+    },
+    /// Delete a stream with its history.
+    Delete {
+        /// Stream name.
+        name: String,
+    },
+}
+
+impl StreamFlags {
+    fn settings(self, filter: Option<String>) -> Value {
+        json!({ "filter": filter, "keep": self.keep, "max_size": self.max_size, "keep_qos0": self.keep_qos0 })
+    }
+}
+
+pub fn run(args: StreamArgs) -> Result<(), Failure> {
+    let mut job = args.access.job()?;
+    let base = format!("{}/streams", args.scope.base(&job)?);
+    let at = |name: &str| format!("{base}/{}", escape(name));
+    match args.command {
+        StreamCommand::List => {
+            let columns = [
+                "name",
+                "settings.filter",
+                "settings.keep",
+                "settings.max_size",
+                "messages",
+                "bytes",
+                "since",
+            ];
+            job.list(&base, &columns, u64::MAX)
+        }
+        StreamCommand::Show { name } => job.get(&at(&name)),
+        StreamCommand::Create { name, filter, flags } => {
+            let stream = job.declare("stream", &at(&name), flags.settings(Some(filter)))?;
+            job.show(&stream)
+        }
+        StreamCommand::Set { name, flags } => {
+            job.send("PATCH", &at(&name), Some(&settings_body(flags.settings(None))))
+        }
+        StreamCommand::Delete { name } => job.send("DELETE", &at(&name), None),
+    }
+}
