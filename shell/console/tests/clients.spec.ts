@@ -66,7 +66,7 @@ test("finds a backlog, purges it and traces the client", async ({ page, ui, brok
   await page.getByLabel("Order").selectOption("Largest backlog");
   await expect(page.getByRole("cell").first()).toHaveText("valve");
   await page.getByRole("link", { name: "valve" }).click();
-  await expect(page.getByText("by the client")).toBeVisible();
+  await expect(page.getByText("Offline: by the client")).toBeVisible();
   await ui.tab("Queue");
   await expect(ui.row("open")).toHaveCount(3);
   await ui.press("Purge");

@@ -42,6 +42,7 @@ test("sets up a tenant, finds its client and explains refusals", async ({ page, 
   await ui.open("Clients");
   await expect(ui.row(MARKUP)).toContainText("application");
   await page.getByRole("link", { name: MARKUP }).click();
+  await ui.tab("Subscriptions");
   await expect(ui.row("site/commands")).toBeVisible();
   await ui.expectAccessible();
   for (const action of ["Disconnect", "End session", "Ban"]) {
@@ -81,7 +82,8 @@ test("reads and deletes a retained message in the topic tree", async ({ page, ui
   await expect(page.getByRole("button", { name: "View" })).toBeFocused();
   await ui.press("Delete");
   await ui.save();
-  await expect(page.getByText("No retained messages found.")).toBeVisible();
+  await expect(page.getByRole("button", { name: "View" })).toBeHidden();
+  expect(await broker.api("GET", "/tenants/default/retained")).toMatchObject({ items: [] });
 });
 
 test("imports a UTF-16 file only once all rows are valid", async ({ page, ui, broker }) => {

@@ -35,6 +35,7 @@ test("inspects a group's backlog in two steps, then purges and rewinds it", asyn
   await worker.subscribeAsync("$share/crew/jobs/#", { qos: 1 });
   await expect(ui.row("worker").locator('[data-label="Acknowledged"]')).toHaveText("3");
   await page.getByRole("link", { name: "worker" }).click();
+  await ui.tab("Subscriptions");
   await page.getByRole("link", { name: "$share/crew/jobs/#" }).click();
   await expect(fact(page, "Backlog")).toHaveText("0");
 });

@@ -26,7 +26,7 @@ test("plots a reading in two steps, and another field in a third", async ({ page
   await Promise.all([page.waitForRequest(/since=7d/), page.getByLabel("Range").selectOption("Last week")]);
 
   await ui.open("Topics");
-  await ui.press("site 1");
+  await ui.press("site 2");
   await page.getByRole("link", { name: "History of site/level" }).click();
   await expect(page.getByRole("figure", { name: "Payload" })).toContainText("site/level7.5");
   await ui.tab("Retained messages");

@@ -29,6 +29,7 @@ test("changes only the TLS settings and authenticators that are edited", async (
   const stored = () => broker.api("GET", "/listeners/devices");
   await ui.logIn(`${broker.consoleUrl}#/listeners`, broker.token());
   await expect(ui.row("devices")).toContainText("Required");
+  await expect(ui.row("devices").locator('[data-label="Certificate expires"]')).toContainText(/\d{4}/);
   await ui.press("Show TLS", ui.row("devices"));
   await ui.dismiss("crl.pem");
 

@@ -20,7 +20,7 @@ export function Console({ caller }: { caller: Schemas["Scope"] }) {
   const isGlobal = !caller.tenant;
   const chosen = caller.tenant ?? route.params.get("tenant");
   const tenant = chosen || (names.includes("default") ? "default" : (names[0] ?? "default"));
-  const selectedTenant = chosen || needsTenant(route.page) ? tenant : "";
+  const selectedTenant = chosen || needsTenant(route.page, route.params) ? tenant : "";
   const pages = PAGES.filter((page) => isGlobal || !page.globalOnly);
   const View = route.page === "profile" ? Profile : (pages.find((page) => page.path === route.page)?.View ?? NotFound);
   return (

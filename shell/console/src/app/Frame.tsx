@@ -39,7 +39,7 @@ export function Frame({ pages, tenants, children }: { pages: PageEntry[]; tenant
   const subject = params.get("client") ?? params.get("group");
   const { tenant, tenantChosen, selectedTenant, isGlobal, caller } = useScope();
   const linkTo = (path: string) => href(path, tenantChosen ? { tenant } : {});
-  const offersAll = !needsTenant(page);
+  const offersAll = !needsTenant(page, params);
   const { name } = describeCaller(caller.who);
   const logout = useMutation({ mutationFn: logOut });
   const [menuOpen, setMenuOpen] = useState(false);
@@ -104,7 +104,7 @@ export function Frame({ pages, tenants, children }: { pages: PageEntry[]; tenant
               .map(({ path, label, Icon }) => (
                 <NavLink
                   key={path}
-                  py={5}
+                  py={4}
                   label={label}
                   href={linkTo(path)}
                   leftSection={<Icon size={16} />}

@@ -2,16 +2,19 @@ import {
   Activity,
   BadgeCheck,
   Ban,
+  Bell,
   Building2,
   Cable,
   CircleHelp,
   Fingerprint,
+  Flame,
   Gauge,
   History,
   KeyRound,
   ListTree,
   Network,
   Plug,
+  Radio,
   Receipt,
   Rss,
   ScrollText,
@@ -26,9 +29,11 @@ import {
 } from "lucide-react";
 import type { ComponentType } from "react";
 import { Accounts } from "../pages/accounts/Accounts";
+import { Alarms } from "../pages/alarms/Alarms";
 import { Audit } from "../pages/Audit";
 import { Authenticators } from "../pages/authenticators/Authenticators";
 import { Bans } from "../pages/bans/Bans";
+import { Busiest } from "../pages/Busiest";
 import { Clients } from "../pages/clients/Clients";
 import { Cluster } from "../pages/Cluster";
 import { Connectors } from "../pages/connectors/Connectors";
@@ -37,6 +42,7 @@ import { Identity } from "../pages/identity/Identity";
 import { Listeners } from "../pages/listeners/Listeners";
 import { MqttClient } from "../pages/mqtt/MqttClient";
 import { Overview } from "../pages/overview/Overview";
+import { Presence } from "../pages/Presence";
 import { Rules } from "../pages/rules/Rules";
 import { Settings } from "../pages/settings/Settings";
 import { Streams } from "../pages/streams/Streams";
@@ -60,13 +66,19 @@ export interface PageEntry {
   globalOnly?: boolean;
 }
 
+const MONITORS_ALL_TENANTS = ["overview", "alarms", "clients", "busiest"];
+
 /** Whether the page can show only one tenant, so that the top bar cannot offer "All tenants". */
-export const needsTenant = (path: string) =>
-  path !== "overview" && PAGES.some((page) => page.path === path && page.section !== "Administration");
+export const needsTenant = (path: string, params: URLSearchParams): boolean =>
+  MONITORS_ALL_TENANTS.includes(path)
+    ? params.has("client")
+    : PAGES.some((page) => page.path === path && page.section !== "Administration");
 
 export const PAGES: PageEntry[] = [
   { path: "overview", label: "Overview", section: "Monitor", Icon: Activity, View: Overview },
+  { path: "alarms", label: "Alarms", section: "Monitor", Icon: Bell, View: Alarms },
   { path: "clients", label: "Clients", section: "Monitor", Icon: Plug, View: Clients },
+  { path: "busiest", label: "Busiest", section: "Monitor", Icon: Flame, View: Busiest },
   { path: "subscriptions", label: "Subscriptions", section: "Monitor", Icon: Rss, View: Subscriptions },
   { path: "groups", label: "Groups", section: "Monitor", Icon: Split, View: Groups },
   { path: "topics", label: "Topics", section: "Monitor", Icon: ListTree, View: Topics },
@@ -77,6 +89,7 @@ export const PAGES: PageEntry[] = [
   { path: "rules", label: "Rules", section: "Tenant settings", Icon: ShieldCheck, View: Rules },
   { path: "connectors", label: "Connectors", section: "Tenant settings", Icon: Waypoints, View: Connectors },
   { path: "streams", label: "Streams", section: "Tenant settings", Icon: History, View: Streams },
+  { path: "presence", label: "Presence", section: "Tenant settings", Icon: Radio, View: Presence },
   { path: "limits", label: "Limits", section: "Tenant settings", Icon: Gauge, View: Limits },
   { path: "tenants", label: "Tenants", section: "Administration", Icon: Building2, View: Tenants, globalOnly: true },
   {

@@ -28,3 +28,8 @@ export function useScope() {
 
 /** Whether the login has at least this role. An operation's role is its `x-role` in the OpenAPI document. */
 export const useHasRole = (role: Role) => ROLES.indexOf(useScope().caller.role) >= ROLES.indexOf(role);
+
+/** The `tenant` parameter of a list that follows the top bar. Undefined for "All tenants". */
+export const useTenantFilter = (): string | undefined => useScope().selectedTenant || undefined;
+
+export const describeTenants = (tenant?: string): string => (tenant ? `tenant ${tenant}` : "all tenants");

@@ -1,4 +1,5 @@
 import { api } from "../api/client";
+import { describeTenants, useTenantFilter } from "../app/scope";
 import { Dialog, RowButton } from "../ui/dialog";
 import { Heading, Page } from "../ui/Page";
 import { PagedTable } from "../ui/PagedTable";
@@ -18,12 +19,14 @@ function Snapshot({ title, value }: { title: string; value: unknown }) {
 }
 
 export function Audit() {
+  const tenant = useTenantFilter();
   return (
-    <Page title="Audit" summary="Admin changes, newest first.">
+    <Page title="Audit" summary={`Admin changes in ${describeTenants(tenant)}, newest first.`}>
       <PagedTable
         label="Audit log"
         empty="No changes recorded."
-        load={(query) => api.GET("/audit", { params: { query } })}
+        inputs={[tenant]}
+        load={(page) => api.GET("/audit", { params: { query: { ...page, tenant } } })}
         columns={{
           Time: (record) => <Time ms={record.at} />,
           Action: (record) => <Status color={ACTION_COLORS[record.action] ?? "blue"}>{record.action}</Status>,

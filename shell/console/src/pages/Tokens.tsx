@@ -1,6 +1,6 @@
 import { api, bodyOf, hasCode, type Schemas } from "../api/client";
 import { logIn } from "../api/login";
-import { useScope, type Role } from "../app/scope";
+import { useScope, useTenantFilter, type Role } from "../app/scope";
 import { Warning } from "../ui/alerts";
 import { CopyButton } from "../ui/CopyButton";
 import { ConfirmButton, Dialog, DialogButton, FormDialog } from "../ui/dialog";
@@ -56,6 +56,7 @@ function TokenForm() {
 }
 
 export function Tokens() {
+  const tenant = useTenantFilter();
   return (
     <Page
       title="Tokens"
@@ -68,8 +69,9 @@ export function Tokens() {
     >
       <PagedTable
         label="Tokens"
-        empty="No tokens."
-        load={(query) => api.GET("/tokens", { params: { query } })}
+        empty={tenant ? `Tenant ${tenant} has no tokens.` : "No tokens."}
+        inputs={[tenant]}
+        load={(page) => api.GET("/tokens", { params: { query: { ...page, tenant } } })}
         rowKey={(token) => token.id}
         columns={{
           ID: (token) => <Literal>{token.id}</Literal>,

@@ -1,7 +1,14 @@
-import { Group, Paper, Stack, Table, VisuallyHidden } from "@mantine/core";
+import { Checkbox, Group, Paper, Stack, Table, VisuallyHidden } from "@mantine/core";
 import { Inbox } from "lucide-react";
 import type { ReactNode } from "react";
 import { Note } from "./Page";
+
+/** Gives each row a checkbox. The selection can include items of other pages. */
+export interface Selection<Item> {
+  nameOf: (item: Item) => string;
+  names: ReadonlySet<string>;
+  onChange: (names: Set<string>) => void;
+}
 
 export interface TableProps<Item> {
   label: string;
@@ -12,6 +19,7 @@ export interface TableProps<Item> {
   actions?: (item: Item, index: number) => ReactNode;
   /** Keeps keyboard focus on the same item when rows move. Default: the position. */
   rowKey?: (item: Item) => string | number;
+  selection?: Selection<Item>;
 }
 
 export const Empty = ({ children }: { children: string }) => (
@@ -23,12 +31,27 @@ export const Empty = ({ children }: { children: string }) => (
   </Paper>
 );
 
+function SelectBox<Item>({ label, items, selection }: { label: string; items: Item[]; selection: Selection<Item> }) {
+  const own = items.map(selection.nameOf);
+  const count = own.filter((name) => selection.names.has(name)).length;
+  const checked = count === own.length;
+  function toggle(): void {
+    const names = new Set(selection.names);
+    own.forEach((name) => (checked ? names.delete(name) : names.add(name)));
+    selection.onChange(names);
+  }
+  return (
+    <Checkbox size="xs" aria-label={label} checked={checked} indeterminate={count > 0 && !checked} onChange={toggle} />
+  );
+}
+
 export function DataTable<Item>({
   label,
   empty,
   columns,
   actions,
   rowKey,
+  selection,
   items,
 }: TableProps<Item> & { items: Item[] }) {
   if (items.length === 0) return <Empty>{empty}</Empty>;
@@ -37,6 +60,11 @@ export function DataTable<Item>({
       <Table highlightOnHover horizontalSpacing="sm" verticalSpacing="xs">
         <Table.Thead>
           <Table.Tr>
+            {selection && (
+              <Table.Th w={36}>
+                <SelectBox label="Select this page" items={items} selection={selection} />
+              </Table.Th>
+            )}
             {Object.keys(columns).map((heading) => (
               <Table.Th key={heading}>{heading}</Table.Th>
             ))}
@@ -50,6 +78,11 @@ export function DataTable<Item>({
         <Table.Tbody>
           {items.map((item, index) => (
             <Table.Tr key={rowKey?.(item) ?? index}>
+              {selection && (
+                <Table.Td>
+                  <SelectBox label={`Select ${selection.nameOf(item)}`} items={[item]} selection={selection} />
+                </Table.Td>
+              )}
               {Object.entries(columns).map(([heading, cell]) => (
                 <Table.Td key={heading} data-label={heading}>
                   {cell(item, index)}

@@ -2,8 +2,8 @@ import { Stack, Tabs } from "@mantine/core";
 import { useState, type ReactNode } from "react";
 
 /** Tabs by label. Only the selected one is mounted, so the others do not poll. */
-export function TabSet({ tabs }: { tabs: Record<string, ReactNode> }) {
-  const [chosen, setChosen] = useState<string | null>(null);
+export function TabSet({ tabs, initial }: { tabs: Record<string, ReactNode>; initial?: string | null }) {
+  const [chosen, setChosen] = useState<string | null>(initial ? encodeURIComponent(initial) : null);
   // The values become element IDs, which cannot contain spaces.
   const values = Object.keys(tabs).map(encodeURIComponent);
   return (

@@ -46,10 +46,14 @@ export const Locked = () => (
   </Status>
 );
 
-export function Time({ ms, absent = "–" }: { ms?: number | null; absent?: string }) {
+export function Time({ ms, absent = "–", dateOnly }: { ms?: number | null; absent?: string; dateOnly?: boolean }) {
   return ms ? (
     <time>
-      {new Date(ms).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" })}
+      {new Date(ms).toLocaleString(undefined, {
+        dateStyle: "medium",
+        timeStyle: dateOnly ? undefined : "medium",
+        hourCycle: "h23",
+      })}
     </time>
   ) : (
     absent

@@ -1,5 +1,5 @@
 import { api, ifMatch, type Schemas } from "../../api/client";
-import { useScope, type Role } from "../../app/scope";
+import { useScope, useTenantFilter, type Role } from "../../app/scope";
 import { Warning } from "../../ui/alerts";
 import { ConfirmButton, DialogButton, FormDialog, RowButton } from "../../ui/dialog";
 import { RoleField, TenantField } from "../../ui/fields";
@@ -47,7 +47,7 @@ function Actions({ account }: { account: Schemas["OperatorView"] }) {
 }
 
 export function Accounts() {
-  const { selectedTenant } = useScope();
+  const tenant = useTenantFilter();
   return (
     <Page
       title="Accounts"
@@ -56,7 +56,7 @@ export function Accounts() {
         <DialogButton label="New account">
           <FormDialog title="New account" verb="Create" submit={create}>
             <TextInput name="name" label="Name" required data-autofocus />
-            <TenantField initial={selectedTenant} />
+            <TenantField initial={tenant} />
             <RoleField initial="viewer" />
             <PasswordFields />
           </FormDialog>
@@ -65,8 +65,9 @@ export function Accounts() {
     >
       <PagedTable
         label="Accounts"
-        empty="No accounts."
-        load={(query) => api.GET("/operators", { params: { query } })}
+        empty={tenant ? `Tenant ${tenant} has no accounts.` : "No accounts."}
+        inputs={[tenant]}
+        load={(page) => api.GET("/operators", { params: { query: { ...page, tenant } } })}
         rowKey={(account) => account.id}
         columns={{
           "Login name": (account) => <Literal>{account.id}</Literal>,

@@ -1,13 +1,17 @@
 import { api, type Schemas } from "../../api/client";
+import { useScope, useTenantFilter } from "../../app/scope";
 import { ConfirmButton, DialogButton } from "../../ui/dialog";
-import { Page } from "../../ui/Page";
+import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
+import { PageLink } from "../../ui/PageLink";
 import { Literal, Locked, Status, Time } from "../../ui/values";
 import { BanForm } from "./BanForm";
 
 const subjectOf = (ban: Schemas["BanView"]) => ban.client_id ?? ban.user ?? ban.address;
 
 export function Bans() {
+  const tenant = useTenantFilter();
+  const { isGlobal } = useScope();
   return (
     <Page
       title="Bans"
@@ -21,7 +25,8 @@ export function Bans() {
       <PagedTable
         label="Bans"
         empty="No active bans."
-        load={(query) => api.GET("/bans", { params: { query } })}
+        inputs={[tenant]}
+        load={(page) => api.GET("/bans", { params: { query: { ...page, tenant } } })}
         rowKey={(ban) => ban.id}
         columns={{
           Value: (ban) => <Literal>{subjectOf(ban)}</Literal>,
@@ -49,6 +54,11 @@ export function Bans() {
           )
         }
       />
+      {isGlobal && tenant && (
+        <Note>
+          Bans for all tenants also apply to tenant {tenant}. <PageLink page="bans">See all bans</PageLink>
+        </Note>
+      )}
     </Page>
   );
 }

@@ -1,58 +1,34 @@
 import { Anchor } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
-import { api, bodyOf, hasCode, type Schemas } from "../../api/client";
+import { api, bodyOf } from "../../api/client";
 import { href } from "../../app/route";
 import { useScope } from "../../app/scope";
-import { ErrorAlert, Warning } from "../../ui/alerts";
+import { ErrorAlert, MissingEdges } from "../../ui/alerts";
 import { DialogButton, FormDialog } from "../../ui/dialog";
-import { formatBytes, formatCount, yesNo } from "../../ui/format";
 import { Loading, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { TabSet } from "../../ui/TabSet";
-import { ConnectionState, Facts, Time } from "../../ui/values";
 import { BanForm } from "../bans/BanForm";
 import { SUBSCRIPTION_COLUMNS } from "../subscriptions/SubscriberTable";
 import { DropTable } from "../why/Drops";
+import { Diagnosis } from "./Diagnosis";
+import { SessionFacts, TrafficFacts } from "./facts";
 import { Queue } from "./Queue";
+import { Timeline } from "./Timeline";
 import { Trace } from "./Trace";
-
-function SessionFacts({ session }: { session: Schemas["SessionView"] }) {
-  const { connection } = session;
-  return (
-    <Facts
-      facts={{
-        State: <ConnectionState connected={session.connected} />,
-        Since: <Time ms={connection?.since ?? session.away_since} />,
-        "Last disconnect": session.last_disconnect,
-        User: session.user ?? "Anonymous",
-        Type: session.client_type,
-        Edge: session.node,
-        Address: connection?.address,
-        "MQTT version": connection?.version,
-        "Keep alive": connection && (connection.keep_alive ? `${connection.keep_alive} s` : "Off"),
-        "Credentials expire": connection && <Time ms={connection.expires} absent="Never" />,
-        Persistent: yesNo(session.persistent),
-        "Session expiry": session.expiry == null ? "Never" : `${formatCount(session.expiry)} s`,
-        Will: yesNo(session.will),
-        Connects: formatCount(session.connects),
-        Queued: `${formatCount(session.queued)} (${formatBytes(session.queued_bytes)})`,
-        "Queued in the log": session.lag,
-        "In flight": `${session.inflight} of ${session.inflight_max}`,
-        "Socket buffer": connection && formatBytes(connection.out_bytes),
-      }}
-    />
-  );
-}
 
 export function ClientDetail({ client }: { client: string }) {
   const { tenant } = useScope();
   const params = { path: { tenant, client } };
-  const { data, error, isFetched } = useQuery({
-    queryKey: ["session", params],
-    queryFn: () => bodyOf(api.GET("/tenants/{tenant}/sessions/{client}", { params })),
+  const {
+    data: device,
+    error,
+    isFetched,
+  } = useQuery({
+    queryKey: ["device", params],
+    queryFn: () => bodyOf(api.GET("/tenants/{tenant}/devices/{client}", { params })),
   });
-  const ended = hasCode(error, "missing");
-  const session = ended ? undefined : data;
+  const session = device?.session;
   const actions = (
     <>
       {session?.connected && (
@@ -94,12 +70,16 @@ export function ClientDetail({ client }: { client: string }) {
       }
       actions={actions}
     >
-      {ended ? <Warning>This client has no session.</Warning> : <ErrorAlert error={error} />}
+      <ErrorAlert error={error} />
+      <MissingEdges edges={device?.missing} />
       {!isFetched && <Loading />}
+      {device && <Diagnosis device={device} />}
       {session && <SessionFacts session={session} />}
-      {isFetched && (
+      {device && <TrafficFacts traffic={device.traffic} />}
+      {device && (
         <TabSet
           tabs={{
+            Events: <Timeline device={device} />,
             ...(session && {
               Subscriptions: (
                 <PagedTable

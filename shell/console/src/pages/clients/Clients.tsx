@@ -1,16 +1,20 @@
 import { Group } from "@mantine/core";
+import { useTenantNames } from "../../api/tenants";
 import { replaceParams, useRoute } from "../../app/route";
 import { useScope } from "../../app/scope";
 import { DialogButton } from "../../ui/dialog";
 import { SearchField } from "../../ui/fields";
 import { formatCount } from "../../ui/format";
-import { Page } from "../../ui/Page";
+import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
+import { PageLink } from "../../ui/PageLink";
 import { RefreshButton } from "../../ui/RefreshButton";
 import { chosen, UrlChoice, type Menu } from "../../ui/UrlChoice";
 import { ConnectionState, Literal, Time } from "../../ui/values";
+import { AllClients } from "./AllClients";
 import { ClientDetail } from "./ClientDetail";
 import { ClientLink } from "./ClientLink";
+import { DeviceTable } from "./DeviceTable";
 import { ExportForm } from "./ExportForm";
 import { searchClients, type Filters } from "./search";
 
@@ -71,10 +75,13 @@ function filtersOf(params: URLSearchParams): Filters {
 
 export function Clients() {
   const client = useRoute().params.get("client");
-  return client ? <ClientDetail client={client} /> : <ClientList />;
+  const { tenantChosen } = useScope();
+  const hasOtherTenants = (useTenantNames().data?.length ?? 0) > 1;
+  if (client) return <ClientDetail client={client} />;
+  return hasOtherTenants && !tenantChosen ? <AllClients /> : <ClientList hasOtherTenants={hasOtherTenants} />;
 }
 
-function ClientList() {
+function ClientList({ hasOtherTenants }: { hasOtherTenants: boolean }) {
   const { tenant } = useScope();
   const { params } = useRoute();
   const filters = filtersOf(params);
@@ -102,7 +109,11 @@ function ClientList() {
       <PagedTable
         onDemand
         label="Clients"
-        empty="No clients found. If one cannot connect, the Why page shows the reason."
+        empty={
+          filters.search
+            ? "No session matches."
+            : "No sessions found. Search to find a device that left or was refused."
+        }
         inputs={[tenant, filters]}
         load={searchClients(tenant, filters)}
         columns={{
@@ -117,6 +128,14 @@ function ClientList() {
           Since: (session) => <Time ms={session.connection?.since ?? session.away_since} />,
         }}
       />
+      {filters.search && <DeviceTable offlineOnly tenant={tenant} search={filters.search} />}
+      {filters.search && hasOtherTenants && (
+        <Note>
+          <PageLink page="clients" params={{ search: filters.search }}>
+            Search all tenants
+          </PageLink>
+        </Note>
+      )}
     </Page>
   );
 }

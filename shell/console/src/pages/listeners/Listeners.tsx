@@ -1,11 +1,21 @@
+import type { ReactNode } from "react";
 import { api, ifMatch, type Schemas } from "../../api/client";
 import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
-import { yesNo } from "../../ui/format";
+import { formatDuration, yesNo } from "../../ui/format";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { Literal, Locked, Status } from "../../ui/values";
+import { Literal, Locked, Status, Time } from "../../ui/values";
 import { ListenerForm } from "./forms";
 import { ClientCertificates, TlsDetails, TlsForm } from "./tls";
+
+/** The broker raises an alarm at the same time. */
+const EXPIRY_WARNING_MS = 30 * 86_400_000;
+
+function describeExpiry(ms: number): ReactNode {
+  const left = ms - Date.now();
+  if (left <= 0) return <Status color="red">Expired</Status>;
+  return left < EXPIRY_WARNING_MS && <Status color="yellow">In {formatDuration(left)}</Status>;
+}
 
 function Actions({ listener }: { listener: Schemas["ListenerView"] }) {
   const { name, owner, tls } = listener;
@@ -63,6 +73,11 @@ export function Listeners() {
           Addresses: (listener) => <Literal>{listener.addresses.join("\n")}</Literal>,
           Tenant: (listener) => listener.tenant ?? "All",
           Anonymous: (listener) => yesNo(listener.allow_anonymous),
+          "Certificate expires": ({ certificate_expires: ms }) => (
+            <>
+              <Time dateOnly ms={ms} /> {ms != null && describeExpiry(ms)}
+            </>
+          ),
           "Client certificate": (listener) => <ClientCertificates tls={listener.tls} />,
           "Max. clients": (listener) => listener.max_connections || "–",
           Authenticators: (listener) => listener.authenticators.join(" → ") || "None",

@@ -6,7 +6,7 @@ import { Chart, type Series } from "../../ui/Chart";
 import { formatBytes, formatCount } from "../../ui/format";
 import { Loading, Note, Page } from "../../ui/Page";
 import { chosen, UrlChoice, type Menu } from "../../ui/UrlChoice";
-import { Alarms } from "./Alarms";
+import { ActiveAlarms } from "../alarms/ActiveAlarms";
 import { FirstClient } from "./FirstClient";
 import { rateOf, useSamples, type Sample } from "./samples";
 import { UsageCharts } from "./UsageCharts";
@@ -87,7 +87,7 @@ export function Overview() {
       }
     >
       <ErrorAlert error={error} />
-      <Alarms tenant={tenant} />
+      <ActiveAlarms tenant={tenant} />
       {isPending && <Loading />}
       {latest && (
         <>

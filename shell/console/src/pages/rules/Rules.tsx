@@ -4,19 +4,12 @@ import { useScope } from "../../app/scope";
 import { ErrorAlert, Warning } from "../../ui/alerts";
 import { DataTable } from "../../ui/DataTable";
 import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
-import { formatPairs } from "../../ui/format";
-import { Loading, Note, Page } from "../../ui/Page";
+import { Loading, Page } from "../../ui/Page";
 import { TabSet } from "../../ui/TabSet";
-import { Literal, Status } from "../../ui/values";
+import { RULE_COLUMNS } from "./columns";
+import { FileRules } from "./FileRules";
 import { RuleForm } from "./RuleForm";
-import { loadRules, removeRules, replaceRules, type Rule } from "./ruleList";
-
-function describeConditions({ tenants, users, client_ids, groups, sources, qos, retain, attributes }: Rule) {
-  const lists = Object.entries({ tenants, users, client_ids, groups, sources, qos }).map(
-    ([name, values]) => values?.length && `${name}: ${values.map((value) => String(value) || '""').join(", ")}`,
-  );
-  return [...lists, retain != null && `retain: ${retain}`, formatPairs(attributes)].filter(Boolean).join("\n");
-}
+import { loadRules, removeRules, replaceRules } from "./ruleList";
 
 function RuleTable({ tenant }: { tenant: string | null }) {
   const { data: list, error } = useQuery({ queryKey: ["rules", tenant], queryFn: () => loadRules(tenant) });
@@ -49,14 +42,7 @@ function RuleTable({ tenant }: { tenant: string | null }) {
         label="Rules"
         items={list.rules}
         empty={list.revision > 0 ? "The list is empty and grants no access." : "No stored rules."}
-        columns={{
-          Order: (_rule, index) => index + 1,
-          Name: (rule) => <Literal>{rule.name}</Literal>,
-          Effect: (rule) => <Status color={rule.effect === "allow" ? "green" : "red"}>{rule.effect}</Status>,
-          Action: (rule) => rule.action,
-          Topics: (rule) => (rule.topics?.length ? <Literal>{rule.topics.join("\n")}</Literal> : "All"),
-          Conditions: (rule) => <Literal>{describeConditions(rule)}</Literal>,
-        }}
+        columns={RULE_COLUMNS}
         actions={(rule, index) => (
           <>
             <RowButton label="Edit">
@@ -77,6 +63,7 @@ function RuleTable({ tenant }: { tenant: string | null }) {
           </>
         )}
       />
+      <FileRules tenant={tenant} />
     </>
   );
 }
@@ -94,9 +81,6 @@ export function Rules() {
       ) : (
         tenantRules
       )}
-      <Note>
-        Rules in configuration and ACL files are not listed. The permission tester on the Why page includes them.
-      </Note>
     </Page>
   );
 }

@@ -15,6 +15,18 @@ function formatAmount({ unit }: Limit, value: number) {
   return unit === "count" ? formatCount(value) : `${formatCount(value)} ${unit}`;
 }
 
+function LimitValue({ limit }: { limit: Limit }) {
+  const value = limit.value ?? limit.node_default;
+  return (
+    <>
+      {value == null ? "None" : formatAmount(limit, value)}{" "}
+      {limit.value == null && value != null && <Status color="gray">Node default</Status>}{" "}
+      {limit.source === "all_tenants" && <Status color="gray">Default</Status>}{" "}
+      {limit.observe && <Status color="yellow">Observe only</Status>}
+    </>
+  );
+}
+
 function LimitActions({ limit }: { limit: Limit }) {
   const { tenant, isGlobal } = useScope();
   if (limit.source === "file") return <Locked />;
@@ -74,13 +86,7 @@ export function Limits() {
         load={() => api.GET("/tenants/{tenant}/limits", { params: { path: { tenant } } })}
         columns={{
           Name: (limit) => <Literal>{limit.name}</Literal>,
-          Limit: (limit) => (
-            <>
-              {limit.value == null ? "None" : formatAmount(limit, limit.value)}{" "}
-              {limit.source === "all_tenants" && <Status color="gray">Default</Status>}{" "}
-              {limit.observe && <Status color="yellow">Observe only</Status>}
-            </>
-          ),
+          Limit: (limit) => <LimitValue limit={limit} />,
           Usage: (limit) => (
             <Meter
               label={limit.name}

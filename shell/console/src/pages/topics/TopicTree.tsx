@@ -1,7 +1,7 @@
 import { Button, Group, Paper, UnstyledButton } from "@mantine/core";
 import { ChevronDown, ChevronRight, Dot } from "lucide-react";
 import { useState } from "react";
-import { ErrorAlert } from "../../ui/alerts";
+import { ErrorAlert, MissingEdges } from "../../ui/alerts";
 import { Empty } from "../../ui/DataTable";
 import { formatBytes, formatCount } from "../../ui/format";
 import { Loading, Note } from "../../ui/Page";
@@ -10,7 +10,7 @@ import { MessageActions } from "./MessageActions";
 import { useTopicLevel, type TopicNode } from "./topicLevel";
 import { TopicLink } from "./TopicLink";
 
-function Branch({ topic, retainedBytes, descendants }: TopicNode) {
+function Branch({ topic, retainedBytes, descendants, published, recentMessages }: TopicNode) {
   const [open, setOpen] = useState(false);
   const level = topic.slice(topic.lastIndexOf("/") + 1);
   const name = level ? <Literal>{level}</Literal> : <i>empty level</i>;
@@ -29,13 +29,16 @@ function Branch({ topic, retainedBytes, descendants }: TopicNode) {
             {name}
           </span>
         )}
-        {retainedBytes !== undefined && (
-          <Group gap={4} ml="auto" role="group" aria-label={topic}>
-            <Note>{formatBytes(retainedBytes)}</Note>
-            <TopicLink topic={topic} label="History" />
-            <MessageActions topic={topic} />
-          </Group>
-        )}
+        <Group gap={4} ml="auto" role="group" aria-label={topic}>
+          {retainedBytes !== undefined && (
+            <>
+              <Note>{formatBytes(retainedBytes)} retained</Note>
+              <MessageActions topic={topic} />
+            </>
+          )}
+          {(published || retainedBytes !== undefined) && <TopicLink topic={topic} label="History" />}
+          <span className="tree-rate">{recentMessages ? `${formatCount(recentMessages)}/min` : ""}</span>
+        </Group>
       </div>
       {open && descendants > 0 && <TopicTree prefix={`${topic}/`} />}
     </li>
@@ -44,9 +47,9 @@ function Branch({ topic, retainedBytes, descendants }: TopicNode) {
 
 /** One level of the tree. Each branch loads when it is opened. */
 export function TopicTree({ prefix }: { prefix?: string }) {
-  const { nodes, total, error, loadMore } = useTopicLevel(prefix);
+  const { nodes, error, missing, loadMore } = useTopicLevel(prefix);
   if (!nodes) return error ? <ErrorAlert error={error} /> : <Loading />;
-  if (nodes.length === 0 && !error) return <Empty>No retained messages found.</Empty>;
+  if (nodes.length === 0 && !error) return <Empty>No retained or recently used topics.</Empty>;
   const level = (
     <>
       <ul className="tree">
@@ -56,12 +59,13 @@ export function TopicTree({ prefix }: { prefix?: string }) {
         {loadMore && (
           <li>
             <Button variant="subtle" size="compact-sm" onClick={loadMore}>
-              Show more ({formatCount(nodes.length)} of {formatCount(total)})
+              Show more
             </Button>
           </li>
         )}
       </ul>
       <ErrorAlert error={error} />
+      {!prefix && <MissingEdges edges={missing} />}
     </>
   );
   return prefix ? (

@@ -4,7 +4,7 @@ import { replaceParams, useRoute } from "../../app/route";
 import { useScope } from "../../app/scope";
 import { SearchField } from "../../ui/fields";
 import { formatBytes } from "../../ui/format";
-import { Page } from "../../ui/Page";
+import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { RefreshButton } from "../../ui/RefreshButton";
 import { TabSet } from "../../ui/TabSet";
@@ -38,11 +38,12 @@ function RetainedMessages({ filter }: { filter: string }) {
 
 export function Topics() {
   const { tenant } = useScope();
-  const filter = useRoute().params.get("topic");
+  const { params } = useRoute();
+  const filter = params.get("topic");
   return (
     <Page
       title="Topics"
-      summary={`The retained topics of tenant ${tenant}. Enter any topic or filter to see and plot its recent messages.`}
+      summary={`The live and retained topics of tenant ${tenant}. Enter any topic or filter to see and plot its recent messages.`}
       actions={<RefreshButton />}
     >
       <Group>
@@ -54,13 +55,17 @@ export function Topics() {
       </Group>
       {filter ? (
         <TabSet
+          initial={params.get("tab")}
           tabs={{
             "Recent messages": <RecentMessages filter={filter} />,
             "Retained messages": <RetainedMessages filter={filter} />,
           }}
         />
       ) : (
-        <TopicTree />
+        <>
+          <TopicTree />
+          <Note>Live topics come from samples, so a topic that a fast publisher rarely uses may be missing.</Note>
+        </>
       )}
     </Page>
   );

@@ -1,12 +1,20 @@
+import { Group } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
-import { api, ifMatch } from "../../api/client";
-import { useScope } from "../../app/scope";
+import { useState } from "react";
+import { api, ifMatch, type Schemas } from "../../api/client";
+import type { PageLoader } from "../../api/paging";
+import { replaceParams, useRoute } from "../../app/route";
+import { useHasRole, useScope } from "../../app/scope";
 import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
+import { SearchField } from "../../ui/fields";
 import { formatPairs } from "../../ui/format";
-import { Note, Page } from "../../ui/Page";
+import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Literal, Locked, Status } from "../../ui/values";
+import { BulkActions } from "./BulkActions";
+import { FileUsers } from "./FileUsers";
 import { ImportForm } from "./ImportForm";
+import { OnboardForm } from "./OnboardForm";
 import { UserForm } from "./UserForm";
 
 export function Users() {
@@ -16,6 +24,25 @@ export function Users() {
     queryFn: async () =>
       (await api.GET("/tenants/{tenant}", { params: { path: { tenant } } })).data?.users_locked ?? false,
   });
+  const search = useRoute().params.get("search") ?? undefined;
+  const maySelect = useHasRole("admin") && !locked;
+  const [selected, setSelected] = useState<ReadonlySet<string>>(new Set());
+  const load: PageLoader<Schemas["UserView"]> = (page) =>
+    api.GET("/tenants/{tenant}/users", { params: { path: { tenant }, query: { ...page, search } } });
+
+  function deselect(names: string[]): void {
+    setSelected((current) => {
+      const rest = new Set(current);
+      names.forEach((name) => rest.delete(name));
+      return rest;
+    });
+  }
+
+  function changeSearch(text?: string): void {
+    setSelected(new Set());
+    replaceParams({ search: text });
+  }
+
   return (
     <Page
       title="Users"
@@ -28,6 +55,9 @@ export function Users() {
             <DialogButton label="Import CSV" variant="default">
               <ImportForm />
             </DialogButton>
+            <DialogButton label="Onboard devices" variant="default">
+              <OnboardForm />
+            </DialogButton>
             <DialogButton label="New user">
               <UserForm />
             </DialogButton>
@@ -35,11 +65,16 @@ export function Users() {
         )
       }
     >
+      <Group gap="xs">
+        <SearchField label="Name, group or attribute" initial={search} onSearch={changeSearch} />
+        {selected.size > 0 && <BulkActions selected={selected} load={load} select={setSelected} deselect={deselect} />}
+      </Group>
       <PagedTable
         label="Users"
-        empty="This tenant has no stored users."
-        inputs={[tenant]}
-        load={(query) => api.GET("/tenants/{tenant}/users", { params: { path: { tenant }, query } })}
+        empty={search ? "No stored user matches." : "This tenant has no stored users."}
+        inputs={[tenant, search]}
+        load={load}
+        selection={maySelect ? { nameOf: (user) => user.name, names: selected, onChange: setSelected } : undefined}
         rowKey={(user) => user.name}
         columns={{
           Name: (user) => <Literal>{user.name}</Literal>,
@@ -63,10 +98,12 @@ export function Users() {
               verb="Delete"
               subject={user.name}
               submit={() =>
-                api.DELETE("/tenants/{tenant}/users/{user}", {
-                  params: { path: { tenant, user: user.name } },
-                  headers: ifMatch(user),
-                })
+                api
+                  .DELETE("/tenants/{tenant}/users/{user}", {
+                    params: { path: { tenant, user: user.name } },
+                    headers: ifMatch(user),
+                  })
+                  .then(() => deselect([user.name]))
               }
             >
               The user can no longer log in. Existing sessions remain until they end.
@@ -74,7 +111,7 @@ export function Users() {
           </>
         )}
       />
-      <Note>Users in password files are not listed.</Note>
+      <FileUsers search={search} />
     </Page>
   );
 }

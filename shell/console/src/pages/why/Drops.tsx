@@ -9,6 +9,7 @@ import { NativeSelect } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Literal, Status, Time } from "../../ui/values";
+import { ClientLink } from "../clients/ClientLink";
 
 interface Filters {
   client?: string;
@@ -29,7 +30,8 @@ export function DropTable(filters: Filters) {
       }
       columns={{
         Reason: (drop) => <Status color="yellow">{drop.reason}</Status>,
-        "Client or group": (drop) => <Literal>{drop.client}</Literal>,
+        "Client or group": (drop) =>
+          drop.role === "group" ? <Literal>{drop.client}</Literal> : <ClientLink client={drop.client} />,
         Role: (drop) => drop.role,
         Topic: (drop) => <Literal>{drop.topic}</Literal>,
         QoS: (drop) => drop.qos ?? "–",

@@ -1,4 +1,3 @@
-import { Box } from "@mantine/core";
 import { api, type Schemas } from "../../api/client";
 import { useScope } from "../../app/scope";
 import type { TableProps } from "../../ui/DataTable";
@@ -6,15 +5,12 @@ import { formatCount } from "../../ui/format";
 import { Heading } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Literal, Time } from "../../ui/values";
+import { ClientLink } from "../clients/ClientLink";
+import { RefusalReasons } from "./RefusalReasons";
 
 const COLUMNS: TableProps<Schemas["RefusedLogin"]>["columns"] = {
-  "Client ID": (login) => <Literal>{login.client_id}</Literal>,
-  Reason: (login) =>
-    login.reasons.map(({ by, why }, index) => (
-      <Box key={index} miw={200}>
-        <b>{by}:</b> {why}
-      </Box>
-    )),
+  "Client ID": (login) => <ClientLink client={login.client_id} />,
+  Reason: (login) => <RefusalReasons reasons={login.reasons} user={login.user} />,
   User: (login) => <Literal>{login.user}</Literal>,
   Address: (login) => (
     <>

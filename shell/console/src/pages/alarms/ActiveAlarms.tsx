@@ -1,10 +1,13 @@
 import { Alert } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { CircleAlert, TriangleAlert } from "lucide-react";
+import type { ReactNode } from "react";
 import { api, bodyOf } from "../../api/client";
 import { ErrorAlert } from "../../ui/alerts";
+import { AlarmText } from "./AlarmText";
 
-export function Alarms({ tenant }: { tenant?: string }) {
+/** `none` is shown if no alarm is active. */
+export function ActiveAlarms({ tenant, none }: { tenant?: string; none?: ReactNode }) {
   const { data, error } = useQuery({
     queryKey: ["alarms", tenant],
     queryFn: () => bodyOf(api.GET("/alarms", { params: { query: { tenant } } })),
@@ -13,6 +16,7 @@ export function Alarms({ tenant }: { tenant?: string }) {
   return (
     <>
       <ErrorAlert error={error} />
+      {data?.items.length === 0 && none}
       {[true, false].map((critical) => {
         const alarms = data?.items.filter((alarm) => alarm.critical === critical) ?? [];
         const Icon = critical ? CircleAlert : TriangleAlert;
@@ -21,14 +25,13 @@ export function Alarms({ tenant }: { tenant?: string }) {
             <Alert
               key={String(critical)}
               py="xs"
-              className="wrap"
               color={critical ? "red" : "yellow"}
               icon={<Icon size={18} />}
               title={critical ? "Critical" : "Warning"}
             >
-              {alarms
-                .map(({ kind, subject, message }) => (kind === "limit" ? message : `${subject}: ${message}`))
-                .join("\n")}
+              {alarms.map((alarm, index) => (
+                <AlarmText key={index} alarm={alarm} />
+              ))}
             </Alert>
           )
         );

@@ -1,0 +1,37 @@
+import type { Schemas } from "../../api/client";
+import { PageLink } from "../../ui/PageLink";
+
+type Alarm = Schemas["Alarm"];
+
+/** The page that explains each kind of alarm. */
+const PAGE_BY_KIND: Record<string, string> = {
+  certificate: "listeners",
+  crl: "listeners",
+  tls: "listeners",
+  listener: "listeners",
+  limit: "limits",
+  connector: "connectors",
+  cluster: "cluster",
+  disk: "usage",
+  memory: "clients",
+  health: "settings",
+  metrics: "settings",
+};
+
+/** An alarm's message, with a link to the page that explains it. */
+export function AlarmText({ alarm: { kind, subject, message, tenant } }: { alarm: Alarm }) {
+  const page = PAGE_BY_KIND[kind];
+  const params = { ...(tenant && { tenant }), ...(kind === "memory" && { sort: "backlog" }) };
+  // The messages of limits and connectors name their subject.
+  const text = kind === "limit" || kind === "connector" ? message : `${subject}: ${message}`;
+  return (
+    <div className="wrap">
+      {text}.{" "}
+      {page && (
+        <PageLink page={page} params={params}>
+          See {page}
+        </PageLink>
+      )}
+    </div>
+  );
+}

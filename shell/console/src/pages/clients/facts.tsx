@@ -1,0 +1,46 @@
+// The figures on a device's page.
+import type { Schemas } from "../../api/client";
+import { formatBytes, formatCount, yesNo } from "../../ui/format";
+import { ConnectionState, Facts, Time } from "../../ui/values";
+
+export function SessionFacts({ session }: { session: Schemas["SessionView"] }) {
+  const { connection } = session;
+  return (
+    <Facts
+      facts={{
+        State: <ConnectionState connected={session.connected} />,
+        Since: <Time ms={connection?.since ?? session.away_since} />,
+        "Last disconnect": session.last_disconnect,
+        User: session.user ?? "Anonymous",
+        Type: session.client_type,
+        Edge: session.node,
+        Address: connection?.address,
+        "MQTT version": connection?.version,
+        "Keep alive": connection && (connection.keep_alive ? `${connection.keep_alive} s` : "Off"),
+        "Credentials expire": connection && <Time ms={connection.expires} absent="Never" />,
+        Persistent: yesNo(session.persistent),
+        "Session expiry": session.expiry == null ? "Never" : `${formatCount(session.expiry)} s`,
+        Will: yesNo(session.will),
+        Connects: formatCount(session.connects),
+        Queued: `${formatCount(session.queued)} (${formatBytes(session.queued_bytes)})`,
+        "Queued in the log": session.lag,
+        "In flight": `${session.inflight} of ${session.inflight_max}`,
+        "Socket buffer": connection && formatBytes(connection.out_bytes),
+      }}
+    />
+  );
+}
+
+const formatTraffic = (messages: number, bytes: number): string => `${formatCount(messages)} (${formatBytes(bytes)})`;
+
+export function TrafficFacts({ traffic }: { traffic: Schemas["ClientTraffic"] }) {
+  return (
+    <Facts
+      facts={{
+        "Messages from the client": formatTraffic(traffic.messages_in, traffic.bytes_in),
+        "Messages to the client": formatTraffic(traffic.messages_out, traffic.bytes_out),
+        "Messages in the last minute": formatTraffic(traffic.recent_messages, traffic.recent_bytes),
+      }}
+    />
+  );
+}

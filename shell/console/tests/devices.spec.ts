@@ -1,0 +1,71 @@
+import { expect } from "@playwright/test";
+import { test } from "./fixtures";
+
+test("finds why a clean-session device of any tenant is offline in three steps", async ({ page, ui, broker }) => {
+  await broker.api("POST", "/tenants", { name: "acme" });
+  await broker.api("POST", "/tenants/acme/users", { name: "pump", password: "correct" });
+  const login = { clientId: "pump-7", username: "acme:pump", password: "correct" };
+  await broker.connect({ clientId: "meter" });
+  const pump = await broker.connect(login);
+  for (const flow of ["3", "4"]) await pump.publishAsync("flow", flow, { qos: 1 });
+  pump.stream.destroy();
+  const lastEvent = async (): Promise<string> =>
+    (await broker.api("GET", "/tenants/acme/devices/pump-7")).events[0]?.event;
+  await expect.poll(lastEvent).toBe("disconnected");
+  await ui.logIn(broker.consoleUrl, broker.token());
+
+  await ui.open("Clients");
+  await page.getByLabel("Client ID or user").fill("PUMP");
+  await expect(ui.row("Offline").or(ui.row("Connected"))).toHaveText([/pump-7.*acme.*connection lost/]);
+  await page.getByRole("link", { name: "pump-7" }).click();
+  await expect(page.getByRole("note")).toContainText("Offline: connection lost");
+  await expect(page.getByRole("definition").first()).toHaveText(/^2 \(/);
+  await expect(page.locator('[data-label="Event"]')).toHaveText(["Disconnected", "Connected"]);
+
+  await expect(broker.connect({ ...login, password: "mistyped" })).rejects.toThrow();
+  await expect.poll(lastEvent).toBe("refused");
+  await ui.open("Why");
+  await page.getByRole("link", { name: "pump-7" }).click();
+  await expect(page.getByRole("note")).toContainText(/last login was refused.*wrong password/);
+  await ui.expectAccessible();
+  await page.getByRole("note").getByRole("link", { name: "See users" }).click();
+  await expect(page.getByRole("searchbox")).toHaveValue("pump");
+  await expect(ui.row("pump")).toContainText("Enabled");
+
+  await ui.open("Clients");
+  await page.getByLabel("Client ID, user or address").fill("pump");
+  await expect(ui.row("pump-7")).toContainText("Refused");
+});
+
+test("finds the noisiest client and topic in one step", async ({ page, ui, broker }) => {
+  const [chatty, bulky] = [await broker.connect({ clientId: "chatty" }), await broker.connect({ clientId: "bulky" })];
+  for (let count = 0; count < 30; count++) await chatty.publishAsync("site/ticks", "1", { qos: 1 });
+  await bulky.publishAsync("site/image", "x".repeat(50_000), { qos: 1 });
+  await ui.logIn(broker.consoleUrl, broker.token());
+  await expect
+    .poll(() => broker.api("GET", "/busiest"))
+    .toMatchObject({ clients: [{ client: "chatty" }, {}], topics: [{ topic: "site/ticks" }, {}] });
+
+  await ui.open("Busiest");
+  const ranking = page.getByRole("table").getByRole("link");
+  await expect(ranking).toHaveText(["chatty", "bulky", "site/ticks", "site/image"]);
+  await page.getByLabel("Rank by").selectOption("By bytes");
+  await expect(ranking).toHaveText(["bulky", "chatty", "site/image", "site/ticks"]);
+});
+
+test("the topic tree pages through live and retained topics together", async ({ page, ui, broker }) => {
+  // Each topic has its own publisher, because the broker only samples a burst from one client.
+  for (let index = 0; index < 70; index++) {
+    await (await broker.connect({})).publishAsync(`site/${100 + index}`, "1", { qos: 1, retain: index >= 60 });
+  }
+  await expect
+    .poll(() => broker.api("GET", "/tenants/default/live-topics"))
+    .toMatchObject({ items: [{ descendants: 70 }] });
+  await ui.logIn(`${broker.consoleUrl}#/topics`, broker.token());
+  await ui.press("site 70");
+  const leaves = page.getByRole("link", { name: "History of" });
+  await expect(leaves).toHaveCount(50);
+  await ui.press("Show more");
+  await expect(leaves).toHaveCount(70);
+  await expect(page.getByRole("button", { name: "View" })).toHaveCount(10);
+});

@@ -1,0 +1,83 @@
+import { readFileSync, writeFileSync } from "node:fs";
+import { expect, type Download } from "@playwright/test";
+import { test } from "./fixtures";
+
+async function rowsOf(download: Download): Promise<string[][]> {
+  const lines = readFileSync(await download.path(), "utf8")
+    .trim()
+    .split(/\r?\n/);
+  return lines.map((line) => line.split(","));
+}
+
+test("onboards 10,000 devices in three steps, then disables and deletes some", async ({ page, ui, broker }) => {
+  await ui.logIn(broker.consoleUrl, broker.token());
+  await ui.open("Users");
+  await ui.press("Onboard devices");
+  const [download] = await Promise.all([
+    page.waitForEvent("download", { timeout: 30_000 }),
+    ui.submit({ "Name prefix": "pump-", Count: "10000" }),
+  ]);
+  await ui.dismiss("Created 10,000 users.");
+  const rows = await rowsOf(download);
+  expect(rows).toHaveLength(10_001);
+  const [username, password] = rows[1001];
+  expect(username).toBe("pump-01001");
+  await broker.connect({ username, password });
+
+  await page.getByLabel("Name, group or attribute").fill("pump-01");
+  await expect(page.getByText("1,000 in total")).toBeVisible();
+  await page.getByLabel("Select pump-01001").check();
+  await ui.press("Disable selected");
+  await ui.save();
+  await expect(ui.row("Disabled")).toHaveText([/pump-01001/]);
+  await expect(broker.connect({ username, password })).rejects.toThrow();
+
+  await page.getByLabel("Select this page").check();
+  await ui.press("Select all pages");
+  await expect(page.getByText("1,000 selected")).toBeVisible();
+  await ui.press("Delete selected");
+  await ui.save();
+  await expect(page.getByText("No stored user matches.")).toBeVisible();
+  expect(await broker.api("GET", "/tenants/default/users?limit=1")).toMatchObject({ total: 9000 });
+});
+
+test("onboards the new names of a CSV file", async ({ page, ui, broker }) => {
+  await broker.api("POST", "/tenants/default/users", { name: "old", password: "secret" });
+  await ui.logIn(`${broker.consoleUrl}#/users`, broker.token());
+  await ui.press("Onboard devices");
+  await ui.dialog.getByLabel("Names from").selectOption("A CSV file");
+  await ui.submit({ Rows: "name\nold\nnew" });
+  await ui.expectFieldError("Rows", /row 2: .*already exists/);
+  await ui.dialog.getByLabel("Skip existing users").check();
+  const [download] = await Promise.all([page.waitForEvent("download"), ui.submit()]);
+  await ui.dismiss("Created 1 user. Skipped 1");
+  expect((await rowsOf(download)).map(([name]) => name)).toEqual(["name", "new"]);
+});
+
+test("shows the users, rules and presence setting of files as locked", async ({ page, ui, start }, testInfo) => {
+  const [passwords, acl] = [testInfo.outputPath("passwords"), testInfo.outputPath("acl")];
+  const base64 = (bytes: number): string => Buffer.alloc(bytes).toString("base64");
+  writeFileSync(passwords, `legacy:$7$101$${base64(12)}$${base64(64)}\n`, { mode: 0o600 });
+  writeFileSync(acl, "user legacy\ntopic read plant/#\n", { mode: 0o600 });
+  const broker = await start(
+    "single",
+    `[tenant.acme]
+password_file = ${JSON.stringify(passwords)}
+acl_file = ${JSON.stringify(acl)}
+[tenant.acme.presence]
+enabled = true
+[[tenant.acme.rule]]
+name = "no-secrets"
+effect = "deny"
+action = "publish"
+topics = ["secret/#"]`,
+  );
+  await ui.logIn(`${broker.consoleUrl}#/users?tenant=acme`, broker.token());
+  await expect(ui.row("legacy")).toContainText("Configuration file");
+  await ui.open("Rules");
+  await expect(ui.row("no-secrets")).toContainText("secret/#");
+  await expect(page.getByText("topic read plant/#")).toBeVisible();
+  await ui.open("Presence");
+  await expect(page.getByRole("switch")).toBeChecked();
+  await expect(page.getByRole("switch")).toBeDisabled();
+});
