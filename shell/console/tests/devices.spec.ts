@@ -19,7 +19,7 @@ test("finds why a clean-session device of any tenant is offline in three steps",
   await expect(ui.row("Offline").or(ui.row("Connected"))).toHaveText([/pump-7.*acme.*connection lost/]);
   await page.getByRole("link", { name: "pump-7" }).click();
   await expect(page.getByRole("note")).toContainText("Offline: connection lost");
-  await expect(page.getByRole("definition").first()).toHaveText(/^2 \(/);
+  await expect(page.getByRole("definition").first()).toHaveText("2");
   await expect(page.locator('[data-label="Event"]')).toHaveText(["Disconnected", "Connected"]);
 
   await expect(broker.connect({ ...login, password: "mistyped" })).rejects.toThrow();
@@ -40,7 +40,7 @@ test("finds why a clean-session device of any tenant is offline in three steps",
 test("finds the noisiest client and topic in one step", async ({ page, ui, broker }) => {
   const [chatty, bulky] = [await broker.connect({ clientId: "chatty" }), await broker.connect({ clientId: "bulky" })];
   for (let count = 0; count < 30; count++) await chatty.publishAsync("site/ticks", "1", { qos: 1 });
-  await bulky.publishAsync("site/image", "x".repeat(50_000), { qos: 1 });
+  for (let count = 0; count < 3; count++) await bulky.publishAsync("site/image", "x".repeat(50_000), { qos: 1 });
   await ui.logIn(broker.consoleUrl, broker.token());
   await expect
     .poll(() => broker.api("GET", "/busiest"))

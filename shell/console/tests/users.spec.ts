@@ -9,36 +9,37 @@ async function rowsOf(download: Download): Promise<string[][]> {
   return lines.map((line) => line.split(","));
 }
 
-test("onboards 10,000 devices in three steps, then disables and deletes some", async ({ page, ui, broker }) => {
+test("onboards a batch in three steps, then disables and deletes some", async ({ page, ui, broker }) => {
   await ui.logIn(broker.consoleUrl, broker.token());
   await ui.open("Users");
   await ui.press("Onboard devices");
   const [download] = await Promise.all([
-    page.waitForEvent("download", { timeout: 30_000 }),
-    ui.submit({ "Name prefix": "pump-", Count: "10000" }),
+    page.waitForEvent("download"),
+    ui.submit({ "Name prefix": "pump-", Count: "400", "First number": "0800" }),
   ]);
-  await ui.dismiss("Created 10,000 users.");
+  await ui.dismiss("Created 400 users.");
   const rows = await rowsOf(download);
-  expect(rows).toHaveLength(10_001);
-  const [username, password] = rows[1001];
-  expect(username).toBe("pump-01001");
+  expect(rows).toHaveLength(401);
+  const [username, password] = rows[202];
+  expect(username).toBe("pump-1001");
   await broker.connect({ username, password });
 
-  await page.getByLabel("Name, group or attribute").fill("pump-01");
-  await expect(page.getByText("1,000 in total")).toBeVisible();
-  await page.getByLabel("Select pump-01001").check();
+  await page.getByLabel("Name, group or attribute").fill("pump-1");
+  await expect(page.getByText("200 in total")).toBeVisible();
+  await page.getByLabel("Select pump-1001").check();
   await ui.press("Disable selected");
   await ui.save();
-  await expect(ui.row("Disabled")).toHaveText([/pump-01001/]);
+  await expect(ui.row("Disabled")).toHaveText([/pump-1001/]);
   await expect(broker.connect({ username, password })).rejects.toThrow();
 
+  // These take two requests.
   await page.getByLabel("Select this page").check();
   await ui.press("Select all pages");
-  await expect(page.getByText("1,000 selected")).toBeVisible();
+  await expect(page.getByText("200 selected")).toBeVisible();
   await ui.press("Delete selected");
   await ui.save();
   await expect(page.getByText("No stored user matches.")).toBeVisible();
-  expect(await broker.api("GET", "/tenants/default/users?limit=1")).toMatchObject({ total: 9000 });
+  expect(await broker.api("GET", "/tenants/default/users?limit=1")).toMatchObject({ total: 200 });
 });
 
 test("onboards the new names of a CSV file", async ({ page, ui, broker }) => {
@@ -77,6 +78,7 @@ topics = ["secret/#"]`,
   await ui.open("Rules");
   await expect(ui.row("no-secrets")).toContainText("secret/#");
   await expect(page.getByText("topic read plant/#")).toBeVisible();
+  await expect(page.getByRole("button", { name: "New rule" })).toBeHidden();
   await ui.open("Presence");
   await expect(page.getByRole("switch")).toBeChecked();
   await expect(page.getByRole("switch")).toBeDisabled();

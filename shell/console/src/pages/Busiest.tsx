@@ -27,7 +27,8 @@ const LIMITS: Menu = {
   label: "Rows",
   param: "limit",
   options: [
-    { value: "10", label: "Top 10" },
+    { value: "5", label: "Top 5" },
+    { value: "25", label: "Top 25" },
     { value: "100", label: "Top 100" },
   ],
 };

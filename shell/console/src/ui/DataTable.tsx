@@ -23,7 +23,7 @@ export interface TableProps<Item> {
 }
 
 export const Empty = ({ children }: { children: string }) => (
-  <Paper withBorder p={48}>
+  <Paper withBorder p="xl">
     <Stack align="center" ta="center" gap="xs" c="dimmed">
       <Inbox size={28} strokeWidth={1.5} />
       <Note>{children}</Note>

@@ -12,7 +12,7 @@ export function SenderCell({ origin }: Props): ReactNode {
   return (
     <>
       <Literal>{origin.client_id}</Literal>
-      {origin.username != null && (
+      {origin.username != null && origin.username !== origin.client_id && (
         <div>
           as <Literal>{origin.username}</Literal>
         </div>

@@ -10,7 +10,7 @@ interface Props {
 
 /** A link within running text. It is underlined, because its colour alone would not set it apart. */
 export const PageLink = ({ page, params = {}, children }: Props) => (
-  <Anchor inherit underline="always" href={href(page, params)}>
+  <Anchor inherit underline="always" display="inline-block" href={href(page, params)}>
     {children}
   </Anchor>
 );

@@ -16,7 +16,7 @@ const EXPLANATIONS: [RegExp, string][] = [
 export function Diagnosis({ device: { session, events } }: { device: Schemas["DeviceView"] }) {
   if (session?.connected) return null;
   const [latest] = events;
-  const disconnect = events.find(({ event }) => event === "disconnected");
+  const disconnect = latest?.event === "disconnected" ? latest : undefined;
   const cause = disconnect?.detail ?? session?.last_disconnect;
   const since = disconnect?.at ?? session?.away_since;
   if (latest?.event === "refused") {

@@ -31,15 +31,15 @@ export function SessionFacts({ session }: { session: Schemas["SessionView"] }) {
   );
 }
 
-const formatTraffic = (messages: number, bytes: number): string => `${formatCount(messages)} (${formatBytes(bytes)})`;
-
 export function TrafficFacts({ traffic }: { traffic: Schemas["ClientTraffic"] }) {
   return (
     <Facts
       facts={{
-        "Messages from the client": formatTraffic(traffic.messages_in, traffic.bytes_in),
-        "Messages to the client": formatTraffic(traffic.messages_out, traffic.bytes_out),
-        "Messages in the last minute": formatTraffic(traffic.recent_messages, traffic.recent_bytes),
+        "Messages from the client": formatCount(traffic.messages_in),
+        "Bytes from the client": formatBytes(traffic.bytes_in),
+        "Messages to the client": formatCount(traffic.messages_out),
+        "Bytes to the client": formatBytes(traffic.bytes_out),
+        "Messages in the last minute": `${formatCount(traffic.recent_messages)} (${formatBytes(traffic.recent_bytes)})`,
       }}
     />
   );

@@ -33,7 +33,7 @@ function GroupFacts({ group }: { group: Group }) {
         Backlog: group.backlog == null ? "Unknown" : formatCount(group.backlog),
         "In flight": formatCount(group.inflight),
         "Oldest message": group.oldest ? `${formatAge(group.oldest)} old` : "–",
-        Subscription: <Literal>{`$share/${group.name}/${group.filter}`}</Literal>,
+        Subscription: <span className="literal wide">{`$share/${group.name}/${group.filter}`}</span>,
         Order: describeOrder(declared),
         Declared: group.owner === "file" ? <Locked /> : declared ? "Yes" : "No",
         "Maximum backlog":

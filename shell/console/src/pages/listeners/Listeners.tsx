@@ -1,10 +1,10 @@
 import type { ReactNode } from "react";
 import { api, ifMatch, type Schemas } from "../../api/client";
 import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
-import { formatDuration, yesNo } from "../../ui/format";
+import { formatCount, formatDuration } from "../../ui/format";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { Literal, Locked, Status, Time } from "../../ui/values";
+import { Detail, Literal, Locked, Status, Time } from "../../ui/values";
 import { ListenerForm } from "./forms";
 import { ClientCertificates, TlsDetails, TlsForm } from "./tls";
 
@@ -68,19 +68,33 @@ export function Listeners() {
         load={(query) => api.GET("/listeners", { params: { query } })}
         rowKey={(listener) => listener.name}
         columns={{
-          Name: (listener) => <Literal>{listener.name}</Literal>,
-          Protocol: (listener) => <Status color="blue">{listener.kind}</Status>,
-          Addresses: (listener) => <Literal>{listener.addresses.join("\n")}</Literal>,
+          Name: (listener) => (
+            <>
+              <Literal>{listener.name}</Literal>
+              <div>
+                <Status color="blue">{listener.kind}</Status>
+              </div>
+            </>
+          ),
+          Addresses: (listener) => (
+            <>
+              <Literal>{listener.addresses.join("\n")}</Literal>
+              {listener.max_connections ? <Detail>Up to {formatCount(listener.max_connections)} clients</Detail> : null}
+            </>
+          ),
           Tenant: (listener) => listener.tenant ?? "All",
-          Anonymous: (listener) => yesNo(listener.allow_anonymous),
           "Certificate expires": ({ certificate_expires: ms }) => (
             <>
               <Time dateOnly ms={ms} /> {ms != null && describeExpiry(ms)}
             </>
           ),
           "Client certificate": (listener) => <ClientCertificates tls={listener.tls} />,
-          "Max. clients": (listener) => listener.max_connections || "–",
-          Authenticators: (listener) => listener.authenticators.join(" → ") || "None",
+          Authenticators: (listener) => (
+            <>
+              {listener.authenticators.join(" → ") || "None"}
+              {listener.allow_anonymous && <Detail>or anonymous</Detail>}
+            </>
+          ),
         }}
         actions={(listener) => <Actions listener={listener} />}
       />

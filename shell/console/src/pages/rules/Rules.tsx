@@ -1,5 +1,6 @@
 import { Group } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
+import { api, bodyOf } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { ErrorAlert, Warning } from "../../ui/alerts";
 import { DataTable } from "../../ui/DataTable";
@@ -63,21 +64,37 @@ function RuleTable({ tenant }: { tenant: string | null }) {
           </>
         )}
       />
-      <FileRules tenant={tenant} />
+    </>
+  );
+}
+
+/** The rules of a tenant, or with `null` of the node. Configured rules take the place of stored ones. */
+function AllRules({ tenant }: { tenant: string | null }) {
+  const { data, error, isFetched } = useQuery({
+    queryKey: ["configured-rules", tenant],
+    queryFn: () => bodyOf(api.GET("/configured-rules", { params: { query: { tenant: tenant ?? undefined } } })),
+    refetchInterval: false,
+  });
+  if (!isFetched) return <Loading />;
+  return (
+    <>
+      <ErrorAlert error={error} />
+      {!data?.rules.length && <RuleTable tenant={tenant} />}
+      {data && <FileRules configured={data} />}
     </>
   );
 }
 
 export function Rules() {
   const { tenant, isGlobal } = useScope();
-  const tenantRules = <RuleTable tenant={tenant} />;
+  const tenantRules = <AllRules tenant={tenant} />;
   return (
     <Page
       title="Rules"
       summary="The first matching rule decides. Node rules apply to all tenants and are evaluated first."
     >
       {isGlobal ? (
-        <TabSet tabs={{ [`Tenant ${tenant}`]: tenantRules, "Node rules": <RuleTable tenant={null} /> }} />
+        <TabSet tabs={{ [`Tenant ${tenant}`]: tenantRules, "Node rules": <AllRules tenant={null} /> }} />
       ) : (
         tenantRules
       )}

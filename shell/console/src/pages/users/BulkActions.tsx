@@ -86,6 +86,7 @@ export function BulkActions({ selected, load, select, deselect }: Props) {
       {ACTIONS.map((entry) => (
         <DialogButton
           key={entry.action}
+          size="xs"
           label={`${entry.verb} selected`}
           {...(entry.action === "delete" ? { variant: "light", color: "red" } : { variant: "default" })}
         >
