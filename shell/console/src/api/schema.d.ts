@@ -32,6 +32,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/apply": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["apply"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/audit": {
         parameters: {
             query?: never;
@@ -296,6 +312,22 @@ export interface paths {
             cookie?: never;
         };
         get: operations["find_devices"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/export": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["export"];
         put?: never;
         post?: never;
         delete?: never;
@@ -1492,6 +1524,14 @@ export interface components {
             subject: string;
             tenant?: string | null;
         };
+        Applied: {
+            items: components["schemas"]["ResourceOutcome"][];
+        };
+        ApplyRequest: {
+            dry_run?: boolean;
+            kind: components["schemas"]["ResourceKind"];
+            resources: components["schemas"]["Resource"][];
+        };
         Approval: {
             tenant?: string;
         };
@@ -1843,6 +1883,11 @@ export interface components {
             incomplete?: string | null;
             skipped?: number | null;
         };
+        KeyChange: {
+            after: unknown;
+            before: unknown;
+            key: string;
+        };
         LimitView: {
             hits: components["schemas"]["Hits"];
             name: string;
@@ -1902,6 +1947,10 @@ export interface components {
             inflight: number;
             lag_ms?: number | null;
             waiting: number;
+        };
+        Mistake: {
+            key: string;
+            message: string;
         };
         NewAuthenticator: {
             enabled?: boolean | null;
@@ -2259,6 +2308,18 @@ export interface components {
             next?: string | null;
             total?: number | null;
         };
+        Page_Resource: {
+            items: {
+                keep?: string[];
+                name?: string;
+                spec: {
+                    [key: string]: unknown;
+                } | null;
+                tenant?: string | null;
+            }[];
+            next?: string | null;
+            total?: number | null;
+        };
         Page_RetainedView: {
             items: {
                 expires?: number | null;
@@ -2524,6 +2585,23 @@ export interface components {
             lag: number;
             name: string;
             offline: boolean;
+        };
+        Resource: {
+            keep?: string[];
+            name?: string;
+            spec: {
+                [key: string]: unknown;
+            } | null;
+            tenant?: string | null;
+        };
+        ResourceAction: "none" | "create" | "update" | "delete";
+        ResourceKind: "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector";
+        ResourceOutcome: {
+            action: components["schemas"]["ResourceAction"];
+            changes: components["schemas"]["KeyChange"][];
+            claims: string[];
+            mistakes: components["schemas"]["Mistake"][];
+            name: string;
         };
         RetainedDetails: components["schemas"]["RetainedMessage"] & {
             origin?: null | components["schemas"]["OriginView"];
@@ -2836,6 +2914,37 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Page_Alarm"];
+                };
+            };
+        };
+    };
+    apply: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ApplyRequest"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Applied"];
                 };
             };
         };
@@ -3511,6 +3620,37 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["FoundDevices"];
+                };
+            };
+        };
+    };
+    export: {
+        parameters: {
+            query: {
+                after?: string;
+                kind: "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector";
+                tenant?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Resource"];
                 };
             };
         };
