@@ -18,9 +18,11 @@ pub struct Intake {
     /// The filters of each tenant, and under `None` those of all tenants. The values are unused.
     stored_qos0: BTreeMap<Option<TenantId>, BTreeMap<Box<str>, bool>>,
     declared: BTreeMap<TenantId, Declared>,
+    /// The tenants with presence messages. The values are unused.
+    presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { Intake { adds_origin, hides_usernames, stored_qos0, declared } }
+crate::field::fields! { Intake { adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl Intake {
     /// Whether new messages get an origin. Every node that may read them must understand it.
@@ -47,6 +49,20 @@ impl Intake {
     /// Stores the QoS 0 messages that match a valid `filter`, in one tenant or in all.
     pub fn store_qos0(&mut self, tenant: Option<TenantId>, filter: &str) {
         self.stored_qos0.entry(tenant).or_default().insert(filter.into(), true);
+    }
+
+    /// Keeps a retained `$presence/<client>` message for each client of a tenant.
+    pub fn show_presence(&mut self, tenant: TenantId) {
+        self.presence.insert(tenant, true);
+    }
+
+    #[inline]
+    pub(crate) fn shows_presence(&self, tenant: TenantId) -> bool {
+        self.presence.contains_key(&tenant)
+    }
+
+    pub(crate) fn has_same_presence(&self, other: &Intake) -> bool {
+        self.presence == other.presence
     }
 
     /// Declares a group of a tenant.

@@ -12,6 +12,8 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+#[doc(hidden)]
+pub mod activity;
 pub mod ask;
 pub mod authz;
 pub mod cluster;

@@ -106,6 +106,8 @@ pub enum ClusterBug {
     KeyHolderIgnored,
     /// A replay goes live after a page, although the log has more.
     ReplayGoesLiveEarly,
+    /// A client is shown as offline as soon as another connection takes its session over.
+    TakeoverShownOffline,
 }
 
 const CAN_INJECT: bool = cfg!(any(debug_assertions, feature = "planted"));
@@ -121,6 +123,7 @@ impl ClusterBug {
         ClusterBug::FaultOutlivesCommit,
         ClusterBug::KeyHolderIgnored,
         ClusterBug::ReplayGoesLiveEarly,
+        ClusterBug::TakeoverShownOffline,
     ];
 
     /// Enables this bug for the whole process. Returns false if the build does not contain it.

@@ -57,6 +57,9 @@ struct Options {
     /// Run only the scenarios with declared groups and a stream.
     #[arg(long, conflicts_with_all = ["quiet", "all_marks", "replay"])]
     declared: bool,
+    /// Turn presence on in the scenarios.
+    #[arg(long, conflicts_with_all = ["quiet", "declared", "replay"])]
+    presence: bool,
     /// Inject a cluster bug, which the run is then expected to find. Needs a debug build or the feature `planted`.
     #[arg(long, value_name = "NAME", value_parser = cluster_bug)]
     inject: Option<ClusterBug>,
@@ -223,6 +226,18 @@ fn run_seeds(options: &Options) -> Totals {
 
 /// All scenarios of a seed, each with the arguments that reproduce it.
 fn scenarios_of(options: &Options, seed: u64) -> Vec<(String, Scenario)> {
+    let mut runs = plain_scenarios_of(options, seed);
+    if options.presence {
+        runs.retain(|(name, _)| !name.contains("--quiet") && !name.contains("--declared"));
+        return runs
+            .into_iter()
+            .map(|(name, scenario)| (format!("--presence {name}"), scenario.with_presence()))
+            .collect();
+    }
+    runs
+}
+
+fn plain_scenarios_of(options: &Options, seed: u64) -> Vec<(String, Scenario)> {
     let also_quiet = options.seed.is_none() && seed.is_multiple_of(QUIET_EVERY);
     let shards = options.shards;
     if options.declared && options.joint {

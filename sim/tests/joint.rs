@@ -48,6 +48,17 @@ fn declared_groups_keep_their_order_and_replays_have_no_gap() {
 }
 
 #[test]
+fn presence_stays_correct() {
+    for seed in 0..8 {
+        assert_eq!(
+            run(&joint(seed, SHARDS).with_presence()).failure.map(|failure| failure.how),
+            None,
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
 fn the_same_seed_twice_gives_the_same_hash() {
     for seed in 1000..1003 {
         let scenario = joint(seed, SHARDS);
@@ -68,11 +79,13 @@ fn every_injected_bug_is_found() {
             ClusterBug::FaultOutlivesCommit => (18, "liveness"),
             ClusterBug::KeyHolderIgnored => (0, "key order"),
             ClusterBug::ReplayGoesLiveEarly => (0, "replay"),
+            ClusterBug::TakeoverShownOffline => (0, "presence"),
             other => panic!("choose a seed for {other:?}"),
         };
         let output = Command::new(env!("CARGO_BIN_EXE_mast-sim"))
             .args(["--joint", "--jobs", "1", "--seeds", "100", "--start", &start.to_string()])
             .args(["key order", "replay"].contains(&oracle).then_some("--declared"))
+            .args((oracle == "presence").then_some("--presence"))
             .args(["--inject", &format!("{bug:?}")])
             .output()
             .expect("mast-sim starts");

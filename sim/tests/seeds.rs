@@ -76,3 +76,11 @@ fn declared_groups_keep_their_order_and_replays_have_no_gap() {
         assert_eq!(failure.map(|failure| failure.how), None, "seed {seed} of {nodes} nodes");
     }
 }
+
+#[test]
+fn presence_stays_correct() {
+    for (seed, nodes) in (0..40).map(|seed| (seed, 1)).chain((0..20).map(|seed| (seed, 3))) {
+        let failure = run(&generate(seed, nodes, SHARDS).with_presence()).failure;
+        assert_eq!(failure.map(|failure| failure.how), None, "seed {seed} of {nodes} nodes");
+    }
+}

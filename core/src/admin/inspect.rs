@@ -1,5 +1,6 @@
 //! Runs the queries behind the console's views.
 
+use crate::activity::contains;
 use crate::admin::{MAX_SESSIONS_VISITED, queue};
 use crate::ask::inspect::{GroupInfo, Inspected, Inspection, Totals};
 use crate::ask::{Answer, SubscriptionInfo};
@@ -87,6 +88,19 @@ fn members(clients: &Clients, tenant: TenantId, filter: &str, from: u32) -> Insp
     Inspected::Members(found, sessions.next().map(|(idx, ..)| idx))
 }
 
+fn find(clients: &Clients, tenant: Option<TenantId>, text: &str, from: u32) -> Inspected {
+    let mut sessions = clients.sessions.iter_from(from);
+    let visited = sessions.by_ref().take(MAX_SESSIONS_VISITED).map(|(_, _, session)| session);
+    let found = visited.filter(|session| {
+        tenant.is_none_or(|tenant| tenant == session.tenant())
+            && session.principal().into_iter().chain([session.client_id()]).any(|name| contains(name, text))
+    });
+    let found = found
+        .map(|session| (session.tenant(), session.client_id().into(), session.conn().is_some()))
+        .collect();
+    Inspected::Found(found, sessions.next().map(|(idx, ..)| idx))
+}
+
 /// `None` if the response follows a read from the store.
 pub(crate) fn run(
     cx: &mut Context,
@@ -131,6 +145,7 @@ pub(crate) fn run(
         Inspection::Group { tenant, name, filter, action } => {
             return groups.inspect(cx, token, &(tenant, name, filter), action);
         }
+        Inspection::Find { tenant, text, from } => find(&cx.clients, tenant, &text, from),
         Inspection::Members { tenant, filter, from } => members(&cx.clients, tenant, &filter, from),
         Inspection::History { tenant, filter, after, since, max } => {
             let read = LogRead {

@@ -13,11 +13,10 @@ fn next_step(from: u32, len: usize) -> Option<u32> {
 }
 
 pub(super) fn collect_traffic(cx: &mut Context, from: u32) -> Inspected {
-    for conn in cx.clients.conns.iter_mut().skip(from as usize).take(ITEMS_PER_STEP as usize).flatten() {
-        if let Some(tenant) = cx.tenants.state_mut(conn.tenant()) {
-            conn.traffic_mut().move_to(&mut tenant.counters);
-        }
+    if from == 0 {
+        cx.activity.begin_period();
     }
+    (from..from.saturating_add(ITEMS_PER_STEP)).for_each(|slot| cx.report_traffic(slot as usize));
     Inspected::Meters(Vec::new(), next_step(from, cx.clients.conns.len()))
 }
 

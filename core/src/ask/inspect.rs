@@ -34,6 +34,9 @@ pub enum Inspection {
     Members { tenant: TenantId, filter: Box<str>, from: u32 },
     /// At most `max` messages of a filter that follow `after` and were received at or after `since`.
     History { tenant: TenantId, filter: Box<str>, after: Position, since: Wall, max: u32 },
+    /// The sessions from slot `from` on whose client ID or user name contains `text`, in one tenant or in all. ASCII case is
+    /// ignored.
+    Find { tenant: Option<TenantId>, text: Box<str>, from: u32 },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +56,7 @@ crate::field::variants! {
         0 Totals, 1 Subscriptions { tenant, from, topic }, 2 Groups { tenant }, 3 GroupLag { tenant, name, filter },
         4 Queue { tenant, client }, 5 Purge { tenant, client }, 6 CollectTraffic { from }, 7 Meters { from },
         8 Group { tenant, name, filter, action }, 9 Members { tenant, filter, from },
-        10 History { tenant, filter, after, since, max }
+        10 History { tenant, filter, after, since, max }, 11 Find { tenant, text, from }
     }
     GroupAction { 0 Show, 1 Peek, 2 Purge, 3 Rewind(since) }
 }
@@ -74,6 +77,8 @@ pub enum Inspected {
     /// Each with its client ID, and the slot at which to continue.
     Members(Vec<(SessionUid, Box<str>)>, Option<u32>),
     History(HistoryPage),
+    /// Each with its client ID and whether it is connected, and the slot at which to continue.
+    Found(Vec<(TenantId, Box<str>, bool)>, Option<u32>),
 }
 
 /// A group's state in memory. `waiting` messages are with no member; if it `is_behind`, the log has more. `oldest` is the

@@ -6,6 +6,7 @@ pub(crate) mod fixture;
 pub(crate) mod meter;
 mod tenants;
 
+use crate::activity::{Kind, Recorder};
 use crate::clients::Clients;
 use crate::cluster::ClusterConfig;
 use crate::cluster::demand::Demand;
@@ -96,6 +97,7 @@ pub(crate) struct Context {
     pub short_lease: Added<Option<(u64, Mono)>, 5>,
     /// A drain waits for this shard's groups until this time at most.
     pub drain_ends: Added<Mono, 6>,
+    pub activity: Recorder,
     /// Connections whose buffered input can be processed again.
     pub resumable: Vec<ConnId>,
     /// Admitted connections whose session is no longer busy.
@@ -120,7 +122,7 @@ crate::field::fields! {
     Context {
         me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, meter, membership, links, demand,
         restoring, restoring_shards, restrictions, intake, serials, short_lease, drain_ends, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
-        effects(put_skipped, take_default), lists(put_skipped, take_default), props(put_skipped, take_default)
+        activity(put_skipped, take_default), effects(put_skipped, take_default), lists(put_skipped, take_default), props(put_skipped, take_default)
     }
 }
 
@@ -162,6 +164,7 @@ impl Context {
             draining: false,
             restrictions: Added::default(),
             intake: Added::default(),
+            activity: Recorder::default(),
             short_lease: Added::default(),
             drain_ends: Added::default(),
             serials: Added::default(),
@@ -341,6 +344,34 @@ impl Context {
     /// Whether a node is draining.
     pub(crate) fn is_leaving(&self, node: NodeId) -> bool {
         self.membership.as_ref().is_some_and(|membership| membership.is_leaving(node))
+    }
+
+    /// Records something about a session's client, if it still has the session.
+    pub(crate) fn record_activity(&mut self, id: SessionId, kind: impl FnOnce() -> Kind) {
+        if let Some(session) = self.clients.sessions.get(id.idx, id.generation) {
+            self.activity.record(session.tenant(), session.client_id(), self.clients.now.wall, kind);
+        }
+    }
+
+    /// Adds a connection's traffic to its tenant's counters, and records it for its client.
+    pub(crate) fn report_traffic(&mut self, slot: usize) {
+        let Some(conn) = self.clients.conns.get_mut(slot).and_then(Option::as_mut) else { return };
+        let Some(tenant) = self.tenants.state_mut(conn.tenant()) else { return };
+        conn.traffic_mut().move_to(&mut tenant.counters);
+        if let (session, Some(counts), false) =
+            (conn.session(), conn.traffic_mut().take_counts(), conn.is_closing())
+        {
+            self.record_activity(session, || Kind::Traffic(counts));
+        }
+    }
+
+    /// Records the last traffic of a connection that is closing. Its tenant's counters get it once the socket is closed.
+    pub(crate) fn report_counts(&mut self, id: ConnId) {
+        if let Some((session, counts)) =
+            self.clients.conn(id).map(|conn| (conn.session(), conn.traffic_mut().final_counts()))
+        {
+            self.record_activity(session, || Kind::Traffic(counts));
+        }
     }
 
     /// How long a drained client's will is held back: as long as after a node failure.

@@ -128,6 +128,8 @@ pub(crate) enum Op {
     LowWater { request: u64 },
     /// A read for an admin request.
     Inspect { token: u64, purpose: AdminRead },
+    /// The append of a presence message, possibly with a write of the session record.
+    Presence { session: SessionId, is_online: bool, has_record: bool },
     /// The append of a client event.
     Event { message: Arc<Message> },
     /// Reads the retained messages of a page that are not in memory.

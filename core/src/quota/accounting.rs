@@ -237,6 +237,7 @@ impl Quotas {
                         answer.wants.rows().for_each(|row| self.release(cx, answer.tenant, row, 1));
                     }
                 } else if let (Some(row), true) = (answer.refused, current) {
+                    cx.activity.note_limit(row);
                     return Some(Unblocked::Refuse(conn, super::connect::refusal_of(row)));
                 } else {
                     if let Some(c) = cx.clients.conn(conn) {

@@ -98,6 +98,7 @@ impl Quotas {
                 row => self.acquire_local(&cx.tenants, tenant, row),
             };
             if !allowed {
+                cx.activity.note_limit(row);
                 return QuotaCheck::Refused(refusal_of(row));
             }
         }

@@ -269,6 +269,12 @@ impl Recorded {
         self.shard.pop_expensive_tenant()
     }
 
+    /// See [`Shard::activity`].
+    #[doc(hidden)]
+    pub fn activity(&mut self) -> &mut crate::activity::Recorder {
+        self.shard.activity()
+    }
+
     /// See [`Shard::has_published`].
     pub fn has_published(&mut self, conn: ConnId) -> bool {
         self.shard.has_published(conn)

@@ -101,7 +101,7 @@ fields! {
 variants! {
 
     RequestKind { 0 Subscribe, 1 Unsubscribe }
-    Due { 0 End, 1 Will }
+    Due { 0 End, 1 Will, 2 Presence }
     Stage { 0 Reserving, 1 Sent, 2 Releasing, 3 Released }
 
     AckKind { 0 PubAck, 1 PubRec, 2 PubRel, 3 PubComp }
@@ -162,7 +162,8 @@ variants! {
         34 Event { message },
         35 Payloads(page),
         36 CatchUp { conn },
-        37 GroupRead { id, purpose }
+        37 GroupRead { id, purpose },
+        38 Presence { session, is_online, has_record }
     }
     Timer {
         0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

@@ -15,6 +15,8 @@ pub(crate) enum Due {
     End,
     /// The Will Delay Interval ends.
     Will,
+    /// Its presence message may have to be written.
+    Presence,
 }
 
 /// The pending deadlines, indexed by session and by time.
@@ -36,7 +38,7 @@ impl Deadlines {
 
     /// Cancels the deadlines of a session that has ended.
     pub fn forget(&mut self, session: SessionId) {
-        for due in [Due::End, Due::Will] {
+        for due in [Due::End, Due::Will, Due::Presence] {
             if let Some(at) = self.at.remove(&(session, due)) {
                 self.order.remove(&(at, session, due));
             }

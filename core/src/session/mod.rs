@@ -13,6 +13,7 @@ pub(crate) mod backlog;
 pub(crate) mod deadlines;
 pub(crate) mod feed;
 pub(crate) mod outgoing;
+pub(crate) mod presence;
 pub(crate) mod record;
 pub(crate) mod replays;
 pub(crate) mod will;

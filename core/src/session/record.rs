@@ -53,7 +53,8 @@ pub(crate) struct SessionRecord {
     /// Claims for evaluating permissions while the session is offline.
     pub claims: Claims,
     pub will: Option<Will>,
-    /// Flags, which released versions ignore and store as 0: [`crate::report::client_events::OWES_DISCONNECT`].
+    /// Flags, which released versions ignore and store as 0: [`crate::report::client_events::OWES_DISCONNECT`] and
+    /// [`super::presence::OWES_PRESENCE`].
     pub kind: u8,
 }
 

@@ -8,6 +8,7 @@
 use crate::authz::{Principal, Request};
 use crate::conn::disconnected::Disconnected;
 use crate::conn::handshake::Admission;
+use crate::field::Added;
 use crate::field::{put_skipped, take_default};
 use crate::identity::{Claims, ClientType};
 use crate::ids::{ConnId, NodeId, SessionUid, ShardIx, TenantId};
@@ -17,6 +18,7 @@ use crate::planted::{Planted, is_planted};
 use crate::session::backlog::Backlog;
 use crate::session::feed::{Feed, Queued};
 use crate::session::inbound::InboundIds;
+use crate::session::presence::{OWES_PRESENCE, Presence};
 use crate::session::record::SessionRecord;
 use crate::session::replays::Replays;
 use crate::session::stored::Stored;
@@ -75,6 +77,7 @@ pub(crate) struct Session {
     will: Option<Box<Will>>,
     /// Set while the session is offline.
     away: Option<OfflinePeriod>,
+    presence: Added<Presence>,
     /// The client was redirected to another node, and its will is held back while it reconnects there.
     redirected: bool,
     /// Size of the offline backlog. Tracked only if a full backlog refuses new messages.
@@ -100,7 +103,7 @@ pub(crate) struct Session {
 crate::field::fields! {
     Session {
         conn, mount, uid, feed, window, persistent, client_id, principal, claims, permissions, expiry_secs, epoch, stored,
-        subscriptions, inbound, will, away, redirected, backlog, reloading, scans, replays, busy, waiting, log_filters,
+        subscriptions, inbound, will, away, presence, redirected, backlog, reloading, scans, replays, busy, waiting, log_filters,
         newest_start, last_disconnect;
         subscription_bytes(put_skipped, take_default)
     }
@@ -158,6 +161,18 @@ impl Session {
 
     pub const fn last_disconnect(&self) -> Option<Disconnected> {
         self.last_disconnect
+    }
+
+    pub fn presence(&self) -> Presence {
+        *self.presence
+    }
+
+    pub fn presence_mut(&mut self) -> &mut Presence {
+        &mut self.presence
+    }
+
+    pub const fn is_redirected(&self) -> bool {
+        self.redirected
     }
 
     pub const fn feed(&self) -> &Feed {
@@ -260,6 +275,7 @@ impl Session {
             inbound: InboundIds::default(),
             will: None,
             away: None,
+            presence: Added::default(),
             redirected: false,
             backlog: None,
             reloading: false,
@@ -292,6 +308,7 @@ impl Session {
             ..Session::new(mount, record.uid, client_id, record.principal)
         };
         session.stored.confirm_revision(Some(revision));
+        *session.presence = Presence::new(record.kind & OWES_PRESENCE != 0);
         session
     }
 
@@ -309,7 +326,7 @@ impl Session {
             principal: self.principal.clone(),
             claims: self.claims.clone(),
             will: self.will.as_deref().cloned(),
-            kind: 0,
+            kind: if self.presence.is_owed() { OWES_PRESENCE } else { 0 },
         }
     }
 
@@ -359,6 +376,7 @@ impl Session {
     pub fn disown(&mut self) -> Vec<GroupRef> {
         (self.will, self.expiry_secs, self.busy) = (None, 0, false);
         self.stored.confirm_revision(None);
+        *self.presence = Presence::default();
         let kept = self.subscriptions.values_mut().filter(|_| self.persistent);
         kept.filter_map(Subscription::forget_group).collect()
     }

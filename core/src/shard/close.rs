@@ -113,6 +113,8 @@ impl Shard {
                 Disconnected::ByBroker(reason) => [("by", "broker"), ("reason", reason.name())],
             };
             client_events::emit(&mut self.cx, session, ClientEvent::Disconnect, &details);
+            self.cx.report_counts(id);
+            self.cx.record_activity(session, || crate::activity::Kind::Disconnected(how));
         }
         self.detach(id, session, will, was_online);
         self.end_parts(id);

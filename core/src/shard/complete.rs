@@ -58,7 +58,10 @@ impl Shard {
         // When several nodes compete for a record, all but one get a conflict.
         let contested = matches!(op, Op::Lease | Op::Takeover { .. } | Op::Lead { .. } | Op::Resign { .. });
         // These conflict if the session has moved to another node.
-        let of_session = matches!(op, Op::Cursor { .. } | Op::Offline { .. } | Op::RewriteFilters { .. });
+        let of_session = matches!(
+            op,
+            Op::Cursor { .. } | Op::Offline { .. } | Op::RewriteFilters { .. } | Op::Presence { .. }
+        );
         let expected_conflict = (contested || of_session && self.cx.is_clustered())
             && matches!(result, CommitResult::Refused(Refusal::Conflict { .. }));
         if !matches!(result, CommitResult::Done { .. }) && !expected_conflict {
@@ -97,6 +100,9 @@ impl Shard {
             }
             Op::Offline { session, cursor: true } => self.offline_cursor_stored(session, &result),
             Op::Offline { session, cursor: false } => self.offline_record_stored(session, &result),
+            Op::Presence { session, is_online, has_record } => {
+                self.presence_stored(session, (is_online, has_record), &result)
+            }
             Op::End { will } => {
                 if let Some(will) = will.filter(|_| !matches!(result, CommitResult::Done { .. })) {
                     // The session has ended, so the client ID is no longer known.
@@ -237,6 +243,7 @@ impl Shard {
             | Op::Offline { .. }
             | Op::End { .. }
             | Op::Event { .. }
+            | Op::Presence { .. }
             | Op::Watermark
             | Op::Lease
             | Op::Lead { .. }
@@ -427,6 +434,7 @@ fn name(op: &Op) -> &'static str {
         Op::Offline { .. } => "session going offline",
         Op::End { .. } => "session end",
         Op::Event { .. } => "client event",
+        Op::Presence { .. } => "presence",
         Op::RewriteFilters { .. } => "subscription rewrite",
         Op::Will { .. } => "will",
         Op::GroupCursor { .. } => "group cursor",

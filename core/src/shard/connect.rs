@@ -5,6 +5,7 @@
 //! its session from another node if necessary. `choose_session` resumes, replaces or creates the session and
 //! writes its record if it needs one. `go_online` sends the CONNACK once that write has completed.
 
+use crate::activity::Kind;
 use crate::authz::{Access, Request};
 use crate::codec::{ConnAck, Connect, Packet, Property, Props, PropsBuf, Reason, Version};
 use crate::conn::alias::{AliasesIn, AliasesOut};
@@ -19,9 +20,11 @@ use crate::pending::ops::{Connecting, Op};
 use crate::persistence;
 use crate::quota::connect::QuotaCheck;
 use crate::report::client_events::{self, ClientEvent};
+use crate::session::presence::Presence;
 use crate::session::will::Will;
 use crate::session::{Login, Session};
 use crate::shard::close::for_each_qos0;
+use crate::shard::presence;
 use crate::shard::{Shard, timeouts};
 use crate::store::port::{CommitResult, Refusal, Write};
 use crate::sys::Drop;
@@ -184,6 +187,11 @@ impl Shard {
         }
         let mut writes = Vec::new();
         let mut published_will = None;
+        // The new connection takes over what the previous one owes.
+        let former =
+            found.and_then(|old| self.cx.clients.session(old)).map(|old| core::mem::take(old.presence_mut()));
+        let owes_presence =
+            former.is_some_and(Presence::is_owed) || presence::is_shown(&self.cx, mount.tenant(), client_id);
         if let Some(old) = discarded {
             writes = self.end_session_writes(old);
         } else if let Some(old) = chosen
@@ -227,11 +235,12 @@ impl Shard {
             will,
         };
         let mut owes_event = crate::field::Added::default();
-        *owes_event =
-            client_events::is_wanted(&self.cx, (mount.tenant(), client_id), ClientEvent::Disconnect);
+        *owes_event = owes_presence
+            || client_events::is_wanted(&self.cx, (mount.tenant(), client_id), ClientEvent::Disconnect);
         let Some(session) = self.cx.clients.live_session(session_id) else { return };
         let persists = !session.is_persistent() && expiry > 0;
         let replaced = session.attach(login);
+        *session.presence_mut() = Presence::new(owes_presence);
         // The will to put back if the commit fails.
         let previous = if writes.is_empty() { replaced } else { published_will };
         let must_store = session.needs_record() || *owes_event;
@@ -378,6 +387,7 @@ impl Shard {
             // The counters start again if the tenant was deleted while the CONNECT waited for the store.
             tenant.counters.connected = tenant.counters.connected.saturating_sub(1);
             let tenant = Box::from(&*tenant.name);
+            self.cx.activity.refuse(reason);
             self.cx.log(LogEvent::Refused { tenant, client_id, user, source, reason });
         }
         self.quotas.release_conn(&mut self.cx, id, tenant);
@@ -415,8 +425,16 @@ impl Shard {
             ("session_present", if present { "true" } else { "false" }),
         ];
         client_events::emit(&mut self.cx, session, ClientEvent::Connect, &details);
+        let (user, address) = (admission.identity.principal.as_deref(), admission.identity.claims.source);
+        self.cx.record_activity(session, || Kind::Connected {
+            user: user.map(Box::from),
+            address,
+            version: connect.version,
+            is_resumed: present,
+        });
         self.claim_client(session);
         self.attach(id, session);
+        self.update_presence(session);
         self.cx.resume_input(id);
         self.check_pause(id);
     }

@@ -57,8 +57,9 @@ impl Shard {
         let mut writes = Vec::new();
         for id in ids {
             let Some(session) = self.cx.clients.session(id) else { continue };
-            // A deleted tenant's wills are discarded.
+            // A deleted tenant's wills and presence messages are discarded.
             session.take_will();
+            *session.presence_mut() = Default::default();
             let (conn, waiting) = (session.conn(), session.take_waiting_connect());
             if let Some((waiting, _)) = waiting {
                 // 0x98 (Administrative action) is not valid in a CONNACK.

@@ -108,21 +108,24 @@ impl Shard {
 
     /// Ends a session that has lost its connection, or takes it offline if it has to remain.
     pub(crate) fn end_or_go_offline(&mut self, id: SessionId) {
-        let redirected = self.awaits_redirect(id);
+        let (redirected, is_expected) = (self.awaits_redirect(id), self.presence_hold_ms(id) > 0);
         let Some(session) = self.cx.clients.live_session(id) else { return };
-        if !session.outlives_connection() && !redirected {
+        let stays = session.outlives_connection() || redirected;
+        if !stays && !session.presence().is_owed() {
             let writes = self.end_session_writes(id);
             self.commit_end(writes);
             return;
         }
         sharing::report_presence(&mut self.cx, id);
         sharing::return_queued(&mut self.cx, id);
-        self.persistence.store_offline(&mut self.cx, id);
+        if stays || is_expected {
+            self.persistence.store_offline(&mut self.cx, id);
+        }
         self.schedule_deadlines(id);
         offline::watch_backlog(&mut self.cx, id);
     }
 
-    /// Schedules an offline session's expiry and will.
+    /// Schedules an offline session's expiry, will and presence message.
     pub(crate) fn schedule_deadlines(&mut self, id: SessionId) {
         let now = self.cx.clients.now.mono;
         let Some(session) = self.cx.clients.live_session(id) else { return };
@@ -136,6 +139,7 @@ impl Shard {
             Some(delay) => self.deadlines.set(id, Due::Will, now.after_millis(u64::from(delay) * 1000)),
             None => {}
         }
+        self.update_presence(id);
     }
 
     /// Schedules a restored session's expiry after the rest of its interval instead of the whole interval.
@@ -153,7 +157,7 @@ impl Shard {
     pub(crate) fn expiry_due(&mut self, id: SessionId) {
         let (now, hold_secs) = (self.cx.clients.now, self.cx.will_hold_secs());
         let Some(session) = self.cx.clients.session(id).filter(|s| s.away().is_some()) else { return };
-        if session.expiry_secs() == u32::MAX || session.conn().is_some() {
+        if session.expiry_secs() == u32::MAX || session.conn().is_some() || session.presence().is_owed() {
             return;
         }
         let left = session.offline_millis_left(session.expiry_secs(), hold_secs, now);
@@ -192,6 +196,9 @@ impl Shard {
     pub(crate) fn end_session_writes(&mut self, id: SessionId) -> Vec<Write> {
         offline::unwatch_backlog(&mut self.cx, id);
         let (mut writes, now) = (self.fire_will(id, false), self.cx.clients.now);
+        if self.cx.clients.session(id).is_some_and(|session| session.presence().is_owed()) {
+            writes.extend(self.presence_append(id, false));
+        }
         if let Some(session) = self.cx.clients.session(id) {
             // Otherwise groups could reassign the returned messages to it before they learn that it has left.
             session.detach(now);
@@ -281,12 +288,12 @@ impl Shard {
         if present {
             self.schedule_deadlines(id);
         } else {
+            session.take_will();
             // The new session must leave nothing behind. If the store did apply the write, the delete undoes
             // it.
             let revision = session.stored().revision().unwrap_or(Seq(0));
             session.stored_mut().assume_revision(Some(revision));
-            let mut writes = self.end_session_writes(id);
-            writes.retain(|w| !matches!(w, Write::Append(_)));
+            let writes = self.end_session_writes(id);
             self.commit_end(writes);
         }
     }
@@ -319,5 +326,6 @@ impl Shard {
                 session.stored_mut().adopt_revision(result);
             }
         }
+        self.update_presence(id);
     }
 }

@@ -16,6 +16,7 @@ mod fanout_queue;
 pub(crate) mod fence;
 mod lifecycle;
 mod parts;
+mod presence;
 pub(crate) mod publish;
 mod receive;
 mod replay;
@@ -399,9 +400,16 @@ impl Shard {
     /// Replaces the settings for messages that are accepted from now on, and the declared groups and streams. Poll
     /// afterwards.
     pub fn set_intake(&mut self, intake: Intake) {
-        *self.cx.intake = intake;
+        let former = core::mem::replace(&mut *self.cx.intake, intake);
+        self.follow_presence(&former);
         self.adapt_lease();
         self.groups.follow_declarations(&mut self.cx);
+    }
+
+    /// What clients have done. It is collected only on request, and has no influence on any output.
+    #[doc(hidden)]
+    pub const fn activity(&mut self) -> &mut crate::activity::Recorder {
+        &mut self.cx.activity
     }
 
     /// Replaces the restrictions of the tenants that hold too much memory.

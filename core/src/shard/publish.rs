@@ -180,6 +180,7 @@ impl Shard {
                 !((topic.starts_with("$SYS/broker/connection/") || topic.starts_with(RESERVED_PREFIX))
                     && session.client_id().starts_with(CONNECTOR_PREFIX))
             });
+            let reserved = reserved.or(super::presence::protect(&self.cx.intake, mount.tenant(), topic));
             let (denied, per_publish) = match (reserved, session.permissions()) {
                 (None, Some(permissions)) => {
                     let verdict = permissions.check(&request);
@@ -197,6 +198,10 @@ impl Shard {
         let denied = self.publisher_cache.as_ref().and_then(|c| c.denied);
         let Some(conn) = self.cx.clients.live_conn(id) else { return Ok(()) };
         let version = conn.version();
+        if let Some(count) = conn.traffic_mut().count_publish() {
+            let gap = self.cx.activity.sample(mount.tenant(), topic, (count, publish.payload.len()), wall);
+            conn.traffic_mut().sample_after(gap);
+        }
         let pending =
             publish.qos == QoS::ExactlyOnce && conn.acks().contains(AckKind::PubRec, publish.packet_id);
         if publish.qos > QoS::AtMostOnce {

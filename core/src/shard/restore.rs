@@ -303,7 +303,7 @@ impl Shard {
         &mut self,
         tenant: TenantId,
         client_id: Box<str>,
-        record: SessionRecord,
+        mut record: SessionRecord,
         revision: Seq,
         watermark: Option<&(u64, Position)>,
         cursor: &CursorRecord,
@@ -318,6 +318,7 @@ impl Shard {
             &record.claims,
         );
         let was_online = record.away_since.is_none();
+        super::presence::mark_if_connected(&self.cx, (tenant, &client_id), &mut record);
         let mut session = Session::restored(Mount::new(tenant), client_id, record, revision, now);
         session.set_permissions(permissions);
         let mut base = cursor.base.clone();
@@ -434,7 +435,7 @@ impl Shard {
     pub(crate) fn after_restart(&mut self, id: SessionId) {
         let redirected = self.awaits_redirect(id);
         let Some(session) = self.cx.clients.live_session(id) else { return };
-        if !session.outlives_connection() && !redirected {
+        if !session.outlives_connection() && !redirected && !session.presence().is_owed() {
             let writes = self.end_session_writes(id);
             self.commit_end(writes);
             return;

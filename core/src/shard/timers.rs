@@ -68,6 +68,7 @@ impl Shard {
             match due {
                 Due::End => self.expiry_due(session),
                 Due::Will => self.will_due(session),
+                Due::Presence => self.presence_due(session),
             }
         }
         self.schedule.set_due_deadlines(self.deadlines.next().is_some_and(|at| at <= now));

@@ -177,9 +177,22 @@ impl Authenticator {
             (Some(Owner::Tenant(name)), _) => Some(name),
             (Some(Owner::Default) | None, Some(name)) => Some(name.clone()),
             (Some(Owner::Default), None) => self.default_tenant.clone(),
-            (None, None) => None,
+            // The user is unknown, but its name may start with its tenant's.
+            (None, None) => attempt.user.as_deref().and_then(|user| Some(user.split_once(':')?.0.to_owned())),
         };
         self.record_refusal(tenant, attempt, now);
+    }
+
+    /// Lists a client whose certificate was refused during the TLS handshake, which has logged it. Its ID is unknown.
+    pub(super) fn record_certificate(
+        &self,
+        tenant: Option<&str>,
+        ip: Option<IpAddr>,
+        why: &'static str,
+        now: Now,
+    ) {
+        let attempt = Attempt::new("", None, ip, vec![RefusalReason { by: Link::Certificate.as_str(), why }]);
+        self.state.refused.add(tenant, attempt, now.wall);
     }
 
     /// Records an authenticated client that the node's `limit` refused.
@@ -197,17 +210,18 @@ impl Authenticator {
 
     /// Logs a refused login, and lists it for its tenant if that exists.
     pub(crate) fn record_refusal(&self, tenant: Option<String>, attempt: Attempt, now: Now) {
-        let tenant = tenant.filter(|name| self.registry.load().id(name).is_some());
+        let (id, tenant) = tenant.and_then(|name| Some((self.registry.load().id(&name)?, name))).unzip();
         let cause = attempt.said.last().map_or("no authenticator accepted it", |said| said.why);
         let (state, held_back) = (Arc::clone(&self.state), self.gate.may_log(cause, now));
         tokio::spawn(async move {
             if let Some(held_back) = held_back {
-                let checks: Vec<String> =
-                    attempt.said.iter().map(|said| format!("{}: {}", said.by, said.why)).collect();
                 let client = ClientText::new(&attempt.client_id, usize::MAX);
                 let user = ClientText::new(attempt.user.as_deref().unwrap_or_default(), usize::MAX);
                 let address = attempt.address.map(tracing::field::display);
-                tracing::warn!(tenant, %client, %user, address, cause = checks.join("; "), held_back, "login refused");
+                tracing::warn!(tenant, %client, %user, address, cause = attempt.cause(), held_back, "login refused");
+            }
+            if let Some(id) = id.filter(|_| !attempt.client_id.is_empty()) {
+                state.activity().add_refusal(id, &attempt.client_id, now.wall, attempt.as_happening());
             }
             state.refused.add(tenant.as_deref(), attempt, now.wall);
         });

@@ -46,6 +46,22 @@ pub struct Handshaker {
     pub(super) tls: Option<Arc<TlsListener>>,
 }
 
+/// Why a client's certificate was refused, if that is what ended a TLS handshake.
+fn certificate_problem(error: &io::Error) -> Option<&'static str> {
+    use rustls::CertificateError::{
+        Expired, ExpiredContext, Revoked, UnknownIssuer, UnknownRevocationStatus,
+    };
+    Some(match error.get_ref()?.downcast_ref()? {
+        rustls::Error::InvalidCertificate(Revoked) => "it is revoked",
+        rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. }) => "it has expired",
+        rustls::Error::InvalidCertificate(UnknownIssuer) => "its issuer is not trusted",
+        rustls::Error::InvalidCertificate(UnknownRevocationStatus) => "there is no valid CRL for it",
+        rustls::Error::InvalidCertificate(_) => "it is invalid; the node's log has the cause",
+        rustls::Error::NoCertificatesPresented => "the client sent none",
+        _ => return None,
+    })
+}
+
 /// Classifies a TLS error. A refused certificate or an incompatible client is logged as a warning, like a wrong password;
 /// other failures are routine.
 fn classify_tls_error(error: io::Error) -> HandshakeError {
@@ -297,10 +313,14 @@ impl Handshaker {
             tls_peer.choose(auth.identities(), (&listener, files), accepts_certificates, name)
         };
         let stream = tokio::select! {
-            stream = tls.accept_for_tenant(stream, now, choose) => stream.map_err(classify_tls_error)?,
+            stream = tls.accept_for_tenant(stream, now, choose) => stream,
             () = stalled => return Err(HandshakeError::TimedOut("the TLS handshake")),
         };
-        let (prefixed, session) = stream.into_inner();
+        if let Some(why) = stream.as_ref().err().and_then(certificate_problem) {
+            let tenant = tls_peer.chosen_tenant().or(listener.tenant.as_deref());
+            self.acceptor.authenticator.record_certificate(tenant, ip, why, self.acceptor.clock.now());
+        }
+        let (prefixed, session) = stream.map_err(classify_tls_error)?.into_inner();
         // On such a listener the TLS peer is the proxy, whose certificate must not identify its clients.
         let chain =
             session.peer_certificates().filter(|_| !listener.proxy_identity && !tls_peer.uses_tenant_ca());

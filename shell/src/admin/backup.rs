@@ -1,5 +1,6 @@
 //! Selects what a backup contains.
 
+use super::alarm_history::AlarmsObject;
 use super::drops::DropsObject;
 use super::listeners::ListenerObject;
 use super::records::{AuditObject, Object, TenantObject, encode, key};
@@ -9,10 +10,10 @@ use crate::model::operators::LoginObject;
 use mast_core::ids::TenantId;
 use std::io;
 
-/// Whether an object belongs in a full backup, or in that of the tenant `only`. Console logins and drop statistics are
-/// never backed up. A listener opens a port on the machine, so a tenant's backup omits it.
+/// Whether an object belongs in a full backup, or in that of the tenant `only`. Console logins, drop statistics and past
+/// alarms are never backed up. A listener opens a port on the machine, so a tenant's backup omits it.
 pub(crate) fn includes(object: &StoredObject, only: Option<&str>) -> bool {
-    ![LoginObject::KIND, DropsObject::KIND].contains(&object.kind)
+    ![LoginObject::KIND, DropsObject::KIND, AlarmsObject::KIND].contains(&object.kind)
         && only.is_none_or(|tenant| {
             object.tenant.as_deref() == Some(tenant) && object.kind != ListenerObject::KIND
         })

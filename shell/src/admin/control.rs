@@ -315,6 +315,7 @@ impl Control {
 
     /// Releases the ID and name of a closed tenant that has no data left.
     pub fn drop_tenant(&self, id: TenantId) {
+        self.auth.activity().forget(id);
         let mut tenants = self.tenants();
         tenants.closed.remove(&id);
         tenants.all = tenants.all.without(id);

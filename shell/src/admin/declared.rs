@@ -12,7 +12,7 @@ use crate::config::declared::{MAX_GROUPS, MAX_STREAMS};
 use crate::config::given::Settings;
 use crate::config::kind::{show_size, show_time};
 use crate::config::{ConfigErrors, declared as keys};
-use crate::model::declared::{GroupObject, StreamObject};
+use crate::model::declared::{GroupObject, PresenceObject, StreamObject};
 use crate::nats::cluster_record::DECLARATIONS;
 use mast_core::codec::{Connect, Packet, Property, PropsBuf, Version};
 use mast_core::declared::anchor_id;
@@ -144,6 +144,12 @@ impl Declaration for StreamObject {
 }
 
 impl Resource for GroupObject {
+    async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
+        admin.apply_intake().await
+    }
+}
+
+impl Resource for PresenceObject {
     async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
         admin.apply_intake().await
     }

@@ -1,4 +1,4 @@
-//! Builds the shards' [`Intake`] from the configuration, the connectors, and the declared groups and streams.
+//! Builds the shards' [`Intake`] from the configuration, the connectors, and the tenants' groups, streams and presence.
 
 use super::Admin;
 use super::problem::Problem;
@@ -74,6 +74,8 @@ impl Inputs {
             let Some(tenant) = registry.id(&group.tenant) else { continue };
             intake.declare_group(tenant, &group.name, group.policy());
         }
+        let presence = config.additions().declared.presence.iter().chain(state.presence.keys().flatten());
+        presence.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| intake.show_presence(tenant));
         intake
     }
 }

@@ -5,6 +5,8 @@
 //! applied and only then acknowledged. An acknowledged change therefore survives a restart, and no change is partly
 //! applied. Settings of the configuration file are not stored here: each setting has one owner.
 
+mod activity;
+pub(crate) mod alarm_history;
 pub mod api;
 pub mod audit;
 pub mod authenticators;
@@ -118,6 +120,8 @@ pub struct Admin {
     pub(crate) connectors: connectors::Connectors,
     history: history::History,
     intake: intake::Sources,
+    activity: activity::Collection,
+    past_alarms: alarm_history::AlarmHistory,
     login_throttle: identity::Throttle,
     traces: traces::Traces,
     /// Set once the node accepts clients.
@@ -288,6 +292,7 @@ impl Admin {
             progress: propagation::Progress::default(),
             pending,
             drops: Drops::new(&state, control.node()),
+            past_alarms: alarm_history::AlarmHistory::new(&state, control.node()),
             request_pools: api::fair_use::RequestPools::new(control.auth.shares(), &control.config()),
             state: RwLock::new(state),
             writer,
@@ -301,6 +306,7 @@ impl Admin {
             connectors: connectors::Connectors::default(),
             history: history::History::default(),
             intake: intake::Sources::default(),
+            activity: activity::Collection::default(),
             login_throttle: identity::Throttle::new(),
             traces: traces::Traces::default(),
             usage: OnceLock::new(),
@@ -377,7 +383,8 @@ impl Admin {
         batch.add_audit_records(&self.catalog())?;
         let next = batch.next;
         let count = batch.entries.len() as u64;
-        let log_kinds = [AuditObject::KIND, drops::DropsObject::KIND].map(Some);
+        let log_kinds =
+            [AuditObject::KIND, drops::DropsObject::KIND, alarm_history::AlarmsObject::KIND].map(Some);
         let is_log = batch.entries.iter().all(|entry| log_kinds.contains(&records::kind_of(&entry.key)));
         let (writes, installs): (Vec<Write>, Vec<_>) =
             batch.entries.into_iter().map(|entry| (entry.write, (entry.key, entry.install))).unzip();

@@ -41,6 +41,8 @@ impl Process {
         super::usage::start(admin);
         let admin = Arc::downgrade(admin);
         tokio::spawn(super::history::record(admin.clone()));
+        tokio::spawn(super::activity::follow(admin.clone()));
+        tokio::spawn(super::api::alarms::watch(admin.clone()));
         metrics.register(move |out| {
             let Some(admin) = admin.upgrade() else { return };
             let registry = admin.control.registry();
@@ -57,6 +59,12 @@ impl Process {
             };
             admin.history.write_metrics(label_of, out);
             admin.write_connector_metrics(out);
+            out.counter(
+                "mast_activity_skipped_total",
+                "Device events and traffic samples that came too fast to be recorded.",
+                &[],
+                admin.control.auth.activity().skipped(),
+            );
             if let Some(usage) = admin.usage.get() {
                 usage.write_metrics(out);
             }

@@ -81,7 +81,7 @@ macro_rules! read_on_demand {
 }
 
 read_on_demand!(TokenObject, MarkObject, AuditObject, super::drops::DropsObject);
-read_on_demand!(OperatorObject, LoginObject, BrandingObject);
+read_on_demand!(OperatorObject, LoginObject, BrandingObject, super::alarm_history::AlarmsObject);
 
 impl Resource for LimitObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {

@@ -1,5 +1,6 @@
 //! The registry of admin resources, and the in-memory copy of their stored objects.
 
+use super::alarm_history::AlarmsObject;
 use super::authenticators::{AuthenticatorObject, ChainObject};
 use super::bans::BanObject;
 use super::catalog::Catalog;
@@ -15,7 +16,7 @@ use super::records::{
 use super::rules::RulesObject;
 use super::tenant_identity::{ClaimObject, IdentityObject};
 use super::{Admin, Batch};
-use crate::model::declared::{GroupObject, StreamObject};
+use crate::model::declared::{GroupObject, PresenceObject, StreamObject};
 use crate::model::operators::{BrandingObject, LoginObject, OperatorObject};
 use crate::store::AdminRecord;
 use mast_core::store::key::Key;
@@ -71,6 +72,7 @@ pub(super) fn is_named_by_tenant(kind: &str) -> bool {
         DropsObject::KIND,
         GroupObject::KIND,
         StreamObject::KIND,
+        PresenceObject::KIND,
     ]
     .contains(&kind)
 }
@@ -179,6 +181,7 @@ kinds! {
     ClaimObject => claims,
     StreamObject => streams,
     GroupObject => groups,
+    PresenceObject => presence,
     ListenerObject => listeners,
     ChainObject => chains,
     ConnectorObject => connectors,
@@ -189,6 +192,7 @@ kinds! {
     MarkObject => marks,
     AuditObject => audit,
     DropsObject => drops,
+    AlarmsObject => alarms,
 }
 
 impl State {

@@ -1,5 +1,6 @@
 //! Charges the memory of stored objects to the tenants that own them.
 
+use super::alarm_history::AlarmsObject;
 use super::catalog::Catalog;
 use super::drops::DropsObject;
 use super::problem::Problem;
@@ -90,7 +91,7 @@ impl Admin {
                 continue;
             };
             let is_assured = match kind_of(key).unwrap_or_default() {
-                TenantObject::KIND | LimitObject::KIND | DropsObject::KIND => true,
+                TenantObject::KIND | LimitObject::KIND | DropsObject::KIND | AlarmsObject::KIND => true,
                 LoginObject::KIND => self.catalog().count(LoginObject::KIND, tenant) < ASSURED_LOGINS,
                 _ => false,
             };

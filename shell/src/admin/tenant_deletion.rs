@@ -115,6 +115,7 @@ impl Admin {
         self.history.forget(tenant);
         self.traces.forget(tenant);
         self.drops.forget(tenant);
+        self.past_alarms.forget(tenant);
         self.control.auth.bans.lift(|ban| ban.tenant.as_deref() == Some(tenant));
         self.control.auth.refused.forget(tenant);
     }

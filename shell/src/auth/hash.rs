@@ -111,6 +111,18 @@ impl StoredHash {
         }
     }
 
+    /// A new random password with its hash. The password has 120 bits, so it needs no expensive hash against guessing.
+    pub(crate) fn generate() -> Result<(String, StoredHash), HashProblem> {
+        const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
+        const ITERATIONS: NonZeroU32 = NonZeroU32::new(101).unwrap();
+        let (mut random, mut salt, mut hash) = ([0; 24], vec![0; 12], vec![0; 64]);
+        rand::fill(&mut random).and(rand::fill(&mut salt)).map_err(|_| HashProblem::Failed)?;
+        let password =
+            String::from_iter(random.map(|byte| char::from(ALPHABET[usize::from(byte) % ALPHABET.len()])));
+        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, ITERATIONS, &salt, password.as_bytes(), &mut hash);
+        Ok((password, Self::Pbkdf2 { iterations: ITERATIONS, salt, hash }))
+    }
+
     /// A new argon2id hash with a random salt.
     pub fn create(password: &[u8]) -> Result<Self, HashProblem> {
         let mut salt = vec![0; 16];

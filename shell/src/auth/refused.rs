@@ -1,7 +1,9 @@
 //! A bounded in-memory history of refused logins, for troubleshooting: the client, its address and each authenticator's
 //! reason. Repeats of the same login are counted in one entry. Passwords and tokens are never recorded.
 
+use crate::obs::activity::Happening;
 use mast_core::codec::Reason;
+use mast_core::tenant::limits::Row;
 use std::{
     collections::{HashMap, VecDeque},
     net::IpAddr,
@@ -29,10 +31,14 @@ pub struct RefusalReason {
 }
 
 impl RefusalReason {
-    /// The cause of a refusal after authentication, by its CONNACK reason code.
-    pub(crate) fn by_shard(reason: Reason) -> RefusalReason {
+    /// The cause of a refusal after authentication, by its CONNACK reason code and the tenant limit behind it.
+    pub(crate) fn by_shard(reason: Reason, limit: Option<Row>) -> RefusalReason {
         let (by, why) = match reason {
-            Reason::QUOTA_EXCEEDED => ("limit", "a connection, session or storage limit is reached"),
+            Reason::QUOTA_EXCEEDED => match limit {
+                Some(Row::Connections) => ("limit", "the tenant's limit `connections` is reached"),
+                Some(_) => ("limit", "the tenant's limit `persistent_sessions` is reached"),
+                None => ("limit", "the tenant has used its share of the store or of the memory"),
+            },
             Reason::CONNECTION_RATE_EXCEEDED => ("limit", "the tenant's connection rate is exceeded"),
             Reason::NOT_AUTHORIZED => {
                 ("session", "the client id belongs to another user, or the will topic is denied")
@@ -97,6 +103,19 @@ impl Attempt {
     ) -> Attempt {
         let truncate = |text: &str| text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned();
         Attempt { client_id: truncate(client_id), user: user.map(truncate), address, said }
+    }
+
+    /// The reasons of all checks in one line.
+    pub(crate) fn cause(&self) -> String {
+        Vec::from_iter(self.said.iter().map(|said| format!("{}: {}", said.by, said.why))).join("; ")
+    }
+
+    pub(crate) fn as_happening(&self) -> Happening {
+        Happening::Refused {
+            user: self.user.as_deref().map(Box::from),
+            address: self.address,
+            reason: self.cause().into(),
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The active authentication state: password files, JWT keys, the HTTP authenticator, bans and authorization rules. A
 //! reload validates every file first, so it applies completely or not at all.
 
+use crate::obs::activity::ActivityLog;
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
@@ -74,6 +75,8 @@ pub struct Profile {
 
 /// The active authentication state, shared by listeners and shards.
 pub struct AuthState {
+    /// It is here because refused logins are part of it.
+    activity: ActivityLog,
     passwords: ArcSwapOption<PasswordVerifier>,
     /// Checks all passwords, so that its limits apply to the whole process. `passwords` is either empty or this same
     /// verifier.
@@ -234,6 +237,7 @@ impl AuthState {
             rights: ArcSwap::from_pointee(checked.rights),
             bans,
             refused: RefusedLogins::default(),
+            activity: ActivityLog::for_budget(checked.memory_budget),
             flapping: FlapDetector::default(),
             shares,
         };
@@ -325,6 +329,10 @@ impl AuthState {
     /// The users that can log in at a listener with a password.
     pub(crate) fn logins_at(&self, listener: &str) -> Option<Arc<Logins>> {
         self.listener_logins.load().get(listener).cloned().or_else(|| Some(self.passwords()?.logins()))
+    }
+
+    pub(crate) const fn activity(&self) -> &ActivityLog {
+        &self.activity
     }
 
     pub(crate) const fn verifier(&self) -> &Arc<PasswordVerifier> {

@@ -113,7 +113,7 @@ fn explain_remotely(args: &ExplainArgs, before: ConfigArgs) -> Result<(bool, Str
         address: args.address.clone(),
         token_file: args.token_file.clone(),
         config: args.config.clone().merged_with(before).config,
-        json: false,
+        ..Default::default()
     };
     let attributes: BTreeMap<_, _> = args.attr.iter().cloned().collect();
     let question = json!({

@@ -7,6 +7,7 @@ mod client;
 mod config;
 mod doctor;
 mod download;
+mod help;
 mod import;
 mod interrupt;
 mod limits;
@@ -14,11 +15,12 @@ mod partial;
 mod passwd;
 mod replay;
 mod salvage;
+mod shared_flags;
 
 use std::{ffi::OsString, io::Write, path::PathBuf, process::ExitCode, sync::Arc};
 
 use clap::{
-    Args, CommandFactory, Parser, Subcommand,
+    ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand,
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
@@ -94,7 +96,19 @@ enum Command {
     },
     /// Replay a recording from `mast --record DIR`: verify that the core's output is identical, and show what it did.
     Replay(replay::ReplayArgs),
-    /// List, create and delete tenants of a running broker.
+    /// Write tenants, users, rules and all other stored settings to files, to keep them in Git.
+    Export(admin::ExportArgs),
+    /// Make a running broker match the files in a directory.
+    Apply(admin::ApplyArgs),
+    /// Name the brokers that you administer, and choose the current one.
+    Context(admin::ContextArgs),
+    /// Show what has happened to a device: connects, disconnects, refusals, drops and traffic.
+    Device(admin::DeviceArgs),
+    /// Show the clients and topics with the most traffic in the last minutes.
+    Busiest(admin::BusiestArgs),
+    /// List current and past alarms.
+    Alarms(admin::AlarmsArgs),
+    /// List, create, change and delete tenants of a running broker.
     Tenant(admin::TenantArgs),
     /// List, create, update and delete a tenant's users.
     User(Box<admin::UserArgs>),
@@ -266,11 +280,15 @@ impl ConfigArgs {
 pub fn main(serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> ExitCode {
     // clap ends the process itself: 2 for wrong usage, 0 for --help and --version.
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    let cli = parse(&arguments).unwrap_or_else(|e| e.exit());
+    let matches = match_arguments(&arguments).unwrap_or_else(|e| e.exit());
+    let cli = || Cli::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
     // The Kafka client links a second TLS provider, so libraries cannot choose a default. Installing one fails only if
     // one is already set.
     drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
-    let done = run(cli, serve);
+    let done = shared_flags::watch_interval(&matches).and_then(|interval| match interval {
+        Some(interval) => shared_flags::watch(interval, || run(cli(), |_| Ok(()))),
+        None => run(cli(), serve),
+    });
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -284,8 +302,11 @@ pub fn main(serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> ExitCode {
 
 /// Parses a command line. In the client commands, `-h` sets the host, as in Mosquitto's clients. A final `-h` without a
 /// host shows the help instead.
-fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(arguments).map_err(|error| {
+fn match_arguments(arguments: &[OsString]) -> Result<ArgMatches, clap::Error> {
+    let parse = |arguments: &[OsString]| {
+        help::grouped(Cli::command()).try_get_matches_from(shared_flags::move_behind_command(arguments))
+    };
+    parse(arguments).map_err(|error| {
         let of_host = |value: &ContextValue| matches!(value, ContextValue::String(s) if s.contains("--host"));
         let lacks_host = error.kind() == ErrorKind::InvalidValue
             && error.get(ContextKind::InvalidArg).is_some_and(of_host)
@@ -295,7 +316,7 @@ fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
         }
         let mut with_help = arguments[..arguments.len() - 1].to_vec();
         with_help.push("--help".into());
-        Cli::try_parse_from(with_help).err().unwrap_or(error)
+        parse(&with_help).err().unwrap_or(error)
     })
 }
 
@@ -327,6 +348,12 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Salvage(args) => salvage::run(args),
         Command::Import { command } => import::run(command),
         Command::Replay(args) => replay::run(&args),
+        Command::Export(args) => admin::export(args),
+        Command::Apply(args) => admin::apply(args),
+        Command::Context(args) => admin::context(args),
+        Command::Device(args) => admin::device(args),
+        Command::Busiest(args) => admin::busiest(args),
+        Command::Alarms(args) => admin::alarms(args),
         Command::Tenant(args) => admin::tenant(args),
         Command::User(args) => admin::user(*args),
         Command::Token(args) => admin::token(args),
@@ -394,6 +421,10 @@ fn print(bytes: &[u8]) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+        Cli::from_arg_matches(&match_arguments(arguments)?)
+    }
 
     #[test]
     fn the_command_definitions_pass_claps_checks() {

@@ -14,6 +14,8 @@ pub(crate) struct Additions {
     pub messages: super::messages::Messages,
     pub usage: super::usage::Usage,
     pub listener_clients: BTreeMap<String, super::listener_clients::ListenerClients>,
+    /// The rule lists as they were written, by tenant. The node's is under `None`.
+    pub rule_keys: BTreeMap<Option<String>, Vec<super::rules::RuleKeys>>,
     pub declared: super::declared::Declarations,
 }
 

@@ -49,11 +49,20 @@ section! {
     }
 }
 
-/// The groups and streams of the configuration.
+section! {
+    /// A retained message for each client that says whether it is connected. See docs/devices.md.
+    PresenceKeys {
+        /// Keep $presence/<client> up to date.
+        enabled: bool = "false", Kind::Bool;
+    }
+}
+
+/// The groups and streams of the configuration, and its tenants with presence.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Declarations {
     pub groups: Vec<GroupObject>,
     pub streams: Vec<StreamObject>,
+    pub presence: Vec<String>,
 }
 
 fn invalid(layers: &mut Layers, section: &[&str], key: &str, problem: String) {
@@ -65,7 +74,7 @@ fn check(layers: &mut Layers, path: &[&str; 4], filter: &str) {
     let [.., kind, name] = *path;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
     if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_allowed) {
-        invalid(layers, path, "filter", format!("a {kind}'s name is 1 to 64 of A-Z, a-z, 0-9, _ and -"));
+        invalid(layers, path, "name", format!("a {kind}'s name is 1 to 64 of A-Z, a-z, 0-9, _ and -"));
     }
     let problem = match topic::check_filter(filter, &topic::Limits::default()) {
         _ if filter.is_empty() => "a topic filter is required",
@@ -124,6 +133,9 @@ fn stream(layers: &mut Layers, tenant: &str, name: &str) -> Option<StreamObject>
 pub(super) fn all(layers: &mut Layers, tenants: &[String]) -> Declarations {
     let mut all = Declarations::default();
     for tenant in tenants {
+        let presence =
+            PresenceKeys::build(&layers.section(&["tenant", tenant, "presence"], PresenceKeys::KEYS));
+        all.presence.extend(presence.is_ok_and(|keys| keys.enabled).then(|| tenant.clone()));
         for name in layers.children(&["tenant", tenant, "group"]) {
             all.groups.extend(group(layers, tenant, &name));
         }

@@ -8,7 +8,7 @@ use super::{
     bans::{BanKeys, Flapping},
     cluster::Cluster,
     connector::{ConnectorKeys, Connectors},
-    declared::{GroupKeys, StreamKeys},
+    declared::{GroupKeys, PresenceKeys, StreamKeys},
     http_auth::HttpAuth,
     identity::{CertificateKeys, Jwt, Tenant},
     kind::{Kind, Switch},
@@ -377,6 +377,7 @@ pub const SECTIONS: &[SectionDef] = &[
     },
     SectionDef { path: &["tenant", "*", "group", "*"], doc: GroupKeys::DOC, keys: GroupKeys::KEYS },
     SectionDef { path: &["tenant", "*", "stream", "*"], doc: StreamKeys::DOC, keys: StreamKeys::KEYS },
+    SectionDef { path: &["tenant", "*", "presence"], doc: PresenceKeys::DOC, keys: PresenceKeys::KEYS },
     SectionDef { path: &["connectors"], doc: Connectors::DOC, keys: Connectors::KEYS },
     SectionDef { path: &["rule", "*"], doc: RuleKeys::DOC, keys: RuleKeys::KEYS },
     SectionDef {

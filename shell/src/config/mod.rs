@@ -24,7 +24,7 @@ mod listener_clients;
 pub mod listeners;
 pub(crate) mod mapping;
 pub(crate) mod messages;
-mod nearest;
+pub(crate) mod nearest;
 pub mod place;
 pub mod reference;
 pub mod rules;
@@ -237,6 +237,7 @@ impl Sources {
                 messages,
                 usage,
                 listener_clients: listener_clients::all(layers),
+                rule_keys: rules::as_written(layers, &names),
                 declared: declared::all(layers, &names),
             },
         );

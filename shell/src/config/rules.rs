@@ -90,6 +90,20 @@ pub(super) fn rules(layers: &mut Layers, tenants: &[String]) -> RuleLists {
     lists
 }
 
+/// The keys of all valid rules, in order, for display. Each has its name.
+pub(super) fn as_written(layers: &Layers, tenants: &[String]) -> BTreeMap<Option<String>, Vec<RuleKeys>> {
+    let list = |path: &[&str]| {
+        let numbered =
+            layers.children(path).into_iter().filter_map(|name| Some((name.parse::<u32>().ok()?, name)));
+        Vec::from_iter(BTreeMap::from_iter(numbered).into_values().filter_map(|number| {
+            let keys = RuleKeys::build(&layers.section(&[path, &[&number]].concat(), RuleKeys::KEYS)).ok()?;
+            Some(RuleKeys { name: keys.name.clone().or(Some(number)), ..keys })
+        }))
+    };
+    let own = tenants.iter().map(|tenant| (Some(tenant.clone()), list(&["tenant", tenant, "rule"])));
+    own.chain([(None, list(&["rule"]))]).filter(|(_, rules)| !rules.is_empty()).collect()
+}
+
 /// Builds the rule list at `path`; `None` if there are no rules.
 fn list(layers: &mut Layers, path: &[&str], tenants: &[String]) -> Option<Arc<RuleList>> {
     let mut numbers = Vec::new();

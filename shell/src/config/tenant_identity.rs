@@ -87,6 +87,10 @@ impl Part {
         self.keys().iter().map(|(key, _)| *key).find(|key| *key == name)
     }
 
+    pub fn key_names(self) -> impl Iterator<Item = &'static str> {
+        self.keys().iter().map(|(key, _)| *key)
+    }
+
     /// Checks that every key is known and within its size limit, and that no readable one holds a private key.
     fn check(self, settings: &Settings) -> Result<(), InvalidSetting> {
         for (name, value) in settings {

@@ -165,3 +165,36 @@ pub fn reference() -> String {
     }
     out
 }
+
+/// The value of the node setting that the table names as a limit's default.
+pub(crate) fn node_default(config: &super::Config, row: Row) -> Option<u64> {
+    let settings = super::core_settings::settings_of(config);
+    let value = match LIMITS[row as usize].default {
+        "limits.max_subscriptions_per_session" => settings.max_filters_per_session.into(),
+        "limits.max_group_members" => settings.max_group_members.into(),
+        "limits.max_offline_bytes_per_tenant" => config.limits.max_offline_bytes_per_tenant,
+        "offline.max_messages" => settings.offline.max_messages,
+        "offline.max_bytes" => settings.offline.max_bytes,
+        "offline.application_max_bytes" => settings.application_max_bytes,
+        "mqtt.max_packet_size" => settings.max_packet.into(),
+        "mqtt.max_topic_bytes" => settings.topic_limits.max_bytes.into(),
+        "mqtt.max_topic_levels" => settings.topic_limits.max_levels.into(),
+        "mqtt.max_qos" => settings.max_qos as u64,
+        "mqtt.session_expiry_max" if settings.session_expiry_max < u32::MAX => {
+            settings.session_expiry_max.into()
+        }
+        "mqtt.keep_alive_max" if settings.keep_alive_max > 0 => settings.keep_alive_max.into(),
+        "mqtt.receive_maximum" => settings.receive_maximum.into(),
+        "mqtt.topic_alias_max" => settings.topic_alias_max.into(),
+        "mqtt.wildcard_available" => settings.wildcard_available.into(),
+        "mqtt.shared_available" => settings.shared_available.into(),
+        "mqtt.retain_available" => settings.retain_available.into(),
+        _ => return None,
+    };
+    Some(value).filter(|value| *value < u64::MAX)
+}
+
+/// The limits that a tenant can have of its own.
+pub(crate) fn own_keys() -> impl Iterator<Item = &'static Key> {
+    OWN_KEYS.iter().filter(|key| matches!(key.kind, Kind::Limit(_)))
+}

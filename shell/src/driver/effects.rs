@@ -109,10 +109,28 @@ impl Driver {
             // The floor is the position up to which this shard no longer needs the tenant's log.
             Effect::Floor { tenant, floor } => self.store.set_floor(self.setup.shard, tenant, Some(floor)),
             Effect::Answer { token, answer } => {
+                // The requester may read the activity next.
+                self.report_activity(0);
                 let peers = self.peers_of(&answer);
                 (self.setup.answer)(token, answer, peers);
             }
-            Effect::Log(event) => self.log(&event),
+            Effect::Log(event) => {
+                let is_quota = matches!(
+                    event,
+                    LogEvent::Refused { reason: mast_core::codec::Reason::QUOTA_EXCEEDED, .. }
+                );
+                let limit = is_quota.then(|| self.shard.activity().take_refusal()).flatten();
+                self.log(&event, limit);
+            }
+        }
+    }
+
+    /// Passes the shard's activity on, if it has more than `min_entries`.
+    pub(super) fn report_activity(&mut self, min_entries: usize) {
+        if let Some(logins) =
+            self.setup.logins.as_ref().filter(|_| self.shard.activity().pending() > min_entries)
+        {
+            logins.observed(self.shard.activity().take());
         }
     }
 
@@ -159,7 +177,7 @@ impl Driver {
         }
     }
 
-    fn log(&mut self, event: &LogEvent) {
+    fn log(&mut self, event: &LogEvent, limit: Option<mast_core::tenant::limits::Row>) {
         let mut peer_of = |conn| self.slot(conn).map(|io| io.peer.clone()).unwrap_or_default();
         match event {
             LogEvent::Violation { conn, reason, why, statement } => {
@@ -169,8 +187,12 @@ impl Driver {
                 });
             }
             LogEvent::Refused { tenant, client_id, user, source, reason } => {
-                let attempt =
-                    Attempt::new(client_id, user.as_deref(), *source, vec![RefusalReason::by_shard(*reason)]);
+                let attempt = Attempt::new(
+                    client_id,
+                    user.as_deref(),
+                    *source,
+                    vec![RefusalReason::by_shard(*reason, limit)],
+                );
                 if let Some(logins) = &self.setup.logins {
                     logins.refused(tenant, attempt);
                 }

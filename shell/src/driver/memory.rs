@@ -24,6 +24,7 @@ pub(super) async fn account(driver: Shared, setup: Arc<ShardSetup>) {
         let is_tight = tokio::time::timeout(POLL_INTERVAL, setup.pressure.tight()).await.is_ok();
         driver.lock().apply_restrictions();
         driver.lock().apply_intake();
+        driver.lock().report_activity(0);
         if measured.elapsed() < if is_tight { pause.min(MAX_TIGHT_PAUSE) } else { pause * RELAXED_FACTOR } {
             continue;
         }

@@ -44,6 +44,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
+/// A busy shard reports its activity in batches of this size, and an idle one every second.
+const ACTIVITY_BATCH: usize = 512;
 /// The size of the read buffer that all connections of a shard share.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// A socket with this much output is written immediately instead of at the end of the turn. This bounds the memory and the
@@ -155,6 +157,7 @@ impl Driver {
             };
             self.execute();
             self.report_fanouts();
+            self.report_activity(ACTIVITY_BATCH);
             match step {
                 Step::More if self.has_deferred_work || self.is_slice_over(now) => break,
                 Step::More => {}

@@ -49,6 +49,9 @@ pub trait TenantLogins: Send + Sync {
     fn reauthenticate(&self, op: OpId, tenant: Option<TenantId>, question: AuthQuestion);
     /// Records a login that the shard refused.
     fn refused(&self, tenant: &str, attempt: crate::auth::Attempt);
+    /// Records what the shard's clients have done.
+    #[doc(hidden)]
+    fn observed(&self, _activity: Vec<mast_core::activity::Activity>) {}
 }
 
 /// What a shard thread shares with the rest of the process.
@@ -197,6 +200,9 @@ async fn run_shard(
         drained: Some(drained_tx),
     };
     driver.apply_intake();
+    if setup.logins.is_some() {
+        driver.shard.activity().enable();
+    }
     for record in restored.iter() {
         driver.feed(Input::Restore(record.clone()));
     }

@@ -39,6 +39,10 @@ impl TenantLogins for ShardLogins {
         });
     }
 
+    fn observed(&self, activity: Vec<mast_core::activity::Activity>) {
+        self.authenticator.state.activity().add_from_shard(activity);
+    }
+
     fn refused(&self, tenant: &str, attempt: Attempt) {
         self.authenticator.record_refusal(Some(tenant.to_owned()), attempt, self.clock.now());
     }

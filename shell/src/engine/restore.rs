@@ -3,6 +3,7 @@
 
 use super::merge;
 use super::offline::Offline;
+use crate::admin::alarm_history::AlarmsObject;
 use crate::admin::drops::DropsObject;
 use crate::admin::records::{AuditObject, MarkObject, Object, TenantObject, encode, key, key_of};
 use crate::admin::state::{Kept, State, StoredObject, UNFINISHED_RESTORE};
@@ -10,6 +11,7 @@ use crate::backup::file::{FileError, Frame, Manifest, Reader, Totals};
 use crate::backup::load::{delete, put};
 use crate::backup::read_sessions;
 use crate::config::{Config, Role};
+use crate::model::declared::PresenceObject;
 use crate::model::declared::{GroupObject, StreamObject};
 use crate::model::usage::RecordId;
 use crate::platform::Machine;
@@ -163,7 +165,7 @@ impl Backup {
     fn existing_data(&self, target: &Offline, objects: &[StoredObject]) -> io::Result<Option<String>> {
         let bootstrap =
             Vec::from_iter(target.state.tokens.values().filter(|t| t.value.bootstrap).map(|t| key(&t.value)));
-        let automatic = [MarkObject::KIND, AuditObject::KIND, DropsObject::KIND];
+        let automatic = [MarkObject::KIND, AuditObject::KIND, DropsObject::KIND, AlarmsObject::KIND];
         let mut replaced = objects.iter().filter(|object| self.replaces(object.tenant.as_deref()));
         if let Some(object) = replaced.find(|o| !automatic.contains(&o.kind) && !bootstrap.contains(&o.key)) {
             return Ok(Some(format!("the target already has a {}", object.kind)));
@@ -200,7 +202,9 @@ impl Backup {
         {
             target.check_level(crate::nats::cluster_record::TENANT_IDENTITY)?;
         }
-        if plan.objects.iter().any(|object| [GroupObject::KIND, StreamObject::KIND].contains(&object.kind)) {
+        if plan.objects.iter().any(|object| {
+            [GroupObject::KIND, StreamObject::KIND, PresenceObject::KIND].contains(&object.kind)
+        }) {
             target.check_level(crate::nats::cluster_record::DECLARATIONS)?;
         }
         if self.has_origins {

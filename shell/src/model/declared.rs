@@ -1,4 +1,4 @@
-//! The stored form of declared groups and streams.
+//! The stored form of declared groups, streams and presence.
 
 use super::records::Object;
 use mast_core::declared::{GroupPolicy, StreamPolicy};
@@ -92,3 +92,22 @@ macro_rules! of_tenant {
 }
 
 of_tenant!(GroupObject = "group", StreamObject = "stream");
+
+/// Turns presence on for a tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PresenceObject {
+    pub tenant: String,
+}
+
+impl Object for PresenceObject {
+    const KIND: &'static str = "presence";
+
+    fn name(&self) -> Vec<String> {
+        vec![self.tenant.clone()]
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        Some(&self.tenant)
+    }
+}

@@ -1,5 +1,6 @@
 //! Observability: logs, metrics, health, their HTTP endpoint, the service manager and signals.
 
+pub(crate) mod activity;
 pub(crate) mod budget;
 pub mod health;
 pub mod http_server;

@@ -146,6 +146,8 @@ pub(super) fn evict(shared: &Shared, now: Wall, head: u64) {
             (current.mark, current.evicted) = (seq.max(expired), current.evicted.max(time));
             index.needs_sweep = true;
         }
-        shared.index().tenants.get_mut(slot).is_history_spent = own_excess > 0 && freed == 0;
+        let mut index = shared.index();
+        let tenant = index.tenants.get_mut(slot);
+        tenant.history_stuck = (own_excess > 0 && freed == 0).then(|| tenant.history_stuck.unwrap_or(now));
     }
 }

@@ -11,6 +11,7 @@ mod layout;
 mod limits;
 pub mod new_groups;
 pub mod pipelined;
+mod presence;
 pub mod quiet;
 mod tenant_deletion;
 

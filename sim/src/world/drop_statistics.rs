@@ -78,6 +78,12 @@ impl World {
         let own = |c: &crate::client::Client| c.spec.tenant == tenant && *c.spec.name == *entry.client;
         let client = entry.client.is_empty() || entry.role == Role::Group || self.clients.iter().any(own);
         let mut published = self.ledger.publications.iter().filter(|p| p.tenant == tenant);
-        client && (entry.topic.is_empty() || published.any(|p| *p.topic == *entry.topic))
+        let is_presence = |c: &crate::client::Client| {
+            c.spec.tenant == tenant && entry.topic.strip_prefix("$presence/") == Some(&c.spec.name)
+        };
+        client
+            && (entry.topic.is_empty()
+                || self.clients.iter().any(is_presence)
+                || published.any(|p| *p.topic == *entry.topic))
     }
 }

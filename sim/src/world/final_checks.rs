@@ -142,6 +142,7 @@ impl World {
         }
         self.check_usage_counters();
         self.check_group_membership();
+        self.check_presence(true);
         let all =
             FilterSpec { filter: "#".to_owned(), qos: 1, no_local: false, rap: false, retain_handling: 0 };
         for client in 0..self.clients.len() {
@@ -220,6 +221,7 @@ impl World {
         for shard in 0..self.shards() {
             self.settle(shard);
         }
+        self.check_presence(false);
         self.check_drop_statistics();
         self.check_deleted_tenants_are_empty();
         if self.joint.is_some() {

@@ -17,6 +17,7 @@ mod net;
 mod node;
 mod ops;
 mod partitions;
+mod presence;
 mod probe;
 mod raw_clients;
 mod stall;

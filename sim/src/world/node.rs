@@ -137,6 +137,7 @@ impl World {
                 (Recorded::new(config, now, record), mast_core::intake::Intake::default());
             intake.set_origin(true);
             self.scenario.declare(&mut intake);
+            self.scenario.declare_presence(&mut intake);
             shard.set_intake(now, intake);
             shards.push(shard);
         }
@@ -419,6 +420,7 @@ impl World {
         match effect {
             Effect::Commit { op, writes, .. } => {
                 writes.iter().for_each(|write| self.hash.write(write));
+                self.check_presence_writes(writes);
                 if self.verbose {
                     let described: Vec<String> = writes.iter().map(describe_write).collect();
                     self.remark(format!("shard {shard} commits {op:?}: {}", described.join(", ")));

@@ -15,7 +15,7 @@ const SECS: u32 = 6;
 /// A path without a leading `/` is relative to the tenant.
 const PATHS: &str = "/overview /alarms /tenants /audit usage limits drops users clients clients?search=99 clients?sort=drops \
     sessions/dev7 sessions/dev7/queue subscribers subscribers?topic=dev/7/cmd groups topics topics?prefix=dev/ retained \
-    clients?sort=backlog";
+    /devices /devices?search=99 devices/dev7 /busiest live-topics live-topics?prefix=dev/ /alarm-history clients?sort=backlog";
 
 fn fill(broker: &Broker, first: usize) {
     let mut writer = broker.client("");

@@ -34,7 +34,10 @@ fn until_group(broker: &Broker, what: &str, done: impl Fn(&Value) -> bool) -> Va
 
 #[test]
 fn a_group_collects_without_members_through_a_crash_and_after_its_last_member() {
-    for mut broker in node_and_cluster("") {
+    for mut broker in [
+        Broker::with("[node]\nshards = 8"),
+        Broker::of_cluster("[node]\nshards = 8\n[cluster]\ngrace = '5s'"),
+    ] {
         sh(&broker, "mast group create g 'm/#' --order topic");
         send(&broker, 0..1500, |_| "m/1".into());
         broker.crash();
@@ -47,8 +50,10 @@ fn a_group_collects_without_members_through_a_crash_and_after_its_last_member() 
         send(&broker, 1500..1510, |_| "m/1".into());
         assert_eq!(numbers(&member(&broker, "second", 100).messages(10)), Vec::from_iter(1500..1510));
         sh(&broker, "mast group delete g");
+        // After a failover, an empty group waits `cluster.grace` for members from its former leader.
         broker.until("its end", || !sh(&broker, "mast group list; mast session list").contains("m/#"));
-        assert_eq!(broker.client("").publish("m/1", "x", 1), 0x10);
+        send(&broker, 0..10, |_| "m/1".into());
+        member(&broker, "third", 100).assert_quiet();
     }
 }
 

@@ -180,7 +180,7 @@ fn rules_expiry_and_mount_points_apply_to_a_replay() {
     });
     writer.retain("m/site/1", "kept", 1);
     let sent = now();
-    let rules = json!({ "rules": [{ "effect": "deny", "action": "all", "topics": ["m/secret"] }, { "effect": "allow", "action": "all", "topics": ["#"] }] });
+    let rules = json!({ "rules": [{ "name": "secret", "effect": "deny", "action": "all", "topics": ["m/secret"] }, { "name": "rest", "effect": "allow", "action": "all", "topics": ["#"] }] });
     Api::bootstrap(&broker).put("/api/v1/tenants/default/rules", &rules).ok();
     broker.until("the expiry", || now() > sent + 1100);
     let mut reader = broker.client("");

@@ -89,8 +89,18 @@ fn case(kind: &str) -> Case {
         "stream" => owned("mast stream create s 'kept/#' -t acme", |node, _| {
             probe(node).subscribe("$since/1h/other", 1) == 0x83
         }),
-        "group" => {
-            owned("mast group create g jobs -t acme", |node, _| probe(node).publish("jobs", "x", 1) == 0)
+        "group" => owned("mast group create g jobs -t acme", |node, first| {
+            probe(node).publish("jobs", "x", 1);
+            let group = api(node, first).get("/api/v1/tenants/acme/groups/g");
+            group.status == 200 && group.json()["backlog"].as_u64() > Some(0)
+        }),
+        "presence" => owned("mast tenant set acme --presence on", |node, first| {
+            let _device = Connect::v5("seen").login("probe", "pw").open(node);
+            api(node, first).get("/api/v1/tenants/acme/retained/message?topic=$presence/seen").status == 200
+        }),
+        // The connector above cannot connect.
+        "alarms" => {
+            owned("true", |node, first| api(node, first).get("/api/v1/alarm-history").text.contains("acme/c"))
         }
         "branding" => global("mast branding --name Acme", |node, _| {
             Api::at(node, "").get("/api/v1/console").text.contains("Acme")
@@ -112,9 +122,13 @@ fn case(kind: &str) -> Case {
     }
 }
 
-const LISTENERS: &str = "[listener.main]\nbind = ['{ip}']\n[listener.side]\nbind = ['{ip}']\nport = 1884";
+pub const LISTENERS: &str = "[listener.main]\nbind = ['{ip}']\n[listener.side]\nbind = ['{ip}']\nport = 1884";
 
-fn create_all(first: &Broker) {
+pub fn is_in_effect(kind: &str, node: &Broker) -> bool {
+    (case(kind).in_effect)(node, node)
+}
+
+pub fn create_all(first: &Broker) {
     let rules = json!({ "rules": [
         { "name": "secret", "effect": "deny", "action": "all", "topics": ["secret"] },
         { "name": "rest", "effect": "allow", "action": "all" },

@@ -340,6 +340,7 @@ impl Shard {
         if !self.cx.is_live(record.node) {
             client_events::emit_owed(&mut self.cx, (client.0, &client.1), &record);
         }
+        crate::shard::presence::mark_if_connected(&self.cx, (client.0, &client.1), &mut record);
         // A redirected client can arrive before its old node has recorded the disconnect.
         record.moved |= record.away_since.is_none() && self.cx.is_leaving(record.node);
         let previous =

@@ -15,6 +15,8 @@ pub(super) const LOGIN_COOKIE: &str = "mast_login";
 pub(super) fn required_role(method: &str, path: &str) -> Role {
     let path = path.trim_start_matches("/api/v1");
     match (method, path.trim_start_matches("/tenants/{tenant}")) {
+        // It includes password hashes.
+        (_, "/export") => Role::Admin,
         ("GET" | "HEAD", _) | (_, "/explain" | "/connectors/{name}/preview" | "/login" | "/password") => {
             Role::Viewer
         }

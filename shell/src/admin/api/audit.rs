@@ -1,6 +1,7 @@
 //! The route that lists the audit log.
 
 use super::Routes;
+use super::wire::TenantPart;
 use super::wire::{Caller, Page, Params, Part, answer, bad_cursor, page_size};
 use crate::admin::problem::Problem;
 use crate::admin::records::{AuditObject, TenantObject};
@@ -8,12 +9,18 @@ use axum::response::Response;
 use utoipa_axum::routes;
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(list))
+    Routes::new().routes(routes!(list_selected))
 }
 
 /// Lists admin changes, newest first. A tenant token sees only its tenant's changes.
-#[utoipa::path(get, path = "/api/v1/audit", tag = "audit", params(Part),
+#[utoipa::path(get, path = "/api/v1/audit", tag = "audit", operation_id = "list", params(TenantPart),
     responses((status = 200, body = Page<AuditObject>), (status = "4XX", body = Problem)))]
+async fn list_selected(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
+    let (caller, part) = caller.narrowed(query)?;
+    list(caller, part).await
+}
+
+/// A page of the entries that the caller may see.
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     let size = page_size(part.limit)?;
     let before = match &part.after {

@@ -132,7 +132,7 @@ pub async fn list(caller: Caller) -> Result<Response, Problem> {
 }
 
 /// The authenticator with this name, if it has settings and the configuration file does not set them.
-fn settable(admin: &Admin, name: &str) -> Result<Authenticator, Problem> {
+pub(super) fn settable(admin: &Admin, name: &str) -> Result<Authenticator, Problem> {
     let config = admin.control.config();
     let found = Authenticator::ALL.into_iter().find(|a| a.as_str() == name);
     match found.ok_or_else(|| Problem::missing("authenticator"))? {

@@ -1,6 +1,7 @@
 //! Routes that list, create and remove client bans.
 
 use super::Routes;
+use super::wire::TenantPart;
 use super::wire::{
     Body, Caller, Names, Page, Params, Part, answer, answer_of, check_description, check_label, page_of,
 };
@@ -106,12 +107,18 @@ fn find(caller: &Caller, id: &str) -> Result<BanView, Problem> {
 }
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(list, create)).routes(routes!(read, delete))
+    Routes::new().routes(routes!(list_selected, create)).routes(routes!(read, delete))
 }
 
 /// Lists the active bans from all sources.
-#[utoipa::path(get, path = "/api/v1/bans", tag = "bans", params(Part),
+#[utoipa::path(get, path = "/api/v1/bans", tag = "bans", operation_id = "list", params(TenantPart),
     responses((status = 200, body = Page<BanView>), (status = "4XX", body = Problem)))]
+async fn list_selected(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
+    let (caller, part) = caller.narrowed(query)?;
+    list(caller, part).await
+}
+
+/// A page of the entries that the caller may see.
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     let admin = &caller.admin;
     let mut bans = admin.control.auth.bans.list_of(caller.tenant.as_deref(), Wall(admin.now()));

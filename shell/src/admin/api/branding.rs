@@ -104,7 +104,7 @@ async fn patch_branding(caller: Caller, Body(change): Body<BrandingChange>) -> R
     store.await
 }
 
-fn check(branding: &BrandingObject) -> Result<(), Problem> {
+pub(super) fn check(branding: &BrandingObject) -> Result<(), Problem> {
     branding
         .name
         .as_ref()

@@ -10,7 +10,9 @@ use crate::model::client_type::ClientType;
 use crate::model::problem::Problem;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
+use mast_core::activity::contains;
 use mast_core::ask::{SessionFilter, SessionInfo};
+use mast_core::declared::is_anchor;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -68,11 +70,6 @@ pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new().routes(routes!(search_clients).layer(from_fn_with_state(handle.clone(), of_all_edges)))
 }
 
-pub(super) fn contains(text: &str, search: &str) -> bool {
-    search.is_empty()
-        || text.as_bytes().windows(search.len()).any(|part| part.eq_ignore_ascii_case(search.as_bytes()))
-}
-
 /// Searches and sorts a tenant's sessions on all edges.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/clients", tag = "sessions",
     params(("tenant" = String, Path, description = "The tenant"), ClientQuery),
@@ -113,6 +110,7 @@ async fn search_clients(
             }
         };
         if Some(backlog) >= query.min_backlog
+            && !is_anchor(&info.client)
             && Some(dropped(&info.client)) >= query.min_drops
             && client_type.as_ref().is_none_or(|name| name == info.client_type.name())
             && [&info.client, info.user.as_deref().unwrap_or_default(), peer]

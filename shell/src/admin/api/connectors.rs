@@ -111,7 +111,7 @@ fn json_of(setting: &Setting) -> Value {
     }
 }
 
-fn is_of_file(admin: &Admin, tenant: &str, name: &str) -> bool {
+pub(super) fn is_of_file(admin: &Admin, tenant: &str, name: &str) -> bool {
     admin
         .control
         .config()
@@ -264,6 +264,35 @@ fn may_change(caller: &Caller, tenant: &str, name: &str) -> Result<(), Problem> 
     Ok(())
 }
 
+pub(super) fn check_name(caller: &Caller, tenant: &str, name: &str) -> Result<(), Problem> {
+    may_change(caller, tenant, name)?;
+    if !is_valid_name(name) {
+        return Err(Problem::invalid(
+            "a connector's name is 1 to 64 of A-Z, a-z, 0-9, _ and -",
+            "choose another name",
+        )
+        .at("name"));
+    }
+    Ok(())
+}
+
+/// Applies `connectors.allow`.
+pub(super) async fn check_destinations(caller: &Caller, object: &ConnectorObject) -> Result<(), Problem> {
+    if let Ok(target) = object.target(&caller.admin.control.config()).map(Arc::new)
+        && !object.trusted
+        && target.connector.keys.enabled
+    {
+        for address in target.connector.addresses.iter().chain(&target.connector.token_endpoint) {
+            target.reach.resolve(&address.host, address.port).await.map_err(|failure| {
+                let what = format!("{}: {failure}", address.authority());
+                Problem::new(422, "destination", what, "check the URL, or ask the operator to allow it")
+                    .at("url")
+            })?;
+        }
+    }
+    Ok(())
+}
+
 fn invalid_key(key: &str, what: String, hint: &str) -> Problem {
     let field = ConnectorKeys::KEYS.iter().map(|known| known.name).find(|known| *known == key);
     Problem { field, ..Problem::invalid(what, hint) }
@@ -296,11 +325,12 @@ pub(super) fn changed(former: &Settings, change: Settings, merge: bool) -> Resul
 }
 
 /// Checks the change and returns the object to store.
-fn prepare(
+pub(super) fn prepare(
     caller: &Caller,
     (tenant, name): (String, String),
     change: Settings,
     merge: bool,
+    trusted: Option<bool>,
 ) -> Result<ConnectorObject, Problem> {
     let (admin, config) = (&caller.admin, caller.admin.control.config());
     let stored = admin
@@ -334,7 +364,8 @@ fn prepare(
     if json!(settings).to_string().len() > MAX_SETTINGS_BYTES {
         return Err(Problem::invalid("the settings exceed 128 KiB", "use fewer routes or certificates"));
     }
-    let mut object = ConnectorObject { tenant, name, settings, trusted: caller.tenant.is_none() };
+    let mut object =
+        ConnectorObject { tenant, name, settings, trusted: trusted.unwrap_or(caller.tenant.is_none()) };
     let target =
         object.target(&config).map_err(|errors| invalid_settings(&errors, &object.tenant, &object.name))?;
     target.check().map_err(|failure| {
@@ -357,7 +388,7 @@ fn prepare(
     };
     if destination(&before) == destination(&target) {
         // Pausing a tenant's connector must not lift its restrictions, nor must editing the operator's add them.
-        object.trusted = former.trusted;
+        object.trusted = trusted.unwrap_or(former.trusted);
     } else if let Some(key) = object.settings.keys().find(|key| is_secret(key) && !sent.contains(key)) {
         // Otherwise a secret could be read by pointing the connector at one's own server.
         return Err(invalid_key(
@@ -369,42 +400,25 @@ fn prepare(
     Ok(object)
 }
 
-async fn write(
+pub(super) async fn write(
     caller: Caller,
     (tenant, name): (String, String),
     change: Settings,
     merge: bool,
+    trusted: Option<bool>,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
-    may_change(&caller, &tenant, &name)?;
-    if !is_valid_name(&name) {
-        return Err(Problem::invalid(
-            "a connector's name is 1 to 64 of A-Z, a-z, 0-9, _ and -",
-            "choose another name",
-        )
-        .at("name"));
-    }
+    check_name(&caller, &tenant, &name)?;
     // Outside the change, because a name lookup can take long.
-    let object = prepare(&caller, (tenant.clone(), name.clone()), change.clone(), merge)?;
-    if let Ok(target) = object.target(&caller.admin.control.config()).map(Arc::new)
-        && !object.trusted
-        && target.connector.keys.enabled
-    {
-        for address in target.connector.addresses.iter().chain(&target.connector.token_endpoint) {
-            target.reach.resolve(&address.host, address.port).await.map_err(|failure| {
-                let what = format!("{}: {failure}", address.authority());
-                Problem::new(422, "destination", what, "check the URL, or ask the operator to allow it")
-                    .at("url")
-            })?;
-        }
-    }
+    let object = prepare(&caller, (tenant.clone(), name.clone()), change.clone(), merge, trusted)?;
+    check_destinations(&caller, &object).await?;
     let sent: BTreeSet<String> = change.keys().cloned().collect();
     let names = (tenant.clone(), name.clone());
     let stored = caller.requester().change(|admin| async move {
         caller.tenant(&names.0)?;
         let former =
             admin.state().get::<ConnectorObject>(&[&names.0, &names.1]).map(|stored| stored.value.clone());
-        let object = prepare(&caller, names, change, merge)?;
+        let object = prepare(&caller, names, change, merge, trusted)?;
         let revision = caller.store(&admin, object.clone()).await?;
         Ok((caller, Replaced { former, object, revision }))
     });
@@ -494,7 +508,7 @@ async fn put_connector(
     Names(names): Names<(String, String)>,
     Body(new): Body<ConnectorSettings>,
 ) -> Result<Response, Problem> {
-    write(caller, names, new.settings, false).await
+    write(caller, names, new.settings, false, None).await
 }
 
 /// Changes some of a connector's settings.
@@ -506,14 +520,14 @@ async fn patch_connector(
     Names(names): Names<(String, String)>,
     Body(new): Body<ConnectorSettings>,
 ) -> Result<Response, Problem> {
-    write(caller, names, new.settings, true).await
+    write(caller, names, new.settings, true, None).await
 }
 
 /// Deletes a connector with its backlog and dead letters.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/connectors/{name}", tag = "connectors",
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector")),
     responses((status = 204), (status = "4XX", body = Problem)))]
-async fn delete_connector(
+pub(super) async fn delete_connector(
     caller: Caller,
     Names((tenant, name)): Names<(String, String)>,
 ) -> Result<Response, Problem> {

@@ -16,7 +16,7 @@ use utoipa::ToSchema;
 #[serde(deny_unknown_fields)]
 pub(super) struct DeclaredSettings {
     /// The keys of the section in the configuration file. `null` restores a key's default.
-    settings: BTreeMap<String, Value>,
+    pub settings: BTreeMap<String, Value>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -63,6 +63,7 @@ fn parse<T: Declaration>(tenant: &str, name: &str, settings: &Settings) -> Resul
             .iter()
             .chain(StreamKeys::KEYS)
             .map(|known| known.name)
+            .chain(["name"])
             .find(|known| *known == key);
         Problem {
             field,

@@ -356,7 +356,7 @@ async fn patch_group(
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/groups/{name}", tag = "groups",
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The group")),
     responses((status = 204), (status = "4XX", body = Problem)))]
-async fn delete_group(
+pub(super) async fn delete_group(
     caller: Caller,
     Names((tenant, name)): Names<(String, String)>,
 ) -> Result<Response, Problem> {

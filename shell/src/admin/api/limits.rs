@@ -8,6 +8,7 @@ use crate::admin::Admin;
 use crate::admin::problem::Problem;
 use crate::admin::records::LimitObject;
 use crate::config::share_limits::ShareLimit;
+use crate::config::tenant_limits::node_default;
 use crate::store::client::LogUse;
 use axum::extract::{Request, State};
 use axum::middleware::from_fn_with_state;
@@ -38,6 +39,24 @@ pub struct LimitView {
     pub source: Source,
     /// Changes with every update. 0 if the limit was not set through the API.
     pub revision: u64,
+}
+
+/// A limit of a tenant.
+#[derive(Serialize, utoipa::ToSchema)]
+#[schema(as = LimitView)]
+struct LimitDetails {
+    #[serde(flatten)]
+    #[schema(inline)]
+    limit: LimitView,
+    /// The node's setting that applies if the tenant has no value. Null if there is none.
+    node_default: Option<u64>,
+}
+
+impl LimitDetails {
+    fn of(admin: &Admin, limit: LimitView) -> LimitDetails {
+        let node_default = Row::named(&limit.name).and_then(|row| node_default(&admin.control.config(), row));
+        LimitDetails { limit, node_default }
+    }
 }
 
 /// How often a limit was hit.
@@ -224,6 +243,14 @@ impl LimitKey {
     }
 }
 
+/// Checks a limit as setting it would.
+pub(super) fn check_stored(admin: &Admin, limit: &LimitObject) -> Result<(), Problem> {
+    let (key, value) =
+        (LimitKey::named(&limit.name)?, Some(limit.value).filter(|value| *value != Limit::NONE));
+    key.check_owner(admin, &limit.tenant)?;
+    key.check(&LimitChange { value: Some(value), observe: Some(limit.observe), source: None })
+}
+
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new()
         .routes(routes!(list).layer(from_fn_with_state(handle.clone(), summed)))
@@ -280,31 +307,34 @@ pub(super) async fn of_all_edges(caller: &Caller, tenant: &str) -> Result<Vec<Va
 /// Lists all tenant limits with their active value, its source and the current usage.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/limits", tag = "limits",
     params(("tenant" = String, Path, description = "The tenant")),
-    responses((status = 200, body = Page<LimitView>), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = Page<LimitDetails>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Names(tenant): Names<String>) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
-    let items = all(&caller.admin, &tenant, id).await?;
-    Ok(answer(200, &Page::whole(items)))
+    let items = all(&caller.admin, &tenant, id)
+        .await?
+        .into_iter()
+        .map(|limit| LimitDetails::of(&caller.admin, limit));
+    Ok(answer(200, &Page::whole(items.collect())))
 }
 
 /// Returns a limit.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits",
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Limit name")),
-    responses((status = 200, body = LimitView), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = LimitDetails), (status = "4XX", body = Problem)))]
 pub async fn read(
     caller: Caller,
     Names((tenant, name)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
     let view = one(&caller.admin, &tenant, id, LimitKey::named(&name)?).await?;
-    Ok(answer_of(200, view.revision, &view))
+    Ok(answer_of(200, view.revision, &LimitDetails::of(&caller.admin, view)))
 }
 
 /// Sets a limit. Only the operator can do this; a tenant cannot set its own limits. A limit below the current
 /// usage removes nothing, but further use is refused.
 #[utoipa::path(put, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits", operation_id = "write", request_body = LimitChange,
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Limit name")),
-    responses((status = 200, body = LimitView), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = LimitDetails), (status = "4XX", body = Problem)))]
 async fn put(
     caller: Caller,
     Names(names): Names<(String, String)>,
@@ -316,7 +346,7 @@ async fn put(
 /// Changes a limit's value or its mode, and keeps the other.
 #[utoipa::path(patch, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits", operation_id = "patch_limit", request_body = LimitChange,
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Limit name")),
-    responses((status = 200, body = LimitView), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = LimitDetails), (status = "4XX", body = Problem)))]
 async fn patch(
     caller: Caller,
     Names(names): Names<(String, String)>,
@@ -363,10 +393,10 @@ async fn update(
                 None => stored.iter().for_each(|stored| batch.delete(&stored.value)),
             }
             admin.commit(batch).await?;
-            one(&admin, &tenant, id, key).await
+            Ok(LimitDetails::of(&admin, one(&admin, &tenant, id, key).await?))
         })
         .await?;
-    Ok(answer_of(200, view.revision, &view))
+    Ok(answer_of(200, view.limit.revision, &view))
 }
 
 /// Removes a limit, so the default for all tenants applies again.

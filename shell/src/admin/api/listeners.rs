@@ -48,6 +48,8 @@ pub(super) struct ListenerDetails {
     configured_authenticators: Vec<String>,
     /// Null for a listener without TLS.
     tls: Option<TlsView>,
+    /// When its certificate expires, in milliseconds since the epoch. Null without TLS.
+    certificate_expires: Option<u64>,
     /// Settings that accept more clients than they seem to, and a failure to open.
     warnings: Vec<&'static str>,
 }
@@ -115,6 +117,7 @@ fn view(
             chain
         },
         tls: listener.tls.as_ref().map(TlsView::new),
+        certificate_expires: None,
         warnings: checked.and_then(warning).into_iter().chain(closed).chain(relative).collect(),
     }
 }
@@ -133,6 +136,11 @@ fn all_details(admin: &Admin) -> BTreeMap<String, ListenerDetails> {
         let (revision, chain) =
             stored.map(|chain| (chain.revision, chain.value.authenticators.clone())).unwrap_or_default();
         all.insert(listener.name.clone(), view(admin, listener, "file", revision, chain));
+    }
+    for (name, expires_secs) in admin.certificates() {
+        all.get_mut(&name)
+            .into_iter()
+            .for_each(|listener| listener.certificate_expires = Some(1000 * expires_secs));
     }
     all
 }
@@ -211,7 +219,7 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
     caller.remove("listener", &[&name], check).await
 }
 
-fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
+pub(super) fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
     let config = admin.control.config();
     if config.listeners.iter().any(|l| l.name == name) {
         let key = format!("[listener.{name}]");
@@ -265,7 +273,7 @@ fn tls_changes(current: &ListenerDetails, fields: Map<String, Value>) -> Result<
     for (field, value) in fields {
         match (field.as_str(), current.get(&field), value) {
             ("tls", Some(Value::Object(_)), Value::Object(tls)) => changes = tls,
-            ("revision" | "warnings", ..) => {}
+            ("revision" | "warnings" | "certificate_expires", ..) => {}
             (_, Some(own), value) if *own == value => {}
             (_, None, _) => return Err(invalid_body(&format_args!("unknown field `{field}`"))),
             ("authenticators" | "configured_authenticators", ..) => {

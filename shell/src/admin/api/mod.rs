@@ -2,20 +2,24 @@
 //! sees only that tenant; the objects of other tenants appear not to exist.
 
 mod access;
+pub(super) mod alarms;
 pub mod audit;
 pub mod authenticators;
 mod backup;
 pub mod bans;
 mod branding;
+mod busiest;
 pub mod change;
 mod clients;
 pub mod cluster;
+mod configured;
 mod confirm;
 mod connector_preview;
 mod connector_rewind;
 mod connectors;
 mod dead_letters;
 mod declared;
+mod devices;
 pub mod drops;
 pub mod explain;
 pub(super) mod fair_use;
@@ -26,12 +30,14 @@ pub mod limits;
 pub mod listeners;
 mod login;
 pub mod logins;
+pub(crate) mod manifest;
 mod memory_alarm;
 pub(super) mod mqtt;
 pub mod nodes;
 mod operators;
 mod origin;
 mod overview;
+mod presence;
 mod publish;
 mod queue;
 mod ranking;
@@ -50,6 +56,7 @@ mod topics;
 mod traces;
 mod usage;
 mod usage_range;
+mod user_batch;
 mod user_csv;
 mod user_import;
 pub mod users;
@@ -119,6 +126,13 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(groups::routes(handle))
         .merge(history::routes())
         .merge(streams::routes())
+        .merge(alarms::routes(handle))
+        .merge(busiest::routes(handle))
+        .merge(configured::routes())
+        .merge(devices::routes(handle))
+        .merge(presence::routes())
+        .merge(user_batch::routes())
+        .merge(manifest::routes())
         .merge(hosts::routes())
         .merge(tenant_identity::routes())
         .merge(login::routes())

@@ -15,6 +15,8 @@ use axum::middleware::Next;
 use axum::response::Response;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -218,6 +220,22 @@ pub(super) async fn gather_from_edges(
     let mut response = respond(&own);
     response.headers_mut().extend(revision.map(|revision| (ETAG, revision)));
     response
+}
+
+/// Like [`gather_from_edges`] for responses of one type.
+pub(super) async fn gather_as<T: Serialize + DeserializeOwned>(
+    handle: &AdminHandle,
+    request: Request,
+    next: Next,
+    add: fn(&mut T, T),
+) -> Response {
+    let add = |all: &mut Value, part: &Value| {
+        if let (Ok(mut sum), Ok(part)) = (T::deserialize(&*all), T::deserialize(part)) {
+            add(&mut sum, part);
+            *all = json!(sum);
+        }
+    };
+    gather_from_edges(handle, request, next, add).await
 }
 
 /// The successful responses of the other edges, if there are any.

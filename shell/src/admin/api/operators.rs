@@ -1,7 +1,7 @@
 //! Routes for the console's password accounts.
 
 use super::Routes;
-use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
+use super::wire::{Body, Caller, Names, Page, Params, TenantPart, answer, answer_of, page_of};
 use crate::admin::identity;
 use crate::model::operators::{OperatorObject, Role};
 use crate::model::problem::Problem;
@@ -69,6 +69,31 @@ fn view(account: &OperatorObject, revision: u64) -> OperatorView {
     }
 }
 
+pub(super) fn check_password(password: Option<&str>) -> Result<(), Problem> {
+    if password.is_some_and(|password| password.chars().count() < MIN_PASSWORD) {
+        return Err(Problem::invalid(
+            format!("a password must have at least {MIN_PASSWORD} characters"),
+            "choose a longer one",
+        )
+        .at("password"));
+    }
+    Ok(())
+}
+
+pub(super) fn check_name(name: &str) -> Result<(), Problem> {
+    if name.len() > 128
+        || !name.starts_with(char::is_alphanumeric)
+        || !name.chars().all(|c| c.is_alphanumeric() || "._-@+".contains(c))
+    {
+        return Err(Problem::invalid(
+            "a name has up to 128 letters, digits and . _ - @ +, and starts with a letter or digit",
+            "leave out TENANT:, and select the tenant separately",
+        )
+        .at("name"));
+    }
+    Ok(())
+}
+
 fn sees(caller: &Caller, account: &OperatorObject) -> bool {
     caller.tenant.is_none() || caller.tenant.as_deref() == account.tenant()
 }
@@ -84,13 +109,7 @@ fn find(caller: &Caller, id: &str) -> Result<OperatorObject, Problem> {
 }
 
 async fn hash_of(caller: &Caller, password: Option<String>) -> Result<Option<String>, Problem> {
-    if password.as_ref().is_some_and(|password| password.chars().count() < MIN_PASSWORD) {
-        return Err(Problem::invalid(
-            format!("a password must have at least {MIN_PASSWORD} characters"),
-            "choose a longer one",
-        )
-        .at("password"));
-    }
+    check_password(password.as_deref())?;
     super::users::hash_of(caller, password, None).await
 }
 
@@ -113,9 +132,10 @@ async fn store(
 
 /// Lists the accounts visible to the caller.
 #[utoipa::path(get, path = "/api/v1/operators", tag = "operators",
-    params(Part),
+    params(TenantPart),
     responses((status = 200, body = Page<OperatorView>), (status = "4XX", body = Problem)))]
-async fn list_operators(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
+async fn list_operators(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
+    let (caller, Params(part)) = caller.narrowed(query)?;
     let state = caller.admin.state();
     let seen = state.operators.values().filter(|stored| sees(&caller, &stored.value));
     Ok(answer(
@@ -128,16 +148,7 @@ async fn list_operators(caller: Caller, Params(part): Params<Part>) -> Result<Re
 #[utoipa::path(post, path = "/api/v1/operators", tag = "operators", request_body = NewOperator,
     responses((status = 201, body = OperatorView), (status = "4XX", body = Problem)))]
 async fn create_operator(caller: Caller, Body(new): Body<NewOperator>) -> Result<Response, Problem> {
-    if new.name.len() > 128
-        || !new.name.starts_with(char::is_alphanumeric)
-        || !new.name.chars().all(|c| c.is_alphanumeric() || "._-@+".contains(c))
-    {
-        return Err(Problem::invalid(
-            "a name has up to 128 letters, digits and . _ - @ +, and starts with a letter or digit",
-            "leave out TENANT:, and select the tenant separately",
-        )
-        .at("name"));
-    }
+    check_name(&new.name)?;
     let id = match new.tenant.as_ref().or(caller.tenant.as_ref()) {
         Some(tenant) => caller
             .tenant(tenant)

@@ -121,6 +121,15 @@ pub struct SubscriptionQuery {
     after: Option<String>,
 }
 
+pub(super) fn describe_disconnect(how: Disconnected) -> String {
+    match how {
+        Disconnected::Lost => "connection lost".to_owned(),
+        Disconnected::ByClient(Reason::SUCCESS) => "by the client".to_owned(),
+        Disconnected::ByClient(reason) => format!("by the client: {} ({:#04x})", reason.name(), reason.0),
+        Disconnected::ByBroker(reason) => format!("by the broker: {} ({:#04x})", reason.name(), reason.0),
+    }
+}
+
 pub(super) fn view(admin: &Admin, info: &SessionInfo, peer: &str) -> SessionView {
     let connection = info.connection.as_ref().map(|conn| ConnectionView {
         // `peer` has the form `ADDRESS (CLIENT_ID)`.
@@ -154,12 +163,7 @@ pub(super) fn view(admin: &Admin, info: &SessionInfo, peer: &str) -> SessionView
         lag: info.lag,
         will: info.will,
         connects: info.epoch,
-        last_disconnect: info.last_disconnect.map(|how| match how {
-            Disconnected::Lost => "connection lost".to_owned(),
-            Disconnected::ByClient(Reason::SUCCESS) => "by the client".to_owned(),
-            Disconnected::ByClient(reason) => format!("by the client: {} ({:#04x})", reason.name(), reason.0),
-            Disconnected::ByBroker(reason) => format!("by the broker: {} ({:#04x})", reason.name(), reason.0),
-        }),
+        last_disconnect: info.last_disconnect.map(describe_disconnect),
     }
 }
 

@@ -117,7 +117,7 @@ async fn patch_stream(
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/streams/{name}", tag = "history",
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The stream")),
     responses((status = 204), (status = "4XX", body = Problem)))]
-async fn delete_stream(
+pub(super) async fn delete_stream(
     caller: Caller,
     Names((tenant, name)): Names<(String, String)>,
 ) -> Result<Response, Problem> {

@@ -1,7 +1,6 @@
 //! Routes that list a tenant's subscribers by topic or filter, and its shared groups.
 
 use super::Routes;
-use super::clients::contains;
 use super::ranking::of_all_edges;
 use super::ranking::{Ranked, Ranking};
 use super::sessions::{SubscriptionView, subscription_view};
@@ -12,8 +11,10 @@ use crate::model::problem::Problem;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use futures_util::StreamExt;
+use mast_core::activity::contains;
 use mast_core::ask::inspect::{Inspected, Inspection};
 use mast_core::ask::{Answer, Ask};
+use mast_core::declared::is_anchor;
 use mast_core::ids::ShardIx;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -103,6 +104,7 @@ async fn list_subscribers(
             };
             for (client, connected, info) in found {
                 if query.filter.as_deref().is_none_or(|filter| *filter == *info.filter)
+                    && !is_anchor(&client)
                     && (contains(&info.filter, &search) || contains(&client, &search))
                 {
                     ranking.offer(format!("{}\n{client}", info.filter), || SubscriberView {

@@ -148,7 +148,7 @@ async fn put_identity(
     Names((tenant, name)): Names<(String, String)>,
     Body(body): Body<IdentitySettings>,
 ) -> Result<Response, Problem> {
-    write(caller, (tenant, name), body.settings, false).await
+    write(caller, (tenant, name), body.settings, false, None).await
 }
 
 /// Changes only the keys that it names, and creates the part if it is not set.
@@ -160,14 +160,14 @@ async fn patch_identity(
     Names((tenant, name)): Names<(String, String)>,
     Body(body): Body<IdentitySettings>,
 ) -> Result<Response, Problem> {
-    write(caller, (tenant, name), body.settings, true).await
+    write(caller, (tenant, name), body.settings, true, None).await
 }
 
 /// Deletes a part. Connections that it authenticated stay open.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/identity/{name}", tag = "identity",
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`ca`, `host`, `http` or `jwt`")),
     responses((status = 204), (status = "4XX", body = Problem)))]
-async fn delete_identity(
+pub(super) async fn delete_identity(
     caller: Caller,
     Names((tenant, name)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
@@ -256,7 +256,7 @@ async fn check_changes(
 }
 
 /// Fails if another tenant or the node has one of the object's claims. Only the global operator learns which.
-fn check_claims(caller: &Caller, object: &IdentityObject) -> Result<(), Problem> {
+pub(super) fn check_claims(caller: &Caller, object: &IdentityObject) -> Result<(), Problem> {
     let (key, what) = match object.part {
         Part::Ca => ("ca", "CA"),
         Part::Host => ("name", "host name"),
@@ -281,41 +281,56 @@ fn check_claims(caller: &Caller, object: &IdentityObject) -> Result<(), Problem>
     Ok(())
 }
 
-async fn write(
+/// Validates a change, and returns the object to store. `approval` is the global operator's explicit decision.
+pub(super) async fn prepare(
+    caller: &Caller,
+    (tenant, part): (String, Part),
+    former: Option<&IdentityObject>,
+    (change, merge): (&Settings, bool),
+    approval: Option<bool>,
+) -> Result<IdentityObject, Problem> {
+    check_format_level(&caller.admin)?;
+    let before = former.map(|former| former.settings.clone()).unwrap_or_default();
+    let settings = changed(part, &before, change, merge)?;
+    let approved = match (part, approval, former) {
+        (Part::Ca | Part::Host, ..) => false,
+        (_, Some(approved), _) => approved,
+        (_, None, Some(former)) if destination(&before) == destination(&settings) => former.approved,
+        (Part::Http | Part::Jwt, None, _) => caller.tenant.is_none(),
+    };
+    let (draft, admin) =
+        (IdentityObject { tenant, part, settings, approved, claims: Vec::new() }, Arc::clone(&caller.admin));
+    let parsed = tokio::task::spawn_blocking(move || (draft.prepare(&admin), draft));
+    let (prepared, mut object) = parsed.await.map_err(|_| Problem::slow())?;
+    let prepared = prepared?;
+    check_changes(&caller.admin, &prepared, &object.settings, &before).await?;
+    object.claims = claims_of(&prepared);
+    if part == Part::Host {
+        object.approved = approval
+            .unwrap_or(former.is_some_and(|former| former.approved && former.claims == object.claims));
+    }
+    Ok(object)
+}
+
+pub(super) async fn write(
     caller: Caller,
     (tenant, name): (String, String),
     change: Settings,
     merge: bool,
+    approval: Option<bool>,
 ) -> Result<Response, Problem> {
     caller.may_write()?;
     caller.tenant(&tenant)?;
     let (admin, part) = (Arc::clone(&caller.admin), Part::parse(&name).ok_or_else(missing)?);
-    check_format_level(&admin)?;
     let (former, revision) =
         stored(&admin, &tenant, part).map_or((None, 0), |at| (Some(at.value), at.revision));
     caller.check_match(revision)?;
-    let before = former.as_ref().map(|former| former.settings.clone()).unwrap_or_default();
-    let settings = changed(part, &before, &change, merge)?;
-    let removed = before.keys().filter(|key| !settings.contains_key(*key) && !change.contains_key(*key));
-    let removed = Vec::from_iter(removed.map(|key| removed_by_put(key)));
-    let approved = match (part, &former) {
-        (Part::Ca | Part::Host, _) => false,
-        (_, Some(former)) if destination(&before) == destination(&settings) => former.approved,
-        (Part::Http | Part::Jwt, _) => caller.tenant.is_none(),
-    };
-
     // Outside the change lock, which other tenants wait for.
-    let draft = IdentityObject { tenant: tenant.clone(), part, settings, approved, claims: Vec::new() };
-    let handle = Arc::clone(&admin);
-    let parsed = tokio::task::spawn_blocking(move || (draft.prepare(&handle), draft));
-    let (prepared, mut object) = parsed.await.map_err(|_| Problem::slow())?;
-    let prepared = prepared?;
-    check_changes(&admin, &prepared, &object.settings, &before).await?;
-    object.claims = claims_of(&prepared);
-    if part == Part::Host {
-        object.approved =
-            former.as_ref().is_some_and(|former| former.approved && former.claims == object.claims);
-    }
+    let object =
+        prepare(&caller, (tenant.clone(), part), former.as_ref(), (&change, merge), approval).await?;
+    let before = former.iter().flat_map(|former| former.settings.keys());
+    let removed = before.filter(|key| !object.settings.contains_key(*key) && !change.contains_key(*key));
+    let removed = Vec::from_iter(removed.map(|key| removed_by_put(key)));
 
     let committed = admin.change(|admin| async move {
         caller.tenant(&tenant)?;

@@ -136,13 +136,17 @@ fn name_problem(error: NameError) -> Problem {
     }
 }
 
+pub(super) fn check_tenant_name(name: &str) -> Result<(), Problem> {
+    check_name(name).map_err(|error| name_problem(error).at("name"))
+}
+
 /// Creates a tenant. Once the request returns, it is available to clients on every listener.
 #[utoipa::path(post, path = "/api/v1/tenants", tag = "tenants", request_body = NewTenant,
     responses((status = 201, body = TenantView), (status = "4XX", body = Problem)))]
 pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Response, Problem> {
     caller.is_global()?;
     caller.may_write()?;
-    check_name(&new.name).map_err(|error| name_problem(error).at("name"))?;
+    check_tenant_name(&new.name)?;
     check_description(&new.description)?;
     let who = caller.who.clone();
     let view = caller
@@ -183,7 +187,7 @@ pub async fn read(caller: Caller, Names(name): Names<String>) -> Result<Response
     Ok(answer_of(200, view.revision, &view))
 }
 
-fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
+pub(super) fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
     if admin.control.is_of_file(name) {
         let config = admin.control.config();
         let key = if config.tenant_sections.contains_key(name) {

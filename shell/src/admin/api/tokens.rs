@@ -2,6 +2,7 @@
 
 use super::Routes;
 use super::wire::AdminHandle;
+use super::wire::TenantPart;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, check_description, done, page_of};
 use crate::admin::problem::Problem;
 use crate::admin::records::TokenObject;
@@ -77,13 +78,19 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(scope))
         .routes(routes!(reset))
-        .routes(routes!(list, create))
+        .routes(routes!(list_selected, create))
         .routes(routes!(revoke))
 }
 
 /// Lists the tokens visible to the caller.
-#[utoipa::path(get, path = "/api/v1/tokens", tag = "tokens", params(Part),
+#[utoipa::path(get, path = "/api/v1/tokens", tag = "tokens", operation_id = "list", params(TenantPart),
     responses((status = 200, body = Page<TokenView>), (status = "4XX", body = Problem)))]
+async fn list_selected(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
+    let (caller, part) = caller.narrowed(query)?;
+    list(caller, part).await
+}
+
+/// A page of the entries that the caller may see.
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     let state = caller.admin.state();
     let seen = state.tokens.values().map(|stored| &stored.value).filter(|token| sees(&caller, token));

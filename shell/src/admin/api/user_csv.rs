@@ -1,6 +1,6 @@
 //! Parses a table of users as spreadsheets save it and as people type it.
 
-use super::users::{NewUser, check_new};
+use super::users::{NewUser, check_profile};
 use crate::model::client_type::ClientType;
 use crate::model::problem::Problem;
 use crate::user_file::invisible;
@@ -188,5 +188,5 @@ fn user_of(header: &[String], row: &csv::StringRecord) -> Result<NewUser, Proble
     if user.name.is_empty() {
         return Err(rejected("the name is empty"));
     }
-    check_new(&user).map(|()| user)
+    check_profile(&user).map(|()| user)
 }

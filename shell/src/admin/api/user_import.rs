@@ -2,9 +2,10 @@
 
 use super::Routes;
 use super::user_csv::{self, rejected};
-use super::users::{NewUser, check_credential, creation_time, hash_of, new_user, owned_by_file};
+use super::users::{NewUser, check_credential, check_new, creation_time, hash_of, new_user, owned_by_file};
 use super::wire::{Caller, Names, answer};
 use crate::admin::Admin;
+use crate::auth::hash::StoredHash;
 use crate::model::problem::Problem;
 use crate::model::records::UserObject;
 use crate::nats::shared::lock;
@@ -39,6 +40,9 @@ const CONFLICT_PAUSE: Duration = Duration::from_millis(20);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(25);
 /// Hashing has to end before the request times out.
 const MAX_PASSWORDS: usize = 200;
+const MAX_GENERATED: usize = 50_000;
+/// The passwords that are generated in one turn.
+const GENERATE_ROWS: usize = 500;
 const MAX_REPORTED: usize = 50;
 const RESUME: &str = "to import the rest, repeat it with --skip-existing (API: skip_existing)";
 
@@ -50,6 +54,8 @@ struct UserImport {
     csv: String,
     /// Skip the rows of existing users instead of rejecting the file. Those users are not changed.
     skip_existing: Option<bool>,
+    /// Give up to 50,000 users without a password or hash a random password.
+    generate_passwords: Option<bool>,
 }
 
 #[derive(Serialize, utoipa::ToSchema)]
@@ -58,6 +64,12 @@ struct Imported {
     /// Present with `skip_existing`.
     #[serde(skip_serializing_if = "Option::is_none")]
     skipped: Option<usize>,
+    /// The generated passwords, as CSV with `name` and `password`. They cannot be read again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    credentials: Option<String>,
+    /// With status 202: why some of the users in `credentials` may not exist yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    incomplete: Option<String>,
 }
 
 pub(super) fn routes() -> Routes {
@@ -152,6 +164,9 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<(Vec<NewUser>, Op
             return;
         }
         let checked = user.and_then(|user| {
+            if import.generate_passwords != Some(true) {
+                check_new(&user)?;
+            }
             if let Some(other) = lines.insert(user.name.clone(), line) {
                 return Err(rejected(format!("the name is also in row {other}")));
             }
@@ -179,7 +194,37 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<(Vec<NewUser>, Op
         mistakes
             .push(format!("more than {MAX_PASSWORDS} rows have a password: split the file, or use hashes"));
     }
+    if users.iter().filter(|user| needs_password(user)).count() > MAX_GENERATED {
+        mistakes.push(format!("more than {MAX_GENERATED} rows need a password: split the file"));
+    }
     if mistakes.is_empty() { Ok((users, skipped)) } else { Err(rejected(mistakes.join("\n"))) }
+}
+
+const fn needs_password(user: &NewUser) -> bool {
+    user.password.is_none() && user.hash.is_none()
+}
+
+/// Gives a hash to the users that need a password. Returns their passwords as CSV, if there are any.
+async fn generate_passwords(caller: &Caller, users: &mut [NewUser]) -> Result<Option<String>, Problem> {
+    let mut users = Vec::from_iter(users.iter_mut().filter(|user| needs_password(user)));
+    let mut rows = vec![["name", "password"].map(str::to_owned)];
+    for part in users.chunks_mut(GENERATE_ROWS) {
+        let count = part.len();
+        let generate =
+            move || (0..count).map(|_| StoredHash::generate().map_err(|_| Problem::no_random())).collect();
+        let generated: Vec<_> = caller.requester().compute(generate).await?;
+        for (user, (password, hash)) in part.iter_mut().zip(generated) {
+            user.hash = Some(hash.to_string());
+            rows.push([user.name.clone(), password]);
+        }
+    }
+    let mut csv = csv::Writer::from_writer(Vec::new());
+    let text = rows
+        .iter()
+        .try_for_each(|row| csv.write_record(row))
+        .ok()
+        .and_then(|()| String::from_utf8(csv.into_inner().ok()?).ok());
+    Ok(text.filter(|_| rows.len() > 1))
 }
 
 /// Checked users on their way to the store.
@@ -243,7 +288,7 @@ impl Import {
 /// Creates users from CSV. If any row is invalid, the error has one line per row and nothing is imported.
 #[utoipa::path(post, path = "/api/v1/tenants/{tenant}/user-import", tag = "users", request_body = UserImport,
     params(("tenant" = String, Path, description = "The tenant")),
-    responses((status = 201, body = Imported), (status = "4XX", body = Problem)))]
+    responses((status = 201, body = Imported), (status = 202, body = Imported), (status = "4XX", body = Problem)))]
 async fn import_users(
     caller: Caller,
     Names(tenant): Names<String>,
@@ -253,12 +298,17 @@ async fn import_users(
     // A client that is still sending would see a reset connection in place of the error. The request's timeout bounds this.
     while received.is_err() && matches!(body.frame().await, Some(Ok(_))) {}
     let (bytes, permit) = received?;
+    let (passwords, mut generated) = tokio::sync::oneshot::channel();
     // A task of its own, so that the import completes even if the caller leaves.
     let task = tokio::spawn(async move {
         let _permit = permit;
         let (admin, name) = (Arc::clone(&caller.admin), tenant.clone());
         let checked = tokio::task::spawn_blocking(move || check(&admin, &name, bytes)).await;
-        let (rows, skipped) = checked.map_err(|_| Problem::slow())??;
+        let (mut rows, skipped) = checked.map_err(|_| Problem::slow())??;
+        if let Some(credentials) = generate_passwords(&caller, &mut rows).await? {
+            // If the caller has left, nobody would ever know them.
+            passwords.send(credentials).map_err(|_| Problem::slow())?;
+        }
         let mut users = Vec::with_capacity(rows.len());
         for mut user in rows {
             let hash = match user.hash.take() {
@@ -267,16 +317,24 @@ async fn import_users(
             };
             users.push(new_user(tenant.clone(), user, hash, caller.admin.now()));
         }
-        let imported = Imported { imported: users.len(), skipped };
+        let imported = Imported { imported: users.len(), skipped, credentials: None, incomplete: None };
         let (requester, import) = (caller.requester(), Import { caller, tenant, users });
         let check = move || import.caller.admin.check_room(&import.tenant, &import.users).map(|()| import);
-        Arc::new(requester.compute(check).await?).run().await.map(|()| answer(201, &imported))
+        Arc::new(requester.compute(check).await?).run().await.map(|()| imported)
     });
-    match tokio::time::timeout(RESPONSE_TIMEOUT, task).await {
+    let result = match tokio::time::timeout(RESPONSE_TIMEOUT, task).await {
         Ok(result) => result.map_err(|_| Problem::slow())?,
         Err(_) => {
             let hint = format!("check the list of users later; {RESUME}");
             Err(Problem::new(503, "import_incomplete", "the import is still running", hint))
         }
+    };
+    match (result, generated.try_recv().ok()) {
+        (Ok(imported), credentials) => Ok(answer(201, &Imported { credentials, ..imported })),
+        (Err(problem), credentials @ Some(_)) if problem.code == "import_incomplete" => {
+            let incomplete = Some(format!("{}; {}", problem.what, problem.way_out));
+            Ok(answer(202, &Imported { imported: 0, skipped: None, credentials, incomplete }))
+        }
+        (Err(problem), _) => Err(problem),
     }
 }

@@ -12,6 +12,7 @@ use crate::auth::hash::{HashCost, HashProblem, StoredHash};
 use crate::auth::rights::Reader;
 use crate::model::client_type::ClientType;
 use axum::response::Response;
+use mast_core::activity::contains;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,6 +82,19 @@ pub struct UserChange {
     pub enabled: Option<bool>,
 }
 
+/// Selects a page of the users.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct UserQuery {
+    /// Text in the name, a group or an attribute's value. ASCII case is ignored.
+    pub search: Option<String>,
+    #[param(minimum = 1, maximum = 1000)]
+    pub limit: Option<usize>,
+    /// `next` of the previous page.
+    pub after: Option<String>,
+}
+
 fn view(stored: &Stored<UserObject>) -> UserView {
     let user = &stored.value;
     UserView {
@@ -98,13 +112,42 @@ fn view(stored: &Stored<UserObject>) -> UserView {
 }
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(list, create)).routes(routes!(read, change, delete))
+    Routes::new().routes(routes!(search, create)).routes(routes!(read, change, delete))
 }
 
 /// Lists a tenant's stored users.
-#[utoipa::path(get, path = "/api/v1/tenants/{tenant}/users", tag = "users",
-    params(("tenant" = String, Path, description = "The tenant"), Part),
+#[utoipa::path(get, path = "/api/v1/tenants/{tenant}/users", tag = "users", operation_id = "list",
+    params(("tenant" = String, Path, description = "The tenant"), UserQuery),
     responses((status = 200, body = Page<UserView>), (status = "4XX", body = Problem)))]
+async fn search(
+    caller: Caller,
+    Names(tenant): Names<String>,
+    Params(query): Params<UserQuery>,
+) -> Result<Response, Problem> {
+    let part = Part { limit: query.limit, after: query.after };
+    let Some(text) = query.search.filter(|text| !text.is_empty()) else {
+        return list(caller, Names(tenant), Params(part)).await;
+    };
+    caller.tenant(&tenant)?;
+    let admin = Arc::clone(&caller.admin);
+    let search = move || {
+        let is_match = |user: &UserObject| {
+            user.groups
+                .iter()
+                .chain(user.attributes.values())
+                .chain([&user.name])
+                .any(|own| contains(own, &text))
+        };
+        let state = admin.state();
+        let found = state.of_tenant::<UserObject>(&tenant).filter(|stored| is_match(&stored.value));
+        let Page { items, total, next } =
+            page_of(found.map(|stored| (stored.value.name.clone(), stored)), &part)?;
+        Ok(answer(200, &Page::<UserView> { items: items.into_iter().map(view).collect(), total, next }))
+    };
+    caller.requester().compute(search).await
+}
+
+/// A page of a tenant's stored users.
 pub async fn list(
     caller: Caller,
     Names(tenant): Names<String>,
@@ -216,7 +259,7 @@ fn is_scram(hash: &str) -> bool {
     matches!(StoredHash::parse(hash), Ok(StoredHash::Scram(_)))
 }
 
-async fn scram_verifier(caller: &Caller, password: Zeroizing<String>) -> Result<String, Problem> {
+pub(super) async fn scram_verifier(caller: &Caller, password: Zeroizing<String>) -> Result<String, Problem> {
     let create = move || StoredHash::create_scram(password.as_bytes());
     let created = caller.admin.hash(caller.tenant.as_deref(), HashCost::NEW_SCRAM, create).await?;
     created.map(|verifier| verifier.to_string()).map_err(|error| {
@@ -236,16 +279,22 @@ fn check_groups(groups: &[String]) -> Result<(), Problem> {
 }
 
 pub(super) fn check_new(new: &NewUser) -> Result<(), Problem> {
-    check_label("a user name", &new.name, NAME_MAX).map_err(|problem| problem.at("name"))?;
-    check_attributes(&new.attributes)?;
-    if let Some(pattern) = &new.client_id {
-        check_pattern(pattern, &new.name)?;
-    }
+    check_profile(new)?;
     if new.password.is_none() && new.hash.is_none() {
         return Err(Problem::invalid(
             "a user requires a password or a password hash",
             "send password or hash",
         ));
+    }
+    Ok(())
+}
+
+/// Validates everything but the credential.
+pub(super) fn check_profile(new: &NewUser) -> Result<(), Problem> {
+    check_label("a user name", &new.name, NAME_MAX).map_err(|problem| problem.at("name"))?;
+    check_attributes(&new.attributes)?;
+    if let Some(pattern) = &new.client_id {
+        check_pattern(pattern, &new.name)?;
     }
     check_groups(&new.groups)
 }

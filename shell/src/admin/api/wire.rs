@@ -142,6 +142,29 @@ pub(super) fn check_query(parts: &Parts) -> Result<(), Problem> {
 }
 
 impl Caller {
+    /// The same caller for a step of its request, without the request's preconditions.
+    pub(super) fn duplicate(&self) -> Caller {
+        Caller {
+            admin: Arc::clone(&self.admin),
+            who: self.who.clone(),
+            tenant: self.tenant.clone(),
+            credential: self.credential.clone(),
+            headers: HeaderMap::new(),
+            charges: self.charges.clone(),
+            ..*self
+        }
+    }
+
+    /// The broker itself, for reading. Other edges do not accept its requests.
+    pub(super) fn of_broker(admin: Arc<Admin>) -> Caller {
+        Caller {
+            who: crate::admin::SELF.into(),
+            read_only: true,
+            role: Role::Viewer,
+            ..Caller::recovery(admin)
+        }
+    }
+
     /// The holder of a valid recovery key.
     pub(super) fn recovery(admin: Arc<Admin>) -> Caller {
         Caller {
@@ -202,6 +225,17 @@ impl Caller {
             return Err(Problem::new(409, "ending", "this tenant is being deleted", hint));
         }
         Err(Problem::missing("tenant"))
+    }
+
+    /// The tenant that a query names, or else the caller's. `None` stands for all.
+    pub(super) fn selected_tenant(&self, named: Option<String>) -> Result<Option<String>, Problem> {
+        named.or_else(|| self.tenant.clone()).map(|name| self.tenant(&name).map(|_| name)).transpose()
+    }
+
+    /// The caller as limited to the tenant that a list's query names, and the page.
+    pub(super) fn narrowed(self, query: TenantPart) -> Result<(Caller, Params<Part>), Problem> {
+        let TenantPart { tenant, limit, after } = query;
+        Ok((Caller { tenant: self.selected_tenant(tenant)?, ..self }, Params(Part { limit, after })))
     }
 
     /// Fails if the request has an `If-Match` header that does not match `revision`.
@@ -317,6 +351,20 @@ pub struct Part {
     pub limit: Option<usize>,
     /// `next` of the previous page.
     pub after: Option<String>,
+}
+
+/// Selects a page of a list that can be limited to one tenant.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct TenantPart {
+    /// Only the entries of this tenant.
+    tenant: Option<String>,
+    /// The page size: 1 to 1000. Default: 100.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+    /// `next` of the previous page.
+    after: Option<String>,
 }
 
 /// Validates the `limit` parameter, and applies its default.

@@ -10,6 +10,8 @@ mod sampler;
 #[cfg(test)]
 mod tests;
 
+pub(super) use self::sampler::is_leader;
+
 use self::expiry::Sweep;
 use self::ledger::Ledger;
 use self::report::{Rows, Selection};

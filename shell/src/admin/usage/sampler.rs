@@ -23,7 +23,7 @@ impl Reading {
 
 /// Whether this node measures the store and deletes old records. In a cluster, the edge with the lowest ID does. It does
 /// no harm if two edges do so for a while.
-pub(super) async fn is_leader(admin: &Admin) -> Result<bool, TimedOut> {
+pub(in crate::admin) async fn is_leader(admin: &Admin) -> Result<bool, TimedOut> {
     if !admin.is_shared() {
         return Ok(true);
     }

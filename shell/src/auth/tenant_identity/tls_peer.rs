@@ -64,6 +64,11 @@ impl TlsPeer {
         }
     }
 
+    /// The tenant that the client's server name or the chosen CA belongs to.
+    pub fn chosen_tenant(&self) -> Option<&str> {
+        self.ca.as_ref().map(|ca| &*ca.tenant).or(self.host_tenant.as_deref())
+    }
+
     /// Whether a client certificate was verified against a tenant's CA instead of the listener's.
     pub fn uses_tenant_ca(&self) -> bool {
         self.ca.is_some()

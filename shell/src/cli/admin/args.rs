@@ -5,7 +5,7 @@ use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
 /// Admin API connection and output options.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct Access {
     /// HOST:PORT or URL of the admin API. Default: MAST_ADMIN, then admin.bind.
     #[arg(long, global = true, value_name = "ADDRESS")]
@@ -20,6 +20,13 @@ pub struct Access {
     /// Print the response as JSON.
     #[arg(long, global = true)]
     pub json: bool,
+    /// The broker, as `mast context` names it. Default: MAST_CONTEXT, then the current context.
+    #[arg(long, global = true, value_name = "NAME", conflicts_with_all = ["address", "access_config"])]
+    pub context: Option<String>,
+    /// Repeat a command that only reads, every 2 seconds or as given.
+    #[arg(long, global = true, value_name = "SECONDS", num_args = 0..=1, require_equals = true,
+        default_missing_value = "2", value_parser = clap::value_parser!(u64).range(1..))]
+    pub watch: Option<u64>,
 }
 
 /// The tenant that a command applies to.
@@ -55,6 +62,18 @@ pub enum TenantCommand {
         #[arg(long, default_value = "")]
         description: String,
     },
+    /// Change a tenant.
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+    Set {
+        /// Tenant name.
+        name: String,
+        /// Free-form description.
+        #[arg(long, group = "change")]
+        description: Option<String>,
+        /// Keep a retained `$presence/CLIENT` message for each client.
+        #[arg(long, group = "change", value_parser = ["on", "off"])]
+        presence: Option<String>,
+    },
     /// Delete a tenant and all its stored data.
     Delete {
         /// Tenant name.
@@ -62,6 +81,9 @@ pub enum TenantCommand {
         /// Wait until the deletion is complete.
         #[arg(long)]
         wait: bool,
+        /// Do not ask for confirmation in a terminal.
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Show a tenant's resource usage.
     Usage {
@@ -108,7 +130,14 @@ pub struct UserFields {
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
     /// List a tenant's users.
-    List,
+    List {
+        /// Only those with this text in their name, groups or attributes.
+        #[arg(long, value_name = "TEXT")]
+        search: Option<String>,
+        /// List the users of password files instead.
+        #[arg(long)]
+        files: bool,
+    },
     /// Show a user.
     Show {
         /// User name.
@@ -137,20 +166,23 @@ pub enum UserCommand {
         #[arg(long, conflicts_with = "remove_attribute")]
         replace_attributes: bool,
     },
-    /// Allow a user to log in again.
+    /// Allow users to log in again.
     Enable {
-        /// User name.
-        name: String,
+        /// User names.
+        #[arg(required = true)]
+        names: Vec<String>,
     },
-    /// Prevent a user from logging in.
+    /// Prevent users from logging in.
     Disable {
-        /// User name.
-        name: String,
+        /// User names.
+        #[arg(required = true)]
+        names: Vec<String>,
     },
-    /// Delete a user.
+    /// Delete users.
     Delete {
-        /// User name.
-        name: String,
+        /// User names.
+        #[arg(required = true)]
+        names: Vec<String>,
     },
     /// Create users from a CSV file. If any row is invalid, none is created.
     Import {
@@ -159,6 +191,9 @@ pub enum UserCommand {
         /// Skip the rows of existing users instead of rejecting the file.
         #[arg(long)]
         skip_existing: bool,
+        /// Generate the passwords of the rows that have none, and write them to this new CSV file. They cannot be read later.
+        #[arg(long, value_name = "OUTPUT")]
+        generate_passwords: Option<PathBuf>,
     },
 }
 
@@ -173,7 +208,11 @@ pub struct TokenArgs {
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
     /// List tokens, without their secrets.
-    List,
+    List {
+        /// Show only this tenant's.
+        #[arg(short, long)]
+        tenant: Option<String>,
+    },
     /// Create a token and print it.
     Create {
         /// Restrict the token to this tenant. Default: MAST_TENANT.
@@ -250,7 +289,7 @@ pub enum SessionCommand {
         /// Client id.
         client: String,
     },
-    /// Search and sort sessions.
+    /// Search and sort the sessions of a tenant, or of all tenants.
     Find {
         /// Text in the client ID, user name or address.
         text: Option<String>,
@@ -319,12 +358,19 @@ pub struct RuleArgs {
     pub tenant: Option<String>,
     #[command(subcommand)]
     pub command: RuleCommand,
+    /// Do not ask in a terminal before changing the node's rules, which affect every tenant.
+    #[arg(short, long, global = true)]
+    pub yes: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum RuleCommand {
     /// List rules in evaluation order.
-    List,
+    List {
+        /// List the rules of the configuration file and of ACL files instead.
+        #[arg(long)]
+        files: bool,
+    },
     /// Replace all rules with those in a JSON file ({"rules": [...]}); `-` reads standard input.
     Set {
         /// JSON file with the rules.
@@ -363,6 +409,9 @@ pub struct DropsArgs {
 pub struct AuditArgs {
     #[command(flatten)]
     pub access: Access,
+    /// Show only this tenant's changes.
+    #[arg(short, long)]
+    pub tenant: Option<String>,
     /// Number of recent changes to show.
     #[arg(short = 'n', long, default_value_t = 50)]
     pub last: u64,

@@ -18,7 +18,11 @@ pub struct BanArgs {
 #[derive(Debug, Subcommand)]
 enum BanCommand {
     /// List active bans, including configured and automatic ones.
-    List,
+    List {
+        /// Show only this tenant's.
+        #[arg(short, long)]
+        tenant: Option<String>,
+    },
     /// Ban a client and disconnect it.
     Add(AddArgs),
     /// Lift a ban.
@@ -64,9 +68,9 @@ struct WhoArgs {
 pub fn run(args: BanArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     match args.command {
-        BanCommand::List => {
+        BanCommand::List { tenant } => {
             let columns = ["id", "tenant", "client_id", "user", "address", "until", "source", "reason"];
-            job.list("/api/v1/bans", &columns, u64::MAX)
+            job.list(&super::of_tenant("/api/v1/bans", tenant), &columns, u64::MAX)
         }
         BanCommand::Add(new) => {
             let time = |text: &String| {

@@ -167,6 +167,7 @@ impl Client {
         let scheme = if self.address.contains("://") { "" } else { "http://" };
         let url = format!("{scheme}{}{path}", self.address.trim_end_matches('/').trim_end_matches("/api/v1"));
         let ca_file = std::env::var_os("MAST_ADMIN_CA").map(std::path::PathBuf::from);
+        let ca_file = super::contexts::active().and_then(|context| context.ca.clone()).or(ca_file);
         let mut request = hyper::Request::builder()
             .method(method)
             .uri(&url)

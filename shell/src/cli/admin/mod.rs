@@ -5,12 +5,16 @@ mod authenticators;
 mod bans;
 mod cluster;
 mod connectors;
+mod contexts;
+mod devices;
+mod find;
 mod groups;
 mod history;
 mod http;
 mod identity;
 mod limits;
 mod listeners;
+mod manifest;
 mod messages;
 mod operators;
 mod progress;
@@ -20,36 +24,39 @@ mod show;
 mod status;
 mod streams;
 mod usage;
+mod users;
 
 use super::{ConfigArgs, Failure, print};
 use crate::admin::recovery::{self, DirectoryKey};
-use crate::user_file::{self, Limit};
+use crate::user_file::Limit;
 pub use args::{
     Access, AuditArgs, DropsArgs, RetainedArgs, RuleArgs, SessionArgs, TenantArgs, TokenArgs, UserArgs,
 };
-use args::{
-    RetainedCommand, SessionCommand, TenantArg, TenantCommand, TokenCommand, UserCommand, UserFields,
-};
+use args::{RetainedCommand, SessionCommand, TenantArg, TenantCommand, TokenCommand};
 pub use authenticators::{AuthenticatorArgs, run as authenticator};
 pub use bans::{BanArgs, run as ban};
 pub use cluster::{ClusterArgs, DrainArgs, cluster, drain};
 pub use connectors::{ConnectorArgs, run as connector};
+pub use contexts::{ContextArgs, run as context};
+pub use devices::{AlarmsArgs, BusiestArgs, DeviceArgs, alarms, busiest, device};
 pub use groups::{GroupArgs, run as group};
 pub use history::{HistoryArgs, run as history};
 use http::{Client, escape};
 pub use identity::{HostArgs, IdentityArgs, host, identity};
 pub use limits::{LimitArgs, LoginsArgs, limit, logins};
 pub use listeners::{ListenerArgs, run as listener};
+pub use manifest::{ApplyArgs, ExportArgs, apply, export};
 pub use messages::{PublishArgs, TraceArgs, publish, trace};
 pub use operators::{BrandingArgs, OperatorArgs, branding, operator};
 pub use recordings::{RecordArgs, run as record};
 pub use rules::rule;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 pub use status::{StatusArgs, health, reload, status};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Read};
 pub use streams::{StreamArgs, run as stream};
 pub use usage::{UsageArgs, run as usage};
+pub use users::user;
 
 /// The context of an admin command: its API client and output format.
 struct Job {
@@ -66,7 +73,8 @@ impl Access {
     }
 
     fn with_token(&self, token: String) -> Result<Job, Failure> {
-        let address = match self.address.clone().or_else(|| std::env::var("MAST_ADMIN").ok()) {
+        let of_context = contexts::select(self)?.map(|context| context.address.clone());
+        let address = match self.address.clone().or(of_context).or_else(|| std::env::var("MAST_ADMIN").ok()) {
             Some(address) => address,
             None => {
                 let config = self.config()?;
@@ -86,7 +94,8 @@ impl Access {
     }
 
     fn job(&self) -> Result<Job, Failure> {
-        let token = match &self.token_file {
+        let of_context = contexts::select(self)?.map(|context| &context.token_file);
+        let token = match self.token_file.as_ref().or(of_context) {
             Some(path) => {
                 Limit::SMALL.read_text(path).map_err(|e| Failure::new(format!("{}: {e}", path.display())))?
             }
@@ -114,9 +123,31 @@ impl TenantArg {
     }
 }
 
-/// The tenant of `--tenant` or `MAST_TENANT`.
+/// The tenant of `--tenant`, `MAST_TENANT` or the context.
 pub(super) fn named_tenant(flag: Option<String>) -> Option<String> {
     flag.or_else(|| std::env::var("MAST_TENANT").ok().filter(|name| !name.is_empty()))
+        .or_else(|| contexts::active()?.tenant.clone())
+}
+
+/// The path of a list, narrowed to a tenant if one is given.
+fn of_tenant(path: &str, tenant: Option<String>) -> String {
+    tenant.map_or_else(|| path.to_owned(), |name| format!("{path}?tenant={}", escape(&name)))
+}
+
+/// Asks before a far-reaching change. Scripts, which have no terminal, are not asked.
+fn confirm(question: &str) -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() {
+        return Ok(());
+    }
+    eprint!("{question} [y/N] ");
+    let mut line = String::new();
+    std::io::stdin()
+        .read_line(&mut line)
+        .map_err(|error| Failure::new(format!("standard input: {error}")))?;
+    match &*line.trim().to_lowercase() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::new("nothing was changed")),
+    }
 }
 
 impl Job {
@@ -175,6 +206,11 @@ impl Job {
 
     /// Fetches up to `at_most` items of a paged list and prints them.
     fn list(&self, path: &str, columns: &[&str], at_most: u64) -> Result<(), Failure> {
+        self.table(self.all(path, at_most)?, columns)
+    }
+
+    /// The items of all pages.
+    fn all(&self, path: &str, at_most: u64) -> Result<Vec<Value>, Failure> {
         let (mut items, mut after) = (Vec::new(), String::new());
         let mut missing = BTreeSet::new();
         let mark = if path.contains('?') { '&' } else { '?' };
@@ -192,6 +228,10 @@ impl Job {
             }
         }
         warn_missing(&missing);
+        Ok(items)
+    }
+
+    fn table(&self, items: Vec<Value>, columns: &[&str]) -> Result<(), Failure> {
         if self.json {
             return print(format!("{}\n", Value::Array(items)).as_bytes());
         }
@@ -229,39 +269,6 @@ fn read_password() -> Result<String, Failure> {
     Ok(text.trim_start_matches('\u{FEFF}').trim_end_matches(['\r', '\n']).to_owned())
 }
 
-impl UserFields {
-    fn body(self) -> Result<Map<String, Value>, Failure> {
-        let mut body = Map::new();
-        if let Some(hash) = self.hash {
-            body.insert("hash".into(), json!(hash));
-        }
-        if let Some(pattern) = self.client_id {
-            body.insert("client_id".into(), json!(pattern));
-        }
-        if let Some(mut groups) = self.groups {
-            groups.retain(|group| !group.is_empty());
-            body.insert("groups".into(), json!(groups));
-        }
-        if let Some(superuser) = self.superuser {
-            body.insert("superuser".into(), json!(superuser));
-        }
-        if let Some(client_type) = self.client_type {
-            body.insert("client_type".into(), json!(client_type));
-        }
-        if !self.attribute.is_empty() {
-            let mut attributes = Map::new();
-            for text in &self.attribute {
-                let (name, value) = text
-                    .split_once('=')
-                    .ok_or_else(|| Failure::usage(format!("--attribute {text}: write NAME=VALUE")))?;
-                attributes.insert(name.to_owned(), json!(value));
-            }
-            body.insert("attributes".into(), Value::Object(attributes));
-        }
-        Ok(body)
-    }
-}
-
 pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let at = |name: &str| format!("/api/v1/tenants/{}", escape(name));
@@ -274,12 +281,25 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
             let body = json!({ "name": name, "description": description });
             job.send("POST", "/api/v1/tenants", Some(&body))
         }
-        TenantCommand::Delete { name, wait } => {
+        TenantCommand::Set { name, description, presence } => {
+            if let Some(description) = description {
+                job.send("PATCH", &at(&name), Some(&json!({ "description": description })))?;
+            }
+            let path = format!("{}/presence", at(&name));
+            presence
+                .map_or(Ok(()), |state| job.send("PUT", &path, Some(&json!({ "enabled": state == "on" }))))
+        }
+        TenantCommand::Delete { name, wait, yes } => {
+            if !yes && job.client.exists(&at(&name))? {
+                confirm(&format!("Delete the tenant {name} with its users, sessions and messages?"))?;
+            }
             let answer = job.client.send("DELETE", &at(&name), None)?;
             if !wait {
                 return job.show(&answer);
             }
+            let (mut progress, start) = (progress::Progress::start(), std::time::Instant::now());
             while job.client.exists(&at(&name))? {
+                progress.update(format_args!("deleting {name} for {} s", start.elapsed().as_secs()));
                 std::thread::sleep(std::time::Duration::from_millis(200));
             }
             Ok(())
@@ -288,98 +308,21 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
     }
 }
 
-/// Reads a password, and returns it or its SCRAM verifier as a field of a request.
-fn password_field(scram: bool) -> Result<(String, Value), Failure> {
-    let password = read_password()?;
-    if !scram {
-        return Ok(("password".into(), json!(password)));
-    }
-    let hash = crate::auth::hash::StoredHash::create_scram(password.as_bytes());
-    Ok(("hash".into(), json!(hash.map_err(|error| Failure::new(error.to_string()))?.to_string())))
-}
-
-/// A user's attributes without `removed` and with `added`. The API replaces them as a whole.
-fn merge_attributes(user: &Value, added: Option<Value>, removed: &[String]) -> Result<Value, Failure> {
-    let mut attributes = user["attributes"].as_object().cloned().unwrap_or_default();
-    for name in removed {
-        attributes.remove(name).ok_or_else(|| Failure::new(format!("the user has no attribute {name}")))?;
-    }
-    if let Some(Value::Object(added)) = added {
-        attributes.extend(added);
-    }
-    Ok(Value::Object(attributes))
-}
-
-fn read_csv(file: &std::path::Path) -> Result<String, Failure> {
-    let read = Limit::USER_CSV.read(file).and_then(|bytes| Ok(user_file::spreadsheet::decode(&bytes)?));
-    let csv = read.map_err(|error| Failure::new(format!("{}: {error}", file.display())))?;
-    if csv.is_windows_1252 {
-        eprintln!("mast: {} is not UTF-8; reading it as Windows-1252", file.display());
-    }
-    Ok(csv.text)
-}
-
-pub fn user(args: UserArgs) -> Result<(), Failure> {
-    let mut job = args.access.job()?;
-    let users = format!("{}/users", args.scope.base(&job)?);
-    let at = |name: &str| format!("{users}/{}", escape(name));
-    match args.command {
-        UserCommand::List => job.list(
-            &users,
-            &["name", "enabled", "superuser", "client_id", "attributes", "client_type", "groups"],
-            u64::MAX,
-        ),
-        UserCommand::Import { file, skip_existing } => {
-            let mut body = json!({ "csv": read_csv(&file)? });
-            if skip_existing {
-                body["skip_existing"] = json!(true);
-            }
-            job.send("POST", &format!("{}/user-import", args.scope.base(&job)?), Some(&body))
-        }
-        UserCommand::Show { name } => job.get(&at(&name)),
-        UserCommand::Create { name, fields } => {
-            let (scram, mut body) = (fields.scram, fields.body()?);
-            if !body.contains_key("hash") {
-                body.extend([password_field(scram)?]);
-            }
-            body.insert("name".into(), json!(name));
-            job.send("POST", &users, Some(&Value::Object(body)))
-        }
-        UserCommand::Set { name, fields, password, remove_attribute, replace_attributes } => {
-            let (scram, mut body) = (fields.scram, fields.body()?);
-            if password || scram {
-                body.extend([password_field(scram)?]);
-            }
-            if replace_attributes {
-                body.entry("attributes").or_insert_with(|| json!({}));
-            } else if body.contains_key("attributes") || !remove_attribute.is_empty() {
-                let user = job.client.send("GET", &at(&name), None)?;
-                let attributes = merge_attributes(&user, body.remove("attributes"), &remove_attribute)?;
-                body.insert("attributes".into(), attributes);
-                job.client.revision = user["revision"].as_u64();
-            }
-            job.send("PATCH", &at(&name), Some(&Value::Object(body)))
-        }
-        UserCommand::Enable { name } => job.send("PATCH", &at(&name), Some(&json!({ "enabled": true }))),
-        UserCommand::Disable { name } => job.send("PATCH", &at(&name), Some(&json!({ "enabled": false }))),
-        UserCommand::Delete { name } => job.send("DELETE", &at(&name), None),
-    }
-}
-
 pub fn token(args: TokenArgs) -> Result<(), Failure> {
     let job = || args.access.job();
     match args.command {
         TokenCommand::Reset { data_dir } => reset_token(&args.access, data_dir),
-        TokenCommand::List => {
+        TokenCommand::List { tenant } => {
             let columns = ["id", "tenant", "read_only", "expires", "description", "role"];
-            job()?.list("/api/v1/tokens", &columns, u64::MAX)
+            job()?.list(&of_tenant("/api/v1/tokens", tenant), &columns, u64::MAX)
         }
         TokenCommand::Create { tenant, read_only, role, expires_in, description } => {
+            let job = job()?;
             let body = json!({
                 "tenant": named_tenant(tenant), "read_only": read_only,
                 "role": role, "expires_in": expires_in, "description": description,
             });
-            job()?.create_token("/api/v1/tokens", Some(&body))
+            job.create_token("/api/v1/tokens", Some(&body))
         }
         TokenCommand::Revoke { id } => {
             job()?.send("DELETE", &format!("/api/v1/tokens/{}", escape(&id)), None)
@@ -413,25 +356,7 @@ pub fn session(args: SessionArgs) -> Result<(), Failure> {
             job.list(&format!("{sessions}{mark}{}", query.join("&")), &columns, u64::MAX)
         }
         SessionCommand::Find { text, sort, limit } => {
-            let path = format!("{base}/clients?search={}&sort={sort}", escape(&text.unwrap_or_default()));
-            while sort == "backlog"
-                && job.client.send("GET", &format!("{path}&limit=1"), None)?["counting"] == true
-            {
-                std::thread::sleep(std::time::Duration::from_millis(500));
-            }
-            job.list(
-                &path,
-                &[
-                    "client",
-                    "user",
-                    "connected",
-                    "backlog",
-                    "dropped",
-                    "connection.address",
-                    "last_disconnect",
-                ],
-                limit,
-            )
+            find::run(&job, args.scope.tenant, &text.unwrap_or_default(), &sort, limit)
         }
         SessionCommand::Subscribers { topic } => job.list(
             &format!("{base}/subscribers?topic={}", escape(&topic)),
@@ -504,7 +429,7 @@ pub fn explain(access: Access, tenant: Option<String>, question: &Value) -> Resu
 
 pub fn audit(args: AuditArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    job.list("/api/v1/audit", &["at", "who", "action", "object"], args.last.max(1))
+    job.list(&of_tenant("/api/v1/audit", args.tenant), &["at", "who", "action", "object"], args.last.max(1))
 }
 
 fn reset_token(access: &Access, data_dir: Option<std::path::PathBuf>) -> Result<(), Failure> {

@@ -20,7 +20,11 @@ pub struct OperatorArgs {
 #[derive(Debug, Subcommand)]
 enum OperatorCommand {
     /// List the accounts.
-    List,
+    List {
+        /// Show only this tenant's.
+        #[arg(short, long)]
+        tenant: Option<String>,
+    },
     /// Create an account. The password is read from standard input.
     Create {
         /// The login name. A tenant's account logs in as TENANT:NAME.
@@ -53,7 +57,9 @@ enum OperatorCommand {
 pub fn operator(args: OperatorArgs) -> Result<(), Failure> {
     let (job, all) = (args.access.job()?, "/api/v1/operators");
     match args.command {
-        OperatorCommand::List => job.list(all, &["id", "tenant", "role", "created"], u64::MAX),
+        OperatorCommand::List { tenant } => {
+            job.list(&super::of_tenant(all, tenant), &["id", "tenant", "role", "created"], u64::MAX)
+        }
         OperatorCommand::Create { name, role, tenant } => {
             let (tenant, password) = (named_tenant(tenant), read_password()?);
             job.send(

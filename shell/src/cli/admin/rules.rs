@@ -2,7 +2,7 @@
 
 use super::args::{RuleArgs, RuleCommand};
 use super::http::escape;
-use super::{print, show};
+use super::{confirm, of_tenant, print, show};
 use crate::admin::rules::RuleSpec;
 use crate::cli::Failure;
 use crate::user_file;
@@ -16,30 +16,28 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
         None => "/api/v1".to_owned(),
     };
     let rules = format!("{base}/rules");
+    let configured = || job.client.send("GET", &of_tenant("/api/v1/configured-rules", tenant.clone()), None);
+    if tenant.is_none() && !args.yes && matches!(args.command, RuleCommand::Set { .. } | RuleCommand::Delete)
+    {
+        confirm("Without -t, this changes the node's rules, which apply to every tenant. Continue?")?;
+    }
     match args.command {
-        RuleCommand::List => {
+        RuleCommand::List { files: true } if job.json => job.show(&configured()?),
+        RuleCommand::List { files: true } => print(describe_files(&configured()?).as_bytes()),
+        RuleCommand::List { files: false } => {
             let list = job.client.send("GET", &rules, None)?;
             if job.json {
                 return job.show(&list);
             }
+            if configured()
+                .is_ok_and(|found| found["rules"][0].is_object() || found["acl_files"][0].is_object())
+            {
+                eprintln!("mast: files have more rules; --files lists them");
+            }
             if let Some(text) = without_rules(&list) {
                 return print(text.as_bytes());
             }
-            let columns = [
-                "name",
-                "effect",
-                "action",
-                "topics",
-                "tenants",
-                "users",
-                "client_ids",
-                "groups",
-                "sources",
-                "attributes",
-                "qos",
-                "retain",
-            ];
-            print(show::table(list["rules"].as_array().map_or(&[][..], Vec::as_slice), &columns).as_bytes())
+            print(table(&list).as_bytes())
         }
         RuleCommand::Set { file } => {
             let read = user_file::read_text_or_stdin(&file);
@@ -66,6 +64,34 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
             u64::MAX,
         ),
     }
+}
+
+fn table(list: &Value) -> String {
+    let columns = [
+        "name",
+        "effect",
+        "action",
+        "topics",
+        "tenants",
+        "users",
+        "client_ids",
+        "groups",
+        "sources",
+        "attributes",
+        "qos",
+        "retain",
+    ];
+    show::table(list["rules"].as_array().map_or(&[][..], Vec::as_slice), &columns)
+}
+
+fn describe_files(configured: &Value) -> String {
+    let mut text = table(configured);
+    for acl in configured["acl_files"].as_array().into_iter().flatten() {
+        let [source, file, content] =
+            ["source", "file", "text"].map(|key| acl[key].as_str().unwrap_or_default());
+        text += &format!("\n# {source} {file}\n{content}");
+    }
+    text
 }
 
 /// Describes a list that has no rules. An empty list and no list have opposite defaults.

@@ -80,8 +80,8 @@ pub struct Tenant {
     /// The estimated memory of its topics.
     topic_memory: u64,
     pub(in crate::store) streams: Vec<Stream>,
-    /// The tenant is over its limit, and no more history can be evicted.
-    pub(in crate::store) is_history_spent: bool,
+    /// Since when the tenant has been over its limit with no history that can be evicted.
+    pub(in crate::store) history_stuck: Option<mast_core::time::Wall>,
 }
 
 impl Tenant {
@@ -192,7 +192,7 @@ impl Tenants {
             over: false,
             topic_memory: 0,
             streams: Vec::new(),
-            is_history_spent: false,
+            history_stuck: None,
         });
         self.slots.insert(name.into(), slot);
         slot

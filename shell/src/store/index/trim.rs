@@ -10,6 +10,9 @@ use super::tenants::Floor;
 use mast_core::time::Wall;
 use std::time::Duration;
 
+/// New history can be evicted only after the shards' next low-water marks, which they report every 5 s.
+const FLOOR_WAIT_MS: u64 = 12_000;
+
 /// The retention rules of the log.
 #[derive(Clone, Debug)]
 pub struct TrimRules {
@@ -32,6 +35,12 @@ impl super::tenants::Tenant {
     /// The size above which its oldest messages are deleted.
     pub(in crate::store) fn enforced_limit(&self, rules: &TrimRules) -> u64 {
         self.limit.filter(|limit| !limit.observe).map_or(rules.tenant_bytes, |limit| limit.value)
+    }
+
+    /// Whether only deleting backlog can bring it below its limit.
+    fn is_history_spent(&self, now: Wall) -> bool {
+        self.streams.iter().all(|stream| stream.bytes == 0)
+            || self.history_stuck.is_some_and(|since| now.millis_since(since) >= FLOOR_WAIT_MS)
     }
 
     /// Updates the counters of how often the tenant exceeded its own limit.
@@ -70,7 +79,7 @@ impl Index {
         }
         let mut target = unneeded_upto.max(self.older_than(now, rules.max_age)).max(tenant.trimmed);
         let enforced = tenant.enforced_limit(rules);
-        if tenant.bytes > enforced && (tenant.streams.is_empty() || tenant.is_history_spent) {
+        if tenant.bytes > enforced && tenant.is_history_spent(now) {
             target = target.max(self.over_limit(slot, enforced));
         }
         target.min(head)

@@ -34,6 +34,15 @@ impl Joint {
         })
     }
 
+    /// The stored presence messages of tenant 0, by client ID. Each record ends with its payload.
+    pub(in crate::world) fn presence(&self) -> std::collections::BTreeMap<String, Vec<u8>> {
+        let found = self.bucket("retained", |key, message| {
+            let (_, level) = key.strip_prefix("tenant0")?.strip_suffix("._")?.split_once(".=24presence.")?;
+            Some((level.replace("=2D", "-").replace('=', ""), message.body.to_vec()))
+        });
+        found.into_iter().collect()
+    }
+
     /// The keys of sessions, groups and offline queues.
     pub(in crate::world) fn client_keys(&self) -> Vec<String> {
         let mut keys = self.bucket("state", |key, _| {

@@ -1,0 +1,162 @@
+//! What clients do, for the operator's pages. This is an interface between mast's own crates.
+//!
+//! It has no influence on a shard's output, so recordings and snapshots omit it. A client's counts are exact. Topics are
+//! sampled, so that a busy publisher costs almost nothing: a sample stands for the messages since the previous one.
+
+use crate::codec::{Reason, Version};
+use crate::conn::disconnected::Disconnected;
+use crate::ids::TenantId;
+use crate::rng::Rng;
+use crate::tenant::limits::Row;
+use crate::time::Wall;
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+use core::net::IpAddr;
+
+/// The most entries that wait for the driver.
+const MAX_PENDING: usize = 16_384;
+/// Longer client IDs and topics are cut.
+const MAX_NAME_BYTES: usize = 256;
+/// Per period, about this many of a tenant's samples are taken before they become rarer.
+const TENANT_SAMPLES: u64 = 4096;
+
+/// The part of a client ID or topic under which it is recorded.
+#[must_use]
+pub fn short_name(name: &str) -> &str {
+    &name[..name.floor_char_boundary(MAX_NAME_BYTES)]
+}
+
+/// Whether `text` contains `search`, ignoring ASCII case.
+#[must_use]
+pub fn contains(text: &str, search: &str) -> bool {
+    search.is_empty()
+        || text.as_bytes().windows(search.len()).any(|part| part.eq_ignore_ascii_case(search.as_bytes()))
+}
+
+/// Something that happened to a client or topic.
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "the names say it")]
+pub struct Activity {
+    pub tenant: TenantId,
+    /// The topic for [`Kind::Published`], and otherwise the client ID.
+    pub name: Box<str>,
+    pub at: Wall,
+    pub kind: Kind,
+}
+
+/// The kinds of [`Activity`].
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "the names say it")]
+pub enum Kind {
+    Connected {
+        user: Option<Box<str>>,
+        address: Option<IpAddr>,
+        version: Version,
+        is_resumed: bool,
+    },
+    Disconnected(Disconnected),
+    /// Since the client's previous entry of this kind.
+    Traffic(Counts),
+    /// An estimate, with the bytes of the payloads.
+    Published {
+        messages: u64,
+        bytes: u64,
+    },
+}
+
+/// PUBLISH packets, and the bytes of all MQTT packets, from the broker's point of view.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names say it")]
+pub struct Counts {
+    pub messages_in: u64,
+    pub messages_out: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+}
+
+/// Collects a shard's activity until the driver takes it.
+#[derive(Debug)]
+pub struct Recorder {
+    is_enabled: bool,
+    pending: Vec<Activity>,
+    /// The samples that each tenant has offered in this period.
+    offered: BTreeMap<TenantId, u64>,
+    rng: Rng,
+    /// The limit that is about to refuse a CONNECT, and those of the refusals that the driver has yet to log.
+    limit: Option<Row>,
+    refusals: VecDeque<Option<Row>>,
+}
+
+impl Default for Recorder {
+    fn default() -> Recorder {
+        let (pending, offered, refusals) = Default::default();
+        Recorder { is_enabled: false, pending, offered, rng: Rng::new(1), limit: None, refusals }
+    }
+}
+
+impl Recorder {
+    /// Starts to collect.
+    pub const fn enable(&mut self) {
+        self.is_enabled = true;
+    }
+
+    /// The number of entries that wait.
+    #[must_use]
+    pub const fn pending(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// Removes the entries that wait, oldest first.
+    pub fn take(&mut self) -> Vec<Activity> {
+        core::mem::take(&mut self.pending)
+    }
+
+    /// The tenant limit behind the next logged refusal with Quota Exceeded. `None` if it was the store's.
+    pub fn take_refusal(&mut self) -> Option<Row> {
+        self.refusals.pop_front().flatten()
+    }
+
+    pub(crate) const fn note_limit(&mut self, row: Row) {
+        self.limit = Some(row);
+    }
+
+    pub(crate) fn refuse(&mut self, reason: Reason) {
+        let limit = self.limit.take();
+        if self.is_enabled && reason == Reason::QUOTA_EXCEEDED && self.refusals.len() < MAX_PENDING {
+            self.refusals.push_back(limit);
+        }
+    }
+
+    pub(crate) fn record(&mut self, tenant: TenantId, name: &str, at: Wall, kind: impl FnOnce() -> Kind) {
+        if self.is_enabled && self.pending.len() < MAX_PENDING {
+            self.pending.push(Activity { tenant, name: short_name(name).into(), at, kind: kind() });
+        }
+    }
+
+    pub(crate) fn begin_period(&mut self) {
+        self.offered.clear();
+    }
+
+    /// Records a message that stands for `count`. Returns a random number for the distance to its publisher's next sample.
+    #[cold]
+    pub(crate) fn sample(
+        &mut self,
+        tenant: TenantId,
+        topic: &str,
+        (count, size): (u64, usize),
+        at: Wall,
+    ) -> u64 {
+        if !self.is_enabled {
+            return u64::MAX;
+        }
+        let offered = self.offered.entry(tenant).or_default();
+        *offered += 1;
+        let one_in = offered.div_ceil(TENANT_SAMPLES);
+        if self.rng.next_u64().is_multiple_of(one_in) {
+            let messages = count * one_in;
+            self.record(tenant, topic, at, || Kind::Published { messages, bytes: messages * size as u64 });
+        }
+        self.rng.next_u64()
+    }
+}

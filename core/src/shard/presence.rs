@@ -1,0 +1,196 @@
+//! Keeps each client's retained presence message correct.
+//!
+//! Every write of one is conditional on the session's record, so a former owner cannot overwrite a newer message. The record
+//! is marked before the client is shown as online, and stays until it is shown as offline. Whoever restores or takes over a
+//! marked record therefore completes what a failed node has left.
+
+use crate::authz::Verdict;
+use crate::codec::Reason;
+use crate::conn::disconnected::Disconnected;
+use crate::context::Context;
+use crate::identity::CONNECTOR_PREFIX;
+use crate::ids::{SessionId, TenantId};
+use crate::intake::Intake;
+use crate::message::QoS;
+use crate::pending::ops::Op;
+use crate::persistence;
+use crate::planted::ClusterBug;
+use crate::session::deadlines::Due;
+use crate::session::presence::{self, Presence};
+use crate::session::record::SessionRecord;
+use crate::shard::Shard;
+use crate::store::port::{CommitResult, Write};
+use crate::sys::Drop;
+use crate::sys::drops::{Lost, Role};
+use crate::tenant::mount::{Content, MountedMessage};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+const RETRY_MS: u64 = 1000;
+/// How long the message of an offline client is retained.
+const OFFLINE_EXPIRY_SECS: u64 = 30 * 24 * 3600;
+
+/// Whether a client gets presence messages.
+pub(super) fn is_shown(cx: &Context, tenant: TenantId, client_id: &str) -> bool {
+    cx.intake.shows_presence(tenant)
+        && !client_id.starts_with(CONNECTOR_PREFIX)
+        && !presence::is_generated(client_id)
+}
+
+/// Marks the record of a client that was connected. It may have been stored before its tenant turned presence on.
+pub(super) fn mark_if_connected(
+    cx: &Context,
+    (tenant, client_id): (TenantId, &str),
+    record: &mut SessionRecord,
+) {
+    if record.away_since.is_none() && is_shown(cx, tenant, client_id) {
+        record.kind |= presence::OWES_PRESENCE;
+    }
+}
+
+/// Denies a client's publish to a presence topic.
+pub(super) fn protect(intake: &Intake, tenant: TenantId, topic: &str) -> Option<Verdict> {
+    (topic.starts_with(presence::PREFIX) && intake.shows_presence(tenant)).then_some(Verdict::RESERVED)
+}
+
+impl Shard {
+    /// Updates the messages of the connected clients whose tenants have turned presence on or off.
+    pub(super) fn follow_presence(&mut self, former: &Intake) {
+        if self.cx.intake.has_same_presence(former) {
+            return;
+        }
+        let is_changed = |tenant| self.cx.intake.shows_presence(tenant) != former.shows_presence(tenant);
+        let sessions = self.cx.clients.sessions.iter();
+        let connected =
+            sessions.filter(|(_, _, session)| session.conn().is_some() && is_changed(session.tenant()));
+        for id in Vec::from_iter(connected.map(|(idx, generation, _)| SessionId { idx, generation })) {
+            let Some(session) = self.cx.clients.sessions.get(id.idx, id.generation) else { continue };
+            let is_owed =
+                session.presence().is_owed() || is_shown(&self.cx, session.tenant(), session.client_id());
+            self.cx
+                .clients
+                .session(id)
+                .into_iter()
+                .for_each(|session| *session.presence_mut() = Presence::new(is_owed));
+            self.deadlines.set(id, Due::Presence, self.cx.clients.now.mono);
+        }
+    }
+
+    /// Milliseconds for which an offline session's client is still expected on another connection.
+    pub(super) fn presence_hold_ms(&mut self, id: SessionId) -> u64 {
+        let (now, redirect_secs) = (self.cx.clients.now, self.cx.will_hold_secs());
+        let connect_secs = (self.cx.clients.settings.gate_deadline_ms / 1000 + 1) as u32;
+        let Some(session) = self.cx.clients.session(id) else { return 0 };
+        let secs = match session.last_disconnect() {
+            _ if ClusterBug::TakeoverShownOffline.is_injected() => 0,
+            _ if session.is_redirected() => redirect_secs,
+            Some(Disconnected::ByBroker(Reason::SESSION_TAKEN_OVER)) => connect_secs,
+            _ => 0,
+        };
+        session.away().map_or(0, |away| away.millis_left(secs, now))
+    }
+
+    /// Writes a session's presence message if it is out of date, unless a retry is scheduled.
+    pub(super) fn update_presence(&mut self, id: SessionId) {
+        if self.cx.clients.session(id).is_some_and(|s| s.presence().is_owed() && !s.presence().is_retrying())
+        {
+            self.presence_due(id);
+        }
+    }
+
+    /// Handles [`Due::Presence`].
+    pub(super) fn presence_due(&mut self, id: SessionId) {
+        let (now, hold_ms) = (self.cx.clients.now.mono, self.presence_hold_ms(id));
+        let Some(session) = self.cx.clients.session(id).filter(|session| session.presence().is_owed()) else {
+            return;
+        };
+        let (conn, is_busy) = (session.conn(), session.is_busy());
+        if is_busy || hold_ms > 0 {
+            return self.deadlines.set(
+                id,
+                Due::Presence,
+                now.after_millis(if is_busy { RETRY_MS } else { hold_ms }),
+            );
+        }
+        // A CONNECT that is in progress ends with another call.
+        let is_online = conn.is_some();
+        if conn.is_some_and(|conn| !self.cx.clients.is_online(conn)) {
+            return;
+        }
+        let Some(session) = self.cx.clients.live_session(id) else { return };
+        if !session.presence_mut().begin(is_online) {
+            return;
+        }
+        // The writes of a connected client expect the record's revision to stay as it is.
+        let has_record = !is_online || !session.is_stored();
+        if has_record {
+            session.begin_record_write();
+        }
+        let mut writes = Vec::from_iter(self.presence_append(id, is_online));
+        writes.extend(has_record.then(|| persistence::session_write(&mut self.cx, id)));
+        persistence::commit_for(
+            &mut self.cx,
+            id,
+            Op::Presence { session: id, is_online, has_record },
+            writes,
+        );
+    }
+
+    /// The append of a session's presence message. If its tenant has turned presence off, that deletes the message.
+    pub(super) fn presence_append(&mut self, id: SessionId, is_online: bool) -> Option<Write> {
+        let now = self.cx.clients.now.wall;
+        let session = self.cx.clients.sessions.get(id.idx, id.generation)?;
+        let (since, reason) = match is_online {
+            true => (now, String::from("connect")),
+            false => {
+                let reason = presence::reason_of(session.last_disconnect(), session.is_redirected());
+                (session.away().map_or(now, |away| away.since), reason)
+            }
+        };
+        let payload = match self.cx.intake.shows_presence(session.tenant()) {
+            true => format!(r#"{{"online":{is_online},"since":{},"reason":"{reason}"}}"#, since.0),
+            false => String::new(),
+        };
+        let (client_id, principal) = (session.client_key().1, session.principal().map(String::from));
+        let (mount, publisher, topic) = (session.mount(), session.uid(), presence::topic_of(&client_id));
+        let content = Content {
+            qos: QoS::AtLeastOnce,
+            retain: true,
+            expires: (!is_online).then(|| now.after_secs(OFFLINE_EXPIRY_SECS)),
+            publisher,
+            props: &self.cx.origin_on_behalf_of(&client_id, principal.as_deref()),
+            payload: payload.as_bytes(),
+        };
+        // An escaped client ID can be too long for a topic.
+        let message = (topic.len() <= u16::MAX.into())
+            .then(|| MountedMessage::new(mount.mount(&topic), content).to_shared())?;
+        self.append_of(&message, true).map(Write::Append)
+    }
+
+    pub(super) fn presence_stored(
+        &mut self,
+        id: SessionId,
+        (is_online, has_record): (bool, bool),
+        result: &CommitResult,
+    ) {
+        let is_stored = matches!(result, CommitResult::Done { .. });
+        let Some(session) = self.cx.clients.session(id) else { return };
+        // A message that is out of date by now needs no retry.
+        let is_current = is_online == session.conn().is_some();
+        if is_current && session.presence_mut().end(is_online, is_stored) {
+            self.deadlines.set(id, Due::Presence, self.cx.clients.now.mono.after_millis(RETRY_MS));
+        } else if is_current && !is_stored {
+            let topic = presence::topic_of(session.client_id());
+            let lost = Lost::packet(&topic, QoS::AtLeastOnce, &[]);
+            self.cx.clients.dropped_of(id, Role::Publisher, Drop::StoreRefused, &lost);
+        }
+        if has_record {
+            self.offline_record_stored(id, result);
+        }
+        if self.cx.clients.session(id).is_some() {
+            // The session's end has waited for this.
+            self.schedule_remaining_expiry(id);
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! `mast device`, `mast busiest` and `mast alarms`: what has happened to a device, who is noisy, and what went wrong.
+
+use super::args::{Access, TenantArg};
+use super::http::escape;
+use super::{Failure, Job, print, show, warn_missing};
+use clap::Args;
+use serde_json::Value;
+
+#[derive(Debug, Args)]
+pub struct DeviceArgs {
+    #[command(flatten)]
+    access: Access,
+    /// Its tenant. Default: MAST_TENANT, then the token's tenant, then the tenant in which it is found.
+    #[arg(short, long)]
+    tenant: Option<String>,
+    /// The client ID.
+    client: String,
+}
+
+#[derive(Debug, Args)]
+pub struct BusiestArgs {
+    #[command(flatten)]
+    access: Access,
+    /// Show only this tenant.
+    #[arg(short, long)]
+    tenant: Option<String>,
+    /// What to rank by.
+    #[arg(long, default_value = "messages", value_parser = ["messages", "bytes"])]
+    by: String,
+    /// How many clients and topics to show.
+    #[arg(short = 'n', long, default_value_t = 10)]
+    limit: u64,
+}
+
+#[derive(Debug, Args)]
+pub struct AlarmsArgs {
+    #[command(flatten)]
+    access: Access,
+    /// Show only this tenant.
+    #[arg(short, long)]
+    tenant: Option<String>,
+    /// How many to show, newest first.
+    #[arg(short = 'n', long, default_value_t = 50)]
+    limit: u64,
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn get(job: &Job, path: &str) -> Result<Value, Failure> {
+    let response = job.client.send("GET", path, None)?;
+    warn_missing(&items(&response["missing"]).iter().filter_map(Value::as_str).map(str::to_owned).collect());
+    Ok(response)
+}
+
+/// The tenants with a device whose client ID or user name contains the text, and that passes the filter.
+pub(super) fn tenants_with(
+    job: &Job,
+    text: &str,
+    filter: impl Fn(&Value) -> bool,
+) -> Result<Vec<String>, Failure> {
+    let found = get(job, &format!("/api/v1/devices?limit=250&search={}", escape(text)))?;
+    let tenants =
+        items(&found["items"]).iter().filter(|item| filter(item)).filter_map(|item| item["tenant"].as_str());
+    Ok(std::collections::BTreeSet::from_iter(tenants).into_iter().map(str::to_owned).collect())
+}
+
+pub fn device(args: DeviceArgs) -> Result<(), Failure> {
+    let (job, client) = (args.access.job()?, args.client);
+    let tenant = match job.tenant(args.tenant)? {
+        Some(tenant) => tenant,
+        None => match &tenants_with(&job, &client, |item| item["client"] == *client)?[..] {
+            [] => {
+                return Err(Failure::new(
+                    "no tenant has seen this client recently; see also `mast logins refused`",
+                ));
+            }
+            [tenant] => tenant.clone(),
+            several => {
+                return Err(Failure::usage(format!("choose its tenant with -t: {}", several.join(", "))));
+            }
+        },
+    };
+    let base = TenantArg { tenant: Some(tenant.clone()) }.base(&job)?;
+    let device = get(&job, &format!("{base}/devices/{}", escape(&client)))?;
+    if job.json {
+        return job.show(&device);
+    }
+    let state = match device["session"]["connected"].as_bool() {
+        Some(true) => "connected",
+        Some(false) => "offline, with a session",
+        None => "offline, without a session",
+    };
+    let mut text = format!("tenant: {tenant}\nstate: {state}\n{}\n", show::object(&device["traffic"]));
+    text += &show::table(items(&device["events"]), &["at", "event", "detail", "count", "user", "address"]);
+    if !items(&device["drops"]).is_empty() {
+        text += &format!(
+            "\n{}",
+            show::table(items(&device["drops"]), &["last", "reason", "role", "topic", "count"])
+        );
+    }
+    print(text.as_bytes())
+}
+
+pub fn busiest(args: BusiestArgs) -> Result<(), Failure> {
+    let job = args.access.job()?;
+    let tenant =
+        job.tenant(args.tenant)?.map(|name| format!("&tenant={}", escape(&name))).unwrap_or_default();
+    let busiest = get(&job, &format!("/api/v1/busiest?by={}&limit={}{tenant}", args.by, args.limit))?;
+    if job.json {
+        return job.show(&busiest);
+    }
+    let clients = ["tenant", "client", "recent_messages", "recent_bytes", "messages_in", "messages_out"];
+    let topics = ["tenant", "topic", "recent_messages", "recent_bytes", "messages", "last"];
+    let tables =
+        [show::table(items(&busiest["clients"]), &clients), show::table(items(&busiest["topics"]), &topics)];
+    print(tables.join("\n").as_bytes())
+}
+
+pub fn alarms(args: AlarmsArgs) -> Result<(), Failure> {
+    let job = args.access.job()?;
+    let path = super::of_tenant("/api/v1/alarm-history", job.tenant(args.tenant)?);
+    job.list(&path, &["since", "until", "kind", "subject", "node", "message"], args.limit)
+}

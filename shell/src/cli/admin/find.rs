@@ -1,0 +1,74 @@
+//! `mast session find`: searches the sessions of one tenant, or of all.
+
+use super::http::escape;
+use super::progress::Progress;
+use super::{Failure, Job, devices};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// With more tenants, only those in which the text is found are searched.
+const MAX_TENANTS: usize = 100;
+const COUNTING_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+fn tenants_to_search(job: &Job, text: &str) -> Result<Vec<String>, Failure> {
+    let all = job.all("/api/v1/tenants", MAX_TENANTS as u64 + 1)?;
+    let serving = all.iter().filter(|tenant| tenant["state"] == "serving");
+    match all.len() {
+        0..=MAX_TENANTS => {
+            Ok(serving.filter_map(|tenant| tenant["name"].as_str()).map(str::to_owned).collect())
+        }
+        _ if text.is_empty() => {
+            Err(Failure::usage("there are too many tenants to list all sessions; give a text, or -t"))
+        }
+        _ => devices::tenants_with(job, text, |_| true),
+    }
+}
+
+pub(super) fn run(
+    job: &Job,
+    tenant: Option<String>,
+    text: &str,
+    sort: &str,
+    limit: u64,
+) -> Result<(), Failure> {
+    let tenant = job.tenant(tenant)?;
+    let skipped_columns = usize::from(tenant.is_some());
+    let (mut found, mut progress) = (Vec::new(), Progress::start());
+    for tenant in tenant.map_or_else(|| tenants_to_search(job, text), |tenant| Ok(vec![tenant]))? {
+        let path = format!("/api/v1/tenants/{}/clients?search={}&sort={sort}", escape(&tenant), escape(text));
+        while sort == "backlog"
+            && job.client.send("GET", &format!("{path}&limit=1"), None)?["counting"] == true
+        {
+            progress.update(format_args!("counting the backlogs of {tenant}"));
+            std::thread::sleep(COUNTING_POLL_INTERVAL);
+        }
+        let mut sessions = job.all(&path, limit)?;
+        sessions.iter_mut().for_each(|session| session["tenant"] = json!(tenant));
+        found.extend(sessions);
+    }
+    let ranks: &[&str] = match sort {
+        "backlog" => &["/backlog"],
+        "drops" => &["/dropped"],
+        "subscriptions" => &["/subscriptions"],
+        "since" => &["/connection/since", "/away_since"],
+        _ => &[],
+    };
+    if skipped_columns == 0 {
+        found.sort_by_key(|session: &Value| {
+            std::cmp::Reverse(ranks.iter().find_map(|rank| session.pointer(rank)?.as_u64()))
+        });
+    }
+    found.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
+    drop(progress);
+    let columns = [
+        "tenant",
+        "client",
+        "user",
+        "connected",
+        "backlog",
+        "dropped",
+        "connection.address",
+        "last_disconnect",
+    ];
+    job.table(found, &columns[skipped_columns..])
+}

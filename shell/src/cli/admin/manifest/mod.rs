@@ -1,0 +1,73 @@
+//! `mast export` and `mast apply`: the admin registry as a directory of files. See docs/apply.md.
+
+mod apply;
+mod export;
+mod read;
+
+use super::http::escape;
+use super::progress::Progress;
+use super::{Failure, Job};
+use crate::admin::api::manifest::format::{Kind, Resource};
+pub use apply::{ApplyArgs, run as apply};
+pub use export::{ExportArgs, run as export};
+use std::path::{Path, PathBuf};
+
+const BROKER_FILE: &str = "broker.toml";
+const TENANTS_DIR: &str = "tenants";
+
+fn file_of(dir: &Path, tenant: Option<&str>) -> PathBuf {
+    tenant.map_or_else(|| dir.join(BROKER_FILE), |name| dir.join(TENANTS_DIR).join(format!("{name}.toml")))
+}
+
+fn failed(path: &Path, error: &dyn std::fmt::Display) -> Failure {
+    Failure::new(format!("{}: {error}", path.display()))
+}
+
+/// The tenants that have a file in the directory, sorted. Hidden files and other types are ignored.
+fn tenants_in(dir: &Path) -> Result<Vec<String>, Failure> {
+    let (dir, mut names) = (dir.join(TENANTS_DIR), Vec::new());
+    let entries = match std::fs::read_dir(&dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(names),
+        entries => entries.map_err(|error| failed(&dir, &error))?,
+    };
+    for entry in entries {
+        let name = entry.map_err(|error| failed(&dir, &error))?.file_name().to_string_lossy().into_owned();
+        match name.strip_suffix(".toml") {
+            _ if name.starts_with('.') => {}
+            Some(tenant) => names.push(tenant.to_owned()),
+            // Ignoring it would let --prune delete its tenant.
+            None if name.to_lowercase().ends_with(".toml") => {
+                return Err(failed(&dir.join(name), &"write .toml in lower case"));
+            }
+            None => {}
+        }
+    }
+    names.sort();
+    Ok(names)
+}
+
+/// The broker's resources, or those of one tenant, in the order of their kinds.
+fn stored(job: &Job, tenant: Option<&str>) -> Result<Vec<(Kind, Resource)>, Failure> {
+    let (mut all, mut progress) = (Vec::new(), Progress::start());
+    let scope = tenant.map(|name| format!("&tenant={}", escape(name))).unwrap_or_default();
+    for kind in Kind::ALL.into_iter().filter(|kind| tenant.is_none() || kind.exists_in(true)) {
+        let mut after = String::new();
+        loop {
+            let mut page = job.client.send(
+                "GET",
+                &format!("/api/v1/export?kind={}{scope}{after}", kind.name()),
+                None,
+            )?;
+            let items: Vec<Resource> = serde_json::from_value(page["items"].take()).map_err(unexpected)?;
+            all.extend(items.into_iter().map(|resource| (kind, resource)));
+            progress.update(format_args!("read {} resources", all.len()));
+            let Some(next) = page["next"].as_str() else { break };
+            after = format!("&after={}", escape(next));
+        }
+    }
+    Ok(all)
+}
+
+fn unexpected(error: serde_json::Error) -> Failure {
+    Failure::new(format!("unexpected response from the broker: {error}"))
+}

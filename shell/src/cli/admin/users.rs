@@ -1,0 +1,179 @@
+//! `mast user`: a tenant's users.
+
+use super::args::{UserArgs, UserCommand, UserFields};
+use super::http::escape;
+use super::{Failure, Job, read_password};
+use crate::user_file::{self, Limit};
+use serde_json::{Map, Value, json};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+/// The most names in a request for several users.
+const BATCH_NAMES: usize = 150;
+
+impl UserFields {
+    fn body(self) -> Result<Map<String, Value>, Failure> {
+        let mut body = Map::new();
+        if let Some(hash) = self.hash {
+            body.insert("hash".into(), json!(hash));
+        }
+        if let Some(pattern) = self.client_id {
+            body.insert("client_id".into(), json!(pattern));
+        }
+        if let Some(mut groups) = self.groups {
+            groups.retain(|group| !group.is_empty());
+            body.insert("groups".into(), json!(groups));
+        }
+        if let Some(superuser) = self.superuser {
+            body.insert("superuser".into(), json!(superuser));
+        }
+        if let Some(client_type) = self.client_type {
+            body.insert("client_type".into(), json!(client_type));
+        }
+        if !self.attribute.is_empty() {
+            let mut attributes = Map::new();
+            for text in &self.attribute {
+                let (name, value) = text
+                    .split_once('=')
+                    .ok_or_else(|| Failure::usage(format!("--attribute {text}: write NAME=VALUE")))?;
+                attributes.insert(name.to_owned(), json!(value));
+            }
+            body.insert("attributes".into(), Value::Object(attributes));
+        }
+        Ok(body)
+    }
+}
+
+/// Reads a password, and returns it or its SCRAM verifier as a field of a request.
+fn password_field(scram: bool) -> Result<(String, Value), Failure> {
+    let password = read_password()?;
+    if !scram {
+        return Ok(("password".into(), json!(password)));
+    }
+    let hash = crate::auth::hash::StoredHash::create_scram(password.as_bytes());
+    Ok(("hash".into(), json!(hash.map_err(|error| Failure::new(error.to_string()))?.to_string())))
+}
+
+/// A user's attributes without `removed` and with `added`. The API replaces them as a whole.
+fn merge_attributes(user: &Value, added: Option<Value>, removed: &[String]) -> Result<Value, Failure> {
+    let mut attributes = user["attributes"].as_object().cloned().unwrap_or_default();
+    for name in removed {
+        attributes.remove(name).ok_or_else(|| Failure::new(format!("the user has no attribute {name}")))?;
+    }
+    if let Some(Value::Object(added)) = added {
+        attributes.extend(added);
+    }
+    Ok(Value::Object(attributes))
+}
+
+fn read_csv(file: &Path) -> Result<String, Failure> {
+    let read = Limit::USER_CSV.read(file).and_then(|bytes| Ok(user_file::spreadsheet::decode(&bytes)?));
+    let csv = read.map_err(|error| Failure::new(format!("{}: {error}", file.display())))?;
+    if csv.is_windows_1252 {
+        eprintln!("mast: {} is not UTF-8; reading it as Windows-1252", file.display());
+    }
+    Ok(csv.text)
+}
+
+/// Imports users and writes their generated passwords. The file is created first, since they can be received only once.
+fn import_with_passwords(job: &Job, path: &str, mut body: Value, output: &Path) -> Result<(), Failure> {
+    let failed = |error: std::io::Error| Failure::new(format!("{}: {error}", output.display()));
+    let mut file =
+        std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(output).map_err(failed)?;
+    body["generate_passwords"] = json!(true);
+    let mut response =
+        job.client.send("POST", path, Some(&body)).inspect_err(|_| drop(std::fs::remove_file(output)))?;
+    let credentials =
+        response.as_object_mut().and_then(|fields| fields.remove("credentials")).unwrap_or_default();
+    let text = credentials.as_str().unwrap_or("name,password\n");
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed)?;
+    match response["incomplete"].as_str() {
+        Some(cause) => Err(Failure::new(format!("{cause}; keep {}", output.display()))),
+        None => job.show(&response),
+    }
+}
+
+/// Enables, disables or deletes users.
+fn change_all(job: &Job, base: &str, action: &str, names: &[String]) -> Result<(), Failure> {
+    if let [name] = names {
+        let path = format!("{base}/users/{}", escape(name));
+        return match action {
+            "delete" => job.send("DELETE", &path, None),
+            _ => job.send("PATCH", &path, Some(&json!({ "enabled": action == "enable" }))),
+        };
+    }
+    let mut changed = 0;
+    for names in names.chunks(BATCH_NAMES) {
+        let response = job.client.send(
+            "POST",
+            &format!("{base}/user-batch"),
+            Some(&json!({ "action": action, "names": names })),
+        );
+        let stopped =
+            |failure: Failure| Failure::new(format!("{}; {changed} users were changed", failure.message));
+        changed += response.map_err(stopped)?["changed"].as_u64().unwrap_or(0);
+    }
+    job.show(&json!({ "changed": changed }))
+}
+
+pub fn user(args: UserArgs) -> Result<(), Failure> {
+    let mut job = args.access.job()?;
+    let base = args.scope.base(&job)?;
+    let users = format!("{base}/users");
+    let at = |name: &str| format!("{users}/{}", escape(name));
+    match args.command {
+        UserCommand::List { search, files } => {
+            let query = search.map(|text| format!("?search={}", escape(&text))).unwrap_or_default();
+            let of_files = format!("{base}/file-users{query}");
+            if files {
+                return job.list(&of_files, &["name", "source", "file"], u64::MAX);
+            }
+            let columns =
+                ["name", "enabled", "superuser", "client_id", "attributes", "client_type", "groups"];
+            job.list(&format!("{users}{query}"), &columns, u64::MAX)?;
+            if !job.json && job.all(&of_files, 1).is_ok_and(|found| !found.is_empty()) {
+                eprintln!("mast: password files have more users; --files lists them");
+            }
+            Ok(())
+        }
+        UserCommand::Import { file, skip_existing, generate_passwords } => {
+            let mut body = json!({ "csv": read_csv(&file)? });
+            if skip_existing {
+                body["skip_existing"] = json!(true);
+            }
+            let path = format!("{base}/user-import");
+            match generate_passwords {
+                Some(output) => import_with_passwords(&job, &path, body, &output),
+                None => job.send("POST", &path, Some(&body)),
+            }
+        }
+        UserCommand::Show { name } => job.get(&at(&name)),
+        UserCommand::Create { name, fields } => {
+            let (scram, mut body) = (fields.scram, fields.body()?);
+            if !body.contains_key("hash") {
+                body.extend([password_field(scram)?]);
+            }
+            body.insert("name".into(), json!(name));
+            job.send("POST", &users, Some(&Value::Object(body)))
+        }
+        UserCommand::Set { name, fields, password, remove_attribute, replace_attributes } => {
+            let (scram, mut body) = (fields.scram, fields.body()?);
+            if password || scram {
+                body.extend([password_field(scram)?]);
+            }
+            if replace_attributes {
+                body.entry("attributes").or_insert_with(|| json!({}));
+            } else if body.contains_key("attributes") || !remove_attribute.is_empty() {
+                let user = job.client.send("GET", &at(&name), None)?;
+                let attributes = merge_attributes(&user, body.remove("attributes"), &remove_attribute)?;
+                body.insert("attributes".into(), attributes);
+                job.client.revision = user["revision"].as_u64();
+            }
+            job.send("PATCH", &at(&name), Some(&Value::Object(body)))
+        }
+        UserCommand::Enable { names } => change_all(&job, &base, "enable", &names),
+        UserCommand::Disable { names } => change_all(&job, &base, "disable", &names),
+        UserCommand::Delete { names } => change_all(&job, &base, "delete", &names),
+    }
+}
