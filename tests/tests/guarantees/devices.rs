@@ -14,7 +14,7 @@ fn watcher(broker: &Broker) -> Client {
 }
 
 fn next_state(watcher: &mut Client) -> Value {
-    serde_json::from_str(&watcher.message().text()).expect("JSON")
+    serde_json::from_str(watcher.message().text()).expect("JSON")
 }
 
 #[test]

@@ -42,7 +42,7 @@ pub struct HistoryArgs {
 fn flatten(mut item: Value) -> Value {
     let (mut origin, encoded) = (item["origin"].take(), item["payload"].take());
     let mut flat = json!({
-        "time": origin["time"].as_u64().map(|time| rfc3339_millis(time)),
+        "time": origin["time"].as_u64().map(rfc3339_millis),
         "topic": item["topic"].take(), "qos": item["qos"].take(),
         "client_id": origin["client_id"].take(), "username": origin["username"].take(),
         "content_type": item["content_type"].take(), "user_properties": item["user_properties"].take(),

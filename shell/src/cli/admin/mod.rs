@@ -297,9 +297,10 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
             if !wait {
                 return job.show(&answer);
             }
-            let (mut progress, start) = (progress::Progress::start(), std::time::Instant::now());
+            let mut progress = progress::Progress::start();
             while job.client.exists(&at(&name))? {
-                progress.update(format_args!("deleting {name} for {} s", start.elapsed().as_secs()));
+                let seconds = progress.elapsed().as_secs();
+                progress.update(format_args!("deleting {name} for {seconds} s"));
                 std::thread::sleep(std::time::Duration::from_millis(200));
             }
             Ok(())

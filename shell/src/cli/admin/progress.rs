@@ -1,7 +1,8 @@
 //! Shows how far long work has come, on standard error.
 
+use crate::clock::Clock;
 use std::io::IsTerminal;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How often a terminal's line is rewritten, and how often a log gets a new line.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(250);
@@ -9,21 +10,35 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Work that ends quickly shows nothing.
 pub(in crate::cli) struct Progress {
-    last: Instant,
+    clock: Clock,
+    started: Duration,
+    last: Duration,
     is_terminal: bool,
     is_shown: bool,
 }
 
 impl Progress {
     pub fn start() -> Progress {
-        Progress { last: Instant::now(), is_terminal: std::io::stderr().is_terminal(), is_shown: false }
+        let clock = Clock::new();
+        let started = Duration::from_micros(clock.mono().0);
+        Progress {
+            clock,
+            started,
+            last: Duration::ZERO,
+            is_terminal: std::io::stderr().is_terminal(),
+            is_shown: false,
+        }
+    }
+
+    pub fn elapsed(&self) -> Duration {
+        Duration::from_micros(self.clock.mono().0) - self.started
     }
 
     pub fn update(&mut self, text: std::fmt::Arguments<'_>) {
-        if self.last.elapsed() < if self.is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL } {
+        if self.elapsed() - self.last < if self.is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL } {
             return;
         }
-        (self.last, self.is_shown) = (Instant::now(), true);
+        (self.last, self.is_shown) = (self.elapsed(), true);
         if self.is_terminal { eprint!("\r\x1b[K{text}") } else { eprintln!("mast: {text}") }
     }
 }
