@@ -7,6 +7,7 @@ use crate::codec::{Reason, Version};
 use crate::conn::disconnected::Disconnected;
 use crate::ids::TenantId;
 use crate::rng::Rng;
+pub use crate::sys::traffic::Counts;
 use crate::tenant::limits::Row;
 use crate::time::Wall;
 use alloc::boxed::Box;
@@ -63,16 +64,6 @@ pub enum Kind {
         messages: u64,
         bytes: u64,
     },
-}
-
-/// PUBLISH packets, and the bytes of all MQTT packets, from the broker's point of view.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names say it")]
-pub struct Counts {
-    pub messages_in: u64,
-    pub messages_out: u64,
-    pub bytes_in: u64,
-    pub bytes_out: u64,
 }
 
 /// Collects a shard's activity until the driver takes it.

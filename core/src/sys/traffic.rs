@@ -1,11 +1,20 @@
 //! Traffic counters of one connection. They reach the tenant in batches, so a packet needs no tenant lookup.
 
-use crate::activity::Counts;
 use crate::field::{put_skipped, take_default};
 use crate::sys::TenantCounters;
 
 /// The distance between a publisher's samples is at most this fraction of its messages in the period.
 const SAMPLE_DIVISOR: u64 = 64;
+
+/// PUBLISH packets, and the bytes of all MQTT packets, from the broker's point of view.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names say it")]
+pub struct Counts {
+    pub messages_in: u64,
+    pub messages_out: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+}
 
 /// Traffic since the last [`Traffic::move_to`].
 #[derive(Debug, Default)]

@@ -32,9 +32,10 @@ Options of the commands that use the admin API, before or after the command:
       --json             Print JSON";
 
 pub(super) fn grouped(command: Command) -> Command {
-    let mut list = String::new();
+    // Scripts read the commands from "Commands:" to the next empty line, so the groups have none between them.
+    let mut list = "Commands:\n".to_owned();
     for (title, names) in GROUPS {
-        list += &format!("{title}:\n");
+        list += &format!(" {title}:\n");
         for one in names.iter().filter_map(|name| command.find_subcommand(name)) {
             list += &format!(
                 "  {:<21}{}\n",
@@ -42,10 +43,9 @@ pub(super) fn grouped(command: Command) -> Command {
                 one.get_about().map(ToString::to_string).unwrap_or_default()
             );
         }
-        list.push('\n');
     }
     let template = format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}{SHARED_FLAGS}\n\nOptions of the broker:\n{{options}}\n"
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}\n{SHARED_FLAGS}\n\nOptions of the broker:\n{{options}}\n"
     );
     command.help_template(template)
 }

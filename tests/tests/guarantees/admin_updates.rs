@@ -11,7 +11,10 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// POST routes that create a new object or perform an action, and never change a stored one.
-const NOT_UPDATES: [&str; 21] = [
+const NOT_UPDATES: [&str; 25] = [
+    // These two have their own tests.
+    "/apply",
+    "/tenants/{tenant}/user-batch",
     "/backup",
     "/cluster/nodes/{node}/drain",
     "/cluster/rebalance",
@@ -25,8 +28,10 @@ const NOT_UPDATES: [&str; 21] = [
     "/tenants",
     "/tenants/{tenant}/connectors/{name}/dead-letters/resend",
     "/tenants/{tenant}/connectors/{name}/preview",
+    "/tenants/{tenant}/connectors/{name}/rewind",
     "/tenants/{tenant}/connectors/{name}/test",
     "/tenants/{tenant}/explain",
+    "/tenants/{tenant}/groups/{name}/rewind",
     "/tenants/{tenant}/publish",
     "/tenants/{tenant}/sessions/{client}/disconnect",
     "/tenants/{tenant}/traces/{client}",
@@ -244,6 +249,24 @@ fn table() -> Vec<Row> {
                 &[change(json!({ "settings": { "leeway": "5s" } })), put(), patch()],
             )
         },
+        row(
+            "group",
+            ("/tenants/{tenant}/groups/{name}", &["default", "g"]),
+            "mast group create g 'jobs/#' --order level:2 --max-messages 7",
+            &[change(json!({ "settings": { "single_active": true } })), put(), patch()],
+        ),
+        row(
+            "stream",
+            ("/tenants/{tenant}/streams/{name}", &["default", "s"]),
+            "mast stream create s 'kept/#' --keep 30d",
+            &[change(json!({ "settings": { "keep_qos0": false } })), put(), patch()],
+        ),
+        row(
+            "presence",
+            ("/tenants/{tenant}/presence", &["default"]),
+            "",
+            &[Partial("PUT", json!({ "enabled": true }))],
+        ),
         Row {
             read: Some(("/console", "/branding")),
             ..row(

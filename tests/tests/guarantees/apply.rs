@@ -75,7 +75,7 @@ fn every_kind_is_exported_and_applied_to_an_empty_broker() {
     assert!(!exported.contains("$argon2"), "{exported}");
     assert_contains(
         &sh(&first, "mast apply -f git --dry-run --prune"),
-        &["No changes.", "keep their stored values: 3"],
+        &["No changes.", "hook.token does not exist, so the stored value is kept"],
     );
 
     let second = Broker::of_cluster(LISTENERS);
@@ -128,6 +128,11 @@ fn a_dry_run_shows_drift_and_only_prune_deletes() {
     sh(&broker, "ANN=new mast apply -f git --prune; mast tenant show other");
     assert_ne!(login(&broker, "bob", "pw"), 0);
     put(&broker, "git/broker.toml", "");
+    put(&broker, "git/tenants/other.tml", "");
+    assert_contains(
+        &sh(&broker, "! ANN=new mast apply -f git --prune; rm git/tenants/other.tml"),
+        &["rename or move"],
+    );
     assert_contains(&sh(&broker, "ANN=new mast apply -f git --prune"), &["- tenant other", "1 deleted"]);
 }
 
@@ -192,10 +197,10 @@ fn a_tenant_applies_its_own_file_and_gains_nothing() {
     for (from, to, cause) in [
         ("connections = 100", "connections = 200", "limited to one tenant"),
         ("127.0.0.1:1/in", "127.0.0.2:1/in", "is not reused"),
-        ("enabled = false", &*format!("enabled = false{taken}"), "another token has this name"),
+        ("[limits]", &*format!("{taken}\n[limits]"), "another token has this name"),
         (
-            "enabled = false",
-            "enabled = false\n[connector.new]\nurl = 'http://127.0.0.1:1'\ntopics = 't'\napproved = true",
+            "[limits]",
+            "[connector.new]\nurl = 'http://127.0.0.1:1'\ntopics = 't'\napproved = true\n[limits]",
             "ask the operator",
         ),
     ] {

@@ -10,12 +10,22 @@ use std::net::TcpStream;
 const ROLES: [&str; 3] = ["viewer", "operator", "admin"];
 /// The changes that need less than an admin, by the end of their paths.
 const FOR_VIEWERS: &str = "/explain /password /preview";
-const FOR_OPERATORS: &str =
-    "/{client} /disconnect /queue /publish /retained/message /bans /bans/{id} /drain /test";
+const FOR_OPERATORS: &str = "/{client} /disconnect /queue /publish /retained/message /bans /bans/{id} /drain /test /groups/{name}/rewind";
 /// Routes that need no role.
 const PUBLIC: [&str; 5] = ["/console", "/login", "/oidc-login", "/oidc-callback", "/token-reset"];
 /// The other paths outside a tenant that its accounts may use.
-const SHARED: &str = "GET/tenants GET/scope GET/audit GET/overview GET/alarms GET/usage GET/usage.csv GET/tokens POST/tokens GET/operators POST/operators GET/bans POST/bans";
+const SHARED: &str = "GET/tenants GET/scope GET/audit GET/overview GET/alarms GET/usage GET/usage.csv GET/tokens POST/tokens GET/operators POST/operators GET/bans POST/bans \
+    GET/alarm-history GET/busiest GET/configured-rules GET/devices GET/export POST/apply";
+
+fn query(path: &str) -> &'static str {
+    match path.rsplit('/').next().unwrap_or_default() {
+        "message" => "?topic=zebra",
+        "history" => "?filter=t",
+        "rewind" => "?to=earliest",
+        "export" => "?kind=user",
+        _ => "",
+    }
+}
 
 /// Returns a request body for `path` that passes parsing.
 fn body(path: &str) -> &'static str {
@@ -33,7 +43,10 @@ fn body(path: &str) -> &'static str {
         "partitions" => r#"{"count": 1}"#,
         "listeners" => r#"{"name": "", "kind": "mqtt", "bind": [], "port": 1}"#,
         "authenticators" if path.starts_with("/listeners") => r#"{"authenticators": []}"#,
-        "authenticators" | "connectors" => r#"{"settings": {}}"#,
+        "authenticators" | "connectors" | "groups" | "streams" => r#"{"settings": {}}"#,
+        "apply" => r#"{"kind": "user", "resources": []}"#,
+        "presence" => r#"{"enabled": false}"#,
+        "user-batch" => r#"{"action": "delete", "names": ["x"]}"#,
         _ => "{}",
     }
 }
@@ -67,7 +80,7 @@ fn each_role_can_use_exactly_its_operations_and_sees_nothing_of_another_tenant()
                         _ => part,
                     })
                     .collect();
-                parts.join("/") + if path.ends_with("/message") { "?topic=zebra" } else { "" }
+                parts.join("/") + query(path)
             };
             let mut check =
                 |who: &str, answer: mast_tests::api::Response, holds: &dyn Fn(u16, &str) -> bool| {
@@ -81,10 +94,11 @@ fn each_role_can_use_exactly_its_operations_and_sees_nothing_of_another_tenant()
                 &|status, _| status == 401,
             );
             let listed = |ends: &str| ends.split(' ').any(|end| path.ends_with(end));
-            let required = [method == "GET" || listed(FOR_VIEWERS), listed(FOR_OPERATORS), true]
-                .iter()
-                .take_while(|enough| !**enough)
-                .count();
+            let required =
+                [method == "GET" && path != "/export" || listed(FOR_VIEWERS), listed(FOR_OPERATORS), true]
+                    .iter()
+                    .take_while(|enough| !**enough)
+                    .count();
             for (rank, role) in ROLES.into_iter().enumerate() {
                 let (own, global) = (&browsers[0][rank], &browsers[1][rank]);
                 check(role, global.send(method, &url("default", "x"), body(path)), &|status, _| {

@@ -52,7 +52,7 @@ fn a_group_collects_without_members_through_a_crash_and_after_its_last_member() 
         sh(&broker, "mast group delete g");
         // After a failover, an empty group waits `cluster.grace` for members from its former leader.
         broker.until("its end", || !sh(&broker, "mast group list; mast session list").contains("m/#"));
-        send(&broker, 0..10, |_| "m/1".into());
+        broker.client("").publish("m/1", "late", 1);
         member(&broker, "third", 100).assert_quiet();
     }
 }

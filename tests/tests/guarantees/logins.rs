@@ -123,7 +123,10 @@ fn refused_logins_are_logged_and_listed_with_client_user_and_cause() {
     let list = || sh(&broker, "mast logins refused -t default");
     broker.until("both refusals", || list().contains("pump-8"));
     for text in [list(), broker.log()] {
-        assert_contains(&text, &["pump-7", "u0", "wrong password", "pump-8", "u1", "limit is reached"]);
+        assert_contains(
+            &text,
+            &["pump-7", "u0", "wrong password", "pump-8", "u1", "limit `connections` is reached"],
+        );
     }
 }
 

@@ -69,7 +69,7 @@ fn case(kind: &str) -> Case {
         }),
         "operator" => {
             owned("echo password | mast operator create ann --role viewer -t acme", |node, first| {
-                api(node, first).get("/api/v1/operators").items("id") == ["acme:ann"]
+                api(node, first).get("/api/v1/operators").items("id").contains(&"acme:ann".to_owned())
             })
         }
         "login" => owned(

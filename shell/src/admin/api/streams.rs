@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 use utoipa_axum::routes;
 
 #[derive(Serialize, ToSchema)]
-struct StreamView {
+struct StreamDetails {
     #[serde(flatten)]
     declaration: DeclarationView,
     /// The history is complete from this time on, in milliseconds since the epoch.
@@ -37,9 +37,9 @@ fn view(
     caller: &Caller,
     stored: &Stored<StreamObject>,
     usage: Option<&BTreeMap<String, HistoryUse>>,
-) -> StreamView {
+) -> StreamDetails {
     let own = usage.map(|usage| usage.get(&stored.value.id).copied().unwrap_or_default());
-    StreamView {
+    StreamDetails {
         declaration: DeclarationView::of(caller, stored),
         since: stored.value.policy(own.unwrap_or_default().evicted).start(Wall(caller.admin.now())).0,
         messages: own.map(|own| own.messages),
@@ -65,7 +65,7 @@ async fn write(
 /// Lists a tenant's streams with their size.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/streams", tag = "history",
     params(("tenant" = String, Path, description = "The tenant"), Part),
-    responses((status = 200, body = Page<StreamView>), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = Page<StreamDetails>), (status = "4XX", body = Problem)))]
 async fn list_streams(
     caller: Caller,
     Names(tenant): Names<String>,
@@ -81,7 +81,7 @@ async fn list_streams(
 /// Shows a stream with its size.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/streams/{name}", tag = "history",
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The stream")),
-    responses((status = 200, body = StreamView), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = StreamDetails), (status = "4XX", body = Problem)))]
 async fn read_stream(
     caller: Caller,
     Names((tenant, name)): Names<(String, String)>,
@@ -92,7 +92,7 @@ async fn read_stream(
 /// Creates a stream or replaces its settings. It keeps every matching message that is published after the response.
 #[utoipa::path(put, path = "/api/v1/tenants/{tenant}/streams/{name}", tag = "history", request_body = DeclaredSettings,
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The stream")),
-    responses((status = 200, body = StreamView), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = StreamDetails), (status = "4XX", body = Problem)))]
 async fn put_stream(
     caller: Caller,
     Names(names): Names<(String, String)>,
@@ -104,7 +104,7 @@ async fn put_stream(
 /// Changes some of a stream's settings.
 #[utoipa::path(patch, path = "/api/v1/tenants/{tenant}/streams/{name}", tag = "history", request_body = DeclaredSettings,
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The stream")),
-    responses((status = 200, body = StreamView), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = StreamDetails), (status = "4XX", body = Problem)))]
 async fn patch_stream(
     caller: Caller,
     Names(names): Names<(String, String)>,

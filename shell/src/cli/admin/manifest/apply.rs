@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 const EXIT_DRIFT: u8 = 3;
 /// Half of the default `limits.max_admin_body`.
 const MAX_REQUEST_BYTES: usize = 512 << 10;
+const MAX_SHOWN_FILES: usize = 10;
 const MAX_SHOWN_CHARS: usize = 200;
 
 #[derive(Debug, Args)]
@@ -145,6 +146,9 @@ struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     fn load(job: &'a Job, dir: &Path, tenant: Option<String>) -> Result<Planner<'a>, Failure> {
+        if !dir.is_dir() {
+            return Err(failed(dir, &"expected a directory; -t selects one tenant's file in it"));
+        }
         let is_whole = tenant.is_none() && file_of(dir, None).exists();
         let tenants = tenant.map_or_else(|| tenants_in(dir), |name| Ok(vec![name]))?;
         if !is_whole && tenants.is_empty() {
@@ -243,8 +247,8 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// All changes in their order, or the mistakes. The second value is the number of secrets whose files are missing.
-    fn finish(mut self, prune: bool) -> Result<(Vec<Change>, usize), Failure> {
+    /// All changes in their order, or the mistakes. The second value has the missing files of secrets.
+    fn finish(mut self, prune: bool) -> Result<(Vec<Change>, Vec<PathBuf>), Failure> {
         let gone =
             BTreeSet::from_iter(self.extra.keys().filter(|id| id.0 == Kind::Tenant).map(|id| id.1.clone()));
         let mut refusals = Vec::new();
@@ -287,7 +291,7 @@ impl<'a> Planner<'a> {
             return Err(Failure::new(format!("{count}; nothing was changed")));
         }
         self.changes.sort_by_key(Change::order);
-        Ok((self.changes, self.declared.values().map(|one| one.resource.keep.len()).sum()))
+        Ok((self.changes, self.declared.into_values().flat_map(Declared::into_missing_files).collect()))
     }
 }
 
@@ -322,8 +326,11 @@ pub fn run(args: ApplyArgs) -> Result<(), Failure> {
     let mut planner = Planner::load(&job, &args.dir, job.tenant(args.tenant)?)?;
     planner.check(args.prune)?;
     let (changes, kept) = planner.finish(args.prune)?;
-    if kept > 0 {
-        eprintln!("mast: secrets whose files are missing keep their stored values: {kept}");
+    for path in kept.iter().take(MAX_SHOWN_FILES) {
+        eprintln!("mast: {} does not exist, so the stored value is kept", path.display());
+    }
+    if kept.len() > MAX_SHOWN_FILES {
+        eprintln!("mast: the same holds for {} more files", kept.len() - MAX_SHOWN_FILES);
     }
     let wanted =
         Vec::from_iter(changes.iter().filter(|change| args.prune || change.action != Action::Delete));
@@ -349,7 +356,10 @@ pub fn run(args: ApplyArgs) -> Result<(), Failure> {
     let count = |action: Action| wanted.iter().filter(|change| change.action == action).count();
     let (created, updated, deleted) = (count(Action::Create), count(Action::Update), count(Action::Delete));
     let summary = match args.dry_run {
-        _ if wanted.is_empty() => "No changes.\n".to_owned(),
+        _ if changes.is_empty() => "No changes.\n".to_owned(),
+        _ if wanted.is_empty() => {
+            format!("Nothing to change without --prune; {} not in the files.\n", changes.len())
+        }
         true => format!("{created} to create, {updated} to update, {deleted} to delete.\n"),
         false => format!("{created} created, {updated} updated, {deleted} deleted.\n"),
     };

@@ -23,27 +23,30 @@ fn failed(path: &Path, error: &dyn std::fmt::Display) -> Failure {
     Failure::new(format!("{}: {error}", path.display()))
 }
 
-/// The tenants that have a file in the directory, sorted. Hidden files and other types are ignored.
+/// The tenants that have a file in the directory, sorted.
 fn tenants_in(dir: &Path) -> Result<Vec<String>, Failure> {
     let (dir, mut names) = (dir.join(TENANTS_DIR), Vec::new());
     let entries = match std::fs::read_dir(&dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(names),
         entries => entries.map_err(|error| failed(&dir, &error))?,
     };
+    let mut others = Vec::new();
     for entry in entries {
-        let name = entry.map_err(|error| failed(&dir, &error))?.file_name().to_string_lossy().into_owned();
+        let path = entry.map_err(|error| failed(&dir, &error))?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         match name.strip_suffix(".toml") {
-            _ if name.starts_with('.') => {}
+            _ if name.starts_with('.') || name.ends_with(".md") || path.is_dir() => {}
             Some(tenant) => names.push(tenant.to_owned()),
-            // Ignoring it would let --prune delete its tenant.
-            None if name.to_lowercase().ends_with(".toml") => {
-                return Err(failed(&dir.join(name), &"write .toml in lower case"));
-            }
-            None => {}
+            None => others.push(name),
         }
     }
     names.sort();
-    Ok(names)
+    // Ignoring a misnamed file would let --prune delete its tenant.
+    let is_stray = |name: &&String| names.iter().all(|tenant| name.split('.').next() != Some(tenant));
+    match others.iter().find(is_stray) {
+        Some(name) => Err(failed(&dir.join(name), &"a tenant's file is NAME.toml; rename or move this one")),
+        None => Ok(names),
+    }
 }
 
 /// The broker's resources, or those of one tenant, in the order of their kinds.

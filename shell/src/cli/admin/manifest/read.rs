@@ -64,6 +64,10 @@ impl Declared {
         format!("{}:{}", self.file.display(), self.line_of(""))
     }
 
+    pub fn into_missing_files(self) -> impl Iterator<Item = PathBuf> {
+        self.missing.into_values()
+    }
+
     pub fn missing_file(&self, key: &str) -> Option<&Path> {
         self.missing.get(key).map(PathBuf::as_path)
     }
