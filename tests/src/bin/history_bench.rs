@@ -117,9 +117,8 @@ fn failover() {
 }
 
 /// Reads single devices' last period from a stream of one period and of ten. `pids` are all processes of the broker.
-fn last_period(broker: &Broker, pids: &[u32]) {
+fn last_period(broker: &Broker, api: &Api, pids: &[u32]) {
     const READS: usize = 200;
-    let api = Api::bootstrap(broker);
     api.run(&["stream", "create", "m", "m/#", "--max-size", "4GiB"]);
     let (mut writer, mut total, mut costs) = (Connect::v311("").open(broker), 0, Vec::new());
     for earlier in [0, 8] {
@@ -170,7 +169,7 @@ fn last_period(broker: &Broker, pids: &[u32]) {
 fn node() {
     let broker = Broker::with("[limits]\nmemory_budget = '64MiB'");
     println!("one device's last period, on a node:");
-    last_period(&broker, &[broker.id()]);
+    last_period(&broker, &Api::bootstrap(&broker), &[broker.id()]);
 }
 
 fn cluster() {
@@ -178,7 +177,7 @@ fn cluster() {
     let members = cluster.cores.iter().chain(&cluster.edges);
     let pids = Vec::from_iter(members.flat_map(|member| servers(member).into_iter().chain([member.id()])));
     println!("one device's last period, in a cluster:");
-    last_period(&cluster.edges[0], &pids);
+    last_period(&cluster.edges[0], &cluster.apis()[0], &pids);
 }
 
 fn main() {

@@ -6,7 +6,7 @@
 
 use mast_tests::cluster::{Cluster, servers};
 use mast_tests::usage::cpu_of;
-use mast_tests::{Api, Client, Connect};
+use mast_tests::{Client, Connect};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -41,9 +41,7 @@ fn main() {
     let mut clients = connect_all(&cluster);
     // Every device loses its connection and comes back. Returns the seconds until all are connected, and the CPU seconds.
     let mut storm = |enabled: bool| {
-        Api::bootstrap(&cluster.edges[0])
-            .put("/api/v1/tenants/default/presence", &json!({ "enabled": enabled }))
-            .ok();
+        cluster.apis()[0].put("/api/v1/tenants/default/presence", &json!({ "enabled": enabled })).ok();
         std::thread::sleep(SETTLE);
         let (started, before) = (Instant::now(), cpu());
         clients.drain(..).for_each(Client::reset);
