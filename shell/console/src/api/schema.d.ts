@@ -2355,7 +2355,7 @@ export interface components {
             next?: string | null;
             total?: number | null;
         };
-        Page_StreamView: {
+        Page_StreamDetails: {
             items: (components["schemas"]["DeclarationView"] & {
                 bytes?: number | null;
                 messages?: number | null;
@@ -2696,6 +2696,11 @@ export interface components {
             qos: number;
             topic: string;
             user_properties: string[][];
+        };
+        StreamDetails: components["schemas"]["DeclarationView"] & {
+            bytes?: number | null;
+            messages?: number | null;
+            since: number;
         };
         StreamView: {
             bytes: number;
@@ -6472,7 +6477,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["Page_StreamView"];
+                    "application/json": components["schemas"]["Page_StreamDetails"];
                 };
             };
         };
@@ -6502,7 +6507,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["StreamView"];
+                    "application/json": components["schemas"]["StreamDetails"];
                 };
             };
         };
@@ -6536,7 +6541,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["StreamView"];
+                    "application/json": components["schemas"]["StreamDetails"];
                 };
             };
         };
@@ -6598,7 +6603,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["StreamView"];
+                    "application/json": components["schemas"]["StreamDetails"];
                 };
             };
         };
