@@ -265,6 +265,7 @@ impl Rounds {
                 let drops =
                     metrics.lines().filter(|l| l.starts_with("mast_dropped_total") && !l.ends_with(" 0"));
                 eprintln!("{}: {:?}", edge.address(), drops.collect::<Vec<_>>());
+                eprintln!("--- log of {}\n{}", edge.address(), edge.log());
             }
         }
         let received = |number: &u32| self.watcher.seen.get(number).copied().unwrap_or(0);
@@ -276,7 +277,7 @@ impl Rounds {
 }
 
 impl Rounds {
-    /// Prints where the log holds the lost messages, and the edges' logs.
+    /// Prints where the log holds the lost messages.
     fn print_lost_messages(&self, topic: &str, lost: &[u32]) {
         if lost.is_empty() {
             return;
@@ -300,9 +301,6 @@ impl Rounds {
             if is_on_topic && wanted.contains(&*text) {
                 eprintln!("stored: {text} as {} of {}", message.reply, message.subject);
             }
-        }
-        for edge in &self.cluster.edges {
-            eprintln!("--- log of {}\n{}", edge.address(), edge.log());
         }
     }
 }

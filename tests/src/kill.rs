@@ -103,6 +103,8 @@ pub(crate) struct Publisher {
     connected_before: bool,
     sessions_lost: u32,
     connect_timer: ConnectTimer,
+    /// For each connection: the address, and the first number that had to be sent again.
+    connections: Vec<(SocketAddr, Option<u32>)>,
     /// The pause before each new message.
     pub pace: Duration,
 }
@@ -121,6 +123,7 @@ impl Publisher {
             connected_before: false,
             sessions_lost: 0,
             connect_timer: ConnectTimer::default(),
+            connections: Vec::new(),
             pace: Duration::ZERO,
         }
     }
@@ -146,6 +149,7 @@ impl Publisher {
         let Some(mut client) = self.connect_timer.connect(broker, self.name) else { return };
         self.sessions_lost += u32::from(self.connected_before && !client.connack().session_present());
         self.connected_before = true;
+        self.connections.push((broker, self.window.front().map(|(_, number, _)| *number)));
         for &(id, number, stage) in &self.window {
             match stage {
                 Stage::Sent => self.send(&mut client, id, number, true),
@@ -219,7 +223,8 @@ pub(crate) struct Subscriber {
     /// How often each message number arrived.
     pub seen: BTreeMap<u32, u32>,
     highest: Option<u32>,
-    reordered: u32,
+    /// The numbers that first arrived after a higher one, each with the highest at that time.
+    reordered: Vec<(u32, u32)>,
     connected_before: bool,
     sessions_lost: u32,
     connect_timer: ConnectTimer,
@@ -236,7 +241,7 @@ impl Subscriber {
             unreleased: BTreeSet::new(),
             seen: BTreeMap::new(),
             highest: None,
-            reordered: 0,
+            reordered: Vec::new(),
             connected_before: false,
             sessions_lost: 0,
             connect_timer: ConnectTimer::default(),
@@ -249,7 +254,7 @@ impl Subscriber {
         let count = self.seen.entry(number).or_default();
         *count += 1;
         if *count == 1 {
-            self.reordered += u32::from(self.highest.is_some_and(|h| h > number));
+            self.reordered.extend(self.highest.filter(|h| *h > number).map(|h| (number, h)));
             self.highest = self.highest.max(Some(number));
         }
     }
@@ -423,15 +428,16 @@ pub(crate) fn count(
         report.acknowledged += p.acknowledged.len() as u32;
         report.refused += p.refused;
         let lost: Vec<u32> = p.acknowledged.iter().copied().filter(|n| !s.seen.contains_key(n)).collect();
-        if !lost.is_empty() {
-            eprintln!("{} did not receive {}", s.name, ranges(&lost));
+        if !lost.is_empty() || !s.reordered.is_empty() {
+            eprintln!("{} did not receive [{}]; out of order: {:?}", s.name, ranges(&lost), s.reordered);
+            eprintln!("  {} connected with these first pending numbers: {:?}", p.name, p.connections);
             for (at, when, highest) in &s.connections {
                 eprintln!("  {:?} ago at {at}, having received up to {highest:?}", when.elapsed());
             }
         }
         report.lost += lost.len() as u32;
         all_lost.push((p.topic, lost));
-        report.reordered += s.reordered;
+        report.reordered += s.reordered.len() as u32;
         report.sessions_lost += p.sessions_lost + s.sessions_lost;
         let refused = p.connect_timer.longest.max(s.connect_timer.longest).as_millis() as u64;
         report.longest_refusal_ms = report.longest_refusal_ms.max(refused);

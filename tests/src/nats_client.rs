@@ -26,6 +26,15 @@ pub struct Message {
 impl NatsClient {
     /// Connects to a core's or edge's server. Returns `None` if the server is not running.
     pub fn to(member: &Broker) -> Option<NatsClient> {
+        NatsClient::open(member, false)
+    }
+
+    /// Like [`NatsClient::to`], for publishing messages with headers. It cannot receive them.
+    pub fn with_headers(member: &Broker) -> Option<NatsClient> {
+        NatsClient::open(member, true)
+    }
+
+    fn open(member: &Broker, headers: bool) -> Option<NatsClient> {
         let conf = std::fs::read_to_string(member.data_dir().join("nats/nats-server.conf")).ok()?;
         let between = |before: &str| Some(conf.split_once(before)?.1.split_once('"')?.0.to_owned());
         let (address, password) = (between("\nlisten: \"")?, between("user: mast, password: \"")?);
@@ -34,7 +43,8 @@ impl NatsClient {
         let (reader, timeout) = (BufReader::new(writer.try_clone().ok()?), Duration::from_secs(10));
         let mut client = NatsClient { reader, writer, timeout };
         client.set_timeout(timeout);
-        let login = format!("{{\"verbose\":false,\"user\":\"mast\",\"pass\":\"{password}\"}}");
+        let login =
+            format!("{{\"verbose\":false,\"headers\":{headers},\"user\":\"mast\",\"pass\":\"{password}\"}}");
         client.send(format!("CONNECT {login}\r\n").as_bytes());
         Some(client)
     }

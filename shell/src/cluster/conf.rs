@@ -100,9 +100,8 @@ fn common_config(config: &Config, credentials: &Credentials, name: &str, jetstre
     )
 }
 
-/// The configuration of a core's server, which stores its data in `dir`.
-#[must_use]
-pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
+/// The configuration of a core's server without its connections to other servers.
+pub(super) fn isolated_core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
     let cluster = &config.cluster;
     let mut text = common_config(config, credentials, &server_name(config), "jetstream: enabled, ");
     // The server syncs before it acknowledges. The batch limits must cover the commit queues of many edges at once.
@@ -115,6 +114,13 @@ pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
         // A migration needs room for a copy.
         cluster.max_bytes.saturating_mul(2).saturating_add(STORE_OVERHEAD_BYTES),
     );
+    text
+}
+
+/// The configuration of a core's server, which stores its data in `dir`.
+#[must_use]
+pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
+    let (cluster, mut text) = (&config.cluster, isolated_core(config, credentials, dir));
     text +=
         &format!("server_tags: [ {} ]\n", quoted(&crate::nats::log::placement::tag(&server_name(config))));
     let (bind, tls) = (cluster.members_bind(), tls(cluster));

@@ -141,6 +141,7 @@ impl CoreServer {
             );
         } else {
             check_port("route_port", cluster.members_bind(), cluster.route_port)?;
+            super::interrupted_batches::complete(config, &credentials, &program, &home).await?;
         }
         let growth = if cluster.cores.is_empty() {
             super::growth::Growth::abandon(&home.dir).map(|()| None)

@@ -14,6 +14,7 @@ pub mod core;
 pub mod credentials;
 pub(crate) mod embedded;
 mod growth;
+mod interrupted_batches;
 pub mod link;
 pub mod members;
 pub mod monitor;

@@ -1,10 +1,15 @@
 //! A cluster grows while QoS 1 and 2 messages flow.
 
 use crate::support::*;
-use mast_tests::broker::fresh_ip;
+use mast_tests::broker::{DEADLINE, fresh_ip};
 use mast_tests::cluster::{Cluster, core_config, example, member};
 use mast_tests::cluster_kill::under_load;
+use mast_tests::nats_client::NatsClient;
 use mast_tests::{Api, Broker, Connect};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use std::io::Write;
+use std::time::{Duration, Instant};
 
 fn add_cores(cluster: &mut Cluster, count: u16) {
     for number in cluster.cores.len() as u16 + 1..=count {
@@ -60,6 +65,43 @@ fn a_cluster_grows_from_one_core_to_three_under_load() {
         assert_eq!(Connect::v5("offline").persistent().open(&cluster.edges[1]).message().text(), "before");
     });
     assert!(report.is_clean(), "{report:#?}");
+}
+
+#[test]
+fn a_batch_that_a_single_core_was_storing_is_complete_after_the_growth() {
+    const MESSAGES: usize = 1000;
+    let ip = fresh_ip();
+    let cores = vec![member(&core_config(1, 1, ip), ip)];
+    let mut cluster = Cluster { cores, edges: Vec::new(), ip, network: None }.launched();
+    let mut nats = NatsClient::with_headers(&cluster.cores[0]).expect("the core runs");
+    let stream = json!({ "name": "T", "subjects": ["t"], "allow_atomic": true });
+    nats.request("$JS.API.STREAM.CREATE.T", &stream.to_string()).expect("a stream");
+    for number in 1..=MESSAGES {
+        let commit = if number == MESSAGES { "Nats-Batch-Commit: 1\r\n" } else { "" };
+        let head = format!("NATS/1.0\r\nNats-Batch-Id: b\r\nNats-Batch-Sequence: {number}\r\n{commit}\r\n");
+        let body = "x".repeat(16 << 10);
+        let message = format!("HPUB t {} {}\r\n{head}{body}\r\n", head.len(), head.len() + body.len());
+        nats.writer().write_all(message.as_bytes()).expect("the server reads");
+    }
+    // Stop the server as soon as it has begun to store the batch.
+    let block = cluster.cores[0].data_dir().join("nats/jetstream/MAST/streams/T/msgs/1.blk");
+    let deadline = Instant::now() + DEADLINE;
+    while !block.metadata().is_ok_and(|file| file.len() > 32 << 10) {
+        assert!(Instant::now() < deadline, "the batch was not stored");
+        std::thread::sleep(Duration::from_micros(200));
+    }
+    cluster.cores[0].freeze(Signal::STOP);
+    cluster.cores[0].kill();
+    cluster.cores[0].configure(&core_config(1, 3, ip));
+    cluster.cores[0].spawn();
+    add_cores(&mut cluster, 3);
+    let (mut nats, mut stored) = (NatsClient::to(&cluster.cores[0]).expect("the core runs"), None);
+    cluster.cores[0].until("the stream's leader", || {
+        let info = nats.request("$JS.API.STREAM.INFO.T", "").and_then(|text| text.parse::<Value>().ok());
+        stored = info.and_then(|info| info["state"]["messages"].as_u64());
+        stored.is_some()
+    });
+    assert_eq!(stored, Some(MESSAGES as u64));
 }
 
 #[test]
