@@ -173,7 +173,8 @@ fn node() {
 }
 
 fn cluster() {
-    let cluster = Cluster::start();
+    // Trims move messages from the log into the history.
+    let cluster = Cluster::with("trim_interval = '2s'");
     let members = cluster.cores.iter().chain(&cluster.edges);
     let pids = Vec::from_iter(members.flat_map(|member| servers(member).into_iter().chain([member.id()])));
     println!("one device's last period, in a cluster:");

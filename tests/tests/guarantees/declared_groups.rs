@@ -43,7 +43,9 @@ fn a_group_collects_without_members_through_a_crash_and_after_its_last_member() 
         broker.crash();
         let group = until_group(&broker, "the backlog", |group| group["backlog"] == 1500);
         assert_eq!((&group["members"], &group["settings"]["order"]), (&json!([]), &json!("topic")));
-        assert_contains(&sh(&broker, "mast group list; mast group peek g"), &["m/#", "topic", "1500", "m/1"]);
+        assert_contains(&sh(&broker, "mast group list; mast group peek g"), &["m/#", "topic", "m/1"]);
+        // A busy broker leaves out a count that takes too long.
+        broker.until("the backlog in the list", || sh(&broker, "mast group list").contains("1500"));
         let mut first = member(&broker, "first", 100);
         assert_eq!(numbers(&first.messages(1500)), Vec::from_iter(0..1500));
         first.disconnect();
