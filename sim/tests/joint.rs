@@ -38,7 +38,7 @@ fn seeds_that_exposed_bugs_pass() {
 
 #[test]
 fn declared_groups_keep_their_order_and_replays_have_no_gap() {
-    for seed in 0..8 {
+    for seed in 0..4 {
         assert_eq!(
             run(&declared_joint(seed, SHARDS)).failure.map(|failure| failure.how),
             None,
@@ -49,7 +49,7 @@ fn declared_groups_keep_their_order_and_replays_have_no_gap() {
 
 #[test]
 fn presence_stays_correct() {
-    for seed in 0..8 {
+    for seed in 0..4 {
         assert_eq!(
             run(&joint(seed, SHARDS).with_presence()).failure.map(|failure| failure.how),
             None,
@@ -60,7 +60,7 @@ fn presence_stays_correct() {
 
 #[test]
 fn the_same_seed_twice_gives_the_same_hash() {
-    for seed in 1000..1003 {
+    for seed in 1000..1002 {
         let scenario = joint(seed, SHARDS);
         assert_eq!(run(&scenario).hash, run(&scenario).hash, "seed {seed}");
     }

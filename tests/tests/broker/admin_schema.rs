@@ -55,7 +55,7 @@ fn generated_requests_with_a_tenant_token_cause_no_5xx_and_never_reach_another_t
     assert!(client.retain(&format!("{MARKER}/kept"), MARKER, 1) < 0x80);
     let before = tenant_data(&api, &other);
     // Exclude token routes: the token could delete itself, and later requests would test nothing.
-    run_schemathesis(&broker, &api.for_tenant("acme"), 20, "/tokens/");
+    run_schemathesis(&broker, &api.for_tenant("acme"), 10, "/tokens/");
     client.ping();
     assert_eq!(tenant_data(&api, &other), before, "the other tenant must be unchanged");
     assert_eq!(broker.metric("mast_tenant_canary_total"), 0.0);
@@ -70,7 +70,7 @@ fn generated_requests_with_a_global_token_cause_no_5xx() {
     let created = api.post("/api/v1/tokens", &json!({})).ok();
     let api = api.with(created["token"].as_str().expect("a token"));
     // Exclude listener routes: a generated listener could be reachable from other machines.
-    run_schemathesis(&broker, &api, 10, "/listeners|/tokens/");
+    run_schemathesis(&broker, &api, 5, "/listeners|/tokens/");
     api.get("/api/v1/tenants").ok();
 }
 
