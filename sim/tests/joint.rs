@@ -38,7 +38,8 @@ fn seeds_that_exposed_bugs_pass() {
 
 #[test]
 fn declared_groups_keep_their_order_and_replays_have_no_gap() {
-    for seed in 0..4 {
+    // In 332, a reader moves to another edge with replayed messages in flight.
+    for seed in (0..4).chain([332]) {
         assert_eq!(
             run(&declared_joint(seed, SHARDS)).failure.map(|failure| failure.how),
             None,

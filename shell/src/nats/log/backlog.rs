@@ -21,6 +21,7 @@ use mast_core::history::is_since;
 use mast_core::store::partitioned::{ALL_TOPICS, Response};
 use mast_core::store::port::{CommittedEntry, LogEntry, LogRead};
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::time::Wall;
 use mast_core::topic::Shapes;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -415,16 +416,18 @@ pub(super) async fn at(log: &Log, read: &LogRead, seqs: &[Seq]) -> Result<Vec<Lo
         );
     }
     log.readers.registered().await;
-    // A message that is missing from the log may have been trimmed, so look for it in the offline queues.
-    let mut queued: Option<Reader> = None;
+    // A message that is missing from the log may have been trimmed, so look for it in the offline queues. One from a replay or a
+    // rewind is only in a stream's history.
+    let (mut queued, history) = (None::<Reader>, Selection::new(log, read, Wall::default(), false));
+    let open = |seq: Seq| {
+        Ok::<_, ApiError>(Reader::new(log, read, Seq(seq.0 - 1), false)?.with_history(history.clone()))
+    };
     for seq in seqs {
         if let Some(message) = found.remove(seq) {
             entries.push(LogEntry { seq: *seq, message, spilled: false });
         } else if log.trimmed().covers(seq.partition(), *seq) {
-            let mut reader = queued
-                .take()
-                .filter(|reader| reader.covered >= *seq)
-                .map_or_else(|| Reader::new(log, read, Seq(seq.0 - 1), false), Ok)?;
+            let mut reader =
+                queued.take().filter(|reader| reader.covered >= *seq).map_or_else(|| open(*seq), Ok)?;
             while let Some(next) = reader.next(log, *seq).await? {
                 entries.extend(next.entry.filter(|entry| entry.seq == *seq));
             }
