@@ -12,6 +12,9 @@ use crate::session::feed::{Feed, Queued};
 use crate::store::position::{Partition, Seq};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+use hashbrown::hash_map::Entry;
 
 /// The most messages and bytes that a group parks. Each is listed in the group's cursor.
 const MAX_PARKED: (usize, usize) = (8192, 8 << 20);
@@ -19,14 +22,25 @@ const MAX_PARKED: (usize, usize) = (8192, 8 << 20);
 const SEVERAL: SessionUid = SessionUid(0);
 
 #[derive(Debug, Default)]
-struct Key {
+struct Hold {
     holder: SessionUid,
-    /// The number of its messages that the holder has not settled.
-    held: u32,
+    /// The number of the key's messages that the holder has not settled; at least 1.
+    count: u32,
+}
+
+/// The messages of one key that wait.
+#[derive(Debug, Default)]
+struct Waiting {
     /// Messages that the holder has returned, by delivery number. They go before `parked`.
     returned: BTreeMap<u64, Queued>,
     /// Each with its number of arrival.
     parked: VecDeque<(u64, Queued)>,
+}
+
+impl Waiting {
+    fn is_empty(&self) -> bool {
+        self.returned.is_empty() && self.parked.is_empty()
+    }
 }
 
 /// The keys of an ordered group that have unsettled or parked messages.
@@ -35,7 +49,9 @@ pub(super) struct Keys {
     order: OrderKey,
     single_active: bool,
     seed: u64,
-    keys: BTreeMap<u64, Key>,
+    /// Every delivery changes this, so it is a hash map. It is never iterated, because its order is arbitrary.
+    holds: HashMap<u64, Hold, FixedState>,
+    waiting: BTreeMap<u64, Waiting>,
     /// The keys whose parked messages can be assigned.
     ready: VecDeque<u64>,
     /// The number and size of the parked and returned messages.
@@ -47,8 +63,9 @@ pub(super) struct Keys {
 }
 
 crate::field::fields! {
-    Key { holder, held, returned, parked }
-    Keys { order, single_active, seed, keys, ready, parked, arrivals, inherited }
+    Hold { holder, count }
+    Waiting { returned, parked }
+    Keys { order, single_active, seed, holds, waiting, ready, parked, arrivals, inherited }
 }
 
 /// The outcome of [`Keys::next`].
@@ -73,17 +90,18 @@ impl Keys {
 
     /// The waiting messages, each with the member that holds it up, if any.
     pub fn waiting(&self) -> impl Iterator<Item = (Option<SessionUid>, &Queued)> {
-        self.keys.values().flat_map(|key| {
+        self.waiting.iter().flat_map(|(hash, key)| {
+            let holder = self.holds.get(hash).map(|hold| hold.holder);
             let messages = key.returned.values().chain(key.parked.iter().map(|(_, queued)| queued));
-            messages.map(|queued| ((key.held > 0).then_some(key.holder), queued))
+            messages.map(move |queued| (holder, queued))
         })
     }
 
     /// Records that a member has a message.
     pub fn hold(&mut self, message: &Message, member: SessionUid) {
-        let key = self.keys.entry(self.order.of(message, self.seed)).or_default();
-        key.holder = if key.held == 0 || key.holder == member { member } else { SEVERAL };
-        key.held += 1;
+        let hold = self.holds.entry(self.order.of(message, self.seed)).or_default();
+        hold.holder = if hold.count == 0 || hold.holder == member { member } else { SEVERAL };
+        hold.count += 1;
     }
 
     /// Records the end of the delivery with this number. With `is_returned`, the message is assigned again.
@@ -91,7 +109,7 @@ impl Keys {
         let hash = self.order.of(&queued.message, self.seed);
         if is_returned {
             self.parked = (self.parked.0 + 1, self.parked.1 + queued.message.size());
-            self.keys.entry(hash).or_default().returned.insert(number, queued);
+            self.waiting.entry(hash).or_default().returned.insert(number, queued);
         }
         self.release_one(hash);
     }
@@ -119,26 +137,26 @@ impl Keys {
     }
 
     fn release_one(&mut self, hash: u64) {
-        let key = self.keys.entry(hash).or_default();
-        debug_assert!(key.held > 0, "every outstanding message is held");
-        key.held = key.held.saturating_sub(1);
-        if key.held > 0 {
-            return;
+        match self.holds.entry(hash) {
+            Entry::Occupied(mut hold) if hold.get().count > 1 => {
+                hold.get_mut().count -= 1;
+                return;
+            }
+            Entry::Occupied(hold) => _ = hold.remove(),
+            Entry::Vacant(_) => debug_assert!(false, "every outstanding message is held"),
         }
+        let Some(key) = self.waiting.get_mut(&hash) else { return };
         while let Some((_, queued)) = key.returned.pop_last() {
             key.parked.push_front((0, queued));
         }
-        if key.parked.is_empty() {
-            self.keys.remove(&hash);
-        } else {
-            self.ready.push_back(hash);
-        }
+        self.ready.push_back(hash);
     }
 
     /// The member that takes a key which nobody holds. `turn` received the last message.
     fn least_loaded(&self, members: &[Member], turn: usize) -> Option<usize> {
         if self.single_active {
-            let holder = self.keys.values().find(|key| key.held > 0).map(|key| key.holder);
+            // Without an order, all messages have the key 0.
+            let holder = self.holds.get(&0).map(|hold| hold.holder);
             let active = members.iter().position(|member| Some(member.at.uid) == holder);
             let active = active.or_else(|| members.iter().position(|member| member.window > 0));
             return active.filter(|index| members[*index].is_free());
@@ -152,35 +170,39 @@ impl Keys {
     /// [`Keys::hold`].
     pub fn next(&mut self, feed: &mut Feed, members: &[Member], turn: usize, may_park: bool) -> Next {
         let Some(free) = self.least_loaded(members, turn) else { return Next::Blocked };
-        let receiver = |key: &Key| {
-            if key.held == 0 || ClusterBug::KeyHolderIgnored.is_injected() {
-                return Some(free);
-            }
-            let holder = members.iter().position(|member| member.at.uid == key.holder);
-            holder.filter(|index| members[*index].is_free() && key.returned.is_empty())
-        };
-        if let Some(hash) = self.ready.front() {
-            let Some((member, (_, queued))) =
-                self.keys.get_mut(hash).and_then(|key| Some((receiver(key)?, key.parked.pop_front()?)))
+        let receiver = |hash: u64, key: Option<&Waiting>| {
+            let Some(hold) = self.holds.get(&hash).filter(|_| !ClusterBug::KeyHolderIgnored.is_injected())
             else {
+                return Some(free);
+            };
+            let holder = members.iter().position(|member| member.at.uid == hold.holder);
+            holder.filter(|index| members[*index].is_free() && key.is_none_or(|key| key.returned.is_empty()))
+        };
+        if let Some(&hash) = self.ready.front() {
+            let key = self.waiting.get_mut(&hash);
+            let next = key
+                .and_then(|key| Some((receiver(hash, Some(key))?, key.parked.pop_front()?, key.is_empty())));
+            let Some((member, (_, queued), is_last)) = next else {
                 self.ready.pop_front();
                 return Next::Again;
             };
+            if is_last {
+                self.waiting.remove(&hash);
+            }
             self.parked = (self.parked.0 - 1, self.parked.1 - queued.message.size());
             return Next::Deliver(member, queued);
         }
         let Some(front) = feed.pending().front() else { return Next::Blocked };
-        let Some(key) = self.keys.get_mut(&self.order.of(&front.message, self.seed)) else {
-            return feed.pop().map_or(Next::Blocked, |queued| Next::Deliver(free, queued));
-        };
-        if let Some(member) = receiver(key).filter(|_| key.parked.is_empty()) {
+        let hash = self.order.of(&front.message, self.seed);
+        let key = self.waiting.get(&hash);
+        if let Some(member) = receiver(hash, key).filter(|_| key.is_none_or(|key| key.parked.is_empty())) {
             return feed.pop().map_or(Next::Blocked, |queued| Next::Deliver(member, queued));
         }
         let has_room = may_park && self.parked.0 < MAX_PARKED.0 && self.parked.1 < MAX_PARKED.1;
         let Some(queued) = has_room.then(|| feed.pop()).flatten() else { return Next::Blocked };
         self.parked = (self.parked.0 + 1, self.parked.1 + queued.message.size());
         self.arrivals += 1;
-        key.parked.push_back((self.arrivals, queued));
+        self.waiting.entry(hash).or_default().parked.push_back((self.arrivals, queued));
         Next::Again
     }
 
@@ -188,13 +210,13 @@ impl Keys {
     /// still held stay, unless `is_final`, because they have to wait for the rest.
     pub fn unpark(&mut self, feed: &mut Feed, is_final: bool) {
         let mut all = Vec::new();
-        for key in self.keys.values_mut() {
+        for key in self.waiting.values_mut() {
             if is_final {
                 all.extend(core::mem::take(&mut key.returned).into_values().map(|queued| (0, queued)));
             }
             all.extend(key.parked.drain(..));
         }
-        self.keys.retain(|_, key| key.held > 0);
+        self.waiting.retain(|_, key| !key.is_empty());
         self.ready.clear();
         all.sort_by_key(|(arrival, _)| *arrival);
         for (_, queued) in all.into_iter().rev() {
