@@ -71,7 +71,9 @@ fn a_new_shared_group_loses_nothing_when_its_node_dies() {
 
 #[test]
 fn declared_groups_keep_their_order_and_replays_have_no_gap() {
-    for (seed, nodes) in (0..30).map(|seed| (seed, 1)).chain((0..10).map(|seed| (seed, 3))) {
+    // In 622 and 1386, a node crashes twice while an offline member holds a QoS 2 message.
+    for (seed, nodes) in (0..30).chain([622, 1386]).map(|seed| (seed, 1)).chain((0..10).map(|seed| (seed, 3)))
+    {
         let failure = run(&declared(seed, nodes, SHARDS)).failure;
         assert_eq!(failure.map(|failure| failure.how), None, "seed {seed} of {nodes} nodes");
     }

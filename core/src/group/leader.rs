@@ -212,13 +212,14 @@ impl Groups {
         let mut uid = SessionUid(cx.rng.next_u64() | 1);
         if let Some(record) = self.restored.remove(&key) {
             uid = if record.owner.0 == 0 { uid } else { record.owner };
-            // All deliveries that were not acknowledged are repeated.
+            // All deliveries that were not acknowledged are repeated. Released ones are only read, for their keys.
             let mut at = record.base.clone();
             for entry in &record.inflight {
                 at.lower(entry.pos.0, crate::store::position::Seq(entry.pos.1.0.saturating_sub(1)));
             }
             feed = Feed::reading_from(at);
-            let mut unfinished = Vec::from_iter(record.inflight.iter().map(|e| e.pos.1));
+            let mut unfinished =
+                Vec::from_iter(record.inflight.iter().filter(|e| !e.released).map(|e| e.pos.1));
             unfinished.sort_unstable();
             finished = Finished { base: record.base, unfinished };
         } else if let Some(replay) = Replay::of_group(&join.group) {

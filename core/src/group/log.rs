@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::group::{Group, Groups};
 use crate::ids::{OpId, SessionUid, TenantId};
 use crate::invariant::DebugExpect;
-use crate::message::Message;
+use crate::message::{Message, QoS};
 use crate::pending::ops::Op;
 use crate::planted::ClusterBug;
 use crate::session::feed::{Queued, Source};
@@ -222,21 +222,19 @@ impl Groups {
     /// Stores the group's log position and its outstanding messages.
     pub(super) fn write_cursor(&mut self, cx: &mut Context, id: (u32, u32)) {
         let Some(group) = self.live(id) else { return };
-        let inflight = group
-            .unfinished()
-            .filter_map(|o| {
-                Some(StoredInflight {
-                    packet_id: 0,
-                    pos: o.pos?,
-                    qos: o.qos,
-                    retain: o.retain,
-                    released: false,
-                    apart: true,
-                    sub_ids: Vec::new(),
-                    name: None,
-                })
-            })
-            .collect();
+        let entry = |pos, qos, retain, released| StoredInflight {
+            packet_id: 0,
+            pos,
+            qos,
+            retain,
+            released,
+            apart: true,
+            sub_ids: Vec::new(),
+            name: None,
+        };
+        let unfinished = group.unfinished().filter_map(|o| Some(entry(o.pos?, o.qos, o.retain, false)));
+        let inherited = group.inherited_messages().map(|pos| entry(pos, QoS::ExactlyOnce, false, true));
+        let inflight = unfinished.chain(inherited).collect();
         let base = group.feed.floor(&cx.clients.head);
         // An even ID was assigned when a backup was restored. It has to be kept, because messages may be
         // stored under it.

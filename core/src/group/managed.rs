@@ -87,6 +87,11 @@ impl Group {
         self.keys().into_iter().flat_map(Keys::waiting).map(|(_, queued)| queued)
     }
 
+    /// The log positions of the messages that only hold their key. The next leader has to read them to learn those keys.
+    pub(super) fn inherited_messages(&self) -> impl Iterator<Item = (Partition, Seq)> {
+        self.keys().into_iter().flat_map(Keys::inherited)
+    }
+
     /// Notes a message that is skipped because a member may have started its QoS 2 delivery.
     pub(super) fn inherit(&mut self, at: (Partition, Seq), message: &Message) {
         if let Some(keys) = self.managed.as_mut().and_then(|managed| managed.keys.as_mut()) {

@@ -132,7 +132,8 @@ impl Group {
     /// The low-water mark: the group needs nothing from the log up to this position.
     pub fn floor(&self, head: &Position) -> Position {
         let mut floor = self.feed.floor(head);
-        for (partition, seq) in self.unfinished().filter_map(|queued| queued.pos) {
+        let unfinished = self.unfinished().filter_map(|queued| queued.pos);
+        for (partition, seq) in unfinished.chain(self.inherited_messages()) {
             floor.lower(partition, Seq(seq.0.saturating_sub(1)));
         }
         floor

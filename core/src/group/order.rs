@@ -132,6 +132,11 @@ impl Keys {
         }
     }
 
+    /// The log positions of the inherited messages.
+    pub fn inherited(&self) -> impl Iterator<Item = (Partition, Seq)> {
+        self.inherited.keys().copied()
+    }
+
     pub fn has_inherited_from(&self, member: &Member) -> bool {
         member.holds.iter().any(|at| self.inherited.contains_key(at))
     }

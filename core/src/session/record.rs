@@ -88,7 +88,8 @@ pub(crate) struct StoredInflight {
     pub pos: (Partition, Seq),
     pub qos: QoS,
     pub retain: bool,
-    /// PUBREC was received: PUBREL follows, never PUBLISH again.
+    /// PUBREC was received: PUBREL follows, never PUBLISH again. In a group's cursor, a member has started the
+    /// delivery, and the message only holds its key.
     pub released: bool,
     /// The message did not come from the log through one of the session's own subscriptions: a shared group
     /// or a retained replay sent it, or it was never logged. It therefore does not replace the copy that

@@ -277,7 +277,9 @@ impl Transfer {
                 filter: shared.filter.into(),
                 reader: cursor.map(|cursor| cursor.owner).filter(|owner| owner.0 != 0).unwrap_or(unused),
                 floor: cursor.map_or(start, |cursor| &cursor.base).clone(),
-                unfinished: sequences(cursor.iter().flat_map(|cursor| &cursor.inflight)),
+                unfinished: sequences(
+                    cursor.iter().flat_map(|cursor| &cursor.inflight).filter(|e| !e.released),
+                ),
                 ..Feed::default()
             })
         });

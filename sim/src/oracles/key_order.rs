@@ -67,8 +67,12 @@ impl Oracle for KeyOrder {
         let newest = self.newest.entry(sequence).or_insert(uid);
         // A QoS 2 message stays with a session that ends, and its client may still read it from the closed connection.
         let may_have_ended = delivery.qos == 2 && ledger.sessions[delivery.client].expiry == 0;
+        // Such a message may never arrive. A crash then repeats it, which looks like its first delivery.
+        let may_be_repeated = ledger.crashed_at.iter().any(|at| Some(*at) > publication.sent_at)
+            && ledger.may_hold_begun(&filters[0], publication.tenant, publication);
         if uid < *newest
             && !may_have_ended
+            && !may_be_repeated
             && is_stored_in_order(publication, &ledger.publications[*newest as usize])
         {
             return Err(format!("group {name}: {uid} came after {newest}: {delivery:?}"));

@@ -8,9 +8,9 @@
 use super::loss::{OVERHEAD, is_excused};
 use super::{FinalState, Oracle};
 use crate::facts::{AuthVerdict, Delivery, Fact, Uid};
-use crate::ledger::{DeliveryTracker, Known, SubFacts};
+use crate::ledger::{DeliveryTracker, Known, SessionFacts, SubFacts};
 use crate::scenario::Role;
-use mast_core::declared::OrderKey;
+use mast_core::declared::{OrderKey, is_anchor};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The deliveries of one message to one group.
@@ -96,7 +96,13 @@ impl Oracle for SharedGroups {
             // Skip a subscription with an unacknowledged SUBSCRIBE or UNSUBSCRIBE (`unsure`), which may not exist, and
             // one granted at QoS 0, which may lose messages.
             for sub in session.subs.values().filter(|s| s.shared() && !s.unsure && s.granted > 0) {
-                self.check_nothing_lost(client, sub, ledger, rest)?;
+                // A declared group keeps its backlog until a member other than its anchor receives it.
+                let can_receive = |(other, facts): (usize, &SessionFacts)| {
+                    !is_anchor(&ledger.clients[other].name) && facts.subs.contains_key(&sub.spec.filter)
+                };
+                if ledger.sessions.iter().enumerate().any(can_receive) {
+                    self.check_nothing_lost(client, sub, ledger, rest)?;
+                }
             }
         }
         Ok(())
