@@ -2,13 +2,15 @@
 //! the log keeps them current. A tenant with a retained limit is cached whole, so that its usage is exact.
 
 use crate::context::Context;
-use crate::field::Added;
+use crate::field::{Added, Field, Sink, Source};
 use crate::ids::{ConnId, ShardIx, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
 use crate::quota::Quotas;
 use crate::retained::early::CurrentTopics;
+use crate::retained::read_queue::ReadQueue;
 use crate::store::partitioned::{ALL_TOPICS, CURRENT_PAGE, Query, Response};
 use crate::store::port::ReadResult;
 use crate::store::position::Seq;
@@ -51,6 +53,8 @@ pub(super) struct Load {
     token: u64,
     current: Added<CurrentTopics>,
     after: Option<Seq>,
+    /// It waits for its turn in the [`ReadQueue`].
+    is_queued: Added<bool>,
     reading: bool,
     /// The store has responded, or failed to.
     started: bool,
@@ -65,6 +69,7 @@ struct TenantCache {
     loads: BTreeMap<Box<str>, Load>,
     /// Recent deletions. A page or an announcement may still bring an older value.
     deleted: BTreeMap<Box<str>, Seq>,
+    reads: ReadQueue,
 }
 
 #[derive(Debug, Default)]
@@ -74,9 +79,31 @@ pub(crate) struct RetainedCache {
 }
 
 crate::field::fields! {
-    Load { token, current, after, reading, started, waiters }
-    TenantCache { used, index, loads, deleted }
+    Load { token, current, after, is_queued, reading, started, waiters }
     RetainedCache { tenants, ready }
+}
+
+/// The queue of reads is rebuilt from the loads.
+impl Field for TenantCache {
+    fn put(&self, out: &mut Sink) {
+        self.used.put(out);
+        self.index.put(out);
+        self.loads.put(out);
+        self.deleted.put(out);
+    }
+
+    fn take(from: &mut Source<'_>) -> Option<TenantCache> {
+        let (used, index) = (Field::take(from)?, Field::take(from)?);
+        let (loads, mut reads) = (BTreeMap::<Box<str>, Load>::take(from)?, ReadQueue::default());
+        for (filter, load) in &loads {
+            if load.reading {
+                reads.start(load.token, filter);
+            } else if *load.is_queued {
+                reads.push(load.token, filter);
+            }
+        }
+        Some(TenantCache { used, index, loads, deleted: Field::take(from)?, reads })
+    }
 }
 
 impl Load {
@@ -95,13 +122,23 @@ impl Load {
     }
 
     fn read(&mut self, cx: &mut Context, tenant: TenantId, filter: &str) {
-        self.reading = true;
+        (self.reading, *self.is_queued) = (true, false);
         let query = Query::Retained { tenant, filter: filter.into(), after: self.after };
         cx.read(Op::Retained { tenant, filter: filter.into(), token: self.token }, query.into());
     }
 }
 
 impl TenantCache {
+    /// Starts as many of the queued reads as the limit allows.
+    fn start_reads(&mut self, cx: &mut Context, tenant: TenantId) {
+        while let Some(filter) = self.reads.start_next() {
+            if let Some(load) = self.loads.get_mut(&filter).debug_expect("a load that ends leaves the queue")
+            {
+                load.read(cx, tenant, &filter);
+            }
+        }
+    }
+
     fn covers(&self, topic: &str) -> bool {
         let mut lists = Vec::new();
         self.index.matches(topic, &mut lists);
@@ -156,8 +193,8 @@ impl RetainedCache {
             return None;
         }
         let cache = self.tenants.entry(tenant).or_insert_with(|| {
-            let (used, loads, deleted) = Default::default();
-            TenantCache { used, index: TopicIndex::new(cx.hash_seed), loads, deleted }
+            let (used, loads, deleted, reads) = Default::default();
+            TenantCache { used, index: TopicIndex::new(cx.hash_seed), loads, deleted, reads }
         });
         if cx.tenants.state_mut(tenant)?.has_all_retained && filter != ALL_TOPICS {
             return None;
@@ -171,12 +208,15 @@ impl RetainedCache {
                 token: cx.new_token(),
                 current: Added::default(),
                 after: None,
+                is_queued: Added::default(),
                 reading: false,
                 started: false,
                 waiters: Vec::new(),
             };
-            load.read(cx, tenant, filter);
+            *load.is_queued = true;
+            cache.reads.push(load.token, filter);
             cache.loads.insert(filter.into(), load);
+            cache.start_reads(cx, tenant);
         }
         cache.loads.get_mut(filter)
     }
@@ -230,6 +270,8 @@ impl RetainedCache {
                     other => load.waiters.push(other),
                 }
             }
+            cache.reads.remove(token);
+            cache.start_reads(cx, tenant);
             return cx.arm_retry();
         };
         load.after = next;
@@ -250,6 +292,8 @@ impl RetainedCache {
         }
         if next.is_none() {
             self.ready.extend(cache.loads.remove(&filter).into_iter().flat_map(|load| load.waiters));
+            cache.reads.remove(token);
+            cache.start_reads(cx, tenant);
             if let Some(tenant) = cx.tenants.state_mut(tenant).filter(|_| *filter == *ALL_TOPICS) {
                 tenant.has_all_retained = true;
                 tenant.recount_retained();
@@ -264,9 +308,12 @@ impl RetainedCache {
     /// Repeats the reads that failed.
     pub fn retry(&mut self, cx: &mut Context) {
         for (tenant, cache) in &mut self.tenants {
-            for (filter, load) in cache.loads.iter_mut().filter(|(_, load)| !load.reading) {
-                load.read(cx, *tenant, filter);
+            for (filter, load) in cache.loads.iter_mut().filter(|(_, load)| !load.reading && !*load.is_queued)
+            {
+                *load.is_queued = true;
+                cache.reads.push(load.token, filter);
             }
+            cache.start_reads(cx, *tenant);
         }
     }
 
@@ -321,9 +368,12 @@ impl RetainedCache {
                     && cache.loads.get(*filter).is_none_or(|load| load.waiters.is_empty())
             });
             for filter in idle.map(|(filter, _)| filter.clone()).collect::<Vec<_>>() {
-                cache.loads.remove(&filter);
+                if let Some(load) = cache.loads.remove(&filter) {
+                    cache.reads.remove(load.token);
+                }
                 cache.remove(&mut cx.tenants, *tenant, &filter);
             }
+            cache.start_reads(cx, *tenant);
             if cache.loads.is_empty() {
                 cache.deleted.retain(|_, seq| !cx.clients.head.covers(seq.partition(), *seq));
             }

@@ -11,7 +11,7 @@ use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
 use crate::session::Subscription;
 use crate::store::partitioned::{CURRENT_PAGE, Response};
-use crate::store::port::LogEntry;
+use crate::store::port::{LogEntry, ReadResult, Refusal};
 use crate::store::position::{Partition, Seq};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -177,4 +177,32 @@ fn a_load_pauses_while_its_tenant_lacks_memory() {
     *rig.cx.restrictions = Default::default();
     rig.scans.retry(&mut rig.cx);
     assert_eq!(rig.page(&[(1, "a=1")], LAST), ["a=1"]);
+}
+
+#[test]
+fn a_tenant_reads_a_limited_number_of_filters_at_once_and_all_of_them_in_the_end() {
+    for (length, limit) in [(10, 512), (4000, 16)] {
+        let (mut cache, mut cx) = (super::cache::RetainedCache::default(), context(1));
+        cx.clients.head.raise(LOG, Seq::through(LOG, 100));
+        let filters = Vec::from_iter((0..2000).map(|n| alloc::format!("{n:0length$}")));
+        for filter in &filters {
+            assert!(cache.require(&mut cx, TENANT, filter).is_some());
+        }
+        for round in 0..2000 {
+            let read = |effect| if let Effect::Read { op, .. } = effect { Some(op) } else { None };
+            let reads = Vec::from_iter(core::mem::take(&mut cx.effects).into_iter().filter_map(read));
+            assert!(reads.len() <= limit && (round > 0 || reads.len() == limit), "{} reads", reads.len());
+            for op in reads {
+                let Some(Op::Retained { tenant, filter, token }) = cx.ops.end(op) else { panic!("no read") };
+                // The first reads fail.
+                let result = match round {
+                    0 => ReadResult::Failed(Refusal::Unavailable),
+                    _ => Response::Retained { entries: Vec::new(), next: None }.into(),
+                };
+                cache.page_read(&mut cx, (tenant, filter), token, result);
+            }
+            cache.retry(&mut cx);
+        }
+        assert!(filters.iter().all(|filter| cache.require(&mut cx, TENANT, filter).is_none()));
+    }
 }
