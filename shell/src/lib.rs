@@ -54,6 +54,7 @@ pub mod driver;
 pub mod engine;
 pub(crate) mod entropy;
 pub(crate) mod expression;
+pub(crate) mod fair;
 #[doc(hidden)]
 pub mod import;
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]

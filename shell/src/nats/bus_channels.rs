@@ -4,8 +4,8 @@
 //! other subscribers would suffer: the largest tenant's QoS 0 messages to that edge are dropped and counted instead.
 
 use super::link::channel::{Outcome, Packet, Receiver, Sender};
-use super::link::fair::Flow;
 use super::link::group_of;
+use crate::fair::Flow;
 use bytes::Bytes;
 use mast_core::cluster::cast::Cast;
 use mast_core::cluster::wire::Mail;

@@ -3,9 +3,9 @@
 use super::api::{Api, ApiError};
 use super::connection::Subscription;
 use super::link::current_group;
-use super::link::fair::Flow;
 use super::link::session::Tapped;
 use super::replies::Responses;
+use crate::fair::Flow;
 use async_nats::{HeaderMap, Message};
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _};

@@ -44,6 +44,7 @@ pub mod maintenance;
 pub mod open;
 pub mod options;
 mod pages;
+mod read_queue;
 pub mod reader;
 pub mod record;
 mod retained;

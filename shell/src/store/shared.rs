@@ -17,7 +17,8 @@ use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-// Released path.
+// Released paths.
+pub use super::read_queue::ReadQueue;
 pub use WakeSignal as Bell;
 
 /// The approximate memory that a commit uses until it is acknowledged, in bytes, excluding its data.
@@ -148,7 +149,7 @@ pub struct Queue {
     crowded: AtomicBool,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Poisoning is ignored: a panic leaves nothing half-done that other threads rely on. `PanicGuard` reports it.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -272,53 +273,6 @@ impl Queue {
     #[must_use]
     pub fn bytes(&self) -> usize {
         lock(&self.state).bytes
-    }
-}
-
-/// The queue of reads. Reads are bounded by their callers: each session has one outstanding.
-#[derive(Default)]
-pub struct ReadQueue {
-    /// The queued reads, and whether the queue is closed.
-    state: Mutex<(VecDeque<ReadRequest>, bool)>,
-    condvar: Condvar,
-}
-
-impl ReadQueue {
-    /// Adds a read; false after shutdown.
-    pub fn push(&self, request: ReadRequest) -> bool {
-        let mut state = lock(&self.state);
-        if state.1 {
-            return false;
-        }
-        state.0.push_back(request);
-        drop(state);
-        self.condvar.notify_one();
-        true
-    }
-
-    /// Rejects all further reads.
-    pub fn close(&self) {
-        lock(&self.state).1 = true;
-        self.condvar.notify_all();
-    }
-
-    /// The next read, without waiting.
-    pub fn take(&self) -> Option<ReadRequest> {
-        lock(&self.state).0.pop_front()
-    }
-
-    /// Waits for a read; `None` once closed and empty.
-    pub fn wait(&self) -> Option<ReadRequest> {
-        let mut state = lock(&self.state);
-        loop {
-            if let Some(request) = state.0.pop_front() {
-                return Some(request);
-            }
-            if state.1 {
-                return None;
-            }
-            state = self.condvar.wait(state).unwrap_or_else(PoisonError::into_inner);
-        }
     }
 }
 

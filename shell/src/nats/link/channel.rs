@@ -4,8 +4,8 @@
 //! receiver acknowledges each frame. Nothing is ever resent: the receiver reports what it missed. A sender that waits for an
 //! acknowledgement sends an empty frame instead. docs/adr/0010 has the format.
 
-use super::fair::{FairQueue, Flow};
 use super::window::{Sent, Window, WindowLimits};
+use crate::fair::{FairQueue, Flow};
 use bytes::{Buf, BufMut, Bytes};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

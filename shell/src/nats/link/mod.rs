@@ -9,7 +9,6 @@
 
 pub(super) mod blobs;
 pub(super) mod channel;
-pub(super) mod fair;
 mod monitor;
 mod operation;
 pub(super) mod relay;
@@ -51,7 +50,7 @@ pub(super) async fn on_behalf_of<T>(tenant: Option<TenantId>, work: impl Future<
     }
 }
 
-/// A tenant's group in a [`fair::FairQueue`].
+/// A tenant's group in a [`crate::fair::FairQueue`].
 pub(super) const fn group_of(tenant: TenantId) -> u64 {
     1 << 32 | tenant.0 as u64
 }

@@ -3,7 +3,7 @@
 //! A *tap* is a subscription that the relay holds for the edge. A *blob* is a large payload that is sent once and can then
 //! be referred to by number.
 
-use super::fair::Flow;
+use crate::fair::Flow;
 use async_nats::{HeaderMap, Message, StatusCode};
 use bytes::{Buf, BufMut, Bytes};
 use std::time::Duration;

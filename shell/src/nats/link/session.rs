@@ -1,10 +1,10 @@
 //! An edge's end of the tunnel to its relay. A *tap* is a subscription that the relay holds for the edge.
 
 use super::blobs::Blob;
-use super::fair::Flow;
 use super::operation::{Operation, PUBLISH, Tap};
 use super::tunnel::{Closed, Handler, Tunnel};
 use super::{Link, Relay};
+use crate::fair::Flow;
 use crate::nats::shared::lock;
 use async_nats::Message;
 use bytes::Bytes;

@@ -5,8 +5,8 @@
 
 use super::blobs::{BLOB_BYTES, Blob, Blobs};
 use super::channel::{Outcome, Packet, Receiver, Sender};
-use super::fair::Flow;
 use super::operation::Operation;
+use crate::fair::Flow;
 use crate::nats::connection::Connection;
 use crate::nats::shared::lock;
 use async_nats::{HeaderMap, Message};

@@ -2,7 +2,7 @@
 //!
 //! Commits that share an [`OrderKey`] leave in the order in which they came. All others take turns by tenant and client.
 
-use crate::nats::link::fair::{FairQueue, Flow};
+use crate::fair::{FairQueue, Flow};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 /// Something whose commits must not overtake each other. Hashes may collide, which only orders more commits.

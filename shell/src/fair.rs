@@ -1,16 +1,16 @@
-//! A queue that serves tenants in turn, and each tenant's clients in turn, by bytes (deficit round robin).
+//! A queue that serves tenants in turn, and each tenant's flows in turn, by bytes or another cost (deficit round robin).
 
 use std::collections::{BTreeMap, VecDeque};
 
 /// The bytes that a turn adds to a flow's credit.
-const QUANTUM: i64 = 4096;
+pub(crate) const QUANTUM: i64 = 4096;
 
 /// The number of flows among which the largest is chosen. A tenant can have very many.
 const SEARCHED_FLOWS: usize = 32;
 
 /// A sequence of items that keep their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(in crate::nats) struct Flow {
+pub(crate) struct Flow {
     /// Groups get equal shares. A tenant is one group.
     pub group: u64,
     /// The members of a group divide its share equally.
@@ -77,7 +77,7 @@ impl<V: Default> Turns<V> {
 
 /// Items with their sizes, by flow.
 #[derive(Debug)]
-pub(in crate::nats) struct FairQueue<T> {
+pub(crate) struct FairQueue<T> {
     groups: Turns<Turns<VecDeque<(usize, T)>>>,
     bytes: usize,
 }
