@@ -18,7 +18,7 @@ use super::{
     ClientError, EXIT_TIMEOUT,
     args::{ClientArgs, Target},
     format::{self, Output},
-    link::{Event, Link, parse, qos},
+    link::{Event, Link, explain, parse, qos},
     properties::{self, PacketProps},
 };
 
@@ -252,7 +252,12 @@ impl<W: Write> Session<'_, W> {
                 let refused: Vec<_> = ack.codes.iter().filter(|c| **c >= 0x80).collect();
                 if let (Some(first), false) = (refused.first(), self.args.client.quiet) {
                     let all = if refused.len() == ack.codes.len() { "All" } else { "Some" };
-                    eprintln!("{all} subscription requests were denied: {}", Reason(**first).name());
+                    eprintln!(
+                        "{all} subscription requests were denied: {}",
+                        explain(Reason(**first), ack.props)
+                    );
+                } else if let (Some(text), false) = (ack.props.reason_string(), self.args.client.quiet) {
+                    eprintln!("mast: {}", crate::obs::log::ClientText::new(text, 256));
                 }
                 if let (Some(first), true) = (refused.first(), refused.len() == ack.codes.len()) {
                     return Err(ClientError { message: String::new(), code: **first });

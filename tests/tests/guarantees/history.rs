@@ -160,7 +160,11 @@ fn an_invalid_start_is_refused_and_one_before_the_history_is_reported() {
         &try_sh(&broker, "mast history 'm/#' --since soon").1,
         &["invalid since", "expected an age"],
     );
+    assert_contains(&try_sh(&broker, "mast history 'm/#' --since 1h --until 2h").1, &["later than `until`"]);
     assert_contains(&try_sh(&broker, "mast history 'm/#' -t other").1, &["no_stream"]);
+    let sub = format!("mast sub -h {} -p {} -V 5 -E -t", broker.address().ip(), broker.address().port());
+    assert_contains(&try_sh(&broker, &format!("{sub} '$since/soon/m/#'")).1, &["denied", "expected an age"]);
+    assert_contains(&sh(&broker, &format!("{sub} '$since/2h/m/#' 2>&1")), &["history begins only"]);
 }
 
 #[test]

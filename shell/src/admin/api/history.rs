@@ -213,6 +213,9 @@ fn first_cursor(query: &HistoryQuery, oldest: Wall, now: Wall) -> Result<(Cursor
     };
     let text = query.since.as_deref().unwrap_or("earliest");
     match Start::parse(text, now).map_err(|error| invalid_start("since", text, error))? {
+        Start::Time(time) if time > cursor.until => {
+            return Err(Problem::invalid("`since` is later than `until`", "swap the two times").at("since"));
+        }
         Start::Time(time) if time < oldest => return Ok((cursor, true)),
         Start::Time(time) => cursor.since = time,
         Start::After(position) => (cursor.since, cursor.after) = (Wall(0), position),
