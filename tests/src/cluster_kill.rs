@@ -352,7 +352,8 @@ fn partition_edge(cluster: &Cluster, round: usize, mut client: Client, load: &Lo
     let healed = Instant::now();
     load.wait_for_progress();
     let gap = healed.elapsed();
-    assert!(client.publish("stays", "y", 1) < 0x80);
+    let reason = client.publish("stays", "y", 1);
+    assert!(reason < 0x80, "refused {:?} after the partition healed", healed.elapsed());
     client.disconnect();
     gap
 }

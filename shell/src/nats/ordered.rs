@@ -54,6 +54,15 @@ impl Running {
     }
 }
 
+/// When a new consumer's inbox is subscribed to. The consumer sends nothing before that.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Subscribe {
+    /// The first messages arrive one round trip earlier.
+    BeforeRequest,
+    /// A request that is abandoned sends no messages, which would delay the response to the next one.
+    AfterResponse,
+}
+
 /// An ordered consumer.
 pub struct Ordered {
     api: Api,
@@ -121,35 +130,37 @@ impl Ordered {
     pub(super) async fn follow(&mut self, subjects: Vec<String>, next: u64) -> bool {
         self.end();
         (self.subjects, self.next) = (subjects, next);
-        self.running = self.create_consumer_hedged().await.ok();
+        self.running = self.create_consumer_hedged(Subscribe::BeforeRequest).await.ok();
         self.running.is_some()
     }
 
     /// JetStream may place a consumer on a server that has just failed, so further attempts start after 1/8, 1/4 and
     /// 1/2 of the request timeout. The first attempt to finish decides the result.
-    async fn create_consumer_hedged(&self) -> Result<Running, ApiError> {
+    async fn create_consumer_hedged(&self, first: Subscribe) -> Result<Running, ApiError> {
         let attempt = async |eighths: u32| {
-            if eighths > 0 {
-                tokio::time::sleep(self.api.timeout().current() * eighths / 8).await;
-                // Each consumer sends the same messages, so another would only add to a clogged link.
-                if let Some(link) = self.api.link()
-                    && link.was_clogged().await
-                {
-                    tokio::time::sleep(self.api.timeout().current()).await;
-                }
+            if eighths == 0 {
+                return self.create_consumer(first).await;
             }
-            self.create_consumer().await
+            tokio::time::sleep(self.api.timeout().current() * eighths / 8).await;
+            // On a clogged link, the first response is probably on its way.
+            if let Some(link) = self.api.link()
+                && link.was_clogged().await
+            {
+                tokio::time::sleep(self.api.timeout().current()).await;
+            }
+            self.create_consumer(Subscribe::AfterResponse).await
         };
         FuturesUnordered::from_iter([0, 1, 2, 4].map(attempt)).next().await.unwrap_or(Err(ApiError::Silence))
     }
 
-    async fn create_consumer(&self) -> Result<Running, ApiError> {
+    async fn create_consumer(&self, when: Subscribe) -> Result<Running, ApiError> {
         let inbox = self.api.connection().new_inbox();
         let name = inbox.rsplit('.').next().unwrap_or_default().to_owned();
-        let messages = self.api.subscribe(inbox.clone(), self.current_idle_timeout()).await?;
+        let subscribe = || self.api.subscribe(inbox.clone(), self.current_idle_timeout());
+        let early = if when == Subscribe::BeforeRequest { Some(subscribe().await?) } else { None };
         let config = Config {
             name: Some(name.clone()),
-            deliver_subject: Some(inbox),
+            deliver_subject: Some(inbox.clone()),
             deliver_policy: if self.latest {
                 DeliverPolicy::LastPerSubject
             } else {
@@ -168,6 +179,10 @@ impl Ordered {
         let request = json!({ "stream_name": self.api.stream(), "config": config });
         let created =
             self.api.request(&format!("CONSUMER.CREATE.{}.{name}", self.api.stream()), &request).await?;
+        let messages = match early {
+            Some(messages) => messages,
+            None => subscribe().await?,
+        };
         let mut stopping = None;
         if let Some(server) = created["cluster"]["leader"].as_str() {
             stopping = self.api.connection().subscribe(format!("{STOPPING_PREFIX}{server}")).await.ok();
@@ -227,7 +242,7 @@ impl Ordered {
             }
             let timeout = self.idle_timeout;
             let Some(running) = &mut self.running else {
-                match self.create_consumer_hedged().await {
+                match self.create_consumer_hedged(Subscribe::AfterResponse).await {
                     Ok(running) => {
                         self.running = Some(running);
                         report_fault(None);
@@ -300,7 +315,89 @@ impl Ordered {
 
 #[cfg(test)]
 mod tests {
-    use super::parse_ack_subject;
+    use super::*;
+    use crate::nats::connection::{Transport, message};
+    use crate::nats::patience::AdaptiveTimeout;
+    use crate::nats::shared::lock;
+    use async_nats::{Client, ConnectOptions, HeaderMap};
+    use futures_util::FutureExt as _;
+    use futures_util::future::BoxFuture;
+    use std::collections::BTreeMap;
+    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::sync::{Arc, Mutex};
+    use tokio::sync::mpsc;
+
+    /// A server that creates consumers at once, but whose responses wait in a queue until `clogged_until`. As in
+    /// nats-server, a consumer starts to send when its inbox has a subscriber.
+    #[derive(Debug)]
+    struct CloggedServer {
+        clogged_until: Instant,
+        subscriptions: Mutex<BTreeMap<String, mpsc::Sender<Message>>>,
+        consumer_inboxes: Mutex<Vec<String>>,
+        last_inbox: AtomicU64,
+    }
+
+    impl CloggedServer {
+        fn consumers_that_sent(&self) -> usize {
+            let subscriptions = lock(&self.subscriptions);
+            lock(&self.consumer_inboxes).iter().filter(|inbox| subscriptions.contains_key(*inbox)).count()
+        }
+    }
+
+    impl Transport for CloggedServer {
+        fn new_inbox(&self) -> String {
+            format!("_INBOX.{}", self.last_inbox.fetch_add(1, Ordering::Relaxed))
+        }
+
+        fn max_payload(&self) -> usize {
+            1 << 20
+        }
+
+        fn publish(&self, _: String, reply: Option<String>, _: HeaderMap, body: Bytes) -> BoxFuture<'_, ()> {
+            let request: Value = serde_json::from_slice(&body).unwrap();
+            lock(&self.consumer_inboxes).push(request["config"]["deliver_subject"].as_str().unwrap().into());
+            let (requester, due) = (lock(&self.subscriptions)[&reply.unwrap()].clone(), self.clogged_until);
+            tokio::spawn(async move {
+                tokio::time::sleep_until(due).await;
+                requester.send(message(String::new(), None, HeaderMap::new(), "{}".into())).await
+            });
+            async {}.boxed()
+        }
+
+        fn subscribe(&self, subject: String) -> mpsc::Receiver<Message> {
+            let (sender, receiver) = mpsc::channel(1);
+            lock(&self.subscriptions).insert(subject, sender);
+            receiver
+        }
+
+        fn closed_client(&self) -> Client {
+            // The runtime ends before the client can connect.
+            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            let connect = ConnectOptions::new().retry_on_initial_connect().connect("nats://127.0.0.1:0");
+            let client = {
+                let _context = runtime.enter();
+                connect.now_or_never().unwrap().unwrap()
+            };
+            runtime.shutdown_background();
+            client
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn repeated_requests_for_a_consumer_do_not_send_its_backlog_again() {
+        let clogged_until = Instant::now() + Duration::from_secs(7);
+        let (subscriptions, consumer_inboxes, last_inbox) = Default::default();
+        let server = Arc::new(CloggedServer { clogged_until, subscriptions, consumer_inboxes, last_inbox });
+        let api = Api::in_memory(server.clone(), "LOG", AdaptiveTimeout::fixed(Duration::from_secs(2)));
+        let mut consumer = Ordered::new(api, Vec::new(), 1);
+
+        assert!(!consumer.follow(Vec::new(), 1).await);
+        assert_eq!(server.consumers_that_sent(), 1);
+        drop(tokio::time::timeout_at(clogged_until + HEARTBEAT, consumer.next(1, &|_| ())).await);
+        assert!(consumer.running.is_some());
+        assert!(lock(&server.consumer_inboxes).len() > 10);
+        assert_eq!(server.consumers_that_sent(), 2);
+    }
 
     #[test]
     fn ack_subjects_are_parsed_with_and_without_domain_and_account() {

@@ -125,7 +125,7 @@ impl Transport for Connection {
 
     fn subscribe(&self, subject: String) -> mpsc::Receiver<async_nats::Message> {
         let (sender, receiver) = mpsc::channel(SUBSCRIPTION_CAPACITY);
-        self.model.read().subscribe(self.client, subject, Arc::new(sender));
+        self.model.edit().subscribe(self.client, subject, Arc::new(sender));
         receiver
     }
 

@@ -223,6 +223,10 @@ impl Server {
             self.wildcards.retain(|(_, client, inbox)| is_open(*client, &**inbox));
             self.literals.retain(|_, all| all.iter().any(|(client, inbox)| is_open(*client, &**inbox)));
         }
+        // A consumer starts to send when its inbox gets a subscriber.
+        if let Some((name, _)) = self.consumers.iter().find(|(_, consumer)| consumer.inbox == filter) {
+            self.schedule(self.now, Task::Poll(name.clone(), false));
+        }
         match wildcard_prefix(&filter) {
             Some(_) => self.wildcards.push((filter, client, inbox)),
             None => self.literals.entry(filter).or_default().push((client, inbox)),
