@@ -2,6 +2,7 @@
 
 use super::hash::{HashCost, MAX_TENANT_MEMORY_BYTES};
 use super::verifier::VerifierLimits;
+use crate::obs::reclaim::release_free_memory;
 use crate::shares::{self, Charge, Pool, ShareExceeded, Shares, Turn, Turns};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,7 +32,7 @@ pub(crate) struct HashPool {
 #[must_use]
 pub(crate) struct Reservation {
     /// Released before the turn, so that a job that is waiting for memory gets it before one that has yet to start.
-    _memory: Option<Charge>,
+    memory: Option<Charge>,
     /// `None` for a hash that runs on the caller's thread.
     turn: Option<Turn>,
 }
@@ -55,7 +56,7 @@ impl HashPool {
     /// The tenant has its fair share of the queue.
     pub async fn reserve(&self, tenant: &str, cost: HashCost) -> Result<Reservation, ShareExceeded> {
         if cost.micros <= MAX_INLINE_MICROS {
-            return Ok(Reservation { _memory: None, turn: None });
+            return Ok(Reservation { memory: None, turn: None });
         }
         let turn = self.turns.wait(tenant).await?;
         let memory = match cost.memory_bytes {
@@ -65,7 +66,7 @@ impl HashPool {
                 Some(self.memory.charge(tenant, bytes.next_multiple_of(MEMORY_UNIT)).await)
             }
         };
-        Ok(Reservation { _memory: memory, turn: Some(turn) })
+        Ok(Reservation { memory, turn: Some(turn) })
     }
 
     fn memory_line(&self, tenant: &str) -> Arc<tokio::sync::Mutex<()>> {
@@ -90,7 +91,15 @@ impl Reservation {
         if self.turn.is_none() {
             return Some(hash());
         }
-        tokio::task::spawn_blocking(move || (hash(), self)).await.ok().map(|(result, _)| result)
+        let work = move || {
+            let result = hash();
+            // The allocator would keep the memory resident for a second, and might not reuse it for the next hash.
+            if self.memory.is_some() {
+                release_free_memory();
+            }
+            (result, self)
+        };
+        tokio::task::spawn_blocking(work).await.ok().map(|(result, _)| result)
     }
 }
 

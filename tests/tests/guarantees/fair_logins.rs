@@ -44,6 +44,20 @@ fn thirty_accounts_created_at_once_stay_within_the_memory_budget() {
     assert!(peak_kib < 256 << 10, "{peak_kib} KiB");
 }
 
+/// Memory that stayed resident would count against the budget, and could get other tenants' clients refused.
+#[test]
+fn a_finished_hash_leaves_no_memory_behind() {
+    const HASH_BYTES: u64 = 46 << 20;
+    let broker = Broker::start();
+    let (api, before) = (Api::bootstrap(&broker), broker.rss());
+    for name in ["ann", "bob", "eve"] {
+        api.post("/api/v1/tenants/default/users", &json!({ "name": name, "password": "secret" })).ok();
+        assert_eq!(login(&broker, name, "secret"), 0);
+        let grown = broker.rss().saturating_sub(before);
+        assert!(grown < HASH_BYTES, "{} MiB after the login of {name}", grown >> 20);
+    }
+}
+
 #[test]
 fn a_tenants_long_hash_does_not_delay_another_tenants_logins() {
     let broker = slow_and_quick_tenants("");
