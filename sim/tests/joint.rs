@@ -75,12 +75,12 @@ fn every_injected_bug_is_found() {
         let (start, oracle) = match bug {
             ClusterBug::PurgeBeforeCopy => (1, "no acknowledged loss"),
             ClusterBug::InFlightNotOwed => (6, "no acknowledged loss"),
-            ClusterBug::TenantTokenReused => (13, "origin"),
-            ClusterBug::GroupStartNotStored => (159, "shared groups"),
-            ClusterBug::FaultOutlivesCommit => (18, "liveness"),
+            ClusterBug::TenantTokenReused => (48, "origin"),
+            ClusterBug::GroupStartNotStored => (79, "shared groups"),
+            ClusterBug::FaultOutlivesCommit => (48, "liveness"),
             ClusterBug::KeyHolderIgnored => (0, "key order"),
-            ClusterBug::ReplayGoesLiveEarly => (0, "replay"),
-            ClusterBug::TakeoverShownOffline => (0, "presence"),
+            ClusterBug::ReplayGoesLiveEarly => (1, "replay"),
+            ClusterBug::TakeoverShownOffline => (3, "presence"),
             other => panic!("choose a seed for {other:?}"),
         };
         let output = Command::new(env!("CARGO_BIN_EXE_mast-sim"))
