@@ -24,6 +24,8 @@ use crate::{
 const WINDOW: usize = 16;
 /// CONNACK codes of a broker that is temporarily unavailable or shutting down.
 const RETRYABLE_REASONS: [Reason; 2] = [Reason::SERVER_UNAVAILABLE, Reason::USE_ANOTHER_SERVER];
+/// A subscriber stops waiting for missing messages after this long without a new one.
+const QUIET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of a run.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -296,7 +298,7 @@ impl Subscriber {
                 }
                 Event::Closed => return,
                 // Stop waiting for messages that may be lost; the final count reports them.
-                Event::Nothing if end > 0 && quiet_since.elapsed() > Duration::from_secs(10) => return,
+                Event::Nothing if end > 0 && quiet_since.elapsed() > QUIET_TIMEOUT => return,
                 Event::Nothing => {}
             }
         }
@@ -403,15 +405,19 @@ pub(crate) fn finish(broker: SocketAddr, publishers: &mut [Publisher; 2], subscr
     for (p, s) in publishers.iter().zip(subscribers) {
         // Repeat, because refused messages may arrive too: after a store timeout, the message may still have been
         // stored.
-        loop {
+        let mut last_progress = Instant::now();
+        while last_progress.elapsed() < QUIET_TIMEOUT {
             let (seen, missing) =
                 (s.seen.len(), p.acknowledged.iter().filter(|n| !s.seen.contains_key(n)).count());
             if missing == 0 && s.unreleased.is_empty() {
                 break;
             }
             s.run(broker, (seen + missing) as u32, no);
-            if s.seen.len() == seen {
-                break;
+            if s.seen.len() > seen {
+                last_progress = Instant::now();
+            } else {
+                // An edge that has just returned from a partition may still refuse the connection.
+                std::thread::sleep(Duration::from_millis(100));
             }
         }
     }

@@ -104,7 +104,7 @@ fn a_tenant_over_its_log_limit_loses_its_oldest_messages() {
          [listener.telemetry]\nbind = [\"{ip}\"]\nport = 1884\ntenant = \"telemetry\"\n\
          [tenant.plant]\n[tenant.telemetry.limits]\nlog_bytes = \"4MiB\"\n",
     );
-    let mut publishers = [1883, 1884].map(|port| {
+    let mut publishers = [1884, 1883].map(|port| {
         let connect = |name: &str| Connect::v5(name).persistent().open_on(ws::tcp(broker.at(port)));
         let mut session = connect("away");
         session.subscribe("t", 1);
@@ -123,9 +123,9 @@ fn a_tenant_over_its_log_limit_loses_its_oldest_messages() {
         let limit = api.get(&format!("/api/v1/tenants/{tenant}/limits/log_bytes")).ok();
         limit["used"].as_u64().expect("the usage is reported")
     };
+    // Usage is reported with a delay. The plant published last, so once its usage is complete, so is the other's.
+    broker.until("the usage to be reported", || used("plant") > 10 << 20);
     broker.until("the oldest messages to be trimmed", || used("telemetry") <= 4 << 20);
-    let plant = used("plant");
-    assert!(plant > 10 << 20, "{plant}");
     publish(1, b"the last one");
 
     // The remaining messages arrive, up to the last. The edges' caches are too small to hold any that were trimmed.
