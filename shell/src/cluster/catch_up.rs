@@ -5,6 +5,10 @@ use crate::nats::api::Api;
 use async_nats::HeaderMap;
 use bytes::Bytes;
 use serde_json::Value;
+use std::time::Duration;
+
+/// The time between the two health reports that must agree.
+const CONFIRMATION_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
@@ -23,16 +27,24 @@ impl CatchUp {
         if self.done.as_ref() == Some(&id) {
             return Ok(());
         }
-        let request = Bytes::from_static(br#"{"details":true}"#);
-        let response =
-            system.publish(format!("$SYS.REQ.SERVER.{id}.HEALTHZ"), HeaderMap::new(), request).await;
-        let pending = pending(&response.map_err(|error| format!("nats-server: {error}"))?["data"]);
-        if !pending.is_empty() {
-            return Err(format!("this core's replicas are catching up: {}", pending.join("; ")));
-        }
+        // nats-server can briefly report a replica as healthy while it is still receiving its data.
+        check_health(system, &id).await?;
+        tokio::time::sleep(CONFIRMATION_DELAY).await;
+        check_health(system, &id).await?;
         self.done = Some(id);
         Ok(())
     }
+}
+
+async fn check_health(system: &Api, server_id: &str) -> Result<(), String> {
+    let request = Bytes::from_static(br#"{"details":true}"#);
+    let response =
+        system.publish(format!("$SYS.REQ.SERVER.{server_id}.HEALTHZ"), HeaderMap::new(), request).await;
+    let pending = pending(&response.map_err(|error| format!("nats-server: {error}"))?["data"]);
+    if pending.is_empty() {
+        return Ok(());
+    }
+    Err(format!("this core's replicas are catching up: {}", pending.join("; ")))
 }
 
 /// The errors of a health report, except those of consumers: they hold no data, and edges create new ones.
