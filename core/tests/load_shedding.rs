@@ -3,8 +3,10 @@
 
 use crate::shard_support::{Client, Node};
 use mast_core::codec::Version;
+use mast_core::ids::TenantId;
 use mast_core::settings::Settings;
 use mast_core::sys::Cut;
+use mast_core::tenant::memory::{Restriction, Restrictions};
 
 /// A node whose clients read nothing.
 fn stalled(filters: &[(&str, &str, u8, u32)]) -> (Node, Vec<Client>) {
@@ -56,6 +58,27 @@ fn load_shedding_disconnects_an_eighth_at_a_time_and_ignores_small_buffers() {
     assert_eq!(open(&node), 17);
     node.shed_load();
     assert_eq!(open(&node), 14);
+}
+
+#[test]
+fn a_fan_out_stops_filling_output_buffers_while_its_tenant_lacks_memory() {
+    let (mut node, clients) = stalled(&[("stalled", "t", 0, 0)]);
+    let (reader, publisher) = (node.connect(Version::V5, "reader", 0), node.connect(Version::V5, "p", 0));
+    node.subscribe(reader, "t", 0);
+    let buffered_after_flood = |node: &mut Node| {
+        for _ in 0..100 {
+            node.publish(publisher, "t", &[b'x'; 1000], 0);
+        }
+        assert_eq!(node.messages(reader).len(), 100);
+        node.buffered_bytes(clients[0])
+    };
+    let (mut restriction, mut restrictions) = (Restriction::default(), Restrictions::default());
+    restriction.output = true;
+    restrictions.insert(TenantId(0), restriction);
+    node.restrict(&restrictions);
+    assert!(buffered_after_flood(&mut node) < 20_000);
+    node.restrict(&Restrictions::default());
+    assert!(buffered_after_flood(&mut node) > 100_000);
 }
 
 #[test]

@@ -16,6 +16,7 @@ use crate::session::window::{Inflight, Stage};
 use crate::store::position::{Partition, Seq};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
+use crate::tenant::memory::{Restrictions, SHED_MIN_BYTES};
 use crate::time::{Now, Wall};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -44,7 +45,13 @@ impl Clients {
 
     /// Offers a matched message to a session.
     #[inline]
-    pub fn offer(&mut self, id: SessionId, item: &mut Outgoing<'_>, grant: &Grant) {
+    pub fn offer(
+        &mut self,
+        id: SessionId,
+        item: &mut Outgoing<'_>,
+        grant: &Grant,
+        restrictions: &Restrictions,
+    ) {
         // A session can end between the steps of a large fan-out.
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
         if session.tenant() != item.parts.tenant {
@@ -66,7 +73,7 @@ impl Clients {
         // A QoS 0 message that was logged for a durable subscription is treated like other logged messages.
         let kept = item.pos.is_some() && grant.qos > QoS::AtMostOnce;
         if qos == QoS::AtMostOnce && !kept {
-            self.offer_qos0(id, item, grant);
+            self.offer_qos0(id, item, grant, restrictions);
             return;
         }
         let settings = &self.settings;
@@ -180,7 +187,13 @@ impl Clients {
 
     /// Delivers a QoS 0 message without using the log, or drops and counts it.
     #[inline]
-    fn offer_qos0(&mut self, id: SessionId, item: &mut Outgoing<'_>, grant: &Grant) {
+    fn offer_qos0(
+        &mut self,
+        id: SessionId,
+        item: &mut Outgoing<'_>,
+        grant: &Grant,
+        restrictions: &Restrictions,
+    ) {
         let lost = Lost::parts(&item.parts, QoS::AtMostOnce);
         let Some(session) =
             self.sessions.get_mut(id.idx, id.generation).debug_expect("the caller has found the session")
@@ -201,7 +214,10 @@ impl Clients {
             (self.settings.keep_qos0 || origin::is_stored_qos0(item.parts.props)) && session.is_persistent();
         let overtakes = grant.qos > QoS::AtMostOnce
             && (keeps && session.feed().is_behind() || session.feed().may_overtake(item.parts.topic));
-        let slow = conn.is_slow(self.settings.out_high_water);
+        // Pausing publishers is not enough to protect memory: a fan-out multiplies the messages that were already read.
+        let slow = conn.is_slow(self.settings.out_high_water)
+            || conn.is_slow(SHED_MIN_BYTES)
+                && restrictions.of(conn.tenant()).is_some_and(|tenant| tenant.output);
         if overtakes || !conn.is_online() || slow {
             self.dropped_of(id, Role::Receiver, Drop::SlowConsumerQos0, &lost);
             return;

@@ -15,12 +15,9 @@ use crate::session::Subscription;
 use crate::shard::Shard;
 use crate::sys::drops::{Lost, Role};
 use crate::sys::{Cut, Drop};
-use crate::tenant::memory::{OVER_SHARE, Restriction};
+use crate::tenant::memory::{OVER_SHARE, Restriction, SHED_MIN_BYTES};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
-
-/// Minimum pending output, in bytes, for a consumer to be disconnected under memory pressure.
-const SHED_MIN_BYTES: usize = 16 * 1024;
 
 /// Visits the QoS 0 messages in unprocessed input, up to a DISCONNECT or a malformed packet.
 pub(super) fn for_each_qos0(

@@ -170,7 +170,7 @@ impl Shard {
                         let grant =
                             grant_of(sub, &self.cx.clients.sessions, item.parts.publisher, item.parts.retain);
                         if let Some(grant) = grant {
-                            self.cx.clients.offer(session, item, &grant);
+                            self.cx.clients.offer(session, item, &grant, &self.cx.restrictions);
                         } else {
                             self.cx.clients.skip_message(session, item);
                         }
@@ -216,7 +216,7 @@ impl Shard {
 
     fn deliver(&mut self, target: Target, item: &mut Outgoing<'_>, grant: &Grant) {
         match target {
-            Target::Session(session) => self.cx.clients.offer(session, item, grant),
+            Target::Session(session) => self.cx.clients.offer(session, item, grant, &self.cx.restrictions),
             Target::Group { idx, generation } => self.groups.offer(&mut self.cx, (idx, generation), item),
         }
         self.cx.charge_rule_work();

@@ -47,6 +47,8 @@ pub struct Restriction {
     pub subscriptions: bool,
     /// Refuse retained messages, other than deletions.
     pub retained: bool,
+    /// Drop QoS 0 messages for a consumer as soon as a little output is pending.
+    pub output: bool,
     /// When load is shed, disconnect clients with much unprocessed input.
     pub shed_input: bool,
     /// When load is shed, disconnect consumers with much pending output that have only QoS 0 subscriptions.
@@ -59,7 +61,7 @@ pub struct Restriction {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restrictions(BTreeMap<TenantId, Restriction>);
 
-crate::field::fields! { Restriction { subscriptions, retained, shed_input, shed_qos0, shed_consumers } }
+crate::field::fields! { Restriction { subscriptions, retained, output, shed_input, shed_qos0, shed_consumers } }
 crate::field::newtypes!(Restrictions);
 
 impl Restrictions {
@@ -80,6 +82,9 @@ impl Restrictions {
         self.0.is_empty()
     }
 }
+
+/// The pending output, in bytes, from which memory pressure affects a consumer.
+pub(crate) const SHED_MIN_BYTES: usize = 16 * 1024;
 
 /// The Reason String of a refusal.
 pub const OVER_SHARE: &str = "the tenant is using its share of the memory budget (limits.memory_budget)";

@@ -392,6 +392,10 @@ impl Node {
         }
     }
 
+    pub fn restrict(&mut self, restrictions: &mast_core::tenant::memory::Restrictions) {
+        self.shards.iter_mut().for_each(|shard| shard.restrict(restrictions.clone()));
+    }
+
     /// Tells all shards that memory is low.
     pub fn shed_load(&mut self) {
         for shard in 0..self.shards.len() as u16 {

@@ -49,6 +49,8 @@ pub(super) struct ConnIo {
     pub waker: Option<Waker>,
     /// The socket is full, and the task waits for writability.
     pub blocked: bool,
+    /// The copied output that was left after the last flush.
+    pub buffered_bytes: u32,
     pub paused: bool,
     /// The peer has closed its sending direction.
     pub ended: bool,
@@ -105,6 +107,7 @@ impl Driver {
             raw_at: 0,
             waker: None,
             blocked: false,
+            buffered_bytes: 0,
             paused: false,
             ended: false,
             write_failed: false,

@@ -51,11 +51,28 @@ impl Driver {
         self.input_meter.must_wait(self.setup.pressure.input(), tenant)
     }
 
+    /// Charges the growth of a connection's output buffer to its tenant, if its socket is full.
+    pub(super) fn charge_output(&mut self, id: ConnId) {
+        let Some(io) = self.slot(id) else { return };
+        let (before, tenant) = (std::mem::take(&mut io.buffered_bytes), io.tenant);
+        if !io.blocked {
+            return;
+        }
+        let buffered = self.shard.output(id).map_or(0, |out| out.own_len()) as u32;
+        self.slot(id).into_iter().for_each(|io| io.buffered_bytes = buffered);
+        let growth = buffered.saturating_sub(before) as usize;
+        if growth > 0 && self.output_meter.charge(self.setup.pressure.output(), tenant, growth, self.now.mono)
+        {
+            self.apply_restrictions();
+        }
+    }
+
     pub(super) fn apply_restrictions(&mut self) {
-        let restrictions = self.setup.pressure.tenants().restrictions();
-        if *restrictions != *self.shard.restrictions() {
-            let now = self.now();
-            self.shard.restrict(now, Arc::unwrap_or_clone(restrictions));
+        let (mut restrictions, now) =
+            (Arc::unwrap_or_clone(self.setup.pressure.tenants().restrictions()), self.now());
+        self.output_meter.add_restrictions(&mut restrictions, now.mono);
+        if restrictions != *self.shard.restrictions() {
+            self.shard.restrict(now, restrictions);
         }
     }
 }

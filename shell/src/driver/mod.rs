@@ -34,6 +34,7 @@ use crate::clock::Clock;
 use crate::driver::conn::ConnIo;
 use crate::mailbox::{Mailbox, ShardMessage};
 use crate::obs::input_quota::InputMeter;
+use crate::obs::output_quota::OutputMeter;
 use crate::recording::writer::RecordingWriter;
 use crate::store_handle::StoreHandle;
 use mast_core::ids::ConnId;
@@ -89,6 +90,7 @@ pub(crate) struct Driver {
     worker: Option<Waker>,
     rounds: rounds::Rounds,
     input_meter: InputMeter,
+    output_meter: OutputMeter,
     intake: intake::Applied,
     /// The shard has more to do than its slice allowed. That work waits for the next round, while inputs are still handled.
     has_deferred_work: bool,

@@ -182,6 +182,7 @@ async fn run_shard(
         worker: None,
         rounds,
         input_meter: crate::obs::input_quota::InputMeter::default(),
+        output_meter: crate::obs::output_quota::OutputMeter::default(),
         has_deferred_work: false,
         is_lagging: false,
         timer: None,

@@ -14,6 +14,7 @@ use std::{
 };
 
 use super::input_quota::InputQuota;
+use super::output_quota::OutputQuota;
 use super::reclaim::release_code;
 use super::tenant_memory::{Measurement, TenantMemory};
 use super::{Metrics, process};
@@ -54,6 +55,7 @@ pub struct Pressure {
     tight: tokio::sync::Notify,
     tenants: TenantMemory,
     input: InputQuota,
+    output: OutputQuota,
 }
 
 impl Pressure {
@@ -95,6 +97,10 @@ impl Pressure {
 
     pub(crate) const fn input(&self) -> &InputQuota {
         &self.input
+    }
+
+    pub(crate) const fn output(&self) -> &OutputQuota {
+        &self.output
     }
 
     /// Waits until threads are next asked to release their free memory.
@@ -145,7 +151,7 @@ pub(crate) async fn watch_process(
             settings = limits();
             budget = super::budget::bytes(&settings);
         }
-        let (mut fast, mut headroom) = (false, None);
+        let (mut fast, mut headroom, mut output_headroom) = (false, None, None);
         // Without /proc the usage is unknown, so no load is shed.
         if let (Some(budget @ 1..), Some(used)) = (budget, process::resident_bytes()) {
             pressure.budget.store(budget, Ordering::Relaxed);
@@ -179,6 +185,7 @@ pub(crate) async fn watch_process(
             let tight = level > 0 || percent >= TIGHT_PERCENT;
             fast = tight || budget.saturating_sub(used) < FAST_HEADROOM_BYTES;
             headroom = Some((budget / 100 * u64::from(pause)).saturating_sub(used));
+            output_headroom = Some((budget / 100 * u64::from(refuse)).saturating_sub(used));
             if level > 0 && starts_interval {
                 relieve(sheds);
             }
@@ -193,6 +200,7 @@ pub(crate) async fn watch_process(
             }
         }
         pressure.input.renew(headroom);
+        pressure.output.renew(output_headroom);
         if fast {
             sample = (sample + 1) % FAST_SAMPLES;
             tokio::time::sleep(SAMPLE_INTERVAL / FAST_SAMPLES).await;

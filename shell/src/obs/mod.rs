@@ -10,6 +10,7 @@ pub mod log;
 pub mod memory;
 pub mod metrics;
 pub mod notify;
+pub(crate) mod output_quota;
 pub mod process;
 pub(crate) mod reclaim;
 pub mod signals;

@@ -158,7 +158,8 @@ impl TenantMemory {
     }
 }
 
-/// The restriction of a tenant that is not protected. It loses messages in flight only for the sake of other tenants.
+/// The restriction of a tenant that is not protected. It loses QoS 1 and 2 messages in flight only for the
+/// sake of other tenants.
 fn restriction_of(footprint: &Footprint, measurement: Measurement, has_neighbours: bool) -> Restriction {
     let Measurement { budget, level, paused_for, .. } = measurement;
     let is_cause =
@@ -166,6 +167,7 @@ fn restriction_of(footprint: &Footprint, measurement: Measurement, has_neighbour
     let mut restriction = Restriction::default();
     restriction.subscriptions = is_cause(footprint.subscriptions);
     restriction.retained = is_cause(footprint.retained);
+    restriction.output = is_cause(footprint.output);
     restriction.shed_input = is_cause(footprint.input) && (level == 3 || paused_for >= MAX_INPUT_PAUSE);
     restriction.shed_qos0 = level == 3;
     restriction.shed_consumers = level == 3 && has_neighbours;

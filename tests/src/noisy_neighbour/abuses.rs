@@ -22,10 +22,11 @@ const fn abuse(name: &'static str, run: fn(&Noisy<'_>)) -> Abuse {
 }
 
 /// All abuses.
-pub const ABUSES: [Abuse; 12] = [
+pub const ABUSES: [Abuse; 13] = [
     abuse("memory/retained-topics", retained_topics),
     abuse("memory/subscriptions", subscriptions),
     abuse("memory/slow-consumers", slow_consumers),
+    abuse("memory/fan-out", fan_out),
     abuse("memory/connectors", connectors),
     abuse("shard-time/retained-scans", retained_scans),
     abuse("shard-time/publish-flood", publish_flood),
@@ -108,6 +109,17 @@ fn slow_consumers(noisy: &Noisy<'_>) {
             noisy.drain(&consumer);
         }
     });
+}
+
+/// Floods 2,000 subscribers that do not read. The messages are small enough to be copied for each.
+fn fan_out(noisy: &Noisy<'_>) {
+    let subscribers = std::sync::Mutex::new(Vec::new());
+    noisy.parallel(40, |_| {
+        let own = Vec::from_iter((0..50).filter_map(|_| subscriber(noisy, Connect::v5(""), "t/#", 0)));
+        subscribers.lock().expect("no thread panicked").extend(own);
+    });
+    let burst = raw::publish5(0x30, b"t/flood", None, &[], &[b'x'; 1000]).repeat(100);
+    noisy.parallel(8, |_| noisy.send(ENDLESS, |_, _| burst.clone()));
 }
 
 /// Sends 24 MiB, which JSON makes six times as large, to 20 webhooks that are silent, failing or disabled.
