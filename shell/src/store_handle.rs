@@ -33,6 +33,14 @@ impl StoreHandle {
         }
     }
 
+    /// The tenants that this node recently refused for having used their share of the store, each with advice.
+    pub(crate) fn refused_tenants(&self) -> Vec<(String, &'static str)> {
+        match self {
+            StoreHandle::Own(store) => store.refusals().current(),
+            StoreHandle::Shared(store) => store.log().map(|log| log.refusals().current()).unwrap_or_default(),
+        }
+    }
+
     /// Queues a commit. The result is delivered to the sink of `shard`, tagged with `op`.
     ///
     /// # Errors

@@ -22,7 +22,8 @@ const RECORDS_PER_COMMIT: usize = 16;
 /// Something that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Alarm {
-    /// `certificate`, `crl`, `tls`, `listener`, `metrics`, `disk`, `memory`, `health`, `cluster`, `limit` or `connector`.
+    /// `certificate`, `crl`, `tls`, `listener`, `metrics`, `disk`, `storage`, `memory`, `health`, `cluster`, `limit` or
+    /// `connector`.
     pub kind: String,
     /// Clients are or may be affected now. Otherwise it is a warning.
     pub critical: bool,

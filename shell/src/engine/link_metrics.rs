@@ -20,7 +20,7 @@ pub(super) fn register(metrics: &Metrics, store: NatsClient, bus: Arc<Bus>) {
         );
         let help = "The shortest recent round trip to the cluster.";
         out.gauge_f64("mast_link_round_trip_seconds", help, &[], round_trip.as_secs_f64());
-        let help = "How much longer the latest round trip took.";
+        let help = "Time spent in the link's queues: the latest round trip minus the shortest.";
         out.gauge_f64("mast_link_queue_delay_seconds", help, &[], queue_delay.as_secs_f64());
         out.gauge("mast_link_rate_bytes_per_second", "The link's measured rate; 0 if unknown.", &[], rate);
         let help = "Bytes of stored messages that crossed the link in pieces.";

@@ -5,9 +5,11 @@
 
 mod fanouts;
 mod pool;
+mod refusals;
 mod turns;
 
 pub(crate) use pool::{Charge, Pool};
+pub(crate) use refusals::RecentRefusals;
 pub(crate) use turns::{Turn, Turns};
 
 use arc_swap::ArcSwap;

@@ -8,7 +8,7 @@
 use super::index::{DISK_OVERHEAD, Index};
 use super::journal::Journal;
 use super::shared::Shared;
-use crate::shares::{Entitlement, is_within_share};
+use crate::shares::{Entitlement, RecentRefusals, is_within_share};
 use arc_swap::ArcSwap;
 use mast_core::ids::TenantId;
 use mast_core::store::port::Append;
@@ -46,19 +46,24 @@ pub(super) struct Space {
     /// The disk limits the store, rather than its maximum size.
     is_disk_bound: AtomicBool,
     claims: ArcSwap<Claims>,
+    refusals: RecentRefusals,
 }
 
 impl Default for Space {
     fn default() -> Space {
-        let (used, reserved, is_disk_bound, claims) = Default::default();
+        let (used, reserved, is_disk_bound, claims, refusals) = Default::default();
         let (full_at_segment, capacity) = (AtomicU64::new(u64::MAX), AtomicU64::new(u64::MAX));
-        Space { full_at_segment, capacity, used, reserved, is_disk_bound, claims }
+        Space { full_at_segment, capacity, used, reserved, is_disk_bound, claims, refusals }
     }
 }
 
 impl Space {
     pub fn set_claims(&self, claims: Claims) {
         self.claims.store(Arc::new(claims));
+    }
+
+    pub const fn refusals(&self) -> &RecentRefusals {
+        &self.refusals
     }
 
     pub fn capacity(&self) -> u64 {
@@ -139,6 +144,13 @@ impl RecentWrites {
         };
         if admitted {
             *self.since_checkpoint.entry(tenant).or_default() += size;
+        } else if let Some(name) = shared.registry.load().name(tenant) {
+            let advice = if space.is_disk_bound.load(Ordering::Relaxed) {
+                "free disk space, or limit the tenant's log_bytes and retained_bytes"
+            } else {
+                "raise store.max_bytes, or limit the tenant's log_bytes"
+            };
+            space.refusals.note(name, advice);
         }
         admitted
     }

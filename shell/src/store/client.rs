@@ -145,6 +145,10 @@ impl StoreClient {
         self.shared.space.set_claims(claims);
     }
 
+    pub(crate) fn refusals(&self) -> &crate::shares::RecentRefusals {
+        self.shared.space.refusals()
+    }
+
     /// The estimated memory of each tenant's topics in the index, if it has any.
     pub(crate) fn topic_memory(&self) -> BTreeMap<TenantId, u64> {
         let index = self.shared.index();

@@ -91,6 +91,10 @@ pub fn retained_hoard(bed: &Testbed) -> Figures {
         let mut publisher = bed.client(Edge::Fast, Tenant::A);
         let published = flow.publish(bed, &mut publisher);
         assert!(published.refused > 0, "the store accepted more than its limit");
+        let alarms = bed.api().get("/api/v1/alarms").ok();
+        let of_storage =
+            alarms["items"].as_array().expect("a list").iter().filter(|alarm| alarm["kind"] == "storage");
+        assert_eq!(Vec::from_iter(of_storage.map(|alarm| &alarm["tenant"])), ["a"]);
         // A refusal can be temporary, while a message is in both the log and the bucket, so A keeps trying.
         let more = Flow { prefix: bed.unique("flow"), count: 90, ..flow.clone() }.paced(PUBLISH_RATE);
         let accepted = published.accepted.len() + more.publish(bed, &mut publisher).accepted.len();

@@ -211,10 +211,14 @@ impl Testbed {
         });
     }
 
+    pub(super) fn api(&self) -> Api {
+        let has_token = |edge: &&Broker| edge.data_dir().join("bootstrap-token").exists();
+        Api::bootstrap(self.edges.iter().find(has_token).expect("a bootstrap token"))
+    }
+
     /// Waits until the log of a small store is below the size that starts a trim, with some margin.
     pub(super) fn wait_until_trimmed(&self) {
-        let has_token = |edge: &&Broker| edge.data_dir().join("bootstrap-token").exists();
-        let api = Api::bootstrap(self.edges.iter().find(has_token).expect("a bootstrap token"));
+        let api = self.api();
         self.until("a trimmed log", || {
             let status = api.get("/api/v1/cluster").ok();
             let streams = status["streams"].as_array().expect("streams").iter();

@@ -42,10 +42,9 @@ fn assert_b_is_served(broker: &Broker) {
     client.disconnect();
 }
 
-fn memory_alarms(api: &Api) -> String {
+fn alarms(api: &Api, kind: &str) -> String {
     let alarms = api.get("/api/v1/alarms").ok();
-    let of_memory =
-        alarms["items"].as_array().expect("a list").iter().filter(|alarm| alarm["kind"] == "memory");
+    let of_memory = alarms["items"].as_array().expect("a list").iter().filter(|alarm| alarm["kind"] == kind);
     of_memory.map(|alarm| alarm["message"].to_string()).collect()
 }
 
@@ -70,9 +69,9 @@ fn a_tenant_that_fills_the_memory_budget_with_retained_topics_is_refused_alone()
     assert_contains(refusal.props().reason_string().unwrap_or_default(), &["limits.memory_budget"]);
 
     assert_b_is_served(&broker);
-    assert_contains(&memory_alarms(&api), &["largest tenants: a (", "mostly retained messages"]);
-    assert_contains(&memory_alarms(&api.for_tenant("a")), &["its share of the memory budget"]);
-    assert_eq!(memory_alarms(&api.for_tenant("b")), "");
+    assert_contains(&alarms(&api, "memory"), &["largest tenants: a (", "mostly retained messages"]);
+    assert_contains(&alarms(&api.for_tenant("a"), "memory"), &["its share of the memory budget"]);
+    assert_eq!(alarms(&api.for_tenant("b"), "memory"), "");
     assert!(writer.retain(&topic(1), "", 1) < 0x80, "deleting stays possible");
 }
 
@@ -138,8 +137,12 @@ fn fill_backlog(broker: &Broker, tenant: &str) -> f64 {
 
 #[test]
 fn a_tenant_that_fills_the_store_with_a_backlog_is_refused_alone() {
-    let (broker, _) = start(SMALL_STORE);
+    let (broker, api) = start(SMALL_STORE);
     assert!(fill_backlog(&broker, "a") > 10.0);
+    for viewer in [&api, &api.for_tenant("a")] {
+        assert_contains(&alarms(viewer, "storage"), &["its share of the store", "store.max_bytes"]);
+    }
+    assert_eq!(alarms(&api.for_tenant("b"), "storage"), "");
     // What b consumes is reclaimed, so it can write more than the space that is left.
     let mut client = of_tenant("b", "busy").persistent().open(&broker);
     client.subscribe("work", 1);

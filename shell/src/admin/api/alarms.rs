@@ -126,6 +126,19 @@ fn connector_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
     alarms.collect()
 }
 
+fn storage_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
+    let mut refused = admin.control.store().refused_tenants();
+    refused.retain(|(tenant, _)| {
+        only.is_none_or(|only| only == tenant) && admin.control.tenant(tenant).is_some()
+    });
+    let alarms = refused.into_iter().map(|(tenant, advice)| {
+        let message =
+            format!("the tenant has used its share of the store, so its messages are refused: {advice}");
+        of_tenant("storage", true, (&tenant, tenant.clone()), message)
+    });
+    alarms.collect()
+}
+
 /// None unless the caller is global and the broker is a cluster.
 async fn cluster_alarms(caller: &Caller) -> Vec<Alarm> {
     let Ok(cluster) = super::cluster::cluster_view(caller).await else { return Vec::new() };
@@ -164,7 +177,7 @@ async fn limit_alarms(caller: &Caller, mut tenants: Vec<String>) -> Vec<Alarm> {
     alarms
 }
 
-/// Lists what needs attention. A tenant's caller sees only the alarms of its limits and connectors.
+/// Lists what needs attention. A tenant's caller sees only its own alarms.
 #[utoipa::path(get, path = "/api/v1/alarms", tag = "node",
     params(TenantQuery),
     responses((status = 200, body = Page<Alarm>), (status = "4XX", body = Problem)))]
@@ -182,6 +195,7 @@ async fn alarms(
         alarms.push(of_tenant("memory", true, (tenant, tenant.clone()), message));
     }
     alarms.extend(connector_alarms(admin, only.as_deref()));
+    alarms.extend(storage_alarms(admin, only.as_deref()));
     if forwarded.is_none() {
         let tenants = match only {
             Some(name) => vec![name],
@@ -196,7 +210,8 @@ async fn alarms(
 /// Brings this node's history up to date. One edge records the alarms of the cluster.
 async fn record(admin: &Arc<Admin>) -> Result<(), Problem> {
     let caller = Caller::of_broker(Arc::clone(admin));
-    let mut alarms = [node_alarms(admin), connector_alarms(admin, None)].concat();
+    let mut alarms =
+        [node_alarms(admin), connector_alarms(admin, None), storage_alarms(admin, None)].concat();
     if admin.is_shared() && usage::is_leader(admin).await != Ok(false) {
         alarms.extend(cluster_alarms(&caller).await);
     }

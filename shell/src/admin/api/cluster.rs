@@ -20,7 +20,7 @@ pub use crate::cluster::status::{NodeState, NodeView};
 
 /// How long members may take to respond.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The stream usage from which a problem is reported. Publishes are refused at 90%.
+/// The stream usage from which a problem is reported. The largest tenants are refused from 80%.
 const NEARLY_FULL_PERCENT: u64 = 75;
 /// A replica that lags by more entries than this is reported as a problem.
 const MAX_UNREPORTED_LAG: u64 = 10_000;
@@ -107,8 +107,8 @@ impl StreamView {
         if self.max_bytes > 0 && self.bytes.saturating_mul(100) / self.max_bytes >= NEARLY_FULL_PERCENT {
             let percent = self.bytes.saturating_mul(100) / self.max_bytes;
             problems.push(format!(
-                "the stream uses {percent} % of cluster.max_bytes; publishes are refused at 90 %: \
-                 raise it, or lower offline.max_age"
+                "the stream uses {percent} % of cluster.max_bytes; the largest tenants are refused from about 80 %: \
+                 raise it, or limit their log_bytes and retained_bytes"
             ));
         }
         let copies = self.replicas.len() as u64 + 1;

@@ -14,7 +14,7 @@ use super::{Log, pack};
 use crate::nats::lane::MESSAGE_OVERHEAD;
 use crate::nats::shared::lock;
 use crate::obs::log::RateLimited;
-use crate::shares::Entitlement;
+use crate::shares::{Entitlement, RecentRefusals};
 use mast_core::store::port::Append;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -189,12 +189,18 @@ pub(super) struct Admissions {
     charges: Arc<Mutex<Charges>>,
     warnings: RateLimited<Arc<str>>,
     started: Instant,
+    refusals: RecentRefusals,
 }
 
 impl Admissions {
     pub fn new() -> Admissions {
         let warnings = RateLimited::new(WARNING_INTERVAL, MAX_WARNED_TENANTS);
-        Admissions { charges: Arc::default(), warnings, started: Instant::now() }
+        Admissions {
+            charges: Arc::default(),
+            warnings,
+            started: Instant::now(),
+            refusals: RecentRefusals::default(),
+        }
     }
 
     /// Call it before requesting the size of the streams.
@@ -221,6 +227,10 @@ impl Admissions {
 }
 
 impl Log {
+    pub(crate) const fn refusals(&self) -> &RecentRefusals {
+        &self.admissions.refusals
+    }
+
     pub(crate) fn set_entitlements(&self, entitlements: Arc<BTreeMap<String, Entitlement>>) {
         lock(&self.admissions.charges).entitlements = entitlements;
     }
@@ -269,7 +279,7 @@ impl Log {
                 if waits {
                     return Admission::Wait;
                 }
-                self.warn_of_refusal(token, usage, room.share(entitlement), trim_helps);
+                self.report_refusal(token, usage, room.share(entitlement), trim_helps);
                 return Admission::Refused;
             }
         }
@@ -296,9 +306,8 @@ impl Log {
         }
     }
 
-    fn warn_of_refusal(&self, token: &Arc<str>, usage: Usage, share: u64, trim_is_late: bool) {
-        let Admissions { warnings, started, .. } = &self.admissions;
-        let Some(suppressed) = warnings.permit(Arc::clone(token), started.elapsed()) else { return };
+    fn report_refusal(&self, token: &Arc<str>, usage: Usage, share: u64, trim_is_late: bool) {
+        let Admissions { warnings, started, refusals, .. } = &self.admissions;
         let advice = if trim_is_late {
             "the log is not being trimmed fast enough; check for an unresponsive edge, or raise cluster.max_bytes"
         } else if usage.retained >= usage.logged + usage.queued {
@@ -306,6 +315,8 @@ impl Log {
         } else {
             "raise cluster.max_bytes, or limit the tenant's log_bytes"
         };
+        refusals.note(tenant_name(token), advice);
+        let Some(suppressed) = warnings.permit(Arc::clone(token), started.elapsed()) else { return };
         tracing::warn!(
             tenant = tenant_name(token),
             log_bytes = usage.logged,

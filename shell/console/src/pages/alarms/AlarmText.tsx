@@ -13,6 +13,7 @@ const PAGE_BY_KIND: Record<string, string> = {
   connector: "connectors",
   cluster: "cluster",
   disk: "usage",
+  storage: "usage",
   memory: "clients",
   health: "settings",
   metrics: "settings",
