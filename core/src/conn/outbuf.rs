@@ -37,7 +37,7 @@ impl OutBuf {
     }
 
     /// The size of the buffer for copied bytes.
-    pub(crate) fn capacity(&self) -> usize {
+    pub fn capacity(&self) -> usize {
         self.small.capacity()
     }
 

@@ -49,8 +49,8 @@ pub(super) struct ConnIo {
     pub waker: Option<Waker>,
     /// The socket is full, and the task waits for writability.
     pub blocked: bool,
-    /// The copied output that was left after the last flush.
-    pub buffered_bytes: u32,
+    /// The size of its output buffer when that was last charged.
+    pub output_capacity: u32,
     pub paused: bool,
     /// The peer has closed its sending direction.
     pub ended: bool,
@@ -107,7 +107,7 @@ impl Driver {
             raw_at: 0,
             waker: None,
             blocked: false,
-            buffered_bytes: 0,
+            output_capacity: 0,
             paused: false,
             ended: false,
             write_failed: false,
@@ -422,6 +422,7 @@ impl Driver {
 
     /// Puts a connection on the dirty list.
     pub(super) fn mark_dirty(&mut self, id: ConnId) {
+        self.charge_output(id);
         if let Some(io) = self.slot(id)
             && !io.queued
         {

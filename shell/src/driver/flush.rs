@@ -25,7 +25,6 @@ impl Driver {
                 io.queued = false;
             }
             self.flush_conn(id);
-            self.charge_output(id);
         }
         // Writing freed buffer space, which may have produced more messages for other shards.
         self.send_to_shards();

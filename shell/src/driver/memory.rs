@@ -3,6 +3,7 @@
 use crate::driver::{Driver, READ_BUFFER_BYTES, ShardSetup, Shared};
 use mast_core::ids::ConnId;
 use mast_core::shard::MemorySweep;
+use mast_core::time::Now;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -51,25 +52,25 @@ impl Driver {
         self.input_meter.must_wait(self.setup.pressure.input(), tenant)
     }
 
-    /// Charges the growth of a connection's output buffer to its tenant, if its socket is full.
+    /// Charges the growth of a connection's output buffer to its tenant. A buffer keeps its size when it is written out.
     pub(super) fn charge_output(&mut self, id: ConnId) {
+        let capacity = self.shard.output(id).map_or(0, |out| out.capacity()) as u32;
         let Some(io) = self.slot(id) else { return };
-        let (before, tenant) = (std::mem::take(&mut io.buffered_bytes), io.tenant);
-        if !io.blocked {
-            return;
-        }
-        let buffered = self.shard.output(id).map_or(0, |out| out.own_len()) as u32;
-        self.slot(id).into_iter().for_each(|io| io.buffered_bytes = buffered);
-        let growth = buffered.saturating_sub(before) as usize;
+        let growth = capacity.saturating_sub(std::mem::replace(&mut io.output_capacity, capacity)) as usize;
+        let tenant = io.tenant;
         if growth > 0 && self.output_meter.charge(self.setup.pressure.output(), tenant, growth, self.now.mono)
         {
-            self.apply_restrictions();
+            self.restrict(self.now);
         }
     }
 
     pub(super) fn apply_restrictions(&mut self) {
-        let (mut restrictions, now) =
-            (Arc::unwrap_or_clone(self.setup.pressure.tenants().restrictions()), self.now());
+        let now = self.now();
+        self.restrict(now);
+    }
+
+    fn restrict(&mut self, now: Now) {
+        let mut restrictions = Arc::unwrap_or_clone(self.setup.pressure.tenants().restrictions());
         self.output_meter.add_restrictions(&mut restrictions, now.mono);
         if restrictions != *self.shard.restrictions() {
             self.shard.restrict(now, restrictions);

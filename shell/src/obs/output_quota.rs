@@ -1,6 +1,6 @@
-//! Limits the growth of output buffers between two measurements of memory. A fan-out to consumers that do not read
-//! multiplies its input, and can fill the budget faster than memory is measured and attributed. Each shard therefore
-//! restricts such a tenant by itself, until the measurements have caught up.
+//! Limits the growth of output buffers between two measurements of memory. A large fan-out multiplies its input, and
+//! can fill the budget faster than memory is measured and attributed. Each shard therefore restricts such a tenant by
+//! itself, until the measurements have caught up.
 
 use mast_core::ids::TenantId;
 use mast_core::tenant::memory::Restrictions;
@@ -8,8 +8,8 @@ use mast_core::time::Mono;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
-/// The quota is one in this many bytes of the headroom. A growing buffer briefly takes three times its contents.
-const HEADROOM_PER_QUOTA: u64 = 4;
+/// The quota is one in this many bytes of the headroom. The smaller buffers that were replaced stay resident for a while.
+const HEADROOM_PER_QUOTA: u64 = 3;
 /// A tenant's growth is summed over this time, and its restriction lasts as long.
 const WINDOW_MICROS: u64 = 1_000_000;
 /// What a tenant's buffers may grow by on each shard in one window, even if the quota is used up.
@@ -44,7 +44,7 @@ pub(crate) struct OutputMeter {
 }
 
 impl OutputMeter {
-    /// Charges bytes that a socket did not accept. Returns true if that restricts the tenant.
+    /// Charges the bytes by which a buffer grew. Returns true if that restricts the tenant.
     pub fn charge(&mut self, quota: &OutputQuota, tenant: TenantId, bytes: usize, now: Mono) -> bool {
         if now.micros_since(self.window_start) >= WINDOW_MICROS {
             self.window_start = now;
