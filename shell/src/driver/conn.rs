@@ -8,6 +8,7 @@ use crate::driver::{Driver, EARLY_FLUSH_BYTES, READ_BUFFER_BYTES};
 use crate::listen::socket::{ReadOutcome, Registered};
 use crate::listen::transport::{Flow, Transport};
 use crate::mailbox::{Arrival, Permit};
+use crate::obs::output_quota::BufferSize;
 use mast_core::codec::Reason;
 use mast_core::ids::{ConnId, TenantId};
 use mast_core::shard::input::Input;
@@ -49,8 +50,7 @@ pub(super) struct ConnIo {
     pub waker: Option<Waker>,
     /// The socket is full, and the task waits for writability.
     pub blocked: bool,
-    /// The size of its output buffer when that was last charged.
-    pub output_capacity: u32,
+    pub output_size: BufferSize,
     pub paused: bool,
     /// The peer has closed its sending direction.
     pub ended: bool,
@@ -107,7 +107,7 @@ impl Driver {
             raw_at: 0,
             waker: None,
             blocked: false,
-            output_capacity: 0,
+            output_size: BufferSize::default(),
             paused: false,
             ended: false,
             write_failed: false,

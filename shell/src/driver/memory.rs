@@ -52,12 +52,13 @@ impl Driver {
         self.input_meter.must_wait(self.setup.pressure.input(), tenant)
     }
 
-    /// Charges the growth of a connection's output buffer to its tenant. A buffer keeps its size when it is written out.
+    /// Charges the growth of a connection's output buffer to its tenant.
     pub(super) fn charge_output(&mut self, id: ConnId) {
-        let capacity = self.shard.output(id).map_or(0, |out| out.capacity()) as u32;
+        let Some((len, capacity)) = self.shard.output(id).map(|out| (out.own_len(), out.capacity())) else {
+            return;
+        };
         let Some(io) = self.slot(id) else { return };
-        let growth = capacity.saturating_sub(std::mem::replace(&mut io.output_capacity, capacity)) as usize;
-        let tenant = io.tenant;
+        let (growth, tenant) = (io.output_size.grow(len, capacity), io.tenant);
         if growth > 0 && self.output_meter.charge(self.setup.pressure.output(), tenant, growth, self.now.mono)
         {
             self.restrict(self.now);

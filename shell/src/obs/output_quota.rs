@@ -8,7 +8,7 @@ use mast_core::time::Mono;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
-/// The quota is one in this many bytes of the headroom. The smaller buffers that were replaced stay resident for a while.
+/// The quota is one in this many bytes of the headroom. Shards notice only after a step that it is used up.
 const HEADROOM_PER_QUOTA: u64 = 3;
 /// A tenant's growth is summed over this time, and its restriction lasts as long.
 const WINDOW_MICROS: u64 = 1_000_000;
@@ -32,6 +32,27 @@ impl OutputQuota {
     pub(super) fn renew(&self, headroom: Option<u64>) {
         let quota = headroom.and_then(|bytes| i64::try_from(bytes / HEADROOM_PER_QUOTA).ok());
         self.left.store(quota.unwrap_or(i64::MAX), Relaxed);
+    }
+}
+
+/// The part of one output buffer that has been charged.
+#[derive(Debug, Default)]
+pub(crate) struct BufferSize {
+    /// The most that it has held. Pages become resident when they are first used, and stay so until the buffer is freed.
+    used: u32,
+    capacity: u32,
+}
+
+impl BufferSize {
+    /// Returns the bytes that have become resident since the last call.
+    pub fn grow(&mut self, len: usize, capacity: usize) -> usize {
+        // A buffer with another capacity is a new allocation, and the old one stays resident for a while.
+        if std::mem::replace(&mut self.capacity, capacity as u32) != capacity as u32 {
+            self.used = 0;
+        }
+        let growth = (len as u32).saturating_sub(self.used);
+        self.used += growth;
+        growth as usize
     }
 }
 
@@ -70,6 +91,13 @@ impl OutputMeter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_buffer_is_charged_for_new_pages_and_for_copies() {
+        let mut size = BufferSize::default();
+        let states = [(600, 1024), (100, 1024), (1000, 1024), (1100, 2048), (0, 0), (50, 64)];
+        assert_eq!(states.map(|(len, capacity)| size.grow(len, capacity)), [600, 0, 400, 1100, 0, 50]);
+    }
 
     #[test]
     fn only_the_tenant_that_used_up_the_quota_is_restricted_and_only_for_a_window() {
