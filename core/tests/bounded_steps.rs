@@ -54,6 +54,19 @@ fn finish(node: &mut Node) {
 }
 
 #[test]
+fn a_step_copies_a_bounded_number_of_bytes_into_output_buffers() {
+    let mut node = node(1, 4096);
+    let (clients, publisher) = (subscribers(&mut node, NOISY, 250), connect(&mut node, NOISY, "p"));
+    node.stalled.extend(&clients);
+    let buffered = |node: &mut Node| clients.iter().map(|client| node.buffered_bytes(*client)).sum::<usize>();
+    node.single_steps = true;
+    node.send(publisher, &packet(0x30, &[&text("t"), &[0], &[b'x'; 1000]]).repeat(60));
+    assert!(buffered(&mut node) < 6 << 20, "{}", buffered(&mut node));
+    finish(&mut node);
+    assert!(buffered(&mut node) > 250 * 60 * 1000);
+}
+
+#[test]
 fn scans_that_match_nothing_delay_another_tenants_scan_by_a_few_steps() {
     for (shards, noisy_shard) in [(1, 0), (2, 0), (2, 1)] {
         let mut node = node(shards, 4096);

@@ -179,9 +179,11 @@ impl Shard {
         }
     }
 
-    /// Sheds load under memory pressure: disconnects an eighth of the connections that hold much memory and may be shed,
-    /// largest first. Their output is discarded, because a DISCONNECT queued after it would not get through.
+    /// Sheds load under memory pressure: frees empty output buffers, and disconnects an eighth of the connections that hold
+    /// much memory and may be shed, largest first. Their output is discarded, because a DISCONNECT queued after it would not
+    /// get through.
     pub(crate) fn shed_load(&mut self) {
+        self.cx.clients.conns.iter_mut().flatten().for_each(|conn| conn.out_mut().shrink_if_idle());
         let conns = self.cx.clients.conns.iter().flatten().filter(|conn| conn.is_online());
         let sized = conns.map(|conn| (self.sheddable_bytes(conn), conn.id()));
         let mut large: Vec<(usize, ConnId)> = sized.filter(|(bytes, _)| *bytes >= SHED_MIN_BYTES).collect();

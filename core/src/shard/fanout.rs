@@ -3,6 +3,7 @@
 //! is charged for the subscriptions that it visits, including those that receive nothing. Messages from other shards join
 //! the queue once the step is over.
 
+use crate::conn::outbuf::SHARE_FROM;
 use crate::delivery::offline;
 use crate::effect::Effect;
 use crate::ids::{ConnId, SessionUid, ShardIx};
@@ -26,6 +27,8 @@ use smallvec::SmallVec;
 const MAX_IMMEDIATE_FANOUT: usize = 2048;
 /// The index nodes that a match may visit without a charge, so that ordinary traffic never ends a step.
 pub(super) const FREE_MATCH_NODES: u32 = 32;
+/// Copying this many bytes counts as a further delivery, which bounds what one step adds to the output buffers.
+const BYTES_PER_WORK: usize = 128;
 
 /// An entry in the fan-out queue.
 #[derive(Debug)]
@@ -44,6 +47,14 @@ pub(crate) enum Work {
         targets: Vec<(Target, Grant)>,
         next: usize,
     },
+}
+
+/// The work of one delivery of a message.
+fn delivery_work(item: &Outgoing<'_>) -> usize {
+    let payload = item.parts.payload.len();
+    let copied =
+        item.parts.topic.len() + item.parts.props.len() + if payload < SHARE_FROM { payload } else { 0 };
+    1 + copied / BYTES_PER_WORK
 }
 
 impl Shard {
@@ -158,7 +169,7 @@ impl Shard {
         }
         let total: usize = lists.iter().map(|l| tenant.index().list(*l).len()).sum();
         // The size of an input already bounds the first delivery of each of its messages.
-        self.cx.meter.charge(total.saturating_sub(1));
+        self.cx.meter.charge(total.saturating_sub(1) * delivery_work(item));
         self.fanout_load.note_cost(item.parts.tenant, total + match_work);
         let single = lists.len() == 1;
         if single && total <= MAX_IMMEDIATE_FANOUT {
@@ -238,15 +249,15 @@ impl Shard {
             Work::Job { message, pos, passed, targets, next } => {
                 let mut item = Outgoing::shared(&message, pos);
                 item.passed = passed;
-                let mut end = next;
-                for (target, grant) in targets[next..].iter().take(*budget as usize) {
+                let (mut end, work) = (next, delivery_work(&item));
+                for (target, grant) in targets[next..].iter().take((*budget as usize).div_ceil(work)) {
                     self.deliver(*target, &mut item, grant);
                     end += 1;
                     if self.cx.is_step_over() {
                         break;
                     }
                 }
-                *budget -= (end - next) as u32;
+                *budget = budget.saturating_sub(((end - next) * work) as u32);
                 if end == targets.len() {
                     if let Some((partition, seq)) = pos {
                         self.cx.clients.head.raise(partition, seq);
