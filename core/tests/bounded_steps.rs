@@ -61,7 +61,8 @@ fn a_step_copies_a_bounded_number_of_bytes_into_output_buffers() {
     let buffered = |node: &mut Node| clients.iter().map(|client| node.buffered_bytes(*client)).sum::<usize>();
     node.single_steps = true;
     node.send(publisher, &packet(0x30, &[&text("t"), &[0], &[b'x'; 1000]]).repeat(60));
-    assert!(buffered(&mut node) < 6 << 20, "{}", buffered(&mut node));
+    // The input and the poll after it each do a step's work.
+    assert!(buffered(&mut node) < 10 << 20, "{}", buffered(&mut node));
     finish(&mut node);
     assert!(buffered(&mut node) > 250 * 60 * 1000);
 }
