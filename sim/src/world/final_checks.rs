@@ -100,25 +100,6 @@ impl World {
         let hoarder = self.clients.iter().find(|c| c.spec.name == crate::scenario::joint::HOARDER);
         self.scenario.knobs.offline_refuse_new && stuck().count() > 1
             || hoarder.is_some_and(|hoarder| stuck().any(|c| c.spec.tenant == hoarder.spec.tenant))
-            || self.clients.iter().any(|c| {
-                let hoards = hoarder.is_some_and(|hoarder| c.spec.tenant == hoarder.spec.tenant);
-                !c.online() && self.is_locked_out(c.index, hoards)
-            })
-    }
-
-    /// Whether a client's last refusal is one that reconnecting cannot end: its full tenant cannot store the will of its
-    /// previous connection, or its session holds too many QoS 2 packet IDs that it has forgotten.
-    fn is_locked_out(&self, index: usize, hoards: bool) -> bool {
-        let facts = || self.facts.iter().rev().map(|(_, fact)| fact);
-        let has_forgotten =
-            || facts().any(|fact| matches!(fact, Fact::PublishForgotten { client, .. } if *client == index));
-        let last = facts().find_map(|fact| match *fact {
-            Fact::Refused { client, reason, .. } if client == index => Some(reason == 0x97 && hoards),
-            Fact::Goodbye { client, reason } if client == index => Some(reason == 0x93 && has_forgotten()),
-            Fact::PublishDone { client, .. } if client == index => Some(false),
-            _ => None,
-        });
-        last.unwrap_or(false)
     }
 
     /// Waits for the system to come to rest and checks it: every client must be connected and idle. Then the observers
