@@ -1,9 +1,11 @@
-//! A publish that the store refuses.
+//! Publishes and wills that the store refuses.
 
-use crate::shard_support::Node;
+use crate::shard_support::{Node, WillSpec};
 use mast_core::codec::Version;
 use mast_core::settings::Settings;
+use mast_core::store::key::Space;
 use mast_core::store::port::Refusal;
+use mast_core::sys::Drop;
 
 #[test]
 fn a_publish_that_the_store_refuses_gets_0x97_with_the_cause() {
@@ -20,4 +22,39 @@ fn a_publish_that_the_store_refuses_gets_0x97_with_the_cause() {
             assert!(text.contains(cause), "{text}");
         }
     }
+}
+
+/// A node whose store takes no messages, and whose client `device` has left with a will that an offline session needs.
+fn with_unstorable_will(delay: u32) -> Node {
+    let mut node = Node::new(1, Settings::default());
+    let subscriber = node.connect(Version::V5, "s", 1000);
+    node.subscribe(subscriber, "will", 1);
+    node.will = Some(WillSpec { topic: "will".into(), qos: 1, delay });
+    let device = node.connect(Version::V5, "device", 10);
+    (node.will, node.message_refusal) = (None, Some(Refusal::Full));
+    node.drop_socket(device);
+    node
+}
+
+/// The number of stored sessions, and of messages that were counted as refused.
+fn sessions_and_drops(node: &Node) -> (usize, u64) {
+    (node.records(Space::Session).len(), node.counters()[0].drops[Drop::StoreRefused as usize])
+}
+
+#[test]
+fn a_will_without_room_is_counted_and_does_not_keep_its_client_from_connecting() {
+    // A clean start, before and after the will's delay, and a resumed session.
+    for (delay, expiry, sessions) in [(5, 0, 1), (0, 0, 1), (0, 10, 2)] {
+        let mut node = with_unstorable_will(delay);
+        let device = node.try_connect(Version::V5, "device", expiry);
+        assert_eq!(node.take(device)[0][3], 0, "CONNACK with delay {delay} and expiry {expiry}");
+        assert_eq!(sessions_and_drops(&node), (sessions, 1));
+    }
+}
+
+#[test]
+fn a_will_without_room_does_not_keep_its_expired_session_in_the_store() {
+    let mut node = with_unstorable_will(100);
+    node.advance_ms(11_000);
+    assert_eq!(sessions_and_drops(&node), (1, 1));
 }

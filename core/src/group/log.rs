@@ -300,6 +300,6 @@ impl Groups {
                 Write::Delete { key, expect: Expect::Any }
             })
             .collect();
-        cx.commit(Op::End { will: None }, writes, Durability::Stored);
+        cx.commit(Op::End { fallback: Default::default(), will: None }, writes, Durability::Stored);
     }
 }

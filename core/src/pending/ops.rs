@@ -2,9 +2,11 @@
 //! without a response.
 
 use crate::conn::handshake::Admission;
+use crate::field::Added;
 use crate::ids::{ConnId, NodeId, OpId, SessionId, TenantId};
 use crate::message::Message;
 use crate::peer::GroupName;
+use crate::pending::fallback::Fallback;
 use crate::session::ClientKey;
 use crate::session::will::Will;
 use crate::slab::Slab;
@@ -20,9 +22,10 @@ pub(crate) struct Connecting {
     pub conn: ConnId,
     pub session: SessionId,
     /// The record is stored even for a clean session, so that a crash does not lose its disconnect event.
-    pub owes_event: crate::field::Added<bool>,
+    pub owes_event: Added<bool>,
     pub present: bool,
     pub admission: Box<Admission>,
+    pub fallback: Added<Fallback>,
     /// The will that was pending before this CONNECT. It is restored if the CONNECT fails.
     pub previous: Option<Box<Will>>,
 }
@@ -83,6 +86,7 @@ pub(crate) enum Op {
     RewriteFilters { session: SessionId, filters: Vec<Box<str>> },
     /// Deletes an ended session's records and publishes its will.
     End {
+        fallback: Added<Fallback>,
         /// Published by this commit or not at all.
         will: Option<Arc<Message>>,
     },

@@ -72,7 +72,7 @@ fields! {
     Waiting { left, to, reply }
     RemoteSession { owner, uid, revision, offline, seen }
     LeaderRecord { leader, shard, revision, cursor, writing }
-    Connecting { conn, session, owes_event, present, admission, previous }
+    Connecting { conn, session, owes_event, present, admission, fallback, previous }
     InboundId { session, packet_id, again }
     PendingSubAck { kind, conn, session, packet_id, codes, why, pending, scans, stored, joins }
     suback::FilterWrite { filter, index, serial, new }
@@ -137,7 +137,7 @@ variants! {
         9 Reload { session },
         10 Offline { session, cursor },
         11 RewriteFilters { session, filters },
-        12 End { will },
+        12 End { fallback, will },
         13 Will { tenant, session, will, again },
         14 GroupSpill { idx, generation },
         15 GroupPage { idx, generation },

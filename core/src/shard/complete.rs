@@ -103,7 +103,10 @@ impl Shard {
             Op::Presence { session, is_online, has_record } => {
                 self.presence_stored(session, (is_online, has_record), &result)
             }
-            Op::End { will } => {
+            Op::End { mut fallback, .. } if fallback.applies_to(&result) => {
+                self.end_without_messages(core::mem::take(&mut *fallback));
+            }
+            Op::End { will, .. } => {
                 if let Some(will) = will.filter(|_| !matches!(result, CommitResult::Done { .. })) {
                     // The session has ended, so the client ID is no longer known.
                     let party = Party { tenant: will.tenant, role: Role::Publisher, name: "" };

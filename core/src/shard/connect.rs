@@ -16,6 +16,7 @@ use crate::effect::{Effect, LogEvent};
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{ConnId, SessionId, SessionUid};
 use crate::invariant::DebugExpect;
+use crate::pending::fallback::Fallback;
 use crate::pending::ops::{Connecting, Op};
 use crate::persistence;
 use crate::quota::connect::QuotaCheck;
@@ -27,6 +28,7 @@ use crate::shard::close::for_each_qos0;
 use crate::shard::presence;
 use crate::shard::{Shard, timeouts};
 use crate::store::port::{CommitResult, Refusal, Write};
+use crate::store::position::Seq;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
 use crate::tenant::mount::Mount;
@@ -250,24 +252,46 @@ impl Shard {
         if persists {
             self.quotas.session_persists(&mut self.cx, id, mount.tenant());
         }
-        let admission = Box::new(admission.clone());
+        let (admission, fallback) = (Box::new(admission.clone()), Fallback::of(&writes).into());
         let connecting =
-            Connecting { conn: id, session: session_id, owes_event, present, admission, previous };
+            Connecting { conn: id, session: session_id, owes_event, present, admission, fallback, previous };
         if must_store {
-            let mut put = persistence::session_write(&mut self.cx, session_id);
-            // Merge it with the delete of the discarded session's record, because a commit must not write a
-            // key twice.
-            if let Write::Put { key, expect, .. } = &mut put
-                && let Some(at) =
-                    writes.iter().position(|w| matches!(w, Write::Delete { key: k, .. } if k == key))
-                && let Write::Delete { expect: former, .. } = writes.remove(at)
-            {
-                *expect = former;
-            }
-            writes.push(put);
+            self.add_session_write(session_id, &mut writes);
         }
         if writes.is_empty() {
             self.go_online(connecting);
+        } else {
+            let durability = self.cx.durability();
+            self.cx.commit(Op::Connect(Box::new(connecting)), writes, durability);
+        }
+    }
+
+    /// Adds the session's record to a CONNECT's commit.
+    fn add_session_write(&mut self, session_id: SessionId, writes: &mut Vec<Write>) {
+        let mut put = persistence::session_write(&mut self.cx, session_id);
+        // Merge it with the delete of the discarded session's record, because a commit must not write a
+        // key twice.
+        if let Write::Put { key, expect, .. } = &mut put
+            && let Some(at) =
+                writes.iter().position(|w| matches!(w, Write::Delete { key: k, .. } if k == key))
+            && let Write::Delete { expect: former, .. } = writes.remove(at)
+        {
+            *expect = former;
+        }
+        writes.push(put);
+    }
+
+    /// Repeats a CONNECT's commit after the store has refused the previous connection's messages.
+    fn connect_without_messages(&mut self, mut connecting: Connecting, needs_record: bool) {
+        let fallback = core::mem::take(&mut *connecting.fallback);
+        self.drop_messages(&fallback, &connecting.admission.client_id);
+        connecting.previous = None;
+        let mut writes = fallback.into_writes();
+        if needs_record {
+            self.add_session_write(connecting.session, &mut writes);
+        }
+        if writes.is_empty() {
+            self.connect_stored(connecting, &CommitResult::Done { last: Seq(0) });
         } else {
             let durability = self.cx.durability();
             self.cx.commit(Op::Connect(Box::new(connecting)), writes, durability);
@@ -293,6 +317,10 @@ impl Shard {
         }
         // Another node may have taken the session over during the write.
         let Some(session) = self.cx.clients.session(connecting.session) else { return };
+        if connecting.fallback.applies_to(result) {
+            let needs_record = session.needs_record() || *connecting.owes_event;
+            return self.connect_without_messages(connecting, needs_record);
+        }
         if session.stored_mut().adopt_revision(result) {
             let write = persistence::session_write(&mut self.cx, connecting.session);
             let durability = self.cx.durability();
@@ -324,17 +352,7 @@ impl Shard {
                     self.refuse_admission(id, reason);
                 }
                 // After a timeout, the previous will may have been published by the same commit.
-                let mut previous = connecting.previous.filter(|_| *result != CommitResult::Unknown);
-                // A will for which the tenant has no room would keep its client out for good.
-                if let Some(will) = previous.take_if(|_| *result == CommitResult::Refused(Refusal::Full)) {
-                    let lost = Lost::packet(&will.topic, will.qos, &will.payload);
-                    self.cx.clients.dropped_of(
-                        connecting.session,
-                        Role::Publisher,
-                        Drop::StoreRefused,
-                        &lost,
-                    );
-                }
+                let previous = connecting.previous.filter(|_| *result != CommitResult::Unknown);
                 self.connect_failed(connecting.session, connecting.present, previous);
             }
         }
@@ -396,7 +414,7 @@ impl Shard {
 
     /// Sends the CONNACK and starts delivery.
     fn go_online(&mut self, connecting: Connecting) {
-        let Connecting { conn: id, session, present, admission, previous: _, owes_event: _ } = connecting;
+        let Connecting { conn: id, session, present, admission, .. } = connecting;
         self.cx.clients.counters.connects += 1;
         let Some(connect) =
             admission.packet().ok().debug_expect("the CONNECT was decoded when it was admitted")

@@ -7,6 +7,7 @@ use crate::delivery::{flow_control, offline, pages, sharing};
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
 use crate::peer::{InterestChange, MemberRef, PeerMsg, Settled};
+use crate::pending::fallback::Fallback;
 use crate::pending::ops::Op;
 use crate::persistence;
 use crate::session::deadlines::Due;
@@ -18,7 +19,7 @@ use crate::store::key::{Key, Space};
 use crate::store::port::{CommitResult, Expect, Refusal, Write};
 use crate::store::position::Seq;
 use crate::sys::Drop;
-use crate::sys::drops::{Lost, Role};
+use crate::sys::drops::{Lost, Party, Role};
 use crate::tenant::limits::Row;
 use crate::topic;
 use alloc::boxed::Box;
@@ -188,7 +189,31 @@ impl Shard {
                 _ => None,
             });
             let durability = self.cx.durability();
-            self.cx.commit(Op::End { will }, writes, durability);
+            self.cx.commit(Op::End { fallback: Fallback::of(&writes).into(), will }, writes, durability);
+        }
+    }
+
+    /// Counts the messages that a commit is about to be repeated without.
+    pub(super) fn drop_messages(&mut self, fallback: &Fallback, client_id: &str) {
+        for message in fallback.messages() {
+            let party = Party { tenant: message.tenant, role: Role::Publisher, name: client_id };
+            self.cx.clients.dropped(Drop::StoreRefused, &party, &Lost::message(message, message.qos));
+        }
+    }
+
+    /// Deletes an ended session's records after the store has refused its messages.
+    pub(super) fn end_without_messages(&mut self, fallback: Fallback) {
+        let client_id = fallback.client_id().unwrap_or_default();
+        self.drop_messages(&fallback, client_id);
+        let tenant =
+            fallback.messages().first().and_then(|message| self.cx.tenants.state_mut(message.tenant));
+        let successor = tenant.and_then(|tenant| tenant.clients.get(client_id).copied());
+        // If the client has returned meanwhile, its new session may be using the same keys.
+        if !successor
+            .and_then(|id| self.cx.clients.session(id))
+            .is_some_and(|new| new.is_stored() || new.is_busy())
+        {
+            self.commit_end(fallback.into_writes());
         }
     }
 

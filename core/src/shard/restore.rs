@@ -179,7 +179,7 @@ impl Shard {
         }
         if !orphans.is_empty() {
             let writes = orphans.into_iter().map(|key| Write::Delete { key, expect: Expect::Any }).collect();
-            self.cx.commit(Op::End { will: None }, writes, Durability::Stored);
+            self.cx.commit(Op::End { fallback: Default::default(), will: None }, writes, Durability::Stored);
         }
         self.quotas.answer_early_requests(&mut self.cx);
         self.begin_lease();
