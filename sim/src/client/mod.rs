@@ -135,6 +135,10 @@ pub struct Client {
     pub numbers: BTreeMap<(String, u8), u32>,
     /// The client has disconnected permanently.
     pub gone: bool,
+    /// It discarded unfinished publishes for a Clean Start that the server may never have seen.
+    has_forgotten_ids: bool,
+    /// The server's limit on those packet IDs has closed a connection. Only a Clean Start frees them [MQTT-3.2.2-4].
+    must_start_clean: bool,
     /// Additional state of a client with the role [`Stranger`](crate::scenario::Role::Stranger).
     pub raw: raw::RawState,
     /// Whether a third-party decoder also reads everything that the client receives.
@@ -159,6 +163,8 @@ impl Client {
             pending: BTreeMap::new(),
             numbers: BTreeMap::new(),
             gone: false,
+            has_forgotten_ids: false,
+            must_start_clean: false,
             raw: raw::RawState::default(),
             foreign,
             next_id: 1,

@@ -89,6 +89,8 @@ impl Client {
             Packet::UnsubAck(ack) => self.on_suback_or_unsuback(ctx, ack, false),
             Packet::Disconnect(disconnect) => {
                 ctx.note(Fact::Goodbye { client: self.index, reason: disconnect.reason.0 });
+                self.must_start_clean |=
+                    self.has_forgotten_ids && disconnect.reason == Reason::RECEIVE_MAXIMUM_EXCEEDED;
                 ctx.close = true;
             }
             Packet::PingResp => {}

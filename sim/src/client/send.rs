@@ -31,6 +31,11 @@ impl Client {
         }
     }
 
+    /// Whether the client sets Clean Start when it reconnects by itself.
+    pub fn reconnects_clean(&self) -> bool {
+        self.must_start_clean || !self.spec.v5 && self.spec.expiry_secs == 0
+    }
+
     /// Starts a connection with the number `link` and sends CONNECT.
     pub fn connect(
         &mut self,
@@ -43,6 +48,7 @@ impl Client {
         self.lost();
         if clean {
             // With Clean Start, the client discards its session state even if the CONNECT is then refused.
+            self.has_forgotten_ids |= !self.out.is_empty();
             for entry in std::mem::take(&mut self.out) {
                 ctx.note(Fact::PublishForgotten { client: self.index, uid: entry.uid });
             }
@@ -277,6 +283,7 @@ impl Client {
 
     /// Discards the messages in flight in both directions, because the server has no session.
     pub(super) fn discard_session_state(&mut self, ctx: &mut Ctx<'_>) {
+        (self.has_forgotten_ids, self.must_start_clean) = (false, false);
         for entry in std::mem::take(&mut self.out) {
             ctx.note(Fact::PublishForgotten { client: self.index, uid: entry.uid });
         }

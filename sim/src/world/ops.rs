@@ -105,8 +105,7 @@ impl World {
     pub(super) fn reconnect(&mut self, client: usize) {
         let state = &self.clients[client];
         if state.wire.is_none() && !state.gone {
-            let clean = !state.spec.v5 && state.spec.expiry_secs == 0;
-            self.connect(client, clean, None);
+            self.connect(client, state.reconnects_clean(), None);
         }
     }
 
