@@ -46,17 +46,15 @@ impl<'a> Origin<'a> {
     /// Appends the encoded form, which the message's properties then follow.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let names = [self.client_id, self.username.unwrap_or_default()].map(shortened);
-        let mut head = [MARKER; HEAD_BYTES];
-        head[1] = if self.is_stored_qos0 { STORED_QOS_0 } else { 0 };
-        [head[2], head[3]] = names.map(|(kept, suffix)| (kept.len() + suffix.len()) as u8);
-        head[4..10].copy_from_slice(&self.time.0.to_le_bytes()[..6]);
-        head[10..].copy_from_slice(&self.serial.to_le_bytes());
-        out.extend_from_slice(&head);
-        for (kept, suffix) in names {
-            out.extend_from_slice(kept.as_bytes());
-            if !suffix.is_empty() {
-                out.extend_from_slice(suffix.as_bytes());
+        let (client_id, username) = (shortened(self.client_id), shortened(self.username.unwrap_or_default()));
+        let len = |(kept, suffix): (&str, &str)| (kept.len() + suffix.len()) as u8;
+        let flags = if self.is_stored_qos0 { STORED_QOS_0 } else { 0 };
+        out.extend_from_slice(&[MARKER, flags, len(client_id), len(username)]);
+        out.extend_from_slice(&self.time.0.to_le_bytes()[..6]);
+        out.extend_from_slice(&self.serial.to_le_bytes());
+        for part in [client_id.0, client_id.1, username.0, username.1] {
+            if !part.is_empty() {
+                out.extend_from_slice(part.as_bytes());
             }
         }
     }

@@ -17,6 +17,23 @@ const ROUTES: usize = 1024;
 /// Maximum length of a cached topic in bytes, which bounds the table's size.
 const NAME_MAX: usize = 256;
 
+/// Compares two topics. A publish does that several times, and for a short topic a call of `memcmp` costs more than the
+/// comparison.
+#[inline(always)]
+fn is_same(a: &str, b: &str) -> bool {
+    fn ends_match<const N: usize>(a: &[u8], b: &[u8]) -> bool {
+        a.first_chunk::<N>() == b.first_chunk() && a.last_chunk::<N>() == b.last_chunk()
+    }
+    let (a, b) = (a.as_bytes(), b.as_bytes());
+    a.len() == b.len()
+        && match a.len() {
+            4..8 => ends_match::<4>(a, b),
+            8..16 => ends_match::<8>(a, b),
+            16..=32 => ends_match::<16>(a, b),
+            _ => a == b,
+        }
+}
+
 /// A connection's cache, which holds one topic.
 #[derive(Debug, Default)]
 pub(crate) struct RouteCache {
@@ -51,7 +68,7 @@ impl RouteCache {
     /// Whether `topic` is cached under this rules version, which implies that it is well-formed.
     #[inline]
     pub fn has_topic(&self, topic: &str, rules: u64) -> bool {
-        self.rules == rules && self.topic == topic
+        self.rules == rules && is_same(&self.topic, topic)
     }
 
     /// Resets the cache for a topic that has been validated.
@@ -68,12 +85,13 @@ impl RouteCache {
 
     #[inline]
     pub fn peers(&self, topic: &str, version: u64) -> Option<&[ShardIx]> {
-        let (_, peers) = self.peers.as_ref().filter(|(known, _)| *known == version && self.topic == topic)?;
+        let (_, peers) =
+            self.peers.as_ref().filter(|(known, _)| *known == version && is_same(&self.topic, topic))?;
         Some(peers)
     }
 
     pub fn set_peers(&mut self, topic: &str, version: u64, peers: &[ShardIx]) {
-        if self.rules != 0 && self.topic == topic {
+        if self.rules != 0 && is_same(&self.topic, topic) {
             self.peers = Some((version, Peers::from_slice(peers)));
         }
     }
@@ -82,7 +100,7 @@ impl RouteCache {
     #[inline]
     pub fn lists(&self, topic: &str, generation: u64) -> Option<&[ListId]> {
         match &self.live {
-            Some((known, lists)) if *known == generation && self.topic == topic => Some(lists),
+            Some((known, lists)) if *known == generation && is_same(&self.topic, topic) => Some(lists),
             Some(_) | None => None,
         }
     }
@@ -101,7 +119,7 @@ impl RouteCache {
 
     /// Caches the matching lists if `topic` is the cached topic.
     pub fn set_lists(&mut self, topic: &str, generation: u64, lists: &[ListId]) {
-        if self.rules != 0 && self.topic == topic {
+        if self.rules != 0 && is_same(&self.topic, topic) {
             self.live = Some((generation, SmallVec::from_slice(lists)));
         }
     }
@@ -109,12 +127,12 @@ impl RouteCache {
     /// Whether a durable subscription matches, if that is cached for this index generation.
     #[inline]
     pub fn durable(&self, topic: &str, generation: u64) -> Option<bool> {
-        self.durable.filter(|(known, _)| *known == generation && self.topic == topic).map(|(_, d)| d)
+        self.durable.filter(|(known, _)| *known == generation && is_same(&self.topic, topic)).map(|(_, d)| d)
     }
 
     /// Caches the durable match if `topic` is the cached topic.
     pub fn set_durable(&mut self, topic: &str, generation: u64, durable: bool) {
-        if self.rules != 0 && self.topic == topic {
+        if self.rules != 0 && is_same(&self.topic, topic) {
             self.durable = Some((generation, durable));
         }
     }
@@ -167,7 +185,8 @@ impl RouteTable {
     #[inline]
     pub fn lists(&self, tenant: TenantId, topic: &str, generation: u64) -> Option<&[ListId]> {
         let route = self.routes.get(self.place(topic))?;
-        let known = route.generation == generation && route.tenant == tenant.0 && route.topic == topic;
+        let known =
+            route.generation == generation && route.tenant == tenant.0 && is_same(&route.topic, topic);
         known.then_some(&*route.lists)
     }
 
@@ -186,6 +205,22 @@ impl RouteTable {
             route.topic.push_str(topic);
             route.generation = generation;
             route.lists = SmallVec::from_slice(lists);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topics_differ_at_every_offset_and_length() {
+        for len in 0..40 {
+            let topic = "a".repeat(len);
+            assert!(is_same(&topic, &topic.clone()) && !is_same(&topic, &"a".repeat(len + 1)));
+            for at in 0..len {
+                assert!(!is_same(&topic, &[&topic[..at], "b", &topic[at + 1..]].concat()), "{at} of {len}");
+            }
         }
     }
 }

@@ -486,7 +486,7 @@ fn expiry_left(expires: Wall, now: Wall) -> u32 {
 
 /// Encodes a PUBLISH into the connection's buffer. Returns false if it exceeds the client's Maximum Packet
 /// Size [MQTT-3.1.2-24].
-#[inline]
+#[inline(always)]
 fn put_publish(
     conn: &mut Conn,
     parts: &MessageParts<'_>,
@@ -498,6 +498,50 @@ fn put_publish(
         // Impossible, because indexes are per tenant. If it happens anyway, nothing may be sent.
         return false;
     }
+    let is_bare = conn.takes_bare_publishes()
+        && head.sub_ids.is_empty()
+        && parts.expires.is_none()
+        && origin::split(parts.props).1.is_empty();
+    if !is_bare {
+        return put_publish_with_props(conn, parts, shared, head, now);
+    }
+    // Most deliveries have no properties, and the constants remove most of the encoder.
+    let out = PublishHead {
+        dup: head.dup,
+        qos: head.qos,
+        retain: head.retain,
+        topic: parts.topic,
+        packet_id: head.packet_id,
+        alias: None,
+        expiry: None,
+        sub_ids: &[],
+        props: &[],
+        payload_len: parts.payload.len(),
+    };
+    let is_written =
+        fits(conn, &out) && codec::put_publish_head(&out, conn.version(), conn.out_mut().tail()).is_ok();
+    if is_written {
+        conn.put_payload(parts.payload, shared);
+    }
+    is_written
+}
+
+/// Whether a PUBLISH is within the client's Maximum Packet Size.
+#[inline(always)]
+fn fits(conn: &Conn, out: &PublishHead<'_>) -> bool {
+    let max = conn.max_packet_out();
+    max == u32::MAX || codec::publish_len(out, conn.version()) <= max as usize
+}
+
+/// The general case of [`put_publish`].
+#[inline(never)]
+fn put_publish_with_props(
+    conn: &mut Conn,
+    parts: &MessageParts<'_>,
+    shared: Option<&Arc<Message>>,
+    head: &Head<'_>,
+    now: Now,
+) -> bool {
     let v5 = conn.version() == Version::V5;
     let mut alias = if v5 { conn.aliases_out_mut().lookup(parts.topic) } else { AliasOut::None };
     let (topic, alias_number) = match alias {
@@ -528,13 +572,11 @@ fn put_publish(
         props: with_origin.as_ref().map_or(props, |props| props.as_props().raw()),
         payload_len: prefix.len() + parts.payload.len(),
     };
-    let (version, max) = (conn.version(), conn.max_packet_out());
-    let fits = |out: &_| max == u32::MAX || codec::publish_len(out, version) <= max as usize;
-    if !fits(&out) {
+    if !fits(conn, &out) {
         // An alias adds three bytes, so the packet may fit without it.
         alias = AliasOut::None;
         (out.topic, out.alias) = (parts.topic, None);
-        if !fits(&out) {
+        if !fits(conn, &out) {
             return false;
         }
     }

@@ -112,6 +112,13 @@ pub(crate) fn publish<'a>(frame: &Frame<'a>, version: Version) -> Result<Publish
     Ok(Publish { dup, qos, retain, topic, packet_id, props, payload: r.rest() })
 }
 
+/// The packet ID of a valid PUBACK that has no reason code.
+#[inline]
+pub(crate) fn short_puback(frame: &Frame<'_>) -> Option<u16> {
+    let id = u16::from_be_bytes(frame.body.try_into().ok()?);
+    (frame.first == PacketType::PubAck.first_byte() && id != 0).then_some(id)
+}
+
 #[inline]
 fn packet_id(r: &mut Reader<'_>) -> Result<u16, Violation> {
     match r.u16()? {

@@ -28,7 +28,7 @@ mod version;
 mod violation;
 
 pub use decode::decode;
-pub(crate) use decode::publish as decode_publish;
+pub(crate) use decode::{publish as decode_publish, short_puback};
 pub use decode_connect::connect_version;
 pub use direction::{check_from_client, check_from_server};
 pub use filters::{Filters, FiltersBuf, Names, NamesBuf, SubOptions};

@@ -37,7 +37,7 @@ pub struct PublishHead<'a> {
 }
 
 impl PublishHead<'_> {
-    #[inline]
+    #[inline(always)]
     fn props_len(&self) -> usize {
         let alias = if self.alias.is_some() { 3 } else { 0 };
         let expiry = if self.expiry.is_some() { 5 } else { 0 };
@@ -46,7 +46,7 @@ impl PublishHead<'_> {
     }
 
     /// Length of the properties and the remaining length.
-    #[inline]
+    #[inline(always)]
     fn lengths(&self, version: Version) -> (usize, usize) {
         let id = if self.qos == QoS::AtMostOnce { 0 } else { 2 };
         let fixed = 2 + self.topic.len() + id + self.payload_len;
@@ -72,7 +72,7 @@ pub fn publish_len(head: &PublishHead<'_>, version: Version) -> usize {
 ///
 /// # Errors
 /// [`EncodeError::TooLong`] for a topic over 65,535 bytes or a packet over 268,435,455; nothing is appended.
-#[inline]
+#[inline(always)]
 pub fn put_publish_head(
     head: &PublishHead<'_>,
     version: Version,
@@ -83,16 +83,24 @@ pub fn put_publish_head(
         return Err(EncodeError::TooLong);
     }
     out.reserve(5 + remaining - head.payload_len);
-    out.push(publish_first_byte(head.dup, head.qos, head.retain));
-    put_varint(remaining, out);
-    out.extend_from_slice(&(head.topic.len() as u16).to_be_bytes());
+    let (first, [high, low]) =
+        (publish_first_byte(head.dup, head.qos, head.retain), (head.topic.len() as u16).to_be_bytes());
+    if remaining < 0x80 {
+        out.extend_from_slice(&[first, remaining as u8, high, low]);
+    } else {
+        out.push(first);
+        put_varint(remaining, out);
+        out.extend_from_slice(&[high, low]);
+    }
     out.extend_from_slice(head.topic.as_bytes());
     if head.qos != QoS::AtMostOnce {
         out.extend_from_slice(&head.packet_id.to_be_bytes());
     }
     if version.is_v5() {
-        put_varint(props_len, out);
-        if props_len != 0 {
+        if props_len == 0 {
+            out.push(0);
+        } else {
+            put_varint(props_len, out);
             put_props(head, out);
         }
     }

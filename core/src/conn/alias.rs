@@ -99,6 +99,11 @@ impl AliasesOut {
         }
     }
 
+    /// Whether the client accepts no aliases.
+    pub const fn is_off(&self) -> bool {
+        self.max == 0
+    }
+
     /// Records that a new alias was sent to the client.
     pub fn sent(&mut self, topic: &str, alias: u16) {
         self.topics.insert(Box::from(topic), alias);

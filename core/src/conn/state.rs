@@ -269,6 +269,12 @@ impl Conn {
         self.bridge && self.version == Version::V5
     }
 
+    /// Whether its deliveries get no topic alias, message ID or origin.
+    #[inline]
+    pub fn takes_bare_publishes(&self) -> bool {
+        self.aliases_out.is_off() && !self.is_connector() && !self.origin.is_wanted()
+    }
+
     /// Whether this is a connector that opens and closes its own delivery window.
     pub fn controls_flow(&self) -> bool {
         self.is_connector() && self.auth_method() == Some(super::flow_control::METHOD)

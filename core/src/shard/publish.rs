@@ -250,7 +250,9 @@ impl Shard {
             let serial = self.publisher_cache.get_or_insert_default().next_serial(|| self.cx.first_serial());
             self.cx.put_origin(session_id, (serial, is_stored_qos0), &mut props);
         }
-        publish.props.forwardable(&mut props);
+        if !publish.props.is_empty() {
+            publish.props.forwardable(&mut props);
+        }
         let content = Content {
             qos: publish.qos,
             retain: publish.retain,

@@ -171,10 +171,12 @@ impl Shard {
             }
             self.count_packet(id, limited.then_some(tenant), frame.total);
             at += frame.total;
-            // A `Packet` is as large as a CONNECT, so it is neither built for a PUBLISH nor moved.
+            // A `Packet` is as large as a CONNECT, so it is neither built for a PUBLISH or PUBACK nor moved.
             let outcome = if frame.first >> 4 == PacketType::Publish as u8 {
                 codec::decode_publish(&frame, version)
                     .and_then(|publish| self.handle_publish(id, session, &publish))
+            } else if let Some(packet_id) = codec::short_puback(&frame) {
+                qos::puback(&mut self.cx, session, packet_id)
             } else {
                 match &codec::decode(&frame, version) {
                     Ok(packet) => self.dispatch(id, session, version, packet),
