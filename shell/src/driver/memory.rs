@@ -59,7 +59,10 @@ impl Driver {
         };
         let Some(io) = self.slot(id) else { return };
         let (growth, tenant) = (io.output_size.grow(len, capacity), io.tenant);
-        if growth > 0 && self.output_meter.charge(self.setup.pressure.output(), tenant, growth, self.now.mono)
+        let pressure = &self.setup.pressure;
+        let is_small = || pressure.tenants().is_small(tenant);
+        if growth > 0
+            && self.output_meter.charge(pressure.output(), (tenant, is_small), growth, self.now.mono)
         {
             self.restrict(self.now);
         }

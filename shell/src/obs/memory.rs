@@ -151,7 +151,7 @@ pub(crate) async fn watch_process(
             settings = limits();
             budget = super::budget::bytes(&settings);
         }
-        let (mut fast, mut headroom, mut output_headroom) = (false, None, None);
+        let (mut fast, mut headroom, mut output_headroom, mut free) = (false, None, None, 0);
         // Without /proc the usage is unknown, so no load is shed.
         if let (Some(budget @ 1..), Some(used)) = (budget, process::resident_bytes()) {
             pressure.budget.store(budget, Ordering::Relaxed);
@@ -183,7 +183,8 @@ pub(crate) async fn watch_process(
             });
             pressure.level.store(level, Ordering::Relaxed);
             let tight = level > 0 || percent >= TIGHT_PERCENT;
-            fast = tight || budget.saturating_sub(used) < FAST_HEADROOM_BYTES;
+            free = budget.saturating_sub(used);
+            fast = tight || free < FAST_HEADROOM_BYTES;
             headroom = Some((budget / 100 * u64::from(pause)).saturating_sub(used));
             output_headroom = Some((budget / 100 * u64::from(refuse)).saturating_sub(used));
             if level > 0 && starts_interval {
@@ -200,7 +201,7 @@ pub(crate) async fn watch_process(
             }
         }
         pressure.input.renew(headroom);
-        pressure.output.renew(output_headroom);
+        pressure.output.renew(output_headroom, free);
         if fast {
             sample = (sample + 1) % FAST_SAMPLES;
             tokio::time::sleep(SAMPLE_INTERVAL / FAST_SAMPLES).await;

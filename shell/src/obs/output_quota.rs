@@ -1,15 +1,17 @@
 //! Limits the growth of output buffers between two measurements of memory. A large fan-out multiplies its input, and
 //! can fill the budget faster than memory is measured and attributed. Each shard therefore restricts such a tenant by
-//! itself, until the measurements have caught up.
+//! itself, until the measurements have caught up. A reserve is left for tenants that hold little memory compared with the others.
 
 use mast_core::ids::TenantId;
 use mast_core::tenant::memory::Restrictions;
 use mast_core::time::Mono;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
 /// The quota is one in this many bytes of the headroom. Shards notice only after a step that it is used up.
 const HEADROOM_PER_QUOTA: u64 = 3;
+/// The reserve is one in this many bytes of the free memory.
+const FREE_PER_RESERVE: u64 = 4;
 /// A tenant's growth is summed over this time, and its restriction lasts as long.
 const WINDOW_MICROS: u64 = 1_000_000;
 /// What a tenant's buffers may grow by on each shard in one window, even if the quota is used up.
@@ -19,20 +21,32 @@ const FREE_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub(crate) struct OutputQuota {
     left: AtomicI64,
+    /// What small tenants together may still use beyond the quota.
+    reserve_left: AtomicI64,
+    /// The whole reserve, which is also the most that one tenant may grow by on a shard in a window.
+    reserve: AtomicU64,
 }
 
 impl Default for OutputQuota {
     fn default() -> OutputQuota {
-        OutputQuota { left: AtomicI64::new(i64::MAX) }
+        OutputQuota { left: i64::MAX.into(), reserve_left: 0.into(), reserve: 0.into() }
     }
 }
 
 impl OutputQuota {
-    /// Starts a period after a measurement. Without a headroom, growth is unlimited.
-    pub(super) fn renew(&self, headroom: Option<u64>) {
+    /// Starts a period after a measurement. `headroom` is the distance to the first threshold; without one, growth is
+    /// unlimited. `free` is the distance to the budget.
+    pub(super) fn renew(&self, headroom: Option<u64>, free: u64) {
         let quota = headroom.and_then(|bytes| i64::try_from(bytes / HEADROOM_PER_QUOTA).ok());
         self.left.store(quota.unwrap_or(i64::MAX), Relaxed);
+        self.reserve.store(free / FREE_PER_RESERVE, Relaxed);
+        self.reserve_left.store((free / FREE_PER_RESERVE) as i64, Relaxed);
     }
+}
+
+/// Subtracts `bytes`, and returns whether that much was left.
+fn take(left: &AtomicI64, bytes: usize) -> bool {
+    left.fetch_sub(bytes as i64, Relaxed) >= bytes as i64
 }
 
 /// The part of one output buffer that has been charged.
@@ -60,21 +74,33 @@ impl BufferSize {
 #[derive(Debug, Default)]
 pub(crate) struct OutputMeter {
     window_start: Mono,
-    growth: BTreeMap<TenantId, usize>,
+    /// The bytes in this window, and whether the tenant is small, once that has mattered.
+    growth: BTreeMap<TenantId, (usize, Option<bool>)>,
     restricted_since: BTreeMap<TenantId, Mono>,
 }
 
 impl OutputMeter {
-    /// Charges the bytes by which a buffer grew. Returns true if that restricts the tenant.
-    pub fn charge(&mut self, quota: &OutputQuota, tenant: TenantId, bytes: usize, now: Mono) -> bool {
+    /// Charges the bytes by which a buffer grew. Returns true if that restricts the tenant. `is_small` tells whether the
+    /// tenant may use the reserve, and is called at most once per window.
+    pub fn charge(
+        &mut self,
+        quota: &OutputQuota,
+        (tenant, is_small): (TenantId, impl FnOnce() -> bool),
+        bytes: usize,
+        now: Mono,
+    ) -> bool {
         if now.micros_since(self.window_start) >= WINDOW_MICROS {
             self.window_start = now;
             self.growth.clear();
         }
-        let growth = self.growth.entry(tenant).or_default();
+        let (growth, small) = self.growth.entry(tenant).or_default();
         *growth += bytes;
-        let is_used_up = quota.left.fetch_sub(bytes as i64, Relaxed) < bytes as i64;
-        is_used_up && *growth > FREE_BYTES && self.restricted_since.insert(tenant, now).is_none()
+        let is_allowed = take(&quota.left, bytes)
+            || *growth <= FREE_BYTES
+            || *growth as u64 <= quota.reserve.load(Relaxed)
+                && *small.get_or_insert_with(is_small)
+                && take(&quota.reserve_left, bytes);
+        !is_allowed && self.restricted_since.insert(tenant, now).is_none()
     }
 
     /// Adds this shard's own restrictions to the node's.
@@ -103,10 +129,10 @@ mod tests {
     fn only_the_tenant_that_used_up_the_quota_is_restricted_and_only_for_a_window() {
         let (quota, mut meter, now) = (OutputQuota::default(), OutputMeter::default(), Mono::default());
         let tenants = [TenantId(0), TenantId(1)];
-        quota.renew(Some(HEADROOM_PER_QUOTA * (4 << 20)));
-        assert!(!meter.charge(&quota, tenants[0], 3 << 20, now));
-        assert!(meter.charge(&quota, tenants[0], 3 << 20, now));
-        assert!(!meter.charge(&quota, tenants[1], 256 << 10, now));
+        quota.renew(Some(HEADROOM_PER_QUOTA * (4 << 20)), 0);
+        assert!(!meter.charge(&quota, (tenants[0], || false), 3 << 20, now));
+        assert!(meter.charge(&quota, (tenants[0], || false), 3 << 20, now));
+        assert!(!meter.charge(&quota, (tenants[1], || false), 256 << 10, now));
         let mut restricted_at = |now| {
             let mut restrictions = Restrictions::default();
             meter.add_restrictions(&mut restrictions, now);
@@ -114,5 +140,15 @@ mod tests {
         };
         assert_eq!(restricted_at(now), [true, false]);
         assert_eq!(restricted_at(now.after_micros(WINDOW_MICROS)), [false, false]);
+    }
+
+    #[test]
+    fn small_busy_tenants_share_a_reserve_after_a_large_one_has_used_up_the_quota() {
+        let (quota, mut meter) = (OutputQuota::default(), OutputMeter::default());
+        quota.renew(Some(0), FREE_PER_RESERVE * (10 << 20));
+        let restricted = [(0, false), (1, true), (2, true), (3, true)].map(|(id, is_small)| {
+            meter.charge(&quota, (TenantId(id), || is_small), 4 << 20, Mono::default())
+        });
+        assert_eq!(restricted, [true, false, false, true]);
     }
 }

@@ -45,6 +45,18 @@ pub(crate) struct Tenancy {
     pub log_topics: BTreeMap<TenantId, u64>,
 }
 
+impl Tenancy {
+    fn entitlement_of(&self, tenant: TenantId) -> Entitlement {
+        self.entitlements.get(&tenant).copied().unwrap_or_default()
+    }
+
+    /// The sum of these tenants' memory, and of their weights.
+    fn totals(&self, footprints: &BTreeMap<TenantId, Footprint>) -> (u64, u64) {
+        let weights = footprints.keys().map(|tenant| u64::from(self.entitlement_of(*tenant).weight));
+        (footprints.values().map(Footprint::total).sum(), weights.sum())
+    }
+}
+
 #[derive(Debug, Default)]
 struct Reports {
     by_shard: BTreeMap<ShardIx, BTreeMap<TenantId, Footprint>>,
@@ -109,6 +121,14 @@ impl TenantMemory {
         self.tenancy.load().is_shared && restrictions.as_ref().is_some_and(|all| all.of(tenant).is_none())
     }
 
+    /// Whether a tenant holds less than its reservation, or less than half of its weighted part of what all tenants hold.
+    pub fn is_small(&self, tenant: TenantId) -> bool {
+        let (tenancy, footprints) = (self.tenancy.load(), self.footprints());
+        let Some(held) = footprints.get(&tenant).map(Footprint::total) else { return false };
+        let (entitlement, (total, weights)) = (tenancy.entitlement_of(tenant), tenancy.totals(&footprints));
+        held < entitlement.reserved_memory.max(total / weights * u64::from(entitlement.weight) / 2)
+    }
+
     /// The reserved memory that its tenants do not use. Others must leave it free, up to half of the budget.
     pub(super) fn unused_reservations(&self, budget: u64) -> u64 {
         let tenancy = self.tenancy.load();
@@ -130,16 +150,14 @@ impl TenantMemory {
             return false;
         }
         let (tenancy, footprints) = (self.tenancy.load(), self.footprints());
-        let entitlement_of = |tenant| tenancy.entitlements.get(tenant).copied().unwrap_or_default();
-        let total: u64 = footprints.values().map(Footprint::total).sum();
-        let weights: u64 = footprints.keys().map(|tenant| u64::from(entitlement_of(tenant).weight)).sum();
+        let (total, weights) = tenancy.totals(&footprints);
         let (mut restrictions, mut sheds) = (Restrictions::default(), level == 3);
         let last_free =
             (budget / LAST_FREE_PART).saturating_sub(used.saturating_sub(budget) / LAST_FREE_DECLINE);
         let free = budget.saturating_sub(used).max(last_free / weights.max(1));
         for (tenant, footprint) in footprints.iter() {
             let (Entitlement { weight, reserved_memory, .. }, held) =
-                (entitlement_of(tenant), footprint.total());
+                (tenancy.entitlement_of(*tenant), footprint.total());
             let is_small =
                 held < total / weights * u64::from(weight) / 2 && is_within_share(held, free, weight);
             if !(is_small || held <= reserved_memory && used < budget) {
@@ -211,6 +229,7 @@ mod tests {
     #[test]
     fn pressure_spares_small_and_new_tenants() {
         let memory = holding(&[60, 10], Entitlement::default());
+        assert!(!memory.is_small(TENANTS[0]) && memory.is_small(TENANTS[1]));
         assert_eq!(protected(&memory, 81), [false, true, true]);
         assert!(
             memory.restrictions().of(TENANTS[0]).is_some_and(|large| large.retained && !large.subscriptions)
