@@ -132,8 +132,7 @@ fn storage_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
         only.is_none_or(|only| only == tenant) && admin.control.tenant(tenant).is_some()
     });
     let alarms = refused.into_iter().map(|(tenant, advice)| {
-        let message =
-            format!("the tenant has used its share of the store, so its messages are refused: {advice}");
+        let message = format!("the store has no room for the tenant, so its messages are refused: {advice}");
         of_tenant("storage", true, (&tenant, tenant.clone()), message)
     });
     alarms.collect()
