@@ -154,6 +154,7 @@ impl Marks {
                 Query::Log { .. } => "a page of the log was read",
                 Query::At { .. } => "in-flight messages were read from the log",
                 Query::Bound { .. } => "a backlog was measured against the offline limit",
+                Query::Barrier { .. } => "a barrier was requested",
                 _ => return,
             },
             Read::Barrier => "a barrier was requested",

@@ -7,7 +7,8 @@
 //! way for session records.
 //!
 //! The *fence* is thus a point in the shard's own input. In a cluster it is preceded by a *barrier*: a store
-//! read that completes once every commit that any node had acknowledged has been announced to this shard.
+//! read that completes once every commit that any node had acknowledged has been announced to this shard. For a
+//! SUBSCRIBE, only the messages that match its filters count.
 
 use crate::authz::Request;
 use crate::codec;
@@ -18,6 +19,7 @@ use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
 use crate::shard::Shard;
 use crate::shard::fanout::Work;
+use crate::store::partitioned::Query;
 use crate::store::port::Read;
 use crate::store::position::Seq;
 use crate::topic;
@@ -75,6 +77,7 @@ impl Shard {
         }
         let (tenant, has_caught_up) = (conn.tenant(), conn.has_caught_up());
         conn.wait_at_fence(cut_off);
+        let mut barrier = Read::Barrier;
         if shared {
             let (filters, uses_log) =
                 (self.permitted_filters(id, frame), !cut_off && self.cx.is_partitioned());
@@ -84,10 +87,14 @@ impl Shard {
                 return false;
             }
             self.want_filters((id, tenant), &filters, uses_log);
+            if uses_log {
+                let filters = filters.into_iter().map(|(filter, _)| filter.into()).collect();
+                barrier = Query::Barrier { tenant, filters }.into();
+            }
         }
         if shared && !cut_off {
             // The barrier covers the messages that other nodes have acknowledged.
-            self.cx.read(Op::Fence { conn: id }, Read::Barrier);
+            self.cx.read(Op::Fence { conn: id }, barrier);
         } else if single_shard && !shared {
             self.commits.waiting.push((self.commits.announced, id));
         } else {

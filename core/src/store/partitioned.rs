@@ -71,6 +71,8 @@ pub enum Query {
     /// Finds a position shortly before a filter's first message since a time, as the `upto` of an empty [`Response::Log`].
     /// Both stores receive this.
     Seek { read: LogRead, since: Wall },
+    /// Like [`Read::Barrier`], and with the same response, but it need not wait for messages that match none of the filters.
+    Barrier { tenant: TenantId, filters: Vec<Box<str>> },
 }
 
 /// The response to the [`Query`] of the same name.
@@ -186,7 +188,8 @@ crate::field::variants! {
         6 LowWater { request, floors },
         7 Payloads { tenant, wanted },
         8 History { read, from, since, catch_up },
-        9 Seek { read, since }
+        9 Seek { read, since },
+        10 Barrier { tenant, filters }
     }
     Response {
         0 Log { entries, upto, trimmed },

@@ -2,6 +2,7 @@
 
 use super::connection::{Connection, Transport};
 use super::link::Link;
+use super::link::operation::Source;
 use super::patience::AdaptiveTimeout;
 use super::replies::{Inboxes, Responses};
 use super::wire::{HEAD, OFFSET, Stored};
@@ -20,6 +21,9 @@ pub use self::{Backoff as Pause, check_response as judge, parse_response as answ
 
 /// The longest time for which the client library waits for a response. [`Api::within`] gives up earlier.
 const MAX_REQUEST_TIME: Duration = Duration::from_secs(240);
+
+/// JetStream error: no message matches.
+const NO_MESSAGE: u64 = 10037;
 
 /// A direct get of a subject that does not exist, so its response is small.
 pub(super) const EMPTY_READ: &[u8] = br#"{"last_by_subj":"none"}"#;
@@ -281,7 +285,6 @@ impl Api {
     /// # Errors
     /// The request times out, the stream has no leader, or the server is busy or rejects the request.
     pub async fn get_from_leader(&self, selector: &Value) -> Result<Option<Stored>, ApiError> {
-        const NO_MESSAGE: u64 = 10037;
         let response = if self.relays_reads() {
             let subject = format!("{}.STREAM.MSG.GET.{}", self.prefix, self.stream);
             let mut responses = self.read(subject, selector.to_string().into()).await?;
@@ -295,6 +298,20 @@ impl Api {
                 .ok_or_else(|| ApiError::Refused { code: 0, text: "unreadable message".to_owned() }),
             Err(ApiError::Refused { code: NO_MESSAGE, .. }) => Ok(None),
             Err(error) => Err(error),
+        }
+    }
+
+    /// The sequence of the last message that matches `filter`, or 0, from the stream's leader. The message itself does not
+    /// cross this edge's link.
+    pub(super) async fn last_sequence_by_relay(&self, filter: &str) -> Result<u64, ApiError> {
+        let subject = format!("{}.STREAM.MSG.GET.{}", self.prefix, self.stream);
+        let lookup = Source::Lookup(json!({ "last_by_subj": filter }).to_string().into());
+        let mut responses = self.tap(subject, lookup, self.timeout.current()).await?;
+        match parse_response(&responses.next_in_time(self).await.ok_or(ApiError::Silence)?) {
+            Err(ApiError::Refused { code: NO_MESSAGE, .. }) => Ok(0),
+            response => {
+                response?["message"]["seq"].as_u64().ok_or_else(|| ApiError::local("unreadable message"))
+            }
         }
     }
 

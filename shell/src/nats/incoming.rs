@@ -3,6 +3,7 @@
 use super::api::{Api, ApiError};
 use super::connection::Subscription;
 use super::link::current_group;
+use super::link::operation::Source;
 use super::link::session::Tapped;
 use super::replies::Responses;
 use crate::fair::Flow;
@@ -76,21 +77,21 @@ impl Api {
         self.link().is_some_and(|link| link.relays_reads())
     }
 
-    async fn tap(
+    pub(super) async fn tap(
         &self,
         subject: String,
-        request: Option<Bytes>,
+        source: Source,
         timeout: Duration,
     ) -> Result<Incoming, ApiError> {
         let session = self.link().ok_or(ApiError::Silence)?.session().await?;
-        let tapped = session.tap(current_group(self.stream()), timeout, subject, request);
+        let tapped = session.tap(current_group(self.stream()), timeout, subject, source);
         tapped.map(Incoming::Relayed).map_err(|_| ApiError::Silence)
     }
 
     /// Subscribes to a subject that may carry bulk data. `timeout` is the longest expected gap between its messages.
     pub(super) async fn subscribe(&self, subject: String, timeout: Duration) -> Result<Incoming, ApiError> {
         if self.relays_reads() {
-            return self.tap(subject, None, timeout).await;
+            return self.tap(subject, Source::Subscription, timeout).await;
         }
         self.connection().subscribe(subject).await.map(Incoming::Subscription).map_err(|_| ApiError::Silence)
     }
@@ -98,7 +99,7 @@ impl Api {
     /// Sends a request whose responses may be large.
     pub(super) async fn read(&self, subject: String, body: Bytes) -> Result<Incoming, ApiError> {
         if self.relays_reads() {
-            return self.tap(subject, Some(body), self.timeout().current()).await;
+            return self.tap(subject, Source::Request(body), self.timeout().current()).await;
         }
         self.ask_directly(subject, body).await.map(Incoming::Responses)
     }

@@ -376,6 +376,12 @@ impl World {
                 self.begin_batch();
             }
             Effect::Read { op, read: Read::Partitioned(query) }
+                if matches!(*query, Query::Barrier { .. }) =>
+            {
+                self.store.barrier(shard, op);
+                self.begin_batch();
+            }
+            Effect::Read { op, read: Read::Partitioned(query) }
                 if matches!(*query, Query::Session { .. }) =>
             {
                 if let Some((node, _)) = self.locate(shard) {

@@ -305,7 +305,11 @@ impl World {
                 let next = next.map(|next| if next.0 % 4 == 0 { next } else { Seq(next.0 | CURRENT_PAGE) });
                 Response::Retained { entries, next }
             }
-            Query::Session { .. } | Query::LowWater { .. } | Query::Payloads { .. } | Query::Seek { .. } => {
+            Query::Session { .. }
+            | Query::LowWater { .. }
+            | Query::Payloads { .. }
+            | Query::Seek { .. }
+            | Query::Barrier { .. } => {
                 return None;
             }
         };

@@ -150,6 +150,26 @@ pub fn burst(bed: &Testbed, size: f64, direction: Direction) -> Figures {
     beside_other_tenant(bed, Edge::Slow, || measure(bed, &flows, || transfer_all(bed, &flows, clients)))
 }
 
+/// Tenant B's SUBSCRIBE overtakes a burst of tenant A on its way to the slow edge, unless it matches a message that was
+/// acknowledged before it. The burst takes the link 10 s, which is less than a SUBSCRIBE waits at most.
+pub fn subscribe_behind_burst(bed: &Testbed) {
+    let flow = Flow::new(bed, bed.shaper.shape().bytes_per_second as usize / 5000, 50_000);
+    let (mut publisher, mut subscriber) = clients(bed, Direction::Down, &flow);
+    let [mut sender, mut receiver] = [Edge::Fast, Edge::Slow].map(|edge| bed.client(edge, Tenant::B));
+    flow.publish(bed, &mut publisher);
+    assert_eq!(sender.publish("busy/1", "before", 1), 0);
+
+    assert_eq!(receiver.subscribe("idle/+", 1), 1);
+    subscriber.collect_publishes();
+    assert!(subscriber.take_publishes().len() < flow.count, "the SUBSCRIBE waited for the whole burst");
+
+    assert_eq!(sender.publish("idle/1", "after", 1), 0);
+    assert_eq!(receiver.subscribe("busy/+", 1), 1);
+    assert_eq!(sender.publish("busy/2", "after", 1), 0);
+    let topics = Vec::from_iter(receiver.messages(2).into_iter().map(|message| message.topic));
+    assert_eq!(topics, ["idle/1", "busy/2"]);
+}
+
 /// Times a CONNECT and a SUBSCRIBE of tenant B on the slow edge, three times within `period`. Returns the longest.
 fn time_new_clients(bed: &Testbed, period: Duration) -> (f64, f64) {
     let (mut connect, mut subscribe) = (0.0_f64, 0.0_f64);
@@ -197,7 +217,7 @@ pub fn saturation(bed: &Testbed, size: f64, direction: Direction, qos: u8, len: 
     };
     beside_other_tenant(bed, Edge::Slow, || {
         let ((connect, subscribe), figures) = bed.both(|| time_new_clients(bed, period), flood);
-        figures.with("CONNECT", connect, "s").with("SUBSCRIBE", subscribe, "s")
+        figures.with("CONNECT", connect, "s").with_target("SUBSCRIBE", subscribe, "s", 5.0)
     })
 }
 

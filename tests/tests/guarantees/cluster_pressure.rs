@@ -20,3 +20,8 @@ fn trimming_does_not_move_messages_over_the_link_of_an_idle_edge() {
 fn a_tenant_that_fills_the_store_with_retained_messages_is_the_only_one_refused() {
     storage::retained_hoard(&Testbed::start(Setup { mbit: 1000.0, partitions: 1 }, Store::Small, 1));
 }
+
+#[test]
+fn a_subscribe_on_a_slow_edge_waits_only_for_the_earlier_messages_that_it_matches() {
+    link::subscribe_behind_burst(&Testbed::start(Setup { mbit: 1.0, partitions: 1 }, Store::Default, 1));
+}

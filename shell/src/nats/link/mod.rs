@@ -10,7 +10,7 @@
 pub(super) mod blobs;
 pub(super) mod channel;
 mod monitor;
-mod operation;
+pub(super) mod operation;
 pub(super) mod relay;
 pub(super) mod session;
 mod tunnel;

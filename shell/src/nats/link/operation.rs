@@ -34,8 +34,18 @@ pub(super) struct Tap {
     /// The relay closes the tap after this long without a message.
     pub idle_timeout: Duration,
     pub subject: String,
-    /// With a body, the relay sends a request to `subject` and the tap gets the responses. Otherwise it subscribes to it.
-    pub request: Option<Bytes>,
+    pub source: Source,
+}
+
+/// Where a tap's messages come from.
+#[derive(Debug)]
+pub(in crate::nats) enum Source {
+    /// The relay subscribes to the subject.
+    Subscription,
+    /// The relay sends a request with this body to the subject, and the tap gets the responses.
+    Request(Bytes),
+    /// The same for a `STREAM.MSG.GET`. Of the message in its response, only the sequence crosses the link.
+    Lookup(Bytes),
 }
 
 fn put(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
@@ -98,13 +108,18 @@ impl Operation {
                 out = start(2, tap);
                 messages.iter().for_each(|(message, blob)| put_message(&mut out, message, *blob));
             }
-            Operation::Open(tap, Tap { flow, idle_timeout, subject, request }) => {
-                out = start(if request.is_some() { 4 } else { 3 }, tap);
+            Operation::Open(tap, Tap { flow, idle_timeout, subject, source }) => {
+                let (kind, body): (u8, &[u8]) = match source {
+                    Source::Subscription => (3, &[]),
+                    Source::Request(body) => (4, body),
+                    Source::Lookup(body) => (7, body),
+                };
+                out = start(kind, tap);
                 [flow.group, flow.member, idle_timeout.as_millis() as u64]
                     .into_iter()
                     .for_each(|n| out.put_u64(n));
                 put(&mut out, subject);
-                out.put_slice(request.as_deref().unwrap_or_default());
+                out.put_slice(body);
             }
             Operation::Close(tap) => out = start(5, tap),
             Operation::Released(blob) => out = start(6, blob),
@@ -124,14 +139,16 @@ impl Operation {
                 }
                 Operation::Messages(number, messages)
             }
-            3 | 4 => {
+            3 | 4 | 7 => {
                 let flow = Flow { group: rest.try_get_u64().ok()?, member: rest.try_get_u64().ok()? };
                 let (idle_timeout, subject) =
                     (Duration::from_millis(rest.try_get_u64().ok()?), take_text(&mut rest)?);
-                Operation::Open(
-                    number,
-                    Tap { flow, idle_timeout, subject, request: (kind == 4).then_some(rest) },
-                )
+                let source = match kind {
+                    3 => Source::Subscription,
+                    4 => Source::Request(rest),
+                    _ => Source::Lookup(rest),
+                };
+                Operation::Open(number, Tap { flow, idle_timeout, subject, source })
             }
             5 => Operation::Close(number),
             6 => Operation::Released(number),
@@ -155,18 +172,19 @@ mod tests {
             ..message("a.b".to_owned(), Some("reply".to_owned()), headers, "body".into())
         };
         let bare = message("c".to_owned(), None, HeaderMap::new(), Bytes::new());
-        let tap = |request| Tap {
+        let tap = |source| Tap {
             flow: Flow { group: 1, member: 2 },
             idle_timeout: Duration::from_secs(3),
             subject: "d".to_owned(),
-            request,
+            source,
         };
         for operation in [
             Operation::Keep(1, "blob".into()),
             Operation::Forget(2),
             Operation::Messages(3, vec![(full, 9), (bare, 0)]),
-            Operation::Open(4, tap(None)),
-            Operation::Open(5, tap(Some(Bytes::new()))),
+            Operation::Open(4, tap(Source::Subscription)),
+            Operation::Open(5, tap(Source::Request(Bytes::new()))),
+            Operation::Open(5, tap(Source::Lookup("{}".into()))),
             Operation::Close(6),
             Operation::Released(7),
         ] {

@@ -5,15 +5,16 @@
 
 use super::blobs::BLOB_BYTES;
 use super::channel::Packet;
-use super::operation::{Operation, PUBLISH, Tap};
+use super::operation::{Operation, PUBLISH, Source, Tap};
 use super::tunnel::{Closed, Handler, Tunnel};
-use crate::nats::api::Api;
+use crate::nats::api::{Api, parse_response};
 use crate::nats::connection::Transport;
 use crate::nats::patience::AdaptiveTimeout;
 use async_nats::{Client, HeaderMap, Message};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::{BoxStream, poll_fn};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -38,6 +39,14 @@ const MESSAGE_OVERHEAD: usize = 512;
 /// The subject on which relays respond with their address. It is one that edges are already permitted to use.
 pub(super) fn discovery_subject(root: &str) -> String {
     format!("{root}.node.relay")
+}
+
+/// Reduces the response to a `STREAM.MSG.GET` to its message's sequence. An error stays as it is.
+fn sequence_only(mut response: Message) -> Message {
+    if let Ok(found) = parse_response(&response) {
+        response.payload = json!({ "message": { "seq": found["message"]["seq"] } }).to_string().into();
+    }
+    response
 }
 
 /// Counts a buffered message against its tap and the relay.
@@ -66,17 +75,19 @@ struct Peer {
 impl Peer {
     /// Reads a tap's source until it falls silent or too much waits for the link.
     async fn collect(&self, tap: &Tap, buffer: mpsc::Sender<(Message, Buffered)>) -> Option<()> {
-        let (mut source, limit): (BoxStream<'_, Message>, _) = match &tap.request {
-            Some(body) => {
-                (self.api.ask_directly(tap.subject.clone(), body.clone()).await.ok()?.boxed(), usize::MAX)
+        let subject = tap.subject.clone();
+        let mut source: BoxStream<'_, Message> = match &tap.source {
+            Source::Subscription => self.api.connection().subscribe(subject).await.ok()?.boxed(),
+            Source::Request(body) => self.api.ask_directly(subject, body.clone()).await.ok()?.boxed(),
+            Source::Lookup(body) => {
+                self.api.ask_directly(subject, body.clone()).await.ok()?.map(sequence_only).boxed()
             }
-            None => (
-                self.api.connection().subscribe(tap.subject.clone()).await.ok()?.boxed(),
-                MAX_SUBSCRIPTION_BYTES,
-            ),
         };
         // A response that is cut short is useless, so lagging feeds must not use up the room for it.
-        let budget = if tap.request.is_some() { 2 * MAX_BUFFERED_BYTES } else { MAX_BUFFERED_BYTES };
+        let (limit, budget) = match tap.source {
+            Source::Subscription => (MAX_SUBSCRIPTION_BYTES, MAX_BUFFERED_BYTES),
+            Source::Request(_) | Source::Lookup(_) => (usize::MAX, 2 * MAX_BUFFERED_BYTES),
+        };
         let totals = [Arc::default(), Arc::clone(&self.buffered)];
         loop {
             let message = tokio::time::timeout(tap.idle_timeout, source.next()).await.ok()??;

@@ -1,7 +1,7 @@
 //! An edge's end of the tunnel to its relay. A *tap* is a subscription that the relay holds for the edge.
 
 use super::blobs::Blob;
-use super::operation::{Operation, PUBLISH, Tap};
+use super::operation::{Operation, PUBLISH, Source, Tap};
 use super::tunnel::{Closed, Handler, Tunnel};
 use super::{Link, Relay};
 use crate::fair::Flow;
@@ -128,14 +128,14 @@ impl Session {
         group: u64,
         idle_timeout: Duration,
         subject: String,
-        request: Option<Bytes>,
+        source: Source,
     ) -> Result<Tapped, Closed> {
         let tap = self.last_tap.fetch_add(1, Ordering::Relaxed) + 1;
         let (sender, messages) = mpsc::channel(TAP_CAPACITY);
         lock(&self.taps).insert(tap, sender);
         let tapped = Tapped { session: self, tap, messages };
         let open =
-            Operation::Open(tap, Tap { flow: Flow { group, member: tap }, idle_timeout, subject, request });
+            Operation::Open(tap, Tap { flow: Flow { group, member: tap }, idle_timeout, subject, source });
         tapped.session.tunnel.post(&open).map(|()| tapped)
     }
 }

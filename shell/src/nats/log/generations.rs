@@ -1,28 +1,20 @@
 //! Opens and closes partitions. Raising their number closes all current ones and opens a new *generation*. An edge uses the
 //! new one only after it has announced the previous one to its end, so each topic keeps its order.
 //!
-//! This file also serves the log's *barriers*, which wait until this edge has announced everything that was stored
-//! earlier. The edge writes an empty *fence* message to each open partition, and waits until its feeds have read them
-//! all back.
-//!
 //! A *feed* consumes a stream and *announces* its writes, that is, delivers them to the node's shards in order. A
 //! partition's *epoch* record lists its writers; rewriting it makes all batches in transit fail.
 
+use super::barriers::fence;
 use super::batch::{Put, is_conflict};
 use super::records::{Epoch, Generation, Layout, parse};
 use super::scan::{last_of, retry};
 use super::{Log, feed, placement, setup, writer};
 use crate::nats::api::ApiError;
-use crate::nats::shared::lock;
 use futures_util::future::try_join_all;
-use mast_core::store::position::{Partition, Position, Seq};
-use std::sync::{Arc, Mutex};
+use mast_core::store::position::Partition;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
-use tokio::time::{sleep, timeout};
-
-/// The longest time between fences. They keep the position of an idle feed recent.
-const FENCE_INTERVAL: Duration = Duration::from_secs(5);
+use tokio::time::sleep;
 
 /// Why the number of partitions was not raised.
 #[derive(Debug, thiserror::Error)]
@@ -33,52 +25,6 @@ pub(crate) enum GrowError {
     Exhausted(u16),
     #[error(transparent)]
     Store(#[from] ApiError),
-}
-
-/// Requests to wait until everything that was acknowledged earlier has been announced here.
-#[derive(Default)]
-pub(super) struct Barriers {
-    waiting: Mutex<Vec<oneshot::Sender<()>>>,
-    requested: Notify,
-}
-
-impl Barriers {
-    pub async fn wait(&self) -> Result<(), ApiError> {
-        let (sender, passed) = oneshot::channel();
-        lock(&self.waiting).push(sender);
-        self.requested.notify_one();
-        passed.await.map_err(|_| ApiError::closed())
-    }
-}
-
-/// Writes this edge's fence to every partition of a generation, and returns the fences' position.
-async fn fence(log: &Log, generation: Generation) -> Result<Position, ApiError> {
-    let write = |partition| async move {
-        let seq = Put::new(log.names().marker(partition, log.node(), "fence"), "")
-            .store(&log.writes.partition(partition))
-            .await?;
-        log.stored(Seq::through(partition, seq), Vec::new());
-        Ok(Seq::through(partition, seq))
-    };
-    try_join_all(generation.partitions().map(write)).await.map(Position::from_iter)
-}
-
-/// Completes barrier requests once the feeds have read back a fence that was written after them.
-pub(super) async fn serve_barriers(log: Arc<Log>) {
-    loop {
-        timeout(FENCE_INTERVAL, log.barriers.requested.notified()).await.unwrap_or_default();
-        let waiting = std::mem::take(&mut *lock(&log.barriers.waiting));
-        loop {
-            let generation = log.writers.generation();
-            log.feeds.reach(&log.insist("log fence", || fence(&log, generation)).await).await;
-            // While one partition is open, no edge writes to the next generation.
-            if !generation.is_closed_at(&log.feeds.announced()) {
-                break;
-            }
-            sleep(Duration::from_millis(10)).await;
-        }
-        waiting.into_iter().for_each(|waiter| waiter.send(()).unwrap_or_default());
-    }
 }
 
 /// Reads a partition's epoch record (its writers, packed filters and whether it is closed) from the leader, and caches

@@ -41,6 +41,7 @@ mod admission;
 mod archive;
 mod backend;
 mod backlog;
+mod barriers;
 mod batch;
 mod bound;
 mod chunk;
@@ -148,7 +149,7 @@ pub(crate) struct Log {
     /// The state of the partitions' consumers, including how far each has announced.
     feeds: feed::Feeds,
     /// Requests to wait until this edge has announced every message that was stored earlier.
-    barriers: generations::Barriers,
+    barriers: barriers::Barriers,
     /// The commits that wait to be admitted.
     intake: intake::Intake,
     progress: progress::Progress,
@@ -190,7 +191,7 @@ impl Log {
             trim: watch::Sender::default(),
             tenants: Mutex::default(),
             feeds: feed::Feeds::new(),
-            barriers: generations::Barriers::default(),
+            barriers: barriers::Barriers::default(),
             intake: intake::Intake::default(),
             progress: progress::Progress::default(),
             searches: searches::Searches::default(),
@@ -252,7 +253,7 @@ impl Log {
         // Consumes and writes the open partitions, and moves on to each new generation.
         tokio::spawn(generations::run(Arc::clone(self), generation));
         // Completes the requests in `barriers`.
-        tokio::spawn(generations::serve_barriers(Arc::clone(self)));
+        tokio::spawn(barriers::serve(Arc::clone(self)));
         // Deletes outbox entries whose messages have reached the log.
         tokio::spawn(outbox::clean(Arc::clone(self)));
         // Copies new retained messages to the retained bucket.

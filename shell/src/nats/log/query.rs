@@ -5,7 +5,7 @@
 
 use super::history::{self, Selection};
 use super::records::Amount;
-use super::{Log, backlog, bound, retained_pages, searches, sessions};
+use super::{Log, backlog, barriers, bound, retained_pages, searches, sessions};
 use crate::nats::api::ApiError;
 use crate::nats::link::on_behalf_of;
 use crate::nats::shared::lock;
@@ -23,7 +23,7 @@ fn bulk_reader(read: &Read) -> Option<TenantId> {
     match &**query {
         Query::Log { read, .. } | Query::Bound { read, .. } | Query::At { read, .. } => Some(read.tenant),
         Query::History { read, .. } | Query::Seek { read, .. } => Some(read.tenant),
-        Query::Retained { tenant, .. } => Some(*tenant),
+        Query::Retained { tenant, .. } | Query::Barrier { tenant, .. } => Some(*tenant),
         Query::Session { .. } | Query::Owned { .. } | Query::LowWater { .. } | Query::Payloads { .. } => None,
     }
 }
@@ -41,13 +41,22 @@ impl Log {
         self.state.complete_read(shard, op, result.unwrap_or(ReadResult::Failed(Refusal::Unavailable)));
     }
 
-    /// Waits until earlier messages have been announced and the peers route QoS 0 by the current interest.
-    async fn catch_up(&self) -> Result<(), ApiError> {
-        self.barriers.wait().await?;
+    /// Waits for earlier `messages` to be announced, and until the peers route QoS 0 by the current interest.
+    async fn catch_up(&self, messages: impl Future<Output = Result<(), ApiError>>) -> Result<(), ApiError> {
+        messages.await?;
         while !lock(&self.state.peers).is_settled(Instant::now()) {
             sleep(Duration::from_millis(1)).await;
         }
         Ok(())
+    }
+
+    /// Like [`Log::catch_up`], and also waits for earlier changes of keys.
+    async fn barrier(
+        &self,
+        messages: impl Future<Output = Result<(), ApiError>>,
+    ) -> Result<ReadResult, ApiError> {
+        let (at, ()) = tokio::try_join!(self.state_barrier(), self.catch_up(messages))?;
+        Ok(ReadResult::Barrier { at: Seq(at) })
     }
 
     fn name_of(&self, tenant: TenantId) -> Result<String, ApiError> {
@@ -56,14 +65,13 @@ impl Log {
 
     async fn respond(&self, shard: ShardIx, read: Read) -> Result<ReadResult, ApiError> {
         let query = match read {
-            Read::Barrier => {
-                return tokio::try_join!(self.state_barrier(), self.catch_up())
-                    .map(|(at, ())| ReadResult::Barrier { at: Seq(at) });
-            }
+            Read::Barrier => return self.barrier(self.barriers.wait()).await,
             Read::Client { tenant, client, at_least } => {
                 let name = self.name_of(tenant)?;
                 // Only the read after a claim is used to resume the session.
-                let catch_up = async { if at_least > Seq(0) { self.catch_up().await } else { Ok(()) } };
+                let catch_up = async {
+                    if at_least > Seq(0) { self.catch_up(self.barriers.wait()).await } else { Ok(()) }
+                };
                 let (records, lookup, caught_up) = tokio::join!(
                     crate::nats::records::client(&self.state, &name, &client, at_least.0),
                     sessions::lookup(self, &name, &client),
@@ -94,6 +102,9 @@ impl Log {
                 // Only admin requests catch up, and they have no backlog.
                 backlog::page(self, &read, &from, false, &Selection::new(self, &read, since, catch_up))
                     .await?
+            }
+            Query::Barrier { tenant, filters } => {
+                return self.barrier(barriers::wait_for_filters(self, tenant, &filters)).await;
             }
             Query::Seek { read, since } => history::seek(self, &read, since).await?,
             Query::Bound { read, from, max_count, max_bytes } => Response::Bound(
