@@ -1,10 +1,10 @@
 //! Which node trims a cluster's log, and how often.
 
-use crate::model_cluster::{Cluster, FAST, SLOW, simulate};
+use crate::model_cluster::{Cluster, Edge, FAST, SLOW, simulate};
 use async_nats::HeaderMap;
 use mast_core::time::Wall;
-use mast_sim::jetstream::{CoreNode, LinkState};
-use mast_tests::contract::{ACME, message, retained};
+use mast_sim::jetstream::{CoreNode, LinkId, LinkState};
+use mast_tests::contract::{ACME, logged, message, retained};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,8 @@ fn a_core_trims_and_copies_retained_messages_while_an_idle_slow_edge_delays_no_p
         assert_eq!(cluster.take_writers("$KV.mast_retained.acme."), [core_link].into());
         // A sixth of the store per second, until the offline queues have overflowed.
         assert_eq!(fast.refused_of(ACME, 400, Duration::from_millis(24)).await, 0);
-        assert_eq!(cluster.take_writers(QUEUES), [core_link].into());
+        // The core copies partitions over its other link.
+        assert_eq!(cluster.take_writers(QUEUES), [core_link - 1, core_link].into());
     });
 }
 
@@ -113,5 +114,66 @@ fn waiting_for_an_edge_does_not_lengthen_the_pause_after_a_trim() {
         sleep(20 * SECOND).await;
         cluster.model.edit().set_link(other.link, FAST);
         assert_eq!(janitors_after(&cluster, 10 * SECOND).await, [janitor.link.0].into());
+    });
+}
+
+const ACME_QUEUES: &str = "$KV.mast_queues.acme.";
+
+/// Logs 16 messages, which reach both partitions.
+async fn log_messages(edge: &mut Edge) {
+    for n in 0..16 {
+        assert!(edge.stores(logged(message(ACME, &format!("t/{n}"), b"x"))).await);
+    }
+}
+
+/// The number of messages that the queues' index lists.
+fn queued(cluster: &Cluster) -> u64 {
+    let server = cluster.model.read();
+    let keys = server.streams()["KV_mast_queues"].messages(0).map(|(_, key)| key);
+    let index = keys.filter(|key| key.subject.contains(".index.") && !key.is_tombstone());
+    index
+        .map(|key| serde_json::from_slice::<serde_json::Value>(&key.body).unwrap()["count"].as_u64().unwrap())
+        .sum()
+}
+
+#[test]
+fn without_a_core_the_best_connected_edges_copy_one_partition_each() {
+    simulate(async |mut cluster| {
+        cluster.trim_interval = SECOND;
+        let _slow = cluster.edge("a", SLOW).await;
+        let (mut first, second) = (cluster.edge("b", FAST).await, cluster.edge("c", FAST).await);
+        sleep(3 * SECOND).await;
+        log_messages(&mut first).await;
+        sleep(5 * SECOND).await;
+        let writers =
+            [1, 2].map(|partition| cluster.take_writers(&format!("{ACME_QUEUES}all.data.{partition}.")));
+        assert_eq!(writers, [[first.link.0].into(), [second.link.0].into()]);
+        assert_eq!((queued(&cluster), first.store.log_of(ACME).1), (16, 16));
+    });
+}
+
+#[test]
+fn the_janitor_replaces_a_silent_worker_whose_late_job_then_writes_nothing() {
+    simulate(async |mut cluster| {
+        cluster.trim_interval = SECOND;
+        let ((_core, janitor), mut edge) = (start_core(&cluster), cluster.edge("a", FAST).await);
+        let worker = LinkId(janitor - 1);
+        sleep(3 * SECOND).await;
+        log_messages(&mut edge).await;
+        sleep(3 * SECOND).await;
+        assert_eq!(cluster.take_writers(ACME_QUEUES), [worker.0].into());
+
+        cluster.model.edit().set_link(worker, LinkState::Stalled);
+        log_messages(&mut edge).await;
+        sleep(8 * SECOND).await;
+        assert_eq!((cluster.take_writers(ACME_QUEUES), queued(&cluster)), ([janitor].into(), 32));
+        cluster.take_writers(QUEUES);
+        cluster.model.edit().set_link(worker, FAST);
+        sleep(70 * SECOND).await;
+        assert_eq!(cluster.take_writers(QUEUES), [janitor].into());
+
+        log_messages(&mut edge).await;
+        sleep(3 * SECOND).await;
+        assert_eq!((cluster.take_writers(ACME_QUEUES), queued(&cluster)), ([worker.0].into(), 48));
     });
 }

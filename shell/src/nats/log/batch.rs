@@ -186,6 +186,11 @@ impl Fenced {
         })
     }
 
+    /// The write that stops a key's current writer, and leaves `value` for the next.
+    pub fn takeover(key: String, value: &Value) -> Put {
+        Put::json(key, &json!({ "value": value }))
+    }
+
     /// The value that was stored with the key.
     pub fn value_in(stored: &Stored) -> Value {
         parse::<Value>(stored).unwrap_or_default()["value"].clone()

@@ -1,11 +1,12 @@
-//! Runs the janitor on a core node, for as long as edges ask for it (see [`super::duty`]).
+//! Runs the janitor on a core node, for as long as edges ask for it (see [`super::duty`]), and a worker for whichever
+//! core is the janitor (see [`super::copy_job`]).
 //!
 //! The janitor works on a [`Log`] that has no shards or commit queues and is not registered as a reader. Its feeds carry no
 //! messages: they only track the partitions' positions and epochs.
 
 use super::duty::{self, Duty, Policy, Request, Response};
 use super::names::Streams;
-use super::{Log, LogSettings, generations};
+use super::{Log, LogSettings, copy_job, generations};
 use crate::nats::api::{Api, ApiError};
 use crate::nats::connection::Transport;
 use crate::nats::feed::{self, TenantCreationTimes};
@@ -175,20 +176,41 @@ impl Drop for Threads {
     }
 }
 
+/// Runs a task, and those that it spawns, on a thread of their own.
+fn spawn_thread(name: &str, task: impl Future<Output = ()> + Send + 'static) -> Option<Threads> {
+    let runtime = Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build();
+    let runtime = runtime
+        .inspect_err(|error| tracing::warn!(%error, "store: cannot start a thread to trim the log"))
+        .ok()?;
+    runtime.spawn(task);
+    Some(Threads(Some(runtime)))
+}
+
+async fn serve_jobs((writes, reads): (&Api, &Api), options: &NatsOptions) {
+    let subject = copy_job::core_subject(&options.node);
+    copy_job::serve(Streams::new(writes, options), Streams::new(reads, options), subject).await;
+}
+
+/// Copies partitions over separate connections, so that the core's other requests do not wait behind the data.
+async fn run_worker(options: NatsOptions) {
+    loop {
+        match open::connect_both(&options).await {
+            Ok((writes, reads)) => serve_jobs((&writes, &reads), &options).await,
+            Err(error) => tracing::debug!(%error, "store: this core cannot help to trim the log; will retry"),
+        }
+        tokio::time::sleep(RESTART_INTERVAL).await;
+    }
+}
+
 /// Serves as the janitor on request. `options` connect to the core's own server, whose name is `options.node`.
 pub(crate) async fn serve(api: Api, options: NatsOptions) {
+    let _worker = spawn_thread("mast-copy", run_worker(options.clone()));
     let launch = |slot| {
-        let runtime =
-            Builder::new_multi_thread().worker_threads(1).thread_name("mast-janitor").enable_all().build();
-        let runtime = runtime
-            .inspect_err(|error| tracing::warn!(%error, "store: cannot start a thread to trim the log"))
-            .ok()?;
         let options = options.clone();
-        runtime.spawn(async move {
+        spawn_thread("mast-janitor", async move {
             let apis = open::connect_both(&options).await.map_err(ApiError::local);
             open_into(slot, apis, options).await;
-        });
-        Some(Threads(Some(runtime)))
+        })
     };
     serve_with(&api, &options, launch).await;
 }
@@ -207,5 +229,6 @@ pub async fn serve_janitor_in_memory<G>(
         tokio::spawn(open_into(slot, Ok(transports.map(api).into()), options.clone()));
         Some(guard)
     };
-    serve_with(&api(requests), &options, launch).await;
+    let requests = api(requests);
+    tokio::join!(serve_with(&requests, &options, launch), serve_jobs((&requests, &requests), &options));
 }

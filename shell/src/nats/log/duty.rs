@@ -137,7 +137,9 @@ impl Log {
             }
             Role::Edge { served_until } => Some(Instant::now()) < *served_until,
         };
-        !served && !self.has_older_janitor() && self.readers.best_connected().as_deref() == Some(self.node())
+        !served
+            && !self.has_older_janitor()
+            && self.readers.best_connected().first().is_some_and(|(name, _)| name == self.node())
     }
 
     /// Whether the first edge has an older version. It then considers itself the janitor, and ignores hints.

@@ -5,7 +5,8 @@
 //!
 //! 1. Choose the oldest part of the log.
 //! 2. Rewrite the trim record and wait until all edges (the *readers*) acknowledge it, reporting what they still need.
-//! 3. Copy that part's retained updates, undelivered messages and history to their buckets, and apply the limits.
+//! 3. Copy that part's retained updates, undelivered messages and history to their buckets, and apply the limits. The
+//!    undelivered messages are [divided by partition](super::division).
 //! 4. Store the new trim position in the record, and wait for the edges again.
 //! 5. Purge the partitions up to that position.
 //!
@@ -13,10 +14,11 @@
 //! low-water mark, is the log position up to which messages are no longer needed.
 
 use super::batch::{Fenced, Put, is_conflict};
-use super::pack::{self, ANY_TENANT};
+use super::division::{self, Division};
+use super::pack;
 use super::queues::{Queues, Transfer};
 use super::records::{Trim, largest, numbers, position};
-use super::scan::{Scan, retry};
+use super::scan::retry;
 use super::slice::Slice;
 use super::subscribers::{self, Subscribers};
 use super::{
@@ -30,7 +32,6 @@ use mast_core::planted::ClusterBug;
 use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::position::{Partition, Position, Seq};
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -49,6 +50,8 @@ const READER_TIMEOUT: Duration = Duration::from_secs(600);
 const LIMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the partitions' leaders are spread over the core nodes.
 const BALANCE_INTERVAL: Duration = Duration::from_secs(300);
+/// After a worker has failed, the janitor copies all partitions by itself for this long.
+const UNDIVIDED_TIME: Duration = Duration::from_secs(60);
 
 /// Reasons to trim before the next interval.
 #[derive(Default)]
@@ -82,8 +85,13 @@ impl Waited {
     }
 }
 
-fn is_over_limit(log: &Log) -> bool {
-    log.amounts().iter().any(|(token, amount)| amount.bytes > log.limit_of(token))
+/// Why a trim did not complete.
+#[derive(Debug, thiserror::Error)]
+enum TrimError {
+    #[error(transparent)]
+    Store(#[from] ApiError),
+    #[error(transparent)]
+    Worker(ApiError),
 }
 
 /// Replaces the trim record and waits until every reader has acknowledged it.
@@ -160,17 +168,29 @@ async fn find_subscribers(log: &Log, slice: &mut Slice) -> Result<Subscribers, A
     Ok(all)
 }
 
-/// Copies one tenant's undelivered messages in a range to the offline queues.
-async fn copy(log: &Log, queues: &mut Queues, transfer: &Transfer<'_>) -> Result<(), ApiError> {
-    let (partition, mut subjects) = (transfer.range.1.partition(), BTreeMap::new());
-    for (shape, start) in transfer.shapes() {
-        let before = start.in_stream().saturating_sub(1);
-        for subject in log.feeds.epoch(partition).subjects(log.names(), partition, transfer.token, &shape) {
-            subjects.entry(subject).and_modify(|known| *known = before.min(*known)).or_insert(before);
+/// Copies the undelivered messages of one slice's `subscribers` to the offline queues.
+async fn copy(
+    log: &Log,
+    (queues, division): (&mut Queues, &mut Division),
+    subscribers: &Subscribers,
+    mut transfers: Vec<Transfer<'_>>,
+) -> Result<(), TrimError> {
+    transfers.retain(|transfer| !division.assign(log, transfer));
+    if division.has_jobs() {
+        // Workers may reuse the keys of an unfinished trim, so those have to be deleted first.
+        queues.flush().await?;
+        let changed = division.run(log).await.map_err(TrimError::Worker)?;
+        for (token, filters) in subscribers {
+            if changed.contains(token) {
+                queues.reload(token, filters).await?;
+            }
         }
     }
-    let scan = Scan::new(&log.reads.partition(partition), subjects, transfer.range.1.in_stream());
-    queues.copy(transfer, scan, |page| pack::decode_all(partition, page, ANY_TENANT)).await
+    for transfer in &transfers {
+        let subjects = transfer.subjects(log.names(), &log.feeds.epoch(transfer.range.1.partition()));
+        queues.copy_from_log(&log.reads, transfer, subjects).await?;
+    }
+    Ok(())
 }
 
 /// Deletes the trimmed messages, including any that an earlier janitor left.
@@ -198,7 +218,7 @@ async fn purge(log: &Log, trimmed: &Position, waited: &mut Waited) -> Result<(),
 }
 
 /// One trim. The order of its steps matters, because another node may take over after any of them.
-async fn trim(log: &Log, waited: &mut Waited) -> Result<(), ApiError> {
+async fn trim(log: &Log, may_divide: bool, waited: &mut Waited) -> Result<(), TrimError> {
     // The bucket's fence is read before the trim record is replaced, so the writer of the older record cannot fence that of
     // the newer one.
     let mut bucket = Fenced::open(&log.writes.queues, log.names().queue_writer()).await?;
@@ -216,7 +236,8 @@ async fn trim(log: &Log, waited: &mut Waited) -> Result<(), ApiError> {
     ranges.iter().for_each(|(_, upto)| target.raise(upto.partition(), *upto));
     trim.target = Some(numbers(&target));
     waited.during(async { tokio::try_join!(mark_ends(log, &ranges), publish(log, &mut trim)) }).await?;
-    // From here on, an earlier janitor's writes to the queues fail.
+    // From here on, the writes of an earlier janitor and its workers to the queues fail.
+    division::fence_workers(log, &mut bucket, trim.revision, &trimmed).await?;
     bucket.flush().await?;
 
     // Save what is still needed: retained updates go to their bucket, and undelivered messages to the offline queues.
@@ -228,15 +249,22 @@ async fn trim(log: &Log, waited: &mut Waited) -> Result<(), ApiError> {
         purge(log, &ranges.iter().map(|(_, upto)| *upto).collect(), waited).await?;
     }
     let (max_age, may_share) = (log.max_age(), log.may_share_chunks().await?);
+    // A janitor that is too old to share chunks would not stop this one's workers either.
+    let mut division = if may_divide && may_share {
+        Division::plan(log, trim.revision, &ranges, sizes).await?
+    } else {
+        Division::default()
+    };
     while let Some(mut slice) = next {
         let mut subscribers = find_subscribers(log, &mut slice).await?;
         queues.open(&mut slice, &mut subscribers, &trimmed).await?;
+        let mut transfers = Vec::new();
         for range in ranges.iter().copied() {
             for (token, filters) in &subscribers {
                 // Limits delete whole chunks, so a chunk is a small share of its tenant's limit.
                 let chunk_bytes =
                     (pack::max_bytes(&log.writes.queues) as u64).min(log.limit_of(token) / 20) as usize;
-                let transfer = Transfer {
+                transfers.push(Transfer {
                     token,
                     filters,
                     range,
@@ -245,10 +273,10 @@ async fn trim(log: &Log, waited: &mut Waited) -> Result<(), ApiError> {
                     limit: log.limit_of(token),
                     max_age,
                     may_share,
-                };
-                copy(log, &mut queues, &transfer).await?;
+                });
             }
         }
+        copy(log, (&mut queues, &mut division), &subscribers, transfers).await?;
         next = slice.next();
     }
     ranges.iter().for_each(|(_, upto)| trimmed.raise(upto.partition(), *upto));
@@ -282,11 +310,12 @@ async fn trim(log: &Log, waited: &mut Waited) -> Result<(), ApiError> {
             readers::remove(log, &node, seen.revision).await?;
         }
     }
-    sessions::forget_departed(log).await
+    Ok(sessions::forget_departed(log).await?)
 }
 
 async fn trim_when_due(log: &Log) {
     let (mut ended, mut worked, mut was_janitor) = (Instant::now(), Duration::ZERO, false);
+    let mut undivided_until = Instant::now();
     loop {
         sleep(MIN_PAUSE).await;
         timeout(TICK, log.triggers.measured.notified()).await.unwrap_or_default();
@@ -305,17 +334,22 @@ async fn trim_when_due(log: &Log) {
             || !(sizes.large
                 || sizes.worth_trimming && log.triggers.requested.load(Ordering::Relaxed)
                 || ended.elapsed() > interval.max(TICK)
-                || ended.elapsed() > LIMIT_INTERVAL.max(9 * worked) && is_over_limit(log))
+                || ended.elapsed() > LIMIT_INTERVAL.max(9 * worked) && log.over_limit().next().is_some())
         {
             continue;
         }
         log.triggers.requested.store(false, Ordering::Relaxed);
         let (started, mut waited) = (Instant::now(), Waited::default());
-        let result = trim(log, &mut waited).await;
+        let mut result = trim(log, started >= undivided_until, &mut waited).await;
+        if let Err(TrimError::Worker(error)) = &result {
+            tracing::warn!(%error, "store: another node failed to copy a partition; trimming without it");
+            undivided_until = Instant::now() + UNDIVIDED_TIME;
+            result = trim(log, false, &mut waited).await;
+        }
         worked = started.elapsed().saturating_sub(waited.0);
         match result {
             Ok(()) => tracing::debug!(elapsed = ?started.elapsed(), ?worked, "store: log trimmed"),
-            Err(error) if is_conflict(&error) => {
+            Err(TrimError::Store(error)) if is_conflict(&error) => {
                 tracing::debug!("store: another node is trimming the log");
                 sleep(TICK).await;
             }

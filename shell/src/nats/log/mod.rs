@@ -47,8 +47,10 @@ mod bound;
 mod chunk;
 mod commit;
 mod copier;
+mod copy_job;
 pub(crate) mod core_janitor;
 mod cover;
+mod division;
 mod duty;
 mod eviction;
 mod export;
@@ -242,6 +244,9 @@ impl Log {
         tokio::spawn(readers::renew(Arc::clone(&log), revision));
         // Responds to each step of a trim with what this edge still needs.
         tokio::spawn(readers::acknowledge(Arc::clone(&log)));
+        // Copies partitions for a janitor on an edge.
+        let subject = copy_job::edge_subject(&log.state.options.root, &log.state.life);
+        tokio::spawn(copy_job::serve(log.writes.clone(), log.reads.clone(), subject));
         // Asks a core to be the janitor.
         tokio::spawn(duty::delegate(Arc::clone(&log)));
         Ok(log)

@@ -177,6 +177,11 @@ impl Names {
     pub fn queue_writer(&self) -> String {
         self.in_queues(&format!("{OWN}.writer"))
     }
+
+    /// The same for the workers that copy one partition.
+    pub fn partition_writer(&self, partition: Partition) -> String {
+        self.in_queues(&format!("{OWN}.writer.{}", partition.0))
+    }
 }
 
 #[cfg(test)]

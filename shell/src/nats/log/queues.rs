@@ -18,7 +18,8 @@ use super::chunk::{IndexEntry, SharedChunk, queue_key};
 use super::eviction::{LiveChunk, Summary, TenantQueues, fair_cap};
 use super::grouping::{FilterNumber, Planned, Window};
 use super::names::{Names, Streams, tenant_name};
-use super::records::{Amount, parse};
+use super::pack::{self, ANY_TENANT};
+use super::records::{Amount, Epoch, parse};
 use super::scan::Scan;
 use super::slice::Slice;
 use super::subscribers::Subscribers;
@@ -91,9 +92,21 @@ impl Transfer<'_> {
             .map(|shape| (shape.to_owned(), start_of(Shapes::from_iter([shape]))))
             .collect()
     }
+
+    /// The partition's subjects for [`Transfer::shapes`], each with the stream sequence after which to read it.
+    pub fn subjects(&self, names: &Names, epoch: &Epoch) -> BTreeMap<String, u64> {
+        let mut subjects = BTreeMap::new();
+        for (shape, start) in self.shapes() {
+            let before = start.in_stream().saturating_sub(1);
+            for subject in epoch.subjects(names, self.range.1.partition(), self.token, &shape) {
+                subjects.entry(subject).and_modify(|known| *known = before.min(*known)).or_insert(before);
+            }
+        }
+        subjects
+    }
 }
 
-/// The only writer of the queue bucket.
+/// Writes the offline queues, for the janitor or for one of its [workers](super::copy_job).
 pub(super) struct Queues {
     bucket: Fenced,
     /// Reads the bucket.
@@ -108,6 +121,8 @@ pub(super) struct Queues {
     bytes_since_check: u64,
     /// The tenants that lost messages to a size limit.
     limited_tenants: BTreeSet<String>,
+    /// A copy fails instead of adding more bytes than this.
+    room: u64,
 }
 
 impl Queues {
@@ -121,7 +136,17 @@ impl Queues {
             finished: BTreeMap::new(),
             bytes_since_check: 0,
             limited_tenants: BTreeSet::new(),
+            room: u64::MAX,
         }
+    }
+
+    pub fn adding_at_most(self, bytes: u64) -> Queues {
+        Queues { room: bytes, ..self }
+    }
+
+    /// Stores the pending changes.
+    pub async fn flush(&mut self) -> Result<(), ApiError> {
+        self.bucket.flush().await.map(drop)
     }
 
     /// Reads the index entries of a slice's tenants whose tokens match `tokens`, by token. The slice may end earlier.
@@ -244,6 +269,18 @@ impl Queues {
         self.bucket.push(Put::json(entry.subject(&self.names), entry)).await
     }
 
+    /// Like [`Queues::copy`], for the result of [`Transfer::subjects`].
+    pub async fn copy_from_log(
+        &mut self,
+        streams: &Streams,
+        copy: &Transfer<'_>,
+        subjects: BTreeMap<String, u64>,
+    ) -> Result<(), ApiError> {
+        let partition = copy.range.1.partition();
+        let scan = Scan::new(&streams.partition(partition), subjects, copy.range.1.in_stream());
+        self.copy(copy, scan, |page| pack::decode_all(partition, page, ANY_TENANT)).await
+    }
+
     /// Appends each message of `scan` to the queues whose subscribers still need it.
     pub async fn copy(
         &mut self,
@@ -305,6 +342,9 @@ impl Queues {
                 (IndexEntry { queue, time, shared: shared.clone(), ..entry }, owed.application)
             });
             let chunk = LiveChunk { keys: keys.collect(), unwritten: Some(messages) };
+            let room = self.room.checked_sub(chunk.stored_bytes());
+            self.room =
+                room.ok_or_else(|| ApiError::local("the offline queues have no room for the copy"))?;
             self.bytes_since_check += chunk.stored_bytes();
             self.tenants.entry(token.to_owned()).or_default().push(chunk);
         }
@@ -351,6 +391,35 @@ impl Queues {
         Ok(())
     }
 
+    /// Reads a tenant's stored chunks. `applications` are the queues of APPLICATION clients.
+    async fn read_tenant(
+        &self,
+        token: &str,
+        applications: &BTreeSet<String>,
+    ) -> Result<TenantQueues, ApiError> {
+        let entries = self.read_index(token, &mut Slice::default()).await?.into_values().flatten();
+        let chunks = self.by_chunk(entries.filter(|entry| !entry.deleted)).into_values().map(|entries| {
+            let keys = entries.into_iter().map(|entry| {
+                let application = applications.contains(&entry.queue);
+                (entry, application)
+            });
+            LiveChunk { keys: keys.collect(), unwritten: None }
+        });
+        Ok(TenantQueues::new(chunks.collect()))
+    }
+
+    /// Reads the index of a tenant of the current slice again, after workers have added chunks.
+    pub async fn reload(&mut self, token: &str, filters: &BTreeMap<String, Owed>) -> Result<(), ApiError> {
+        let applications = filters
+            .iter()
+            .filter(|(_, owed)| owed.application)
+            .map(|(filter, _)| queue_key(token, filter))
+            .collect();
+        let tenant = self.read_tenant(token, &applications).await?;
+        self.tenants.insert(token.to_owned(), tenant);
+        Ok(())
+    }
+
     /// Evicts the chunks that `remove` takes from a tenant. The index of a finished tenant is read again for that.
     async fn evict_from(
         &mut self,
@@ -362,15 +431,7 @@ impl Queues {
             return self.evict(evicted).await;
         };
         self.bucket.flush().await?;
-        let entries = self.read_index(token, &mut Slice::default()).await?.into_values().flatten();
-        let chunks = self.by_chunk(entries.filter(|entry| !entry.deleted)).into_values().map(|entries| {
-            let keys = entries.into_iter().map(|entry| {
-                let application = applications.contains(&entry.queue);
-                (entry, application)
-            });
-            LiveChunk { keys: keys.collect(), unwritten: None }
-        });
-        let mut tenant = TenantQueues::new(chunks.collect());
+        let mut tenant = self.read_tenant(token, &applications).await?;
         let evicted = remove(&mut tenant);
         self.finished.insert(token.to_owned(), tenant.summary());
         self.evict(evicted).await

@@ -144,14 +144,15 @@ impl Readers {
             .map(|(name, seen)| (name.clone(), Arc::clone(&seen.report)))
     }
 
-    /// The first running reader of the best link class.
-    pub fn best_connected(&self) -> Option<String> {
+    /// The name and process of each running reader of the best link class, sorted by name.
+    pub fn best_connected(&self) -> Vec<(String, String)> {
         let all = lock(&self.all);
         let running = all.iter().filter(|(_, seen)| seen.is_running());
+        let best = running.clone().filter_map(|(_, seen)| seen.report.link_class).min();
         running
-            .filter_map(|(name, seen)| Some((seen.report.link_class?, name)))
-            .min()
-            .map(|(_, name)| name.clone())
+            .filter(|(_, seen)| best.is_some() && seen.report.link_class == best)
+            .map(|(name, seen)| (name.clone(), seen.report.run.clone()))
+            .collect()
     }
 
     /// The amount that all edges have written to the untrimmed log, by tenant token.

@@ -51,6 +51,10 @@ pub(super) struct Sizes {
     pub step: f64,
     /// The bytes that offline queues may use.
     pub queue_budget: u64,
+    /// The part of that which is unused.
+    pub queue_room: u64,
+    /// The size of the log, in bytes.
+    pub logged: u64,
     pub largest: Contents,
 }
 
@@ -187,6 +191,14 @@ impl Log {
         amounts
     }
 
+    /// The tokens of the tenants whose stored messages exceed their limit.
+    pub(super) fn over_limit(&self) -> impl Iterator<Item = String> {
+        self.amounts()
+            .into_iter()
+            .filter(|(token, amount)| amount.bytes > self.limit_of(token))
+            .map(|(token, _)| token)
+    }
+
     /// A tenant's bytes and messages.
     pub(super) fn amount_of(&self, tenant: TenantId) -> (u64, u64) {
         let Ok(token) = self.token(tenant) else { return (0, 0) };
@@ -245,6 +257,11 @@ pub(super) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
         (bytes(retained), Contents::Retained),
         (bytes(state), Contents::Sessions),
     ];
+    // Sessions and retained messages cannot displace all queues; publishers are refused instead.
+    let queue_budget = (percent * BUCKETS)
+        .saturating_sub(bytes(state) + bytes(retained))
+        .max(limit / 4)
+        .min(own_limit(queues) / 3 * 2);
     let sizes = Sizes {
         large: logged > trim_at || partitions.iter().any(|info| bytes(info) > own_limit(info) / 3),
         worth_trimming: logged > min_trim,
@@ -252,11 +269,9 @@ pub(super) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
         largest: contents.into_iter().max().unwrap_or_default().1,
         step: ((percent * TRIM_STEP).max(TRIM_STEP_BYTES.min(free / 2)) as f64 / logged.max(1) as f64)
             .min(1.0),
-        // Sessions and retained messages cannot displace all queues; publishers are refused instead.
-        queue_budget: (percent * BUCKETS)
-            .saturating_sub(bytes(state) + bytes(retained))
-            .max(limit / 4)
-            .min(own_limit(queues) / 3 * 2),
+        queue_budget,
+        queue_room: queue_budget.saturating_sub(bytes(queues)),
+        logged,
     };
     *lock(&log.space.sizes) = sizes;
     let evictable = bytes(queues).saturating_sub(sizes.queue_budget);

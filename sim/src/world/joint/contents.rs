@@ -54,7 +54,7 @@ impl Joint {
     }
 
     fn queue_keys(&self) -> Vec<String> {
-        self.bucket("queues", |key, _| (key != "_sys.writer").then(|| key.to_owned()))
+        self.bucket("queues", |key, _| (!key.starts_with("_sys.writer")).then(|| key.to_owned()))
     }
 
     pub(super) fn outbox_entries(&self) -> Vec<String> {
