@@ -96,7 +96,7 @@ impl Intake {
         self.declared(tenant).is_some_and(|declared| declared.stream_of(filter).is_some())
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn stores_qos0(&self, tenant: TenantId, name: &str) -> bool {
         !self.stored_qos0.is_empty() && [None, Some(tenant)].iter().any(|of| self.matches(*of, name))
     }

@@ -7,6 +7,7 @@
 //! ```
 //! Numbers are little-endian. No MQTT property has the identifier 0, so a publisher cannot send an origin.
 
+use crate::ids::{ConnId, SessionUid};
 use crate::time::Wall;
 use alloc::vec::Vec;
 
@@ -48,15 +49,23 @@ impl<'a> Origin<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let (client_id, username) = (shortened(self.client_id), shortened(self.username.unwrap_or_default()));
         let len = |(kept, suffix): (&str, &str)| (kept.len() + suffix.len()) as u8;
-        let flags = if self.is_stored_qos0 { STORED_QOS_0 } else { 0 };
-        out.extend_from_slice(&[MARKER, flags, len(client_id), len(username)]);
-        out.extend_from_slice(&self.time.0.to_le_bytes()[..6]);
-        out.extend_from_slice(&self.serial.to_le_bytes());
+        let mut head = [MARKER; HEAD_BYTES];
+        (head[2], head[3]) = (len(client_id), len(username));
+        self.stamp(&mut head);
+        out.extend_from_slice(&head);
         for part in [client_id.0, client_id.1, username.0, username.1] {
             if !part.is_empty() {
                 out.extend_from_slice(part.as_bytes());
             }
         }
+    }
+
+    /// Writes the fields that differ between a publisher's messages.
+    #[inline(always)]
+    fn stamp(&self, head: &mut [u8; HEAD_BYTES]) {
+        head[1] = if self.is_stored_qos0 { STORED_QOS_0 } else { 0 };
+        head[4..10].copy_from_slice(&self.time.0.to_le_bytes()[..6]);
+        head[10..].copy_from_slice(&self.serial.to_le_bytes());
     }
 
     /// Reads the origin at the start of stored properties. `None` if they have none.
@@ -73,6 +82,40 @@ impl<'a> Origin<'a> {
             serial: serial(stored)?,
             is_stored_qos0: is_stored_qos0(stored),
         })
+    }
+}
+
+/// Builds the stored properties of the messages that clients publish. Consecutive messages of one connection reuse the
+/// encoded names.
+#[derive(Debug, Default)]
+pub(crate) struct PropsScratch {
+    bytes: Vec<u8>,
+    /// The publisher whose origin `bytes` starts with, and the length of that origin.
+    origin: Option<((ConnId, SessionUid), usize)>,
+}
+
+impl PropsScratch {
+    /// Starts properties without an origin.
+    pub fn start(&mut self) -> &mut Vec<u8> {
+        self.origin = None;
+        self.bytes.clear();
+        &mut self.bytes
+    }
+
+    /// Starts properties with an origin. A publisher's names never change.
+    #[inline(always)]
+    pub fn start_with(&mut self, publisher: (ConnId, SessionUid), origin: Origin<'_>) -> &mut Vec<u8> {
+        match (self.origin, self.bytes.first_chunk_mut::<HEAD_BYTES>()) {
+            (Some((known, len)), Some(head)) if known == publisher => {
+                origin.stamp(head);
+                self.bytes.truncate(len);
+            }
+            _ => {
+                origin.encode(self.start());
+                self.origin = Some((publisher, self.bytes.len()));
+            }
+        }
+        &mut self.bytes
     }
 }
 
@@ -152,5 +195,23 @@ mod tests {
         assert_eq!(origin.client_id.strip_suffix(CUT), Some(&*"é".repeat(126)));
         assert_eq!(origin.username, Some(origin.client_id));
         assert_eq!(counted_len(&stored), HEAD_BYTES + 2 * 255 - FREE_BYTES);
+    }
+
+    #[test]
+    fn reused_properties_keep_nothing_of_an_earlier_message_or_publisher() {
+        let mut scratch = PropsScratch::default();
+        for (serial, (idx, name)) in
+            (0..).zip([(0, "ann"), (0, "ann"), (1, "robert"), (0, "ann"), (0, "ann")])
+        {
+            let origin = Origin {
+                serial,
+                is_stored_qos0: serial % 2 == 0,
+                ..Origin::new(Wall(serial), name, Some(name))
+            };
+            let props = scratch.start_with((ConnId { idx, generation: 0 }, SessionUid(1)), origin);
+            assert_eq!((Origin::decode(props), split(props).1), (Some(origin), &[][..]));
+            props.extend_from_slice(&[1, 1]);
+        }
+        assert!(scratch.start().is_empty());
     }
 }

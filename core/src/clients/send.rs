@@ -23,7 +23,7 @@ use alloc::vec::Vec;
 
 impl Clients {
     /// Like `mark`, and also counts a PUBLISH for the connection's tenant.
-    #[inline]
+    #[inline(always)]
     fn mark_sent(dirty: &mut Vec<ConnId>, sent: &mut Vec<(TenantId, u64)>, conn: &mut Conn) {
         Clients::mark(dirty, conn);
         let tenant = conn.tenant();
@@ -187,21 +187,21 @@ impl Clients {
 
     /// Delivers a QoS 0 message without using the log, or drops and counts it.
     #[inline]
-    fn offer_qos0(
+    fn offer_qos0<'a>(
         &mut self,
         id: SessionId,
-        item: &mut Outgoing<'_>,
+        item: &mut Outgoing<'a>,
         grant: &Grant,
         restrictions: &Restrictions,
     ) {
-        let lost = Lost::parts(&item.parts, QoS::AtMostOnce);
+        let lost = |item: &Outgoing<'a>| Lost::parts(&item.parts, QoS::AtMostOnce);
         let Some(session) =
             self.sessions.get_mut(id.idx, id.generation).debug_expect("the caller has found the session")
         else {
             return;
         };
         let Some(conn_id) = session.conn() else {
-            self.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost);
+            self.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost(item));
             return;
         };
         let conn = self.conns.get_mut(conn_id.idx as usize).and_then(Option::as_mut);
@@ -219,7 +219,7 @@ impl Clients {
             || conn.is_slow(SHED_MIN_BYTES)
                 && restrictions.of(conn.tenant()).is_some_and(|tenant| tenant.output);
         if overtakes || !conn.is_online() || slow {
-            self.dropped_of(id, Role::Receiver, Drop::SlowConsumerQos0, &lost);
+            self.dropped_of(id, Role::Receiver, Drop::SlowConsumerQos0, &lost(item));
             return;
         }
         // A live message must queue after retained copies and after messages delayed by the tenant's rate
@@ -233,7 +233,7 @@ impl Clients {
             if session.feed().is_full(self.settings.queue_messages, self.settings.queue_bytes) {
                 let limited = conn.quota().waits_for_delivery();
                 let reason = if limited { Drop::RateLimited } else { Drop::SlowConsumerQos0 };
-                self.dropped_of(id, Role::Receiver, reason, &lost);
+                self.dropped_of(id, Role::Receiver, reason, &lost(item));
                 return;
             }
             let (message, pos) = (item.message(), None);
@@ -262,7 +262,7 @@ impl Clients {
         if put_publish(conn, &item.parts, item.shared.as_ref(), &head, self.now) {
             Clients::mark_sent(&mut self.dirty, &mut self.sent, conn);
         } else {
-            self.dropped_of(id, Role::Receiver, Drop::TooLargeForClient, &lost);
+            self.dropped_of(id, Role::Receiver, Drop::TooLargeForClient, &lost(item));
         }
     }
 

@@ -208,7 +208,7 @@ impl<'a> Props<'a> {
     }
 
     /// Reads the length prefix and the properties that it covers.
-    #[inline]
+    #[inline(always)]
     pub(super) fn read(r: &mut Reader<'a>, place: Place) -> Result<Props<'a>, Violation> {
         let len = r.varint()?;
         if len == 0 { Ok(Props::EMPTY) } else { Props::parse(r.take(len as usize)?, place) }

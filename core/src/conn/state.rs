@@ -622,7 +622,7 @@ impl Conn {
     }
 
     /// Appends the payload of a PUBLISH. A large one is not copied if its message is `shared`.
-    #[inline]
+    #[inline(always)]
     pub fn put_payload(&mut self, payload: &[u8], shared: Option<&Arc<Message>>) {
         match shared {
             Some(message) if payload.len() >= SHARE_FROM => {

@@ -20,7 +20,7 @@ use crate::field::{Added, put_skipped, take_default};
 use crate::ids::{ConnId, NodeId, SessionId, ShardIx, TenantId};
 use crate::intake::Intake;
 use crate::invariant::DebugExpect;
-use crate::origin::Origin;
+use crate::origin::{Origin, PropsScratch};
 use crate::peer::PeerMsg;
 use crate::peer::batch::{BATCHED_MAX, RouteBatch};
 use crate::pending::ops::{Op, Ops};
@@ -106,7 +106,7 @@ pub(crate) struct Context {
     /// Scratch space for topic matching.
     pub lists: Vec<ListId>,
     /// Scratch space for a message's origin and properties.
-    pub props: Vec<u8>,
+    pub props: Option<Box<PropsScratch>>,
     pub ops: Ops,
     pub wheel: Wheel<Timer>,
     /// Messages from this shard to itself.
@@ -168,7 +168,7 @@ impl Context {
             short_lease: Added::default(),
             drain_ends: Added::default(),
             serials: Added::default(),
-            props: Vec::new(),
+            props: None,
             resumable: Vec::new(),
             readmit: Vec::new(),
             effects: Vec::new(),
@@ -211,26 +211,6 @@ impl Context {
             Origin { serial, ..Origin::new(self.clients.now.wall, client_id, username) }.encode(&mut encoded);
         }
         encoded
-    }
-
-    /// Appends the origin of the message that a client has just published.
-    #[inline]
-    pub(crate) fn put_origin(
-        &mut self,
-        session: SessionId,
-        (serial, is_stored_qos0): (u64, bool),
-        out: &mut Vec<u8>,
-    ) {
-        let time = self.clients.now.wall;
-        let Some(session) = self.clients.live_session(session) else { return };
-        Origin {
-            time,
-            client_id: session.client_id(),
-            username: session.principal(),
-            serial,
-            is_stored_qos0,
-        }
-        .encode(out);
     }
 
     /// Begins a commit.
@@ -337,6 +317,7 @@ impl Context {
     }
 
     /// Whether another node holds a lease.
+    #[inline]
     pub(crate) fn has_other_nodes(&self) -> bool {
         self.membership.as_ref().is_some_and(|all| all.nodes().any(|node| node != all.config().node))
     }
@@ -403,6 +384,7 @@ impl Context {
     }
 
     /// Routes a message to another shard. Small messages are batched.
+    #[inline(always)]
     pub(crate) fn route_to(&mut self, to: ShardIx, item: &mut Outgoing<'_>) {
         if item.parts.payload.len() + item.parts.props.len() > BATCHED_MAX {
             let message = item.message();
@@ -421,7 +403,7 @@ impl Context {
     /// Sends a shard's batch, which must precede any other message to it.
     pub(crate) fn send_batch(&mut self, to: ShardIx) {
         let Some(batch) = self.batches.get_mut(to.0 as usize).filter(|b| !b.is_empty()) else { return };
-        let batch = alloc::boxed::Box::new(batch.take_all());
+        let batch = Box::new(batch.take_all());
         self.effects.push(Effect::Peer { to, msg: PeerMsg::Routes(batch) });
     }
 

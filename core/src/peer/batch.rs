@@ -95,20 +95,23 @@ impl RouteBatch {
     /// The messages, in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = MountedMessage<'_>> {
         let (mut topic_at, mut at) = (0, 0);
-        self.entries.iter().map(move |entry| {
-            let topic = Mount::new(entry.tenant).mount(&self.topics[topic_at..entry.topic_end]);
-            let content = Content {
-                qos: entry.qos,
-                retain: entry.retain,
-                expires: entry.expires,
-                publisher: entry.publisher,
-                props: &self.bytes[at..entry.props_end],
-                payload: &self.bytes[entry.props_end..entry.payload_end],
-            };
-            topic_at = entry.topic_end;
-            at = entry.payload_end;
-            MountedMessage::new(topic, content)
-        })
+        self.entries.iter().map(
+            #[inline(always)]
+            move |entry| {
+                let topic = Mount::new(entry.tenant).mount(&self.topics[topic_at..entry.topic_end]);
+                let content = Content {
+                    qos: entry.qos,
+                    retain: entry.retain,
+                    expires: entry.expires,
+                    publisher: entry.publisher,
+                    props: &self.bytes[at..entry.props_end],
+                    payload: &self.bytes[entry.props_end..entry.payload_end],
+                };
+                topic_at = entry.topic_end;
+                at = entry.payload_end;
+                MountedMessage::new(topic, content)
+            },
+        )
     }
 }
 

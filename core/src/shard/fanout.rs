@@ -60,6 +60,7 @@ fn delivery_work(item: &Outgoing<'_>) -> usize {
 impl Shard {
     /// Routes an unlogged message to local subscribers, interested shards and other nodes. Returns false only
     /// if it certainly has no subscriber.
+    #[inline(always)]
     pub(crate) fn route(&mut self, item: &mut Outgoing<'_>) -> bool {
         let clustered = self.cx.has_other_nodes();
         if clustered {
@@ -140,8 +141,6 @@ impl Shard {
     fn fan_out(&mut self, item: &mut Outgoing<'_>) -> bool {
         let mounted = if is_planted(Planted::MountForgotten) { 0 } else { item.parts.tenant.0 };
         let Some(tenant) = self.cx.tenants.get(mounted as usize) else { return false };
-        let mut lists = core::mem::take(&mut self.cx.lists);
-        lists.clear();
         let generation = tenant.index().generation();
         let topic = item.parts.topic;
         let cache = self.publisher_cache.as_mut();
@@ -149,10 +148,23 @@ impl Shard {
             Some(own) => own.lists(topic, generation),
             None => self.routes.lists(item.parts.tenant, topic, generation),
         };
-        let mut match_work = 0;
-        if let Some(&[only]) = known {
-            lists.push(only);
-        } else if let Some(known) = known {
+        // Most messages have at most one subscriber on a shard, and then there is nothing to charge or merge.
+        if let Some([]) = known {
+            return false;
+        }
+        if let Some(&[only]) = known
+            && let [sub] = tenant.index().list(only)
+            && let Target::Session(session) = sub.key.target()
+            && let Some(grant) =
+                grant_of(sub, &self.cx.clients.sessions, item.parts.publisher, item.parts.retain)
+        {
+            self.cx.clients.offer(session, item, &grant, &self.cx.restrictions);
+            self.cx.charge_rule_work();
+            return true;
+        }
+        let (mut lists, mut match_work) = (core::mem::take(&mut self.cx.lists), 0);
+        lists.clear();
+        if let Some(known) = known {
             lists.extend_from_slice(known);
         } else {
             let visited = tenant.index().matches(topic, &mut lists);
@@ -362,7 +374,7 @@ impl Shard {
 
 /// The delivery options of one subscription; `None` for the publisher's own message under No Local
 /// [MQTT-3.8.3-3].
-#[inline]
+#[inline(always)]
 fn grant_of(sub: &Sub, sessions: &Slab<Session>, publisher: SessionUid, retain: bool) -> Option<Grant> {
     if sub.no_local()
         && let Target::Session(id) = sub.key.target()

@@ -16,6 +16,7 @@ use crate::delivery::permissions::{self, Requester};
 use crate::identity::{CONNECTOR_PREFIX, RESERVED_PREFIX};
 use crate::ids::{ConnId, SessionId};
 use crate::message::{Message, MessageParts, QoS};
+use crate::origin::Origin;
 use crate::pending::ops::{InboundId, Op, RetainReservation};
 use crate::persistence;
 use crate::planted::{Planted, is_planted};
@@ -45,6 +46,7 @@ const fn violation(reason: Reason, why: &'static str, statement: &'static str) -
 
 /// Runs the checks that need only the packet and the settings. With `known`, the topic has already been
 /// validated.
+#[inline(always)]
 pub(crate) fn check_publish(
     settings: &Settings,
     publish: &Publish<'_>,
@@ -61,9 +63,10 @@ pub(crate) fn check_publish(
     if publish.retain && !settings.retain_available {
         return Err(violation(Reason::RETAIN_NOT_SUPPORTED, "RETAIN, but retain is off", "MQTT-3.2.2-14"));
     }
-    if publish.props.is_empty() {
-        return Ok(());
-    }
+    if publish.props.is_empty() { Ok(()) } else { check_props(settings, publish, topic) }
+}
+
+fn check_props(settings: &Settings, publish: &Publish<'_>, topic: &str) -> Result<(), Violation> {
     if publish.props.subscription_id().is_some() {
         return Err(violation(
             Reason::PROTOCOL_ERROR,
@@ -103,13 +106,15 @@ impl Shard {
         publish: &Publish<'_>,
     ) -> Result<(), Violation> {
         self.cx.clients.counters.publish_in += 1;
-        match publish.props.topic_alias() {
-            None => self.publish_to_topic(id, session, publish, publish.topic),
+        let aliased;
+        let topic = match publish.props.topic_alias() {
+            None => publish.topic,
             Some(alias) => {
-                let topic = self.resolve_alias(id, alias, publish.topic)?;
-                self.publish_to_topic(id, session, publish, &topic)
+                aliased = self.resolve_alias(id, alias, publish.topic)?;
+                &aliased
             }
-        }
+        };
+        self.publish_to_topic(id, session, publish, topic)
     }
 
     fn resolve_alias(&mut self, id: ConnId, alias: u16, topic: &str) -> Result<String, Violation> {
@@ -242,27 +247,30 @@ impl Shard {
             self.deny(id, version, publish, verdict);
             return Ok(());
         }
-        let mut props = core::mem::take(&mut self.cx.props);
-        props.clear();
-        if self.cx.intake.adds_origin() {
+        let mut scratch = self.cx.props.take().unwrap_or_default();
+        let props = if self.cx.intake.adds_origin() {
             let is_stored_qos0 =
                 publish.qos == QoS::AtMostOnce && self.cx.intake.stores_qos0(mount.tenant(), topic);
             let serial = self.publisher_cache.get_or_insert_default().next_serial(|| self.cx.first_serial());
-            self.cx.put_origin(session_id, (serial, is_stored_qos0), &mut props);
-        }
+            let Some(session) = self.cx.clients.live_session(session_id) else { return Ok(()) };
+            let origin = Origin::new(wall, session.client_id(), session.principal());
+            scratch.start_with((id, uid), Origin { serial, is_stored_qos0, ..origin })
+        } else {
+            scratch.start()
+        };
         if !publish.props.is_empty() {
-            publish.props.forwardable(&mut props);
+            publish.props.forwardable(props);
         }
         let content = Content {
             qos: publish.qos,
             retain: publish.retain,
             expires: expiry.map(|secs| wall.after_secs(u64::from(secs))),
             publisher: uid,
-            props: &props,
+            props,
             payload: publish.payload,
         };
         self.accept(id, session_id, publish.packet_id, MountedMessage::new(mount.mount(topic), content));
-        self.cx.props = props;
+        self.cx.props = Some(scratch);
         Ok(())
     }
 
@@ -285,6 +293,7 @@ impl Shard {
         self.ack_in_order(id, kind, packet_id, AckState::Ready(reason));
     }
 
+    #[inline]
     fn ack_in_order(&mut self, id: ConnId, kind: AckKind, packet_id: u16, state: AckState) {
         let Some(conn) = self.cx.clients.live_conn(id) else { return };
         if conn.acks().is_empty() {
@@ -328,7 +337,18 @@ impl Shard {
 
     /// Whether matching the topic visits too many nodes of this shard's indexes. The matches are cached for
     /// the later steps, so a repeat of the connection's last topic costs two comparisons.
+    #[inline(always)]
     pub(crate) fn is_over_match_budget(&mut self, topic: TenantTopic<'_>, qos: QoS) -> bool {
+        let tenant = self.cx.tenants.get(topic.tenant().0 as usize);
+        let is_cached = tenant.zip(self.publisher_cache.as_ref()).is_some_and(|(tenant, cache)| {
+            cache.has_lists(tenant.index().generation())
+                && (tenant.durable().is_empty() || cache.has_durable(tenant.durable().generation()))
+        });
+        !is_cached && self.match_exceeds_budget(topic, qos)
+    }
+
+    /// Matches the topic in the indexes whose results are not cached.
+    fn match_exceeds_budget(&mut self, topic: TenantTopic<'_>, qos: QoS) -> bool {
         let may_log = self.may_log(topic, qos);
         let (tenant, topic) = (topic.tenant(), topic.local());
         let budget = self.cx.clients.settings.max_match_nodes;
@@ -403,9 +423,8 @@ impl Shard {
             self.cx.clients.dropped_of(session_id, Role::Publisher, Drop::OfflineLimit, &lost);
             log = false;
         }
-        let persistent =
-            self.cx.clients.session(session_id).is_some_and(|s| s.is_persistent() && s.is_stored());
-        let durable_id = parts.qos == QoS::ExactlyOnce && persistent;
+        let durable_id = parts.qos == QoS::ExactlyOnce
+            && self.cx.clients.session(session_id).is_some_and(|s| s.is_persistent() && s.is_stored());
         // A stored packet ID must be committed with its message, or a retry could deliver the message twice.
         if !(log || parts.retain || follows_append || durable_id) {
             if parts.qos == QoS::ExactlyOnce
@@ -555,7 +574,7 @@ impl Shard {
     }
 
     /// Whether such messages are stored for offline sessions.
-    #[inline]
+    #[inline(always)]
     fn may_log(&self, topic: TenantTopic<'_>, qos: QoS) -> bool {
         qos > QoS::AtMostOnce
             || self.cx.clients.settings.keep_qos0
