@@ -152,6 +152,14 @@ impl StoreHandle {
         }
     }
 
+    /// One tenant's entry of [`StoreHandle::log_use`], at a cost that does not grow with their number.
+    pub(crate) fn log_use_of(&self, tenant: TenantId) -> LogUse {
+        match self {
+            StoreHandle::Own(store) => store.log_use_of(tenant),
+            StoreHandle::Shared(store) => store.log().map(|log| log.use_of(tenant)).unwrap_or_default(),
+        }
+    }
+
     /// Whether to pause reading from publishers.
     #[must_use]
     pub fn is_congested(&self) -> bool {

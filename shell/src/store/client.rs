@@ -28,6 +28,12 @@ pub struct LogUse {
     pub observed: u64,
 }
 
+impl LogUse {
+    const fn of(tenant: &super::index::tenants::Tenant) -> LogUse {
+        LogUse { bytes: tenant.bytes, enforced: tenant.hits.0, observed: tenant.hits.1 }
+    }
+}
+
 /// The shards' handle to a store. No call blocks on the disk.
 #[derive(Clone)]
 pub struct StoreClient {
@@ -161,11 +167,13 @@ impl StoreClient {
     pub fn log_use(&self) -> BTreeMap<String, LogUse> {
         let index = self.shared.index();
         let used = index.tenants.iter().filter(|t| t.bytes > 0 || t.limit.is_some());
-        used.map(|t| {
-            let (enforced, observed) = t.hits;
-            (t.name.to_string(), LogUse { bytes: t.bytes, enforced, observed })
-        })
-        .collect()
+        used.map(|t| (t.name.to_string(), LogUse::of(t))).collect()
+    }
+
+    /// One tenant's entry of [`StoreClient::log_use`].
+    pub(crate) fn log_use_of(&self, tenant: TenantId) -> LogUse {
+        let tenants = &self.shared.index().tenants;
+        tenants.slot_of(tenant).map(|slot| LogUse::of(tenants.get(slot))).unwrap_or_default()
     }
 
     /// Whether to pause reading from publishers: the queue is more than half full, or too many changes await a

@@ -136,7 +136,7 @@ impl LimitChange {
 }
 
 /// A tenant's usage and limit hits, summed over this node's shards, and its use of the log.
-async fn usage(admin: &Admin, tenant: &str, id: TenantId) -> Result<(TenantUsage, LogUse), Problem> {
+async fn usage(admin: &Admin, id: TenantId) -> Result<(TenantUsage, LogUse), Problem> {
     // `desk` is the RPC client for this node's shards; `ask_all` returns one response per shard.
     let answers = admin.desk.ask_all(&Ask::Limits { tenant: id }).await.map_err(|_| Problem::slow())?;
     let mut sum = TenantUsage::default();
@@ -144,12 +144,12 @@ async fn usage(admin: &Admin, tenant: &str, id: TenantId) -> Result<(TenantUsage
         let Answer::Limits(part) = reply else { return Err(Problem::missing("tenant")) };
         sum.add(&part);
     }
-    Ok((sum, admin.control.log_use(tenant)))
+    Ok((sum, admin.control.store().log_use_of(id)))
 }
 
 /// All limits of a tenant, in the order of the table.
 async fn all(admin: &Admin, tenant: &str, id: TenantId) -> Result<Vec<LimitView>, Problem> {
-    let (usage, log) = usage(admin, tenant, id).await?;
+    let (usage, log) = usage(admin, id).await?;
     let limits = admin.control.limits_of(tenant);
     let rows = Row::all().map(|row| view(admin, &limits, (&usage, &log), tenant, row));
     Ok(rows.chain(ShareLimit::ALL.map(|limit| share_limits::view(admin, tenant, id, limit))).collect())
@@ -161,7 +161,7 @@ async fn one(admin: &Admin, tenant: &str, id: TenantId, key: LimitKey) -> Result
         LimitKey::Row(row) => row,
         LimitKey::Share(limit) => return Ok(share_limits::view(admin, tenant, id, limit)),
     };
-    let (usage, log) = usage(admin, tenant, id).await?;
+    let (usage, log) = usage(admin, id).await?;
     Ok(view(admin, &admin.control.limits_of(tenant), (&usage, &log), tenant, row))
 }
 

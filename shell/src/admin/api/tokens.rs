@@ -149,8 +149,10 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
             {
                 let state = admin.state();
                 batch.put(&state, object)?;
-                for stored in state.tokens.values().filter(|stored| replaces && stored.value.bootstrap) {
-                    batch.delete(&stored.value);
+                if replaces {
+                    for stored in state.tokens.values().filter(|stored| stored.value.bootstrap) {
+                        batch.delete(&stored.value);
+                    }
                 }
             }
             admin.commit(batch).await?;

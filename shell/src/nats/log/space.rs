@@ -207,6 +207,17 @@ impl Log {
         (amount.bytes, amount.count)
     }
 
+    /// Adds how often a tenant has hit its limit to its stored `bytes`.
+    fn with_hits(&self, token: &str, bytes: u64) -> LogUse {
+        let enforced = self.trim.borrow().enforced.get(token).copied().unwrap_or(0);
+        let observed = lock(&self.space.observed).get(tenant_name(token)).map_or(0, |(_, hits)| *hits);
+        LogUse { bytes, enforced, observed }
+    }
+
+    pub(crate) fn use_of(&self, tenant: TenantId) -> LogUse {
+        self.token(tenant).map(|token| self.with_hits(&token, self.amount_of(tenant).0)).unwrap_or_default()
+    }
+
     pub(super) fn usage(&self) -> BTreeMap<String, LogUse> {
         let mut usage: BTreeMap<String, LogUse> =
             lock(&self.space.limits).keys().map(|name| (name.clone(), LogUse::default())).collect();
@@ -215,8 +226,7 @@ impl Log {
         }
         for (name, used) in &mut usage {
             let token = lock(&self.tenants).current(name);
-            used.enforced = self.trim.borrow().enforced.get(&token).copied().unwrap_or(0);
-            used.observed = lock(&self.space.observed).get(name).map_or(0, |(_, hits)| *hits);
+            *used = self.with_hits(&token, used.bytes);
         }
         usage
     }
