@@ -140,7 +140,7 @@ fn a_tenant_that_fills_the_store_with_a_backlog_is_refused_alone() {
     let (broker, api) = start(SMALL_STORE);
     assert!(fill_backlog(&broker, "a") > 10.0);
     for viewer in [&api, &api.for_tenant("a")] {
-        assert_contains(&alarms(viewer, "storage"), &["its share of the store", "store.max_bytes"]);
+        assert_contains(&alarms(viewer, "storage"), &["no room for the tenant", "store.max_bytes"]);
     }
     assert_eq!(alarms(&api.for_tenant("b"), "storage"), "");
     // What b consumes is reclaimed, so it can write more than the space that is left.
