@@ -58,3 +58,12 @@ fn a_will_without_room_does_not_keep_its_expired_session_in_the_store() {
     node.advance_ms(11_000);
     assert_eq!(sessions_and_drops(&node), (1, 1));
 }
+
+#[test]
+fn the_will_of_a_session_that_a_failed_clean_start_ends_is_counted() {
+    let mut node = with_unstorable_will(5);
+    node.message_refusal = Some(Refusal::Unavailable);
+    let device = node.try_connect(Version::V5, "device", 0);
+    assert_eq!(node.take(device)[0][3], 0x88);
+    assert_eq!(sessions_and_drops(&node).1, 1);
+}

@@ -351,6 +351,10 @@ impl Shard {
                 if still {
                     self.refuse_admission(id, reason);
                 }
+                // The session that a clean start has ended cannot take its will back.
+                if !connecting.present && *result != CommitResult::Unknown {
+                    self.drop_messages(&connecting.fallback, &connecting.admission.client_id);
+                }
                 // After a timeout, the previous will may have been published by the same commit.
                 let previous = connecting.previous.filter(|_| *result != CommitResult::Unknown);
                 self.connect_failed(connecting.session, connecting.present, previous);
