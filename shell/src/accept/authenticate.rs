@@ -161,7 +161,7 @@ impl Authenticator {
         let answer = self.ban_if_flapping(config, &client_id, answer, now, &mut trail);
         if matches!(answer, AuthAnswer::Refuse { .. }) {
             self.record_for_tenant(
-                listener,
+                origin,
                 Attempt::new(&client_id, user.as_deref(), ip, trail.said),
                 trail.owner,
                 now,
@@ -172,13 +172,16 @@ impl Authenticator {
 
     /// Determines the tenant of a refused login and records it for that tenant's admins. Recording runs in a separate task,
     /// because its duration depends on the tenant, which the response time must not reveal.
-    fn record_for_tenant(&self, listener: &Listener, attempt: Attempt, owner: Option<Owner>, now: Now) {
-        let tenant = match (owner, &listener.tenant) {
+    fn record_for_tenant(&self, origin: Origin<'_>, attempt: Attempt, owner: Option<Owner>, now: Now) {
+        let tenant = match (owner, &origin.listener.tenant) {
             (Some(Owner::Tenant(name)), _) => Some(name),
             (Some(Owner::Default) | None, Some(name)) => Some(name.clone()),
             (Some(Owner::Default), None) => self.default_tenant.clone(),
-            // The user is unknown, but its name may start with its tenant's.
-            (None, None) => attempt.user.as_deref().and_then(|user| Some(user.split_once(':')?.0.to_owned())),
+            // The user is unknown, but the host name or the start of the user name may be its tenant's.
+            (None, None) => origin
+                .host_tenant()
+                .or_else(|| Some(attempt.user.as_deref()?.split_once(':')?.0))
+                .map(str::to_owned),
         };
         self.record_refusal(tenant, attempt, now);
     }

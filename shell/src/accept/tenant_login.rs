@@ -19,7 +19,7 @@ pub(super) struct Origin<'a> {
 }
 
 impl<'a> Origin<'a> {
-    fn host_tenant(self) -> Option<&'a str> {
+    pub fn host_tenant(self) -> Option<&'a str> {
         self.tls?.host_tenant()
     }
 }

@@ -152,6 +152,17 @@ fn a_host_name_restricts_a_login_but_grants_no_tenant() {
 }
 
 #[test]
+fn an_unknown_client_that_is_refused_under_a_host_name_is_listed_for_its_tenant() {
+    let broker = start(CONFIG);
+    let acme = Api::bootstrap(&broker).for_tenant("acme");
+    for login in [("mistyped", "password"), ("foreign", token("other", "other").as_str())] {
+        assert_eq!(tenant_of(&broker, ACME, "", login), "");
+        broker
+            .until("the refusal", || acme.get("/api/v1/tenants/acme/logins/refused").text.contains(login.0));
+    }
+}
+
+#[test]
 fn a_rule_binds_an_operator_ca_to_its_tenant() {
     let mut broker = pki::start(
         &format!(
