@@ -10,6 +10,7 @@ use super::generations::read_epoch;
 use super::records::Generation;
 use crate::nats::api::ApiError;
 use crate::nats::shared::lock;
+use crate::shares::{Turn, Turns};
 use futures_util::future::try_join_all;
 use mast_core::ids::TenantId;
 use mast_core::store::partitioned::ALL_TOPICS;
@@ -17,7 +18,7 @@ use mast_core::store::position::{Partition, Position, Seq};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 /// The longest time between fences. They keep the position of an idle feed recent.
@@ -26,8 +27,10 @@ const FENCE_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_FENCE_DELAY: Duration = Duration::from_millis(300);
 /// With more filters than this, a barrier waits for all messages of their tenant.
 const MAX_FILTERS: usize = 32;
-/// The most lookups that the barriers of an edge run at a time.
+/// The most lookups that the barriers of an edge run at a time. One tenant can have half of them.
 const MAX_LOOKUPS: usize = 256;
+/// The most lookups that wait or run. Beyond its tenant's share of them, a barrier waits for the fence.
+const MAX_QUEUED_LOOKUPS: usize = 16_384;
 
 /// Requests to wait until everything that was acknowledged earlier has been announced here.
 pub(super) struct Barriers {
@@ -35,13 +38,15 @@ pub(super) struct Barriers {
     requested: Notify,
     /// The current fence is overdue.
     lagging: watch::Sender<bool>,
-    lookups: Semaphore,
+    lookups: Arc<Turns>,
 }
 
 impl Default for Barriers {
     fn default() -> Barriers {
         let (waiting, requested, lagging) = Default::default();
-        Barriers { waiting, requested, lagging, lookups: Semaphore::new(MAX_LOOKUPS) }
+        let lookups =
+            Turns::new(&Arc::default(), "lookups", (MAX_LOOKUPS, MAX_LOOKUPS / 2), MAX_QUEUED_LOOKUPS);
+        Barriers { waiting, requested, lagging, lookups }
     }
 }
 
@@ -61,6 +66,10 @@ impl Barriers {
         self.requested.notify_one();
         passed.await.map_err(|_| ApiError::closed())
     }
+
+    async fn lookup_turn(&self, token: &str) -> Result<Turn, ApiError> {
+        self.lookups.wait(token).await.map_err(|_| ApiError::retry("the tenant has too many lookups"))
+    }
 }
 
 /// The last message of each subject that holds messages of the filters. Fails if the partition is closed, because later
@@ -72,16 +81,16 @@ async fn last_messages(
     filters: Vec<&str>,
 ) -> Result<Vec<Seq>, ApiError> {
     // The feed may not have reached the epoch that lists the newest packs.
-    let permit = log.barriers.lookups.acquire().await;
+    let turn = log.barriers.lookup_turn(token).await?;
     let (epoch, api) = (read_epoch(log, partition).await?, &log.reads.partition(partition));
-    drop(permit);
+    drop(turn);
     if epoch.closed {
         return Err(ApiError::retry("the partition is closed"));
     }
     let subjects: BTreeSet<String> =
         filters.iter().flat_map(|filter| epoch.subjects(log.names(), partition, token, filter)).collect();
     let look_up = |subject: String| async move {
-        let _permit = log.barriers.lookups.acquire().await;
+        let _turn = log.barriers.lookup_turn(token).await?;
         Ok(Seq::through(partition, api.last_sequence_by_relay(&subject).await?))
     };
     try_join_all(subjects.into_iter().map(look_up)).await
@@ -162,5 +171,20 @@ pub(super) async fn serve(log: Arc<Log>) {
             sleep(Duration::from_millis(10)).await;
         }
         waiting.into_iter().for_each(|waiter| waiter.send(()).unwrap_or_default());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt as _;
+
+    #[test]
+    fn one_tenants_lookups_do_not_delay_anothers() {
+        let barriers = Barriers::default();
+        let start = |token| barriers.lookup_turn(token).now_or_never()?.ok();
+        let running = Vec::from_iter((0..2 * MAX_LOOKUPS).filter_map(|_| start("noisy")));
+        assert_eq!(running.len(), MAX_LOOKUPS / 2);
+        assert!(start("quiet").is_some());
     }
 }
