@@ -203,6 +203,13 @@ impl Driver {
                     tracing::info!(%peer, "session taken over by another connection");
                 });
             }
+            LogEvent::StoreTrouble { what, outcome: "full" } => (self.setup.log)("store full", &|| {
+                tracing::warn!(
+                    what,
+                    outcome = "full",
+                    "not stored: no room; `mast status` names the refused tenants"
+                );
+            }),
             LogEvent::StoreTrouble { what, outcome } => (self.setup.log)("store trouble", &|| {
                 tracing::error!(what, outcome, "not stored");
             }),

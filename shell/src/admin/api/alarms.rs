@@ -7,10 +7,13 @@ use crate::admin::alarm_history::{self, Alarm, PastAlarm};
 use crate::admin::{Admin, history, usage};
 use crate::config::share_limits::ShareLimit;
 use crate::model::problem::Problem;
-use axum::middleware::from_fn_with_state;
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use mast_core::tenant::limits::Row;
 use serde::Serialize;
+use serde_json::Value;
+use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use utoipa_axum::router::UtoipaMethodRouterExt;
@@ -34,8 +37,22 @@ struct PastAlarmView {
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new()
-        .routes(routes!(alarms).layer(from_fn_with_state(handle.clone(), nodes::merged)))
+        .routes(routes!(alarms).layer(from_fn_with_state(handle.clone(), of_all_edges)))
         .routes(routes!(alarm_history))
+}
+
+async fn of_all_edges(State(handle): State<AdminHandle>, request: Request, next: Next) -> Response {
+    nodes::gather_from_edges(&handle, request, next, add_new_alarms).await
+}
+
+/// Adds another edge's page. Several edges raise the same alarm for a tenant, which is listed once.
+fn add_new_alarms(all: &mut Value, part: &Value) {
+    let Value::Array(mut items) = all["items"].take() else { return };
+    let known = HashSet::<Value>::from_iter(items.iter().cloned());
+    items.extend(
+        part["items"].as_array().into_iter().flatten().filter(|alarm| !known.contains(alarm)).cloned(),
+    );
+    (all["total"], all["items"]) = (items.len().into(), items.into());
 }
 
 fn of_tenant(kind: &str, critical: bool, (tenant, subject): (&str, String), message: String) -> Alarm {
@@ -244,4 +261,22 @@ async fn alarm_history(caller: Caller, Params(query): Params<TenantPart>) -> Res
     }));
     views.sort_by(|a, b| a.0.cmp(&b.0));
     Ok(answer(200, &page_of(views.into_iter(), &part)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn an_alarm_that_two_edges_raise_is_listed_once() {
+        let page = |tenants: &[&str]| {
+            let alarm =
+                |tenant: &&str| of_tenant("storage", true, (tenant, (*tenant).to_owned()), String::new());
+            json!(Page::whole(tenants.iter().map(alarm).collect()))
+        };
+        let mut all = page(&["a", "b"]);
+        add_new_alarms(&mut all, &page(&["b", "c"]));
+        assert_eq!(all, page(&["a", "b", "c"]));
+    }
 }

@@ -107,7 +107,7 @@ impl StreamView {
         if self.max_bytes > 0 && self.bytes.saturating_mul(100) / self.max_bytes >= NEARLY_FULL_PERCENT {
             let percent = self.bytes.saturating_mul(100) / self.max_bytes;
             problems.push(format!(
-                "the stream uses {percent} % of cluster.max_bytes; the largest tenants are refused from about 80 %: \
+                "the store uses {percent} % of cluster.max_bytes; the largest tenants are refused from about 80 %: \
                  raise it, or limit their log_bytes and retained_bytes"
             ));
         }

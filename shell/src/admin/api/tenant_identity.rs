@@ -76,7 +76,10 @@ fn view(admin: &Admin, Stored { value: object, revision }: &Stored<IdentityObjec
     let (identities, now) = (admin.control.auth.identities(), admin.now());
     let active = identities.get(&object.tenant, object.part);
     let expires = active.as_ref().and_then(Prepared::expires).map(|at| at.0);
-    let mut warnings = vec![(expires.is_some_and(|at| at <= now), "the certificate has expired")];
+    let mut warnings = vec![
+        (expires.is_some_and(|at| at <= now), "the certificate has expired"),
+        (object.is_pending(), "the host name is not served until the operator runs `mast host approve`"),
+    ];
     match &active {
         Some(Prepared::Ca(ca)) => warnings.extend([
             (
