@@ -33,7 +33,7 @@ const EXTRA_SEEDS: [u64; 3] = [27, 72, 1651];
 
 #[test]
 fn seeds_that_exposed_bugs_pass() {
-    run_all([144, 175, 182, 407, 627, 726, 763, 1012, 1293, 1739]);
+    run_all([144, 175, 182, 407, 627, 726, 763, 1012, 1293, 1739, 800_340, 800_478]);
 }
 
 #[test]
@@ -75,12 +75,12 @@ fn every_injected_bug_is_found() {
         let (start, oracle) = match bug {
             ClusterBug::PurgeBeforeCopy => (1, "no acknowledged loss"),
             ClusterBug::InFlightNotOwed => (6, "no acknowledged loss"),
-            ClusterBug::TenantTokenReused => (48, "origin"),
-            ClusterBug::GroupStartNotStored => (79, "shared groups"),
-            ClusterBug::FaultOutlivesCommit => (48, "liveness"),
+            ClusterBug::TenantTokenReused => (52, "origin"),
+            ClusterBug::GroupStartNotStored => (89, "shared groups"),
+            ClusterBug::FaultOutlivesCommit => (52, "liveness"),
             ClusterBug::KeyHolderIgnored => (0, "key order"),
             ClusterBug::ReplayGoesLiveEarly => (1, "replay"),
-            ClusterBug::TakeoverShownOffline => (3, "presence"),
+            ClusterBug::TakeoverShownOffline => (4, "presence"),
             other => panic!("choose a seed for {other:?}"),
         };
         let output = Command::new(env!("CARGO_BIN_EXE_mast-sim"))

@@ -10,7 +10,7 @@ use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact, Uid};
 use crate::ledger::{DeliveryTracker, Known, SubFacts};
 use mast_core::authz::Access;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An ordered stream: receiver, its session's incarnation, publisher, topic, publish QoS and delivery QoS.
 type Stream = (usize, u32, usize, String, u8, u8);
@@ -20,6 +20,8 @@ type Stream = (usize, u32, usize, String, u8, u8);
 pub struct Order {
     /// The sequence number and UID of each stream's latest delivery.
     last: BTreeMap<Stream, (u32, Uid)>,
+    /// By receiver, the messages that are in order only if a storage limit deleted their first copies.
+    late_resends: BTreeMap<usize, BTreeSet<Uid>>,
 }
 
 impl Oracle for Order {
@@ -32,7 +34,16 @@ impl Oracle for Order {
         self.check_delivery(delivery, ledger)
     }
 
-    fn at_rest(&mut self, _: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
+    fn at_rest(&mut self, ledger: &DeliveryTracker, state: &FinalState) -> Result<(), String> {
+        for (client, late) in &self.late_resends {
+            let receiver = &ledger.clients[*client];
+            let counted = state.trimmed_for(receiver.tenant, &receiver.name, ledger);
+            if counted < late.len() as u64 {
+                return Err(format!(
+                    "client {client}: {late:?} came late, but only {counted} were counted as deleted"
+                ));
+            }
+        }
         Ok(())
     }
 }
@@ -114,6 +125,11 @@ impl Order {
             // the first copies, or if it refuses one and that PUBACK is lost.
             if (ledger.store_failed || ledger.offline_limited) && (publication.sends > 1 || earlier.sends > 1)
             {
+                return Ok(());
+            }
+            // A storage limit may have deleted the first copy. `at_rest` checks that the broker has counted such a loss.
+            if ledger.log_was_cut && publication.sends > 1 {
+                self.late_resends.entry(delivery.client).or_default().insert(uid);
                 return Ok(());
             }
             // A message that was denied when first sent may be allowed when it is resent.

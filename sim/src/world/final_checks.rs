@@ -205,8 +205,10 @@ impl World {
         }
         if self.joint.as_ref().is_some_and(joint::Joint::may_have_lost_claims) {
             // An abandoned connection can then outlive its takeover (docs/cluster-failures.md), so close those too.
+            // That includes the ones whose client has vanished, because it may have had no Keep Alive.
             for link in 0..self.links.len() {
-                if !self.links[link].open && !self.links[link].dead {
+                if !self.links[link].open {
+                    self.links[link].dead = false;
                     self.send_fin(link, true);
                 }
             }
