@@ -123,10 +123,10 @@ fn a_throttling_or_failing_target_causes_no_dead_letter_but_an_alarm() {
             &sh(&broker, "mast connector list; mast session find connector").replace('\n', " "),
             &[" 1500 "],
         );
-        assert_eq!(
-            api.get("/api/v1/tenants/default/clients?search=connector").ok()["items"][0]["backlog"],
-            1500
-        );
+        // A busy broker leaves out a count that takes too long.
+        broker.until("the backlog in the client list", || {
+            api.get("/api/v1/tenants/default/clients?search=connector").ok()["items"][0]["backlog"] == 1500
+        });
         down.store(false, Ordering::SeqCst);
         until_counts(&broker, &api, 1500, 0);
         assert!(stored.lock().expect("a lock").len() <= 1501);
