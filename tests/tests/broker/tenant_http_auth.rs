@@ -179,8 +179,9 @@ fn only_allowed_logins_are_cached_and_only_for_identical_requests() {
     assert_eq!(server.seen().len(), 1);
     assert_eq!(broker.metric("mast_http_auth_total{reason=\"cached\"}"), 1.0);
     // Every field of the request is part of the cache key.
-    Connect::v5("c").login("u", "q").open(&broker).ping();
-    Connect::v5("c").login("v", "p").open(&broker).ping();
+    // A session belongs to one user, so it must end before another user takes its client ID.
+    Connect::v5("c").login("u", "q").open(&broker).disconnect();
+    Connect::v5("c").login("v", "p").open(&broker).disconnect();
     Connect::v5("d").login("u", "p").open(&broker).ping();
     Connect::v311("c").login("u", "p").open(&broker).ping();
     good().resume().open(&broker).ping();

@@ -211,7 +211,7 @@ fn a_revoked_certificate_is_refused_once_the_crl_is_reloaded() {
     let tls = |pair: &Pair| {
         certs::connect(&certs::client_config(&authority.pem, Some(pair)), ws::tcp(broker.at(8883)))
     };
-    Connect::v5("c").open_on(tls(&lost)).ping();
+    Connect::v5("lost").open_on(tls(&lost)).ping();
     broker.write("revoked.pem", &authority.revocations(&[7]));
     assert!(broker.reload());
     let mut stream = tls(&lost);

@@ -419,8 +419,9 @@ fn a_reload_applies_limits_and_usage_counts_survive_a_crash() {
     refuses(&broker);
     let usage =
         |limit: &str| broker.metric(&format!("mast_tenant_usage{{tenant=\"default\",limit=\"{limit}\"}}"));
-    broker.until("usage is shown", || usage("persistent_sessions") == 2.0);
-    assert_eq!((usage("subscriptions"), usage("retained_messages")), (2.0, 2.0));
+    broker.until("usage is shown", || {
+        (usage("persistent_sessions"), usage("subscriptions"), usage("retained_messages")) == (2.0, 2.0, 2.0)
+    });
 }
 
 #[test]

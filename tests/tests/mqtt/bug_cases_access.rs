@@ -192,8 +192,8 @@ fn bo_35_offline_queue_limits_apply_and_payloads_are_stored_once() {
     assert!(after < before + 128 * MIB, "{before} -> {after}");
     for n in [0, sessions - 1] {
         let mut s = connect(n).open(&broker);
+        let mut count = s.messages(10).len();
         s.collect_publishes();
-        let mut count = 0;
         loop {
             let batch = s.take_publishes();
             if batch.is_empty() {
@@ -299,9 +299,13 @@ fn bo_47_wildcard_subscriptions_deliver_only_topics_that_the_acl_allows() {
     }
     p.publish("a/1", "live", 1);
     p.publish("b/1", "live", 1);
-    reader.collect_publishes();
-    let got = reader.take_publishes();
-    assert!(!got.is_empty() && got.iter().all(|m| m.topic == "a/1"), "{got:?}");
+    let mut got = vec![reader.expect_publish()];
+    broker.until("the live message", || {
+        reader.collect_publishes();
+        got.extend(reader.take_publishes());
+        got.iter().any(|m| m.text() == "live")
+    });
+    assert!(got.iter().all(|m| m.topic == "a/1"), "{got:?}");
     got.iter().for_each(|m| reader.acknowledge(m));
     reader.ping();
     reader.disconnect();

@@ -35,21 +35,15 @@ fn bo_02_retain_handling_applies_to_each_repeated_subscribe() {
     let broker = Broker::start();
     broker.client("p").retain("t", "x", 1);
     let mut s = broker.client("s");
-    let mut copies = Vec::new();
-    for handling in [0u8, 0, 1, 2, 9, 1] {
+    for (handling, copies) in [(0u8, 1), (0, 1), (1, 0), (2, 0), (9, 0), (1, 1)] {
         if handling == 9 {
             s.unsubscribe(&["t"]);
             continue;
         }
         s.subscribe_opt("t", SubOptions { retain_handling: handling, ..options(1) });
-        s.collect_publishes();
-        let got = s.take_publishes();
-        for m in &got {
-            s.acknowledge(m);
-        }
-        copies.push(got.len());
+        s.messages(copies);
+        s.assert_quiet();
     }
-    assert_eq!(copies, [1, 1, 0, 0, 1]);
 }
 
 #[test]

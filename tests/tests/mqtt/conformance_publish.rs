@@ -243,8 +243,11 @@ fn retained_messages_are_delivered_at_the_lower_of_published_and_granted_qos() {
         let mut publisher = broker.client_of(version, "publisher");
         for (published, granted) in [(0, 2), (1, 0), (1, 1), (2, 1), (2, 2)] {
             publisher.retain("t", "x", published);
-            // QoS 0 has no acknowledgement; its delivery to the watcher shows that it is stored.
             while watcher.message().qos != published {}
+            if published == 0 {
+                // QoS 0 has no acknowledgement, and the other shards may not have the message yet.
+                publisher.retain("barrier", "x", 1);
+            }
             let mut late = broker.client_of(version, "late");
             late.subscribe("t", granted);
             assert_eq!(late.message().qos, published.min(granted));
@@ -520,14 +523,17 @@ fn resent_messages_come_in_their_original_order_before_newer_ones() {
     let broker = Broker::start();
     for version in BOTH {
         let connect = Connect::new(version, "s").persistent();
-        let mut session = connect.open(&broker);
+        let mut session = connect.clone().will("w", "gone", 0, false).open(&broker);
         session.subscribe("t", 2);
         let mut publisher = broker.client("publisher");
+        publisher.subscribe("w", 0);
         for n in 0..10 {
             publisher.publish("t", n.to_string(), 1);
         }
         let first: Vec<u16> = (0..10).map(|_| session.expect_publish().id).collect();
         session.reset();
+        // The will shows that the session is offline, so the next messages are queued without being sent.
+        assert_eq!(publisher.message().text(), "gone");
         for n in 10..20 {
             publisher.publish("t", n.to_string(), 1);
         }

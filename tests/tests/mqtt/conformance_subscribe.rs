@@ -225,10 +225,11 @@ fn no_local_suppresses_a_clients_own_messages() {
     let mut other = broker.client("other");
     other.subscribe_opt("t", options(1));
     client.publish("t", "mine", 1);
+    assert_eq!(other.message().text(), "mine");
     other.publish("t", "theirs", 1);
     assert_eq!(client.message().text(), "theirs");
     client.assert_quiet();
-    assert_eq!([other.message().text(), other.message().text()], ["mine", "theirs"]);
+    assert_eq!(other.message().text(), "theirs");
 }
 
 #[test]
@@ -347,16 +348,19 @@ fn each_message_goes_to_one_group_member_at_that_members_qos() {
         publisher.publish("t", n.to_string(), 2);
     }
     let all: Vec<String> = plain.messages(40).iter().map(|m| m.text().to_owned()).collect();
-    one.collect_publishes();
-    two.collect_publishes();
     let mut seen = BTreeSet::new();
-    for (client, q) in [(&mut one, 0), (&mut two, 1)] {
-        for m in client.take_publishes() {
-            assert_eq!(m.qos, q);
-            client.acknowledge(&m);
-            assert!(seen.insert(m.text().to_owned()), "{m:?} twice");
+    broker.until("the group to receive every message", || {
+        one.collect_publishes();
+        two.collect_publishes();
+        for (client, q) in [(&mut one, 0), (&mut two, 1)] {
+            for m in client.take_publishes() {
+                assert_eq!(m.qos, q);
+                client.acknowledge(&m);
+                assert!(seen.insert(m.text().to_owned()), "{m:?} twice");
+            }
         }
-    }
+        seen.len() >= all.len()
+    });
     assert_eq!(seen, all.into_iter().collect());
 }
 
@@ -384,7 +388,8 @@ fn an_in_flight_shared_qos2_message_is_not_redistributed_when_the_session_ends()
     covers!["MQTT-4.8.2-5"];
     let broker = Broker::start();
     let mut publisher = broker.client("p");
-    let mut one = broker.client("one");
+    publisher.subscribe("w", 0);
+    let mut one = Connect::v5("one").will("w", "gone", 0, false).open(&broker);
     one.subscribe("$share/g/t", 2);
     publisher.publish("t", "x", 2);
     let begun = one.expect_publish();
@@ -393,6 +398,8 @@ fn an_in_flight_shared_qos2_message_is_not_redistributed_when_the_session_ends()
     let mut two = broker.client("two");
     two.subscribe("$share/g/t", 2);
     one.reset();
+    // The will shows that the session has ended, so it cannot take the next message.
+    assert_eq!(publisher.message().text(), "gone");
     two.assert_quiet();
     publisher.publish("t", "y", 2);
     assert_eq!(two.message().text(), "y");

@@ -90,7 +90,9 @@ fn h03_incomplete_connects_handshakes_and_packets_time_out() {
     c.expect_closed();
     let timeout_metric = "mast_connections_cut_total{reason=\"packet_timeout\"}";
     broker.until("the count", || broker.metric(timeout_metric) == 1.0);
-    assert!(broker.metric("mast_handshakes_failed_total{reason=\"timeout\"}") >= 5.0);
+    broker.until("counted handshakes", || {
+        broker.metric("mast_handshakes_failed_total{reason=\"timeout\"}") >= 5.0
+    });
 }
 
 #[test]

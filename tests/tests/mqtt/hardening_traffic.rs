@@ -107,8 +107,8 @@ fn h07_a_publish_over_the_matching_work_limit_is_refused_before_it_is_stored() {
     s.assert_quiet();
     let refused = "mast_publish_refused_total{reason=\"match_budget\"}";
     broker.until("counted refusals", || broker.metric(refused) == 3.0);
-    assert_eq!(broker.metric("mast_match_over_budget_total"), 4.0);
-    assert_eq!(broker.dropped("match_budget"), 1.0);
+    broker.until("counted matches", || broker.metric("mast_match_over_budget_total") == 4.0);
+    broker.until("the counted drop", || broker.dropped("match_budget") == 1.0);
 }
 
 #[test]
@@ -144,8 +144,10 @@ fn h09_in_flight_messages_are_limited_in_both_directions() {
     for n in 0..80 {
         p.publish("t", n.to_string(), 1);
     }
-    c.collect_publishes();
-    assert_eq!(c.take_publishes().len(), 64);
+    for _ in 0..64 {
+        c.expect_publish();
+    }
+    c.assert_quiet();
 }
 
 #[test]
@@ -198,7 +200,9 @@ fn h10_a_full_offline_queue_set_to_refuse_new_rejects_publishes_and_loses_nothin
     let first = publish_until_refused(&broker, 0);
     assert!((10..30).contains(&first.len()), "{} messages", first.len());
     broker.until("the full session", || broker.metric("mast_offline_full_sessions") == 1.0);
-    assert!(broker.metric("mast_publish_refused_total{reason=\"offline_full\"}") >= 4.0);
+    broker.until("counted refusals", || {
+        broker.metric("mast_publish_refused_total{reason=\"offline_full\"}") >= 4.0
+    });
     let mut old = broker.client_of(Version::V311, "old");
     old.send_publish(&Out { topic: "t/x", payload: b"no", qos: 1, ..Out::default() });
     old.expect_end(0);
