@@ -22,7 +22,7 @@ const fn abuse(name: &'static str, run: fn(&Noisy<'_>)) -> Abuse {
 }
 
 /// All abuses.
-pub const ABUSES: [Abuse; 13] = [
+pub const ABUSES: [Abuse; 14] = [
     abuse("memory/retained-topics", retained_topics),
     abuse("memory/subscriptions", subscriptions),
     abuse("memory/slow-consumers", slow_consumers),
@@ -34,6 +34,7 @@ pub const ABUSES: [Abuse; 13] = [
     abuse("admin-time/change-flood", change_flood),
     abuse("hashing-time/logins", expensive_logins),
     Abuse { scarce: Scarce::Storage, ..abuse("storage/backlog", backlog) },
+    abuse("storage/large-messages", large_messages),
     Abuse { scarce: Scarce::Files, ..abuse("descriptors/connections", connections) },
     abuse("http-slots/slow-requests", slow_requests),
 ];
@@ -207,6 +208,14 @@ fn backlog(noisy: &Noisy<'_>) {
         let payload = &payload[..if client > 0 { payload.len() } else { 200 }];
         noisy.send(ENDLESS, |n, id| publish(QOS_1, &format!("t/{}", n % 8), id, payload));
     });
+}
+
+/// Stores 100 messages of 1 MiB at once. An edge sends payloads of that size ahead of their batches.
+fn large_messages(noisy: &Noisy<'_>) {
+    subscriber(noisy, Connect::v5("offline").persistent(), "t/#", 1);
+    let payload = vec![b'x'; 1 << 20];
+    noisy.parallel(4, |_| noisy.send(25, |_, id| publish(QOS_1, "t/large", id, &payload)));
+    noisy.wait_until_end();
 }
 
 /// Opens as many connections as a node with 1,024 descriptors accepts.

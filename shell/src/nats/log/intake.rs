@@ -50,6 +50,14 @@ enum Payload {
     Staged(Option<Arc<Blob>>),
 }
 
+impl Payload {
+    /// Whether its size counts against the transit window and its tenant's turn. A staged payload has already crossed the
+    /// link, but on a fast link the other tenants wait for the store, which still has to write it.
+    fn is_charged(&self, path: Path) -> bool {
+        matches!(self, Payload::Inline) || path == Path::Shared
+    }
+}
+
 struct Commit {
     origin: CommitOrigin,
     writes: Vec<Write>,
@@ -224,6 +232,14 @@ impl Log {
         Ok(())
     }
 
+    fn path(&self) -> Path {
+        match (self.state.is_paced(), lock(&self.tenants).are_several()) {
+            (true, _) => Path::Paced,
+            (false, true) => Path::Shared,
+            (false, false) => Path::Direct,
+        }
+    }
+
     fn step(&self, commit: &mut Commit) -> Step {
         let Some(append @ Append { message, .. }) = message_in(&commit.writes) else {
             // Keys name their tenant, so they must not reach the next tenant of that name.
@@ -248,20 +264,17 @@ impl Log {
             }
         }
         let (link, payload_bytes) = (self.state.api.link(), message.payload().len());
-        let (staged_bytes, blob) = match &commit.payload {
-            Payload::Staged(blob) => (payload_bytes, blob.clone()),
+        let blob = match &commit.payload {
+            Payload::Staged(blob) => blob.clone(),
             Payload::Inline if link.is_some_and(|link| link.stages(payload_bytes)) => {
                 let flow = flow_of(message.tenant, message.publisher);
                 return Step::SetAside(Reason::Stage(flow, message.payload_shared()));
             }
-            Payload::Inline => (0, None),
+            Payload::Inline => None,
         };
-        let bytes = commit.origin.bytes + MESSAGE_OVERHEAD - staged_bytes;
-        let path = match (self.state.is_paced(), lock(&self.tenants).are_several()) {
-            (true, _) => Path::Paced,
-            (false, true) => Path::Shared,
-            (false, false) => Path::Direct,
-        };
+        let path = self.path();
+        let free_bytes = if commit.payload.is_charged(path) { 0 } else { payload_bytes };
+        let bytes = commit.origin.bytes + MESSAGE_OVERHEAD - free_bytes;
         match self.intake.transit.enter(bytes, path) {
             Some(slot) => Step::Release(Admitted::new(commit.charge.take(), slot, blob)),
             None => Step::Stop,
@@ -285,7 +298,7 @@ impl Log {
                 Step::Release(admitted) => Ok(admitted),
                 Step::Refuse(refusal) => Err(refusal),
             };
-            let cost = if matches!(commit.payload, Payload::Inline) { commit.origin.bytes } else { 0 };
+            let cost = if commit.payload.is_charged(self.path()) { commit.origin.bytes } else { 0 };
             let Some(Commit { origin, writes, .. }) = held.pop(cost + MESSAGE_OVERHEAD) else { break };
             // The tenant may have been deleted meanwhile.
             let accepted = result.and_then(|admitted| {
@@ -348,5 +361,17 @@ pub(super) async fn run(log: Arc<Log>) {
             () = log.intake.transit.room() => {}
             () = sleep(POLL_INTERVAL), if log.intake.held_bytes() > 0 => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_staged_payload_is_charged_if_tenants_share_a_fast_link() {
+        let paths = [Path::Paced, Path::Direct, Path::Shared];
+        assert_eq!(paths.map(|path| Payload::Staged(None).is_charged(path)), [false, false, true]);
+        assert_eq!(paths.map(|path| Payload::Inline.is_charged(path)), [true; 3]);
     }
 }
