@@ -203,6 +203,29 @@ fn a_packet_with_very_many_filters_is_handled_in_bounded_steps_and_acknowledged_
 }
 
 #[test]
+fn deep_filters_fill_a_session_before_its_count_does() {
+    let mut node = node(1, 4096);
+    node.reconfigure(Settings {
+        max_filters_per_session: 5000,
+        max_packet: 4 << 20,
+        ..node.settings.clone()
+    });
+    let mut subscribe = |levels: usize| {
+        let client = connect(&mut node, NOISY, &format!("c{levels}"));
+        node.send(client, &subscribe_packet((0..5000).map(|n| format!("{}{n}/#", "t/".repeat(levels)))));
+        let suback = node.take(client).remove(0);
+        let (head, codes) = suback.split_at(suback.len() - 5000);
+        assert!(codes.is_sorted() && codes.iter().all(|code| [0, 0x97].contains(code)));
+        let names_limit =
+            String::from_utf8_lossy(head).matches("limits.max_subscriptions_per_session").count();
+        (codes.partition_point(|code| *code == 0), names_limit)
+    };
+    assert_eq!(subscribe(10), (5000, 0));
+    let (granted, names_limit) = subscribe(120);
+    assert!((1000..1500).contains(&granted) && names_limit == 1, "{granted}, {names_limit}");
+}
+
+#[test]
 fn a_connection_that_closes_during_a_large_subscribe_leaves_nothing_behind() {
     let mut node = node(2, STEP_BUDGET);
     let client = connect(&mut node, NOISY, "c");

@@ -70,7 +70,7 @@ pub(crate) struct Session {
     stored: Stored,
     /// Keyed by the filter as the client sent it, including any `$share/…` prefix. Ordered for determinism.
     subscriptions: BTreeMap<Box<str>, Subscription>,
-    /// Their estimated memory. It affects no output, so a snapshot omits it.
+    /// Their estimated memory, or 0 after a snapshot, which omits it.
     subscription_bytes: u32,
     /// The packet IDs of inbound QoS 2 messages that await PUBREL.
     inbound: InboundIds,
@@ -392,6 +392,11 @@ impl Session {
         self.principal() == principal
     }
 
+    /// What [`Session::claim_for`] would return.
+    pub fn may_be_claimed_for(&self, principal: Option<&str>) -> bool {
+        self.claims.is_unowned() || self.principal() == principal
+    }
+
     /// Gives the session to a connection whose CONNACK has yet to be sent. Returns the previous will, which is never sent
     /// if its delay is still running [MQTT-3.1.3-9].
     pub fn attach(&mut self, login: Login) -> Option<Box<Will>> {
@@ -559,14 +564,17 @@ impl Session {
         if let Some(own_from) = subscription.own_from() {
             self.newest_start.raise_to(own_from);
         }
-        let bytes = subscription_bytes(&filter);
+        let bytes = self.subscription_bytes() + u64::from(subscription_bytes(&filter));
         if self.subscriptions.insert(filter, subscription).is_none() {
-            self.subscription_bytes = self.subscription_bytes.saturating_add(bytes);
+            self.subscription_bytes = bytes.try_into().unwrap_or(u32::MAX);
         }
     }
 
     pub fn subscription_bytes(&self) -> u64 {
-        self.subscription_bytes.into()
+        match self.subscription_bytes {
+            0 => self.subscriptions.keys().map(|filter| u64::from(subscription_bytes(filter))).sum(),
+            bytes => bytes.into(),
+        }
     }
 
     /// Removes a subscription and ends its retained replays.

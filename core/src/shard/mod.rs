@@ -52,6 +52,7 @@ use crate::persistence::Persistence;
 use crate::quota::Quotas;
 use crate::retained::scan::Scans;
 use crate::route_cache::{RouteCache, RouteTable};
+use crate::session::Session;
 use crate::session::deadlines::Deadlines;
 use crate::settings::Settings;
 use crate::shard::cluster::Cluster;
@@ -286,6 +287,16 @@ impl Shard {
     pub fn connection_of(&self, tenant: crate::ids::TenantId, client_id: &str) -> Option<ConnId> {
         let session = *self.cx.tenants.get(tenant.0 as usize)?.clients.get(client_id)?;
         self.cx.clients.sessions.get(session.idx, session.generation)?.conn()
+    }
+
+    /// The estimated memory of the subscriptions that a CONNECT would resume or end. The time for that grows with it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn subscription_bytes_for(&self, admission: &crate::conn::handshake::Admission) -> u64 {
+        let id = self.cx.tenants.client(admission.identity.tenant, &admission.client_id);
+        id.and_then(|id| self.cx.clients.sessions.get(id.idx, id.generation))
+            .filter(|session| session.may_be_claimed_for(admission.identity.principal.as_deref()))
+            .map_or(0, Session::subscription_bytes)
     }
 
     /// The received bytes of a connection that are not processed yet. They start at a packet.

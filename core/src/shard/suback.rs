@@ -15,6 +15,7 @@ use crate::shard::parts::{AckId, LargePacket};
 use crate::shard::subscribe::Removals;
 use crate::store::port::CommitResult;
 use crate::sys::FilterRefused;
+use crate::tenant::memory::{OVER_SHARE, SESSION_TOO_LARGE};
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -63,6 +64,10 @@ pub(crate) struct PendingSubAck {
 impl PendingSubAck {
     /// Adds to the Reason String.
     pub fn explain(&mut self, why: &str) {
+        // Each part of a large packet can name the same limit.
+        if self.why == why {
+            return;
+        }
         if !self.why.is_empty() && !why.is_empty() {
             self.why.push_str("; ");
         }
@@ -357,7 +362,7 @@ impl Shard {
         }
         let mut props = if ack.why.is_empty() {
             PropsBuf::new()
-        } else if ack.why == crate::tenant::memory::OVER_SHARE
+        } else if [OVER_SHARE, SESSION_TOO_LARGE].contains(&&*ack.why)
             || ack.why.starts_with(super::replay::NOTE_PREFIX)
         {
             permissions::reason_string(&mut self.cx.clients, ack.conn, &ack.why)

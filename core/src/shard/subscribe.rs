@@ -25,7 +25,7 @@ use crate::shard::suback::{FilterWrite, PendingSubAck, RequestKind};
 use crate::store::key::Space;
 use crate::store::port::{Expect, Write};
 use crate::tenant::limits::Row;
-use crate::tenant::memory::OVER_SHARE;
+use crate::tenant::memory::{OVER_SHARE, SESSION_TOO_LARGE, max_subscription_bytes, subscription_bytes};
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -191,7 +191,7 @@ impl Shard {
         if !settings.wildcard_available && topic::filter::has_wildcard(filter) {
             return Reason::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED;
         }
-        let max_filters = settings.max_filters_per_session as usize;
+        let max_filters = settings.max_filters_per_session;
         let limited = self.cx.clients.conn(conn).filter(|c| c.quota().limits_packets()).map(|c| c.tenant());
         if let Some(tenant) = limited
             && let Err(reason) = self.quotas.check_filter(tenant, filter, is_shared, &mut options)
@@ -215,7 +215,15 @@ impl Shard {
             return Reason::NOT_AUTHORIZED;
         }
         let existing = session.subscriptions().get(raw).cloned();
-        if existing.is_none() && session.subscriptions().len() >= max_filters {
+        if existing.is_none() && session.subscriptions().len() >= max_filters as usize {
+            return Reason::QUOTA_EXCEEDED;
+        }
+        if existing.is_none()
+            && self.cx.tenancy.registry.ids().nth(1).is_some()
+            && session.subscription_bytes() + u64::from(subscription_bytes(raw))
+                > max_subscription_bytes(max_filters)
+        {
+            batch.ack.why = String::from(SESSION_TOO_LARGE);
             return Reason::QUOTA_EXCEEDED;
         }
         let (count, tenant) = (session.subscriptions().len() as u64, session.tenant());

@@ -95,3 +95,14 @@ pub(crate) fn subscription_bytes(filter: &str) -> u32 {
     let levels = if crate::topic::filter::has_wildcard(filter) { filter.split('/').count() } else { 0 };
     (300 + 3 * filter.len() + 100 * levels) as u32
 }
+
+/// The Reason String of a filter that exceeds [`max_subscription_bytes`].
+pub(crate) const SESSION_TOO_LARGE: &str =
+    "the session's filters are too long or too deep in total (limits.max_subscriptions_per_session)";
+
+/// The most [`subscription_bytes`] of a session that may have `max_filters`, on a node with several tenants. It bounds the
+/// steps that visit all of a session's filters, such as resuming it. The count does not, because a deep wildcard filter
+/// takes a hundred times the work of an ordinary one.
+pub(crate) fn max_subscription_bytes(max_filters: u32) -> u64 {
+    (u64::from(max_filters) * 512).max(16 << 20)
+}

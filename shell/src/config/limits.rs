@@ -47,7 +47,8 @@ section! {
         backlog: u32 = "4096", Kind::Int { min: 16, max: 65_535 };
         /// Maximum filters in one SUBSCRIBE; additional filters are refused.
         max_filters_per_subscribe: usize = "65536", Kind::Int { min: 1, max: 65_536 };
-        /// Maximum subscriptions per session.
+        /// Maximum subscriptions per session. With several tenants, they may together use 512 bytes of memory for each, or
+        /// 16 MiB if that is more, so fewer fit if their filters are long or have wildcards.
         max_subscriptions_per_session: usize = "100000", Kind::Int { min: 1, max: MAX_COUNT };
         /// Maximum levels with `+` in one filter.
         max_plus_per_filter: usize = "16", Kind::Int { min: 0, max: 65_535 };

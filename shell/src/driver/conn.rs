@@ -74,21 +74,28 @@ pub(super) struct ConnIo {
     _permit: Option<Permit>,
 }
 
+/// Sends a CONNACK with `reason` and closes the connection, without involving the shard.
+pub(super) fn refuse(
+    Arrival { socket, mut transport, admission, mut unwritten, .. }: Arrival,
+    reason: Reason,
+) {
+    if transport.send(&admission.refusal(reason), &mut unwritten).is_ok() {
+        // The socket's buffer is empty, so the write fails only if the client is gone.
+        socket.write_now(&unwritten).unwrap_or_default();
+    }
+}
+
 impl Driver {
     /// Gives an authenticated connection to the shard. If it returns an ID, the caller must spawn the connection's task.
-    pub(super) fn admit(&mut self, arrival: Arrival) -> Option<ConnId> {
-        let Arrival { socket, mut transport, admission, unwritten, peer, permit, last_look } = arrival;
-        let revocable = transport.take_certificate().map(|own| Revocable::new(own, &admission.client_id));
+    pub(super) fn admit(&mut self, mut arrival: Arrival) -> Option<ConnId> {
+        let certificate = arrival.transport.take_certificate();
+        let revocable = certificate.map(|own| Revocable::new(own, &arrival.admission.client_id));
         let revoked = revocable.as_deref().is_some_and(Revocable::is_revoked);
-        if revoked || !(last_look.0)(&admission) {
-            let reason = if revoked { Reason::NOT_AUTHORIZED } else { Reason::BANNED };
-            let mut raw = unwritten;
-            if transport.send(&admission.refusal(reason), &mut raw).is_ok() {
-                // The socket's buffer is empty, so the write fails only if the client is gone.
-                socket.write_now(&raw).unwrap_or_default();
-            }
+        if revoked || !(arrival.last_look.0)(&arrival.admission) {
+            refuse(arrival, if revoked { Reason::NOT_AUTHORIZED } else { Reason::BANNED });
             return None;
         }
+        let Arrival { socket, transport, admission, unwritten, peer, permit, .. } = arrival;
         let socket = match socket.register() {
             Ok(socket) => socket,
             Err(error) => {
@@ -210,7 +217,7 @@ impl Driver {
                 Ok(ReadOutcome::Bytes(n) | ReadOutcome::Last(n)) => self.receive_and_charge(id, &block[..n]),
                 Ok(ReadOutcome::Nothing) => {}
                 Ok(ReadOutcome::End) | Err(_) => {
-                    if !self.peer_ended(id) {
+                    if !self.end_and_charge(id) {
                         // The peer may have closed only its own direction, so it still gets its pending output.
                         self.flush_conn(id);
                         if !self.slot(id).is_some_and(|io| io.blocked && io.closing == Closing::Flushing) {
@@ -244,15 +251,27 @@ impl Driver {
 
     /// Handles received bytes, and charges the time to their tenant.
     fn receive_and_charge(&mut self, id: ConnId, raw: &[u8]) {
-        let is_measured = self.rounds.has_several_tenants();
-        let Some(tenant) = self.slot(id).filter(|_| is_measured).map(|io| io.tenant) else {
-            return self.receive(id, raw);
-        };
+        let Some(tenant) = self.charged_tenant(id) else { return self.receive(id, raw) };
         let started = self.clock.mono();
         self.receive(id, raw);
         let micros = self.clock.mono().micros_since(started);
         self.rounds.charge(tenant, (raw.len(), self.shard.has_published(id)), micros);
         self.input_meter.charge(self.setup.pressure.input(), tenant, raw.len());
+    }
+
+    /// Like [`Driver::peer_ended`], and charges the time, which grows with the session's subscriptions.
+    fn end_and_charge(&mut self, id: ConnId) -> bool {
+        let Some(tenant) = self.charged_tenant(id) else { return self.peer_ended(id) };
+        let started = self.clock.mono();
+        let has_input = self.peer_ended(id);
+        self.rounds.charge(tenant, (0, false), self.clock.mono().micros_since(started));
+        has_input
+    }
+
+    /// The tenant to charge for a connection's time; `None` on a node with one tenant.
+    fn charged_tenant(&mut self, id: ConnId) -> Option<TenantId> {
+        let is_measured = self.rounds.has_several_tenants();
+        self.slot(id).filter(|_| is_measured).map(|io| io.tenant)
     }
 
     /// Decodes received bytes through TLS and WebSocket, and feeds them to the shard.

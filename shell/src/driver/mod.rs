@@ -11,6 +11,7 @@ mod conn;
 mod effects;
 mod flush;
 mod intake;
+mod large_sessions;
 mod memory;
 mod reads;
 mod revocation;
@@ -89,6 +90,7 @@ pub(crate) struct Driver {
     /// Woken to begin the next round.
     worker: Option<Waker>,
     rounds: rounds::Rounds,
+    large_sessions: large_sessions::LargeSessions,
     input_meter: InputMeter,
     output_meter: OutputMeter,
     intake: intake::Applied,

@@ -108,6 +108,10 @@ impl Rounds {
         self.registry = registry.clone();
     }
 
+    pub fn name_of(&self, tenant: TenantId) -> Option<&str> {
+        self.registry.name(tenant)
+    }
+
     /// With one tenant, reads are neither measured nor scheduled.
     pub const fn has_several_tenants(&self) -> bool {
         self.has_several_tenants

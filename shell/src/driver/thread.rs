@@ -2,7 +2,7 @@
 
 use crate::clock::Clock;
 use crate::driver::rounds::Rounds;
-use crate::driver::tasks::Tasks;
+use crate::driver::tasks::{Place, Tasks};
 use crate::driver::{Driver, Shared, Threads};
 use crate::mailbox::{Mailbox, ShardMessage};
 use crate::nats::bus::Bus;
@@ -165,6 +165,7 @@ async fn run_shard(
         .filter(|(i, _)| *i != setup.shard.0 as usize)
         .map(|(_, m)| Arc::clone(m))
         .collect();
+    let large_sessions = super::large_sessions::LargeSessions::new(Arc::clone(&shares));
     let rounds = Rounds::new(shares, &config.tenancy.registry);
     let mut driver = Driver {
         shard: Recorded::new(config, clock.now(), recording.as_ref().map(|recording| recording.payloads)),
@@ -181,6 +182,7 @@ async fn run_shard(
         flush_due: true,
         worker: None,
         rounds,
+        large_sessions,
         input_meter: crate::obs::input_quota::InputMeter::default(),
         output_meter: crate::obs::output_quota::OutputMeter::default(),
         has_deferred_work: false,
@@ -245,10 +247,10 @@ fn spawn_flusher(tasks: &Arc<Tasks>, driver: Shared) {
 }
 
 /// Begins a new round when reads or pending work did not fit into the last.
-fn spawn_worker(tasks: &Arc<Tasks>, driver: Shared) {
+fn spawn_worker(tasks: &Arc<Tasks>, shared: Shared) {
     let own = Arc::clone(tasks);
     tasks.spawn(tasks.home(), move |cx, place| {
-        let mut driver = driver.lock();
+        let mut driver = shared.lock();
         if driver.worker.as_ref().is_none_or(|w| !w.will_wake(cx.waker())) {
             driver.worker = Some(cx.waker().clone());
         }
@@ -259,13 +261,14 @@ fn spawn_worker(tasks: &Arc<Tasks>, driver: Shared) {
             }
         }
         driver.begin_round();
+        spawn_connections(&own, place, &shared, driver.admit_held());
         own.measure(place, driver.now().mono);
         Poll::Pending
     });
 }
 
-/// Fires the shard's timers, ends closing connections at their deadline, and retries parked connections and waiting page
-/// reads.
+/// Fires the shard's timers, ends closing connections at their deadline, and retries parked connections, held CONNECTs and
+/// waiting page reads.
 async fn timer_task(driver: Shared) {
     loop {
         let (due, retry_soon) = {
@@ -274,7 +277,9 @@ async fn timer_task(driver: Shared) {
             let due = [driver.wake_at, close_by].into_iter().flatten().min();
             (
                 due.map(|at| driver.clock.instant(at)),
-                !driver.parked.is_empty() || driver.page_reads.is_waiting(),
+                !driver.parked.is_empty()
+                    || driver.page_reads.is_waiting()
+                    || driver.large_sessions.has_waiting(),
             )
         };
         let sleep = async {
@@ -305,6 +310,9 @@ async fn timer_task(driver: Shared) {
         let mut driver = driver.lock();
         driver.end_expired_closes();
         driver.unpark();
+        if driver.large_sessions.has_waiting() {
+            driver.request_round();
+        }
         let now = driver.now();
         driver.start_page_reads();
         if driver.wake_at.is_some_and(|at| at <= now.mono) {
@@ -353,16 +361,20 @@ fn spawn_mailbox_reader(tasks: &Arc<Tasks>, driver: Shared, mailbox: Arc<Mailbox
             return Poll::Pending;
         }
         mailbox.take_and_listen(&mut mail, cx.waker());
-        for id in handle_messages(&mut locked, &mut mail) {
-            let driver = driver.clone();
-            own.spawn(place, move |cx, place| driver.lock().poll_conn(id, cx, place.moved));
-        }
+        spawn_connections(&own, place, &driver, handle_messages(&mut locked, &mut mail));
         if !locked.dirty.is_empty() {
             locked.wake_flusher();
         }
         own.measure(place, locked.now.mono);
         Poll::Pending
     });
+}
+
+fn spawn_connections(tasks: &Arc<Tasks>, place: Place, driver: &Shared, connections: Vec<ConnId>) {
+    for id in connections {
+        let driver = driver.clone();
+        tasks.spawn(place, move |cx, place| driver.lock().poll_conn(id, cx, place.moved));
+    }
 }
 
 /// Handles the messages in bounded batches. Returns the new connections.
@@ -385,7 +397,7 @@ fn handle_messages(driver: &mut Driver, mail: &mut Vec<ShardMessage>) -> Vec<Con
 
 fn handle_message(driver: &mut Driver, now: Now, mail: ShardMessage) -> Option<ConnId> {
     match mail {
-        ShardMessage::Arrival(arrival) => return driver.admit(*arrival),
+        ShardMessage::Arrival(arrival) => return driver.admit_or_hold(*arrival),
         ShardMessage::Store(Event::Committed(batch)) => driver.feed_batched(now, Input::Committed(batch)),
         ShardMessage::Store(Event::CommitDone { op, result }) => {
             driver.feed_batched(now, Input::CommitDone { op, result })

@@ -6,10 +6,12 @@
 mod fanouts;
 mod pool;
 mod refusals;
+mod resumptions;
 mod turns;
 
 pub(crate) use pool::{Charge, Pool};
 pub(crate) use refusals::RecentRefusals;
+pub(crate) use resumptions::Resumptions;
 pub(crate) use turns::{Turn, Turns};
 
 use arc_swap::ArcSwap;
@@ -70,11 +72,16 @@ pub(crate) struct Shares {
     entitlements: ArcSwap<BTreeMap<String, Entitlement>>,
     pools: Mutex<Vec<Weak<Pool>>>,
     fanouts: fanouts::Fanouts,
+    resumptions: Resumptions,
 }
 
 impl Shares {
     pub const fn fanouts(&self) -> &fanouts::Fanouts {
         &self.fanouts
+    }
+
+    pub const fn resumptions(&self) -> &Resumptions {
+        &self.resumptions
     }
 
     pub fn entitlement(&self, tenant: &str) -> Entitlement {

@@ -22,7 +22,7 @@ const fn abuse(name: &'static str, run: fn(&Noisy<'_>)) -> Abuse {
 }
 
 /// All abuses.
-pub const ABUSES: [Abuse; 14] = [
+pub const ABUSES: [Abuse; 16] = [
     abuse("memory/retained-topics", retained_topics),
     abuse("memory/subscriptions", subscriptions),
     abuse("memory/slow-consumers", slow_consumers),
@@ -30,6 +30,8 @@ pub const ABUSES: [Abuse; 14] = [
     abuse("memory/connectors", connectors),
     abuse("shard-time/retained-scans", retained_scans),
     abuse("shard-time/publish-flood", publish_flood),
+    abuse("shard-time/many-filters", |noisy| large_session(noisy, 100_000, 2)),
+    abuse("shard-time/deep-filters", |noisy| large_session(noisy, 8000, 120)),
     abuse("admin-time/rules", rules),
     abuse("admin-time/change-flood", change_flood),
     abuse("hashing-time/logins", expensive_logins),
@@ -163,6 +165,17 @@ fn publish_flood(noisy: &Noisy<'_>) {
     // Encoding each packet on 64 threads would take the CPUs from the broker.
     let burst = raw::publish5(0x30, b"t/flood", None, &[], b"x").repeat(5000);
     noisy.parallel(64, |_| noisy.send(ENDLESS, |_, _| burst.clone()));
+}
+
+/// Fills one persistent session with wildcard filters for half of the time, and then resumes it again and again.
+fn large_session(noisy: &Noisy<'_>, filters: usize, levels: usize) {
+    let connect = || noisy.connect(Connect::v5("large").persistent());
+    let Some(mut stream) = connect() else { return };
+    for first in (0..filters).step_by(500).take_while(|_| noisy.is_in_first_half()) {
+        let part = (first..first + 500).map(|n| format!("t{}/#", format!("/{n}").repeat(levels)));
+        noisy.exchange(&mut stream, &subscribe(part, 1, 1));
+    }
+    noisy.parallel(4, |_| noisy.repeat(|_| connect().map(drop)));
 }
 
 /// Saves 1,000 rules that share 14 of their 15 topics, again and again.

@@ -15,6 +15,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct Noisy<'a> {
     site: &'a Site,
     source: SocketAddr,
+    start: Instant,
     end: Instant,
     is_stopped: AtomicBool,
     operations: AtomicU64,
@@ -23,11 +24,15 @@ pub(super) struct Noisy<'a> {
 impl Noisy<'_> {
     pub fn new(site: &Site, end: Instant) -> Noisy<'_> {
         let (is_stopped, operations) = Default::default();
-        Noisy { site, source: (fresh_ip(), 0).into(), end, is_stopped, operations }
+        Noisy { site, source: (fresh_ip(), 0).into(), start: Instant::now(), end, is_stopped, operations }
     }
 
     pub fn is_running(&self) -> bool {
         Instant::now() < self.end && !self.is_stopped.load(Ordering::Relaxed)
+    }
+
+    pub fn is_in_first_half(&self) -> bool {
+        self.is_running() && self.start.elapsed() < (self.end - self.start) / 2
     }
 
     pub fn stop(&self) {

@@ -1,7 +1,8 @@
 //! Tenants share the time of each shard, and each can use all shards.
 
 use crate::support::sh;
-use mast_tests::client::Event;
+use mast_core::codec::{PacketType, SubOptions};
+use mast_tests::client::{Event, qos};
 use mast_tests::{Api, Broker, Client, Connect, ws};
 use rustix::process::Signal;
 use serde_json::json;
@@ -9,14 +10,20 @@ use std::time::Duration;
 
 const PINGREQ: [u8; 2] = [0xC0, 0];
 
-#[test]
-fn a_quiet_tenant_is_not_read_after_all_flooding_connections_of_another() {
+/// The default tenant has port 1883, and the tenant `quiet` port 1884.
+fn two_tenants_on_one_shard() -> Broker {
     let mut broker = Broker::prepared();
     broker.configure(
         "[node]\nshards = 1\n[tenant.quiet]\n[listener.main]\nbind = ['{ip}']\nport = 1883\n\
          [listener.quiet]\nbind = ['{ip}']\nport = 1884\ntenant = 'quiet'\n",
     );
     broker.launch();
+    broker
+}
+
+#[test]
+fn a_quiet_tenant_is_not_read_after_all_flooding_connections_of_another() {
+    let broker = two_tenants_on_one_shard();
     let mut noisy: Vec<Client> = (0..150).map(|n| Connect::v311(&format!("n{n}")).open(&broker)).collect();
     let mut quiet = Connect::v5("q").open_on(ws::tcp(broker.at(1884)));
     // QoS 0 publishes to `t`. The response to the PINGREQ shows that they have been read.
@@ -31,6 +38,37 @@ fn a_quiet_tenant_is_not_read_after_all_flooding_connections_of_another() {
     let read = noisy.iter_mut().map(is_read).filter(|read| *read).count();
     broker.signal(Signal::CONT);
     assert!(read < noisy.len() / 2, "{read} flooding connections were read first");
+}
+
+#[test]
+fn a_quiet_tenant_does_not_wait_until_all_large_sessions_of_another_have_resumed() {
+    let broker = two_tenants_on_one_shard();
+    let filters = Vec::from_iter((0..1000).map(|n| format!("{}{n}/#", "t/".repeat(120))));
+    let filters = Vec::from_iter(filters.iter().map(|filter| (&**filter, SubOptions::new(qos(0)))));
+    let connects = Vec::from_iter((0..24).map(|n| Connect::v5(&format!("n{n}")).persistent()));
+    for connect in &connects {
+        let mut client = connect.open(&broker);
+        assert_eq!(client.subscribe_all(&filters, &[]).codes(), [0; 1000]);
+        client.disconnect();
+    }
+    broker.signal(Signal::STOP);
+    let mut noisy = Vec::from_iter(connects.iter().map(|connect| connect.start_on(broker.tcp())));
+    broker.signal(Signal::CONT);
+    let mut quiet = Connect::v5("q").persistent().open_on(ws::tcp(broker.at(1884)));
+    assert_eq!(quiet.subscribe("t", 1), 1);
+    broker.signal(Signal::STOP);
+    noisy.retain_mut(|client| matches!(client.read(Duration::from_millis(2)), Event::Nothing));
+    broker.signal(Signal::CONT);
+    assert!(noisy.len() > 1, "only {} sessions were left", noisy.len());
+
+    // Nobody is refused for waiting, and a client that gives up and connects again keeps its new connection.
+    let mut again = Vec::from_iter(connects.iter().map(|connect| connect.start_on(broker.tcp())));
+    again.iter_mut().for_each(|client| assert!(client.expect(PacketType::ConnAck).session_present()));
+    for mut client in noisy {
+        let reasons = Vec::from_iter(client.expect_closed().iter().map(|packet| packet.reason()));
+        assert!(matches!(reasons[..], [0x89] | [0, 0x8E] | [0x8E]), "{reasons:?}");
+    }
+    again.iter_mut().for_each(Client::ping);
 }
 
 #[test]
