@@ -14,6 +14,7 @@ missing=()
 PATH="$PATH:/usr/sbin"
 command -v mosquitto >/dev/null || missing+=(mosquitto)
 command -v kcat >/dev/null || missing+=(kcat)
+command -v git >/dev/null || missing+=(git)
 command -v jq >/dev/null || missing+=(jq)
 command -v shellcheck >/dev/null || missing+=(shellcheck)
 command -v curl >/dev/null || missing+=(curl)

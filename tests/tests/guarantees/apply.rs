@@ -107,6 +107,19 @@ fn every_kind_is_exported_and_applied_to_an_empty_broker() {
 }
 
 #[test]
+fn a_clone_of_an_export_ignores_its_secrets_too() {
+    let broker = with_acme();
+    assert_contains(&sh(&broker, "mast export git --force 2>&1"), &["added broker.toml"]);
+    let added = sh(
+        &broker,
+        "git init -q git; git -C git add .; git -C git checkout-index -a --prefix=../clone/
+        git init -q clone; echo pw > clone/secrets/bob; git -C clone add -n .",
+    );
+    assert!(added.contains("tenants/acme.toml") && !added.contains("secrets/bob"), "{added}");
+    assert!(!added.contains("secrets/tenants"), "{added}");
+}
+
+#[test]
 fn a_dry_run_shows_drift_and_only_prune_deletes() {
     let broker = with_acme();
     assert_eq!((login(&broker, "ann", "pw"), dry_run(&broker, "")), (0, "No changes.\n".to_owned()));

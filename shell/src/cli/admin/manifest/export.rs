@@ -167,6 +167,8 @@ pub fn run(args: ExportArgs) -> Result<(), Failure> {
         ));
     }
 
+    let widens_prune = tenant.is_none() && !earlier.is_empty() && !file_of(&dir, None).exists();
+
     let (resources, mut secrets) = (stored(&job, tenant.as_deref())?, Secrets::default());
     let (count, mut documents) = (resources.len(), BTreeMap::from([(tenant, Document::default())]));
     for (kind, mut resource) in resources {
@@ -178,7 +180,8 @@ pub fn run(args: ExportArgs) -> Result<(), Failure> {
         );
     }
     if !secrets.hashes.is_empty() || !secrets.withheld.is_empty() {
-        write(&dir.join(SECRETS_DIR).join(".gitignore"), "*\n", 0o666)?;
+        // The file itself must be committed, or a clone would not ignore its secrets.
+        write(&dir.join(SECRETS_DIR).join(".gitignore"), "*\n!.gitignore\n", 0o666)?;
     }
     secrets.hashes.iter().try_for_each(|(path, hash)| write(&dir.join(path), hash, 0o600))?;
     write(&dir.join("schema.json"), &schema::document(), 0o666)?;
@@ -193,6 +196,11 @@ pub fn run(args: ExportArgs) -> Result<(), Failure> {
     }
     earlier.iter().try_for_each(|path| std::fs::remove_file(path).map_err(|error| failed(path, &error)))?;
 
+    if widens_prune {
+        eprintln!(
+            "mast: added broker.toml, so `mast apply --prune` now also deletes tenants that have no file"
+        );
+    }
     secrets.withheld.retain(|path| !dir.join(path).exists());
     for path in secrets.withheld.iter().map(|path| dir.join(path)) {
         path.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(|error| failed(&path, &error))?;
