@@ -2,6 +2,7 @@
 
 use crate::model::declared::{HistoryUse, StreamObject};
 use crate::nats::NatsClient;
+use crate::shares::RecentRefusals;
 use crate::store::{LogUse, StoreClient, StoreHealth, StoreStats};
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
@@ -33,11 +34,11 @@ impl StoreHandle {
         }
     }
 
-    /// The tenants that this node recently refused for having used their share of the store, each with advice.
-    pub(crate) fn refused_tenants(&self) -> Vec<(String, &'static str)> {
+    /// This node's refusals of tenants that have used their share of the store. Format 1 of a cluster has no shares.
+    pub(crate) fn share_refusals(&self) -> Option<&RecentRefusals> {
         match self {
-            StoreHandle::Own(store) => store.refusals().current(),
-            StoreHandle::Shared(store) => store.log().map(|log| log.refusals().current()).unwrap_or_default(),
+            StoreHandle::Own(store) => Some(store.refusals()),
+            StoreHandle::Shared(store) => store.log().map(|log| log.refusals()),
         }
     }
 

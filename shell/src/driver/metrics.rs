@@ -229,6 +229,10 @@ fn add(sum: &mut Counters, other: &Counters) {
 }
 
 fn store_samples(client: &StoreHandle, out: &mut Samples) {
+    if let Some(refusals) = client.share_refusals() {
+        let help = "Messages refused because their tenant had used its share of the store.";
+        out.counter("mast_storage_share_refusals_total", help, &[], refusals.total());
+    }
     let Some(stats) = client.stats() else { return };
     for (name, help, value) in [
         ("mast_store_commits_total", "Commits applied.", stats.commits),

@@ -1,6 +1,7 @@
-//! Remembers which tenants a store has recently refused, for their alarms.
+//! Remembers which tenants a store has recently refused, for their alarms, and counts the refusals.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -12,10 +13,14 @@ const MAX_TENANTS: usize = 1024;
 
 /// The latest refusal of each tenant, with advice on how to end it.
 #[derive(Debug, Default)]
-pub(crate) struct RecentRefusals(Mutex<BTreeMap<String, (Instant, &'static str)>>);
+pub(crate) struct RecentRefusals {
+    latest: Mutex<BTreeMap<String, (Instant, &'static str)>>,
+    total: AtomicU64,
+}
 
 impl RecentRefusals {
     pub fn note(&self, tenant: &str, advice: &'static str) {
+        self.total.fetch_add(1, Ordering::Relaxed);
         let (mut all, refusal) = (self.lock(), (Instant::now(), advice));
         if let Some(latest) = all.get_mut(tenant) {
             *latest = refusal;
@@ -31,8 +36,13 @@ impl RecentRefusals {
         all.iter().map(|(tenant, (_, advice))| (tenant.clone(), *advice)).collect()
     }
 
+    /// The refusals of all tenants since the start.
+    pub fn total(&self) -> u64 {
+        self.total.load(Ordering::Relaxed)
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, &'static str)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -50,5 +60,6 @@ mod tests {
         assert_eq!(refusals.current().len(), 2);
         tokio::time::advance(KEEP / 2).await;
         assert_eq!(refusals.current(), [("b".to_owned(), "second")]);
+        assert_eq!(refusals.total(), 3);
     }
 }

@@ -143,6 +143,7 @@ fn a_tenant_that_fills_the_store_with_a_backlog_is_refused_alone() {
         assert_contains(&alarms(viewer, "storage"), &["no room for the tenant", "store.max_bytes"]);
     }
     assert_eq!(alarms(&api.for_tenant("b"), "storage"), "");
+    assert!(broker.metric("mast_storage_share_refusals_total") > 0.0);
     // What b consumes is reclaimed, so it can write more than the space that is left.
     let mut client = of_tenant("b", "busy").persistent().open(&broker);
     client.subscribe("work", 1);

@@ -7,6 +7,7 @@ use crate::admin::alarm_history::{self, Alarm, PastAlarm};
 use crate::admin::{Admin, history, usage};
 use crate::config::share_limits::ShareLimit;
 use crate::model::problem::Problem;
+use crate::shares::RecentRefusals;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
@@ -144,12 +145,14 @@ fn connector_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
 }
 
 fn storage_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
-    let mut refused = admin.control.store().refused_tenants();
+    let mut refused = admin.control.store().share_refusals().map(RecentRefusals::current).unwrap_or_default();
     refused.retain(|(tenant, _)| {
         only.is_none_or(|only| only == tenant) && admin.control.tenant(tenant).is_some()
     });
     let alarms = refused.into_iter().map(|(tenant, advice)| {
-        let message = format!("the store has no room for the tenant, so its messages are refused: {advice}");
+        let message = format!(
+            "in the last minute, the store had no room for the tenant and refused messages: {advice}"
+        );
         of_tenant("storage", true, (&tenant, tenant.clone()), message)
     });
     alarms.collect()
