@@ -217,18 +217,22 @@ struct KeySet {
     keys: Vec<serde_json::Value>,
 }
 
-/// Parses a JWKS and returns the keys that can verify signatures.
+/// Like [`usable_keys`], for a JWKS that replaces the active keys even if it has none.
 pub(super) fn parse_set(text: &[u8]) -> Result<Vec<Key>, String> {
-    let text = user_file::normalize(text).map_err(|e| e.to_string())?;
-    let set: KeySet = serde_json::from_slice(&text)
-        // Report only the line: the parser's message could quote key material.
-        .map_err(|e| format!("line {}: invalid key set (JWKS)", e.line()))?;
-    let keys: Vec<Key> =
-        set.keys.into_iter().filter_map(|key| key_from_jwk(&serde_json::from_value(key).ok()?)).collect();
+    let keys = usable_keys(text)?;
     if keys.is_empty() {
         tracing::warn!("the JWKS has no usable key; tokens signed by its earlier keys are refused");
     }
     Ok(keys)
+}
+
+/// Parses a JWKS and returns the keys that can verify signatures.
+pub(super) fn usable_keys(text: &[u8]) -> Result<Vec<Key>, String> {
+    let text = user_file::normalize(text).map_err(|e| e.to_string())?;
+    let set: KeySet = serde_json::from_slice(&text)
+        // Report only the line: the parser's message could quote key material.
+        .map_err(|e| format!("line {}: invalid key set (JWKS)", e.line()))?;
+    Ok(set.keys.into_iter().filter_map(|key| key_from_jwk(&serde_json::from_value(key).ok()?)).collect())
 }
 
 /// Converts a JWK. Returns `None` if it is not for signatures, is of an unsupported type, or is too short a secret.

@@ -74,7 +74,7 @@ fn sources(caller: &Caller, tenant: &str, filters: &[&str]) -> Result<Vec<(Strea
             Some((stream.clone(), filter.to_owned()))
         });
     let sources = Vec::from_iter(sources);
-    if sources.is_empty() { Err(history::no_stream("this connector")) } else { Ok(sources) }
+    if sources.is_empty() { Err(history::no_stream(tenant, "this connector")) } else { Ok(sources) }
 }
 
 /// Adds the messages since a time to the end of a connector's backlog, as far as streams hold them. They keep their IDs, so

@@ -166,12 +166,12 @@ pub(super) fn stream_of(admin: &Admin, tenant: &str, filter: &str) -> Result<Str
     let state = admin.state();
     let found =
         state.of_tenant::<StreamObject>(tenant).find(|stream| topic::covers(&stream.value.filter, filter));
-    found.map(|stream| stream.value.clone()).ok_or_else(|| no_stream(filter))
+    found.map(|stream| stream.value.clone()).ok_or_else(|| no_stream(tenant, filter))
 }
 
-pub(super) fn no_stream(filter: &str) -> Problem {
+pub(super) fn no_stream(tenant: &str, filter: &str) -> Problem {
     let hint = "`mast stream list` shows the streams; a new one keeps messages from its creation on";
-    Problem::new(409, "no_stream", format!("no stream holds all topics of {filter}"), hint)
+    Problem::new(409, "no_stream", format!("no stream of tenant {tenant} holds all topics of {filter}"), hint)
 }
 
 /// The time from which a stream's history is complete.

@@ -171,7 +171,10 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<(Vec<NewUser>, Op
                 return Err(rejected(format!("the name is also in row {other}")));
             }
             if admin.state().get::<UserObject>(&[tenant, &user.name]).is_some() {
-                *skipped.as_mut().ok_or_else(|| rejected("this user already exists"))? += 1;
+                let exists = || {
+                    rejected("this user already exists; to keep it, use --skip-existing (API: skip_existing)")
+                };
+                *skipped.as_mut().ok_or_else(exists)? += 1;
                 return Ok(None);
             }
             check_credential(user.password.as_deref(), user.hash.as_deref()).map(|()| Some(user))

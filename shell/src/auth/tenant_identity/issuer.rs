@@ -2,7 +2,7 @@
 
 use super::{Egress, Endpoint, RequestError};
 use crate::auth::jwt::{self, JwtVerifier, Token};
-use crate::auth::jwt_keys::{Key, MIN_SECRET_BYTES, parse_set};
+use crate::auth::jwt_keys::{Key, MIN_SECRET_BYTES, parse_set, usable_keys};
 use crate::config::Jwt;
 use crate::config::tenant_identity::{InvalidSetting, JwtSettings};
 use crate::user_file::pki::Pem;
@@ -31,8 +31,7 @@ pub(super) fn claimed(token: &[u8]) -> Option<String> {
     serde_json::from_slice(&payload).ok().map(|claims: Claims| claims.iss)
 }
 
-fn key_set(text: &[u8]) -> Result<Vec<Key>, String> {
-    let keys = parse_set(text)?;
+fn check_count(keys: Vec<Key>) -> Result<Vec<Key>, String> {
     if keys.len() > MAX_KEYS {
         return Err(format!("{} keys exceed the limit of {MAX_KEYS}", keys.len()));
     }
@@ -47,7 +46,13 @@ fn public_key_set(text: &str) -> Result<Vec<Key>, String> {
     if all.iter().any(|key| ["d", "p", "q", "k"].iter().any(|field| key.get(field).is_some())) {
         return Err("it contains a private or symmetric key; send public keys only, or use secret".to_owned());
     }
-    Some(key_set(text.as_bytes())?).filter(|keys| !keys.is_empty()).ok_or_else(|| NO_USABLE_KEY.to_owned())
+    match usable_keys(text.as_bytes())? {
+        keys if !keys.is_empty() => check_count(keys),
+        _ if all.is_empty() => Err(format!("{NO_USABLE_KEY}: its list of keys is empty")),
+        _ => Err(format!(
+            "{NO_USABLE_KEY}: each is for encryption, has an unsupported kty or alg, or lacks a parameter such as n or e"
+        )),
+    }
 }
 
 const NO_USABLE_KEY: &str = "the key set has no key that can verify signatures";
@@ -152,7 +157,7 @@ impl Issuer {
         if !status.is_success() {
             return Err(RequestError::Failed(format!("status {}", status.as_u16())));
         }
-        key_set(&body).map_err(RequestError::Failed)
+        parse_set(&body).and_then(check_count).map_err(RequestError::Failed)
     }
 
     /// Fetches the key set unless the last attempt ended less than `max_age` ago. A failure keeps the previous keys.
