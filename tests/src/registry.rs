@@ -139,7 +139,7 @@ pub fn document(registry: &Registry) -> String {
         "# Conformance\n\nGenerated from the statement lists and the tags of the tests in `tests/tests`; a test \
          fails when this file differs. Every statement of the MQTT 5 and MQTT 3.1.1 specifications that concerns a \
          server stands here with its tests; of a statement that binds a client, the tests show how the broker \
-         reacts to it or relies on it. `MAST_REGENERATE=1 cargo test -p mast-tests --test broker conformance_guard` \
+         reacts to it or relies on it. `MAST_REGENERATE=1 bash tests/run.sh structure::conformance::` \
          writes this file anew.\n",
     );
     let tested = registry.statements.iter().filter(|s| registry.tests.contains_key(&s.id)).count();

@@ -17,7 +17,7 @@
 //! ```
 //!
 //! The compiler cannot tell whether a mount is the right one, and [`Message::new`] accepts any tenant because stores decode
-//! messages. A source test (`tests/tests/guarantees/layers.rs`) rejects that call in a shard's code. At run time, delivery
+//! messages. A source test (`tests/tests/structure/layers.rs`) rejects that call in a shard's code. At run time, delivery
 //! compares each message's tenant with the receiver's mount, and sends nothing if they differ.
 
 use crate::ids::{SessionUid, TenantId};

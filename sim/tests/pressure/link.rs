@@ -1,6 +1,6 @@
 //! A slow or busy link is not a dead one.
 
-use crate::script::*;
+use super::script::*;
 use mast_sim::scenario::{LinkShape, Op};
 
 const LARGE_BYTES: usize = 4_000_000;

@@ -1,6 +1,6 @@
 //! Storing, trimming and reading cost a small multiple of the messages, and a full store refuses the tenant that filled it.
 
-use crate::script::*;
+use super::script::*;
 use mast_sim::scenario::LinkShape;
 
 const SMALL_STORE_BYTES: u64 = 64 << 20;

@@ -1,8 +1,8 @@
 //! The broker's host: runs the same engine as the `mast` binary on a simulated machine. Each start of the process takes
 //! its configuration and its disk from the [`BrokerHost`].
 
-use crate::platform::Simulated;
-use crate::stream::SimStream;
+use super::platform::Simulated;
+use super::stream::SimStream;
 use mast::admin::api::wire::Door;
 use mast::auth::{AuthState, Checked};
 use mast::config::{Config, Place, Sources};

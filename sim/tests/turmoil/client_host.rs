@@ -1,9 +1,9 @@
 //! The task on a client's host: it executes the test's commands, sends keep-alive pings, and reconnects after losing
 //! its connection. The MQTT logic is the simulator's model client, whose state survives a crash of the host.
 
-use crate::broker::PORT;
-use crate::shared::{Command, Shared, now};
-use crate::stream::SimStream;
+use super::broker::PORT;
+use super::shared::{Command, Shared, now};
+use super::stream::SimStream;
 use mast::driver::socket::{Got, Stream};
 use mast_sim::client::{Client, Ctx, Queued};
 use mast_sim::draw::Draw;

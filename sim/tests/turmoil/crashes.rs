@@ -1,8 +1,8 @@
 //! Tests of client and broker machines that crash and restart.
 
-use crate::each_seed;
-use crate::run::{Run, client, filter, publish};
-use crate::traffic::{connect_and_subscribe_all, mixed_clients, publish_bursts, random_burst};
+use super::each_seed;
+use super::run::{Run, client, filter, publish};
+use super::traffic::{connect_and_subscribe_all, mixed_clients, publish_bursts, random_burst};
 use mast_sim::facts::Fact;
 
 #[test]

@@ -1,9 +1,9 @@
 //! Tests of draining and reloading a broker under traffic.
 
-use crate::broker::Signal;
-use crate::each_seed;
-use crate::run::Run;
-use crate::traffic::{connect_and_subscribe_all, mixed_clients, publish_bursts, random_burst};
+use super::broker::Signal;
+use super::each_seed;
+use super::run::Run;
+use super::traffic::{connect_and_subscribe_all, mixed_clients, publish_bursts, random_burst};
 use mast_sim::facts::Fact;
 
 #[test]

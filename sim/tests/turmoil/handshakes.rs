@@ -1,9 +1,9 @@
 //! Tests of connections that never complete the MQTT handshake.
 
-use crate::broker::PORT;
-use crate::each_seed;
-use crate::run::Run;
-use crate::traffic::{connect_and_subscribe_all, mixed_clients, publish_bursts};
+use super::broker::PORT;
+use super::each_seed;
+use super::run::Run;
+use super::traffic::{connect_and_subscribe_all, mixed_clients, publish_bursts};
 use mast_core::codec::{Connect, Packet, Props, Version};
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,8 +1,8 @@
 //! Tests of network links that stall or fail.
 
-use crate::each_seed;
-use crate::run::{Run, client, filter, host, publish};
-use crate::traffic::{connect_and_subscribe_all, mixed_clients, random_burst};
+use super::each_seed;
+use super::run::{Run, client, filter, host, publish};
+use super::traffic::{connect_and_subscribe_all, mixed_clients, random_burst};
 use mast_sim::facts::Fact;
 use mast_sim::scenario::{ClientSpec, Op, Role, WillSpec};
 

@@ -1,8 +1,8 @@
 //! The test harness: a simulated network with a broker and its clients, which a test advances step by step.
 
-use crate::broker::{self, BrokerHost, Signal};
-use crate::client_host;
-use crate::shared::{ClientHarness, Command, Shared};
+use super::broker::{self, BrokerHost, Signal};
+use super::client_host;
+use super::shared::{ClientHarness, Command, Shared};
 use mast_sim::draw::Draw;
 use mast_sim::facts::{End, Fact};
 use mast_sim::oracles::FinalState;

@@ -1,7 +1,7 @@
 //! Helpers that generate traffic between clients, and tests of message delivery without faults.
 
-use crate::each_seed;
-use crate::run::{Run, client, filter, publish};
+use super::each_seed;
+use super::run::{Run, client, filter, publish};
 use mast_sim::draw::Draw;
 use mast_sim::scenario::{ClientSpec, Op};
 

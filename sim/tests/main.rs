@@ -1,0 +1,8 @@
+//! Tests on simulated time. They share a binary, because each binary links the whole broker.
+
+mod joint;
+mod pressure;
+mod recordings;
+mod regressions;
+mod seeds;
+mod turmoil;

@@ -1,0 +1,16 @@
+//! Authentication, permissions, bans and TLS.
+
+mod bans;
+mod credentials;
+pub mod files;
+mod hardening;
+mod http_auth;
+mod http_clients;
+mod identity;
+mod logins;
+mod mosquitto_files;
+pub mod pki;
+mod revocation;
+mod scram;
+mod tls;
+mod tokens;

@@ -1,0 +1,12 @@
+//! The cluster's store, on NATS servers and on the JetStream model.
+
+mod admission;
+mod bad_responses;
+mod contract;
+mod failures;
+mod janitor;
+mod model_cluster;
+mod queue_costs;
+mod retained_pages;
+mod simulation;
+mod stream;

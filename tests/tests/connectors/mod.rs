@@ -1,0 +1,10 @@
+//! Bridges, webhooks, Kafka, NATS and databases.
+
+mod access;
+mod bridges;
+mod databases;
+mod expressions;
+pub mod faults;
+mod hostile_servers;
+pub mod integrations;
+mod shares;

@@ -1,0 +1,12 @@
+//! Queues, groups, streams and pipelining, with default limits and under load.
+
+mod backlog;
+mod client_types;
+mod declared_groups;
+mod drops;
+mod history;
+mod home_automation;
+mod load;
+pub mod origin;
+mod pipelining;
+mod protocol;

@@ -1,0 +1,15 @@
+//! Installing, configuring, observing and backing up a broker.
+
+pub mod backups;
+mod devices;
+mod file_limits;
+mod files;
+mod first_run;
+mod hardening;
+mod interrupted_tools;
+mod memory_budget;
+mod one_binary;
+mod open_metrics;
+mod recording;
+mod recording_while_running;
+mod troubleshooting;

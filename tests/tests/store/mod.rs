@@ -1,0 +1,11 @@
+//! The embedded store, crashes and disk faults.
+
+mod contract;
+mod contract_model;
+mod crash;
+mod encoding;
+mod faults;
+mod kill;
+mod kill_nine;
+mod recovery;
+mod salvage;

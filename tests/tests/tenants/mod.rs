@@ -1,0 +1,12 @@
+//! Isolation, limits and fair shares of tenants.
+
+mod deletion;
+mod fair_logins;
+mod fair_requests;
+mod fair_shares;
+mod identity;
+mod incidents;
+mod isolation;
+mod limits;
+mod shard_time;
+mod usage;
