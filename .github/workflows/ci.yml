@@ -1,0 +1,41 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  checks:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The tests use Debian's packages, and create network namespaces and mounts as root. --init reaps the children of
+    # the brokers that they kill.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --shm-size 1g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # Earlier releases are read from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Trust the checkout, which belongs to the runner's user
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 22
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: rustup component add clippy rustfmt
+      - run: bash tests/setup.sh
+      - run: bash .ci/run
