@@ -1,13 +1,48 @@
 #!/usr/bin/env bash
 # Installs the counterparts that tests use: Mosquitto, PostgreSQL, InfluxDB and Chromium from the distribution, nats-server,
 # and Python and Node.js clients. Whatever is not a system package goes into <target directory>/real-clients, or into
-# shell/console/node_modules. It can run repeatedly.
+# shell/console/node_modules. It can run repeatedly, and uses sudo only for apt and only if a package is missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 target="${CARGO_TARGET_DIR:-target}"
 place="$target/real-clients"
 mkdir -p "$place"
+
+NODE_MINIMUM=20.19
+NODE_ADVICE="put Node.js $NODE_MINIMUM or newer and its npm on the PATH; see https://nodejs.org/en/download"
+
+fail() {
+  echo "setup: $*" >&2
+  exit 1
+}
+
+as_root() {
+  if ((EUID == 0)); then
+    "$@"
+  else
+    sudo "$@"
+  fi
+}
+
+# need_root COMMAND: fails unless as_root works, and names the command that an administrator can run instead.
+need_root() {
+  as_root true 2>/dev/null || fail "sudo is missing or was refused; run this as root first: $1"
+}
+
+# check_node WHICH VERSION
+check_node() {
+  printf '%s\n' "$NODE_MINIMUM" "$2" | sort --version-sort --check=quiet || fail "$1 is version $2; $NODE_ADVICE"
+}
+
+# Prints the version of a package that apt would install, without its epoch, or nothing.
+candidate() {
+  LC_ALL=C apt-cache policy "$1" | sed -nE 's/^ *Candidate: ([0-9]+:)?([0-9].*)/\2/p'
+}
+
+if command -v node >/dev/null; then
+  check_node "$(command -v node)" "$(node --print process.versions.node)"
+fi
 
 missing=()
 # Debian installs the broker outside an ordinary user's PATH.
@@ -29,33 +64,44 @@ command -v nft >/dev/null || missing+=(nftables)
 compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || command -v initdb >/dev/null || missing+=(postgresql)
 python3 -c 'import venv, ensurepip' >/dev/null 2>&1 || missing+=(python3 python3-venv)
 if ((${#missing[@]})); then
-  if (($(id -u) != 0)); then
-    echo "setup: install these packages as root first: apt-get install ${missing[*]}" >&2
-    exit 1
-  fi
+  command -v apt-get >/dev/null ||
+    fail "apt-get is missing; use Debian or Ubuntu, or install the equivalents of these packages: ${missing[*]}"
   echo "setup: apt-get install ${missing[*]}"
+  need_root "apt-get update && apt-get install ${missing[*]}"
   new_services=()
   for service in mosquitto postgresql; do
     if [[ " ${missing[*]} " == *" $service "* ]] && ! systemctl cat "$service" >/dev/null 2>&1; then
       new_services+=("$service")
     fi
   done
-  export DEBIAN_FRONTEND=noninteractive
-  apt-get -qq update
-  apt-get -qq install -y --no-install-recommends "${missing[@]}" >/dev/null
+  as_root apt-get -qq update
+  if ! command -v node >/dev/null; then
+    node_version="$(candidate nodejs)"
+    [[ -n "$node_version" ]] || fail "Node.js is missing; $NODE_ADVICE"
+    check_node "Node.js is missing, and the distribution's package" "$node_version"
+  fi
+  as_root env DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends "${missing[@]}" >/dev/null ||
+    fail "apt-get could not install ${missing[*]}"
   # Installing these packages starts servers that the tests do not use. A service that was already there stays.
   for service in "${new_services[@]}"; do
-    systemctl disable --now "$service" >/dev/null 2>&1 || true
+    as_root systemctl disable --now "$service" >/dev/null 2>&1 || true
   done
 fi
 
 # The package is only unpacked, because it would replace another InfluxDB.
 if [[ ! -x "$place/influxdb/usr/bin/influxd" ]]; then
+  influx_advice="copy influxd of InfluxDB 1.x to $place/influxdb/usr/bin"
+  command -v apt-get >/dev/null || fail "apt-get is missing; use Debian or Ubuntu, or $influx_advice"
   echo "setup: the distribution's InfluxDB into $place/influxdb"
   mkdir -p "$place/influxdb"
   (
     cd "$place/influxdb"
-    apt-get -qq download influxdb 2>/dev/null || { apt-get -qq update && apt-get -qq download influxdb; }
+    rm -f influxdb_*.deb
+    if ! apt-get -qq download influxdb 2>/dev/null; then
+      need_root "apt-get update"
+      as_root apt-get -qq update
+      apt-get -qq download influxdb || fail "cannot download the package influxdb; $influx_advice"
+    fi
     dpkg-deb --extract influxdb_*.deb .
     rm influxdb_*.deb
   )
@@ -86,7 +132,8 @@ fi
 if [[ ! -d "$place/node/node_modules/mqtt" ]]; then
   echo "setup: MQTT.js into $place/node"
   mkdir -p "$place/node"
-  (cd "$place/node" && npm install --silent --no-fund --no-audit --no-package-lock 'mqtt@5' >/dev/null)
+  # Without --prefix, npm would install into a parent directory that has a package.json.
+  npm install --prefix "$place/node" --loglevel=error --no-fund --no-audit --no-package-lock 'mqtt@5' >/dev/null
 fi
 
 console=shell/console
