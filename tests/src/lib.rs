@@ -4,7 +4,6 @@
 //! The crate also holds test code that needs several crates: the store contract suite, the means to run each store
 //! under it, and the shell's fuzz targets.
 
-pub mod admin_scale;
 pub mod api;
 pub mod broker;
 pub mod certs;
@@ -23,19 +22,15 @@ pub mod jetstream;
 pub mod kafka;
 pub mod kafka_broker;
 pub mod kill;
-pub mod many_tenants;
 pub mod mosquitto;
 pub mod nats;
 pub mod nats_client;
 pub mod net;
-pub mod noisy_neighbour;
-pub mod noisy_tenant;
 pub mod ordered_group;
 pub mod packet;
 pub mod postgres;
 pub mod pressure;
 pub mod raw;
-pub mod raw_nats;
 pub mod recorded;
 pub mod registry;
 pub mod shaper;

@@ -1,4 +1,4 @@
-//! A slow link or a full store slows a cluster down, but does not make it fail. The `cluster_pressure` binary runs
+//! A slow link or a full store slows a cluster down, but does not make it fail. `mast-lab cluster-pressure` runs
 //! these scenarios and others at full size.
 
 use mast_tests::pressure::link::{self, Delivery, Direction};

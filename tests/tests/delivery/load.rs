@@ -44,7 +44,7 @@ fn receive_numbers(s: &mut Client, range: std::ops::Range<u32>) {
 
 #[test]
 fn a_stalled_consumer_later_receives_everything_and_uses_bounded_memory() {
-    // The `slow_consumer` binary runs the long version, which also measures another pair's latency.
+    // `mast-lab slow-consumer` runs the long version, which also measures another pair's latency.
     for persistent in [true, false] {
         let plan =
             Plan { count: 50_000, size: 200, stop: Duration::ZERO, persistent, stopped: true, pair_rate: 0 };

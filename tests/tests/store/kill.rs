@@ -1,6 +1,7 @@
 //! Kills a committing process with SIGKILL at random moments. Every commit that it printed as acknowledged must be
 //! recovered.
 
+use super::victim;
 use mast::store::files::os::OsFiles;
 use mast::store::{InlineStore, StoreClient};
 use mast_core::ids::{OpId, ShardIx};
@@ -10,15 +11,17 @@ use mast_tests::contract::{StoreEvent, log_read};
 use mast_tests::store::dir::TempDir;
 use mast_tests::store::{EventCollector, TestClock, options, registry};
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-/// Runs `store_victim` until it has acknowledged `acks` commits, kills it, and returns the last acknowledged number.
+const TEST: &str =
+    "store::kill::after_a_process_kill_the_store_recovers_every_acknowledged_commit_without_gaps";
+
+/// Runs a victim until it has acknowledged `acks` commits, kills it, and returns the last acknowledged number.
 fn run_and_kill(dir: &TempDir, first: u64, acks: u64) -> u64 {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_store_victim"));
-    let mut victim =
-        command.arg(dir.path()).arg(first.to_string()).stdout(Stdio::piped()).spawn().expect("a victim");
-    let mut lines = BufReader::new(victim.stdout.take().expect("a pipe")).lines();
+    let mut victim = victim::spawn(TEST, dir.path(), first);
+    let lines = BufReader::new(victim.stdout.take().expect("a pipe")).lines();
+    // The test harness prints a header before the first number.
+    let mut lines = lines.skip_while(|line| line.as_ref().is_ok_and(|line| line.parse::<u64>().is_err()));
     let mut last = 0;
     for _ in 0..acks {
         last = lines.next().expect("more output").expect("a line").parse().expect("a number");
@@ -44,6 +47,7 @@ fn read_all(client: &StoreClient, store: &mut InlineStore, collector: &EventColl
 
 #[test]
 fn after_a_process_kill_the_store_recovers_every_acknowledged_commit_without_gaps() {
+    victim::run_if_requested();
     let dir = TempDir::new();
     let mut rng = Rng::new(42);
     let mut first = 1;

@@ -9,3 +9,4 @@ mod kill;
 mod kill_nine;
 mod recovery;
 mod salvage;
+mod victim;

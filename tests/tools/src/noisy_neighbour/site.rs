@@ -1,8 +1,8 @@
 //! The node or cluster under test.
 
-use crate::Api;
-use crate::broker::{Broker, PORT, fresh_ip};
-use crate::cluster::{apis, core_config, member};
+use mast_tests::Api;
+use mast_tests::broker::{Broker, PORT, fresh_ip};
+use mast_tests::cluster::{apis, core_config, member};
 use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,7 +1,7 @@
 //! Stalls a consumer for 60 s while 200,000 QoS 1 messages are published to it, and compares each round with one
 //! without the stall.
 //!
-//! Usage: `cargo run --profile dist -p mast-tests --bin slow_consumer -- ROUNDS`
+//! Usage: `cargo run --profile dist -p mast-lab -- slow-consumer ROUNDS`
 //!
 //! Exits with 1 if messages are lost or reordered, memory grows by 64 MiB, or another pair's p99 latency more than
 //! doubles.
@@ -12,12 +12,7 @@ use mast_tests::slow_consumer::{Plan, run};
 
 const MIB: u64 = 1 << 20;
 
-fn main() -> ExitCode {
-    let rounds = std::env::args().nth(1).map_or(Ok(5), |n| n.parse());
-    let Ok(rounds @ 1..) = rounds else {
-        eprintln!("usage: slow_consumer [ROUNDS]");
-        return ExitCode::from(2);
-    };
+pub fn execute(rounds: u32) -> ExitCode {
     let plan = Plan {
         count: 200_000,
         size: 200,

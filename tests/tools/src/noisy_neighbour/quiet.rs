@@ -2,7 +2,7 @@
 //! an operation was due, so a stall shows in every operation that it delays.
 
 use super::site::{PASSWORD, QUIET_PORT, QUIET_USERS, Site, http_status, open, read_packet};
-use crate::{Broker, Connect, raw};
+use mast_tests::{Broker, Connect, raw};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::net::TcpStream;
@@ -95,7 +95,7 @@ fn sample(
 
 impl Probe<'_> {
     pub fn connect(site: &Site) -> Probe<'_> {
-        let timeout = crate::broker::DEADLINE;
+        let timeout = mast_tests::broker::DEADLINE;
         let publisher = log_in(site.shared(), Connect::v5("publisher"), 0, timeout).expect("a login");
         let mut subscriber =
             log_in(site.far(), Connect::v5("subscriber").persistent(), 1, timeout).expect("a login");

@@ -1,6 +1,6 @@
 //! Measures what presence adds to a reconnect storm in a cluster.
 //!
-//! Usage: `cargo run --profile ci -p mast-tests --bin presence_bench`
+//! Usage: `cargo run --profile ci -p mast-lab -- presence-bench`
 //!
 //! Set `MAST_BIN` to a release build.
 
@@ -33,7 +33,7 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-fn main() {
+pub fn execute() {
     let cluster = Cluster::start();
     let members = cluster.cores.iter().chain(&cluster.edges);
     let pids = Vec::from_iter(members.flat_map(|member| servers(member).into_iter().chain([member.id()])));

@@ -1,17 +1,17 @@
 //! Benchmarks a cluster of three cores and two edges on this machine, and compares it with raw NATS on the same
 //! servers.
 //!
-//! Usage: `cargo run --profile dist -p mast-tests --bin cluster_bench [SCENARIO…]`
+//! Usage: `cargo run --profile dist -p mast-lab -- cluster-bench [SCENARIO…]`
 //!
 //! Set `MAST_BIN` to a release build. The `connects` and `sessions` scenarios need the load generator from
 //! benches/compare; set `MQLOAD` to its path.
 
+use crate::raw_nats::{self, Plan};
 use mast_core::codec::PacketType;
 use mast_tests::broker::binary;
 use mast_tests::client::Event;
 use mast_tests::cluster::{Cluster, servers};
 use mast_tests::nats_client::NatsClient;
-use mast_tests::raw_nats::{self, Plan};
 use mast_tests::usage::{cpu_of, rss_of};
 use mast_tests::{Broker, Client, Connect};
 use serde_json::Value;
@@ -46,11 +46,10 @@ const SCENARIOS: [Scenario; 5] = [
     ("sessions", sessions),
 ];
 
-fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
+pub fn execute(words: &[String]) -> ExitCode {
     if let Some(word) = words.iter().find(|word| SCENARIOS.iter().all(|(name, _)| name != word)) {
         let names = SCENARIOS.map(|(name, _)| name).join(" | ");
-        eprintln!("cluster_bench: {word} is not one of {names}");
+        eprintln!("mast-lab cluster-bench: {word} is not one of {names}");
         return ExitCode::from(2);
     }
     for (name, run) in SCENARIOS {

@@ -9,7 +9,7 @@ use std::{
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use mast_core::codec::{AckKind, PacketType};
 
-use crate::{
+use mast_tests::{
     broker::Broker,
     client::{Client, Out},
     connect::Connect,

@@ -1,7 +1,7 @@
 //! Runs model clients over faulty connections against a broker that is killed, stalled and starved of disk space. The
 //! simulator's oracles check each run.
 //!
-//! Usage: `cargo run --release -p mast-tests --bin chaos -- --minutes 10 --seed 1`
+//! Usage: `cargo run --release -p mast-lab -- chaos --minutes 10 --seed 1`
 //!
 //! Exits with 1 at the first violation and keeps that run's history. `--judge FILE` checks a saved history again.
 
@@ -10,37 +10,26 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-const USAGE: &str = "usage: chaos [--minutes M] [--seed S] [--seconds EACH] [--cluster] | --judge FILE";
-
-struct Args {
+#[derive(clap::Args)]
+pub struct Args {
+    /// Start no further seed after this time
+    #[arg(long, default_value_t = 1.0)]
     minutes: f64,
+    /// The first seed
+    #[arg(long, default_value_t = 0)]
     seed: u64,
+    /// Length of each seed's fault phase
+    #[arg(long, default_value_t = 15)]
     seconds: u64,
+    /// Run three cores and two edges; needs root
+    #[arg(long)]
     cluster: bool,
+    /// Check a saved history instead
+    #[arg(long, value_name = "FILE")]
     judge: Option<String>,
 }
 
-fn args() -> Option<Args> {
-    let mut args = Args { minutes: 1.0, seed: 0, seconds: 15, cluster: false, judge: None };
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--minutes" => args.minutes = words.next()?.parse().ok()?,
-            "--seed" => args.seed = words.next()?.parse().ok()?,
-            "--seconds" => args.seconds = words.next()?.parse().ok()?,
-            "--cluster" => args.cluster = true,
-            "--judge" => args.judge = Some(words.next()?),
-            _ => return None,
-        }
-    }
-    Some(args)
-}
-
-fn main() -> ExitCode {
-    let Some(args) = args() else {
-        eprintln!("{USAGE}");
-        return ExitCode::from(2);
-    };
+pub fn execute(args: Args) -> ExitCode {
     if let Some(file) = args.judge {
         return judge_again(Path::new(&file));
     }
@@ -54,7 +43,7 @@ fn main() -> ExitCode {
             Ok(tally) => println!("seed {seed}: {tally:?}"),
             Err(violation) => {
                 println!(
-                    "seed {seed}: {violation}\nto check it again: chaos --judge {}",
+                    "seed {seed}: {violation}\nto check it again: mast-lab chaos --judge {}",
                     outcome.history.display()
                 );
                 return ExitCode::FAILURE;

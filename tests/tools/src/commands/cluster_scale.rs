@@ -1,6 +1,6 @@
 //! Measures how a cluster's costs change with its data size and with the number of cores and edges.
 //!
-//! Usage: `cargo run --profile dist -p mast-tests --bin cluster_scale size|cores|edges`
+//! Usage: `cargo run --profile dist -p mast-lab -- cluster-scale size|cores|edges`
 //!
 //! Set `MAST_BIN` to a release build.
 
@@ -8,7 +8,6 @@ use mast_tests::broker::fresh_ip;
 use mast_tests::cluster::{Cluster, core_config, member, servers};
 use mast_tests::usage::{cpu_of, rss_of};
 use mast_tests::{Api, Broker, Client, Connect, raw};
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 const PAIRS: usize = 50;
@@ -16,17 +15,20 @@ const LOAD_TIME: Duration = Duration::from_secs(10);
 /// The number of devices that resume after each of the edge's five restarts.
 const PROBES: usize = 100;
 
-fn main() -> ExitCode {
-    match std::env::args().nth(1).as_deref() {
-        Some("size") => size(),
-        Some("cores") => cores(),
-        Some("edges") => edges(),
-        _ => {
-            eprintln!("usage: cluster_scale size | cores | edges");
-            return ExitCode::from(2);
-        }
+/// The quantity that grows.
+#[derive(Clone, Copy, clap::ValueEnum)]
+pub enum Dimension {
+    Size,
+    Cores,
+    Edges,
+}
+
+pub fn execute(dimension: Dimension) {
+    match dimension {
+        Dimension::Size => size(),
+        Dimension::Cores => cores(),
+        Dimension::Edges => edges(),
     }
-    ExitCode::SUCCESS
 }
 
 fn start(cores: u16, edges: u16, partitions: u16) -> Cluster {

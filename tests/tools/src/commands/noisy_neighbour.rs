@@ -1,11 +1,11 @@
 //! Lets one tenant abuse each shared resource in turn, and prints a table row with what another tenant sees. Exits with
 //! 1 if that tenant is refused, loses a message or is delayed, or if resident memory exceeds the budget.
 //!
-//! Usage: `cargo run --release -p mast-tests --bin noisy_neighbour -- [node|cluster] [seconds=6] [NAME…]`
+//! Usage: `cargo run --release -p mast-lab -- noisy-neighbour [node|cluster] [seconds=6] [NAME…]`
 //!
 //! A name selects the abuses that contain it, and no name selects all. `MAST_BIN` selects the broker.
 
-use mast_tests::noisy_neighbour::{ABUSES, Abuse, COLUMNS, Layout, run};
+use crate::noisy_neighbour::{ABUSES, Abuse, COLUMNS, Layout, run};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,9 +16,9 @@ struct Options {
     abuses: Vec<Abuse>,
 }
 
-fn options() -> Option<Options> {
+fn options(words: Vec<String>) -> Option<Options> {
     let (mut layouts, mut seconds, mut names) = (vec![Layout::Node, Layout::Cluster], 6, Vec::new());
-    for word in std::env::args().skip(1) {
+    for word in words {
         match (&*word, word.strip_prefix("seconds=")) {
             ("node", _) => layouts = vec![Layout::Node],
             ("cluster", _) => layouts = vec![Layout::Cluster],
@@ -37,10 +37,10 @@ fn options() -> Option<Options> {
     })
 }
 
-fn main() -> ExitCode {
-    let Some(Options { layouts, time, abuses }) = options() else {
+pub fn execute(words: Vec<String>) -> ExitCode {
+    let Some(Options { layouts, time, abuses }) = options(words) else {
         let names = ABUSES.map(|abuse| abuse.name).join("\n");
-        eprintln!("usage: noisy_neighbour [node|cluster] [seconds=6] [NAME]…\n{names}");
+        eprintln!("usage: mast-lab noisy-neighbour [node|cluster] [seconds=6] [NAME]…\n{names}");
         return ExitCode::from(2);
     };
     let files = getrlimit(Resource::Nofile).maximum;

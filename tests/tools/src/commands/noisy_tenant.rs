@@ -1,21 +1,16 @@
 //! Measures how a tenant that floods at its rate limit affects another tenant's latency, in pairs of runs with and
 //! without the flood.
 //!
-//! Usage: `cargo run --profile dist -p mast-tests --bin noisy_tenant -- PAIRS`
+//! Usage: `cargo run --profile dist -p mast-lab -- noisy-tenant PAIRS`
 //!
 //! Exits with 1 if, in the median pair, the flood both more than doubles the p99 latency and adds more than 2 ms, or if
 //! a message is missing, duplicated or reordered.
 
 use std::{process::ExitCode, time::Duration};
 
-use mast_tests::noisy_tenant::{Plan, run};
+use crate::noisy_tenant::{Plan, run};
 
-fn main() -> ExitCode {
-    let pairs = std::env::args().nth(1).map_or(Ok(5), |n| n.parse());
-    let Ok(pairs @ 1..) = pairs else {
-        eprintln!("usage: noisy_tenant [PAIRS]");
-        return ExitCode::from(2);
-    };
+pub fn execute(pairs: u32) -> ExitCode {
     let plan = Plan { allowed: 20_000, loud: 10, quiet_rate: 1000, time: Duration::from_secs(10) };
     println!("{plan:?}");
     println!("pair  p99 us: quiet  flood  ratio  more us  broker's CPU %: quiet  flood  flood/s  waits");

@@ -1,6 +1,6 @@
 //! Measures declared groups and reads of a stream's history.
 //!
-//! Usage: `cargo run --profile ci -p mast-tests --bin history_bench [NAME]`
+//! Usage: `cargo run --profile ci -p mast-lab -- history-bench [NAME]`
 //!
 //! Set `MAST_BIN` to a release build.
 
@@ -181,7 +181,7 @@ fn cluster() {
     last_period(&cluster.edges[0], &cluster.apis()[0], &pids);
 }
 
-fn main() {
+pub fn execute(chosen: &str) {
     let scenarios: [(&str, fn()); 5] = [
         ("members", members),
         ("order", order),
@@ -189,6 +189,5 @@ fn main() {
         ("node", node),
         ("cluster", cluster),
     ];
-    let chosen = std::env::args().nth(1).unwrap_or_default();
-    scenarios.iter().filter(|(name, _)| name.contains(&chosen)).for_each(|(_, run)| run());
+    scenarios.iter().filter(|(name, _)| name.contains(chosen)).for_each(|(_, run)| run());
 }

@@ -1,27 +1,19 @@
 //! Prints the broker's CPU seconds for creating n and 10 n users, rules, tenants, bans and imported clients. Exits with 1
 //! if ten times as many cost more than 12 times as much.
 //!
-//! Usage: `cargo run --profile dist -p mast-tests --bin admin_scale -- [DIVISOR [JOB...]]`
+//! Usage: `cargo run --profile dist -p mast-lab -- admin-scale [DIVISOR [JOB...]]`
 //!
 //! `DIVISOR` reduces all sizes. At full size the broker needs a memory budget of 8 GiB.
 
 use std::process::ExitCode;
 
-use mast_tests::admin_scale::JOBS;
+use crate::admin_scale::JOBS;
 
 const MAX_RATIO: f64 = 12.0;
 /// CPU time is counted in steps of this many seconds, so a reading can be too low by one.
 const RESOLUTION: f64 = 0.01;
 
-fn main() -> ExitCode {
-    let mut args = std::env::args().skip(1);
-    let (divisor, names) = (args.next().map_or(Ok(1), |text| text.parse::<usize>()), Vec::from_iter(args));
-    let known = JOBS.map(|job| job.name);
-    let (Ok(divisor @ 1..=1000), true) = (divisor, names.iter().all(|name| known.contains(&name.as_str())))
-    else {
-        eprintln!("usage: admin_scale [DIVISOR [JOB...]]; the jobs are {}", known.join(", "));
-        return ExitCode::from(2);
-    };
+pub fn execute(divisor: usize, names: &[String]) -> ExitCode {
     println!("| Job | n | CPU s | 10 n | CPU s | Ratio |\n| --- | ---: | ---: | ---: | ---: | ---: |");
     let mut is_linear = true;
     for job in JOBS.iter().filter(|job| names.is_empty() || names.iter().any(|name| name == job.name)) {

@@ -1,6 +1,6 @@
 //! A helper process for kill tests. It commits as fast as it can and prints the number of each acknowledged commit.
 //!
-//! Usage: `store_victim DIRECTORY FIRST`. Commit `n` appends a message with payload `n` and sets the key `last` to `n`.
+//! Commit `n` appends a message with payload `n` and sets the key `last` to `n`.
 
 use mast::store::files::os::OsFiles;
 use mast::store::{Event, Sink, Store};
@@ -10,8 +10,12 @@ use mast_tests::contract::{ACME, SHARDS, logged, message, put};
 use mast_tests::store::{TestClock, options, registry};
 use std::io::Write;
 use std::path::Path;
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
+
+const DIR_VAR: &str = "MAST_VICTIM_DIR";
+const FIRST_VAR: &str = "MAST_VICTIM_FIRST";
 
 struct Printer {
     first: u64,
@@ -42,12 +46,25 @@ impl Sink for NullSink {
     fn deliver(&mut self, _events: Vec<Event>) {}
 }
 
-fn main() {
-    let args: Vec<String> = std::env::args().collect();
-    let first: u64 = args[2].parse().expect("a number");
+/// Runs the test named `test` again as the victim, which numbers its commits from `first`. That test must begin with
+/// [`run_if_requested`].
+pub fn spawn(test: &str, dir: &Path, first: u64) -> Child {
+    Command::new(std::env::current_exe().expect("the test has a path"))
+        .args([test, "--exact", "--nocapture", "--quiet"])
+        .env(DIR_VAR, dir)
+        .env(FIRST_VAR, first.to_string())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("a victim")
+}
+
+/// If [`spawn`] started this process, commits until the process is killed.
+pub fn run_if_requested() {
+    let Some(dir) = std::env::var_os(DIR_VAR) else { return };
+    let first: u64 = std::env::var(FIRST_VAR).expect("the first number").parse().expect("a number");
     let mut options = options(&TestClock::at(1000));
     options.segment_bytes = 256 << 10;
-    let files = OsFiles::new(Path::new(&args[1])).expect("a directory");
+    let files = OsFiles::new(Path::new(&dir)).expect("a directory");
     let (acked, acks) = channel();
     let mut sinks: Vec<Box<dyn Sink>> = vec![Box::new(Printer { first, acked })];
     sinks.extend((1..SHARDS).map(|_| Box::new(NullSink) as Box<dyn Sink>));

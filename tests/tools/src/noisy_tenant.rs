@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{
+use mast_tests::{
     broker::{Broker, binary},
     usage,
 };

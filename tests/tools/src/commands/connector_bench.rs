@@ -1,6 +1,6 @@
 //! Measures how fast each connector type, and Mosquitto's bridge, drains a backlog.
 //!
-//! Usage: `cargo run --profile ci -p mast-tests --bin connector_bench [NAME]`
+//! Usage: `cargo run --profile ci -p mast-lab -- connector-bench [NAME]`
 //!
 //! Set `MAST_BIN` to a release build.
 
@@ -180,7 +180,7 @@ fn postgres_script() -> Figures {
     figures
 }
 
-fn main() {
+pub fn execute(chosen: &str) {
     let scenarios: [Scenario; 10] = [
         ("bridge", || bridge(false)),
         ("Mosquitto's bridge", || bridge(true)),
@@ -196,8 +196,7 @@ fn main() {
         ("PostgreSQL, large window", || postgres(json!({ "window": 8000 }))),
         ("PostgreSQL, subscriber script", postgres_script),
     ];
-    let chosen = std::env::args().nth(1).unwrap_or_default();
-    let scenarios = Vec::from_iter(scenarios.into_iter().filter(|(name, _)| name.contains(&chosen)));
+    let scenarios = Vec::from_iter(scenarios.into_iter().filter(|(name, _)| name.contains(chosen)));
     let passes: Vec<Vec<_>> = (0..PASSES).map(|_| scenarios.iter().map(|(_, run)| run()).collect()).collect();
     for (index, (name, _)) in scenarios.iter().enumerate() {
         let (mut rates, mut cpu): (Vec<f64>, Vec<f64>) = passes.iter().map(|pass| pass[index]).unzip();

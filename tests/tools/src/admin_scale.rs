@@ -1,7 +1,7 @@
 //! Measures how the broker's CPU time grows with the number of users, rules, tenants, bans and imported clients.
 
-use crate::usage::cpu;
-use crate::{Api, Broker};
+use mast_tests::usage::cpu;
+use mast_tests::{Api, Broker};
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::process::{Command, Stdio};
@@ -143,7 +143,7 @@ fn import_dynamic_security(count: usize) -> f64 {
         "listener 1883\nplugin mosquitto_dynamic_security.so\nplugin_opt_config_file dynsec.json\n",
     );
     let before = cpu_of_children();
-    let status = Command::new(crate::broker::binary())
+    let status = Command::new(mast_tests::broker::binary())
         .args(["import", "mosquitto", "mosquitto.conf", "--out", "out"])
         .current_dir(broker.dir())
         .stdout(Stdio::null())

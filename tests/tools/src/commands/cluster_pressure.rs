@@ -1,7 +1,7 @@
 //! Puts a cluster with one slow edge under pressure, and prints a table row per scenario. Exits with 1 if a guarantee
 //! is violated or a figure misses its target.
 //!
-//! Usage: `cargo run --release -p mast-tests --bin cluster_pressure -- [mbit=1,4,20] [partitions=1,4] [size=1] [NAME…]`
+//! Usage: `cargo run --release -p mast-lab -- cluster-pressure [mbit=1,4,20] [partitions=1,4] [size=1] [NAME…]`
 //!
 //! A name selects the scenarios that start with it, and no name selects all. The defaults are `mbit=4 partitions=1`.
 //! `MAST_BIN` selects the broker. After a failure, the nodes' last log lines go to stderr.
@@ -26,10 +26,10 @@ fn list<T: FromStr>(text: &str) -> Option<Vec<T>> {
     text.split(',').map(|item| item.parse().ok()).collect()
 }
 
-fn options() -> Option<Options> {
+fn options(words: Vec<String>) -> Option<Options> {
     let mut options = Options { rates: vec![4.0], partitions: vec![1], size: 1.0, scenarios: scenarios() };
     let mut names = Vec::new();
-    for word in std::env::args().skip(1) {
+    for word in words {
         match word.split_once('=') {
             Some(("mbit", value)) => options.rates = list(value)?,
             Some(("partitions", value)) => options.partitions = list(value)?,
@@ -58,11 +58,11 @@ fn run(scenario: &Scenario, setup: Setup, size: f64, spare: &mut Option<Testbed>
     outcome.map_err(|_| cause.unwrap_or_default())
 }
 
-fn main() -> ExitCode {
-    let Some(Options { rates, partitions, size, scenarios: chosen }) = options() else {
+pub fn execute(words: Vec<String>) -> ExitCode {
+    let Some(Options { rates, partitions, size, scenarios: chosen }) = options(words) else {
         let names: Vec<_> = scenarios().into_iter().map(|scenario| scenario.name).collect();
         eprintln!(
-            "usage: cluster_pressure [mbit=1,4,20] [partitions=1,4] [size=1] [NAME]…\n{}",
+            "usage: mast-lab cluster-pressure [mbit=1,4,20] [partitions=1,4] [size=1] [NAME]…\n{}",
             names.join("\n")
         );
         return ExitCode::from(2);

@@ -3,8 +3,8 @@
 //! It runs publisher and subscriber pairs, each with its own connection, on the cluster's own servers. Stored messages
 //! have the same durability as mast's: three synced replicas.
 
-use crate::cluster::Cluster;
-use crate::nats_client::NatsClient;
+use mast_tests::cluster::Cluster;
+use mast_tests::nats_client::NatsClient;
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};

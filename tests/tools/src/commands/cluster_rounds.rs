@@ -1,7 +1,7 @@
 //! Injects each kind of failure into a cluster of three cores and two edges under load. Exits with 1 if a delivery
 //! guarantee is violated.
 //!
-//! Usage: `cargo run --release -p mast-tests --bin cluster_rounds -- 50 [FAILURE…]`
+//! Usage: `cargo run --release -p mast-lab -- cluster-rounds 50 [FAILURE…]`
 //!
 //! Network partitions need root. `crowd` kills leaders while 5,000 clients are connected, and needs `ulimit -n 16384`.
 
@@ -12,17 +12,14 @@ use std::process::ExitCode;
 /// The number of connected clients in the `crowd` scenario.
 const CROWD_CLIENTS: usize = 5000;
 
-fn main() -> ExitCode {
-    let mut args = std::env::args().skip(1);
-    let rounds = args.next().map_or(Ok(50), |n| n.parse());
+pub fn execute(rounds: u32, words: Vec<String>) -> ExitCode {
     let named = |word: String| FAILURES.iter().find(|(name, _)| *name == word).map(|(_, failure)| *failure);
-    let words: Vec<String> = args.collect();
     let all = words.is_empty();
     let with_crowd = words.iter().any(|word| word == "crowd");
     let chosen: Option<Vec<Failure>> = words.into_iter().filter(|word| word != "crowd").map(named).collect();
-    let (Ok(rounds), Some(mut chosen)) = (rounds, chosen) else {
+    let Some(mut chosen) = chosen else {
         let names = FAILURES.map(|(name, _)| name).join(" | ");
-        eprintln!("usage: cluster_rounds [ROUNDS] [{names} | crowd]…");
+        eprintln!("usage: mast-lab cluster-rounds [ROUNDS] [{names} | crowd]…");
         return ExitCode::from(2);
     };
     if all {

@@ -1,7 +1,7 @@
 //! Measures the console's requests with 100,000 offline sessions, each with one retained and queued message, and the
 //! CPU time that an open console adds.
 //!
-//! Usage: `cargo run --profile ci -p mast-tests --bin console_bench`
+//! Usage: `cargo run --profile ci -p mast-lab -- console-bench`
 //!
 //! Set `MAST_BIN` to a release build.
 
@@ -67,7 +67,7 @@ fn traffic(broker: &Broker) {
     }
 }
 
-fn main() {
+pub fn execute() {
     let broker = &Broker::with("[limits]\naccept_rate = 1000000");
     std::thread::scope(|scope| (0..THREADS).for_each(|first| drop(scope.spawn(move || fill(broker, first)))));
     let api = Api::bootstrap(broker);

@@ -1,8 +1,8 @@
 //! The noisy tenant's clients. They have their own source address, ignore refusals and reconnect until the time is up.
 
 use super::site::{Site, http_status, open, read_packet};
-use crate::Connect;
-use crate::broker::fresh_ip;
+use mast_tests::Connect;
+use mast_tests::broker::fresh_ip;
 use serde_json::{Value, json};
 use std::io::{BufReader, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};

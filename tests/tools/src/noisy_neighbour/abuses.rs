@@ -2,9 +2,9 @@
 
 use super::noisy::Noisy;
 use super::site::{PASSWORD_HASH, SCARCE_FILES, Scarce};
-use crate::broker::fresh_ip;
-use crate::http::{Response, Server};
-use crate::{Connect, raw};
+use mast_tests::broker::fresh_ip;
+use mast_tests::http::{Response, Server};
+use mast_tests::{Connect, raw};
 use serde_json::json;
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};

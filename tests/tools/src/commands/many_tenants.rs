@@ -1,26 +1,17 @@
 //! Measures memory, start time and CPU per message with many tenants. Exits with 1 if a message costs more than 1.2
 //! times as much as with one tenant.
 //!
-//! Usage: `cargo run --profile dist -p mast-tests --bin many_tenants -- TENANTS SESSIONS_PER_TENANT`
+//! Usage: `cargo run --profile dist -p mast-lab -- many-tenants TENANTS SESSIONS_PER_TENANT`
 //!
 //! The open file limit must allow one socket per session.
 
 use std::process::ExitCode;
 
-use mast_tests::many_tenants::{Plan, run};
+use crate::many_tenants::{Plan, run};
 
 const MIB: f64 = (1 << 20) as f64;
 
-fn main() -> ExitCode {
-    let numbers: Result<Vec<usize>, _> = std::env::args().skip(1).map(|n| n.parse()).collect();
-    let (tenants, sessions) = match numbers.as_deref() {
-        Ok([]) => (1000, 10),
-        Ok([tenants, sessions]) if tenants.min(sessions) > &0 => (*tenants, *sessions),
-        Ok(_) | Err(_) => {
-            eprintln!("usage: many_tenants [TENANTS SESSIONS]");
-            return ExitCode::from(2);
-        }
-    };
+pub fn execute(tenants: usize, sessions: usize) -> ExitCode {
     let result = run(&Plan { tenants, sessions, messages: 10_000, passes: 5 });
     println!("{tenants} tenants with {sessions} persistent sessions each");
     println!("start without sessions: {:.2} s", result.first_start.as_secs_f64());
