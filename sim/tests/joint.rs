@@ -1,5 +1,6 @@
 //! Runs the shards on the real cluster store: the guarantees hold, a seed repeats, and injected bugs are found.
 
+use crate::parts::{Part, test_in_parts};
 use mast_core::planted::ClusterBug;
 use mast_sim::marks::{JOINT, Marks};
 use mast_sim::scenario::declared::declared_joint;
@@ -31,15 +32,14 @@ fn fixed_seeds_keep_every_guarantee_and_reach_all_coverage_points() {
 /// These reach the rarer coverage points.
 const EXTRA_SEEDS: [u64; 3] = [27, 72, 1651];
 
-#[test]
-fn seeds_that_exposed_bugs_pass() {
-    run_all([144, 175, 182, 407, 627, 726, 763, 1012, 1293, 1739, 800_340, 800_478]);
+fn seeds_that_exposed_bugs_pass(part: Part) {
+    run_all(part.of([144, 175, 182, 407, 627, 726, 763, 1012, 1293, 1739, 800_340, 800_478]));
 }
+test_in_parts!(seeds_that_exposed_bugs_pass);
 
-#[test]
-fn declared_groups_keep_their_order_and_replays_have_no_gap() {
+fn declared_groups_keep_their_order_and_replays_have_no_gap(part: Part) {
     // In 332, a reader moves to another edge with replayed messages in flight.
-    for seed in (0..4).chain([332]) {
+    for seed in part.of((0..4).chain([332])) {
         assert_eq!(
             run(&declared_joint(seed, SHARDS)).failure.map(|failure| failure.how),
             None,
@@ -47,10 +47,10 @@ fn declared_groups_keep_their_order_and_replays_have_no_gap() {
         );
     }
 }
+test_in_parts!(declared_groups_keep_their_order_and_replays_have_no_gap);
 
-#[test]
-fn presence_stays_correct() {
-    for seed in 0..4 {
+fn presence_stays_correct(part: Part) {
+    for seed in part.of(0..4) {
         assert_eq!(
             run(&joint(seed, SHARDS).with_presence()).failure.map(|failure| failure.how),
             None,
@@ -58,6 +58,7 @@ fn presence_stays_correct() {
         );
     }
 }
+test_in_parts!(presence_stays_correct);
 
 #[test]
 fn the_same_seed_twice_gives_the_same_hash() {
@@ -68,9 +69,8 @@ fn the_same_seed_twice_gives_the_same_hash() {
 }
 
 /// A bug is injected for a whole process, so each gets its own.
-#[test]
-fn every_injected_bug_is_found() {
-    for bug in ClusterBug::ALL {
+fn every_injected_bug_is_found(part: Part) {
+    for bug in part.of(ClusterBug::ALL) {
         // The search starts at a seed that is known to find the bug.
         let (start, oracle) = match bug {
             ClusterBug::PurgeBeforeCopy => (1, "no acknowledged loss"),
@@ -95,3 +95,4 @@ fn every_injected_bug_is_found() {
         assert!(first.starts_with("FAILED") && first.contains(oracle), "{bug:?}: {first}");
     }
 }
+test_in_parts!(every_injected_bug_is_found);

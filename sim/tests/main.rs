@@ -1,6 +1,7 @@
 //! Tests on simulated time. They share a binary, because each binary links the whole broker.
 
 mod joint;
+mod parts;
 mod pressure;
 mod recordings;
 mod regressions;

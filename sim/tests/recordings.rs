@@ -1,6 +1,7 @@
 //! Tests that a shard's recording replays with identical results from any starting point, whatever faults the shard
 //! met.
 
+use crate::parts::{Part, test_in_parts};
 use mast_core::codec::cut;
 use mast_core::ids::TenantId;
 use mast_core::recording::{End, Payloads, Played, Player};
@@ -46,9 +47,8 @@ fn payloads(seed: u64) -> Payloads {
     [Payloads::All, Payloads::None, Payloads::Of(TenantId(0))][seed as usize % 3]
 }
 
-#[test]
-fn recordings_of_all_shards_replay_identically() {
-    for (seed, nodes) in seeds(30, 15) {
+fn recordings_of_all_shards_replay_identically(part: Part) {
+    for (seed, nodes) in part.of(seeds(30, 15)) {
         let scenario = generate(seed, nodes, 3);
         let probe = Probe { record: Some(payloads(seed)), ..Probe::NONE };
         let (report, shard_runs) = run_probed(&scenario, probe);
@@ -62,6 +62,7 @@ fn recordings_of_all_shards_replay_identically() {
         }
     }
 }
+test_in_parts!(recordings_of_all_shards_replay_identically);
 
 #[test]
 fn recording_segments_replay_both_separately_and_concatenated() {
@@ -98,9 +99,8 @@ fn recording_segments_replay_both_separately_and_concatenated() {
     assert!(segments > 300 && steps > 100_000, "{segments} recordings of {steps} steps");
 }
 
-#[test]
-fn repeatedly_saving_and_restoring_shard_state_does_not_change_a_run() {
-    for (seed, nodes) in seeds(12, 6) {
+fn repeatedly_saving_and_restoring_shard_state_does_not_change_a_run(part: Part) {
+    for (seed, nodes) in part.of(seeds(12, 6)) {
         let scenario = generate(seed, nodes, 3);
         let plain = run_probed(&scenario, Probe::NONE).0;
         // The snapshots do not appear in the recording, which must still replay identically.
@@ -113,6 +113,7 @@ fn repeatedly_saving_and_restoring_shard_state_does_not_change_a_run() {
         }
     }
 }
+test_in_parts!(repeatedly_saving_and_restoring_shard_state_does_not_change_a_run);
 
 /// One recording from the start of a shard, and one that may start later.
 fn two_recordings() -> [Vec<u8>; 2] {

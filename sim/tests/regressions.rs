@@ -1,5 +1,6 @@
 //! Replays the minimized scenarios in `sim/regressions/`, each of which once exposed a bug.
 
+use crate::parts::{Part, test_in_parts};
 use mast_sim::scenario::{JointKnobs, Scenario};
 use mast_sim::world::run;
 use std::path::Path;
@@ -27,32 +28,32 @@ fn clusters_with_four_partitions() -> Vec<(String, Scenario)> {
     all
 }
 
-fn assert_all_pass(scenarios: &[(String, Scenario)]) {
+fn assert_all_pass(part: Part, scenarios: &[(String, Scenario)]) {
     assert!(!scenarios.is_empty());
-    let failures = scenarios.iter().filter_map(|(name, scenario)| {
+    let failures = part.of(scenarios).filter_map(|(name, scenario)| {
         run(scenario).failure.map(|failure| format!("{name}: {}: {}", failure.oracle, failure.how))
     });
     let failures = Vec::from_iter(failures);
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
-#[test]
-fn saved_regression_scenarios_pass() {
-    assert_all_pass(&saved());
+fn saved_regression_scenarios_pass(part: Part) {
+    assert_all_pass(part, &saved());
 }
+test_in_parts!(saved_regression_scenarios_pass);
 
-#[test]
-fn cluster_regressions_pass_with_four_partitions() {
-    assert_all_pass(&clusters_with_four_partitions());
+fn cluster_regressions_pass_with_four_partitions(part: Part) {
+    assert_all_pass(part, &clusters_with_four_partitions());
 }
+test_in_parts!(cluster_regressions_pass_with_four_partitions);
 
-#[test]
-fn cluster_regressions_pass_on_the_real_store() {
+fn cluster_regressions_pass_on_the_real_store(part: Part) {
     let mut all = clusters_with_four_partitions();
     for (_, scenario) in &mut all {
         scenario.joint = Some(JointKnobs::default());
         // A commit takes several requests, each of which waits this long.
         scenario.world.store_delay_us = scenario.world.store_delay_us.min(20_000);
     }
-    assert_all_pass(&all);
+    assert_all_pass(part, &all);
 }
+test_in_parts!(cluster_regressions_pass_on_the_real_store);

@@ -1,5 +1,6 @@
 //! Runs fixed seeds: every guarantee holds, the coverage points are reached, and runs are reproducible.
 
+use crate::parts::{Part, test_in_parts};
 use mast_sim::marks::{Marks, SOMETIMES};
 use mast_sim::scenario::declared::declared;
 use mast_sim::scenario::generate::generate;
@@ -28,9 +29,8 @@ fn simulations_with_fixed_seeds_violate_no_guarantee_and_reach_all_coverage_poin
     assert!(missed.is_empty(), "never reached: {missed:?}");
 }
 
-#[test]
-fn fault_free_simulations_behave_like_the_reference_broker_model() {
-    for (seed, nodes) in (0..60).map(|seed| (seed, 1)).chain((0..20).map(|seed| (seed, 3))) {
+fn fault_free_simulations_behave_like_the_reference_broker_model(part: Part) {
+    for (seed, nodes) in part.of((0..60).map(|seed| (seed, 1)).chain((0..20).map(|seed| (seed, 3)))) {
         let report = run(&quiet(seed, nodes, SHARDS));
         if let Some(failure) = report.failure {
             let (oracle, how, tail) = (failure.oracle, failure.how, failure.tail.join("\n"));
@@ -38,6 +38,7 @@ fn fault_free_simulations_behave_like_the_reference_broker_model() {
         }
     }
 }
+test_in_parts!(fault_free_simulations_behave_like_the_reference_broker_model);
 
 #[test]
 fn simulating_the_same_scenario_twice_gives_the_same_output_hash() {
@@ -47,42 +48,43 @@ fn simulating_the_same_scenario_twice_gives_the_same_output_hash() {
     }
 }
 
-#[test]
-fn pipelined_packets_take_effect_in_order_and_survive_a_close() {
+fn pipelined_packets_take_effect_in_order_and_survive_a_close(part: Part) {
     let mut failures = std::collections::BTreeMap::new();
-    for (seed, nodes) in (0..150).map(|seed| (seed, 1)).chain((0..30).map(|seed| (seed, 3))) {
+    for (seed, nodes) in part.of((0..150).map(|seed| (seed, 1)).chain((0..30).map(|seed| (seed, 3)))) {
         if let Some(failure) = run(&pipelined(seed, nodes, 8)).failure {
             failures.entry(failure.oracle).or_insert((seed, nodes, failure.how));
         }
     }
     assert!(failures.is_empty(), "{failures:#?}");
 }
+test_in_parts!(pipelined_packets_take_effect_in_order_and_survive_a_close);
 
-#[test]
-fn a_new_shared_group_loses_nothing_when_its_node_dies() {
+fn a_new_shared_group_loses_nothing_when_its_node_dies(part: Part) {
     let mut failures = Vec::new();
-    for (seed, nodes) in (0..30).flat_map(|seed| [(seed, 1), (seed, 2), (seed, 3)]) {
+    for (seed, nodes) in part.of((0..30).flat_map(|seed| [(seed, 1), (seed, 2), (seed, 3)])) {
         if let Some(failure) = run(&new_groups(seed, nodes, SHARDS)).failure {
             failures.push(format!("seed {seed} of {nodes} nodes: {}: {}", failure.oracle, failure.how));
         }
     }
     assert!(failures.is_empty(), "{failures:#?}");
 }
+test_in_parts!(a_new_shared_group_loses_nothing_when_its_node_dies);
 
-#[test]
-fn declared_groups_keep_their_order_and_replays_have_no_gap() {
+fn declared_groups_keep_their_order_and_replays_have_no_gap(part: Part) {
     // In 622 and 1386, a node crashes twice while an offline member holds a QoS 2 message.
-    for (seed, nodes) in (0..30).chain([622, 1386]).map(|seed| (seed, 1)).chain((0..10).map(|seed| (seed, 3)))
+    for (seed, nodes) in
+        part.of((0..30).chain([622, 1386]).map(|seed| (seed, 1)).chain((0..10).map(|seed| (seed, 3))))
     {
         let failure = run(&declared(seed, nodes, SHARDS)).failure;
         assert_eq!(failure.map(|failure| failure.how), None, "seed {seed} of {nodes} nodes");
     }
 }
+test_in_parts!(declared_groups_keep_their_order_and_replays_have_no_gap);
 
-#[test]
-fn presence_stays_correct() {
-    for (seed, nodes) in (0..40).map(|seed| (seed, 1)).chain((0..20).map(|seed| (seed, 3))) {
+fn presence_stays_correct(part: Part) {
+    for (seed, nodes) in part.of((0..40).map(|seed| (seed, 1)).chain((0..20).map(|seed| (seed, 3)))) {
         let failure = run(&generate(seed, nodes, SHARDS).with_presence()).failure;
         assert_eq!(failure.map(|failure| failure.how), None, "seed {seed} of {nodes} nodes");
     }
 }
+test_in_parts!(presence_stays_correct);
