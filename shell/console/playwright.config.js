@@ -12,7 +12,8 @@ export default defineConfig({
   workers: 1,
   forbidOnly: true,
   reporter: "list",
-  timeout: 90_000,
-  expect: { timeout: 12_000 },
-  use: { actionTimeout: 12_000, launchOptions: { executablePath, args: ["--disable-gpu", "--disable-quic"] } },
+  // These limits detect hangs, not slowness.
+  timeout: 600_000,
+  expect: { timeout: 60_000 },
+  use: { actionTimeout: 60_000, launchOptions: { executablePath, args: ["--disable-gpu", "--disable-quic"] } },
 });

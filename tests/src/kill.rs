@@ -24,7 +24,7 @@ use crate::{
 const WINDOW: usize = 16;
 /// CONNACK codes of a broker that is temporarily unavailable or shutting down.
 const RETRYABLE_REASONS: [Reason; 2] = [Reason::SERVER_UNAVAILABLE, Reason::USE_ANOTHER_SERVER];
-/// A subscriber stops waiting for missing messages after this long without a new one.
+/// A subscriber that misses messages reconnects after this long without a new one.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of a run.
@@ -406,7 +406,7 @@ pub(crate) fn finish(broker: SocketAddr, publishers: &mut [Publisher; 2], subscr
         // Repeat, because refused messages may arrive too: after a store timeout, the message may still have been
         // stored.
         let mut last_progress = Instant::now();
-        while last_progress.elapsed() < QUIET_TIMEOUT {
+        while last_progress.elapsed() < DEADLINE {
             let (seen, missing) =
                 (s.seen.len(), p.acknowledged.iter().filter(|n| !s.seen.contains_key(n)).count());
             if missing == 0 && s.unreleased.is_empty() {

@@ -9,7 +9,6 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::task::{Poll, Waker};
-use std::time::Duration;
 
 #[derive(Default)]
 struct State {
@@ -90,7 +89,7 @@ impl EventCollector {
         let (state, changed) = &*self.state;
         let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
         while state.completed < count {
-            let waited = changed.wait_timeout(state, Duration::from_secs(30));
+            let waited = changed.wait_timeout(state, crate::broker::DEADLINE);
             let (next, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
             assert!(!timeout.timed_out(), "the store does not respond");
             state = next;

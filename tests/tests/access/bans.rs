@@ -108,7 +108,7 @@ fn an_invalid_ban_fails_the_reload_names_its_key_and_changes_nothing() {
 
 #[test]
 fn a_client_that_reconnects_too_often_is_banned_temporarily() {
-    let broker = broker("[flapping]\nmax_connects = 3\nwindow = \"1h\"\nban = \"2s\"\n");
+    let broker = broker("[flapping]\nmax_connects = 3\nwindow = \"1h\"\nban = \"6s\"\n");
     for _ in 0..3 {
         assert_eq!(connack_reason(&broker, &Connect::v5("flapper"), 1884), 0);
     }

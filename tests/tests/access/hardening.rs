@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use mast_tests::{Broker, Client, Connect, two_tenants::runs_once, ws};
+use mast_tests::{Broker, Client, Connect, two_tenants::runs_once, usage::cpu, ws};
 
 fn password_broker(config: &str) -> Broker {
     let mut broker = Broker::prepared();
@@ -18,18 +18,18 @@ fn password_broker(config: &str) -> Broker {
 #[test]
 fn h14_refusing_an_unknown_user_takes_as_long_as_refusing_a_wrong_password() {
     let broker = password_broker("[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n");
-    let median = |user: &str| {
-        let mut times: Vec<Duration> = (0..9)
-            .map(|n| {
-                let start = Instant::now();
-                Connect::v5("c").login(user, &format!("wrong {n}")).expect_refusal(&broker, 0x86);
-                start.elapsed()
-            })
-            .collect();
-        times.sort_unstable();
-        times[4]
+    let refusal_time = |user: &str, n: u32| {
+        let start = Instant::now();
+        Connect::v5("c").login(user, &format!("wrong {n}")).expect_refusal(&broker, 0x86);
+        start.elapsed()
     };
-    let (known, unknown) = (median("a"), median("nobody"));
+    // Other processes can only add time, so compare the fastest of alternating attempts.
+    let mut known = Duration::MAX;
+    let mut unknown = Duration::MAX;
+    for n in 0..9 {
+        known = known.min(refusal_time("a", n));
+        unknown = unknown.min(refusal_time("nobody", n));
+    }
     // Without a dummy hash check, an unknown user would be refused hundreds of times faster.
     assert!(unknown * 5 > known && known * 5 > unknown, "known {known:?}, unknown {unknown:?}");
 }
@@ -43,9 +43,10 @@ fn h15_a_login_flood_is_limited_and_does_not_block_other_clients() {
         .map(|n| Connect::v5(&format!("c{n}")).login(&format!("u{n}"), "x").start_on(broker.tcp()))
         .collect();
     let mut open = Connect::v5("open").open_on(ws::tcp(broker.at(1884)));
-    let start = Instant::now();
+    let before = cpu(&broker);
     open.ping();
-    assert!(start.elapsed() < Duration::from_secs(10));
+    let spent = cpu(&broker) - before;
+    assert!(spent < 10.0, "the ping waited for {spent} CPU seconds");
     let codes: Vec<u8> = waiting.into_iter().map(|mut c| c.recv().reason()).collect();
     assert!(codes.iter().all(|c| [0x86, 0x97, 0x9F].contains(c)), "{codes:02x?}");
     assert!(codes.contains(&0x97), "{codes:02x?}");

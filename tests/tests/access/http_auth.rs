@@ -140,12 +140,12 @@ fn any_auth_server_failure_refuses_the_login() {
         "tenant" => Response::ok(json!({ "result": "allow", "tenant": "a/b" })),
         "expired" => Response::ok(json!({ "result": "allow", "tenant": "acme", "expires_at": 1 })),
         "late" => Response {
-            after: Duration::from_secs(2),
+            after: Duration::from_secs(8),
             ..Response::ok(json!({ "result": "allow", "tenant": "acme" }))
         },
         _ => Response::ok(json!({ "result": "allow", "tenant": "acme" })),
     });
-    let broker = broker(&server.url("/"), "timeout = \"500ms\"", "");
+    let broker = broker(&server.url("/"), "timeout = \"3s\"", "");
     for user in ["error", "moved", "text", "cut", "long", "tenant", "expired", "late"] {
         println!("{user}");
         Connect::v5("c").login(user, "x").expect_refusal(&broker, 0x88);

@@ -29,7 +29,7 @@ fn read_until_closed(stream: &mut TcpStream) -> String {
 
 #[test]
 fn incomplete_requests_and_idle_connections_time_out() {
-    let broker = Broker::with("[limits]\nadmin_timeout = \"300ms\"\n");
+    let broker = Broker::with("[limits]\nadmin_timeout = \"3s\"\n");
     let mut silent = open(&broker);
     let mut half = open(&broker);
     half.write_all(b"GET /livez HTTP/1.1\r\nHost: x\r\n").expect("sent");

@@ -92,8 +92,7 @@ fn opening_the_store_raises_the_replica_count_but_never_lowers_it() {
 #[test]
 fn opening_the_store_reports_a_server_without_jetstream() {
     let servers = Servers::without_jetstream();
-    let options =
-        NatsOptions { start_patience: Duration::from_millis(200), ..options(&servers, "mast", "a") };
+    let options = NatsOptions { start_patience: Duration::from_secs(3), ..options(&servers, "mast", "a") };
     let (tenants, sinks) = (&mut |_: &[_]| Ok(Registry::default()), || EventCollector::default().sinks());
     let partitioned = NatsStore::open_partitioned(options.clone(), log_settings(), tenants, sinks());
     for opened in [partitioned, NatsStore::open(options, tenants, sinks())] {

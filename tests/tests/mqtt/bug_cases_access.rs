@@ -147,7 +147,9 @@ fn bo_34_a_stalled_qos0_subscriber_uses_bounded_memory_and_does_not_block_others
     let mut got = 0;
     let end = Instant::now() + DEADLINE;
     while got < 500 && Instant::now() < end {
-        match healthy.read(Duration::from_secs(5)) {
+        // QoS 0 messages may be dropped, so only the first one must arrive.
+        let timeout = if got == 0 { DEADLINE } else { Duration::from_secs(5) };
+        match healthy.read(timeout) {
             Event::Packet(_) => got += 1,
             Event::Nothing => break,
             Event::Closed => panic!("the healthy subscriber was disconnected"),
@@ -207,10 +209,7 @@ fn bo_35_offline_queue_limits_apply_and_payloads_are_stored_once() {
     }
 }
 
-#[test]
-fn bo_36_slow_or_oversized_connects_are_closed_and_use_little_memory() {
-    let broker = Broker::with("[limits]\nconnect_timeout = \"2s\"\nmax_unauthenticated_percent = 100\n");
-    let before = broker.rss();
+fn incomplete_connects(broker: &Broker) -> Vec<Client> {
     let mut idle = Vec::new();
     for n in 0..500 {
         let mut c = Client::on(broker.tcp(), Version::V5);
@@ -222,9 +221,23 @@ fn bo_36_slow_or_oversized_connects_are_closed_and_use_little_memory() {
         });
         idle.push(c);
     }
-    let start = Instant::now();
+    idle
+}
+
+#[test]
+fn bo_36_incomplete_connects_do_not_block_others() {
+    // The timeout outlasts the test's deadline, so a client that had to wait for it would fail.
+    let broker = Broker::with("[limits]\nconnect_timeout = \"5m\"\nmax_unauthenticated_percent = 100\n");
+    let _idle = incomplete_connects(&broker);
     broker.client("normal").ping();
-    assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
+}
+
+#[test]
+fn bo_36_slow_or_oversized_connects_are_closed_and_use_little_memory() {
+    let broker = Broker::with("[limits]\nconnect_timeout = \"2s\"\nmax_unauthenticated_percent = 100\n");
+    let before = broker.rss();
+    let idle = incomplete_connects(&broker);
+    broker.client("normal").ping();
     assert!(broker.rss() < before + 500 * 32 * 1024, "{} -> {}", before, broker.rss());
     for mut c in idle {
         for got in c.expect_closed() {

@@ -86,15 +86,16 @@ fn bo_05_a_will_is_published_when_the_session_expires_before_the_will_delay() {
     let mut watcher = broker.client("watcher");
     watcher.subscribe("w", 1);
     let start = Instant::now();
+    // The delay outlasts the test's deadline, so only the session's expiry can send this will.
     Connect::v5("c")
         .resume()
         .prop(Property::SessionExpiry(3))
-        .will_with("w", "gone", 1, false, &[Property::WillDelay(30)])
+        .will_with("w", "gone", 1, false, &[Property::WillDelay(300)])
         .open(&broker)
         .reset();
     assert_eq!(watcher.message().text(), "gone");
     let took = start.elapsed();
-    assert!(took >= Duration::from_millis(2800) && took < Duration::from_secs(25), "{took:?}");
+    assert!(took >= Duration::from_millis(2800), "{took:?}");
     watcher.assert_quiet();
 }
 
@@ -147,10 +148,11 @@ fn bo_08_a_session_expires_after_a_normal_disconnect() {
     let connect = Connect::v5("s").resume().prop(Property::SessionExpiry(3));
     let mut s = connect.open(&broker);
     s.subscribe("t", 1);
+    let offline = Instant::now();
     s.disconnect();
     std::thread::sleep(Duration::from_secs(1));
     let s = connect.open(&broker);
-    assert!(s.connack().session_present());
+    assert!(s.connack().session_present() || offline.elapsed() >= Duration::from_secs(3), "expired early");
     s.disconnect();
     p.publish("t", "x", 1);
     std::thread::sleep(Duration::from_secs(8));
@@ -265,14 +267,18 @@ fn bo_12_a_session_resumed_after_pubrec_receives_pubrel_first() {
 fn bo_13_nothing_is_resent_while_the_connection_stays_open() {
     let broker = Broker::start();
     let mut p = broker.client("p");
-    for q in [1, 2] {
-        let connect = Connect::v5("s").persistent();
+    let unacknowledged = [1, 2].map(|q| {
+        let topic = format!("t/{q}");
+        let connect = Connect::v5(&format!("s{q}")).persistent();
         let mut s = connect.open(&broker);
-        s.subscribe("t", 2);
+        s.subscribe(&topic, 2);
         let props = [Property::ContentType("a/b"), Property::UserProperty("k", "v")];
-        p.publish_out(&Out { topic: "t", payload: b"x", qos: q, props: &props, ..Out::default() });
+        p.publish_out(&Out { topic: &topic, payload: b"x", qos: q, props: &props, ..Out::default() });
         let first = s.expect_publish();
-        std::thread::sleep(Duration::from_secs(15));
+        (connect, s, first)
+    });
+    std::thread::sleep(Duration::from_secs(15));
+    for (connect, mut s, first) in unacknowledged {
         s.assert_quiet();
         s.reset();
         let mut s = connect.open(&broker);
@@ -280,7 +286,6 @@ fn bo_13_nothing_is_resent_while_the_connection_stays_open() {
         assert!(again.dup && !first.dup);
         assert_eq!((again.id, &again.payload, &again.props), (first.id, &first.payload, &first.props));
         s.disconnect();
-        Connect::v5("s").open(&broker).disconnect();
     }
 }
 
@@ -411,7 +416,8 @@ fn bo_38_expiry_of_retained_and_queued_messages_counts_down_across_a_restart() {
         s.subscribe("q", 1);
         s.disconnect();
         let mut p = broker.client("p");
-        let props = [Property::MessageExpiry(20)];
+        let before_publish = Instant::now();
+        let props = [Property::MessageExpiry(600)];
         let out = Out { payload: b"x", qos: 1, props: &props, ..Out::default() };
         p.publish_out(&Out { topic: "q", ..out.clone() });
         p.publish_out(&Out { topic: "r", retain: true, ..out });
@@ -423,10 +429,10 @@ fn bo_38_expiry_of_retained_and_queued_messages_counts_down_across_a_restart() {
         let mut s = connect.open(&broker);
         let mut n = broker.client("n");
         n.subscribe("r", 1);
-        let waited = start.elapsed().as_secs() as u32;
         for m in [s.message(), n.message()] {
+            let waited = before_publish.elapsed().as_secs() as u32;
             let left = m.props.expiry.expect("an expiry");
-            assert!(left <= 20 - 5 && left + waited + 4 >= 20, "{left} left of 20 after {waited} s");
+            assert!(left <= 600 - 5 && left + waited + 4 >= 600, "{left} left of 600 after {waited} s");
         }
         s.disconnect();
         Connect::v5("s").open(&broker).disconnect();

@@ -1,14 +1,13 @@
 //! Regression cases from other brokers' bugs, with the IDs of `tests/bug-cases.tsv`: topic aliases, filters, strings,
 //! malformed packets and packet sizes.
 
-use std::time::{Duration, Instant};
-
 use mast_core::codec::{PacketType, SubOptions};
 use mast_tests::{
     Broker, Client, Connect, Property, Version,
     broker::DEADLINE,
     client::{Event, Out, qos},
     raw,
+    usage::cpu,
 };
 
 const BOTH: [Version; 2] = [Version::V311, Version::V5];
@@ -333,9 +332,10 @@ fn bo_33_ten_thousand_user_properties_are_refused_quickly() {
         for props in [&many, &same] {
             let mut c = broker.client(&format!("c{round}"));
             c.send_bytes(&raw::publish5(0x32, b"t", Some(1), props, b"x"));
-            let start = Instant::now();
+            let before = cpu(&broker);
             other.ping();
-            assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
+            let spent = cpu(&broker) - before;
+            assert!(spent < 10.0, "the ping waited for {spent} CPU seconds");
             match c.read(DEADLINE) {
                 Event::Packet(got) => assert!([0x95, 0x97, 0x82].contains(&got.reason()), "{got:?}"),
                 other => panic!("{other:?}"),

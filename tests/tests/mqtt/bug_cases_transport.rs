@@ -50,10 +50,10 @@ fn bo_42_invalid_or_incomplete_websocket_frames_close_the_connection() {
         ws
     };
     // A frame announces 4,096 bytes but sends 3. The broker waits until the keep alive expires.
+    let start = Instant::now();
     let mut ws = open();
     // After unmasking, the payload is the header of a 4,093-byte PUBLISH.
     ws.raw(&[0x82, 0xFE, 0x10, 0x00, 1, 2, 3, 4, 0x30 ^ 1, 0xFD ^ 2, 0x1F ^ 3]);
-    let start = Instant::now();
     while ws.read_frame().is_ok_and(|f| f.is_some_and(|(first, _)| first != 0x88)) {}
     assert!(start.elapsed() > Duration::from_secs(2), "{:?}", start.elapsed());
     for (bytes, what) in [
@@ -115,32 +115,46 @@ fn bo_43_replacing_the_certificate_keeps_existing_connections_open() {
     old.iter_mut().for_each(Client::ping);
 }
 
+/// Opens a connection that sends nothing, a part of a ClientHello or plain HTTP, depending on `n`.
+fn bad_handshake(broker: &Broker, n: u32) -> std::net::TcpStream {
+    let mut tcp = ws::tcp(broker.at(8883));
+    let sent = match n % 3 {
+        0 => Ok(()),
+        1 => tcp.write_all(&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xFC, 3, 3]),
+        _ => tcp.write_all(b"GET / HTTP/1.1\r\n\r\n"),
+    };
+    // The broker may have closed it already.
+    sent.unwrap_or_default();
+    tcp
+}
+
 #[test]
 fn bo_44_stalled_and_invalid_tls_handshakes_are_closed_and_do_not_block_others() {
     runs_once("each process generates its own certificates");
-    let mut broker = Broker::prepared();
     let authority = Authority::new("ca");
-    certs::write(broker.dir(), "s", &authority.server(broker.address().ip()));
-    broker.configure(&format!("{TLS}[limits]\nhandshake_timeout = \"2s\"\n"));
-    broker.launch();
+    let with_timeout = |timeout: &str| {
+        let mut broker = Broker::prepared();
+        certs::write(broker.dir(), "s", &authority.server(broker.address().ip()));
+        broker.configure(&format!("{TLS}[limits]\nhandshake_timeout = \"{timeout}\"\n"));
+        broker.launch();
+        broker
+    };
+
+    // This timeout outlasts the test's deadline, so a client that had to wait for it would fail.
+    let broker = with_timeout("5m");
     let config = certs::client_config(&authority.pem, None);
     let mut idle = Vec::new();
     for n in 0..300 {
-        let mut tcp = ws::tcp(broker.at(8883));
-        let sent = match n % 3 {
-            0 => Ok(()),
-            1 => tcp.write_all(&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xFC, 3, 3]),
-            _ => tcp.write_all(b"GET / HTTP/1.1\r\n\r\n"),
-        };
-        // The broker may have closed it already.
-        sent.unwrap_or_default();
-        idle.push(tcp);
+        idle.push(bad_handshake(&broker, n));
         if n % 50 == 0 {
-            let start = Instant::now();
             Connect::v5("real").open_on(certs::connect(&config, ws::tcp(broker.at(8883)))).ping();
-            assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
         }
     }
+    drop(idle);
+    drop(broker);
+
+    let broker = with_timeout("2s");
+    let idle = Vec::from_iter((0..300).map(|n| bad_handshake(&broker, n)));
     for mut tcp in idle {
         let mut rest = Vec::new();
         match tcp.read_to_end(&mut rest) {

@@ -419,7 +419,7 @@ fn a_started_qos2_exchange_completes_even_if_the_message_expires() {
     let connect = Connect::v5("s").persistent();
     let mut session = connect.open(&broker);
     session.subscribe("t", 2);
-    let props = [Property::MessageExpiry(1)];
+    let props = [Property::MessageExpiry(5)];
     let mut publisher = broker.client("publisher");
     publisher.send_publish(&Out {
         topic: "t",
@@ -431,7 +431,7 @@ fn a_started_qos2_exchange_completes_even_if_the_message_expires() {
     });
     publisher.expect_ack(PacketType::PubRec, 4, 0);
     let begun = session.expect_publish();
-    std::thread::sleep(std::time::Duration::from_millis(2500));
+    std::thread::sleep(std::time::Duration::from_millis(6500));
     // Inbound, PUBREL is answered although the message has expired. Outbound, the exchange continues, even after a
     // reconnect.
     publisher.ack(AckKind::PubRel, 4);

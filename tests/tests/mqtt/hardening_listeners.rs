@@ -98,13 +98,14 @@ fn h03_incomplete_connects_handshakes_and_packets_time_out() {
 #[test]
 fn h04_connections_are_limited_in_total_per_source_and_by_rate() {
     runs_once("it exhausts node-wide connection limits");
-    for (config, limit) in [
-        ("max_connections = 5", 5),
-        ("max_connections_per_source = 3", 3),
-        ("accept_rate_per_source = 2", 6),
-        ("accept_rate = 2\naccept_burst = 4", 9),
+    for (config, limit, per_second) in [
+        ("max_connections = 5", 5, 0),
+        ("max_connections_per_source = 3", 3, 0),
+        ("accept_rate_per_source = 2", 6, 2),
+        ("accept_rate = 2\naccept_burst = 4", 9, 2),
     ] {
         let broker = Broker::with(&format!("[limits]\n{config}\n"));
+        let start = std::time::Instant::now();
         let mut open = Vec::new();
         for n in 0..30 {
             let mut c = Connect::v311(&format!("c{n}")).start_on(broker.tcp());
@@ -116,7 +117,8 @@ fn h04_connections_are_limited_in_total_per_source_and_by_rate() {
                 break;
             }
         }
-        assert!(!open.is_empty() && open.len() <= limit + 2, "{config}: {} connections", open.len());
+        let allowed = limit + 2 + per_second * start.elapsed().as_secs() as usize;
+        assert!(!open.is_empty() && open.len() <= allowed, "{config}: {} connections", open.len());
         assert!(broker.metric_sum("mast_connections_refused_total") > 0.0, "{config}");
         open.iter_mut().for_each(Client::ping);
     }

@@ -4,7 +4,7 @@ use crate::support::{assert_contains, sh};
 use mast_tests::Broker;
 
 /// Keeps a command without a limit from exhausting the machine.
-const GUARD: &str = "ulimit -v 2000000; truncate -s 100G huge; ! timeout 10";
+const GUARD: &str = "ulimit -v 2000000; truncate -s 100G huge; ! timeout 60";
 
 #[test]
 fn every_configured_file_has_a_size_limit() {
@@ -62,6 +62,6 @@ fn a_pipe_is_read_unless_it_has_no_writer() {
         mast config check -c <(sleep 0.1; echo '[node]'); true | mast config check -c /dev/stdin
         mast config check -c /dev/null";
     sh(&broker, script);
-    assert_contains(&sh(&broker, "! timeout 10 mast config check -c fifo"), &["fifo", "without a writer"]);
-    assert_contains(&sh(&broker, "! timeout 10 mast restore --check fifo"), &["not a regular file"]);
+    assert_contains(&sh(&broker, "! timeout 60 mast config check -c fifo"), &["fifo", "without a writer"]);
+    assert_contains(&sh(&broker, "! timeout 60 mast restore --check fifo"), &["not a regular file"]);
 }

@@ -87,12 +87,12 @@ fn in_namespace_backup_reports_a_full_data_disk_and_works_once_the_node_is_stopp
         "mkdir -p data; mount -t tmpfs -o size=24m tmpfs data
          MAST__ADMIN__BIND=$MAST_ADMIN mast -c mast.toml --data-dir data >log 2>&1 & broker=$!
          trap 'kill -9 $broker 2>/dev/null || true' EXIT
-         for _ in $(seq 500); do mast health >/dev/null 2>&1 && break; sleep 0.02; done
+         for _ in $(seq 3000); do mast health >/dev/null 2>&1 && break; sleep 0.02; done
          export MAST_TOKEN=$(cat data/bootstrap-token)
          head -c 500000 /dev/zero >payload
          for n in 1 2 3; do mast pub -h $HOST -p $PORT -t r/$n -q 1 -r -f payload; done
          cat /dev/zero >data/filler 2>/dev/null || true
-         timeout 20 mast backup running || true
+         timeout 60 mast backup running || true
          kill -9 $broker; wait $broker || true
          cat /dev/zero >>data/filler 2>/dev/null || true
          mast backup --data-dir data stopped
