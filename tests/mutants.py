@@ -77,16 +77,10 @@ def drawn(files):
 
 
 def sources():
-    """Core and simulator in a workspace of their own, without tests that need the shell."""
-    paths = [path for part in ("core", "sim") for path in (ROOT / part).rglob("*")
-             if path.is_file() and not "/tests/turmoil" in str(path)]
+    """The files that are copied. The rest of the workspace is linked."""
+    paths = [path for part in ("core", "sim") for path in (ROOT / part).rglob("*") if path.is_file()]
     paths += [ROOT / "Cargo.toml", ROOT / "Cargo.lock"]
-    files = {str(path.relative_to(ROOT)): path.read_text() for path in paths}
-    files["Cargo.toml"] = re.sub(r', "(shell|tests|benches|fuzz)"', "", files["Cargo.toml"])
-    # The simulator's tests of itself say nothing about the core.
-    without = re.sub(r"\[dev-dependencies\].*?\n\n", "[lib]\ntest = false\n\n", files["sim/Cargo.toml"], flags=re.S)
-    files["sim/Cargo.toml"] = without
-    return files
+    return {str(path.relative_to(ROOT)): path.read_text() for path in paths}
 
 
 def write(files, mutants):
@@ -112,13 +106,17 @@ def write(files, mutants):
         # What is the same keeps its time, or cargo would build it again.
         if not path.exists() or path.read_text() != text:
             path.write_text(text)
+    for part in ("shell", "tests", "benches", "fuzz"):
+        link = WORK / "source" / part
+        if not link.exists():
+            link.symlink_to(ROOT / part)
 
 
 def cargo(*args):
     """Runs it; returns its messages."""
     # Optimised, as the tests run thousands of times, but with the assertions that tests have.
     env = {**os.environ, "CARGO_TARGET_DIR": str(WORK), "CARGO_PROFILE_CI_DEBUG_ASSERTIONS": "true", "CARGO_INCREMENTAL": "0",
-           "RUSTFLAGS": "--cap-lints=allow"}
+           "RUSTFLAGS": "--cap-lints=allow --cfg tokio_unstable"}
     command = ["cargo", *args, "--profile", "ci", "--message-format=json", "--quiet"]
     done = subprocess.run(command, cwd=WORK / "source", env=env, stdout=subprocess.PIPE, text=True)
     return [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
@@ -177,15 +175,17 @@ def main():
     sample = list(viable)[:SAMPLE]
 
     programs = []
-    built = [m for m in cargo("test", "--lib", "--test", "*", "--no-run") if m.get("executable")]
+    packages = ["--package", "mast-core", "--package", "mast-sim"]
+    built = [m for m in cargo("test", *packages, "--lib", "--test", "*", "--no-run") if m.get("executable")]
     # With them come the programs that they run.
     # No mutant is in the codec.
-    args = ["--test-threads=1", "-Zunstable-options", "--fail-fast", "--skip=codec"]
-    tests = [[m["executable"], *args] for m in built if m["profile"]["test"]]
+    args = ["--test-threads=1", "-Zunstable-options", "--fail-fast", "--skip=codec", "--skip=turmoil::"]
+    # The simulator's tests of itself say nothing about the core.
+    tests = [[m["executable"], *args] for m in built if m["profile"]["test"] and m["target"]["name"] != "mast_sim"]
     simulator = next(m["executable"] for m in built if m["target"]["name"] == "mast-sim")
     for program in tests + [[simulator, *args] for args in SIMULATED]:
         began = time.monotonic()
-        if passes(program, 0, 600)[0] != "missed":
+        if passes(program, 0, 3600)[0] != "missed":
             sys.exit(f"{' '.join(program)} fails without a mutant")
         programs.append((time.monotonic() - began, program))
     programs.sort()
