@@ -1,0 +1,107 @@
+"""Runs the tests for tests/run.sh. Reads the JSON messages of `cargo test --no-run` from standard input."""
+
+import argparse
+import os
+import re
+import signal
+import sys
+import time
+from pathlib import Path
+from typing import TextIO
+
+import plan
+import pool
+
+PROGRESS_SECONDS = 30
+
+
+def failed_tests(result: pool.Result) -> int:
+    """All tests of a failed job count as failed, unless its summary gives their number."""
+    if result.failure is None:
+        return 0
+    summary = re.search(r"^test result: FAILED\. \d+ passed; ([1-9]\d*) failed", result.output, re.MULTILINE)
+    return min(int(summary[1]), result.job.tests) if summary else result.job.tests
+
+
+class Report:
+    """Prints failures and progress, and records each job's times."""
+
+    def __init__(self, total: int, times: TextIO) -> None:
+        self.total = total
+        self.times = times
+        self.done = 0
+        self.failed = 0
+        self.failed_jobs: list[str] = []
+        self.cpu_seconds = 0.0
+        self.started = time.monotonic()
+        self.last_progress = self.started
+        times.write("test\tresult\twall_seconds\tcpu_seconds\n")
+
+    def add(self, result: pool.Result) -> None:
+        self.done += result.job.tests
+        self.failed += failed_tests(result)
+        self.cpu_seconds += result.cpu_seconds
+        verdict = "failed" if result.failure else "passed"
+        self.times.write(f"{result.job.name}\t{verdict}\t{result.wall_seconds:.2f}\t{result.cpu_seconds:.2f}\n")
+        if result.failure:
+            self.failed_jobs.append(result.job.name)
+            print(f"\n--- {result.job.name}: {result.failure}\n{result.output}")
+        now = time.monotonic()
+        if now - self.last_progress >= PROGRESS_SECONDS:
+            self.last_progress = now
+            print(f"{self.done} of {self.total} tests after {now - self.started:.0f} s")
+
+    def finish(self) -> None:
+        for name in self.failed_jobs:
+            print(f"FAILED {name}")
+        print(f"tests: {time.monotonic() - self.started:.0f} s, {self.cpu_seconds:.0f} CPU s; see {self.times.name}")
+        print(f"{self.done - self.failed} passed, {self.failed} failed")
+
+
+def setting(variable: str, default: int) -> int:
+    text = os.environ.get(variable) or str(default)
+    if not text.isdecimal() or int(text) == 0:
+        sys.exit(f"invalid {variable} `{text}`: expected a positive whole number")
+    return int(text)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--target-dir", type=Path, required=True)
+    parser.add_argument("--repeats", action="store_true")
+    parser.add_argument("filters", nargs="*")
+    arguments = parser.parse_intermixed_args()
+
+    # Tests have their own process groups, so these signals do not reach them. The pool kills them on exit.
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, lambda received, _: sys.exit(128 + received))
+
+    cpus = len(os.sched_getaffinity(0))
+    # Most tests wait for a broker rather than for a processor.
+    limits = pool.Limits(cpus, setting("MAST_TEST_SLOTS", 3 * cpus), setting("MAST_TEST_HANG_SECONDS", 3600))
+
+    tests = plan.discover(sys.stdin)
+    candidates = plan.repeated_passes(tests) if arguments.repeats else plan.single_pass(tests)
+    unavailable = plan.unavailable_privileges()
+    jobs = []
+    skipped = []
+    for job in plan.select(candidates, arguments.filters):
+        if any(prefix in job.name for prefix in unavailable):
+            skipped.append(job.name)
+        else:
+            jobs.append(job)
+
+    print(f"running {len(jobs)} tests")
+    file = "test-times-repeats.tsv" if arguments.repeats else "test-times.tsv"
+    with open(arguments.target_dir / file, "w", buffering=1) as times:
+        report = Report(len(jobs), times)
+        pool.run(plan.schedule(jobs), limits, report.add)
+        if skipped:
+            print("Skipped, because they need root or user namespaces:", *skipped, sep="\n  ")
+        report.finish()
+    return 1 if report.failed or not jobs else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

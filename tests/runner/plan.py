@@ -1,0 +1,144 @@
+"""Finds the tests in the built binaries, and turns them into jobs.
+
+A test's full name is its binary and its path, such as `broker::store::crash::...`.
+"""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from pool import Job
+
+ROOT = Path(__file__).resolve().parents[2]
+
+CPU_BOUND_PACKAGES = (ROOT / "core", ROOT / "sim")
+CPU_BOUND_MODULES = (
+    "broker::cluster_store::simulation::",
+    "broker::store::contract_model::",
+    "broker::store::crash::",
+    "broker::structure::fuzz_replay::",
+)
+# These start several servers, and take two slots.
+CLUSTER_MODULES = ("broker::cluster::", "broker::cluster_store::")
+# The tests of each of these modules share NATS servers, which needs one process.
+SHARED_MODULES = ("broker::cluster_store::contract::one_server::", "broker::cluster_store::contract::three_servers::")
+SHARED_THREADS = 3
+# Parts of names, from the longest kind of job to the shortest.
+LONGEST_FIRST = (
+    "browser_tests",
+    "reach_all_coverage_points",
+    "nodes_cause_no_loss_duplication_or_reordering",
+    "simulation::joint::",
+    "simulation::",
+    "broker::cluster",
+    "doc_tests",
+    "broker::admin::schema::",
+    "broker::mqtt::bug_cases",
+    "broker::",
+)
+
+
+@dataclass(frozen=True)
+class Test:
+    name: str
+    path: str
+    executable: str
+    package: Path
+
+    def job(self) -> Job:
+        return Job(
+            self.name,
+            [self.executable, "--exact", self.path, "--nocapture"],
+            self.package,
+            {"CARGO_MANIFEST_DIR": str(self.package)},
+            cpu_bound=self.package.resolve() in CPU_BOUND_PACKAGES or self.name.startswith(CPU_BOUND_MODULES),
+            slots=2 if self.name.startswith(CLUSTER_MODULES) else 1,
+        )
+
+
+def listed(executable: str, *options: str) -> set[str]:
+    output = subprocess.check_output([executable, "--list", "--format", "terse", *options], text=True)
+    return {line.removesuffix(": test") for line in output.splitlines() if line.endswith(": test")}
+
+
+def discover(cargo_messages: Iterable[str]) -> list[Test]:
+    tests = []
+    for message in [json.loads(line) for line in cargo_messages if line.startswith("{")]:
+        executable = message.get("executable")
+        if executable and message["profile"]["test"]:
+            package = Path(message["manifest_path"]).parent
+            for path in listed(executable) - listed(executable, "--ignored"):
+                tests.append(Test(f"{message['target']['name']}::{path}", path, executable, package))
+    if not tests:
+        sys.exit("the build produced no tests")
+    return sorted(tests, key=lambda test: test.name)
+
+
+def unavailable_privileges() -> list[str]:
+    """Returns the name prefixes of the tests that this user cannot run."""
+    prefixes = []
+    if os.geteuid() != 0:
+        prefixes.append("::as_root_")
+    probe = ["unshare", "-rnpf", "true"]
+    if not shutil.which("unshare") or subprocess.call(probe, stderr=subprocess.DEVNULL) != 0:
+        prefixes.append("::in_namespace_")
+    return prefixes
+
+
+def single_pass(tests: list[Test]) -> list[Job]:
+    # Always the whole workspace: a single package would be rebuilt with other features.
+    doc_tests = ["cargo", "test", "--workspace", "--locked", "--no-fail-fast", "--doc"]
+    return [
+        Job("browser_tests", ["npm", "test"], ROOT / "shell/console", slots=2),
+        Job("doc_tests", doc_tests, ROOT),
+        *(test.job() for test in tests),
+    ]
+
+
+def repeated_passes(tests: list[Test]) -> list[Job]:
+    """The protocol tests as two tenants (tests/src/two_tenants.rs) and on two edges (tests/src/two_edges.rs)."""
+    jobs = [test.job() for test in tests if test.name.startswith("broker::mqtt::")]
+    single_node = {job.name for job in jobs if "::real_clients::" in job.name}
+    for line in (ROOT / "tests/one-box.tsv").read_text().splitlines()[1:]:
+        name = line.split("\t")[0]
+        matches = [job.name for job in jobs if f"::{name}" in job.name]
+        if len(matches) != 1:
+            sys.exit(f"tests/one-box.tsv: {name} must match exactly one test")
+        single_node.update(matches)
+
+    repeats = []
+    for job in jobs:
+        environment = job.environment | {"MAST_TWO_TENANTS": "1"}
+        repeats.append(replace(job, name=f"two_tenants::{job.name}", environment=environment))
+        if job.name not in single_node:
+            environment = job.environment | {"MAST_TWO_EDGES": "1", "MAST_HASTY_CLIENTS": "1"}
+            repeats.append(replace(job, name=f"two_edges::{job.name}", environment=environment, slots=2))
+    return repeats
+
+
+def select(jobs: list[Job], filters: list[str]) -> list[Job]:
+    for text in filters:
+        if not any(text in job.name for job in jobs):
+            sys.exit(f"no test name contains `{text}`")
+    return [job for job in jobs if not filters or any(text in job.name for text in filters)]
+
+
+def schedule(jobs: list[Job]) -> list[Job]:
+    """Merges the jobs that share servers, and puts the longest kinds first."""
+    merged = [job for job in jobs if not job.name.startswith(SHARED_MODULES)]
+    for module in SHARED_MODULES:
+        if members := [job for job in jobs if job.name.startswith(module)]:
+            first = members[0]
+            paths = [job.name.removeprefix("broker::") for job in members]
+            command = [first.command[0], "--exact", *paths, f"--test-threads={SHARED_THREADS}"]
+            merged.append(replace(first, name=module, command=command, slots=SHARED_THREADS, tests=len(members)))
+
+    def rank(job: Job) -> int:
+        return next((rank for rank, text in enumerate(LONGEST_FIRST) if text in job.name), len(LONGEST_FIRST))
+
+    return sorted(merged, key=rank)
