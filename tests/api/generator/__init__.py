@@ -1,0 +1,1 @@
+"""Writes Rust source that uses every public item of a release."""
