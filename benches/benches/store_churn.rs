@@ -4,8 +4,6 @@
 
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use mast::store::files::os::OsFiles;
-use mast::store::{Event, Sink, Store, StoreClient, StoreOptions};
 use mast_core::ids::{OpId, SessionUid, ShardIx, TenantId};
 use mast_core::message::{Message, MessageParts, QoS};
 use mast_core::store::key::{Key, Space};
@@ -13,6 +11,8 @@ use mast_core::store::port::{Append, CommitResult, Durability, Expect, Write};
 use mast_core::store::position::Partition;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
+use mast_store::files::os::OsFiles;
+use mast_store::{Event, Sink, Store, StoreClient, StoreOptions};
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 

@@ -6,9 +6,6 @@
 //! the system's temporary directory.
 
 use bytes::Bytes;
-use mast::store::files::Files;
-use mast::store::files::os::OsFiles;
-use mast::store::{Event, Sink, Store, StoreClient, StoreOptions};
 use mast_core::ids::{OpId, SessionUid, ShardIx, TenantId};
 use mast_core::message::{Message, MessageParts, QoS};
 use mast_core::store::key::{Key, Space};
@@ -18,6 +15,9 @@ use mast_core::store::port::{
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
+use mast_store::files::Files;
+use mast_store::files::os::OsFiles;
+use mast_store::{Event, Sink, Store, StoreClient, StoreOptions};
 use std::io::{BufRead, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};

@@ -1,9 +1,9 @@
 //! The log lines and advice at startup.
 
-use crate::{
-    config::{Config, Durability},
-    listen::OpenListener,
-};
+pub use crate::released::banner::*;
+
+use mast_config::{Config, Durability};
+use mast_net::listen::OpenListener;
 
 const IN_CONTAINER: &str = "in a container, published ports do not reach these listeners. To let clients in, start it with \
     -e MAST__AUTH__ALLOW_ANONYMOUS=false and create a user with `mast user create`, or with =true to admit anyone";
@@ -28,7 +28,7 @@ pub fn log_start(config: &Config) {
 }
 
 /// Logs the advice once it is known whether the store has users or authenticators.
-pub(crate) fn log_advice(config: &Config, auth: &crate::auth::AuthState) {
+pub(crate) fn log_advice(config: &Config, auth: &mast_net::auth::AuthState) {
     let authenticates = auth.has_passwords() || auth.tokens().is_some() || auth.http().is_some();
     for advice in advice_for(config, authenticates) {
         tracing::warn!("{advice}");
@@ -117,17 +117,10 @@ fn advice_for(config: &Config, authenticates: bool) -> Vec<String> {
     advice
 }
 
-// Released path.
-pub use ListenerAddress as Door;
-// Released path.
-pub use listener_addresses as doors;
-// Released path.
-pub use log_start as starts;
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Place, Sources};
+    use mast_config::{Place, Sources};
 
     fn advice_for(variables: &[(&str, &str)]) -> Vec<String> {
         let variables = variables.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();

@@ -1,8 +1,8 @@
 //! The checks of `mast doctor`: the configuration, the files that it names, system limits, ports and the store.
 
-pub(crate) use crate::listen::holder;
+pub(crate) use mast_net::listen::holder;
 
-use crate::user_file::pki::Pem;
+use mast_base::user_file::pki::Pem;
 use std::{
     fmt::Display, io, net::SocketAddr, os::unix::net::UnixStream, path::Path, sync::Arc, time::Duration,
 };
@@ -10,18 +10,19 @@ use std::{
 use mast_core::tenant::registry::Registry;
 use rustix::process::{Resource, getrlimit};
 
-use crate::clock::Clock;
-use crate::{
-    auth::Checked,
-    banner,
-    cluster::{binary, credentials::Credentials},
-    config::{Config, Endpoint, Listener, Role, Sources},
-    listen::bind,
-    obs::process,
-    serve,
-    store::{StoreError, check::check_with_tail, files::Files, files::os::OsFiles},
-};
+use crate::{banner, serve};
 use holder::holder_of;
+use mast_base::clock::Clock;
+use mast_cluster::binary;
+use mast_cluster::credentials::Credentials;
+use mast_config::{Config, Endpoint, Listener, Role, Sources};
+use mast_net::auth::Checked;
+use mast_net::listen::bind;
+use mast_obs::process;
+use mast_store::StoreError;
+use mast_store::check::check_with_tail;
+use mast_store::files::Files;
+use mast_store::files::os::OsFiles;
 
 /// A certificate that expires within this time gets a warning.
 const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 86_400);
@@ -121,7 +122,7 @@ fn check_certificates(config: &Config, found: &mut Findings) {
     };
     for (listener, tls) in listeners {
         for crl in tls.crl_expiries().iter().filter(|crl| crl.expires <= Clock::wall().0 / 1000) {
-            let issuer = crate::obs::log::ClientText::new(&crl.issuer, 256);
+            let issuer = mast_obs::log::ClientText::new(&crl.issuer, 256);
             let text = format!("listener {listener}: the CRL of {issuer} has expired; replace the crl file");
             found.add(Grade::Bad, "certificates", text);
         }
@@ -153,7 +154,7 @@ fn check_validity(path: &Path, found: &mut Findings) {
         let validity = certificate.validity();
         let (from, to) = (validity.not_before.timestamp(), validity.not_after.timestamp());
         let subject = certificate.subject().to_string();
-        let subject = crate::obs::log::ClientText::new(&subject, 256);
+        let subject = mast_obs::log::ClientText::new(&subject, 256);
         if now > to {
             let text =
                 format!("{place}: {subject} expired {}; replace it, then send SIGHUP", validity.not_after);

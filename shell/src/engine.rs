@@ -1,41 +1,23 @@
 //! Assembles a broker from its store, shard threads, acceptor, admin API and metrics. An edge uses the same engine with the
 //! cluster's store.
 
-use crate::accept::authenticate::Authenticator;
-use crate::accept::{Acceptor, ActiveConfig};
-use crate::admin::Admin;
-use crate::admin::api::wire::Door;
-use crate::admin::connectors;
-use crate::admin::control::Control;
-use crate::admin::declared;
-use crate::admin::drops;
-use crate::admin::edge;
-use crate::admin::handover;
-use crate::admin::reconcile::Cause;
-use crate::admin::remote_changes::Told;
-use crate::admin::shard_rpc::{PendingRequests, ShardRpc};
-use crate::admin::write::{CommitSink, Waiting, Writer};
-use crate::clock::Clock;
-use crate::config::Config;
-use crate::driver::TenantLogins;
-use crate::driver::{ShardHandle, ShardSetup, Threads, spawn_among};
-use crate::listen::admission::Admission;
-use crate::mailbox::{Mailbox, ShardMessage, StoreSink};
-use crate::nats::NatsOptions;
-use crate::nats::bus::Bus;
-use crate::obs::Health;
-use crate::obs::budget::{self, Budget};
-use crate::obs::health::Component;
-use crate::obs::log::RateLimited;
-use crate::obs::memory::{self, Pressure};
-use crate::obs::process;
-use crate::platform::{Machine, Platform};
-use crate::recording::directory::{RecordingDirectory, RecordingOptions, StartError};
-use crate::recording::writer::RecordingWriter;
-use crate::serve::{Context, Engine, LivenessCheck, OpenListener};
-use crate::store::Sink;
-use crate::store_handle::StoreHandle;
+use crate::serve::{Context, Engine, LivenessCheck};
 use arc_swap::ArcSwap;
+use mast_admin::Admin;
+use mast_admin::connectors;
+use mast_admin::control::Control;
+use mast_admin::declared;
+use mast_admin::drops;
+use mast_admin::handover;
+use mast_admin::reconcile::Cause;
+use mast_admin::remote_changes::PendingChanges;
+use mast_admin::shard_rpc::{PendingRequests, ShardRpc};
+use mast_admin::write::{CommitSink, PendingCommits, Writer};
+use mast_api::wire::AdminHandle;
+use mast_base::clock::Clock;
+pub use mast_base::entropy::entropy;
+use mast_config::Config;
+pub use mast_config::core_settings::{limits_of, settings_of};
 use mast_core::cluster::ClusterConfig;
 use mast_core::codec::Reason;
 use mast_core::conn::handshake::HandshakeConfig;
@@ -45,6 +27,26 @@ use mast_core::shard::ShardConfig;
 use mast_core::store::port::Restored;
 use mast_core::tenant::Tenancy;
 use mast_core::tenant::registry::Registry;
+use mast_mailbox::{Mailbox, ShardMessage, StoreSink};
+use mast_nats::NatsOptions;
+use mast_nats::bus::Bus;
+use mast_net::listen::OpenListener;
+use mast_net::listen::admission::Admission;
+use mast_obs::Health;
+use mast_obs::budget::{self, Budget};
+use mast_obs::health::Component;
+use mast_obs::log::RateLimited;
+use mast_obs::memory::{self, Pressure};
+use mast_obs::process;
+use mast_recording::directory::{RecordingDirectory, RecordingOptions, StartError};
+use mast_recording::writer::RecordingWriter;
+use mast_runtime::accept::authenticate::Authenticator;
+use mast_runtime::accept::{Acceptor, ActiveConfig};
+use mast_runtime::driver::TenantLogins;
+use mast_runtime::driver::{ShardHandle, ShardSetup, Threads, spawn_among};
+use mast_runtime::platform::{Machine, Platform};
+use mast_runtime::store_handle::StoreHandle;
+use mast_store::Sink;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -61,8 +63,6 @@ mod opening;
 mod read_only;
 pub(crate) mod restore;
 
-pub use crate::config::core_settings::{limits_of, settings_of};
-pub use crate::entropy::entropy;
 use opening::{OpenStore, open_cluster_store, open_store};
 
 /// A shard without a heartbeat for this long counts as hung, and the service manager's watchdog is no longer fed.
@@ -94,7 +94,7 @@ pub struct Clustered {
 /// The state that reloads and health checks use.
 struct Shared {
     admin: Arc<Admin>,
-    door: Door,
+    admin_handle: AdminHandle,
     store: StoreHandle,
     store_health: Component,
     shards_health: Component,
@@ -155,14 +155,14 @@ impl AllInOne {
         clustered: Option<Clustered>,
         platform: &dyn Platform,
     ) -> Result<AllInOne, String> {
-        let Context { config, listeners, auth, metrics, health, admin: door } = context;
+        let Context { config, listeners, auth, metrics, health, admin: admin_handle } = context;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let shards = if config.node.shards == 0 { cores } else { config.node.shards }.min(1024) as u16;
         let mailboxes: Vec<Arc<Mailbox>> = (0..shards)
             .map(|_| Arc::new(Mailbox::within(Budget::of(&config).share(8 * u64::from(shards.max(2))))))
             .collect();
         let (store_health, shards_health) = (health.register("store"), health.register("shards"));
-        let (answers, told) = (Arc::new(Waiting::default()), Arc::new(Told::default()));
+        let (answers, told) = (Arc::new(PendingCommits::default()), Arc::new(PendingChanges::default()));
         let sinks = sinks_of(&mailboxes, CommitSink(Arc::clone(&answers), Arc::clone(&told)));
         let clock = platform.clock();
         let (store, restored, records, registry) = match &clustered {
@@ -209,7 +209,7 @@ impl AllInOne {
         let recorders = open_recordings(&config, &recordings, shards)?;
         // Once the shards run, the store trims and groups deliver.
         client.set_streams(&declared::all_streams(&records));
-        let intake = Arc::new(crate::admin::intake::initial(&config, &registry, &records));
+        let intake = Arc::new(mast_admin::intake::initial(&config, &registry, &records));
         mailboxes.iter().for_each(|mailbox| mailbox.set_intake(Arc::clone(&intake)));
         let handles =
             start_shards(&config, platform, &common, &registry, &auth, (&client, restored), recorders)?;
@@ -229,7 +229,7 @@ impl AllInOne {
             clock: common.clock,
         });
         let labels = config.limits.max_tenant_labels;
-        crate::driver::metrics::register(&metrics, &handles, &client, &auth, labels);
+        mast_runtime::driver::metrics::register(&metrics, &handles, &client, &auth, labels);
         acceptor.admission.register(&metrics);
         acceptor.failures.register(&metrics);
         let log_limit = Arc::clone(&acceptor.log_limit);
@@ -256,11 +256,12 @@ impl AllInOne {
             mailboxes.clone(),
         );
         let writer = Writer::new(client.clone(), ShardIx(shards), answers);
-        let desk = ShardRpc::new(mailboxes.clone(), common.questions);
-        let admin = Arc::new(Admin::new((records, told), writer, desk, control, recordings, common.clock));
+        let shard_rpc = ShardRpc::new(mailboxes.clone(), common.questions);
+        let admin =
+            Arc::new(Admin::new((records, told), writer, shard_rpc, control, recordings, common.clock));
         let context = Shared {
             admin,
-            door,
+            admin_handle,
             store: client,
             store_health,
             shards_health,
@@ -353,7 +354,7 @@ fn active_config(config: &Arc<Config>) -> ActiveConfig {
 }
 
 /// The tenants with their rules and limits, as the shards need them.
-fn tenancy(registry: &Registry, auth: &crate::auth::AuthState, config: &Config) -> Tenancy {
+fn tenancy(registry: &Registry, auth: &mast_net::auth::AuthState, config: &Config) -> Tenancy {
     Tenancy { registry: registry.clone(), rules: auth.rules(registry), limits: limits_of(registry, config) }
 }
 
@@ -409,7 +410,7 @@ fn start_shards(
     platform: &dyn Platform,
     common: &Common<'_>,
     registry: &Registry,
-    auth: &crate::auth::AuthState,
+    auth: &mast_net::auth::AuthState,
     (store, restored): (&StoreHandle, Vec<Restored>),
     recorders: Vec<RecordingWriter>,
 ) -> Result<Vec<ShardHandle>, String> {
@@ -484,10 +485,10 @@ impl Engine for AllInOne {
         if let Err(problem) = self.context.admin.begin().await {
             return Err(format!("administration: {}; {}", problem.what, problem.way_out));
         }
-        self.context.door.store(Some(Arc::clone(&self.context.admin)));
+        self.context.admin_handle.store(Some(Arc::clone(&self.context.admin)));
         if let StoreHandle::Shared(store) = &self.context.store {
-            let Shared { admin, door, health, .. } = &self.context;
-            edge::join(admin, door, health, store).await?;
+            let Shared { admin, admin_handle, health, .. } = &self.context;
+            mast_api::membership::join(admin, admin_handle, health, store).await?;
         }
         declared::apply_configured(&self.context.admin).await;
         self.loops.push(tokio::spawn(declared::maintain(Arc::clone(&self.context.admin))));
@@ -501,7 +502,7 @@ impl Engine for AllInOne {
         let limits = move || acceptor.in_force.load().config.limits.clone();
         let shards = self.mailboxes.clone();
         let shed_load = move |cut| shards.iter().for_each(|shard| shard.push(ShardMessage::Relieve { cut }));
-        self.loops.push(tokio::spawn(drops::keep(Arc::clone(&self.context.admin))));
+        self.loops.push(tokio::spawn(drops::save_periodically(Arc::clone(&self.context.admin))));
         let pressure = Arc::clone(&self.context.pressure);
         self.loops
             .push(tokio::spawn(accounting::exchange(Arc::clone(&self.context.admin), Arc::clone(&pressure))));
@@ -539,7 +540,7 @@ impl Engine for AllInOne {
             }
             declared::apply_configured(&admin).await;
         });
-        self.context.admin.doors.failures()
+        self.context.admin.listeners().failures()
     }
 
     async fn drain(&mut self) {
@@ -548,7 +549,7 @@ impl Engine for AllInOne {
         if let Some(edge) = edge.as_ref().filter(|_| self.context.store.health().writable) {
             edge.leave(&self.context.admin.control.config()).await;
         }
-        self.context.admin.doors.close_all();
+        self.context.admin.listeners().close_all();
         for accept in self.loops.drain(..) {
             accept.abort();
         }
@@ -560,7 +561,7 @@ impl Engine for AllInOne {
             (&mut shard.drained).await.unwrap_or_default();
         }
         handover::leave(&self.context.admin).await;
-        crate::admin::usage::stop(&self.context.admin).await;
+        mast_admin::usage::stop(&self.context.admin).await;
         if let Err(problem) = drops::save(&self.context.admin).await {
             tracing::warn!(problem = problem.what, "failed to store the drop statistics");
         }

@@ -18,66 +18,27 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! See [`embed`]. The other modules are the broker's I/O around `mast-core`; the feature `document-internals` shows them.
+//! See [`embed`]. The other modules are the broker's internals; the feature `document-internals` shows them. Those of
+//! earlier releases keep working. Hidden items that were added since, and the crates that make up the shell, are not stable.
 
 pub mod embed;
 
 pub use embed::{Broker, Builder, Error};
 
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod accept;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod admin;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod auth;
-pub(crate) mod backup;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod banner;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod bench;
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod cli;
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod client;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod clock;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod cluster;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod config;
-pub(crate) mod connector;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod doctor;
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod driver;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod engine;
-pub(crate) mod entropy;
-pub(crate) mod expression;
-pub(crate) mod fair;
-#[doc(hidden)]
-pub mod import;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod listen;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod mailbox;
-pub(crate) mod model;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod nats;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod obs;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod platform;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod rate;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod recording;
+mod released;
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod serve;
-pub(crate) mod shares;
+
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod store;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub mod store_handle;
-pub(crate) mod timestamp;
-pub(crate) mod user_file;
+pub use released::{
+    accept, admin, auth, bench, client, clock, cluster, config, driver, import, listen, mailbox, nats, obs,
+    platform, rate, recording, store, store_handle,
+};

@@ -1,10 +1,11 @@
 //! The `mast` binary.
 
 use mast::cli::{self, Failure};
-use mast::cluster::{Core, Edge, credentials::Credentials};
-use mast::config::{EXIT_CONFIG, Role, Sources};
+use mast::cluster::{Core, Edge};
 use mast::engine::AllInOne;
 use mast::serve::{ServeError, run};
+use mast_cluster::credentials::Credentials;
+use mast_config::{EXIT_CONFIG, Role, Sources};
 use std::process::ExitCode;
 
 #[global_allocator]

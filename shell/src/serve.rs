@@ -5,29 +5,23 @@ pub mod http;
 pub(crate) mod lifecycle;
 mod reload;
 
+pub use crate::released::serve::*;
+
+pub use mast_net::listen::OpenListener;
 use std::{collections::BTreeMap, future::Future, path::PathBuf, sync::Arc};
 
 use self::http::HttpBindError;
 use self::lifecycle::{Addresses, Host, Prepared};
-use crate::admin::process::ADMIN_LISTENER;
-use crate::{
-    admin::api::wire::Door,
-    auth::{AuthError, AuthState},
-    config::{Config, ConfigErrors, EXIT_CONFIG, LogLevel, Sources},
-    listen::{
-        bind::BindError,
-        tls::{TlsError, TlsListener},
-    },
-    obs::{
-        Health, Metrics,
-        log::{self, LogError, LogHandle},
-        notify::{self, Phase},
-        process,
-        signals::{Request, Signals},
-    },
-};
-
-pub use crate::listen::OpenListener;
+use mast_admin::process::ADMIN_LISTENER;
+use mast_api::wire::AdminHandle;
+use mast_config::{Config, ConfigErrors, EXIT_CONFIG, LogLevel, Sources};
+use mast_net::auth::{AuthError, AuthState};
+use mast_net::listen::bind::BindError;
+use mast_net::listen::tls::{TlsError, TlsListener};
+use mast_obs::log::{self, LogError, LogHandle};
+use mast_obs::notify::{self, Phase};
+use mast_obs::signals::{Request, Signals};
+use mast_obs::{Health, Metrics, process};
 
 /// The inputs for starting an engine.
 pub struct Context {
@@ -37,7 +31,7 @@ pub struct Context {
     pub metrics: Metrics,
     pub health: Health,
     /// The engine stores its admin handle here once it is running.
-    pub admin: Door,
+    pub admin: AdminHandle,
 }
 
 /// Returns true while all of the engine's threads are making progress.
@@ -187,6 +181,3 @@ pub fn load_tls(config: &Config) -> Result<TlsByName, TlsError> {
     }
     Ok(all)
 }
-
-// Released path.
-pub use LivenessCheck as Pulse;

@@ -21,10 +21,3 @@ fn only_the_embedding_api_is_documented() {
         ["pub use builder::Builder;", "pub use error::Error;", "pub struct Broker {"]
     );
 }
-
-/// The API check skips a module that no feature shows. `import` was released hidden.
-#[test]
-fn only_the_import_module_is_hidden_from_the_api_compatibility_check() {
-    let always_hidden = CRATE_ROOT.split("#[doc(hidden)]\n").skip(1).filter_map(|rest| rest.lines().next());
-    assert_eq!(Vec::from_iter(always_hidden), ["pub mod import;"]);
-}

@@ -13,10 +13,8 @@ use mast_core::{
 use serde_json::json;
 
 use super::{ConfigArgs, Failure, print};
-use crate::{
-    auth::rights::{Reader, Rights, question},
-    config::{Config, EXIT_CONFIG},
-};
+use mast_config::{Config, EXIT_CONFIG};
+use mast_net::auth::permissions::{Reader, Rights, question};
 
 #[derive(Debug, Subcommand)]
 pub enum AuthzCommand {
@@ -168,8 +166,8 @@ fn explain(args: &ExplainArgs, config: &Config, rights: &Rights) -> Result<(Verd
 mod tests {
     use super::*;
     use crate::cli::Cli;
-    use crate::config::{Place, Sources};
     use clap::Parser;
+    use mast_config::{Place, Sources};
 
     const CONFIG: &str = "\
 [tenants]

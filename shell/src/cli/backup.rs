@@ -3,12 +3,12 @@
 use super::admin::{Access, download};
 use super::partial::Partial;
 use super::{ConfigArgs, Failure, print};
-use crate::backup::file::{FileError, Reader, Totals};
-use crate::clock::Clock;
-use crate::config::{Config, EXIT_CONFIG, LogFormat, LogLevel, Role};
 use crate::engine::{offline, restore::Backup};
 use clap::Args;
+use mast_base::clock::Clock;
+use mast_config::{Config, EXIT_CONFIG, LogFormat, LogLevel, Role};
 use mast_core::ids::TenantId;
+use mast_runtime::backup::file::{FileError, Reader, Totals};
 use std::fs::{DirBuilder, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -102,7 +102,7 @@ fn write_backup(args: &BackupArgs, out: impl Write) -> Result<Totals, Failure> {
     let config =
         load(ConfigArgs { data_dir: Some(data_dir), ..ConfigArgs::of_file(args.access.config.clone()) })?;
     // The store logs any lost data as warnings.
-    let _log = crate::obs::log::start(LogLevel::Warn, LogFormat::Text);
+    let _log = mast_obs::log::start(LogLevel::Warn, LogFormat::Text);
     let (input, pipe) = io::pipe().map_err(|error| failed(&error))?;
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| offline::back_up(&config, args.tenant.clone(), BufWriter::new(pipe)));
@@ -173,7 +173,7 @@ pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
         ));
     }
     // Warnings show what a connection to the cluster is waiting for.
-    let _log = crate::obs::log::start(LogLevel::Warn, LogFormat::Text);
+    let _log = mast_obs::log::start(LogLevel::Warn, LogFormat::Text);
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir);
     created.map_err(|error| Failure::new(format!("{}: {error}", config.data_dir.display())))?;
     backup

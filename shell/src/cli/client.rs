@@ -3,8 +3,8 @@
 use std::io::{BufWriter, IsTerminal};
 
 use super::{Failure, print};
-use crate::bench::BenchArgs;
-use crate::client::{ClientError, PubArgs, SubArgs, publish, subscribe};
+use mast_tools::bench::BenchArgs;
+use mast_tools::client::{ClientError, PubArgs, SubArgs, publish, subscribe};
 
 pub fn sub(args: SubArgs) -> Result<(), Failure> {
     let quiet = args.client.quiet;
@@ -28,8 +28,8 @@ pub fn bench(args: BenchArgs) -> Result<(), Failure> {
     let runtime = runtime.map_err(|e| Failure::new(e.to_string()))?;
     let progress = args.progress || std::io::stderr().is_terminal();
     let json = args.json;
-    crate::obs::process::limit_resources();
-    let done = runtime.block_on(crate::bench::run(args, |line| {
+    mast_obs::process::limit_resources();
+    let done = runtime.block_on(mast_tools::bench::run(args, |line| {
         if progress {
             eprintln!("{line}");
         }

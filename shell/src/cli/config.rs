@@ -3,13 +3,10 @@
 use clap::Subcommand;
 
 use super::{ConfigArgs, Failure, print};
-use crate::{
-    auth::Checked,
-    banner,
-    cluster::credentials::Credentials,
-    config::{EXIT_CONFIG, Role, reference},
-    serve,
-};
+use crate::{banner, serve};
+use mast_cluster::credentials::Credentials;
+use mast_config::{EXIT_CONFIG, Role, reference};
+use mast_net::auth::Checked;
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {

@@ -1,10 +1,10 @@
 //! `mast install-nats-server`: downloads the NATS project's release, for a build that does not embed one.
 
 use super::{Failure, print};
-use crate::cluster::{binary, embedded};
 use aws_lc_rs::digest;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
+use mast_cluster::{binary, embedded};
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -86,7 +86,7 @@ fn sum_of(list: &str, name: &str) -> Option<String> {
 }
 
 async fn fetch(url: &str) -> Result<Bytes, Box<dyn Error>> {
-    let client = crate::auth::http::client::HttpClient::new(url, None, TIMEOUT, MAX_BYTES)?;
+    let client = mast_net::auth::http::client::HttpClient::new(url, None, TIMEOUT, MAX_BYTES)?;
     let mut next = url.to_owned();
     for _ in 0..=MAX_REDIRECTS {
         let response = client.request(hyper::Request::get(&next).body(Full::default())?).await?;

@@ -1,8 +1,8 @@
 //! `mast import`: converts another broker's configuration and stored data.
 
 use super::{Failure, print};
-use crate::import::mosquitto::{Import, Progress};
 use clap::Subcommand;
+use mast_import::mosquitto::{Import, Progress};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub enum ImportCommand {
 
 pub fn run(command: ImportCommand) -> Result<(), Failure> {
     let ImportCommand::Mosquitto { conf, out, dry_run } = command;
-    let clock = crate::clock::Clock::new();
+    let clock = mast_base::clock::Clock::new();
     let mut due = clock.mono().after(PROGRESS_INTERVAL);
     let mut progress = |Progress { what, done, total }| {
         if clock.mono() >= due {
@@ -45,11 +45,11 @@ pub fn run(command: ImportCommand) -> Result<(), Failure> {
     let resolved =
         out.ancestors().find_map(|dir| Some(dir.canonicalize().ok()?.join(out.strip_prefix(dir).ok()?)));
     let out: PathBuf = resolved.as_ref().unwrap_or(&out).components().collect();
-    let import = Import::read(&crate::import::Disk, &conf, &out, &mut progress);
+    let import = Import::read(&mast_import::Disk, &conf, &out, &mut progress);
     let report = import.report();
     if report.errors() == 0 && !dry_run {
         let partial = out.clone();
-        super::interrupt::on_interrupt(move || crate::import::staging::abandon(&partial))
+        super::interrupt::on_interrupt(move || mast_import::staging::abandon(&partial))
             .map_err(|error| Failure::new(format!("cannot handle signals: {error}")))?;
         import
             .write(&out, &mut progress)

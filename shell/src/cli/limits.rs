@@ -3,7 +3,7 @@
 use clap::Subcommand;
 
 use super::{Failure, print};
-use crate::config::tenant_limits;
+use mast_config::tenant_limits;
 
 #[derive(Debug, Subcommand)]
 pub enum LimitsCommand {

@@ -24,8 +24,8 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
-use crate::cluster::child::ChildArgs;
-use crate::config::{FlagValue, LogLevel, Place, Role, Sources, default_file};
+use mast_cluster::child::ChildArgs;
+use mast_config::{FlagValue, LogLevel, Place, Role, Sources, default_file};
 
 /// A failed command, with its exit code. An empty message means that the error was already printed.
 #[derive(Debug)]
@@ -76,11 +76,11 @@ enum Command {
     /// Add, change or delete a user in a password file.
     Passwd(passwd::PasswdArgs),
     /// Subscribe and print messages, with mosquitto_sub's flags and output.
-    Sub(Box<crate::client::SubArgs>),
+    Sub(Box<mast_tools::client::SubArgs>),
     /// Publish messages, with mosquitto_pub's flags.
-    Pub(Box<crate::client::PubArgs>),
+    Pub(Box<mast_tools::client::PubArgs>),
     /// Load-test a broker, verifying delivery and measuring performance.
-    Bench(Box<crate::bench::BenchArgs>),
+    Bench(Box<mast_tools::bench::BenchArgs>),
     /// Check for problems that would keep the broker from starting or serving; exit code 1 if any are found.
     Doctor(ConfigArgs),
     /// Back up a running node or cluster, or one tenant, to a file.
@@ -383,7 +383,7 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Publish(args) => admin::publish(args),
         Command::Operator(args) => admin::operator(args),
         Command::Branding(args) => admin::branding(args),
-        Command::NatsServer(args) => Err(Failure::new(crate::cluster::child::become_server(&args))),
+        Command::NatsServer(args) => Err(Failure::new(mast_cluster::child::become_server(&args))),
         Command::Health(access) => admin::health(&access),
         Command::InstallNatsServer(args) => download::run(&args),
         Command::Man => print(&man_page().map_err(|error| Failure::new(error.to_string()))?),

@@ -10,11 +10,9 @@ use clap::Args;
 use zeroize::Zeroizing;
 
 use super::{Failure, print};
-use crate::auth::{
-    hash::StoredHash,
-    password_file::{Edit, Edited, check_name, edit_text, replace_file},
-};
-use crate::user_file::Limit;
+use mast_base::user_file::Limit;
+use mast_net::auth::hash::StoredHash;
+use mast_net::auth::password_file::{Edit, Edited, check_name, edit_text, replace_file};
 
 #[derive(Debug, Args)]
 pub struct PasswdArgs {
@@ -58,7 +56,7 @@ pub fn run(args: PasswdArgs) -> Result<(), Failure> {
             return Err(Failure::new("the password is empty"));
         }
         // Any other hash would end the user's SCRAM logins.
-        let has_verifier = crate::auth::password_file::PasswordFile::parse(&text).is_ok_and(|file| {
+        let has_verifier = mast_net::auth::password_file::PasswordFile::parse(&text).is_ok_and(|file| {
             file.find(&args.user).is_some_and(|hash| matches!(**hash, StoredHash::Scram(_)))
         });
         let create = if args.scram || has_verifier { StoredHash::create_scram } else { StoredHash::create };
@@ -91,7 +89,7 @@ fn check_user(user: &str) -> Result<(), Failure> {
 }
 
 fn read(file: &Path, create: bool) -> Result<String, Failure> {
-    match crate::user_file::read_text(file) {
+    match mast_base::user_file::read_text(file) {
         Ok(_) if create => {
             let what = format!("{} already exists: omit -c to modify it", file.display());
             Err(Failure::new(what))

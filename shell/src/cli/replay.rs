@@ -1,12 +1,12 @@
 //! `mast replay`: replays a recording and compares the core's output with the recorded output.
 
 use super::Failure;
-use crate::recording::file::{Blocks, Ends, Head};
-use crate::recording::trace::Trace;
-use crate::user_file;
+use mast_base::user_file;
 use mast_core::recording::{Difference, End, FORMAT, Played, Player, Seen};
 use mast_core::shard::input::Input;
 use mast_core::time::Now;
+use mast_recording::file::{Blocks, Ends, Head};
+use mast_recording::trace::Trace;
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, BufWriter, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -64,7 +64,7 @@ pub fn run(args: &ReplayArgs) -> Result<(), Failure> {
             args.file.display()
         )));
     }
-    let is_same_build = head.build != 0 && head.build == crate::recording::build();
+    let is_same_build = head.build != 0 && head.build == mast_recording::build();
     let mut out = BufWriter::new(io::stdout().lock());
     let played = play(args, (&head, is_same_build), &mut blocks, &mut out);
     let report = match played {
@@ -169,7 +169,7 @@ impl Report {
     fn text(&self, head: &Head, is_same_build: bool, at: u64) -> String {
         let time = |now| since(self.begin, now).trim_start().to_owned();
         let build = if is_same_build { "this build" } else { "another build" };
-        let from = crate::timestamp::iso(Duration::from_millis(self.begin.wall.0), false);
+        let from = mast_base::timestamp::iso(Duration::from_millis(self.begin.wall.0), false);
         let mut text = format!("recorded by mast {} ({build}) from {from}\n", head.version);
         text.push_str(&format!("played {} steps in {} s of recorded time\n", self.steps, time(self.now)));
         let inputs: Vec<_> = self.inputs.iter().map(|(kind, n)| format!("{kind} {n}")).collect();

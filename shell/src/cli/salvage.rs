@@ -1,8 +1,9 @@
 //! `mast salvage`: copies the intact data of a damaged store to a new data directory.
 
 use super::{Failure, print};
-use crate::store::files::{Files, os::OsFiles};
-use crate::store::salvage::salvage_with_findings;
+use mast_store::files::Files;
+use mast_store::files::os::OsFiles;
+use mast_store::salvage::salvage_with_findings;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ pub fn run(args: SalvageArgs) -> Result<(), Failure> {
     if !args.data_dir.join("store").is_dir() {
         return Err(Failure::new(format!("{}: no store found", args.data_dir.display())));
     }
-    let entropy = crate::entropy::entropy().map_err(|e| Failure::new(e.to_string()))?;
+    let entropy = mast_base::entropy::entropy().map_err(|e| Failure::new(e.to_string()))?;
     let (from, to) = (store_in(&args.data_dir)?, store_in(&args.to)?);
     let findings = salvage_with_findings(&from, &to, entropy).map_err(|e| Failure::new(e.to_string()))?;
     print(format!("copied: {} commits to {}\n{findings}", findings.commits(), args.to.display()).as_bytes())?;

@@ -71,7 +71,7 @@ pub(super) fn watch(interval: Duration, run: impl Fn() -> Result<(), Failure>) -
     let mut out = std::io::stdout();
     loop {
         if out.is_terminal() {
-            let now = crate::timestamp::iso(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(), false);
+            let now = mast_base::timestamp::iso(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(), false);
             print!("\x1b[H\x1b[2JEvery {} s: {now}\n\n", interval.as_secs());
         }
         match run() {

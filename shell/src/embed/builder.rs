@@ -2,7 +2,7 @@
 
 use super::host::BrokerThread;
 use super::{Broker, Error};
-use crate::config::{Config, ConfigError, ConfigErrors, Endpoint, FlagValue, Layers, Role, Sources};
+use mast_config::{Config, ConfigError, ConfigErrors, Endpoint, FlagValue, Layers, Role, Sources};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
@@ -127,7 +127,7 @@ impl Builder {
             ConfigSource::File(path) => {
                 let unreadable =
                     |reason| ConfigError::Unreadable { path: path.display().to_string(), reason };
-                let text = crate::user_file::read_text(path)
+                let text = mast_base::user_file::read_text(path)
                     .map_err(|e| ConfigErrors(vec![unreadable(e.to_string())]))?;
                 (path.as_path(), text)
             }

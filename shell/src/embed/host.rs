@@ -3,13 +3,13 @@
 
 use super::platform::ShardThreads;
 use super::{Builder, Error};
-use crate::config::{Config, ConfigErrors, LogLevel};
 use crate::engine::AllInOne;
-use crate::obs::log::LogError;
-use crate::obs::notify::Phase;
-use crate::obs::signals::Request;
 use crate::serve::LivenessCheck;
 use crate::serve::lifecycle::{Addresses, Host, Prepared};
+use mast_config::{Config, ConfigErrors, LogLevel};
+use mast_obs::log::LogError;
+use mast_obs::notify::Phase;
+use mast_obs::signals::Request;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 

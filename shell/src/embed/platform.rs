@@ -1,9 +1,9 @@
 //! The platform of an embedded broker: the real machine, but with shard threads that can be stopped.
 
-use crate::clock::Clock;
-use crate::platform::{Machine, Platform, RunningStore, ShardMain, shard_runtime};
-use crate::store::{Sink, StoreError, StoreOptions, TenantsOf};
+use mast_base::clock::Clock;
 use mast_core::store::port::Restored;
+use mast_runtime::platform::{Machine, Platform, RunningStore, ShardMain, shard_runtime};
+use mast_store::{Sink, StoreError, StoreOptions, TenantsOf};
 use std::convert::Infallible;
 use std::io;
 use std::path::Path;

@@ -1,16 +1,16 @@
 //! Connects the parts that charge memory and storage to tenants, and reports every tenant's shares as metrics.
 
-use crate::admin::Admin;
-use crate::driver::metrics::OTHER;
-use crate::obs::Metrics;
-use crate::obs::memory::Pressure;
-use crate::obs::metrics::Samples;
-use crate::obs::tenant_memory::Tenancy;
-use crate::shares::{Account, Shares};
-use crate::store::admission::Claims;
-use crate::store_handle::StoreHandle;
 use arc_swap::ArcSwap;
+use mast_admin::Admin;
+use mast_base::shares::{Account, Shares};
 use mast_core::tenant::registry::Registry;
+use mast_obs::Metrics;
+use mast_obs::memory::Pressure;
+use mast_obs::metrics::Samples;
+use mast_obs::tenant_memory::Tenancy;
+use mast_runtime::driver::metrics::OTHER;
+use mast_runtime::store_handle::StoreHandle;
+use mast_store::admission::Claims;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

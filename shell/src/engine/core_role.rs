@@ -1,8 +1,8 @@
 //! The core role: a supervised nats-server and no MQTT listeners.
 
-use crate::cluster::core::CoreServer;
-use crate::config::Config;
 use crate::serve::{Context, Engine};
+use mast_cluster::core::CoreServer;
+use mast_config::Config;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 

@@ -1,14 +1,17 @@
 //! The edge role, alone or with a core node in the same process: a broker on the cluster's store.
 
-use crate::clock::Clock;
-use crate::cluster::conf::server_name;
-use crate::cluster::{Guard, link::Link, start_link};
-use crate::config::{Cluster, Config, kind::Value, table::is_default};
 use crate::engine::{AllInOne, Clustered};
-use crate::nats::NatsOptions;
-use crate::nats::options::Resize;
-use crate::nats::plan;
 use crate::serve::{Context, Engine, LivenessCheck};
+use mast_base::clock::Clock;
+use mast_cluster::conf::server_name;
+use mast_cluster::link::Link;
+use mast_cluster::{Guard, start_link};
+use mast_config::kind::Value;
+use mast_config::table::is_default;
+use mast_config::{Cluster, Config};
+use mast_nats::NatsOptions;
+use mast_nats::options::Resize;
+use mast_nats::plan;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -35,7 +38,7 @@ pub(super) fn stream_options(config: &Config, name: &str, link: Link) -> Result<
     stream.servers = link.servers;
     stream.login = link.login;
     if config.cluster.nats.is_some() {
-        stream.external = Some(crate::nats::external::access(&config.cluster).map_err(|e| e.to_string())?);
+        stream.external = Some(mast_nats::external::access(&config.cluster).map_err(|e| e.to_string())?);
     }
     stream.domain = link.domain;
     // Several clusters may share one NATS deployment.
@@ -54,7 +57,7 @@ pub(super) fn stream_options(config: &Config, name: &str, link: Link) -> Result<
     stream.max_age = config.offline.max_age;
     stream.ring_bytes = usize::try_from(config.store.tail_ring)
         .unwrap_or(usize::MAX)
-        .min(crate::obs::budget::Budget::of(config).share(16));
+        .min(mast_obs::budget::Budget::of(config).share(16));
     Ok(stream)
 }
 

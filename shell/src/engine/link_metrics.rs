@@ -1,8 +1,8 @@
 //! The metrics of an edge's link to the cluster.
 
-use crate::nats::bus::Bus;
-use crate::nats::{LinkFigures, NatsClient};
-use crate::obs::Metrics;
+use mast_nats::bus::Bus;
+use mast_nats::{LinkFigures, NatsClient};
+use mast_obs::Metrics;
 use std::sync::Arc;
 
 pub(super) fn register(metrics: &Metrics, store: NatsClient, bus: Arc<Bus>) {

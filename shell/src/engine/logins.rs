@@ -1,12 +1,12 @@
 //! Connects a shard to the authenticator, which runs on the main runtime.
 
-use crate::accept::authenticate::Authenticator;
-use crate::auth::Attempt;
-use crate::clock::Clock;
-use crate::driver::TenantLogins;
-use crate::mailbox::{Mailbox, ShardMessage};
+use mast_base::clock::Clock;
 use mast_core::conn::handshake::AuthQuestion;
 use mast_core::ids::{OpId, TenantId};
+use mast_mailbox::{Mailbox, ShardMessage};
+use mast_net::auth::Attempt;
+use mast_runtime::accept::authenticate::Authenticator;
+use mast_runtime::driver::TenantLogins;
 use std::sync::Arc;
 
 #[derive(Clone)]

@@ -1,8 +1,8 @@
 //! Merges the admin objects of one tenant's backup with those of the target's other tenants.
 
-use crate::admin::audit::surplus;
-use crate::admin::records::{AuditObject, Object, UserObject, key_of};
-use crate::admin::state::{Kept, State};
+use mast_admin::audit::surplus;
+use mast_admin::state::{State, Stored};
+use mast_base::model::records::{AuditObject, Object, UserObject, key_of};
 use mast_core::store::key::Key;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// its creation time in the target, or else becomes the newest.
 pub(super) fn keep_name_holders(restored: &mut State, target: &State, tenant: &str) {
     let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
-    // `Kept` wraps a stored object (`value`) with the revision of its record.
+    // `Stored` wraps a stored object (`value`) with the revision of its record.
     for user in target.users.values().map(|kept| &kept.value).filter(|user| user.tenant != tenant) {
         let created = newest.entry(&user.name).or_default();
         *created = user.created.max(*created);
     }
     let mut displaced = Vec::new();
-    for Kept { value: user, .. } in restored.users.values_mut() {
+    for Stored { value: user, .. } in restored.users.values_mut() {
         let Some(newest) = newest.get(user.name.as_str()) else { continue };
         if let Some(existing) = target.get::<UserObject>(&[tenant, &user.name]) {
             user.created = existing.value.created;
@@ -42,10 +42,10 @@ pub(super) fn append_audit(restored: &mut State, target: &State) -> serde_json::
     let present: BTreeSet<String> =
         target.audit.values().map(|kept| content(&kept.value)).collect::<Result<_, _>>()?;
     let (mut all, mut number) = (target.audit.clone(), target.next_change());
-    for Kept { value, revision } in std::mem::take(&mut restored.audit).into_values() {
+    for Stored { value, revision } in std::mem::take(&mut restored.audit).into_values() {
         if !present.contains(&content(&value)?) {
             let value = AuditObject { number, ..value };
-            restored.audit.insert(value.name(), Kept { value, revision });
+            restored.audit.insert(value.name(), Stored { value, revision });
             number += 1;
         }
     }

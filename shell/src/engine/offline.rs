@@ -3,22 +3,22 @@
 use super::edge_role::stream_options;
 use super::opening::{OpenStore, open_directory};
 use super::read_only::{ReadOnly, is_short_of_space};
-use crate::admin::control::registry_of;
-use crate::admin::handover::node_id;
-use crate::admin::records::kind_of;
-use crate::admin::state::{State, UNFINISHED_RESTORE};
-use crate::backup::load::{self, Loader};
-use crate::clock::Clock;
-use crate::cluster::{Guard, start_link};
-use crate::config::{Config, Role};
-use crate::entropy::entropy;
-use crate::nats::{LogSettings, NatsStore, cluster_record};
-use crate::obs::{Health, Metrics};
-use crate::platform::{Machine, Platform};
-use crate::store::AdminRecord;
-use crate::store_handle::StoreHandle;
+use mast_admin::control::registry_of;
+use mast_admin::handover::node_id;
+use mast_admin::state::{State, UNFINISHED_RESTORE};
+use mast_base::clock::Clock;
+use mast_base::entropy::entropy;
+use mast_base::model::records::kind_of;
+use mast_cluster::{Guard, start_link};
+use mast_config::{Config, Role};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
+use mast_nats::{LogSettings, NatsStore, cluster_record};
+use mast_obs::{Health, Metrics};
+use mast_runtime::backup::load::{self, Loader};
+use mast_runtime::platform::{Machine, Platform};
+use mast_runtime::store_handle::StoreHandle;
+use mast_store::AdminRecord;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
@@ -158,7 +158,7 @@ impl Offline {
 /// Writes the backup of a stopped single node.
 pub(crate) fn back_up(config: &Config, only: Option<String>, out: impl io::Write) -> io::Result<()> {
     let store = config.data_dir.join("store");
-    if config.cluster.role != Role::AllInOne || !store.join(crate::store::state::FILE).exists() {
+    if config.cluster.role != Role::AllInOne || !store.join(mast_store::state::FILE).exists() {
         return Err(io::Error::other(format!("{} is not the store of a single node", store.display())));
     }
     let advice = "stop it, or omit --data-dir to back it up while it runs";
@@ -178,5 +178,9 @@ pub(crate) fn back_up(config: &Config, only: Option<String>, out: impl io::Write
         return Err(io::Error::other(text));
     }
     let tenants = offline.registry.ids().filter_map(|id| Some((id, offline.registry.name(id)?.to_owned())));
-    crate::backup::write(&offline.store, crate::admin::backup::contents(&offline.state, tenants, only)?, out)
+    mast_runtime::backup::write(
+        &offline.store,
+        mast_admin::backup::contents(&offline.state, tenants, only)?,
+        out,
+    )
 }

@@ -1,17 +1,18 @@
 //! Opens the store: the embedded one of a single node, or the shared one of a cluster.
 
 use super::Clustered;
-use crate::admin::control::registry_of;
-use crate::admin::state::State;
-use crate::clock::Clock;
-use crate::config::Config;
-use crate::nats::NatsStore;
-use crate::obs::{budget::Budget, reclaim};
-use crate::platform::{Platform, RunningStore};
-use crate::store::{AdminRecord, Sink, StoreError, StoreOptions, TenantsOf};
-use crate::store_handle::StoreHandle;
+use mast_admin::control::registry_of;
+use mast_admin::state::State;
+use mast_base::clock::Clock;
+use mast_config::Config;
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
+use mast_nats::NatsStore;
+use mast_obs::budget::Budget;
+use mast_obs::reclaim;
+use mast_runtime::platform::{Platform, RunningStore};
+use mast_runtime::store_handle::StoreHandle;
+use mast_store::{AdminRecord, Sink, StoreError, StoreOptions, TenantsOf};
 use std::io;
 use std::sync::Arc;
 
@@ -54,7 +55,7 @@ pub(super) fn open_cluster_store(
     };
     let opened = NatsStore::open_partitioned(
         clustered.stream.clone(),
-        crate::nats::LogSettings::of(config, sinks.len() - 1),
+        mast_nats::LogSettings::of(config, sinks.len() - 1),
         &mut tenants,
         sinks,
     );

@@ -1,12 +1,14 @@
 //! Opens a store on a disk that is too full to start a segment or write a checkpoint. All writes stay in memory.
 
-use crate::clock::Clock;
-use crate::config::Config;
-use crate::platform::ShardMain;
-use crate::platform::{Machine, Platform, RunningStore};
-use crate::store::files::{Files, Lock, os::OsFiles, overlay::OverlayFiles};
-use crate::store::{Sink, Store, StoreClient, StoreError, StoreOptions, TenantsOf, state};
+use mast_base::clock::Clock;
+use mast_config::Config;
 use mast_core::store::port::Restored;
+use mast_runtime::platform::ShardMain;
+use mast_runtime::platform::{Machine, Platform, RunningStore};
+use mast_store::files::os::OsFiles;
+use mast_store::files::overlay::OverlayFiles;
+use mast_store::files::{Files, Lock};
+use mast_store::{Sink, Store, StoreClient, StoreError, StoreOptions, TenantsOf, state};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;

@@ -3,24 +3,24 @@
 
 use super::merge;
 use super::offline::Offline;
-use crate::admin::alarm_history::AlarmsObject;
-use crate::admin::drops::DropsObject;
-use crate::admin::records::{AuditObject, MarkObject, Object, TenantObject, encode, key, key_of};
-use crate::admin::state::{Kept, State, StoredObject, UNFINISHED_RESTORE};
-use crate::backup::file::{FileError, Frame, Manifest, Reader, Totals};
-use crate::backup::load::{delete, put};
-use crate::backup::read_sessions;
-use crate::config::{Config, Role};
-use crate::model::declared::PresenceObject;
-use crate::model::declared::{GroupObject, StreamObject};
-use crate::model::usage::RecordId;
-use crate::platform::Machine;
-use crate::store::AdminRecord;
 use bytes::Bytes;
+use mast_admin::alarm_history::AlarmsObject;
+use mast_admin::drops::DropsObject;
+use mast_admin::state::{State, Stored, StoredObject, UNFINISHED_RESTORE};
+use mast_base::model::declared::PresenceObject;
+use mast_base::model::declared::{GroupObject, StreamObject};
+use mast_base::model::records::{AuditObject, MarkObject, Object, TenantObject, encode, key, key_of};
+use mast_base::model::usage::RecordId;
+use mast_config::{Config, Role};
 use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
 use mast_core::store::position::Seq;
 use mast_core::tenant::registry::check_name;
+use mast_runtime::backup::file::{FileError, Frame, Manifest, Reader, Totals};
+use mast_runtime::backup::load::{delete, put};
+use mast_runtime::backup::read_sessions;
+use mast_runtime::platform::Machine;
+use mast_store::AdminRecord;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Seek};
@@ -93,7 +93,7 @@ impl Backup {
             if let Some(
                 Frame::Retained(_, message)
                 | Frame::History(message)
-                | Frame::Logged(crate::store::export::Logged::Message(_, message, _)),
+                | Frame::Logged(mast_store::export::Logged::Message(_, message, _)),
             ) = &frame
             {
                 has_origins |= message.origin().is_some();
@@ -121,7 +121,7 @@ impl Backup {
         {
             return Err(FileError::Corrupt("it contains an invalid or foreign tenant".to_owned()));
         }
-        if let Some(foreign) = stored.iter().find(|object| !crate::admin::backup::includes(object, only)) {
+        if let Some(foreign) = stored.iter().find(|object| !mast_admin::backup::includes(object, only)) {
             return Err(FileError::Corrupt(format!(
                 "it contains a {} that does not belong in it",
                 foreign.kind
@@ -139,8 +139,8 @@ impl Backup {
         for name in self.tenants.iter().filter(|name| !config.tenants.contains(name)) {
             let value =
                 TenantObject { name: name.clone(), description: String::new(), created, ending: false };
-            // `Kept` wraps a stored object with the revision of its record.
-            state.tenants.entry(value.name()).or_insert(Kept { value, revision: 0 });
+            // `Stored` wraps a stored object with the revision of its record.
+            state.tenants.entry(value.name()).or_insert(Stored { value, revision: 0 });
         }
         let mut evicted = Vec::new();
         if let Some(tenant) = &self.manifest.tenant {
@@ -195,20 +195,17 @@ impl Backup {
     ) -> io::Result<()> {
         let refuse = |text: String| Err(io::Error::other(text));
         target.check_cluster()?;
-        if plan
-            .objects
-            .iter()
-            .any(|object| object.kind == crate::admin::tenant_identity::IdentityObject::KIND)
+        if plan.objects.iter().any(|object| object.kind == mast_admin::tenant_identity::IdentityObject::KIND)
         {
-            target.check_level(crate::nats::cluster_record::TENANT_IDENTITY)?;
+            target.check_level(mast_nats::cluster_record::TENANT_IDENTITY)?;
         }
         if plan.objects.iter().any(|object| {
             [GroupObject::KIND, StreamObject::KIND, PresenceObject::KIND].contains(&object.kind)
         }) {
-            target.check_level(crate::nats::cluster_record::DECLARATIONS)?;
+            target.check_level(mast_nats::cluster_record::DECLARATIONS)?;
         }
         if self.has_origins {
-            target.check_level(crate::nats::cluster_record::ORIGIN)?;
+            target.check_level(mast_nats::cluster_record::ORIGIN)?;
         }
         target.store.export().begin()?;
         if let Some(earlier) = &target.unfinished
@@ -271,7 +268,7 @@ impl Backup {
         write().map_err(RestoreError::Incomplete)?;
         if self.manifest.tenant.is_none() {
             // The backup's tokens have replaced the bootstrap token.
-            crate::admin::tokens::remove_bootstrap_file(&config.data_dir);
+            mast_admin::tokens::remove_bootstrap_file(&config.data_dir);
         }
         Ok(())
     }
@@ -284,8 +281,12 @@ impl Backup {
         // Each stream starts anew, without any history that the target has.
         let starts_after = Vec::from_iter(target.loader.position()?.iter().map(|(_, seq)| seq.0));
         for stream in &plan.streams {
-            let (id, starts_after) = (format!("{:016x}", crate::entropy::entropy()?), starts_after.clone());
-            objects.insert(key(stream), encode(&StreamObject { id, starts_after, ..stream.clone() })?);
+            let (id, starts_after) =
+                (format!("{:016x}", mast_base::entropy::entropy()?), starts_after.clone());
+            let mut restored = stream.clone();
+            restored.id = id;
+            restored.starts_after = starts_after;
+            objects.insert(key(stream), encode(&restored)?);
         }
         plan.evicted.iter().try_for_each(|key| target.loader.write(delete(key.clone())))?;
         for object in
@@ -293,7 +294,7 @@ impl Backup {
         {
             // A tenant's backup does not contain its listeners, so they stay.
             let only = self.manifest.tenant.as_deref();
-            let stays = only.is_some() && object.kind == crate::admin::listeners::ListenerObject::KIND;
+            let stays = only.is_some() && object.kind == mast_admin::listeners::ListenerObject::KIND;
             // In a cluster, deleting a tenant's object also discards the messages that are about to be restored.
             let restored = object.kind == TenantObject::KIND
                 && self.tenants.iter().any(|t| object.tenant.as_ref() == Some(t));

@@ -12,13 +12,11 @@ use axum::{
 };
 use subtle::ConstantTimeEq;
 
-use crate::admin::api::{self, wire, wire::Door};
-use crate::obs::http_server::{Secure, Stream};
+use mast_api::wire::{self, AdminHandle};
+use mast_obs::http_server::{Secure, Stream};
 
-use crate::obs::{
-    health::Health,
-    metrics::{CONTENT_TYPE, Metrics},
-};
+use mast_obs::health::Health;
+use mast_obs::metrics::{CONTENT_TYPE, Metrics};
 
 /// The state behind the routes.
 #[derive(Clone)]
@@ -28,18 +26,18 @@ pub struct HttpState {
     /// Bearer token for `/metrics`.
     pub token: Option<String>,
     /// The admin API's handle. It is empty until the engine is running.
-    pub door: Door,
+    pub door: AdminHandle,
 }
 
 /// Builds the router, including the admin API and the console.
 pub fn router(state: HttpState, max_body: usize) -> Router {
-    let door = Arc::clone(&state.door);
+    let admin = Arc::clone(&state.door);
     Router::new()
         .route("/metrics", get(metrics))
         .route("/livez", get(|| async { "alive\n" }))
         .route("/readyz", get(readyz))
         .with_state(state)
-        .merge(api::router(door))
+        .merge(mast_api::router(admin))
         .merge(super::console::router())
         .layer(DefaultBodyLimit::max(max_body))
 }
@@ -48,7 +46,7 @@ async fn metrics(State(state): State<HttpState>, headers: HeaderMap) -> Response
     // An API token also works: a tenant's token gets that tenant's series, and a global token gets all.
     if let Ok(caller) = wire::caller(&state.door, &headers) {
         let text = match &caller.tenant {
-            Some(tenant) => api::tenants::metrics(&caller.admin, tenant).await,
+            Some(tenant) => mast_api::tenants::metrics(&caller.admin, tenant).await,
             None => Ok(state.metrics.render()),
         };
         return match text {
@@ -69,11 +67,11 @@ async fn metrics(State(state): State<HttpState>, headers: HeaderMap) -> Response
 }
 
 /// Accepts TLS connections with the admin endpoint's certificate.
-pub(super) fn secure(tls: Arc<crate::listen::tls::TlsListener>) -> Secure {
+pub(super) fn secure(tls: Arc<mast_net::listen::tls::TlsListener>) -> Secure {
     Box::new(move |stream| {
         let tls = Arc::clone(&tls);
         Box::pin(async move {
-            Ok(Box::new(tls.accept(stream, crate::clock::Clock::wall()).await?) as Box<dyn Stream>)
+            Ok(Box::new(tls.accept(stream, mast_base::clock::Clock::wall()).await?) as Box<dyn Stream>)
         })
     })
 }
@@ -98,15 +96,15 @@ pub struct HttpBindError {
 pub fn bind(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, HttpBindError> {
     addresses
         .iter()
-        .map(|a| crate::listen::bind::tcp(*a, 128).map_err(|source| HttpBindError { address: *a, source }))
+        .map(|a| mast_net::listen::bind::tcp(*a, 128).map_err(|source| HttpBindError { address: *a, source }))
         .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Limits, Place, Sources};
-    use crate::obs::http_server::HttpServer;
+    use mast_config::{Limits, Place, Sources};
+    use mast_obs::http_server::HttpServer;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     fn limits() -> Limits {
@@ -134,7 +132,7 @@ mod tests {
             metrics: Metrics::default(),
             health: Health::default(),
             token: None,
-            door: Door::default(),
+            door: AdminHandle::default(),
         };
         let store = state.health.register("store");
         let response = request(&state, "GET /readyz HTTP/1.1").await;
@@ -154,9 +152,9 @@ mod tests {
             metrics: Metrics::default(),
             health: Health::default(),
             token: None,
-            door: Door::default(),
+            door: AdminHandle::default(),
         };
-        crate::obs::process::register(&state.metrics, "n1");
+        mast_obs::process::register(&state.metrics, "n1");
         let response = request(&state, "GET /metrics HTTP/1.1").await;
         assert!(response.starts_with("HTTP/1.1 200") && response.contains("mast_build_info"), "{response}");
         state.token = Some("t0ken".into());

@@ -5,19 +5,19 @@
 use super::http::{self, HttpState};
 use super::reload::Reloader;
 use super::{Context, Engine, LivenessCheck, ServeError, TlsByName, load_tls};
-use crate::admin::api::wire::Door;
-use crate::admin::process::{ADMIN_LISTENER, Process, Reloads};
-use crate::auth::{AuthState, Checked};
 use crate::banner;
-use crate::config::{Config, ConfigErrors, Listener, LogLevel};
-use crate::listen::OpenListener;
-use crate::listen::bind::{self, BindError, Bound};
-use crate::obs::health::Component;
-use crate::obs::http_server::HttpServer;
-use crate::obs::log::LogError;
-use crate::obs::notify::Phase;
-use crate::obs::signals::Request;
-use crate::obs::{Health, Metrics, process};
+use mast_admin::process::{ADMIN_LISTENER, Process, Reloads};
+use mast_api::wire::AdminHandle;
+use mast_config::{Config, ConfigErrors, Listener, LogLevel};
+use mast_net::auth::{AuthState, Checked};
+use mast_net::listen::OpenListener;
+use mast_net::listen::bind::{self, BindError, Bound};
+use mast_obs::health::Component;
+use mast_obs::http_server::HttpServer;
+use mast_obs::log::LogError;
+use mast_obs::notify::Phase;
+use mast_obs::signals::Request;
+use mast_obs::{Health, Metrics, process};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
@@ -94,8 +94,8 @@ impl Prepared {
         let addresses = Addresses::of(&listeners, &admin_sockets);
         banner::log_start(config);
         let announcements = banner::listener_addresses(&listeners);
-        // A `Door` is the admin API's shared handle on the broker. It is empty until the engine fills it during its start.
-        let api = Door::default();
+        // The handle is empty until the engine fills it during its start.
+        let api = AdminHandle::default();
         let context = Context {
             config: Arc::clone(config),
             listeners,
@@ -123,6 +123,7 @@ impl Prepared {
         let (handle, mut reloads) = Process::new(health, tls.clone(), config.admin.token.is_none());
         if let Some(admin) = api.load_full() {
             handle.attach(&admin, &metrics);
+            tokio::spawn(mast_api::alarms::watch(Arc::downgrade(&admin)));
         }
         banner::log_advice(config, auth);
         announcements.iter().for_each(banner::ListenerAddress::log);

@@ -2,11 +2,11 @@
 
 use super::lifecycle::{Host, Prepared, log_warnings};
 use super::{Engine, ServeError, TlsByName};
-use crate::admin::process::ADMIN_LISTENER;
-use crate::auth::{AuthState, Checked};
-use crate::config::{Config, Listener};
-use crate::listen::tls::{PreparedTls, TlsListener};
-use crate::obs::notify::Phase;
+use mast_admin::process::ADMIN_LISTENER;
+use mast_config::{Config, Listener};
+use mast_net::auth::{AuthState, Checked};
+use mast_net::listen::tls::{PreparedTls, TlsListener};
+use mast_obs::notify::Phase;
 use std::sync::Arc;
 
 /// The state that a reload replaces.

@@ -1,8 +1,8 @@
 //! A core node's janitor, which trims the log next to the model's streams.
 
 use super::{LinkId, Model};
-use mast::nats::{NatsOptions, serve_janitor_in_memory};
-use mast::store::Clock;
+use mast_nats::{NatsOptions, serve_janitor_in_memory};
+use mast_store::Clock;
 use tokio::task::JoinHandle;
 
 /// The name under which the model leads all streams.

@@ -6,7 +6,7 @@ use super::server::{ClientId, Inbox, Server};
 use async_nats::{Client, ConnectOptions, HeaderMap, StatusCode};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mast::nats::Transport;
+use mast_nats::Transport;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};

@@ -22,7 +22,7 @@ pub const B: u8 = 1;
 pub const START_MS: u64 = 5_000;
 
 pub const FAST_LINK: LinkShape = LinkShape { delay_us: 500, kbit_per_sec: 1_000_000 };
-/// As in the configuration that `mast::cluster::conf` writes for an edge.
+/// As in the configuration that `mast_cluster::conf` writes for an edge.
 const PINGS: PingSettings =
     PingSettings { interval_us: 2_000_000, max_unanswered: 2, reconnect_us: 1_000_000 };
 

@@ -3,16 +3,17 @@
 
 use super::platform::Simulated;
 use super::stream::SimStream;
-use mast::admin::api::wire::Door;
-use mast::auth::{AuthState, Checked};
-use mast::config::{Config, Place, Sources};
-use mast::driver::socket::Stream;
 use mast::engine::AllInOne;
-use mast::listen::bind::Bound;
-use mast::obs::{Health, Metrics};
-use mast::serve::{Context, Engine, OpenListener};
-use mast::store::files::fault::FaultFiles;
+use mast::serve::{Context, Engine};
+use mast_api::wire::AdminHandle;
+use mast_config::{Config, Place, Sources};
+use mast_net::auth::{AuthState, Checked};
+use mast_net::listen::OpenListener;
+use mast_net::listen::bind::Bound;
+use mast_net::listen::socket::Stream;
+use mast_obs::{Health, Metrics};
 use mast_sim::draw::Draw;
+use mast_store::files::fault::FaultFiles;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -121,7 +122,7 @@ pub async fn run_process(broker: Rc<BrokerHost>) -> turmoil::Result {
         auth: Arc::new(auth),
         metrics,
         health: Health::default(),
-        admin: Door::default(),
+        admin: AdminHandle::default(),
     };
     let machine = Simulated { disk: broker.disk.borrow().clone(), draw: RefCell::new(broker.fork_draw()) };
     let mut engine = AllInOne::start_on(context, &machine)?;

@@ -4,7 +4,7 @@
 use super::broker::PORT;
 use super::shared::{Command, Shared, now};
 use super::stream::SimStream;
-use mast::driver::socket::{Got, Stream};
+use mast_net::listen::socket::{ReadOutcome, Stream};
 use mast_sim::client::{Client, Ctx, Queued};
 use mast_sim::draw::Draw;
 use mast_sim::facts::{End, Fact};
@@ -136,9 +136,9 @@ impl ClientHost {
         }
         let mut buffer = [0; 4096];
         match conn.stream.read(&mut buffer) {
-            Ok(Got::Bytes(n) | Got::Last(n)) => Some(Event::Received(buffer[..n].to_vec())),
-            Ok(Got::Nothing) => None,
-            Ok(Got::End) | Err(_) => Some(Event::Closed),
+            Ok(ReadOutcome::Bytes(n) | ReadOutcome::Last(n)) => Some(Event::Received(buffer[..n].to_vec())),
+            Ok(ReadOutcome::Nothing) => None,
+            Ok(ReadOutcome::End) | Err(_) => Some(Event::Closed),
         }
     }
 

@@ -1,14 +1,14 @@
 //! The broker's simulated machine: no threads, the simulation's clock, and an in-memory disk that can lose unsynced
 //! data in a crash. The embedded store is the real one, driven by a task instead of its own threads.
 
-use mast::driver::Life;
-use mast::driver::clock::Clock;
-use mast::platform::{Platform, RunningStore};
-use mast::store::files::fault::FaultFiles;
-use mast::store::{InlineStore, Sink, StoreClient, StoreError, StoreOptions, TenantsOf};
+use mast_base::clock::Clock;
 use mast_core::store::port::Restored;
 use mast_core::time::Wall;
+use mast_runtime::platform::ShardMain;
+use mast_runtime::platform::{Platform, RunningStore};
 use mast_sim::draw::Draw;
+use mast_store::files::fault::FaultFiles;
+use mast_store::{InlineStore, Sink, StoreClient, StoreError, StoreOptions, TenantsOf};
 use std::cell::RefCell;
 use std::io;
 use std::path::Path;
@@ -37,7 +37,7 @@ impl Platform for Simulated {
         Ok(self.draw.borrow_mut().bits())
     }
 
-    fn run_shard(&self, _: String, life: Life) -> io::Result<Option<JoinHandle<()>>> {
+    fn run_shard(&self, _: String, life: ShardMain) -> io::Result<Option<JoinHandle<()>>> {
         tokio::task::spawn_local(life());
         Ok(None)
     }

@@ -1,7 +1,7 @@
 //! A TCP stream on the simulated network, used by both the broker and the clients. Reads and writes are randomly
 //! shortened, so packets are split at arbitrary points.
 
-use mast::driver::socket::{Got, Stream};
+use mast_net::listen::socket::{ReadOutcome, Stream};
 use mast_sim::draw::Draw;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -58,16 +58,16 @@ impl Stream for SimStream {
         pin!(inner.tcp.writable()).poll(cx)
     }
 
-    fn read(&self, buffer: &mut [u8]) -> io::Result<Got> {
+    fn read(&self, buffer: &mut [u8]) -> io::Result<ReadOutcome> {
         let mut inner = self.inner();
         let len = inner.transfer_len(buffer.len());
         let mut buf = ReadBuf::new(&mut buffer[..len]);
         // No waker is needed: a caller that wants to be woken uses `poll_readable`.
         match Pin::new(&mut inner.tcp).poll_read(&mut Context::from_waker(Waker::noop()), &mut buf) {
-            Poll::Pending => Ok(Got::Nothing),
+            Poll::Pending => Ok(ReadOutcome::Nothing),
             Poll::Ready(Err(error)) => Err(error),
-            Poll::Ready(Ok(())) if buf.filled().is_empty() => Ok(Got::End),
-            Poll::Ready(Ok(())) => Ok(Got::Bytes(buf.filled().len())),
+            Poll::Ready(Ok(())) if buf.filled().is_empty() => Ok(ReadOutcome::End),
+            Poll::Ready(Ok(())) => Ok(ReadOutcome::Bytes(buf.filled().len())),
         }
     }
 

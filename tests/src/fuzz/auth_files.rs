@@ -1,10 +1,10 @@
 //! Fuzz target `auth_files`: password and ACL files in Mosquitto's formats.
 
-use mast::auth::acl_file;
-use mast::auth::hash::StoredHash;
-use mast::auth::password_file::{Edit, Edited, PasswordFile, edit_text};
 use mast_core::authz::{Access, Acl, Grant, Rule, Subject};
 use mast_core::topic::naive::naive_matches;
+use mast_net::auth::acl_file;
+use mast_net::auth::hash::StoredHash;
+use mast_net::auth::password_file::{Edit, Edited, PasswordFile, edit_text};
 use std::fmt::Write as _;
 
 /// The most expensive hash that is verified, in microseconds.

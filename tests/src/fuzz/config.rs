@@ -1,9 +1,9 @@
 //! Fuzz target `config`: the text of a configuration file.
 
-use mast::config::keys::SECTIONS;
-use mast::config::kind::Kind;
-use mast::config::reference::show;
-use mast::config::{Config, ConfigErrors, Layers, Place, Sources};
+use mast_config::keys::SECTIONS;
+use mast_config::kind::Kind;
+use mast_config::reference::show;
+use mast_config::{Config, ConfigErrors, Layers, Place, Sources};
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! Fuzz target `import`: Mosquitto's configuration and the files that it refers to.
 
-use mast::import::Source;
-use mast::import::mosquitto::Import;
+use mast_import::Source;
+use mast_import::mosquitto::Import;
 use std::io;
 use std::path::{Path, PathBuf};
 

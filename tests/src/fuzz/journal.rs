@@ -1,10 +1,10 @@
 //! Fuzz target `journal`: opens and salvages a store whose journal files were changed or lost.
 
 use crate::store::history::{History, read_image};
-use mast::store::StoreError;
-use mast::store::files::Files;
-use mast::store::files::fault::FaultFiles;
-use mast::store::salvage::salvage;
+use mast_store::StoreError;
+use mast_store::files::Files;
+use mast_store::files::fault::FaultFiles;
+use mast_store::salvage::salvage;
 use std::cell::OnceCell;
 use std::io;
 use std::sync::Arc;

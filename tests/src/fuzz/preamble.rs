@@ -1,10 +1,11 @@
 //! Fuzz target `preamble`: the layers below MQTT, which are the PROXY header, the WebSocket upgrade and WebSocket
 //! frames.
 
-use mast::config::WsSettings;
-use mast::listen::proxy::{self, Parsed, ProxyPolicy};
-use mast::listen::ws::{Handshake, Upgrade};
-use mast::listen::ws_codec::{WsCodec, WsState, WsViolation, wrap, wrap_masked};
+use mast_config::WsSettings;
+use mast_config::transport::ProxyPolicy;
+use mast_net::listen::proxy::{self, Parsed};
+use mast_net::listen::ws::{Handshake, Upgrade};
+use mast_net::listen::ws_codec::{WsCodec, WsState, WsViolation, wrap, wrap_masked};
 
 /// The size limits are small, so that fuzz inputs reach them.
 const MAX_BODY: usize = 64;

@@ -1,14 +1,14 @@
 //! Fuzz target `records`: stored values, journal records and inter-node messages.
 
 use bytes::Bytes;
-use mast::admin::records::{LimitObject, Object, TenantObject, TokenObject, UserObject, decode, encode};
-use mast::store::record::{self, GROUP_HEADER, GroupWriter, RECORD_HEADER, Record};
+use mast_base::model::records::{LimitObject, Object, TenantObject, TokenObject, UserObject, decode, encode};
 use mast_core::cluster::wire;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::store::key::{Key, Space};
 use mast_core::store::rewritten;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
+use mast_store::record::{self, GROUP_HEADER, GroupWriter, RECORD_HEADER, Record};
 
 /// The first byte selects the decoder for the rest.
 ///

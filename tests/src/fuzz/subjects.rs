@@ -1,12 +1,12 @@
 //! Fuzz target `subjects`: encoding topics, filters and keys as NATS subjects, and decoding subjects from NATS.
 
 use bytes::Bytes;
-use mast::nats::subjects::{Kind, Named, Subjects, push_token, read_token};
-use mast::nats::wire::{self, Entry, Stored};
 use mast_core::store::key::Key;
 use mast_core::tenant::registry::Registry;
 use mast_core::topic::naive::naive_matches;
 use mast_core::topic::{Limits, check_filter, check_name};
+use mast_nats::subjects::{Kind, Named, Subjects, push_token, read_token};
+use mast_nats::wire::{self, Entry, Stored};
 
 /// The subject length limit. It is small, so that fuzz inputs reach it.
 const MAX_SUBJECT_BYTES: usize = 120;

@@ -2,11 +2,11 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, crypto};
-use mast::auth::User;
-use mast::auth::jwt::{JwtVerifier, Token};
-use mast::config::{Place, Sources};
+use mast_config::{Place, Sources};
 use mast_core::tenant::registry::check_name;
 use mast_core::time::Wall;
+use mast_net::auth::User;
+use mast_net::auth::jwt::{JwtVerifier, Token};
 use serde_json::Value;
 use std::path::Path;
 use std::sync::OnceLock;

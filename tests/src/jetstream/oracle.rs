@@ -4,7 +4,6 @@
 //! *replay* is the result of a [`Request::Resume`]: the stored messages that a resuming session has missed (its
 //! *backlog*). Replay and feed together must leave no gap.
 
-use mast::store::Event;
 use mast_core::ids::OpId;
 use mast_core::ids::ShardIx;
 use mast_core::store::partitioned::{Notice, Response};
@@ -13,6 +12,7 @@ use mast_core::store::port::{CommitResult, CommittedEntry, ReadResult, Write};
 use mast_core::store::position::{Position, Seq};
 use mast_core::topic::matches;
 use mast_sim::jetstream::Stream;
+use mast_store::Event;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;

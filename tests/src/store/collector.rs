@@ -3,8 +3,8 @@
 //! A *sink* receives the store's events for one shard.
 
 use crate::contract::{SHARDS, StoreEvent};
-use mast::store::{Event, Room, Sink};
 use mast_core::ids::ShardIx;
+use mast_store::{Event, Room, Sink};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};

@@ -7,12 +7,12 @@ use super::{Inline, TestClock, options};
 use crate::contract::{
     ACME, SHARDS, StoreEvent, StoreUnderTest, delete, key, log_read, logged, message, put, retained, seqs,
 };
-use mast::store::files::fault::FaultFiles;
-use mast::store::{InlineStore, StoreError, StoreOptions};
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::rng::Rng;
 use mast_core::store::port::{CommitResult, Durability, Expect, LogRead, Read, ReadResult, Restored, Write};
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_store::files::fault::FaultFiles;
+use mast_store::{InlineStore, StoreError, StoreOptions};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -13,15 +13,15 @@ pub mod shared;
 use crate::contract::{StoreEvent, StoreUnderTest, TENANTS};
 pub use collector::EventCollector;
 use dir::TempDir;
-use mast::store::files::Files;
-use mast::store::files::fault::FaultFiles;
-use mast::store::files::os::OsFiles;
-use mast::store::{InlineStore, Store, StoreClient, StoreOptions};
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::port::{Durability, Read, Restored, Write};
 use mast_core::store::position::Position;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
+use mast_store::files::Files;
+use mast_store::files::fault::FaultFiles;
+use mast_store::files::os::OsFiles;
+use mast_store::{InlineStore, Store, StoreClient, StoreOptions};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -46,7 +46,7 @@ impl TestClock {
 
     /// The clock in the form that the store options take.
     #[must_use]
-    pub fn clock(&self) -> mast::store::Clock {
+    pub fn clock(&self) -> mast_store::Clock {
         let clock = self.0.clone();
         Arc::new(move || Wall(clock.load(Ordering::SeqCst)))
     }

@@ -8,7 +8,6 @@ use super::EventCollector;
 use crate::contract::shared::SharedStore;
 use crate::contract::{ACME, SHARDS, StoreEvent, StoreUnderTest, TENANTS, ZETA, log_read};
 use crate::nats::Servers;
-use mast::nats::{LogSettings, NatsClient, NatsOptions, NatsStore};
 use mast_core::ids::{OpId, SessionUid, ShardIx, TenantId};
 use mast_core::store::key::Space;
 use mast_core::store::partitioned::{ALL_TOPICS, Measured, Notice, Query, Response};
@@ -19,6 +18,7 @@ use mast_core::store::port::{
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::time::Wall;
 use mast_core::topic::Shapes;
+use mast_nats::{LogSettings, NatsClient, NatsOptions, NatsStore};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

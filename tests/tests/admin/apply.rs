@@ -2,7 +2,7 @@
 
 use crate::admin::resources::{LISTENERS, create_all, is_in_effect};
 use crate::support::*;
-use mast::admin::state::KINDS;
+use mast_admin::state::KINDS;
 use mast_tests::{Api, Broker};
 
 /// The kinds that record what has happened, or follow from another kind.

@@ -61,7 +61,7 @@ fn every_tls_configuration_key_can_be_set_shown_and_cleared_on_a_stored_listener
     sh(&broker, &format!("{CREATE} {PAIR}"));
     let api = Api::bootstrap(&broker);
     let defaults = api.get(LISTENER).ok()["tls"].clone();
-    for key in mast::config::keys::Tls::KEYS {
+    for key in mast_config::keys::Tls::KEYS {
         assert!(defaults.get(key.name).is_some(), "{} is not shown", key.name);
         assert_contains(
             &sh(&broker, "mast listener update --help"),

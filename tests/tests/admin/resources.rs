@@ -1,7 +1,7 @@
 //! Every kind in the admin registry takes effect on all edges, survives a restart and ends with its tenant.
 
 use crate::support::{JWT_SECRET, edge, jwt, login, sh};
-use mast::admin::state::KINDS;
+use mast_admin::state::KINDS;
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Client, Connect};
 use serde_json::json;

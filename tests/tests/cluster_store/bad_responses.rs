@@ -3,10 +3,10 @@
 use async_nats::{Client, HeaderMap};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mast::nats::{NatsClient, NatsOptions, Transport, open_in_memory};
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::port::{CommitResult, Durability, Expect, Refusal, Write};
 use mast_core::time::Wall;
+use mast_nats::{NatsClient, NatsOptions, Transport, open_in_memory};
 use mast_sim::jetstream::{ClientId, Message, Model};
 use mast_tests::contract::{ACME, StoreEvent, TENANTS, logged, message, put};
 use mast_tests::store::shared::log_settings;

@@ -1,11 +1,11 @@
 //! Edges' stores on the JetStream model, in simulated time.
 
-use mast::nats::{LogSettings, NatsClient, NatsOptions, open_in_memory};
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::partitioned::{Notice, Query};
 use mast_core::store::port::{CommitResult, Durability, Refusal, Write};
 use mast_core::store::position::Position;
 use mast_core::time::Wall;
+use mast_nats::{LogSettings, NatsClient, NatsOptions, open_in_memory};
 use mast_sim::jetstream::{Change, LinkId, LinkState, Model};
 use mast_tests::contract::{ACME, StoreEvent};
 use mast_tests::store::{EventCollector, registry};

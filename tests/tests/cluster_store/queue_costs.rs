@@ -4,13 +4,13 @@
 use async_nats::{Client, HeaderMap, Message};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mast::nats::{LogSettings, NatsClient, NatsOptions, Transport, open_in_memory};
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::key::{Key, Space};
 use mast_core::store::partitioned::{Measured, Query, Response};
 use mast_core::store::port::{CommitResult, Durability, Expect, LogRead, Read, ReadResult, Write};
 use mast_core::store::position::Position;
 use mast_core::time::Wall;
+use mast_nats::{LogSettings, NatsClient, NatsOptions, Transport, open_in_memory};
 use mast_sim::jetstream::{Change, Model};
 use mast_tests::contract::{ACME, StoreEvent, TENANTS, log_read, logged, message};
 use mast_tests::store::{EventCollector, registry};

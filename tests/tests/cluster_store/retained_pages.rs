@@ -1,12 +1,12 @@
 //! How the cluster store pages through a large set of retained messages, on the JetStream model.
 
-use mast::nats::{LogSettings, NatsClient, NatsOptions, open_on_current_runtime};
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::partitioned::{CURRENT_PAGE, Query, Response};
 use mast_core::store::port::{Append, CommitResult, Durability, LogEntry, Read, ReadResult, Write};
 use mast_core::store::position::{Partition, Seq};
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
+use mast_nats::{LogSettings, NatsClient, NatsOptions, open_on_current_runtime};
 use mast_tests::contract::{ACME, StoreEvent, TENANTS, message};
 use mast_tests::jetstream;
 use mast_tests::store::EventCollector;

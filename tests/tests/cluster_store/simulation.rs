@@ -1,11 +1,11 @@
 //! Simulates the cluster store on the JetStream model. `MAST_NATS_SEEDS=500..1500` selects other seeds.
 
-use mast::nats::{LogSettings, NatsOptions, open_on_current_runtime};
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::port::{Append, CommitResult, Durability, Write};
 use mast_core::store::position::Partition;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
+use mast_nats::{LogSettings, NatsOptions, open_on_current_runtime};
 use mast_tests::contract::{ACME, StoreEvent, TENANTS, message};
 use mast_tests::jetstream::{self, simulation::run};
 use mast_tests::store::EventCollector;

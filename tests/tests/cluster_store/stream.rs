@@ -1,12 +1,12 @@
 //! The streams of the cluster store: how opening creates and repairs them, and what happens when they are full, when
 //! messages are old, or when shards fall behind.
 
-use mast::nats::{NatsError, NatsOptions, NatsStore};
 use mast_core::ids::ShardIx;
 use mast_core::store::partitioned::{Query, Response};
 use mast_core::store::port::{CommitResult, Expect, Refusal, Restored};
 use mast_core::store::position::Position;
 use mast_core::tenant::registry::Registry;
+use mast_nats::{NatsError, NatsOptions, NatsStore};
 use mast_tests::broker::DEADLINE;
 use mast_tests::contract::{
     ACME, SHARDS, StoreDriver, StoreEvent, StoreUnderTest, log_read, logged, message, put, retained, seqs,

@@ -15,7 +15,7 @@ fn column(broker: &Broker, path: &str, field: &str) -> Value {
         let page = get(broker, &format!("{path}&limit=2{after}"));
         values.extend(page["items"].as_array().expect("items").iter().map(|item| item[field].clone()));
         match page["next"].as_str() {
-            Some(next) => after = format!("&after={}", mast::admin::api::wire::escape(next)),
+            Some(next) => after = format!("&after={}", mast_api::wire::escape(next)),
             None if page["total"] == values.len() => return values.into(),
             None => return page,
         }

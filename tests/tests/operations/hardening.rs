@@ -165,7 +165,7 @@ fn h26_core_dumps_are_disabled() {
 
 /// The files that may contain unsafe code, and why. Only the first is part of a shipped crate.
 const UNSAFE_FILES: [(&str, &str); 4] = [
-    ("shell/src/obs/reclaim.rs", "mi_collect and madvise have no safe interface"),
+    ("shell/obs/src/reclaim.rs", "mi_collect and madvise have no safe interface"),
     ("benches/benches/topic_index.rs", "a benchmark's global allocator counts bytes"),
     ("benches/load/src/sys.rs", "the load generator's exact system calls are part of what is measured"),
     ("core/tests/topic_memory.rs", "a test's global allocator counts bytes"),

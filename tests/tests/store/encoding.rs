@@ -1,11 +1,11 @@
 //! The journal's encoding: records round-trip, and damaged or misplaced bytes are rejected.
 
-use mast::store::record::{GroupWriter, Record, align, decode, read_group};
-use mast::store::segment::{HEADER, HeaderError, SegmentHeader};
-use mast::store::sidecar::{Logged, SegmentIndex};
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::rng::Rng;
 use mast_core::time::Wall;
+use mast_store::record::{GroupWriter, Record, align, decode, read_group};
+use mast_store::segment::{HEADER, HeaderError, SegmentHeader};
+use mast_store::sidecar::{Logged, SegmentIndex};
 use mast_tests::contract::{ACME, expiring, message};
 
 const SALT: u64 = 0x1234_5678_9ABC_DEF1;
@@ -68,7 +68,7 @@ fn a_journal_record_group_copied_to_another_offset_with_a_new_checksum_has_the_s
     original.reseal(99, 0, 3, &mut copy);
     let there = read_group(&copy, 99, 4096).expect("a valid group");
     assert_eq!(there.header.first, 10);
-    let text = |g: &mast::store::record::Group<'_>| {
+    let text = |g: &mast_store::record::Group<'_>| {
         g.parts().map(|(_, seq, record)| format!("{seq} {record:?}")).collect::<Vec<_>>()
     };
     assert_eq!(text(&there), text(&original));

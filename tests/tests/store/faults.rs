@@ -1,14 +1,14 @@
 //! The embedded store on a disk that is full, fails or returns corrupt data.
 
-use mast::store::files::Files;
-use mast::store::files::fault::FaultFiles;
-use mast::store::salvage::{SalvageReport, salvage};
-use mast::store::{InlineStore, StoreError};
 use mast_core::ids::ShardIx;
 use mast_core::rng::Rng;
 use mast_core::store::port::{CommitResult, Durability, Expect, Read, ReadResult, Refusal};
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::tenant::registry::Registry;
+use mast_store::files::Files;
+use mast_store::files::fault::FaultFiles;
+use mast_store::salvage::{SalvageReport, salvage};
+use mast_store::{InlineStore, StoreError};
 use mast_tests::contract::{
     ACME, StoreDriver, StoreUnderTest, ZETA, log_read, logged, message, put, retained, seqs,
 };

@@ -2,11 +2,11 @@
 //! recovered.
 
 use super::victim;
-use mast::store::files::os::OsFiles;
-use mast::store::{InlineStore, StoreClient};
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::rng::Rng;
 use mast_core::store::port::{LogRead, Read, ReadResult, Restored};
+use mast_store::files::os::OsFiles;
+use mast_store::{InlineStore, StoreClient};
 use mast_tests::contract::{StoreEvent, log_read};
 use mast_tests::store::dir::TempDir;
 use mast_tests::store::{EventCollector, TestClock, options, registry};

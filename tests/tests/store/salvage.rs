@@ -1,10 +1,10 @@
 //! Damages the checkpoint and the journal in many places. Damaged data is never served, and a salvage loses as little
 //! as possible.
 
-use mast::store::files::Files;
-use mast::store::files::fault::FaultFiles;
-use mast::store::salvage::{SalvageReport, salvage};
 use mast_core::store::port::Expect;
+use mast_store::files::Files;
+use mast_store::files::fault::FaultFiles;
+use mast_store::salvage::{SalvageReport, salvage};
 use mast_tests::contract::{ACME, StoreDriver, StoreUnderTest, logged, message, put, retained};
 use mast_tests::store::history::{Image, crash_options, read_image};
 use mast_tests::store::{Inline, TestClock};

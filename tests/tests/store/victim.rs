@@ -2,10 +2,10 @@
 //!
 //! Commit `n` appends a message with payload `n` and sets the key `last` to `n`.
 
-use mast::store::files::os::OsFiles;
-use mast::store::{Event, Sink, Store};
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::port::{CommitResult, Durability, Expect};
+use mast_store::files::os::OsFiles;
+use mast_store::{Event, Sink, Store};
 use mast_tests::contract::{ACME, SHARDS, logged, message, put};
 use mast_tests::store::{TestClock, options, registry};
 use std::io::Write;

@@ -1,7 +1,7 @@
 //! Arguments of the commands that administer a running broker.
 
-use crate::model::client_type::ClientType;
 use clap::{Args, Subcommand};
+use mast_base::model::client_type::ClientType;
 use std::path::PathBuf;
 
 /// Admin API connection and output options.
@@ -223,7 +223,7 @@ pub enum TokenCommand {
         read_only: bool,
         /// What the token may do. Default: admin.
         #[arg(long, conflicts_with = "read_only")]
-        role: Option<crate::model::operators::Role>,
+        role: Option<mast_base::model::operators::Role>,
         /// Lifetime, in seconds or with units, such as 1d or 1h30m.
         #[arg(long, value_name = "DURATION", value_parser = seconds)]
         expires_in: Option<u64>,
@@ -419,7 +419,7 @@ pub struct AuditArgs {
 
 /// Parses whole seconds, or a duration with units.
 pub(super) fn seconds(text: &str) -> Result<u64, &'static str> {
-    let with_units = || crate::config::kind::parse_time(text).filter(|time| time.subsec_nanos() == 0);
+    let with_units = || mast_config::kind::parse_time(text).filter(|time| time.subsec_nanos() == 0);
     text.parse()
         .ok()
         .or_else(|| Some(with_units()?.as_secs()))

@@ -3,8 +3,8 @@
 use super::args::Access;
 use super::http::escape;
 use crate::cli::Failure;
-use crate::config::bans::wall;
 use clap::{Args, Subcommand};
+use mast_config::bans::wall;
 use serde_json::json;
 
 #[derive(Debug, Args)]

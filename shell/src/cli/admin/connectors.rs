@@ -117,7 +117,7 @@ fn body(arguments: &[String]) -> Result<Value, Failure> {
             argument.split_once('=').ok_or_else(|| Failure::usage("write each setting as KEY=VALUE"))?;
         let text = match text.strip_prefix('@') {
             Some(path) if !path.starts_with('@') => {
-                let read = crate::user_file::read_text(path)
+                let read = mast_base::user_file::read_text(path)
                     .map_err(|error| Failure::new(format!("{path}: {error}")))?;
                 read.trim_end_matches('\n').to_owned()
             }
@@ -139,7 +139,7 @@ fn body(arguments: &[String]) -> Result<Value, Failure> {
 
 fn preview(job: &super::Job, path: &str, sample: &Sample) -> Result<(), Failure> {
     let payload = match sample.payload.strip_prefix('@') {
-        Some(path) if !path.starts_with('@') => crate::user_file::Limit::mebibytes(1)
+        Some(path) if !path.starts_with('@') => mast_base::user_file::Limit::mebibytes(1)
             .read(path)
             .map_err(|error| Failure::new(format!("{path}: {error}")))?
             .to_vec(),

@@ -1,8 +1,8 @@
 //! `mast context`: named brokers, each with its address, token file and tenant.
 
 use super::{Access, Failure, print, show};
-use crate::user_file::Limit;
 use clap::{Args, Subcommand};
+use mast_base::user_file::Limit;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;

@@ -4,10 +4,10 @@ use super::args::{Access, TenantArg};
 use super::http::escape;
 use super::show;
 use crate::cli::Failure;
-use crate::timestamp::{rfc3339, rfc3339_millis};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
+use mast_base::timestamp::{rfc3339, rfc3339_millis};
 use serde_json::{Value, json};
 use std::io::{self, Write};
 

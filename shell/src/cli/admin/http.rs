@@ -1,11 +1,11 @@
 //! A small HTTP client for the admin API. It opens one connection per request.
 
-pub use crate::admin::api::wire::escape;
-use crate::auth::http::client::{HttpClient, HttpError};
 use crate::cli::Failure;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, IF_MATCH};
+pub use mast_api::wire::escape;
+use mast_net::auth::http::client::{HttpClient, HttpError};
 use serde_json::Value;
 use std::io;
 use std::time::Duration;

@@ -3,8 +3,9 @@
 use super::args::{Access, TenantArg};
 use super::http::escape;
 use crate::cli::Failure;
-use crate::user_file::{self, pki::Pem};
 use clap::{Args, Subcommand};
+use mast_base::user_file;
+use mast_base::user_file::pki::Pem;
 use serde_json::{Map, Value, json};
 
 /// Keys whose items may contain commas, so each item is a separate argument or line.

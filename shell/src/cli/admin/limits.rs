@@ -4,8 +4,8 @@ use super::args::{Access, TenantArg};
 use super::http::escape;
 use super::{print, show, warn_missing};
 use crate::cli::Failure;
-use crate::config::tenant_limits::value_of;
 use clap::{Args, Subcommand};
+use mast_config::tenant_limits::value_of;
 use serde_json::{Value, json};
 
 #[derive(Debug, Args)]

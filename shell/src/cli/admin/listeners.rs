@@ -2,11 +2,12 @@
 
 use super::{Access, Job, escape, print, show};
 use crate::cli::Failure;
-use crate::config::UsernameFrom;
-use crate::config::kind::{self, Kind, Raw};
-use crate::config::transport::{MAX_RECORD_SIZE, MIN_RECORD_SIZE};
-use crate::user_file::{self, pki::Pem};
 use clap::{Args, Subcommand};
+use mast_base::user_file;
+use mast_base::user_file::pki::Pem;
+use mast_config::UsernameFrom;
+use mast_config::kind::{self, Kind, Raw};
+use mast_config::transport::{MAX_RECORD_SIZE, MIN_RECORD_SIZE};
 use serde_json::{Map, Value, json};
 use std::path::{Path, PathBuf};
 

@@ -54,7 +54,7 @@ pub fn trace(args: TraceArgs) -> Result<(), Failure> {
             let line = if job.json {
                 format!("{packet}\n")
             } else {
-                format!("{} {direction:3} {name:11} {detail}\n", crate::timestamp::rfc3339(at))
+                format!("{} {direction:3} {name:11} {detail}\n", mast_base::timestamp::rfc3339(at))
             };
             print(line.as_bytes())?;
         }

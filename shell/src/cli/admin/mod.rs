@@ -27,8 +27,6 @@ mod usage;
 mod users;
 
 use super::{ConfigArgs, Failure, print};
-use crate::admin::recovery::{self, DirectoryKey};
-use crate::user_file::Limit;
 pub use args::{
     Access, AuditArgs, DropsArgs, RetainedArgs, RuleArgs, SessionArgs, TenantArgs, TokenArgs, UserArgs,
 };
@@ -46,6 +44,8 @@ pub use identity::{HostArgs, IdentityArgs, host, identity};
 pub use limits::{LimitArgs, LoginsArgs, limit, logins};
 pub use listeners::{ListenerArgs, run as listener};
 pub use manifest::{ApplyArgs, ExportArgs, apply, export};
+use mast_admin::recovery::{self, DirectoryKey};
+use mast_base::user_file::Limit;
 pub use messages::{PublishArgs, TraceArgs, publish, trace};
 pub use operators::{BrandingArgs, OperatorArgs, branding, operator};
 pub use recordings::{RecordArgs, run as record};
@@ -65,7 +65,7 @@ struct Job {
 }
 
 impl Access {
-    fn config(&self) -> Result<crate::config::Config, Failure> {
+    fn config(&self) -> Result<mast_config::Config, Failure> {
         ConfigArgs::of_file(self.config.clone())
             .sources()
             .load()

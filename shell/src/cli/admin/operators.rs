@@ -2,10 +2,10 @@
 
 use super::{Access, escape, named_tenant, read_password};
 use crate::cli::Failure;
-use crate::model::operators::Role;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
+use mast_base::model::operators::Role;
 use serde_json::{Map, Value, json};
 use std::path::PathBuf;
 
@@ -96,7 +96,7 @@ pub struct BrandingArgs {
 }
 
 fn data_url(path: PathBuf) -> Result<String, Failure> {
-    let image = crate::user_file::Limit::SMALL
+    let image = mast_base::user_file::Limit::SMALL
         .read(&path)
         .map_err(|error| Failure::new(format!("{}: {error}", path.display())))?;
     let format = path

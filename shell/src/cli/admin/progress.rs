@@ -1,6 +1,6 @@
 //! Shows how far long work has come, on standard error.
 
-use crate::clock::Clock;
+use mast_base::clock::Clock;
 use std::io::IsTerminal;
 use std::time::Duration;
 

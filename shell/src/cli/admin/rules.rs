@@ -3,9 +3,9 @@
 use super::args::{RuleArgs, RuleCommand};
 use super::http::escape;
 use super::{confirm, of_tenant, print, show};
-use crate::admin::rules::RuleSpec;
 use crate::cli::Failure;
-use crate::user_file;
+use mast_admin::rules::RuleSpec;
+use mast_base::user_file;
 use serde_json::{Value, json};
 
 pub fn rule(args: RuleArgs) -> Result<(), Failure> {

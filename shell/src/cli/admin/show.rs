@@ -1,6 +1,6 @@
 //! Formats API responses as plain-text tables and field lists.
 
-use crate::timestamp::rfc3339;
+use mast_base::timestamp::rfc3339;
 use serde_json::Value;
 
 /// A list as a table: a header in capitals, columns as wide as their widest cell.

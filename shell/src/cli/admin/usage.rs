@@ -3,8 +3,8 @@
 use super::http::escape;
 use super::{Access, Job, named_tenant, show};
 use crate::cli::{Failure, print};
-use crate::timestamp::rfc3339;
 use clap::Args;
+use mast_base::timestamp::rfc3339;
 use serde_json::Value;
 use std::io::Read;
 

@@ -3,7 +3,7 @@
 use super::args::{UserArgs, UserCommand, UserFields};
 use super::http::escape;
 use super::{Failure, Job, read_password};
-use crate::user_file::{self, Limit};
+use mast_base::user_file::{self, Limit};
 use serde_json::{Map, Value, json};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -51,7 +51,7 @@ fn password_field(scram: bool) -> Result<(String, Value), Failure> {
     if !scram {
         return Ok(("password".into(), json!(password)));
     }
-    let hash = crate::auth::hash::StoredHash::create_scram(password.as_bytes());
+    let hash = mast_net::auth::hash::StoredHash::create_scram(password.as_bytes());
     Ok(("hash".into(), json!(hash.map_err(|error| Failure::new(error.to_string()))?.to_string())))
 }
 

@@ -9,14 +9,14 @@
 use super::{Output, Outputs, lock};
 use crate::jetstream::{LinkId, Model};
 use arc_swap::ArcSwap;
-use mast::admin::records::{TenantObject, decode, encode, key, tenant_of};
-use mast::nats::NatsClient;
-use mast::store::{AdminRecord, Event, Sink};
+use mast_base::model::records::{TenantObject, decode, encode, key, tenant_of};
 use mast_core::ask::{Answer, Ask};
 use mast_core::ids::{NodeId, OpId, ShardIx, TenantId};
 use mast_core::store::port::{Durability, Expect, Write};
 use mast_core::store::position::Seq;
 use mast_core::tenant::registry::Registry;
+use mast_nats::NatsClient;
+use mast_store::{AdminRecord, Event, Sink};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};

@@ -11,10 +11,6 @@ use crate::world::event::Event;
 use crate::world::node::LEASE_MS;
 use crate::world::store::ShardInput;
 use futures_util::FutureExt as _;
-use mast::driver::mailbox::{Mail, Mailbox, StoreSink};
-use mast::nats::bus::Bus;
-use mast::nats::{LogSettings, NatsClient, NatsError, NatsOptions, open_in_memory};
-use mast::store::{self, Sink};
 use mast_core::ask::{Answer, Ask};
 use mast_core::cluster::wire;
 use mast_core::ids::{OpId, ShardIx, TenantId};
@@ -22,6 +18,10 @@ use mast_core::shard::input::{Effect, Input};
 use mast_core::store::partitioned::Response;
 use mast_core::store::port::{CommitResult, LogEntry, ReadResult, Refusal, Restored, Write};
 use mast_core::topic::Shapes;
+use mast_mailbox::{Mailbox, ShardMessage, StoreSink};
+use mast_nats::bus::Bus;
+use mast_nats::{LogSettings, NatsClient, NatsError, NatsOptions, open_in_memory};
+use mast_store::Sink;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub(super) struct Edge {
 }
 
 impl Edge {
-    pub fn store(&self) -> Option<&NatsClient> {
+    pub fn mast_store(&self) -> Option<&NatsClient> {
         self.running.as_ref().map(|(store, _)| store)
     }
 
@@ -92,7 +92,7 @@ impl World {
         let transports = [(); 2].map(|()| joint.model.connect(LinkId(node)));
         let (outputs, restoring) = (joint.outputs.clone(), Arc::clone(&admin));
         tokio::spawn(async move {
-            let tenants = |records: &[store::AdminRecord]| Ok(restoring.restore(records));
+            let tenants = |records: &[mast_store::AdminRecord]| Ok(restoring.restore(records));
             outputs.push(
                 node,
                 life,
@@ -187,12 +187,15 @@ impl World {
                     writes.iter().any(|write| matches!(write, Write::Delete { .. })),
                 );
                 let refusal = store.commit(local, op, writes, class).err();
-                refusal.map(|refusal| store::Event::CommitDone { op, result: CommitResult::Refused(refusal) })
+                refusal.map(|refusal| mast_store::Event::CommitDone {
+                    op,
+                    result: CommitResult::Refused(refusal),
+                })
             }
             Effect::Read { op, read } => {
                 edge.pending.insert(key_of(shard, op), false);
                 let refusal = store.read(local, op, read).err();
-                refusal.map(|refusal| store::Event::ReadDone { op, result: ReadResult::Failed(refusal) })
+                refusal.map(|refusal| mast_store::Event::ReadDone { op, result: ReadResult::Failed(refusal) })
             }
             other => unreachable!("{other:?} does not concern the store"),
         };
@@ -212,11 +215,11 @@ impl World {
         for (local, mail) in all {
             let shard = node as u16 * self.scenario.topology.shards + local;
             match mail {
-                Mail::Store(event) => self.store_event(shard, event),
-                Mail::Cast(from, cast) => {
+                ShardMessage::Store(event) => self.store_event(shard, event),
+                ShardMessage::Cast(from, cast) => {
                     self.send_input(ShardInput { shard, input: Input::Cast { from, cast } })
                 }
-                Mail::Letter(from, sender, letter) => {
+                ShardMessage::Letter(from, sender, letter) => {
                     letter.msg.iter().for_each(|message| self.marks.peer(message));
                     self.send_input(ShardInput {
                         shard,
@@ -228,15 +231,15 @@ impl World {
         }
     }
 
-    fn store_event(&mut self, shard: u16, event: store::Event) {
+    fn store_event(&mut self, shard: u16, event: mast_store::Event) {
         if self.verbose
-            && !matches!(&event, store::Event::Committed(batch) if batch.entries.is_empty() && batch.records.is_empty())
+            && !matches!(&event, mast_store::Event::Committed(batch) if batch.entries.is_empty() && batch.records.is_empty())
         {
             self.remark(format!("the store sends shard {shard} {event:?}"));
         }
         let input = match event {
-            store::Event::Committed(batch) => Input::Committed(batch),
-            store::Event::CommitDone { op, result } => {
+            mast_store::Event::Committed(batch) => Input::Committed(batch),
+            mast_store::Event::CommitDone { op, result } => {
                 let deletes = self.edge_of(shard).0.pending.remove(&key_of(shard, op));
                 match result {
                     CommitResult::Done { .. } => {}
@@ -253,7 +256,7 @@ impl World {
                 }
                 Input::CommitDone { op, result }
             }
-            store::Event::ReadDone { op, result } => {
+            mast_store::Event::ReadDone { op, result } => {
                 self.edge_of(shard).0.pending.remove(&key_of(shard, op));
                 match &result {
                     ReadResult::Page(page) => self.note_queued(&page.entries),

@@ -20,12 +20,12 @@ use crate::scenario::JointKnobs;
 use admin::Deletion;
 use edge::Edge;
 pub(super) use liveness::RECOVERY;
-use mast::nats::{NatsClient, NatsError};
-use mast::store::Clock;
 use mast_core::ask::{Answer, Ask};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
+use mast_nats::{NatsClient, NatsError};
+use mast_store::Clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -109,7 +109,7 @@ impl Joint {
         // One seed in four has no relay, like a cluster on external NATS with only slow edges.
         if seed % 4 != 3 {
             let on_a_core = model.read().add_link();
-            runtime.spawn(mast::nats::serve_relay_in_memory(model.connect(on_a_core), "mast".to_owned()));
+            runtime.spawn(mast_nats::serve_relay_in_memory(model.connect(on_a_core), "mast".to_owned()));
         }
         let mut joint = Joint {
             core: None,

@@ -2,7 +2,7 @@
 
 use crate::scenario::declared::{FILTER, KEEP_MS};
 use crate::world::World;
-use mast::admin::records::{StreamObject, encode, key};
+use mast_base::model::records::{StreamObject, encode, key};
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::port::{Durability, Expect, Write};
 

@@ -2,11 +2,11 @@
 
 use super::read::{Declared, Report, label, read};
 use super::{BROKER_FILE, Failure, Job, Progress, escape, failed, file_of, stored, tenants_in, unexpected};
-use crate::admin::api::manifest::format::{
-    Action, Applied, ApplyRequest, KeyChange, Kind, MAX_RESOURCES, NOTHING_TO_KEEP, Outcome, Resource,
-};
 use crate::cli::admin::{Access, confirm, print};
 use clap::Args;
+use mast_api::manifest::format::{
+    Action, Applied, ApplyRequest, KeyChange, Kind, MAX_RESOURCES, NOTHING_TO_KEEP, Outcome, Resource,
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,11 +1,11 @@
 //! `mast export`: writes the resources as TOML files, with references in place of secrets and hashes.
 
 use super::{Failure, failed, file_of, stored, tenants_in};
-use crate::admin::api::manifest::format::{Kind, Layout, RULES, Resource, Spec};
-use crate::admin::api::manifest::schema;
 use crate::cli::admin::{Access, print};
-use crate::config::connector::HIDDEN;
 use clap::Args;
+use mast_api::manifest::format::{Kind, Layout, RULES, Resource, Spec};
+use mast_api::manifest::schema;
+use mast_config::connector::HIDDEN;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -66,7 +66,7 @@ fn file_name(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '_';
     let plain: String =
         text.to_ascii_lowercase().chars().map(|c| if is_plain(c) { c } else { '_' }).take(64).collect();
-    if plain == text { plain } else { format!("{plain}~{:.12}", crate::admin::tokens::digest_of(text)) }
+    if plain == text { plain } else { format!("{plain}~{:.12}", mast_admin::tokens::digest_of(text)) }
 }
 
 /// The text of one file, in the order that TOML needs.

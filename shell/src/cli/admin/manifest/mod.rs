@@ -7,9 +7,9 @@ mod read;
 use super::http::escape;
 use super::progress::Progress;
 use super::{Failure, Job};
-use crate::admin::api::manifest::format::{Kind, Resource};
 pub use apply::{ApplyArgs, run as apply};
 pub use export::{ExportArgs, run as export};
+use mast_api::manifest::format::{Kind, Resource};
 use std::path::{Path, PathBuf};
 
 const BROKER_FILE: &str = "broker.toml";

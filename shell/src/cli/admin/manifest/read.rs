@@ -1,9 +1,10 @@
 //! Reads the files of `mast apply`, resolves their references, and remembers the line of each key.
 
 use super::file_of;
-use crate::admin::api::manifest::format::{Kind, Layout, RULES, Resource, Spec, ban_name};
-use crate::admin::api::manifest::schema::unknown;
-use crate::user_file::{self, Limit, lines::Lines};
+use mast_api::manifest::format::{Kind, Layout, RULES, Resource, Spec, ban_name};
+use mast_api::manifest::schema::unknown;
+use mast_base::user_file::lines::Lines;
+use mast_base::user_file::{self, Limit};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,0 +1,200 @@
+//! The alarms that this node has raised and cleared. Each node stores one record for itself and one for each tenant.
+
+use super::rules::NODE;
+use super::state::State;
+use super::{Admin, SELF};
+use mast_base::model::problem::Problem;
+use mast_base::model::records::Object;
+use mast_base::sync::lock;
+use mast_nats::cluster_record::DECLARATIONS;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use utoipa::ToSchema;
+
+const MAX_PER_RECORD: usize = 50;
+const MAX_MESSAGE_BYTES: usize = 500;
+const KEEP_MS: u64 = 30 * 86_400_000;
+/// An alarm that returns within this time continues its entry, so that flapping cannot push the others out.
+const REOPEN_MS: u64 = 120_000;
+const RECORDS_PER_COMMIT: usize = 16;
+
+/// Something that needs attention.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Alarm {
+    /// `certificate`, `crl`, `tls`, `listener`, `metrics`, `disk`, `storage`, `memory`, `health`, `cluster`, `limit` or
+    /// `connector`.
+    pub kind: String,
+    /// Clients are or may be affected now. Otherwise it is a warning.
+    pub critical: bool,
+    /// The node, or the tenant's limit or connector, that it concerns.
+    pub subject: String,
+    pub message: String,
+    /// Null for an alarm of a node or the cluster.
+    pub tenant: Option<String>,
+}
+
+impl Alarm {
+    /// Whether both describe one condition. The figures in a message change while it lasts.
+    fn is(&self, other: &Alarm) -> bool {
+        let words =
+            |alarm: &Alarm| String::from_iter(alarm.message.chars().filter(|c| c.is_alphabetic()).take(80));
+        (&self.kind, &self.subject, self.critical) == (&other.kind, &other.subject, other.critical)
+            && (self.tenant.is_some() || words(self) == words(other))
+    }
+}
+
+/// An alarm as it was raised.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PastAlarm {
+    #[serde(flatten)]
+    pub alarm: Alarm,
+    /// Milliseconds since the epoch.
+    pub since: u64,
+    /// Null while it lasts.
+    pub until: Option<u64>,
+}
+
+/// The alarms of one node for one tenant, or for itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AlarmsObject {
+    tenant: Option<String>,
+    node: Option<String>,
+    /// Oldest first.
+    alarms: Vec<PastAlarm>,
+}
+
+impl Object for AlarmsObject {
+    const KIND: &'static str = "alarms";
+
+    fn name(&self) -> Vec<String> {
+        [self.tenant.as_deref().unwrap_or(NODE)]
+            .into_iter()
+            .chain(self.node.as_deref())
+            .map(str::to_owned)
+            .collect()
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        self.tenant.as_deref()
+    }
+}
+
+#[derive(Default)]
+struct Records {
+    by_tenant: BTreeMap<Option<String>, Vec<PastAlarm>>,
+    unsaved: BTreeSet<Option<String>>,
+}
+
+/// This node's records. They are ahead of the store while that refuses writes, which is when alarms are likely.
+pub struct AlarmHistory {
+    node: Option<String>,
+    records: Mutex<Records>,
+}
+
+impl AlarmHistory {
+    pub fn new(state: &State, node: Option<String>) -> AlarmHistory {
+        let own = state.alarms.values().map(|stored| &stored.value).filter(|record| record.node == node);
+        let by_tenant = own.map(|record| (record.tenant.clone(), record.alarms.clone())).collect();
+        AlarmHistory { node, records: Mutex::new(Records { by_tenant, ..Records::default() }) }
+    }
+
+    pub fn forget(&self, tenant: &str) {
+        let (mut records, tenant) = (lock(&self.records), Some(tenant.to_owned()));
+        records.by_tenant.remove(&tenant);
+        records.unsaved.remove(&tenant);
+    }
+
+    /// Opens an entry for each new alarm, and closes those of the alarms that have ended.
+    pub fn follow(&self, current: Vec<Alarm>, now: u64) {
+        let Records { by_tenant, unsaved } = &mut *lock(&self.records);
+        let mut active = BTreeMap::<Option<String>, Vec<Alarm>>::new();
+        current.into_iter().for_each(|alarm| active.entry(alarm.tenant.clone()).or_default().push(alarm));
+        active.keys().for_each(|tenant| _ = by_tenant.entry(tenant.clone()).or_default());
+        for (tenant, entries) in by_tenant {
+            let (before, mut new) = (entries.clone(), active.remove(tenant).unwrap_or_default());
+            for entry in entries
+                .iter_mut()
+                .rev()
+                .filter(|entry| entry.until.is_none_or(|until| until + REOPEN_MS > now))
+            {
+                let is_active = new.extract_if(.., |alarm| alarm.is(&entry.alarm)).count() > 0;
+                entry.until = if is_active { None } else { entry.until.or(Some(now)) };
+            }
+            entries.retain(|entry| entry.until.is_none_or(|until| until + KEEP_MS > now));
+            for mut alarm in new {
+                let ended = entries.iter().position(|entry| entry.until.is_some());
+                match ended {
+                    _ if entries.len() < MAX_PER_RECORD => {}
+                    Some(oldest) => drop(entries.remove(oldest)),
+                    None => break,
+                }
+                alarm.message.truncate(alarm.message.floor_char_boundary(MAX_MESSAGE_BYTES));
+                entries.push(PastAlarm { alarm, since: now, until: None });
+            }
+            unsaved.extend((*entries != before).then(|| tenant.clone()));
+        }
+    }
+
+    /// The entries of all nodes, each with its node.
+    pub fn all(&self, state: &State) -> Vec<(Option<String>, PastAlarm)> {
+        let others =
+            state.alarms.values().map(|stored| &stored.value).filter(|record| record.node != self.node);
+        let others =
+            others.flat_map(|record| record.alarms.iter().map(|alarm| (record.node.clone(), alarm.clone())));
+        let records = lock(&self.records);
+        others
+            .chain(records.by_tenant.values().flatten().map(|alarm| (self.node.clone(), alarm.clone())))
+            .collect()
+    }
+}
+
+/// Stores some of the records that have changed, and deletes expired ones of other nodes.
+pub async fn save(admin: &Arc<Admin>) -> Result<(), Problem> {
+    if lock(&admin.past_alarms.records).unsaved.is_empty()
+        || admin.require_format_level(DECLARATIONS, "").is_err()
+    {
+        return Ok(());
+    }
+    let saved = admin.change(|admin| async move {
+        let AlarmHistory { node, records } = &admin.past_alarms;
+        let objects = {
+            let Records { by_tenant, unsaved } = &mut *lock(records);
+            let tenants = std::iter::from_fn(|| unsaved.pop_first()).take(RECORDS_PER_COMMIT);
+            Vec::from_iter(tenants.filter_map(|tenant| {
+                Some(AlarmsObject { alarms: by_tenant.get(&tenant)?.clone(), tenant, node: node.clone() })
+            }))
+        };
+        let mut batch = admin.batch(SELF);
+        for object in objects
+            .iter()
+            .filter(|object| object.tenant().is_none_or(|tenant| admin.control.tenant(tenant).is_some()))
+        {
+            batch.put_unaudited(object.clone())?;
+        }
+        let is_expired = |record: &AlarmsObject| {
+            record.node != *node
+                && record
+                    .alarms
+                    .iter()
+                    .all(|alarm| alarm.until.unwrap_or(alarm.since) + 2 * KEEP_MS < admin.now())
+        };
+        let expired = Vec::from_iter(
+            admin
+                .state()
+                .alarms
+                .values()
+                .filter(|stored| is_expired(&stored.value))
+                .take(RECORDS_PER_COMMIT)
+                .map(|stored| stored.value.name()),
+        );
+        expired.into_iter().for_each(|name| batch.delete_unaudited::<AlarmsObject>(name));
+        let result = admin.commit(batch).await;
+        if result.is_err() {
+            lock(records).unsaved.extend(objects.into_iter().map(|object| object.tenant));
+        }
+        result
+    });
+    saved.await.map(drop)
+}

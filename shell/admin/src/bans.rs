@@ -1,0 +1,145 @@
+//! Bans created through the API. They are stored until they expire.
+
+use super::Admin;
+use super::SELF;
+use super::eviction::evict;
+use super::reconcile::{Cause, Resource};
+use mast_base::model::problem::Problem;
+use mast_base::model::records::Object;
+use mast_config::bans::{Ban, Banned};
+use mast_core::time::Wall;
+use mast_net::auth::{BanSource, Bans};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often expired bans are removed. They stop applying as soon as they expire.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a failure to remove expired bans.
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
+/// The most bans that one change removes.
+const MAX_REMOVALS_PER_CHANGE: usize = 1000;
+
+/// A stored ban. Exactly one of `client_id`, `user` and `address` is set.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BanObject {
+    pub id: String,
+    /// `None`: all tenants.
+    pub tenant: Option<String>,
+    /// A client ID pattern, in which `*` matches any text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_id: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// An address or a network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    /// The expiry time, in milliseconds since the epoch. `None` for a permanent ban.
+    pub until: Option<u64>,
+    #[serde(default)]
+    pub reason: String,
+}
+
+impl Object for BanObject {
+    const KIND: &'static str = "ban";
+
+    fn name(&self) -> Vec<String> {
+        vec![self.id.clone()]
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        self.tenant.as_deref()
+    }
+}
+
+impl BanObject {
+    /// An error is not expected: the ban was validated before it was stored.
+    fn applicable(&self) -> Option<Ban> {
+        self.ban()
+            .inspect_err(|problem| mast_base::error!(ban = self.id, "failed to apply ban: {}", problem.what))
+            .ok()
+    }
+
+    /// Converts the record to the form that authentication checks.
+    ///
+    /// # Errors
+    /// Not exactly one of `client_id`, `user` and `address` is set, or the address is invalid.
+    pub fn ban(&self) -> Result<Ban, Problem> {
+        let who = Banned::named(self.client_id.as_deref(), self.user.as_deref(), self.address.as_deref());
+        Ok(Ban {
+            id: self.id.clone(),
+            tenant: self.tenant.clone(),
+            who: who.map_err(|(field, what)| {
+                Problem::invalid(format!("{field}: {what}"), "correct it").at(field)
+            })?,
+            until: self.until.map(Wall),
+            reason: self.reason.clone(),
+        })
+    }
+}
+
+impl Resource for BanObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        if cause == Cause::Startup {
+            admin.apply_bans();
+        }
+        let mut new = BTreeMap::<Option<String>, Vec<Ban>>::new();
+        for id in cause.changed::<BanObject>().concat() {
+            let ban = admin.state().get::<BanObject>(&[&id]).and_then(|stored| stored.value.applicable());
+            // A local request disconnects the clients itself, because its response reports how many.
+            if let (Some(ban), Cause::Remote(_)) = (&ban, cause) {
+                new.entry(ban.tenant.clone()).or_default().push(ban.clone());
+            }
+            admin.control.auth.bans.set_stored(&id, ban);
+        }
+        let mut count = 0;
+        for (tenant, list) in new {
+            let bans = Bans::default();
+            bans.replace(BanSource::Administration, list);
+            count += evict(admin, &bans, tenant.as_deref()).await.map_err(|_| Problem::slow())?;
+        }
+        if cause == Cause::Reload {
+            count += evict(admin, &admin.control.auth.bans, None).await.map_err(|_| Problem::slow())?;
+        }
+        if count > 0 {
+            mast_base::info!(count, "banned clients were disconnected");
+        }
+        Ok(())
+    }
+}
+
+impl Admin {
+    /// Applies all stored bans.
+    pub fn apply_bans(&self) {
+        self.control
+            .auth
+            .bans
+            .replace_stored(self.state().bans.values().filter_map(|stored| stored.value.applicable()));
+    }
+}
+
+/// Periodically removes expired bans from the store. Never returns.
+pub async fn remove_expired(admin: Arc<Admin>) {
+    loop {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        if expired(&admin).is_empty() {
+            continue;
+        }
+        let removed = admin.change(|admin| async move {
+            let mut batch = admin.batch(SELF);
+            expired(&admin).iter().for_each(|ban| batch.delete(ban));
+            admin.commit(batch).await
+        });
+        if let Err(problem) = removed.await {
+            mast_base::warn!(problem = problem.what, "failed to remove expired bans from the store");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+fn expired(admin: &Admin) -> Vec<BanObject> {
+    let ids = admin.control.auth.bans.expired(Wall(admin.now()), MAX_REMOVALS_PER_CHANGE);
+    let state = admin.state();
+    ids.iter().filter_map(|id| Some(state.get::<BanObject>(&[id])?.value.clone())).collect()
+}

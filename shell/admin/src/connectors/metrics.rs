@@ -1,0 +1,52 @@
+//! The metrics of the connectors on this node.
+
+use crate::Admin;
+use mast_connector::State;
+use mast_obs::metrics::Samples;
+
+impl Admin {
+    pub(crate) fn write_connector_metrics(&self, out: &mut Samples) {
+        for (target, status) in self.connectors.list(|_| true) {
+            let labels = [("tenant", &*target.connector.tenant), ("connector", &*target.connector.name)];
+            let counts = status.counts;
+            for (outcome, count) in [
+                ("delivered", counts.delivered),
+                ("received", counts.received),
+                ("dead_lettered", counts.dead_lettered),
+                ("dropped", counts.dropped),
+                ("filtered", status.filtered),
+            ] {
+                let labels = [labels[0], labels[1], ("outcome", outcome)];
+                out.counter(
+                    "mast_connector_messages_total",
+                    "Messages that a connector has finished.",
+                    &labels,
+                    count,
+                );
+            }
+            if matches!(status.state, State::Standby | State::Disabled) {
+                continue;
+            }
+            let connected = u64::from(status.state == State::Connected);
+            out.gauge(
+                "mast_connector_connected",
+                "1 if a connector on this node is connected to its target.",
+                &labels,
+                connected,
+            );
+            let age = status.oldest.map_or(0, |at| self.now().saturating_sub(at) / 1000);
+            out.gauge(
+                "mast_connector_oldest_age_seconds",
+                "How long a connector's oldest message has waited in it.",
+                &labels,
+                age,
+            );
+            out.gauge(
+                "mast_connector_stalled_seconds",
+                "How long a connector has had a backlog without delivering any of it.",
+                &labels,
+                status.stalled_since.map_or(0, |at| self.now().saturating_sub(at) / 1000),
+            );
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! The connectors of the configuration file and of the API, and their stored form.
+
+mod activation;
+pub mod dead_letters;
+mod identity;
+mod metrics;
+mod owner;
+pub mod rewind;
+mod task;
+
+pub use activation::{ActivationError, Start, activate};
+pub use owner::{Connectors, supervise};
+pub use task::{backlog, client_id, discard_session};
+
+use super::Admin;
+use super::reconcile::{Cause, Resource};
+use mast_base::model::problem::Problem;
+use mast_base::model::records::Object;
+use mast_config::connector::{Connector, HIDDEN, is_secret};
+use mast_config::destinations::Destination;
+use mast_config::given::{self, Settings};
+use mast_config::{Config, ConfigErrors};
+use mast_connector::{Reach, Target};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A tenant and a connector's name.
+pub(crate) type Name = (String, String);
+
+/// A connector that was created through the API.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ConnectorObject {
+    pub tenant: String,
+    pub name: String,
+    /// The keys of `[tenant.<name>.connector.<name>]`.
+    pub settings: Settings,
+    /// The global operator chose its URLs, so `connectors.allow` does not apply.
+    pub trusted: bool,
+}
+
+impl Object for ConnectorObject {
+    const KIND: &'static str = "connector";
+
+    fn name(&self) -> Vec<String> {
+        vec![self.tenant.clone(), self.name.clone()]
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        Some(&self.tenant)
+    }
+
+    fn shown(&self) -> Value {
+        let settings = self
+            .settings
+            .iter()
+            .map(|(key, value)| (key, if is_secret(key) { json!(HIDDEN) } else { value.clone() }));
+        json!({ "tenant": self.tenant, "name": self.name, "settings": BTreeMap::from_iter(settings) })
+    }
+}
+
+impl ConnectorObject {
+    #[doc(hidden)]
+    pub fn target(&self, config: &Config) -> Result<Target, ConfigErrors> {
+        let connector = given::connector(&self.tenant, &self.name, &self.settings)?;
+        let allowed = config.connector_limits.allow.iter().filter_map(|text| Destination::parse(text));
+        Ok(target(
+            config,
+            connector,
+            if self.trusted { Reach::Anywhere } else { Reach::Only(allowed.collect()) },
+        ))
+    }
+}
+
+fn target(config: &Config, connector: Connector, reach: Reach) -> Target {
+    let Connector { tenant, name, .. } = &connector;
+    let identity = match (config.cluster.role, config.default_tenant.as_ref() == Some(tenant)) {
+        (mast_config::Role::AllInOne, true) => format!("{}.{name}", identity::node_name(config)),
+        (mast_config::Role::AllInOne, false) => format!("{}.{tenant}.{name}", identity::node_name(config)),
+        _ => format!("{}.{tenant}.{name}", config.cluster.name),
+    };
+    Target { connector, reach, identity, cluster: config.cluster.name.clone() }
+}
+
+/// Every connector that should run. The file's take precedence over stored ones of the same name.
+fn wanted(admin: &Admin) -> BTreeMap<Name, Target> {
+    let (config, mut all) = (admin.control.config(), BTreeMap::new());
+    for object in admin.state().connectors.values().map(|stored| &stored.value) {
+        match object.target(&config) {
+            Ok(target) => drop(all.insert((object.tenant.clone(), object.name.clone()), target)),
+            Err(error) => {
+                mast_base::error!(tenant = object.tenant, connector = object.name, %error, "invalid stored connector; it does not run")
+            }
+        }
+    }
+    for connector in &config.connectors {
+        all.insert(
+            (connector.tenant.clone(), connector.name.clone()),
+            target(&config, connector.clone(), Reach::Anywhere),
+        );
+    }
+    all
+}
+
+impl Resource for ConnectorObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        let (wanted, mut events) = (wanted(admin), BTreeMap::<String, u8>::new());
+        for connector in
+            wanted.values().map(|target| &target.connector).filter(|connector| connector.events != 0)
+        {
+            *events.entry(connector.tenant.clone()).or_default() |= connector.events;
+        }
+        admin.control.set_client_events(events);
+        let storing =
+            wanted.values().map(|target| &target.connector).filter(|connector| connector.keys.keep_qos0);
+        admin.intake.set_connector_filters(storing.flat_map(|connector| {
+            connector.routes.local_filters().map(|filter| (connector.tenant.clone(), filter.to_owned()))
+        }));
+        admin.apply_intake().await?;
+        // The edge that took the request starts a new connector, so that the request can wait for its subscriptions.
+        admin.connectors.apply(admin, wanted, !matches!(cause, Cause::Remote(_))).await;
+        Ok(())
+    }
+}

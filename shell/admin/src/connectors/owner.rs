@@ -1,0 +1,256 @@
+//! Decides which connectors run on this node.
+//!
+//! In a cluster, the edge that holds a connector's session owns it, and a session takeover settles competing claims. The
+//! owner announces its connectors every second. Another edge claims one after it has not heard of it for a while.
+
+use super::{Name, Start, task};
+use crate::Admin;
+use mast_base::sync::lock;
+use mast_cluster::members::{Question, Recipients};
+use mast_connector::{Account, Resources, Snapshot, Status, Target};
+use mast_core::ids::TenantId;
+use mast_obs::budget::Budget;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long an owner may go unheard before another edge claims its connector. Each edge adds its own delay, which
+/// spreads the connectors over the edges.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(4);
+const MAX_DELAY_MS: u32 = 2000;
+/// How long startup and API requests wait for a connector's subscriptions.
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
+
+struct Entry {
+    target: Arc<Target>,
+    status: Arc<Status>,
+    running: Option<Running>,
+    claim_at: Instant,
+}
+
+struct Running {
+    /// Returns whether another edge took the connector over.
+    task: JoinHandle<bool>,
+    start: watch::Receiver<Start>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Entry {
+    fn is_owner(&self) -> bool {
+        self.status.snapshot().state != mast_connector::State::Standby
+    }
+
+    /// Postpones this node's claim, because another edge may own the connector.
+    fn defer(&mut self, node: &str) {
+        let delay_ms = crc32fast::hash(format!("{node} {}", self.target.identity).as_bytes()) % MAX_DELAY_MS;
+        self.claim_at = Instant::now() + OWNER_TIMEOUT + Duration::from_millis(delay_ms.into());
+    }
+
+    /// A cancelled task may still be reporting, so its successor gets a copy of the status.
+    fn stop(&mut self) {
+        if self.running.take().is_some() {
+            self.status = Arc::new(Status::from(self.status.snapshot()));
+            self.status.stop(None);
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Connectors {
+    entries: Mutex<BTreeMap<Name, Entry>>,
+    started: AtomicBool,
+    resources: OnceLock<Arc<Resources>>,
+    collector_turns: Mutex<BTreeMap<TenantId, Weak<tokio::sync::Mutex<()>>>>,
+    pub threads: mast_connector::Threads,
+}
+
+impl Connectors {
+    /// Gives a connector of `tenant` access to memory and sockets. Their amounts are fixed by the first call.
+    pub fn account(&self, admin: &Admin, tenant: &str, status: Arc<Status>) -> Arc<Account> {
+        let (config, control) = (admin.control.config(), &admin.control);
+        let resources = self.resources.get_or_init(|| {
+            let admission = Arc::clone(&control.acceptor().admission);
+            let max_packet = config.mqtt.max_packet_size as usize;
+            Arc::new(Resources::new(control.auth.shares(), Budget::of(&config), max_packet, admission))
+        });
+        Account::new(resources, tenant, status)
+    }
+
+    /// Waits until no other task of this node uses a session for the tenant's dead letters, which it would take over.
+    pub(super) async fn collector_turn(&self, tenant: TenantId) -> tokio::sync::OwnedMutexGuard<()> {
+        let turn = {
+            let mut turns = lock(&self.collector_turns);
+            turns.retain(|_, turn| turn.strong_count() > 0);
+            let turn = turns.get(&tenant).and_then(Weak::upgrade).unwrap_or_default();
+            turns.insert(tenant, Arc::downgrade(&turn));
+            turn
+        };
+        turn.lock_owned().await
+    }
+
+    /// Applies a reloaded `mqtt.max_packet_size` to the running connectors.
+    fn reconfigure(&self, admin: &Admin) {
+        if let Some(resources) = self.resources.get() {
+            resources.set_max_packet(admin.control.config().mqtt.max_packet_size as usize);
+        }
+    }
+
+    /// Stops the connectors that were changed or removed. With `claim`, it starts new ones without waiting for an owner.
+    pub(super) async fn apply(&self, admin: &Arc<Admin>, wanted: BTreeMap<Name, Target>, claim: bool) {
+        self.reconfigure(admin);
+        let node = admin.control.config().node_name.clone();
+        {
+            let mut entries = lock(&self.entries);
+            entries.retain(|name, _| wanted.contains_key(name));
+            for (name, target) in wanted.into_iter().map(|(name, target)| (name, Arc::new(target))) {
+                let entry = entries.entry(name).or_insert_with(|| {
+                    let mut entry = Entry {
+                        target: Arc::clone(&target),
+                        status: Arc::default(),
+                        running: None,
+                        claim_at: Instant::now(),
+                    };
+                    if !claim {
+                        entry.defer(&node);
+                    }
+                    entry
+                });
+                if entry.target != target {
+                    entry.stop();
+                    entry.target = target;
+                }
+            }
+        }
+        if self.started.load(Ordering::Relaxed) {
+            self.claim(admin);
+        }
+    }
+
+    /// Starts the connectors that have no owner. It returns once they have subscribed, so that they miss no message.
+    pub async fn start(&self, admin: &Arc<Admin>) {
+        if !lock(&self.entries).is_empty() {
+            self.announce(admin).await;
+        }
+        self.started.store(true, Ordering::Relaxed);
+        self.claim(admin);
+        self.ready(|_| true).await;
+    }
+
+    /// Waits until the chosen connectors that run here have subscribed or failed.
+    pub async fn ready(&self, chosen: impl Fn(&Name) -> bool) {
+        let running = |(name, entry): (&Name, &Entry)| {
+            Some(entry.running.as_ref().filter(|_| chosen(name))?.start.clone())
+        };
+        let waiting: Vec<_> = lock(&self.entries).iter().filter_map(running).collect();
+        let all = async {
+            for mut start in waiting {
+                drop(start.wait_for(|start| *start != Start::Pending).await);
+            }
+        };
+        tokio::time::timeout(READY_TIMEOUT, all).await.unwrap_or_default();
+    }
+
+    /// How far the connector's current attempt to start has come on this node.
+    pub fn start_of(&self, name: &Name) -> Start {
+        let entries = lock(&self.entries);
+        let running = entries.get(name).and_then(|entry| entry.running.as_ref());
+        running.map_or(Start::Standby, |running| running.start.borrow().clone())
+    }
+
+    /// Starts the connector on this node now, even if another edge has its session.
+    pub(super) fn restart(&self, admin: &Arc<Admin>, name: &Name) {
+        if let Some(entry) = lock(&self.entries).get_mut(name) {
+            entry.stop();
+            entry.claim_at = Instant::now();
+        }
+        self.claim(admin);
+    }
+
+    /// Clears finished tasks, and starts each connector that is not running and whose claim is due.
+    fn claim(&self, admin: &Arc<Admin>) {
+        // An edge that is cut off would compete with the new owner for the remote session.
+        let is_cut_off = admin.is_shared() && !admin.control.store().health().writable;
+        let node = admin.control.config().node_name.clone();
+        for entry in lock(&self.entries).values_mut() {
+            if let Some(running) = entry.running.as_mut().filter(|running| running.task.is_finished()) {
+                let taken_over = futures_util::FutureExt::now_or_never(&mut running.task)
+                    .is_some_and(|ended| ended.unwrap_or(false));
+                entry.stop();
+                if taken_over && admin.is_shared() {
+                    entry.defer(&node);
+                }
+            }
+            if is_cut_off {
+                entry.stop();
+                entry.defer(&node);
+            } else if entry.running.is_none() && entry.claim_at <= Instant::now() {
+                let (report, start) = watch::channel(Start::Pending);
+                entry.running = task::spawn(admin, &entry.target, &entry.status, report)
+                    .map(|task| Running { task, start });
+            }
+        }
+    }
+
+    fn owned(&self) -> Vec<Name> {
+        lock(&self.entries)
+            .iter()
+            .filter(|(_, entry)| entry.is_owner())
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    /// Notes the connectors that another edge runs, and returns those that run here.
+    pub fn note_announcement(&self, node: &str, names: &[Name]) -> Vec<Name> {
+        for name in names {
+            if let Some(entry) = lock(&self.entries).get_mut(name).filter(|entry| entry.running.is_none()) {
+                entry.defer(node);
+            }
+        }
+        self.owned()
+    }
+
+    async fn announce(&self, admin: &Admin) {
+        let Some(edge) = admin.edge.get() else { return };
+        let responses =
+            edge.members.ask(Recipients::Edges, &Question::Connectors(self.owned()), ANNOUNCE_INTERVAL).await;
+        for reply in responses.replies.into_values() {
+            self.note_announcement(
+                &edge.members.me.name,
+                &serde_json::from_value::<Vec<Name>>(reply.body).unwrap_or_default(),
+            );
+        }
+    }
+
+    /// Each connector that `chosen` selects, with its status on this node.
+    pub fn list(&self, chosen: impl Fn(&Name) -> bool) -> Vec<(Arc<Target>, Snapshot)> {
+        let entries = lock(&self.entries);
+        entries
+            .iter()
+            .filter(|(name, _)| chosen(name))
+            .map(|(_, entry)| (Arc::clone(&entry.target), entry.status.snapshot()))
+            .collect()
+    }
+}
+
+/// Restarts and claims connectors until it is cancelled.
+pub async fn supervise(admin: Arc<Admin>) {
+    let mut interval = tokio::time::interval(ANNOUNCE_INTERVAL / 4);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    for round in (0..4).cycle() {
+        interval.tick().await;
+        admin.connectors.claim(&admin);
+        if round == 0 && !admin.connectors.owned().is_empty() {
+            admin.connectors.announce(&admin).await;
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Runs one connector on this node: resumes its session, updates its subscriptions and delivers its messages.
+
+use super::{Start, dead_letters, rewind};
+use crate::Admin;
+use crate::internal_client::{ClientError, InternalClient, SOURCE, identity};
+use futures_util::FutureExt;
+use mast_config::connector::{Connector, ConnectorType};
+use mast_connector::{Link, LinkError, Status, Target};
+use mast_core::ask::{Answer, Ask};
+use mast_core::codec::Reason;
+use mast_core::connector::{
+    CONNECTOR_PREFIX, DeadLetter, EVENT_TOPIC, Session, SessionError, SessionOptions,
+};
+use mast_core::identity::ClientType;
+use mast_core::ids::TenantId;
+use mast_runtime::accept::local;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+/// The pause before a session that failed is resumed.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+
+/// The client ID of a connector's session.
+pub fn client_id(name: &str) -> String {
+    format!("{CONNECTOR_PREFIX}{name}")
+}
+
+/// Runs a connector until its session ends. The task returns whether another edge took it over. `None` if its tenant is
+/// not served.
+pub(super) fn spawn(
+    admin: &Arc<Admin>,
+    target: &Arc<Target>,
+    status: &Arc<Status>,
+    start: watch::Sender<Start>,
+) -> Option<JoinHandle<bool>> {
+    let tenant = admin.control.tenant(&target.connector.tenant)?;
+    let runtime = admin
+        .connectors
+        .threads
+        .handle()
+        .map_err(|error| status.stop(Some((format!("cannot start a thread: {error}"), admin.now()))))
+        .ok()?;
+    let (admin, target, status) = (Arc::clone(admin), Arc::clone(target), Arc::clone(status));
+    Some(runtime.spawn(async move {
+        let mut new_session = false;
+        let error = run(&admin, tenant, &target, &status, &start, &mut new_session).await;
+        let moved = [Reason::SESSION_TAKEN_OVER, Reason::USE_ANOTHER_SERVER, Reason::SERVER_MOVED, Reason::SERVER_SHUTTING_DOWN];
+        let taken_over = matches!(&error, LinkError::Session(SessionError::Closed(reason)) if moved.contains(reason));
+        let text = error.to_string();
+        if !taken_over && status.snapshot().last_error.is_none_or(|(last, _)| last != text) {
+            mast_base::warn!(tenant = target.connector.tenant, connector = target.connector.name, %error, "connector interrupted; restarting it");
+        }
+        status.stop((!taken_over).then(|| (text.clone(), admin.now())));
+        if taken_over {
+            start.send_replace(Start::Standby);
+        } else if *start.borrow() == Start::Pending {
+            start.send_replace(Start::Failed { error: text, new_session });
+        }
+        tokio::time::sleep(RESTART_PAUSE).await;
+        taken_over
+    }))
+}
+
+async fn run(
+    admin: &Arc<Admin>,
+    tenant: TenantId,
+    target: &Arc<Target>,
+    status: &Arc<Status>,
+    start: &watch::Sender<Start>,
+    new_session: &mut bool,
+) -> LinkError {
+    let Connector { name, keys, routes, events, kind, .. } = &target.connector;
+    let (client, acceptor) = (client_id(name), admin.control.acceptor());
+    let broker = Arc::clone(&acceptor.in_force.load().handshake.settings);
+    let options =
+        SessionOptions { window: keys.window, dead_letter_topic: keys.dead_letter_topic.clone(), broker };
+    let (mut session, connect) = Session::paused(&client, options, admin.clock.mono());
+    session.dispatcher().set_policy(target.policy());
+    session.set_dead_letters(name, keys.keep_dead_letters, admin.clock.now());
+    // The shard's end of the socket pair counts as a connection.
+    let Some(_own_end) = acceptor.admission.take_descriptors(1) else {
+        return LinkError::Io(io::Error::other("the limit on open files is reached"));
+    };
+    let stream = match local::attach(acceptor, identity(tenant, ClientType::Application), &connect, SOURCE) {
+        Ok(stream) => stream,
+        Err(error) => return error.into(),
+    };
+    let account = admin.connectors.account(admin, &target.connector.tenant, Arc::clone(status));
+    let (own_admin, own_name) = (Arc::clone(admin), name.clone());
+    let count_backlog = Box::new(move || {
+        let (admin, name) = (Arc::clone(&own_admin), own_name.clone());
+        async move { backlog(&admin, tenant, &name).await.unwrap_or(0) }.boxed()
+    });
+    let link = Link::new(session, &target.connector, account, admin.clock, count_backlog);
+    let work = async {
+        link.wait(|session| session.is_ready().then_some(())).await;
+        let ask = Ask::Subscriptions { tenant, client: client.as_str().into(), after: None, max: u32::MAX };
+        // `ask_of` sends the request to the shard that serves this client.
+        let Ok((Answer::Subscriptions { subscriptions, .. }, _)) = admin.ask_of(tenant, &client, ask).await
+        else {
+            return LinkError::Io(io::Error::other("its subscriptions cannot be read"));
+        };
+        *new_session = subscriptions.is_empty();
+        let (filters, retry_topic) =
+            (subscriptions.iter().map(|subscription| &*subscription.filter), DeadLetter::retry_topic(name));
+        let existing = Vec::from_iter(filters.filter(|filter| *filter != retry_topic));
+        let wanted = Vec::from_iter(routes.local_filters().chain((*events != 0).then_some(EVENT_TOPIC)));
+        link.update(|session| session.subscribe(&wanted, &existing, *kind == ConnectorType::Mqtt));
+        let report = async {
+            link.wait(|session| session.is_ready().then_some(())).await;
+            start.send_replace(Start::Subscribed);
+            rewind::prepare(admin, &target.connector.tenant, &link).await;
+        };
+        match tokio::join!(report, mast_connector::deliver(&link, target)).1 {}
+    };
+    tokio::select! {
+        error = link.pump(stream) => error,
+        error = work => error,
+        never = dead_letters::provide_collector(admin, tenant, name, &link) => match never {},
+    }
+}
+
+/// The messages that a connector on this node has yet to deliver. `None` if the log cannot be read.
+pub async fn backlog(admin: &Admin, tenant: TenantId, name: &str) -> Option<u64> {
+    let client = client_id(name);
+    // `ask_of` sends the request to the shard that serves this client.
+    match admin
+        .ask_of(tenant, &client, Ask::SessionWithBacklog { tenant, client: client.as_str().into() })
+        .await
+    {
+        Ok((Answer::Session(info), _)) => Some(u64::from(info.queued) + u64::from(info.inflight)),
+        _ => None,
+    }
+}
+
+/// Ends a connector's sessions, on whichever edge they are, and with them its backlog and dead letters.
+pub async fn discard_session(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), ClientError> {
+    InternalClient::discard(admin, tenant, &client_id(name)).await?;
+    InternalClient::discard(admin, tenant, &dead_letters::collector_id(name)).await
+}

@@ -1,0 +1,303 @@
+//! Statistics of dropped messages that survive restarts. The shards count the drops since startup, and the store holds
+//! earlier ones. The API reports their sum, which is saved periodically and at shutdown. A crash loses the drops since
+//! the last save.
+
+use super::state::State;
+use super::{Admin, SELF};
+use mast_base::model::problem::Problem;
+use mast_base::model::records::Object;
+use mast_base::sync::lock;
+use mast_core::ask::{Answer, Ask};
+use mast_core::ids::TenantId;
+use mast_core::sys::DROPS;
+use mast_core::sys::drops::TenantDrops;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// How often changed statistics are saved.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// Limits on the entries in a tenant's stored record: their number, and their size in JSON.
+const MAX_ENTRIES: usize = 256;
+const MAX_ENTRY_BYTES: usize = 64 * 1024;
+const TENANTS_PER_COMMIT: usize = 32;
+
+/// Dropped messages with the same reason, client and topic.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct DropEntry {
+    /// As in `mast_dropped_total`.
+    pub reason: String,
+    /// `receiver`: the client did not receive them. `publisher`: the client sent them, and nobody received them.
+    /// `group`: no member of a shared subscription received them, and `client` is the group's name.
+    pub role: String,
+    /// Empty if it is no longer known.
+    pub client: String,
+    /// Empty if there were several topics, or the topic is no longer known.
+    pub topic: String,
+    /// Absent if it is not known.
+    pub qos: Option<u8>,
+    /// The number of messages. It is an estimate if drops were frequent.
+    pub count: u64,
+    /// The total size of their payloads, where it was known.
+    pub bytes: u64,
+    /// The time of the first drop, in milliseconds since the epoch.
+    pub first: u64,
+    pub last: u64,
+}
+
+impl DropEntry {
+    /// The entry's identity. Entries with the same identity are merged.
+    pub fn name(&self) -> (&str, &str, &str, &str, Option<u8>) {
+        (&self.reason, &self.role, &self.client, &self.topic, self.qos)
+    }
+}
+
+/// A tenant's drop statistics.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct DropsObject {
+    pub tenant: String,
+    /// In a cluster: the node that dropped the messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Exact counts by reason.
+    pub totals: BTreeMap<String, u64>,
+    pub entries: Vec<DropEntry>,
+}
+
+impl Object for DropsObject {
+    const KIND: &'static str = "drops";
+
+    fn name(&self) -> Vec<String> {
+        std::iter::once(&self.tenant).chain(&self.node).cloned().collect()
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        Some(&self.tenant)
+    }
+}
+
+impl DropsObject {
+    /// Adds one shard's statistics.
+    fn add(&mut self, drops: &TenantDrops) {
+        for (reason, word) in DROPS {
+            let count = drops.totals().of(reason);
+            if count > 0 {
+                *self.totals.entry(word.to_owned()).or_default() += count;
+            }
+        }
+        self.entries.extend(drops.iter().map(|entry| DropEntry {
+            reason: entry.reason.as_str().to_owned(),
+            role: entry.role.as_str().to_owned(),
+            client: entry.client.to_string(),
+            topic: entry.topic.to_string(),
+            qos: entry.qos.map(|qos| qos as u8),
+            count: entry.count,
+            bytes: entry.bytes,
+            first: entry.first.0,
+            last: entry.last.0,
+        }));
+    }
+
+    /// Merges entries that have the same identity.
+    fn merge(&mut self) {
+        self.entries.sort_by(|a, b| a.name().cmp(&b.name()));
+        self.entries.dedup_by(|next, merged| {
+            let equal = next.name() == merged.name();
+            if equal {
+                merged.count += next.count;
+                merged.bytes += next.bytes;
+                merged.first = merged.first.min(next.first);
+                merged.last = merged.last.max(next.last);
+            }
+            equal
+        });
+    }
+
+    /// Keeps the entries that fit into a record. It takes the newest of each reason in turn, so that a frequent reason
+    /// cannot push out a rare one.
+    fn shorten(&mut self) {
+        self.entries.sort_by_key(|entry| std::cmp::Reverse(entry.last));
+        let mut by_reason: BTreeMap<String, VecDeque<DropEntry>> = BTreeMap::new();
+        for entry in self.entries.drain(..) {
+            by_reason.entry(entry.reason.clone()).or_default().push_back(entry);
+        }
+        let mut left = MAX_ENTRY_BYTES;
+        while self.entries.len() < MAX_ENTRIES && !by_reason.is_empty() {
+            for entries in by_reason.values_mut() {
+                let Some(entry) = entries.pop_front() else { continue };
+                let size = serde_json::to_vec(&entry).map_or(0, |text| text.len());
+                if size > left || self.entries.len() == MAX_ENTRIES {
+                    return;
+                }
+                left -= size;
+                self.entries.push(entry);
+            }
+            by_reason.retain(|_, entries| !entries.is_empty());
+        }
+    }
+}
+
+/// The part of this node's drop statistics that the shards do not hold.
+#[derive(Debug, Default)]
+pub struct Drops {
+    /// This node's name, in a cluster.
+    node: Option<String>,
+    /// The statistics that were stored at startup, by tenant.
+    before: Mutex<BTreeMap<String, DropsObject>>,
+    /// Each tenant's number of drops since startup, as of the last save.
+    written: Mutex<BTreeMap<TenantId, u64>>,
+}
+
+impl Drops {
+    /// Takes this node's statistics from the state that was loaded at startup.
+    pub fn new(state: &State, node: Option<String>) -> Drops {
+        let own = state.drops.values().map(|stored| &stored.value).filter(|drops| drops.node == node);
+        let before = own.map(|drops| (drops.tenant.clone(), drops.clone())).collect();
+        Drops { node, before: Mutex::new(before), written: Mutex::default() }
+    }
+
+    /// Forgets a deleted tenant, so that a new tenant with its name starts empty.
+    pub fn forget(&self, tenant: &str) {
+        lock(&self.before).remove(tenant);
+    }
+}
+
+/// A tenant's drop statistics: this node's current ones, plus those that other nodes last saved.
+pub async fn of(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObject, Problem> {
+    let mut all = of_node(admin, name, tenant).await?;
+    for stored in admin.state().of_tenant::<DropsObject>(name) {
+        if stored.value.node != all.node {
+            for (reason, count) in &stored.value.totals {
+                *all.totals.entry(reason.clone()).or_default() += count;
+            }
+            all.entries.extend(stored.value.entries.iter().cloned());
+        }
+    }
+    all.merge();
+    Ok(all)
+}
+
+async fn of_node(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObject, Problem> {
+    let before = lock(&admin.drops.before).get(name).cloned();
+    let mut all = before.unwrap_or_else(|| DropsObject {
+        tenant: name.to_owned(),
+        node: admin.drops.node.clone(),
+        ..DropsObject::default()
+    });
+    let answers = admin.shard_rpc().ask_all(&Ask::Drops { tenant }).await.map_err(|_| Problem::slow())?;
+    for answer in answers {
+        if let Answer::Drops(Some(drops)) = answer {
+            all.add(&drops);
+        }
+    }
+    all.merge();
+    Ok(all)
+}
+
+/// Saves the statistics of the tenants that had drops since the last save.
+pub async fn save(admin: &Arc<Admin>) -> Result<(), Problem> {
+    let mut sums: BTreeMap<TenantId, u64> = BTreeMap::new();
+    for answer in admin.shard_rpc().ask_all(&Ask::DropSums).await.map_err(|_| Problem::slow())? {
+        if let Answer::DropSums(own) = answer {
+            for (tenant, count) in own {
+                *sums.entry(tenant).or_default() += count;
+            }
+        }
+    }
+    {
+        let written = lock(&admin.drops.written);
+        sums.retain(|tenant, count| written.get(tenant) != Some(count));
+    }
+    if sums.is_empty() {
+        return Ok(());
+    }
+    let names = admin.control.tenant_names();
+    let changed: Vec<(TenantId, String, u64)> = names
+        .into_iter()
+        .filter_map(|name| {
+            let id = admin.control.tenant(&name)?;
+            Some((id, name, *sums.get(&id)?))
+        })
+        .collect();
+    for part in changed.chunks(TENANTS_PER_COMMIT) {
+        let mut objects = Vec::new();
+        for (id, name, _) in part {
+            let mut object = of_node(admin, name, *id).await?;
+            object.shorten();
+            objects.push((*id, object));
+        }
+        admin
+            .change(|admin| async move {
+                let mut batch = admin.batch(SELF);
+                for (id, object) in objects {
+                    // The tenant may have been deleted meanwhile, and its name reused.
+                    if admin.control.tenant(&object.tenant) == Some(id) {
+                        batch.put_unaudited(object)?;
+                    }
+                }
+                admin.commit(batch).await
+            })
+            .await?;
+        lock(&admin.drops.written).extend(part.iter().map(|(id, _, count)| (*id, *count)));
+    }
+    Ok(())
+}
+
+/// Saves the statistics periodically. Never returns.
+pub async fn save_periodically(admin: Arc<Admin>) {
+    loop {
+        tokio::time::sleep(SAVE_INTERVAL).await;
+        if let Err(problem) = save(&admin).await {
+            mast_base::warn!(problem = problem.what, "failed to store the drop statistics; will retry");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(reason: &str, client: &str, topic: &str, last: u64) -> DropEntry {
+        DropEntry {
+            reason: reason.into(),
+            role: "receiver".into(),
+            client: client.into(),
+            topic: topic.into(),
+            qos: Some(0),
+            count: 2,
+            bytes: 10,
+            first: last,
+            last,
+        }
+    }
+
+    #[test]
+    fn drop_entries_with_the_same_identity_are_merged() {
+        let entries =
+            vec![entry("expired", "a", "t", 5), entry("expired", "b", "t", 1), entry("expired", "a", "t", 3)];
+        let mut all = DropsObject { entries, ..DropsObject::default() };
+        all.merge();
+        assert_eq!(all.entries.len(), 2);
+        let a = &all.entries[0];
+        assert_eq!((&*a.client, a.count, a.bytes, a.first, a.last), ("a", 4, 20, 3, 5));
+    }
+
+    #[test]
+    fn the_stored_drop_record_is_bounded_and_keeps_rare_reasons() {
+        let mut entries: Vec<_> = (0..10_000).map(|n| entry("slow", &n.to_string(), "t", 100 + n)).collect();
+        entries.push(entry("expired", "rare", "t", 1));
+        let mut all = DropsObject { entries, ..DropsObject::default() };
+        all.shorten();
+        assert_eq!(all.entries.len(), MAX_ENTRIES);
+        assert!(
+            all.entries.iter().any(|e| e.client == "rare") && all.entries.iter().any(|e| e.last == 10_099)
+        );
+        let long = "\u{1}".repeat(256);
+        let entries = (0..MAX_ENTRIES as u64).map(|n| entry("slow", &long, &long, n)).collect();
+        let mut all = DropsObject { entries, ..DropsObject::default() };
+        all.shorten();
+        let size = mast_base::model::records::encode(&all).expect("a record").len();
+        assert!((MAX_ENTRY_BYTES / 2..MAX_ENTRY_BYTES + 1024).contains(&size), "{size}");
+    }
+}

@@ -1,0 +1,141 @@
+//! This edge's membership in its cluster: reports its status, and drains its clients to other edges. The shards decide
+//! when each client is redirected and what happens to its will.
+
+use super::shard_rpc::ShardRpc;
+use mast_cluster::members::{Members, Part, Question, Recipients};
+use mast_cluster::status::{NodeState, NodeView};
+use mast_config::Config;
+use mast_core::cluster::moving::MoveOrder;
+use mast_mailbox::ShardMessage;
+use mast_obs::Health;
+use mast_obs::health::Component;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::task::AbortHandle;
+
+/// How long other edges may take to report their status and address.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a drain refreshes the addresses to which it redirects clients.
+const ADDRESS_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// How often shutdown checks whether all clients have left.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// This node as an edge of a cluster.
+pub struct Edge {
+    pub members: Arc<Members>,
+    health: Health,
+    /// The health component that makes the edge unready during a drain.
+    clients: Component,
+    shard_rpc: ShardRpc,
+    /// This edge's public address for clients.
+    address: Option<String>,
+    /// The task that refreshes the redirect addresses. It exists only during a drain.
+    drain_task: Mutex<Option<AbortHandle>>,
+}
+
+impl Edge {
+    #[doc(hidden)]
+    pub fn new(config: &Config, members: Arc<Members>, health: Health, shard_rpc: ShardRpc) -> Edge {
+        let clients = health.register("clients");
+        clients.ready();
+        let address = config.cluster.public_address.clone();
+        Edge { members, health, clients, shard_rpc, address, drain_task: Mutex::default() }
+    }
+
+    fn drain_task(&self) -> MutexGuard<'_, Option<AbortHandle>> {
+        self.drain_task.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// This edge's status.
+    pub async fn view(&self) -> NodeView {
+        let is_draining = self.drain_task().is_some();
+        let problems = self.health.problems();
+        let state = match (is_draining, self.health.is_ready()) {
+            (true, _) => NodeState::Draining,
+            (false, true) => NodeState::Ready,
+            (false, false) => NodeState::NotReady,
+        };
+        NodeView {
+            clients: self.shard_rpc.connections().await.ok(),
+            address: self.address.clone(),
+            problems,
+            ..NodeView::new(&self.members.me.name, Part::Edge, state)
+        }
+    }
+
+    /// The other edges that accept clients.
+    pub async fn others(&self) -> impl Iterator<Item = NodeView> {
+        let responses = self.members.ask(Recipients::Edges, &Question::Status, STATUS_TIMEOUT).await;
+        let views =
+            responses.replies.into_values().filter_map(|r| serde_json::from_value::<NodeView>(r.body).ok());
+        views.filter(|view| view.state == NodeState::Ready)
+    }
+
+    /// The public addresses of the other edges that accept clients, for use as server references.
+    async fn references(&self) -> Arc<[Box<str>]> {
+        self.others().await.filter_map(|view| view.address).map(Into::into).collect()
+    }
+
+    fn send_move_order(&self, order: Option<&MoveOrder>) {
+        self.shard_rpc.tell_all(|| ShardMessage::Move(order.cloned()));
+    }
+
+    /// Orders the shards to redirect their clients, and returns the number of clients.
+    async fn redirect_clients(&self, rate: u32, at_most: Duration, references: &Arc<[Box<str>]>) -> u64 {
+        // If a shard does not report its client count, assume the maximum, which gives the slowest drain.
+        let clients = self.shard_rpc.connections().await.unwrap_or(u64::from(u32::MAX));
+        let within = Duration::from_secs_f64(clients as f64 / f64::from(rate.max(1))).min(at_most);
+        let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+        self.send_move_order(Some(&MoveOrder { within_ms, references: Arc::clone(references) }));
+        clients
+    }
+
+    /// Refuses new clients and redirects the connected ones to other edges: `rate` per second, or faster if that would
+    /// take longer than `at_most`.
+    pub async fn drain(self: &Arc<Edge>, rate: u32, at_most: Duration) {
+        self.clients
+            .not_ready("clients are redirected to other edges until a restart or `mast drain NODE --undo`");
+        let mut references = self.references().await;
+        let clients = self.redirect_clients(rate, at_most, &references).await;
+        mast_base::info!(clients, rate, ?references, "redirecting clients to other edges");
+        let edge = Arc::clone(self);
+        let task = tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(ADDRESS_REFRESH_INTERVAL).await;
+                let now = edge.references().await;
+                if now != references {
+                    references = now;
+                    edge.redirect_clients(rate, at_most, &references).await;
+                }
+            }
+        });
+        if let Some(former) = self.drain_task().replace(task.abort_handle()) {
+            former.abort();
+        }
+    }
+
+    /// Cancels a drain: connected clients stay, and new ones are accepted.
+    pub fn undo_drain(&self) {
+        if let Some(task) = self.drain_task().take() {
+            task.abort();
+            mast_base::info!("drain cancelled; accepting clients again");
+        }
+        self.send_move_order(None);
+        self.clients.ready();
+    }
+
+    /// Drains this edge before shutdown and waits until its clients have left. It waits for at most half of
+    /// `node.drain_timeout`, to leave time for the final writes.
+    pub async fn leave(self: &Arc<Edge>, config: &Config) {
+        let time = config.node.drain_timeout;
+        self.drain(config.cluster.drain_rate, time / 4).await;
+        let gone = async {
+            while self.shard_rpc.connections().await != Ok(0) {
+                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(time / 2, gone).await.is_err() {
+            mast_base::warn!("timed out before all clients moved to other edges");
+        }
+    }
+}

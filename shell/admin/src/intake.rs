@@ -1,0 +1,119 @@
+//! Builds the shards' [`Intake`] from the configuration, the connectors, and the tenants' groups, streams and presence.
+
+use super::Admin;
+use super::state::State;
+use mast_base::model::declared::{HistoryUse, StreamObject};
+use mast_base::model::problem::Problem;
+use mast_config::Config;
+use mast_core::declared::StreamPolicy;
+use mast_core::intake::Intake;
+use mast_core::tenant::registry::Registry;
+use mast_core::time::Wall;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::sync::watch;
+
+/// The inputs that are neither configured nor stored.
+#[derive(Default)]
+pub struct Sources {
+    /// It is held until the shards have the result, so that an older result cannot replace a newer one.
+    inputs: Mutex<Inputs>,
+    streams_changed: watch::Sender<()>,
+}
+
+#[derive(Default)]
+struct Inputs {
+    /// The tenants and filters whose QoS 0 messages connectors store.
+    connector_filters: Vec<(String, String)>,
+    /// By stream ID: the receive time of the newest message that was deleted before its time.
+    evicted: BTreeMap<String, Wall>,
+}
+
+impl Sources {
+    fn inputs(&self) -> MutexGuard<'_, Inputs> {
+        self.inputs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_connector_filters(&self, filters: impl Iterator<Item = (String, String)>) {
+        self.inputs().connector_filters = filters.collect();
+    }
+
+    pub fn policy_of(&self, stream: &StreamObject) -> StreamPolicy {
+        self.inputs().policy_of(stream)
+    }
+
+    pub(super) fn note_streams_changed(&self) {
+        self.streams_changed.send_replace(());
+    }
+
+    pub(super) fn watch_streams(&self) -> watch::Receiver<()> {
+        self.streams_changed.subscribe()
+    }
+}
+
+impl Inputs {
+    fn policy_of(&self, stream: &StreamObject) -> StreamPolicy {
+        stream.policy(self.evicted.get(&stream.id).copied().unwrap_or_default())
+    }
+
+    fn build(&self, config: &Config, registry: &Registry, state: &State) -> Intake {
+        let mut intake = Intake::default();
+        intake.hide_usernames(!config.messages().show_usernames);
+        config.messages().keep_qos0_topics.iter().for_each(|filter| intake.store_qos0(None, filter));
+        for (tenant, filter) in &self.connector_filters {
+            registry.id(tenant).into_iter().for_each(|tenant| intake.store_qos0(Some(tenant), filter));
+        }
+        for stream in state.streams.values().map(|stored| &stored.value) {
+            let Some(tenant) = registry.id(&stream.tenant) else { continue };
+            intake.declare_stream(tenant, self.policy_of(stream));
+            if stream.keep_qos0 {
+                intake.store_qos0(Some(tenant), &stream.filter);
+            }
+        }
+        for group in state.groups.values().map(|stored| &stored.value) {
+            let Some(tenant) = registry.id(&group.tenant) else { continue };
+            intake.declare_group(tenant, &group.name, group.policy());
+        }
+        let presence = config.additions().declared.presence.iter().chain(state.presence.keys().flatten());
+        presence.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| intake.show_presence(tenant));
+        intake
+    }
+}
+
+/// What the shards start with. In a cluster, they can lead a group before the node is ready.
+pub fn initial(config: &Config, registry: &Registry, state: &State) -> Intake {
+    Inputs::default().build(config, registry, state)
+}
+
+impl Admin {
+    /// Returns whether the result is new to the shards.
+    fn send_intake(&self, inputs: &Inputs) -> bool {
+        let (config, registry) = (self.control.config(), self.control.registry());
+        let intake = inputs.build(&config, &registry, &self.state());
+        self.control.set_intake(intake)
+    }
+
+    /// Once this returns, all shards use the current settings.
+    pub(super) async fn apply_intake(&self) -> Result<(), Problem> {
+        if !self.send_intake(&self.intake.inputs()) {
+            return Ok(());
+        }
+        self.control.update_shards();
+        self.settle().await
+    }
+
+    /// Tells the shards where limits have shortened a history.
+    pub(super) fn note_evictions(&self, usage: &BTreeMap<String, HistoryUse>) {
+        let now = self.now();
+        let early = |stream: &StreamObject| {
+            let evicted = usage.get(&stream.id)?.evicted;
+            (evicted.0 > now.saturating_sub(stream.keep_ms)).then(|| (stream.id.clone(), evicted))
+        };
+        let evicted = self.state().streams.values().filter_map(|stored| early(&stored.value)).collect();
+        let mut inputs = self.intake.inputs();
+        if inputs.evicted != evicted {
+            inputs.evicted = evicted;
+            self.send_intake(&inputs);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! An MQTT connection through which the admin layer creates, uses and ends the broker's own sessions.
+
+use super::Admin;
+use mast_core::codec::{Ack, FiltersBuf, Packet, Props, Reason, SubOptions, Subscribe};
+use mast_core::connector::Session;
+use mast_core::identity::{Claims, ClientType, Identity};
+use mast_core::ids::TenantId;
+use mast_core::message::QoS;
+use mast_runtime::accept::local::{self, LocalClient};
+use std::io;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Shown as the address of these connections.
+pub(super) const SOURCE: &str = "connector";
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why an internal session cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    #[error("this broker refused its own session: {0}")]
+    Refused(Reason),
+    #[error("the connector has no subscription for returned messages")]
+    NoRecipient,
+    #[error("the broker's own session was interrupted: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// A superuser of its tenant, so only the node rules apply.
+pub(super) fn identity(tenant: TenantId, client_type: ClientType) -> Identity {
+    let claims = Claims { superuser: true, ..Claims::default() }.with_client_type(Some(client_type));
+    Identity { claims, ..Identity::new(tenant, Some("$connector".into())) }
+}
+
+pub(super) struct InternalClient(LocalClient);
+
+impl InternalClient {
+    /// `connect` is an encoded CONNECT. CONNACK is the first packet received.
+    pub fn open(admin: &Admin, identity: Identity, connect: &[u8]) -> io::Result<InternalClient> {
+        LocalClient::with(admin.control.acceptor(), identity, connect, SOURCE).map(InternalClient)
+    }
+
+    /// Ends a session, on whichever edge it is.
+    pub async fn discard(admin: &Admin, tenant: TenantId, client_id: &str) -> Result<(), ClientError> {
+        let connect = Session::connect_packet(client_id, 1, true);
+        let mut client = InternalClient::open(admin, identity(tenant, ClientType::Application), &connect)?;
+        // A session on an unresponsive edge is taken over only after that edge's lease.
+        let packet = client.0.receive().await?;
+        checked(packet).map(drop)
+    }
+
+    pub async fn send(&mut self, packet: Packet<'_>) -> io::Result<()> {
+        timeout(RESPONSE_TIMEOUT, self.0.send(&local::encode(&packet)?)).await?
+    }
+
+    pub async fn acknowledge(&mut self, packet_id: u16) -> io::Result<()> {
+        self.send(Packet::PubAck(Ack { packet_id, reason: Reason::SUCCESS, props: Props::EMPTY })).await
+    }
+
+    /// The next packet, unless it reports an error.
+    pub async fn receive(&mut self) -> Result<bytes::Bytes, ClientError> {
+        checked(timeout(RESPONSE_TIMEOUT, self.0.receive()).await.map_err(io::Error::from)??)
+    }
+
+    /// Waits for CONNACK, subscribes with QoS 1, and returns once that is stored.
+    pub async fn subscribe(&mut self, filter: &str) -> Result<(), ClientError> {
+        self.receive().await?;
+        let mut filters = FiltersBuf::new();
+        filters.push(filter, SubOptions::new(QoS::AtLeastOnce)).unwrap_or_default();
+        self.send(Packet::Subscribe(Subscribe {
+            packet_id: 1,
+            props: Props::EMPTY,
+            filters: filters.as_filters(),
+        }))
+        .await?;
+        while !matches!(local::decode(&self.receive().await?), Some(Packet::SubAck(_))) {}
+        Ok(())
+    }
+
+    /// Waits until the broker has handled everything sent so far.
+    pub async fn close(mut self) -> Result<(), ClientError> {
+        self.send(Packet::PingReq).await?;
+        while local::decode(&self.receive().await?) != Some(Packet::PingResp) {}
+        Ok(())
+    }
+}
+
+fn checked(packet: bytes::Bytes) -> Result<bytes::Bytes, ClientError> {
+    let reason = match local::decode(&packet) {
+        Some(Packet::ConnAck(ack)) => ack.code,
+        Some(Packet::SubAck(ack)) => Reason(ack.codes.first().copied().unwrap_or_default()),
+        Some(Packet::PubAck(ack)) => ack.reason,
+        Some(Packet::Disconnect(packet)) => packet.reason,
+        _ => Reason::SUCCESS,
+    };
+    if reason.is_error() { Err(ClientError::Refused(reason)) } else { Ok(packet) }
+}

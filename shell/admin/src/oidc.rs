@@ -1,0 +1,253 @@
+//! The OpenID Connect code flow with PKCE. State, nonce and verifier derive from a secret in the browser's cookie, so any edge can
+//! complete a login.
+
+use crate::tokens::digest_of;
+use jsonwebtoken::{Algorithm, DecodingKey, Validation};
+use mast_base::model::operators::LoginSource;
+use mast_config::Config;
+use mast_config::console::{Oidc, is_protected, parse_mapping};
+use mast_net::auth::http::client::{HttpClient, HttpError};
+use oauth2::basic::{
+    BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse, BasicTokenType,
+};
+use oauth2::{
+    AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken, PkceCodeChallenge,
+    PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope, StandardRevocableToken, StandardTokenResponse,
+    TokenResponse, TokenUrl,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
+
+#[derive(Debug, thiserror::Error)]
+pub enum OidcError {
+    #[error("the provider failed: {0}")]
+    Provider(String),
+    #[error("invalid ID token: {0}")]
+    Token(String),
+    #[error("no entry of oidc.roles matches {0:?} with the groups {1}")]
+    NoRole(String, Value),
+    #[error(
+        "group overage: {0:?} is in too many groups, so the provider left them out of the ID token; have it send only \
+         the groups assigned to this application, or use application roles with oidc.groups_claim = \"roles\""
+    )]
+    GroupOverage(String),
+}
+
+fn failed(error: impl std::fmt::Display) -> OidcError {
+    OidcError::Provider(error.to_string())
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct IdToken {
+    id_token: String,
+}
+
+impl oauth2::ExtraTokenFields for IdToken {}
+
+type Client = oauth2::Client<
+    BasicErrorResponse,
+    StandardTokenResponse<IdToken, BasicTokenType>,
+    BasicTokenIntrospectionResponse,
+    StandardRevocableToken,
+    BasicRevocationErrorResponse,
+>;
+
+/// Derives a value for `purpose` that only the holder of `secret` can compute.
+pub fn derive(purpose: &str, secret: &str) -> String {
+    digest_of(&format!("{purpose} {secret}"))
+}
+
+pub struct Provider<'a> {
+    settings: &'a Oidc,
+    http: Arc<HttpClient>,
+    client: Client,
+    metadata: Value,
+}
+
+impl Provider<'_> {
+    pub async fn discover(config: &Config) -> Result<Provider<'_>, OidcError> {
+        let settings = &config.oidc;
+        let [issuer, base] = [&settings.issuer, &config.admin.public_url]
+            .map(|url| url.as_deref().unwrap_or_default().trim_end_matches('/'));
+        let http = Arc::new(
+            HttpClient::new(issuer, settings.ca_file.as_deref(), REQUEST_TIMEOUT, 1 << 20).map_err(failed)?,
+        );
+        let metadata = get(&http, &format!("{issuer}/.well-known/openid-configuration"), None).await?;
+        if metadata["issuer"].as_str().map(|url| url.trim_end_matches('/')) != Some(issuer) {
+            return Err(failed(format!(
+                "its issuer is {}, which differs from oidc.issuer",
+                metadata["issuer"]
+            )));
+        }
+        let basic = metadata["token_endpoint_auth_methods_supported"]
+            .as_array()
+            .is_none_or(|methods| methods.contains(&json!("client_secret_basic")));
+        let mut client = Client::new(ClientId::new(settings.client_id.clone()))
+            .set_redirect_uri(RedirectUrl::new(format!("{base}/api/v1/oidc-callback")).map_err(failed)?)
+            .set_auth_type(if basic { AuthType::BasicAuth } else { AuthType::RequestBody });
+        if let Some(secret) = &settings.client_secret {
+            client = client.set_client_secret(ClientSecret::new(secret.clone()));
+        }
+        Ok(Provider { settings, http, client, metadata })
+    }
+
+    fn endpoint(&self, name: &str) -> Result<String, OidcError> {
+        self.metadata[name]
+            .as_str()
+            .filter(|url| is_protected(url))
+            .map(str::to_owned)
+            .ok_or_else(|| failed(format!("its {name} is not an https URL")))
+    }
+
+    /// The provider's URL to which the browser is sent to log in.
+    pub fn login_url(self, secret: &str) -> Result<String, OidcError> {
+        let endpoint = AuthUrl::new(self.endpoint("authorization_endpoint")?).map_err(failed)?;
+        let scopes = BTreeSet::from_iter(self.settings.scopes.iter().cloned().chain(["openid".to_owned()]));
+        let (url, _) = self
+            .client
+            .set_auth_uri(endpoint)
+            .authorize_url(|| CsrfToken::new(derive("state", secret)))
+            .add_scopes(scopes.into_iter().map(Scope::new))
+            .add_extra_param("nonce", derive("nonce", secret))
+            .set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&PkceCodeVerifier::new(derive(
+                "verifier", secret,
+            ))))
+            .url();
+        Ok(url.into())
+    }
+
+    async fn claims(&self, token: &str, secret: &str) -> Result<Value, OidcError> {
+        let invalid = |why: &dyn std::fmt::Display| OidcError::Token(why.to_string());
+        let header = jsonwebtoken::decode_header(token).map_err(|error| invalid(&error))?;
+        if [Algorithm::HS256, Algorithm::HS384, Algorithm::HS512].contains(&header.alg) {
+            return Err(invalid(&"it must be signed with a public-key algorithm"));
+        }
+        let mut validation = Validation::new(header.alg);
+        validation.set_audience(&[&self.settings.client_id]);
+        validation.set_issuer(&[self.endpoint("issuer")?]);
+        validation.set_required_spec_claims(&["exp", "aud", "iss", "sub"]);
+        let set = get(&self.http, &self.endpoint("jwks_uri")?, None).await?;
+        let keys = set["keys"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|key| header.kid.as_ref().is_none_or(|kid| key["kid"] == *kid));
+        let results = keys
+            .filter_map(|key| DecodingKey::from_jwk(&Deserialize::deserialize(key).ok()?).ok())
+            .map(|key| jsonwebtoken::decode::<Value>(token, &key, &validation));
+        let claims = results
+            .reduce(Result::or)
+            .ok_or_else(|| invalid(&"its key is unknown"))?
+            .map_err(|error| invalid(&error))?
+            .claims;
+        if claims["nonce"] != derive("nonce", secret)
+            || claims.get("azp").is_some_and(|party| *party != self.settings.client_id)
+        {
+            return Err(invalid(&"it belongs to another login"));
+        }
+        Ok(claims)
+    }
+
+    /// Redeems an authorization code.
+    pub async fn complete(self, code: String, secret: &str) -> Result<LoginSource, OidcError> {
+        let http = Arc::clone(&self.http);
+        let send = move |request: oauth2::HttpRequest| {
+            let http = Arc::clone(&http);
+            async move {
+                let (status, body) = http.send(request.map(Into::into)).await?;
+                let mut response =
+                    oauth2::HttpResponse::new(tokens_only(&body).unwrap_or_else(|| body.to_vec()));
+                *response.status_mut() = status;
+                Ok::<_, HttpError>(response)
+            }
+        };
+        let client = self
+            .client
+            .clone()
+            .set_token_uri(TokenUrl::new(self.endpoint("token_endpoint")?).map_err(failed)?);
+        let tokens = client
+            .exchange_code(AuthorizationCode::new(code))
+            .set_pkce_verifier(PkceCodeVerifier::new(derive("verifier", secret)))
+            .request_async(&send)
+            .await
+            .map_err(|error| match error {
+                RequestTokenError::Parse(..) => failed("the response of its token endpoint has no ID token"),
+                RequestTokenError::Request(cause) => failed(format!("token endpoint: {cause}")),
+                other => failed(other),
+            })?;
+        let mut claims = self.claims(&tokens.extra_fields().id_token, secret).await?;
+
+        let claim = &self.settings.groups_claim;
+        let groups_in = |claims: &Value| {
+            claims
+                .get(claim)
+                .unwrap_or_else(|| claim.split('.').fold(claims, |value, name| &value[name]))
+                .clone()
+        };
+        // Entra ID replaces a long list of groups with a reference to its Graph API, or with `hasgroups`.
+        let overage = (claims["_claim_names"].get(claim).is_some()
+            || claim == "groups" && claims.get("hasgroups").is_some())
+        .then(|| OidcError::GroupOverage(name_in(&claims)));
+        if groups_in(&claims).is_null()
+            && let Ok(url) = self.endpoint("userinfo_endpoint")
+        {
+            let info = match get(&self.http, &url, Some(tokens.access_token().secret())).await {
+                Ok(info) => info,
+                Err(error) => return Err(overage.unwrap_or(error)),
+            };
+            if info["sub"] != claims["sub"] {
+                return Err(failed("its user info is about another subject"));
+            }
+            claims = info;
+        }
+        let (name, groups) = (name_in(&claims), groups_in(&claims));
+        let is_member =
+            |group: &str| groups == group || groups.as_array().is_some_and(|all| all.contains(&json!(group)));
+        match self
+            .settings
+            .roles
+            .iter()
+            .find(|entry| parse_mapping(entry).is_some_and(|(group, ..)| is_member(group)))
+        {
+            Some(mapping) => Ok(LoginSource::Oidc { name, mapping: mapping.clone() }),
+            None => Err(overage.filter(|_| groups.is_null()).unwrap_or(OidcError::NoRole(name, groups))),
+        }
+    }
+}
+
+fn name_in(claims: &Value) -> String {
+    let name = ["preferred_username", "email", "sub"].iter().find_map(|name| claims[name].as_str());
+    super::audit::short_name(name.unwrap_or_default().to_owned())
+}
+
+/// Reduces a token response to the fields that a login needs. Providers deviate from RFC 6749 in the others, for example with
+/// `expires_in` as a string or `scope` as a list. `None` if it has no ID token.
+fn tokens_only(body: &[u8]) -> Option<Vec<u8>> {
+    let response: Value = serde_json::from_slice(body).ok()?;
+    let (id_token, access_token) =
+        (response["id_token"].as_str()?, response["access_token"].as_str().unwrap_or_default());
+    Some(
+        json!({ "id_token": id_token, "access_token": access_token, "token_type": "bearer" })
+            .to_string()
+            .into(),
+    )
+}
+
+async fn get(http: &HttpClient, url: &str, bearer: Option<&str>) -> Result<Value, OidcError> {
+    let request = bearer.iter().fold(hyper::Request::get(url), |request, token| {
+        request.header("authorization", format!("Bearer {token}"))
+    });
+    let (status, body) = http
+        .send(request.body(Default::default()).map_err(failed)?)
+        .await
+        .map_err(|error| failed(format!("{url}: {error}")))?;
+    serde_json::from_slice(&body)
+        .ok()
+        .filter(|_| status.is_success())
+        .ok_or_else(|| failed(format!("{url}: status {status}, or not JSON")))
+}

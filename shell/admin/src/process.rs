@@ -1,0 +1,135 @@
+//! What the admin API needs from the process around the engine: health, certificates and reloads.
+
+use crate::Admin;
+use mast_base::model::records::Object;
+use mast_config::console::parse_mapping;
+use mast_net::listen::tls::TlsListener;
+use mast_obs::health::Health;
+use mast_obs::metrics::Metrics;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::{mpsc, oneshot};
+
+/// The name of the admin endpoint in the list of TLS listeners. No configured listener can have this name.
+pub const ADMIN_LISTENER: &str = "(admin)";
+
+/// The warnings of a reload, or its error message.
+type Outcome = Result<Vec<String>, String>;
+pub type Reloads = mpsc::Receiver<oneshot::Sender<Outcome>>;
+
+pub struct Process {
+    health: Health,
+    tls: BTreeMap<String, Arc<TlsListener>>,
+    reloads: mpsc::Sender<oneshot::Sender<Outcome>>,
+    /// `admin.token` was unset at startup. A reload does not change that.
+    metrics_open: bool,
+}
+
+impl Process {
+    pub fn new(
+        health: Health,
+        tls: BTreeMap<String, Arc<TlsListener>>,
+        metrics_open: bool,
+    ) -> (Process, Reloads) {
+        let (reloads, requests) = mpsc::channel(1);
+        (Process { health, tls, reloads, metrics_open }, requests)
+    }
+
+    /// Hands this to `admin`, starts sampling the history and usage, and registers the admin metrics.
+    pub fn attach(self, admin: &Arc<Admin>, metrics: &Metrics) {
+        admin.process.get_or_init(|| self);
+        super::usage::start(admin);
+        let admin = Arc::downgrade(admin);
+        tokio::spawn(super::history::record(admin.clone()));
+        tokio::spawn(super::activity::follow(admin.clone()));
+        metrics.register(move |out| {
+            let Some(admin) = admin.upgrade() else { return };
+            let registry = admin.control.registry();
+            let first_other = registry.ids().nth(admin.control.config().limits.max_tenant_labels);
+            let label_of = |name: &str| {
+                registry.id(name).map(|id| {
+                    if first_other.is_none_or(|first| id < first) {
+                        name
+                    } else {
+                        mast_runtime::driver::metrics::OTHER
+                    }
+                    .to_owned()
+                })
+            };
+            admin.history.write_metrics(label_of, out);
+            admin.write_connector_metrics(out);
+            out.counter(
+                "mast_activity_skipped_total",
+                "Device events and traffic samples that came too fast to be recorded.",
+                &[],
+                admin.control.auth.activity().skipped(),
+            );
+            if let Some(usage) = admin.usage.get() {
+                usage.write_metrics(out);
+            }
+            for (listener, expires) in admin.certificates() {
+                out.gauge(
+                    "mast_certificate_expiry_timestamp_seconds",
+                    "When a listener's certificate expires.",
+                    &[("listener", &listener)],
+                    expires,
+                );
+            }
+            for (listener, tls) in admin.tls_listeners() {
+                if let Some(expires) = tls.crl_expiries().iter().map(|crl| crl.expires).min() {
+                    out.gauge(
+                        "mast_crl_expiry_timestamp_seconds",
+                        "When the first of a listener's current CRLs expires.",
+                        &[("listener", &listener)],
+                        expires,
+                    );
+                }
+            }
+        });
+    }
+}
+
+impl Admin {
+    /// The open TLS listeners by name, including the admin endpoint.
+    #[doc(hidden)]
+    pub fn tls_listeners(&self) -> impl Iterator<Item = (String, Arc<TlsListener>)> {
+        self.process
+            .get()
+            .into_iter()
+            .flat_map(|process| process.tls.clone())
+            .chain(self.listeners().tls_listeners())
+    }
+
+    /// Each TLS listener with the expiry of its certificate, in seconds since 1970.
+    #[doc(hidden)]
+    pub fn certificates(&self) -> Vec<(String, u64)> {
+        self.tls_listeners()
+            .filter_map(|(name, tls)| Some((name, tls.expires(self.clock.now().wall)?)))
+            .collect()
+    }
+
+    /// Whether `/metrics` needs no token although someone is confined to a tenant by a token, an account or single sign-on.
+    #[doc(hidden)]
+    pub fn exposes_tenants(&self) -> bool {
+        let (config, state, now) = (self.control.config(), self.state(), self.now());
+        let mut tokens = state.tokens.values().map(|token| &token.value);
+        let mut mappings = config.oidc.roles.iter().filter_map(|entry| parse_mapping(entry));
+        self.process.get().is_some_and(|process| process.metrics_open)
+            && (tokens.any(|token| token.tenant.is_some() && token.expires.is_none_or(|end| end > now))
+                || state.operators.values().any(|account| account.value.tenant().is_some())
+                || config.oidc.issuer.is_some() && mappings.any(|(_, tenant, _)| tenant.is_some()))
+    }
+
+    #[doc(hidden)]
+    pub fn health_problems(&self) -> Vec<String> {
+        self.process.get().map(|process| process.health.problems()).unwrap_or_default()
+    }
+
+    /// Reloads the configuration and returns the outcome. `None` while the process starts or stops.
+    #[doc(hidden)]
+    pub async fn reload(&self) -> Option<Outcome> {
+        let (reply, outcome) = oneshot::channel();
+        self.process.get()?.reloads.send(reply).await.ok()?;
+        outcome.await.ok()
+    }
+}

@@ -1,0 +1,31 @@
+//! The released names of renamed methods. Each forwards to the current name, which new code should use.
+
+use super::Admin;
+use super::control::Control;
+use super::listeners::ListenerObject;
+use mast_base::model::problem::Problem;
+use mast_net::listen::OpenListener;
+
+impl Control {
+    /// The released name of [`Control::reconfigure_shards`].
+    pub fn tell_shards(&self) {
+        self.reconfigure_shards();
+    }
+}
+
+impl Admin {
+    /// The released name of [`Admin::prepare_listener`].
+    pub fn prepare_door(&self, listener: &ListenerObject) -> Result<OpenListener, Problem> {
+        self.prepare_listener(listener)
+    }
+
+    /// The released name of [`Admin::open_listener`].
+    pub fn open_door(&self, open: OpenListener) -> Result<(), Problem> {
+        self.open_listener(open)
+    }
+
+    /// The released name of [`Admin::open_listeners`].
+    pub fn open_doors(&self) {
+        self.open_listeners();
+    }
+}

@@ -1,0 +1,170 @@
+//! Follows the admin changes of other nodes in a cluster. The store announces every record to all nodes in the same
+//! order, so all have the same objects. Each node applies them itself.
+//!
+//! A node validates a change against the state that it knows. The change's audit record takes the next number, and is
+//! written only if that number is unused. If another node used it first, none of the change is stored.
+
+use super::Admin;
+use super::reconcile::Cause;
+use super::tenant_deletion::{self, cluster::finish_late};
+use mast_base::model::problem::Problem;
+use mast_base::model::records::{TenantObject, tenant_of};
+use mast_base::sync::lock;
+use mast_core::ids::TenantId;
+use mast_core::store::key::{Key, Space};
+use mast_core::store::port::{Committed, CommittedRecord};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// The pause before a change that could not be applied is retried.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Admin records that the store has announced, and that this node has yet to process.
+#[derive(Debug, Default)]
+pub struct PendingChanges {
+    /// Records that are not in the in-memory state yet.
+    records: Mutex<Vec<CommittedRecord>>,
+    has_records: Notify,
+    /// The highest sequence that was added to `records`.
+    received: AtomicU64,
+    /// Records up to this sequence are in the in-memory state, and their new tenants are served.
+    processed: watch::Sender<u64>,
+    /// Keys that other nodes changed and this node has yet to apply, each with the sequence of its last change.
+    changed: Mutex<BTreeMap<Key, u64>>,
+    has_changes: Notify,
+    /// Tenants whose records have changed, or that are being deleted.
+    tenants: Mutex<BTreeSet<String>>,
+    /// Deleted tenants whose names are already free, but of which the shards may still hold data.
+    unfinished_deletions: Mutex<Vec<TenantId>>,
+}
+
+impl PendingChanges {
+    /// Queues the admin records of a commit.
+    pub fn tell(&self, committed: &Committed) {
+        let mut new = committed.records.iter().filter(|r| r.key.space() == Some(Space::Admin)).peekable();
+        if new.peek().is_some() {
+            let mut records = lock(&self.records);
+            records.extend(new.cloned());
+            self.received.fetch_max(records.last().map_or(0, |record| record.seq.0), Ordering::Relaxed);
+            self.has_records.notify_one();
+        }
+    }
+}
+
+impl PendingChanges {
+    /// Requeues keys that could not be applied, unless they have changed again.
+    fn requeue(&self, changed: BTreeMap<Key, u64>) {
+        let mut all = lock(&self.changed);
+        for (key, seq) in changed {
+            all.entry(key).or_insert(seq);
+        }
+    }
+}
+
+impl Admin {
+    /// Waits until every change up to `seq` is active on this node.
+    pub(super) async fn applied(&self, seq: u64) -> Result<(), Problem> {
+        self.pending
+            .processed
+            .subscribe()
+            .wait_for(|processed| *processed >= seq)
+            .await
+            .map_err(|_| Problem::slow())?;
+        loop {
+            // `apply_changes` holds the lock from taking the keys until they are applied or requeued.
+            let change_lock = self.lock_changes().await;
+            let is_applied = lock(&self.pending.changed).is_empty();
+            drop(change_lock);
+            if is_applied {
+                return self.settle().await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Updates the in-memory state with the announced records. `own` holds the sequences of a change by this node; its
+    /// caller applies that change, so it is not queued for `apply_changes`.
+    pub(super) fn process_announced(&self, own: Option<RangeInclusive<u64>>) {
+        // The lock is held to the end, so that records are processed in order.
+        let mut records = lock(&self.pending.records);
+        let mut state = self.state_mut();
+        let (mut catalog, mut changed) = (self.catalog(), lock(&self.pending.changed));
+        for record in records.drain(..) {
+            if let Err(error) = catalog.track(&mut state, &record.key, |state| state.follow(&record)) {
+                mast_base::error!(error, "failed to apply a change from another node");
+            } else {
+                if let (None, Some(tenant)) = (&record.value, tenant_of(&record.key)) {
+                    let unfinished_deletions = self.control.free_name(&tenant);
+                    if !self.deletions.over(&tenant) {
+                        lock(&self.pending.unfinished_deletions).extend(unfinished_deletions);
+                    }
+                }
+                lock(&self.pending.tenants).extend(tenant_of(&record.key));
+                changed.insert(record.key, record.seq.0);
+            }
+        }
+        self.stored_size.follow(&mut catalog);
+        // Some of this node's own records may have been processed, and queued, before its commit completed.
+        changed.retain(|_, seq| own.as_ref().is_none_or(|own| !own.contains(seq)));
+        if !changed.is_empty() {
+            self.pending.has_changes.notify_one();
+        }
+    }
+}
+
+/// Processes announced records as they arrive. Never returns.
+///
+/// New tenants are registered here, without the change lock: the store's feed waits for a tenant before it delivers
+/// that tenant's messages, and the holder of the lock may be waiting for the store.
+pub async fn receive_changes(admin: Arc<Admin>) {
+    loop {
+        admin.pending.has_records.notified().await;
+        let received = admin.pending.received.load(Ordering::Relaxed);
+        admin.process_announced(None);
+        for id in std::mem::take(&mut *lock(&admin.pending.unfinished_deletions)) {
+            tokio::spawn(finish_late(Arc::clone(&admin), id));
+        }
+        let names = std::mem::take(&mut *lock(&admin.pending.tenants));
+        let (ending, new): (Vec<TenantObject>, Vec<TenantObject>) = {
+            let state = admin.state();
+            let tenants = names.iter().filter_map(|name| Some(&state.get::<TenantObject>(&[name])?.value));
+            let tenants =
+                tenants.filter(|tenant| tenant.ending || admin.control.tenant(&tenant.name).is_none());
+            tenants.cloned().partition(|tenant| tenant.ending)
+        };
+        lock(&admin.pending.tenants).extend(ending.iter().map(|tenant| tenant.name.clone()));
+        ending.into_iter().for_each(|tenant| tenant_deletion::start(&admin, tenant.name));
+        if !new.is_empty() {
+            let names: Vec<&str> = new.iter().map(|tenant| tenant.name.as_str()).collect();
+            admin.control.open_tenants(&names);
+        }
+        admin.pending.processed.send_replace(received);
+    }
+}
+
+/// Applies other nodes' changes under the change lock, and retries after a failure. Never returns.
+pub async fn apply_changes(admin: Arc<Admin>) {
+    loop {
+        admin.pending.has_changes.notified().await;
+        let _change_lock = admin.lock_changes().await;
+        let changed = std::mem::take(&mut *lock(&admin.pending.changed));
+        if changed.is_empty() {
+            continue;
+        }
+        let keys: Vec<Key> = changed.keys().cloned().collect();
+        if let Err(problem) = admin.reconcile(Cause::Remote(&keys)).await {
+            mast_base::warn!(
+                problem = problem.what,
+                "failed to apply a change from another node; will retry"
+            );
+            admin.pending.requeue(changed);
+            tokio::time::sleep(RETRY_PAUSE).await;
+            admin.pending.has_changes.notify_one();
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Counts the requests, bodies and WebSockets that each tenant has open on the admin endpoint.
+
+use mast_base::model::problem::Problem;
+use mast_base::shares::{Charge, Pool, ShareExceeded, Shares};
+use mast_config::Config;
+use mast_obs::budget::Budget;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+/// Tenants' request bodies may use one of this many parts of the memory budget.
+const BUDGET_PARTS: u64 = 32;
+/// However small the budget, this many bodies of the largest size fit.
+const MIN_BODIES: u64 = 4;
+/// However low `limits.max_admin_connections` is, tenants may open this many WebSockets.
+const MIN_WEBSOCKETS: u64 = 64;
+/// WebSockets to one tenant, from its own callers and again from global ones. After the upgrade, they no longer count as
+/// admin connections.
+pub const MAX_OPEN: usize = 32;
+
+/// The resources of the admin endpoint that tenants share.
+pub struct RequestPools {
+    requests: Arc<Pool>,
+    body_bytes: Arc<Pool>,
+    websockets: Arc<Pool>,
+    max_body: u64,
+}
+
+/// What a request holds. Its caller shares it, so work that outlives the connection stays charged.
+pub struct RequestCharges {
+    _request: Charge,
+    _body: Option<Charge>,
+}
+
+impl RequestPools {
+    pub fn new(shares: &Arc<Shares>, config: &Config) -> RequestPools {
+        let connections = config.limits.max_admin_connections as u64;
+        let max_body = u64::from(config.limits.max_admin_body);
+        let body_bytes = (Budget::of(config).share(BUDGET_PARTS) as u64).max(MIN_BODIES * max_body);
+        RequestPools {
+            // The last quarter is for global callers, logins and health checks.
+            requests: shares.pool("admin_requests", connections * 3 / 4),
+            body_bytes: shares.pool("admin_body_bytes", body_bytes),
+            websockets: shares.pool("admin_websockets", connections.max(MIN_WEBSOCKETS)),
+            max_body,
+        }
+    }
+
+    /// The size of the largest body, in bytes.
+    pub const fn max_body(&self) -> u64 {
+        self.max_body
+    }
+
+    /// A body of unknown length is charged as one of the largest size. A user import limits what it reads beyond that.
+    pub fn charge_request(&self, tenant: &str, body_length: Option<u64>) -> Result<RequestCharges, Problem> {
+        let request = self.requests.try_charge(tenant, 1);
+        let request = request.map_err(|exceeded| throttled(exceeded, "limits.max_admin_connections"))?;
+        let bytes = body_length.unwrap_or(u64::MAX).min(self.max_body);
+        let body = (bytes > 0).then(|| self.body_bytes.try_charge(tenant, bytes)).transpose();
+        let body = body.map_err(|exceeded| throttled(exceeded, "limits.memory_budget"))?;
+        Ok(RequestCharges { _request: request, _body: body })
+    }
+
+    pub fn charge_websocket(&self, tenant: &str) -> Result<Charge, Problem> {
+        let charge = self.websockets.try_charge(tenant, 1);
+        charge.map_err(|exceeded| throttled(exceeded, "limits.max_admin_connections"))
+    }
+}
+
+fn throttled(exceeded: ShareExceeded, setting: &str) -> Problem {
+    let hint = format!("send fewer requests at once, or ask the operator to raise {setting}");
+    Problem::new(429, "throttled", exceeded.to_string(), hint)
+}
+
+/// Counts the open WebSockets, by tenant and by whether the caller is global.
+#[derive(Default)]
+pub struct WebSockets(Mutex<BTreeMap<(String, bool), Arc<()>>>);
+
+impl WebSockets {
+    pub fn open(&self, tenant: &str, is_global: bool) -> Option<Arc<()>> {
+        let mut all = mast_base::sync::lock(&self.0);
+        all.retain(|_, open| Arc::strong_count(open) > 1);
+        Some(&*all.entry((tenant.to_owned(), is_global)).or_default())
+            .filter(|open| Arc::strong_count(open) <= MAX_OPEN)
+            .cloned()
+    }
+}

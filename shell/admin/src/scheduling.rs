@@ -1,0 +1,106 @@
+//! Divides the admin layer's time among tenants: the right to make a change, and the threads for heavy computations.
+
+use super::Admin;
+use super::propagation;
+use mast_base::model::problem::Problem;
+use mast_base::shares::{Charge, Pool, ShareExceeded, Shares, Turn, Turns};
+use mast_core::tenant::registry::OWN;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// The account of global callers. No tenant can have this name.
+const GLOBAL: &str = "_global";
+const MAX_QUEUED_CHANGES: usize = 4096;
+const MAX_QUEUED_COMPUTATIONS: usize = 4096;
+/// Requests that wait with several megabytes of parsed input.
+const MAX_LARGE_REQUESTS: u64 = 8;
+/// Computations that run at once: in all, and for one tenant.
+const COMPUTE_THREADS: (usize, usize) = (2, 1);
+/// The pause before the broker's own work asks again for a place in a full queue.
+const QUEUE_RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+pub(super) struct Scheduler {
+    /// The change lock: its turn is held by the task that is making a change.
+    changes: Arc<Turns>,
+    computations: Arc<Turns>,
+    large_requests: Arc<Pool>,
+}
+
+impl Scheduler {
+    pub fn new(shares: &Arc<Shares>) -> Scheduler {
+        Scheduler {
+            changes: Turns::new(shares, "admin_changes", (1, 1), MAX_QUEUED_CHANGES),
+            computations: Turns::new(shares, "admin_computations", COMPUTE_THREADS, MAX_QUEUED_COMPUTATIONS),
+            large_requests: shares.pool("admin_large_requests", MAX_LARGE_REQUESTS),
+        }
+    }
+}
+
+fn throttled(exceeded: ShareExceeded) -> Problem {
+    Problem::new(429, "throttled", exceeded.to_string(), "send fewer requests at once")
+}
+
+/// Runs work on behalf of a tenant, or of the global operator, and charges the time to it.
+pub struct Requester {
+    admin: Arc<Admin>,
+    account: String,
+}
+
+impl Admin {
+    /// `tenant` is `None` for a global caller.
+    #[doc(hidden)]
+    pub fn on_behalf_of(self: &Arc<Admin>, tenant: Option<&str>) -> Requester {
+        Requester { admin: Arc::clone(self), account: tenant.unwrap_or(GLOBAL).to_owned() }
+    }
+
+    /// Takes the change lock for work of the broker itself, which cannot be refused.
+    pub(super) async fn lock_changes(&self) -> Turn {
+        loop {
+            match self.scheduler.changes.wait(OWN).await {
+                Ok(turn) => return turn,
+                Err(_) => tokio::time::sleep(QUEUE_RETRY_PAUSE).await,
+            }
+        }
+    }
+}
+
+impl Requester {
+    /// Takes a place for a request that holds much memory while it waits.
+    pub fn admit_large_request(&self) -> Result<Charge, Problem> {
+        self.admin.scheduler.large_requests.try_charge(&self.account, 1).map_err(throttled)
+    }
+
+    /// Runs a change under the change lock. Once it has the lock it gets a task of its own, so that a cancelled request
+    /// cannot leave it half done.
+    pub async fn change<F, R>(self, what: impl FnOnce(Arc<Admin>) -> F) -> Result<R, Problem>
+    where
+        F: Future<Output = Result<R, Problem>> + Send + 'static,
+        R: Send + 'static,
+    {
+        let (Requester { admin, account }, deadline) = (self, Instant::now() + super::CHANGE_TIMEOUT);
+        admin.this.get_or_init(|| Arc::downgrade(&admin));
+        let work = what(Arc::clone(&admin));
+        let turn = timeout_at(deadline, admin.scheduler.changes.wait(&account)).await;
+        let turn = turn.map_err(|_| Problem::slow())?.map_err(throttled)?;
+        let task = tokio::spawn(async move {
+            let _change_lock = turn;
+            admin.next.store(admin.state().next_change(), Ordering::Relaxed);
+            (work.await, admin.progress.take_stored())
+        });
+        let Ok(Ok((done, stored))) = timeout_at(deadline, task).await else { return Err(Problem::slow()) };
+        stored.into_iter().for_each(propagation::record);
+        done
+    }
+
+    /// Runs a computation on a blocking thread, so that it delays neither logins nor health checks.
+    pub async fn compute<R: Send + 'static>(
+        self,
+        work: impl FnOnce() -> Result<R, Problem> + Send + 'static,
+    ) -> Result<R, Problem> {
+        let turn = self.admin.scheduler.computations.wait(&self.account).await.map_err(throttled)?;
+        // The turn goes with the work, which continues if the request is cancelled.
+        tokio::task::spawn_blocking(move || (work(), turn).0).await.map_err(|_| Problem::slow())?
+    }
+}

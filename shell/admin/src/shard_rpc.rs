@@ -1,0 +1,123 @@
+//! The RPC client through which admin code sends requests to this node's shards and awaits their responses.
+
+use mast_core::ask::{Answer, Ask};
+use mast_core::conn::handshake::shard_of;
+use mast_core::ids::{ShardIx, TenantId};
+use mast_mailbox::{Mailbox, ShardMessage};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// How long a shard may take to respond. Its own store operations time out after 15 s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A shard's response, and the peer address of each session in it.
+pub type ShardResponse = (Answer, Vec<Box<str>>);
+
+/// Requests that await a shard's response.
+#[derive(Debug, Default)]
+pub struct PendingRequests {
+    open: Mutex<(u64, HashMap<u64, oneshot::Sender<ShardResponse>>)>,
+}
+
+impl PendingRequests {
+    fn begin(&self) -> (u64, oneshot::Receiver<ShardResponse>) {
+        let (reply, answer) = oneshot::channel();
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        open.0 += 1;
+        let token = open.0;
+        open.1.insert(token, reply);
+        (token, answer)
+    }
+
+    fn forget(&self, token: u64) {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner).1.remove(&token);
+    }
+
+    /// Completes the request `token` with a shard's response.
+    pub fn answered(&self, token: u64, answer: Answer, peers: Vec<Box<str>>) {
+        let reply = self.open.lock().unwrap_or_else(PoisonError::into_inner).1.remove(&token);
+        if let Some(reply) = reply {
+            // The requester may have timed out.
+            reply.send((answer, peers)).unwrap_or_default();
+        }
+    }
+}
+
+/// A shard did not respond in time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TimedOut;
+
+/// Sends requests and notifications to this node's shards.
+#[derive(Clone)]
+pub struct ShardRpc {
+    mailboxes: Vec<Arc<Mailbox>>,
+    pending: Arc<PendingRequests>,
+}
+
+impl ShardRpc {
+    pub fn new(mailboxes: Vec<Arc<Mailbox>>, pending: Arc<PendingRequests>) -> ShardRpc {
+        ShardRpc { mailboxes, pending }
+    }
+
+    /// The number of shards on this node.
+    pub fn shards(&self) -> u16 {
+        self.mailboxes.len() as u16
+    }
+
+    /// Sends a request to one shard and waits for the response.
+    pub async fn ask(&self, shard: ShardIx, ask: Ask) -> Result<ShardResponse, TimedOut> {
+        let mailbox = self.mailboxes.get(usize::from(shard.0)).ok_or(TimedOut)?;
+        let (token, answer) = self.pending.begin();
+        mailbox.push(ShardMessage::Ask(token, ask));
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, answer).await;
+        self.pending.forget(token);
+        answer.map_err(|_| TimedOut)?.map_err(|_| TimedOut)
+    }
+
+    /// Sends a request to the shard that serves a client. `spread` says whether the tenant uses all shards.
+    pub async fn ask_of(
+        &self,
+        (tenant, spread): (TenantId, bool),
+        client: &str,
+        ask: Ask,
+    ) -> Result<ShardResponse, TimedOut> {
+        self.ask(shard_of(tenant, client, self.shards(), spread), ask).await
+    }
+
+    /// Sends a request to a tenant's home shard, which holds its retained messages.
+    pub async fn ask_home(&self, tenant: TenantId, ask: Ask) -> Result<ShardResponse, TimedOut> {
+        self.ask(shard_of(tenant, "", self.shards(), false), ask).await
+    }
+
+    /// Sends a message to one shard, without waiting.
+    pub fn tell(&self, shard: ShardIx, mail: ShardMessage) {
+        if let Some(mailbox) = self.mailboxes.get(usize::from(shard.0)) {
+            mailbox.push(mail);
+        }
+    }
+
+    /// Sends a message to every shard, without waiting.
+    pub fn tell_all(&self, mail: impl Fn() -> ShardMessage) {
+        self.mailboxes.iter().for_each(|shard| shard.push(mail()));
+    }
+
+    /// How many clients are connected to this node.
+    ///
+    /// # Errors
+    /// A shard did not respond in time.
+    pub async fn connections(&self) -> Result<u64, TimedOut> {
+        let answers = self.ask_all(&Ask::Connections).await?;
+        Ok(answers.iter().map(|answer| if let Answer::Connections(n) = answer { *n } else { 0 }).sum())
+    }
+
+    /// Sends a request to each shard in turn, and returns all responses.
+    pub async fn ask_all(&self, ask: &Ask) -> Result<Vec<Answer>, TimedOut> {
+        let mut answers = Vec::new();
+        for shard in 0..self.shards() {
+            answers.push(self.ask(ShardIx(shard), ask.clone()).await?.0);
+        }
+        Ok(answers)
+    }
+}

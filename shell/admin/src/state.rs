@@ -1,0 +1,238 @@
+//! The registry of admin resources, and the in-memory copy of their stored objects.
+
+use super::alarm_history::AlarmsObject;
+use super::authenticators::{AuthenticatorObject, ChainObject};
+use super::bans::BanObject;
+use super::catalog::Catalog;
+use super::connectors::ConnectorObject;
+use super::drops::DropsObject;
+use super::listeners::ListenerObject;
+use super::reconcile::{Cause, Resource};
+use super::rules::RulesObject;
+use super::tenant_identity::{ClaimObject, IdentityObject};
+use super::{Admin, Batch};
+use mast_base::model::declared::{GroupObject, PresenceObject, StreamObject};
+use mast_base::model::operators::{BrandingObject, LoginObject, OperatorObject};
+use mast_base::model::problem::Problem;
+use mast_base::model::records::{
+    AuditObject, LimitObject, MarkObject, Object, TenantObject, TokenObject, UserObject, decode, encode, key,
+    kind_of, parts_of,
+};
+use mast_core::store::key::Key;
+use mast_core::store::port::CommittedRecord;
+use mast_store::AdminRecord;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// An object and the revision of its record.
+#[derive(Clone, Debug)]
+pub struct Stored<T> {
+    pub value: T,
+    /// Sequence of its last write.
+    pub revision: u64,
+}
+
+/// An object's record, and the tenant that owns it.
+#[derive(Clone, Debug)]
+pub struct StoredObject {
+    pub kind: &'static str,
+    pub key: Key,
+    pub value: bytes::Bytes,
+    pub tenant: Option<String>,
+}
+
+/// The kind of the record that keeps a broker from starting on a partly restored store.
+pub const UNFINISHED_RESTORE: &str = "restore";
+
+/// Objects of one kind by name.
+pub type Table<T> = BTreeMap<Vec<String>, Stored<T>>;
+
+/// A kind of object that has a table in [`State`].
+pub trait Kind: Object {
+    fn table(state: &State) -> &Table<Self>;
+    fn table_mut(state: &mut State) -> &mut Table<Self>;
+}
+
+/// Visits objects of any kind.
+pub(super) trait Visitor {
+    fn visit<T: Kind + 'static>(&mut self, object: &T);
+}
+
+/// Whether the names of this kind start with their tenant's, which makes a tenant's objects adjacent in the table.
+pub fn is_named_by_tenant(kind: &str) -> bool {
+    [
+        UserObject::KIND,
+        TenantObject::KIND,
+        RulesObject::KIND,
+        LimitObject::KIND,
+        ConnectorObject::KIND,
+        DropsObject::KIND,
+        GroupObject::KIND,
+        StreamObject::KIND,
+        PresenceObject::KIND,
+    ]
+    .contains(&kind)
+}
+
+macro_rules! kinds {
+    ($($kind:ty => $table:ident),* $(,)?) => {
+        /// The stored objects, one table per kind.
+        #[derive(Debug, Default)]
+        pub struct State {
+            $(pub $table: Table<$kind>,)*
+        }
+
+        /// The name of each kind, in reconcile order.
+        pub const KINDS: &[&str] = &[$(<$kind>::KIND),*];
+
+        impl Admin {
+            /// Reconciles every affected kind, even after one fails, and returns the first error.
+            pub async fn reconcile(self: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+                let mut result = Ok(());
+                $(if cause.affects::<$kind>() {
+                    result = result.and(<$kind>::reconcile(self, cause).await);
+                })*
+                result
+            }
+        }
+
+        impl Batch {
+            /// Deletes objects that a tenant owns, until the batch has `max` entries. The audit record of the tenant's
+            /// deletion covers them.
+            pub(super) fn delete_owned(&mut self, state: &State, catalog: &Catalog, tenant: &str, max: usize) {
+                $(if <$kind>::KIND != TenantObject::KIND {
+                    for name in catalog.names::<$kind>(state, tenant, max.saturating_sub(self.entries.len())) {
+                        self.delete_unaudited::<$kind>(name);
+                    }
+                })*
+            }
+        }
+
+        $(impl Kind for $kind {
+            fn table(state: &State) -> &Table<Self> {
+                &state.$table
+            }
+
+            fn table_mut(state: &mut State) -> &mut Table<Self> {
+                &mut state.$table
+            }
+        })*
+
+        /// Decodes a record and inserts it into the table of its kind.
+        fn insert_record(state: &mut State, record: &AdminRecord) -> Result<(), String> {
+            let kind = kind_of(&record.key).unwrap_or_default();
+            $(if kind == <$kind>::KIND {
+                let value: $kind = decode(&record.value)?;
+                state.$table.insert(value.name(), Stored { value, revision: record.revision.0 });
+                return Ok(());
+            })*
+            if kind == UNFINISHED_RESTORE {
+                return Err("a restore is running or was interrupted; repeat `mast restore` with --force".to_owned());
+            }
+            Err(format!("unknown record kind \"{kind}\"; use the version that wrote it"))
+        }
+
+        impl State {
+            /// Every object as it is stored.
+            pub fn stored(&self) -> Result<Vec<StoredObject>, serde_json::Error> {
+                let mut all = Vec::new();
+                $(for Stored { value, .. } in self.$table.values() {
+                    let tenant = value.tenant().map(str::to_owned);
+                    all.push(StoredObject { kind: <$kind>::KIND, key: key(value), value: encode(value)?, tenant });
+                })*
+                Ok(all)
+            }
+
+            pub(super) fn visit_all(&self, visitor: &mut impl Visitor) {
+                $(self.$table.values().for_each(|stored| visitor.visit(&stored.value));)*
+            }
+
+            /// Visits the object with this key, if it exists.
+            pub(super) fn visit(&self, key: &Key, visitor: &mut impl Visitor) {
+                let Some((kind, name)) = parts_of(key) else { return };
+                $(if kind == <$kind>::KIND && let Some(stored) = self.$table.get(&name) {
+                    visitor.visit(&stored.value);
+                })*
+            }
+
+            fn remove(&mut self, key: &Key) {
+                let Some((kind, name)) = parts_of(key) else { return };
+                $(if kind == <$kind>::KIND {
+                    self.$table.remove(&name);
+                })*
+            }
+        }
+    };
+}
+
+// In reconcile order. Access control precedes listeners. Users precede tenants, or a failed login could be recorded for
+// a tenant that was already cleared.
+kinds! {
+    BanObject => bans,
+    UserObject => users,
+    TenantObject => tenants,
+    RulesObject => rules,
+    LimitObject => limits,
+    AuthenticatorObject => authenticators,
+    IdentityObject => identities,
+    ClaimObject => claims,
+    StreamObject => streams,
+    GroupObject => groups,
+    PresenceObject => presence,
+    ListenerObject => listeners,
+    ChainObject => chains,
+    ConnectorObject => connectors,
+    TokenObject => tokens,
+    OperatorObject => operators,
+    LoginObject => logins,
+    BrandingObject => branding,
+    MarkObject => marks,
+    AuditObject => audit,
+    DropsObject => drops,
+    AlarmsObject => alarms,
+}
+
+impl State {
+    /// Builds the state from the store's admin records.
+    pub fn read(records: &[AdminRecord]) -> Result<State, String> {
+        let mut state = State::default();
+        for record in records {
+            insert_record(&mut state, record)?;
+        }
+        Ok(state)
+    }
+
+    /// Applies one committed write or deletion, from any node.
+    pub fn follow(&mut self, record: &CommittedRecord) -> Result<(), String> {
+        let CommittedRecord { seq, key, value } = record;
+        match value {
+            Some(value) => {
+                insert_record(self, &AdminRecord { key: key.clone(), value: value.clone(), revision: *seq })
+            }
+            None => {
+                self.remove(key);
+                Ok(())
+            }
+        }
+    }
+
+    /// An object by name.
+    pub fn get<T: Kind>(&self, name: &[&str]) -> Option<&Stored<T>> {
+        let name: Vec<String> = name.iter().map(|part| (*part).to_owned()).collect();
+        T::table(self).get(&name)
+    }
+
+    /// The objects of a kind that belong to a tenant.
+    pub fn of_tenant<'a, T: Kind + 'a>(&'a self, tenant: &'a str) -> impl Iterator<Item = &'a Stored<T>> {
+        let objects = match is_named_by_tenant(T::KIND) {
+            true => T::table(self).range(vec![tenant.to_owned()]..vec![format!("{tenant}\0")]),
+            false => T::table(self).range::<Vec<String>, _>(..),
+        };
+        objects.map(|(_, stored)| stored).filter(move |stored| stored.value.tenant() == Some(tenant))
+    }
+
+    /// The number of the next change.
+    pub fn next_change(&self) -> u64 {
+        self.audit.values().next_back().map_or(1, |last| last.value.number + 1)
+    }
+}

@@ -1,0 +1,120 @@
+//! Charges the memory of stored objects to the tenants that own them.
+
+use super::alarm_history::AlarmsObject;
+use super::catalog::Catalog;
+use super::drops::DropsObject;
+use super::state::{Kind, Visitor};
+use super::{Admin, Batch};
+use mast_base::model::operators::LoginObject;
+use mast_base::model::problem::Problem;
+use mast_base::model::records::{LimitObject, Object, TenantObject, encode, kind_of};
+use mast_base::shares::{Charge, Pool, Shares};
+use mast_core::store::port::Write;
+use mast_obs::budget::Budget;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Stored objects may take one of this many parts of the memory budget.
+const BUDGET_PARTS: u64 = 3;
+/// An object is held by the state, the store, the catalog and the component that applies it.
+const BYTES_PER_OBJECT: u64 = 768;
+const COPIES: u64 = 3;
+/// Each string of a list or map is allocated separately in every copy.
+const BYTES_PER_STRING: u64 = 96;
+/// The field names and plain fields that [`BYTES_PER_OBJECT`] covers.
+const INCLUDED_STRINGS: u64 = 12;
+/// A replacement may grow by this much without a check, so that a tenant at its limit can still disable a user.
+const SLACK_BYTES: u64 = 8;
+/// A tenant may always have this many console logins, so that it can log in to delete something.
+const ASSURED_LOGINS: usize = 100;
+
+/// The estimated memory of an object with this encoding, in bytes.
+pub(super) fn footprint(encoded: &[u8]) -> u64 {
+    let strings = encoded.iter().filter(|byte| **byte == b'"').count() as u64 / 2;
+    BYTES_PER_OBJECT
+        + COPIES * encoded.len() as u64
+        + BYTES_PER_STRING * strings.saturating_sub(INCLUDED_STRINGS)
+}
+
+pub(super) struct StoredSize {
+    pool: Arc<Pool>,
+    charges: Mutex<BTreeMap<String, Charge>>,
+}
+
+impl StoredSize {
+    pub fn new(shares: &Arc<Shares>, budget: Budget) -> StoredSize {
+        StoredSize {
+            pool: shares.pool("admin_memory", budget.share(BUDGET_PARTS) as u64),
+            charges: Mutex::default(),
+        }
+    }
+
+    /// Charges what the tenants have stored, even beyond their share: it may predate the budget, or come from another node.
+    pub fn follow(&self, catalog: &mut Catalog) {
+        let mut charges = self.charges.lock().unwrap_or_else(PoisonError::into_inner);
+        for tenant in catalog.take_resized() {
+            match catalog.bytes(&tenant) {
+                0 => charges.remove(&tenant),
+                bytes => charges.insert(tenant.clone(), self.pool.force_charge(&tenant, bytes)),
+            };
+        }
+    }
+
+    /// Checks that a tenant may store `bytes` more.
+    pub fn check(&self, tenant: &str, bytes: u64) -> Result<(), Problem> {
+        self.pool.try_charge(tenant, bytes).map(drop).map_err(|exceeded| {
+            let what = format!(
+                "change not applied: {exceeded}, the memory for users, rules, bans, tokens and accounts"
+            );
+            let hint = "delete objects that are no longer needed, or raise limits.memory_budget and restart";
+            Problem::new(413, "too_large", what, hint)
+        })
+    }
+}
+
+/// Sums the memory of the objects that it visits.
+struct Total(u64);
+
+impl Visitor for Total {
+    fn visit<T: Kind + 'static>(&mut self, object: &T) {
+        self.0 += footprint(&encode(object).unwrap_or_default());
+    }
+}
+
+impl Admin {
+    /// Checks that the tenants have room for what a batch adds. A tenant's own record, limits, drop statistics and
+    /// first console logins are charged, but never refused.
+    pub(super) fn check_growth(&self, batch: &Batch) -> Result<(), Problem> {
+        let (state, mut tenants) = (self.state(), BTreeMap::<&str, (u64, Total)>::new());
+        for entry in &batch.entries {
+            let (Some(tenant), Write::Put { key, value, .. }) = (&entry.owner, &entry.write) else {
+                continue;
+            };
+            let is_assured = match kind_of(key).unwrap_or_default() {
+                TenantObject::KIND | LimitObject::KIND | DropsObject::KIND | AlarmsObject::KIND => true,
+                LoginObject::KIND => self.catalog().count(LoginObject::KIND, tenant) < ASSURED_LOGINS,
+                _ => false,
+            };
+            if !is_assured {
+                let (written, replaced) = tenants.entry(tenant).or_insert((0, Total(0)));
+                *written += footprint(value);
+                state.visit(key, replaced);
+            }
+        }
+        let mut growing =
+            tenants.into_iter().filter(|(_, (written, replaced))| *written > replaced.0 + SLACK_BYTES);
+        growing.try_for_each(|(tenant, (written, replaced))| {
+            self.stored_size.check(tenant, written - replaced.0)
+        })
+    }
+
+    /// Checks that a tenant has room for these new objects.
+    #[doc(hidden)]
+    pub fn check_room<T: Kind + 'static>(&self, tenant: &str, objects: &[T]) -> Result<(), Problem> {
+        let mut total = Total(0);
+        objects.iter().for_each(|object| total.visit(object));
+        // A tenant that holds nothing could pass with all that is free, and would then be refused in a later batch.
+        let _held = self.stored_size.pool.force_charge(tenant, 1);
+        if total.0 == 0 { Ok(()) } else { self.stored_size.check(tenant, total.0) }
+    }
+}

@@ -1,0 +1,237 @@
+//! The stored form of tenants' identity settings, and of their exclusive claims on host names, issuers and CAs.
+
+use super::Admin;
+use super::reconcile::{Cause, Resource};
+use aws_lc_rs::digest::{SHA256, digest};
+use mast_base::model::problem::Problem;
+use mast_base::model::records::Object;
+use mast_config::connector::HIDDEN;
+use mast_config::destinations::Destination;
+use mast_config::given::Settings;
+use mast_config::tenant_identity::{InvalidSetting, Part, is_secret};
+use mast_connector::Reach;
+use mast_core::time::Wall;
+use mast_net::auth::tenant_identity::{Prepared, Resolver};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The audit log shows a longer setting as its digest.
+const MAX_AUDITED_BYTES: usize = 256;
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn sha256(bytes: &[u8]) -> String {
+    hex(digest(&SHA256, bytes).as_ref())
+}
+
+/// One part of a tenant's identity settings.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct IdentityObject {
+    #[doc(hidden)]
+    pub tenant: String,
+    #[doc(hidden)]
+    pub part: Part,
+    #[doc(hidden)]
+    pub settings: Settings,
+    /// The global operator approved its host name, or chose its URL, so that `connectors.allow` does not apply.
+    #[doc(hidden)]
+    pub approved: bool,
+    /// The values of its [`ClaimObject`]s.
+    #[doc(hidden)]
+    pub claims: Vec<String>,
+}
+
+impl Object for IdentityObject {
+    const KIND: &'static str = "identity";
+
+    fn name(&self) -> Vec<String> {
+        vec![self.tenant.clone(), self.part.name().to_owned()]
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        Some(&self.tenant)
+    }
+
+    fn shown(&self) -> Value {
+        let mut settings = self.open_settings();
+        for value in settings.values_mut() {
+            if let Some(text) = value.as_str().filter(|text| text.len() > MAX_AUDITED_BYTES) {
+                *value = json!(format!("sha256:{}", sha256(text.as_bytes())));
+            }
+        }
+        json!({ "tenant": self.tenant, "name": self.part, "settings": settings, "approved": self.approved })
+    }
+}
+
+impl IdentityObject {
+    /// The settings with their secrets hidden.
+    #[doc(hidden)]
+    pub fn open_settings(&self) -> Settings {
+        let open = |key: &str, value: &Value| if is_secret(key) { json!(HIDDEN) } else { value.clone() };
+        self.settings.iter().map(|(key, value)| (key.clone(), open(key, value))).collect()
+    }
+
+    /// Whether it is a host name that awaits approval.
+    #[doc(hidden)]
+    pub fn is_pending(&self) -> bool {
+        self.part == Part::Host && !self.approved
+    }
+
+    /// Validates the settings. Call it where it may block.
+    #[doc(hidden)]
+    pub fn prepare(&self, admin: &Arc<Admin>) -> Result<Prepared, InvalidSetting> {
+        let egress = admin.control.auth.identities().egress(&self.tenant, resolver(admin, self.approved));
+        Prepared::new(self.part, &self.settings, egress, Wall(admin.now()))
+    }
+}
+
+/// Applies the connectors' destination rules, as they are at the time of each request.
+fn resolver(admin: &Arc<Admin>, unrestricted: bool) -> Resolver {
+    let admin = Arc::downgrade(admin);
+    Arc::new(move |host, port| {
+        let config = admin.upgrade().map(|admin| admin.control.config());
+        let entries = config.iter().flat_map(|config| &config.connector_limits.allow);
+        let allowed = entries.filter_map(|text| Destination::parse(text));
+        let reach = if unrestricted { Reach::Anywhere } else { Reach::Only(allowed.collect()) };
+        Box::pin(async move { reach.resolve(&host, port).await.map_err(|failure| failure.to_string()) })
+    })
+}
+
+/// Reserves a host name, an issuer or a CA's key for one tenant. It is a record of its own, so that a conflict is one lookup
+/// in the state that a commit is conditional on, and so that a restore detects it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ClaimObject {
+    #[doc(hidden)]
+    pub part: Part,
+    /// The host name, or the SHA-256 digest of the issuer or key.
+    #[doc(hidden)]
+    pub value: String,
+    #[doc(hidden)]
+    pub tenant: String,
+}
+
+impl Object for ClaimObject {
+    const KIND: &'static str = "claim";
+
+    fn name(&self) -> Vec<String> {
+        vec![self.part.name().to_owned(), self.value.clone()]
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        Some(&self.tenant)
+    }
+}
+
+/// The values that a part must have to itself.
+pub fn claims_of(prepared: &Prepared) -> Vec<String> {
+    let mut claims = match prepared {
+        Prepared::Ca(ca) => ca.tls.key_digests().map(|digest| hex(&digest)).collect(),
+        Prepared::Host(host) => vec![host.name.clone()],
+        Prepared::Http(_) => Vec::new(),
+        Prepared::Jwt(issuer) => vec![sha256(issuer.name().as_bytes())],
+    };
+    claims.sort_unstable();
+    claims.dedup();
+    claims
+}
+
+impl Admin {
+    /// The claims of the node itself: its issuer, or its listeners' CAs.
+    #[doc(hidden)]
+    pub fn own_claims(&self, part: Part) -> Vec<String> {
+        match part {
+            Part::Ca => {
+                let keys = self.tls_listeners().flat_map(|(_, tls)| tls.client_ca_keys());
+                keys.map(|key| sha256(&key)).collect()
+            }
+            Part::Jwt => {
+                let tokens = self.control.auth.tokens();
+                tokens
+                    .iter()
+                    .filter_map(|tokens| tokens.issuer())
+                    .map(|name| sha256(name.as_bytes()))
+                    .collect()
+            }
+            Part::Host | Part::Http => Vec::new(),
+        }
+    }
+
+    /// Activates a stored part, or deactivates it if it is gone, invalid or not approved. Call it where it may block.
+    fn apply_identity(self: &Arc<Admin>, tenant: &str, part: Part) {
+        let stored =
+            self.state().get::<IdentityObject>(&[tenant, part.name()]).map(|stored| stored.value.clone());
+        let prepared = stored.filter(|object| !object.is_pending()).and_then(|object| {
+            let log = |error: &InvalidSetting| {
+                mast_base::error!(tenant, part = part.name(), %error, "invalid stored identity settings; not using them");
+            };
+            object.prepare(self).inspect_err(log).ok()
+        });
+        self.control.auth.identities().set(tenant, part, prepared);
+    }
+}
+
+impl Resource for IdentityObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        let names = match cause {
+            Cause::Startup => admin.state().identities.keys().cloned().collect(),
+            Cause::TenantDeleted(tenant) => {
+                Part::ALL.map(|part| vec![tenant.to_owned(), part.name().to_owned()]).into()
+            }
+            _ => cause.changed::<Self>(),
+        };
+        if names.is_empty() {
+            return Ok(());
+        }
+        let admin = Arc::clone(admin);
+        let apply = move || {
+            for name in names {
+                if let [tenant, part] = &name[..]
+                    && let Some(part) = Part::parse(part)
+                {
+                    admin.apply_identity(tenant, part);
+                }
+            }
+        };
+        tokio::task::spawn_blocking(apply).await.map_err(|_| Problem::slow())
+    }
+}
+
+impl Resource for ClaimObject {
+    async fn reconcile(_: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
+        Ok(())
+    }
+}
+
+impl super::Batch {
+    /// Stores a part with its claims, and releases those of its `former` version that it no longer has.
+    #[doc(hidden)]
+    pub fn put_identity(
+        &mut self,
+        state: &super::State,
+        object: IdentityObject,
+        former: Option<&IdentityObject>,
+    ) -> Result<(), Problem> {
+        let (tenant, part, claims) = (object.tenant.clone(), object.part, object.claims.clone());
+        self.put(state, object)?;
+        let held = former.map_or(&[][..], |former| &former.claims);
+        self.release(part, held.iter().filter(|value| !claims.contains(value)));
+        let mut new = claims.into_iter().filter(|value| !held.contains(value));
+        new.try_for_each(|value| self.put_unaudited(ClaimObject { part, value, tenant: tenant.clone() }))
+    }
+
+    /// Deletes a part with its claims.
+    #[doc(hidden)]
+    pub fn delete_identity(&mut self, object: &IdentityObject) {
+        self.delete(object);
+        self.release(object.part, object.claims.iter());
+    }
+
+    fn release<'a>(&mut self, part: Part, claims: impl Iterator<Item = &'a String>) {
+        claims.for_each(|value| {
+            self.delete_unaudited::<ClaimObject>(vec![part.name().to_owned(), value.clone()])
+        });
+    }
+}

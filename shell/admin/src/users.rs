@@ -1,0 +1,69 @@
+//! Applies stored users to authentication.
+
+use super::Admin;
+use super::reconcile::{Cause, Resource};
+use mast_base::model::client_type::ClientType;
+use mast_base::model::problem::Problem;
+use mast_base::model::records::UserObject;
+use mast_net::auth::StoredUser;
+use mast_net::auth::hash::StoredHash;
+use std::sync::Arc;
+
+/// Up to this many users are applied without a blocking thread.
+const MAX_INLINE_USERS: usize = 16;
+
+/// The form that authentication uses. `None` if the user cannot log in.
+pub(super) fn login_of(user: &UserObject) -> Option<StoredUser> {
+    if !user.enabled {
+        return None;
+    }
+    // Parsing should not fail: the hash was validated before it was stored.
+    let Ok(hash) = StoredHash::parse(&user.hash) else {
+        mast_base::error!(tenant = user.tenant, user = user.name, "the stored hash is invalid");
+        return None;
+    };
+    Some(StoredUser {
+        tenant: user.tenant.as_str().into(),
+        name: user.name.clone(),
+        hash,
+        client_id: user.client_id.clone(),
+        attributes: user
+            .attributes
+            .clone()
+            .into_iter()
+            .chain(user.client_type.map(ClientType::attribute))
+            .collect(),
+        superuser: user.superuser,
+        groups: user.groups.clone(),
+    })
+}
+
+impl Resource for UserObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        let names = match cause == Cause::Startup {
+            true => admin.state().users.keys().cloned().collect(),
+            false => cause.changed::<UserObject>(),
+        };
+        if names.len() <= MAX_INLINE_USERS {
+            admin.apply_named_users(names);
+            return Ok(());
+        }
+        let admin = Arc::clone(admin);
+        tokio::task::spawn_blocking(move || admin.apply_named_users(names)).await.map_err(|_| Problem::slow())
+    }
+}
+
+impl Admin {
+    fn apply_named_users(&self, names: Vec<Vec<String>>) {
+        for key in names {
+            let [tenant, name] = &key[..] else { continue };
+            let (user, holder) = {
+                let state = self.state();
+                // A disabled user keeps its name, or enabling it would lock out the next holder.
+                let holder = self.catalog().namesakes(name).next().map(|(_, tenant)| tenant.to_owned());
+                (state.users.get(&key).and_then(|stored| login_of(&stored.value)), holder)
+            };
+            self.control.auth.set_stored_user(tenant, name, user, holder.as_deref());
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Commits admin changes to the store and waits until they are durable.
+
+use super::remote_changes::PendingChanges;
+use mast_core::ids::{OpId, ShardIx};
+use mast_core::store::port::{CommitResult, Durability, Write};
+use mast_runtime::store_handle::StoreHandle;
+use mast_store::{Event, Sink};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::oneshot;
+
+/// Commits that await their result.
+#[derive(Debug, Default)]
+pub struct PendingCommits {
+    open: Mutex<(u32, HashMap<u32, oneshot::Sender<CommitResult>>)>,
+}
+
+impl PendingCommits {
+    fn begin(&self) -> (OpId, oneshot::Receiver<CommitResult>) {
+        let (reply, answer) = oneshot::channel();
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        open.0 = open.0.wrapping_add(1);
+        let idx = open.0;
+        open.1.insert(idx, reply);
+        (OpId { idx, generation: 0 }, answer)
+    }
+
+    fn end(&self, op: OpId, result: CommitResult) {
+        let reply = self.open.lock().unwrap_or_else(PoisonError::into_inner).1.remove(&op.idx);
+        if let Some(reply) = reply {
+            // The requester may have been cancelled.
+            reply.send(result).unwrap_or_default();
+        }
+    }
+}
+
+/// Receives the store's events for the admin layer: commit results, and announcements of committed records.
+pub struct CommitSink(pub Arc<PendingCommits>, pub Arc<PendingChanges>);
+
+impl Sink for CommitSink {
+    fn deliver(&mut self, events: Vec<Event>) {
+        for event in events {
+            match event {
+                Event::CommitDone { op, result } => self.0.end(op, result),
+                Event::Committed(committed) => self.1.tell(&committed),
+                // The admin layer issues no reads through this sink.
+                Event::ReadDone { .. } => {}
+            }
+        }
+    }
+}
+
+/// Submits the admin layer's commits.
+pub struct Writer {
+    client: StoreHandle,
+    /// The index of the admin sink, which follows those of the shards.
+    sink: ShardIx,
+    waiting: Arc<PendingCommits>,
+}
+
+impl Writer {
+    pub fn new(client: StoreHandle, sink: ShardIx, waiting: Arc<PendingCommits>) -> Writer {
+        Writer { client, sink, waiting }
+    }
+
+    /// Whether other nodes share the store, and so can make changes too.
+    pub fn is_shared(&self) -> bool {
+        matches!(self.client, StoreHandle::Shared(_))
+    }
+
+    /// Commits the writes atomically, and waits until they are on stable storage.
+    pub async fn commit(&self, writes: Vec<Write>) -> CommitResult {
+        let (op, answer) = self.waiting.begin();
+        if let Err(refusal) = self.client.commit(self.sink, op, writes, Durability::Synced) {
+            self.waiting.end(op, CommitResult::Refused(refusal));
+        }
+        answer.await.unwrap_or(CommitResult::Unknown)
+    }
+}

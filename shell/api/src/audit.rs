@@ -1,0 +1,49 @@
+//! The route that lists the audit log.
+
+use super::Routes;
+use super::wire::TenantPart;
+use super::wire::{Caller, Page, Params, Part, answer, bad_cursor, page_size};
+use axum::response::Response;
+use mast_base::model::problem::Problem;
+use mast_base::model::records::{AuditObject, TenantObject};
+use utoipa_axum::routes;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(list_selected))
+}
+
+/// Lists admin changes, newest first. A tenant token sees only its tenant's changes.
+#[utoipa::path(get, path = "/api/v1/audit", tag = "audit", operation_id = "list", params(TenantPart),
+    responses((status = 200, body = Page<AuditObject>), (status = "4XX", body = Problem)))]
+async fn list_selected(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
+    let (caller, part) = caller.narrowed(query)?;
+    list(caller, part).await
+}
+
+/// A page of the entries that the caller may see.
+pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
+    let size = page_size(part.limit)?;
+    let before = match &part.after {
+        Some(text) => text.parse().map_err(|_| bad_cursor())?,
+        None => u64::MAX,
+    };
+    let state = caller.admin.state();
+    // A tenant must not see the records of an earlier tenant with the same name.
+    let own = caller.tenant.as_deref().and_then(|tenant| state.get::<TenantObject>(&[tenant]));
+    let since = own.map_or(0, |stored| stored.value.created);
+    let seen = |audit: &&AuditObject| {
+        caller.tenant.is_none() || (audit.tenant == caller.tenant && audit.at >= since)
+    };
+    let all = state.audit.values().rev().map(|stored| &stored.value).filter(|audit| audit.number < before);
+    let mut rest = all.filter(seen).peekable();
+    let items: Vec<AuditObject> = rest.by_ref().take(size).cloned().collect();
+    let next = rest.peek().and(items.last()).map(|last| last.number.to_string());
+    Ok(answer(
+        200,
+        &Page {
+            items,
+            next,
+            total: Some(state.audit.values().map(|stored| &stored.value).filter(seen).count()),
+        },
+    ))
+}

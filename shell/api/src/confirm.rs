@@ -1,0 +1,61 @@
+//! Holds the response to a change until the other edges have applied it.
+
+use super::nodes::Forwarded;
+use super::wire::{AdminHandle, answer};
+use axum::body::to_bytes;
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use mast_admin::propagation::{self, Confirmation};
+use mast_base::model::problem::Problem;
+use serde_json::{Value, json};
+
+/// Names the edges that did not confirm a change.
+const MISSING: &str = "mast-missing";
+/// These responses carry a secret that cannot be read again, so an error never replaces them.
+const WITH_SECRET: [&str; 4] =
+    ["/api/v1/tokens", "/api/v1/token-reset", "/api/v1/login", "/api/v1/oidc-callback"];
+
+pub(super) async fn on_all_edges(
+    State(handle): State<AdminHandle>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let admin = handle.load_full().filter(|admin| admin.is_shared());
+    let Some(admin) = admin.filter(|_| request.extensions().get::<Forwarded>().is_none()) else {
+        return next.run(request).await;
+    };
+    let has_secret = WITH_SECRET.contains(&request.uri().path());
+    let (response, stored) = propagation::track(next.run(request)).await;
+    let Some(change) = stored.filter(|_| response.status().as_u16() < 400) else { return response };
+    let Confirmation { mut missing, lagging, failed, .. } = propagation::confirm(&admin, change, None).await;
+    if !failed.is_empty() {
+        let what = format!("the change is stored, but cannot be applied on {}", failed.join("; "));
+        return Problem::new(409, "not_applied", what, "correct this on that edge, and repeat the request")
+            .into_response();
+    }
+    if !lagging.is_empty() && !has_secret {
+        let what = format!("the change is stored, but not yet active on {}", lagging.join(", "));
+        return Problem::new(503, "slow", what, "check `mast cluster status` and the log of that edge")
+            .into_response();
+    }
+    missing.extend(lagging);
+    if missing.is_empty() { response } else { with_missing(response, missing).await }
+}
+
+async fn with_missing(response: Response, missing: Vec<String>) -> Response {
+    let edges = missing.join(", ");
+    mast_base::warn!(edges, "edges did not confirm an admin change; they apply it when they catch up");
+    let (mut parts, body) = response.into_parts();
+    parts
+        .headers
+        .extend(HeaderValue::from_str(&edges).map(|value| (header::HeaderName::from_static(MISSING), value)));
+    let bytes = to_bytes(body, usize::MAX).await.unwrap_or_default();
+    let Ok(Value::Object(mut object)) = serde_json::from_slice(&bytes) else {
+        return Response::from_parts(parts, bytes.into());
+    };
+    object.insert("missing".into(), json!(missing));
+    parts.headers.remove(header::CONTENT_LENGTH);
+    Response::from_parts(parts, answer(200, &object).into_body())
+}

@@ -1,0 +1,564 @@
+//! Routes for a tenant's connectors: MQTT bridges, webhooks, Kafka, NATS and PostgreSQL.
+
+use super::change::{describe_errors, removed_by_put};
+use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, escape, page_of};
+use super::{Routes, nodes};
+use axum::Extension;
+use axum::response::Response;
+use mast_admin::connectors::{
+    ActivationError, ConnectorObject, activate, backlog, client_id, discard_session,
+};
+use mast_admin::{Admin, drops};
+use mast_base::model::problem::Problem;
+use mast_config::connector::{ConnectorKeys, ConnectorType, HIDDEN, is_secret, is_valid_name};
+use mast_config::given::Settings;
+use mast_config::kind::Value as Setting;
+use mast_config::{Config, ConfigErrors};
+use mast_connector::{Snapshot, State, Target};
+use mast_core::ids::TenantId;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+/// The most bytes of one connector's settings.
+const MAX_SETTINGS_BYTES: usize = 128 << 10;
+
+#[derive(Serialize, Deserialize, ToSchema)]
+struct ConnectorView {
+    name: String,
+    /// `mqtt`, `http`, `kafka`, `nats` or `postgres`.
+    r#type: String,
+    /// `file`: the configuration sets it. `store`: this API does.
+    owner: String,
+    /// The keys that are set. Each secret is shown as `********`.
+    settings: BTreeMap<String, Value>,
+    /// 0 for a connector of the file.
+    revision: u64,
+    state: State,
+    /// The node that runs it.
+    node: Option<String>,
+    /// The client ID of its session, for the session and queue routes.
+    client_id: String,
+    /// Messages that the target has yet to acknowledge. Absent if it does not run or the log cannot be read.
+    backlog: Option<u64>,
+    /// When the oldest of them reached the connector, in milliseconds since the epoch. It may have been published earlier.
+    oldest: Option<u64>,
+    /// Since when it has had a backlog without delivering any of it, once that is an alarm.
+    #[serde(default)]
+    stalled_since: Option<u64>,
+    /// Messages that the target acknowledged. Counters cover all running edges since their start.
+    delivered: u64,
+    /// Messages from the target.
+    received: u64,
+    /// Messages for which `where` was false.
+    #[serde(default)]
+    filtered: u64,
+    dead_lettered: u64,
+    /// Messages that were rejected without a dead letter, or that the broker dropped from the session.
+    dropped: u64,
+    last_error: Option<String>,
+    /// In milliseconds since the epoch.
+    last_error_at: Option<u64>,
+    /// Set while it waits for its tenant's share of `connector_memory` or `connector_sockets`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    waiting_for: Option<String>,
+    /// PostgreSQL without `columns`: the statement that creates the default table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ddl: Option<String>,
+    /// In the response to PUT: the stored keys that were removed because the request omitted them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct ConnectorSettings {
+    /// The keys of `[tenant.<name>.connector.<name>]`, except for files. A secret that is omitted or sent as `********`
+    /// keeps its value, unless the target changes. `null` removes a key.
+    settings: BTreeMap<String, Value>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ConnectorTest {
+    /// Every address accepted a connection.
+    ok: bool,
+    addresses: Vec<AddressTest>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct AddressTest {
+    address: String,
+    error: Option<String>,
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(list_connectors))
+        .routes(routes!(read_connector, put_connector, patch_connector, delete_connector))
+        .routes(routes!(test_connector))
+}
+
+fn json_of(setting: &Setting) -> Value {
+    match setting {
+        Setting::Bool(on) => json!(on),
+        Setting::Int(number) => json!(number),
+        Setting::Text(text) => json!(text),
+        Setting::List(items) => json!(items),
+        other => json!(other.to_string().trim_matches('"')),
+    }
+}
+
+pub(super) fn is_of_file(admin: &Admin, tenant: &str, name: &str) -> bool {
+    admin
+        .control
+        .config()
+        .connectors
+        .iter()
+        .any(|connector| connector.tenant == tenant && connector.name == name)
+}
+
+async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapshot) -> ConnectorView {
+    let (admin, connector) = (&caller.admin, &target.connector);
+    let (client, runs) = (client_id(&connector.name), status.state != State::Standby);
+    let backlog = if runs { backlog(admin, tenant, &connector.name).await } else { None };
+    let of_file = is_of_file(admin, &connector.tenant, &connector.name);
+    let stored = admin
+        .state()
+        .get::<ConnectorObject>(&[&connector.tenant, &connector.name])
+        .map(|stored| stored.revision);
+    // File paths on the node are hidden from tenants.
+    let shown = connector.shown.iter().filter(|(key, _)| caller.tenant.is_none() || !key.ends_with("_file"));
+    let stalled_since = status.alarming_stall(target, admin.now());
+    let (last_error, last_error_at) = status.last_error.unzip();
+    ConnectorView {
+        name: connector.name.clone(),
+        r#type: connector.kind.name().to_owned(),
+        owner: if of_file { "file" } else { "store" }.to_owned(),
+        settings: shown.map(|(key, value)| ((*key).to_owned(), json_of(value))).collect(),
+        revision: stored.filter(|_| !of_file).unwrap_or(0),
+        state: status.state,
+        node: runs.then(|| admin.control.config().node_name.clone()),
+        client_id: client,
+        backlog,
+        oldest: status.oldest,
+        stalled_since,
+        delivered: status.counts.delivered,
+        received: status.counts.received,
+        filtered: status.filtered,
+        dead_lettered: status.counts.dead_lettered,
+        dropped: status.counts.dropped,
+        last_error,
+        last_error_at,
+        waiting_for: status.waiting_for.map(str::to_owned),
+        ddl: mast_connector::ddl(connector, None),
+        warnings: Vec::new(),
+    }
+}
+
+impl ConnectorView {
+    /// Adds another edge's view of the same connector.
+    fn merge(&mut self, mut other: ConnectorView) {
+        if other.state != State::Standby {
+            std::mem::swap(self, &mut other);
+        }
+        self.delivered += other.delivered;
+        self.received += other.received;
+        self.filtered += other.filtered;
+        self.dead_lettered += other.dead_lettered;
+        self.dropped += other.dropped;
+        if other.last_error_at > self.last_error_at && self.state == State::Standby {
+            (self.last_error, self.last_error_at) = (other.last_error, other.last_error_at);
+        }
+    }
+}
+
+/// The tenant's connectors, or the one with `name`. Unless the request was forwarded, they cover all edges.
+async fn views(
+    caller: &Caller,
+    tenant: &str,
+    name: Option<&str>,
+    forwarded: bool,
+) -> Result<BTreeMap<String, ConnectorView>, Problem> {
+    let (id, mut all) = (caller.tenant(tenant)?, BTreeMap::new());
+    for (target, status) in
+        caller.admin.connectors.list(|(of, own)| of == tenant && name.is_none_or(|name| name == own))
+    {
+        all.insert(target.connector.name.clone(), view(caller, id, &target, status).await);
+    }
+    if forwarded {
+        return Ok(all);
+    }
+    let rest = name.map_or_else(|| "?limit=1000".to_owned(), |name| format!("/{}", escape(name)));
+    for mut body in
+        nodes::get_from_others(caller, format!("/api/v1/tenants/{}/connectors{rest}", escape(tenant))).await
+    {
+        let items = if name.is_some() { json!([body]) } else { body["items"].take() };
+        for other in serde_json::from_value::<Vec<ConnectorView>>(items).unwrap_or_default() {
+            match all.get_mut(&other.name) {
+                Some(own) => own.merge(other),
+                None => drop(all.insert(other.name.clone(), other)),
+            }
+        }
+    }
+    for entry in drops::of(&caller.admin, tenant, id).await?.entries {
+        if let Some(view) =
+            all.values_mut().find(|view| view.client_id == entry.client && entry.role == "receiver")
+        {
+            view.dropped += entry.count;
+        }
+    }
+    Ok(all)
+}
+
+/// The messages that a connector has yet to deliver, on whichever edge it runs.
+pub(super) async fn backlog_of(caller: &Caller, tenant: &str, name: &str) -> Result<Option<u64>, Problem> {
+    Ok(one(caller, tenant, name, false).await?.backlog)
+}
+
+async fn one(caller: &Caller, tenant: &str, name: &str, forwarded: bool) -> Result<ConnectorView, Problem> {
+    views(caller, tenant, Some(name), forwarded)
+        .await?
+        .remove(name)
+        .ok_or_else(|| Problem::missing("connector"))
+}
+
+/// Lists a tenant's connectors with their state.
+#[utoipa::path(get, path = "/api/v1/tenants/{tenant}/connectors", tag = "connectors",
+    params(("tenant" = String, Path, description = "The tenant"), Part),
+    responses((status = 200, body = Page<ConnectorView>), (status = "4XX", body = Problem)))]
+async fn list_connectors(
+    caller: Caller,
+    Names(tenant): Names<String>,
+    Params(part): Params<Part>,
+    forwarded: Option<Extension<nodes::Forwarded>>,
+) -> Result<Response, Problem> {
+    let all = views(&caller, &tenant, None, forwarded.is_some()).await?;
+    Ok(answer(200, &page_of(all.into_iter(), &part)?))
+}
+
+/// Shows a connector with its state.
+#[utoipa::path(get, path = "/api/v1/tenants/{tenant}/connectors/{name}", tag = "connectors",
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector")),
+    responses((status = 200, body = ConnectorView), (status = "4XX", body = Problem)))]
+async fn read_connector(
+    caller: Caller,
+    Names((tenant, name)): Names<(String, String)>,
+    forwarded: Option<Extension<nodes::Forwarded>>,
+) -> Result<Response, Problem> {
+    let view = one(&caller, &tenant, &name, forwarded.is_some()).await?;
+    Ok(answer_of(200, view.revision, &view))
+}
+
+fn may_change(caller: &Caller, tenant: &str, name: &str) -> Result<(), Problem> {
+    if is_of_file(&caller.admin, tenant, name) {
+        let file = caller.admin.control.file_for(caller.reader());
+        return Err(Problem::of_file(
+            "this connector",
+            &format!("[tenant.{tenant}.connector.{name}]"),
+            file.as_deref(),
+        ));
+    }
+    Ok(())
+}
+
+pub(super) fn check_name(caller: &Caller, tenant: &str, name: &str) -> Result<(), Problem> {
+    may_change(caller, tenant, name)?;
+    if !is_valid_name(name) {
+        return Err(Problem::invalid(
+            "a connector's name is 1 to 64 of A-Z, a-z, 0-9, _ and -",
+            "choose another name",
+        )
+        .at("name"));
+    }
+    Ok(())
+}
+
+/// Applies `connectors.allow`.
+pub(super) async fn check_destinations(caller: &Caller, object: &ConnectorObject) -> Result<(), Problem> {
+    if let Ok(target) = object.target(&caller.admin.control.config()).map(Arc::new)
+        && !object.trusted
+        && target.connector.keys.enabled
+    {
+        for address in target.connector.addresses.iter().chain(&target.connector.token_endpoint) {
+            target.reach.resolve(&address.host, address.port).await.map_err(|failure| {
+                let what = format!("{}: {failure}", address.authority());
+                Problem::new(422, "destination", what, "check the URL, or ask the operator to allow it")
+                    .at("url")
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn invalid_key(key: &str, what: String, hint: &str) -> Problem {
+    let field = ConnectorKeys::KEYS.iter().map(|known| known.name).find(|known| *known == key);
+    Problem { field, ..Problem::invalid(what, hint) }
+}
+
+pub(super) fn invalid_settings(errors: &ConfigErrors, tenant: &str, name: &str) -> Problem {
+    let (key, what) = describe_errors(errors, &format!("tenant.{tenant}.connector.{name}."));
+    let page =
+        if ["where", "fields", "tags", "columns"].contains(&key) { "expressions" } else { "connectors" };
+    invalid_key(key, what, &format!("correct the settings; docs/{page}.md describes them"))
+}
+
+/// The settings after a change. With `merge`, keys that it omits stay.
+pub(super) fn changed(former: &Settings, change: Settings, merge: bool) -> Result<Settings, Problem> {
+    let mut settings = former.clone();
+    settings.retain(|key, _| merge || is_secret(key));
+    for (key, value) in change {
+        match value {
+            Value::Null => drop(settings.remove(&key)),
+            value if is_secret(&key) && (value == HIDDEN || value == json!([HIDDEN])) => {
+                if !former.contains_key(&key) {
+                    let what = format!("{HIDDEN} stands for a stored secret, but {key} has no stored value");
+                    return Err(invalid_key(&key, what, "send the secret itself, or leave the key out"));
+                }
+            }
+            value => drop(settings.insert(key, value)),
+        }
+    }
+    Ok(settings)
+}
+
+/// Checks the change and returns the object to store.
+pub(super) fn prepare(
+    caller: &Caller,
+    (tenant, name): (String, String),
+    change: Settings,
+    merge: bool,
+    trusted: Option<bool>,
+) -> Result<ConnectorObject, Problem> {
+    let (admin, config) = (&caller.admin, caller.admin.control.config());
+    let stored = admin
+        .state()
+        .get::<ConnectorObject>(&[&tenant, &name])
+        .map(|stored| (stored.revision, stored.value.clone()));
+    // Before validation, which would judge a stale change against settings that its sender has not seen.
+    caller.check_match(stored.as_ref().map_or(0, |(revision, _)| *revision))?;
+    let former = stored.map(|(_, former)| former);
+    if former.is_none() {
+        if merge {
+            return Err(Problem::missing("connector"));
+        }
+        if caller.tenant.is_some()
+            && admin.state().of_tenant::<ConnectorObject>(&tenant).count()
+                >= config.connector_limits.max_per_tenant
+        {
+            return Err(Problem::invalid(
+                "this tenant has reached connectors.max_per_tenant",
+                "delete a connector first",
+            ));
+        }
+    }
+    let sent: Vec<String> = change
+        .iter()
+        .filter(|(_, value)| **value != HIDDEN && **value != json!([HIDDEN]))
+        .map(|(key, _)| key.clone())
+        .collect();
+    let settings =
+        changed(former.as_ref().map_or(&Settings::new(), |former| &former.settings), change, merge)?;
+    if json!(settings).to_string().len() > MAX_SETTINGS_BYTES {
+        return Err(Problem::invalid("the settings exceed 128 KiB", "use fewer routes or certificates"));
+    }
+    let mut object =
+        ConnectorObject { tenant, name, settings, trusted: trusted.unwrap_or(caller.tenant.is_none()) };
+    let target =
+        object.target(&config).map_err(|errors| invalid_settings(&errors, &object.tenant, &object.name))?;
+    target.check().map_err(|failure| {
+        let what = failure.to_string();
+        invalid_key(what.split(':').next().unwrap_or_default(), what.clone(), "correct the settings")
+    })?;
+    let Some((former, before)) =
+        former.and_then(|former| former.target(&config).ok().map(|target| (former, target)))
+    else {
+        return Ok(object);
+    };
+    let destination = |target: &Target| {
+        (
+            target.connector.addresses.clone(),
+            target.connector.keys.ca.clone(),
+            target.connector.keys.verify_host,
+            target.connector.keys.tls_allow.clone(),
+            target.connector.token_endpoint.clone(),
+        )
+    };
+    if destination(&before) == destination(&target) {
+        // Pausing a tenant's connector must not lift its restrictions, nor must editing the operator's add them.
+        object.trusted = trusted.unwrap_or(former.trusted);
+    } else if let Some(key) = object.settings.keys().find(|key| is_secret(key) && !sent.contains(key)) {
+        // Otherwise a secret could be read by pointing the connector at one's own server.
+        return Err(invalid_key(
+            key,
+            format!("the target changes, so the stored value of {key} is not reused"),
+            "send it again, or remove it: with null in the API, or with KEY= on the command line",
+        ));
+    }
+    Ok(object)
+}
+
+pub(super) async fn write(
+    caller: Caller,
+    (tenant, name): (String, String),
+    change: Settings,
+    merge: bool,
+    trusted: Option<bool>,
+) -> Result<Response, Problem> {
+    caller.tenant(&tenant)?;
+    check_name(&caller, &tenant, &name)?;
+    // Outside the change, because a name lookup can take long.
+    let object = prepare(&caller, (tenant.clone(), name.clone()), change.clone(), merge, trusted)?;
+    check_destinations(&caller, &object).await?;
+    let sent: BTreeSet<String> = change.keys().cloned().collect();
+    let names = (tenant.clone(), name.clone());
+    let stored = caller.requester().change(|admin| async move {
+        caller.tenant(&names.0)?;
+        let former =
+            admin.state().get::<ConnectorObject>(&[&names.0, &names.1]).map(|stored| stored.value.clone());
+        let object = prepare(&caller, names, change, merge, trusted)?;
+        let revision = caller.store(&admin, object.clone()).await?;
+        Ok((caller, Replaced { former, object, revision }))
+    });
+    let (caller, replaced) = stored.await?;
+    let removed = replaced.former.iter().flat_map(|former| former.settings.keys());
+    let removed = removed.filter(|key| !replaced.object.settings.contains_key(*key) && !sent.contains(*key));
+    let warnings = Vec::from_iter(removed.map(|key| removed_by_put(key)));
+    replaced.activate_or_undo(&caller).await?;
+    let view = ConnectorView { warnings, ..one(&caller, &tenant, &name, false).await? };
+    Ok(answer_of(200, view.revision, &view))
+}
+
+/// A stored change of a connector.
+struct Replaced {
+    former: Option<ConnectorObject>,
+    object: ConnectorObject,
+    revision: u64,
+}
+
+impl Replaced {
+    /// Whether the change leaves the connector disabled and needs no further subscription.
+    fn is_pause(&self, config: &Config) -> bool {
+        let connector = |object: &ConnectorObject| Some(object.target(config).ok()?.connector);
+        self.former.as_ref().and_then(connector).zip(connector(&self.object)).is_some_and(|(old, new)| {
+            !new.keys.enabled && old.routes == new.routes && old.events == new.events
+        })
+    }
+
+    async fn activate_or_undo(self, caller: &Caller) -> Result<(), Problem> {
+        let (admin, name) = (&caller.admin, (self.object.tenant.clone(), self.object.name.clone()));
+        match activate(admin, &name, self.revision).await {
+            Ok(()) => Ok(()),
+            // It must be possible to disable a connector that cannot start.
+            Err(_) if self.is_pause(&admin.control.config()) => Ok(()),
+            Err(error @ ActivationError::TimedOut) => Err(Problem::new(
+                503,
+                "slow",
+                format!("the connector is stored, but {error}"),
+                "check its state, and repeat the request before you rely on it",
+            )),
+            Err(ActivationError::Refused { error, new_session }) => {
+                let what = match self.undo(caller, new_session).await {
+                    Ok(()) => format!("change not applied: {error}"),
+                    Err(problem) => format!("{error}; undoing the change failed: {}", problem.what),
+                };
+                let hint = "check the node rules, and the tenant's limits on sessions and subscriptions";
+                Err(Problem::new(409, "not_started", what, hint))
+            }
+        }
+    }
+
+    async fn undo(self, caller: &Caller, new_session: bool) -> Result<(), Problem> {
+        let (Replaced { former, object, revision }, who) = (self, caller.who.clone());
+        let tenant = caller.tenant(&object.tenant)?;
+        let undo = |admin: Arc<Admin>| async move {
+            let names = [&*object.tenant, &*object.name];
+            let current = admin.state().get::<ConnectorObject>(&names).map(|stored| stored.revision);
+            if current != Some(revision) {
+                return Err(Problem::overtaken());
+            }
+            let (mut batch, discard) = (admin.batch(&who), former.is_none() && new_session);
+            match former {
+                Some(former) => batch.put(&admin.state(), former)?,
+                None => batch.delete(&object),
+            }
+            admin.commit(batch).await?;
+            if discard { discard_backlog(&admin, tenant, &object.name).await } else { Ok(()) }
+        };
+        caller.requester().change(undo).await
+    }
+}
+
+async fn discard_backlog(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), Problem> {
+    discard_session(admin, tenant, name).await.map_err(|error| {
+        let what = format!("the connector was deleted, but its backlog was not: {error}");
+        Problem::new(503, "backlog_left", what, format!("delete the session {}", client_id(name)))
+    })
+}
+
+/// Creates or replaces a connector. It gets every matching message that is published after the response. If it cannot
+/// subscribe, the request fails and changes nothing.
+#[utoipa::path(put, path = "/api/v1/tenants/{tenant}/connectors/{name}", tag = "connectors", request_body = ConnectorSettings,
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector")),
+    responses((status = 200, body = ConnectorView), (status = "4XX", body = Problem)))]
+async fn put_connector(
+    caller: Caller,
+    Names(names): Names<(String, String)>,
+    Body(new): Body<ConnectorSettings>,
+) -> Result<Response, Problem> {
+    write(caller, names, new.settings, false, None).await
+}
+
+/// Changes some of a connector's settings.
+#[utoipa::path(patch, path = "/api/v1/tenants/{tenant}/connectors/{name}", tag = "connectors", request_body = ConnectorSettings,
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector")),
+    responses((status = 200, body = ConnectorView), (status = "4XX", body = Problem)))]
+async fn patch_connector(
+    caller: Caller,
+    Names(names): Names<(String, String)>,
+    Body(new): Body<ConnectorSettings>,
+) -> Result<Response, Problem> {
+    write(caller, names, new.settings, true, None).await
+}
+
+/// Deletes a connector with its backlog and dead letters.
+#[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/connectors/{name}", tag = "connectors",
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector")),
+    responses((status = 204), (status = "4XX", body = Problem)))]
+pub(super) async fn delete_connector(
+    caller: Caller,
+    Names((tenant, name)): Names<(String, String)>,
+) -> Result<Response, Problem> {
+    let id = caller.tenant(&tenant)?;
+    may_change(&caller, &tenant, &name)?;
+    let own = name.clone();
+    let discard = move |admin: Arc<Admin>| async move { discard_backlog(&admin, id, &own).await };
+    caller.delete::<ConnectorObject, _>("connector", &[&tenant, &name], |_, _| Ok(()), discard).await
+}
+
+/// Connects to each of a connector's addresses and logs in, without sending a message. For a webhook it checks only TCP
+/// and TLS, and for PostgreSQL also the table, its columns and its unique key. A connected bridge is reported as working, because a second login would take its session over.
+#[utoipa::path(post, path = "/api/v1/tenants/{tenant}/connectors/{name}/test", tag = "connectors",
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector")),
+    responses((status = 200, body = ConnectorTest), (status = "4XX", body = Problem)))]
+async fn test_connector(
+    caller: Caller,
+    Names((tenant, name)): Names<(String, String)>,
+) -> Result<Response, Problem> {
+    let view = one(&caller, &tenant, &name, false).await?;
+    let found = caller.admin.connectors.list(|(of, own)| *of == tenant && *own == name).pop();
+    let (target, _) = found.ok_or_else(|| Problem::missing("connector on this edge"))?;
+    let outcomes = if target.connector.kind == ConnectorType::Mqtt && view.state == State::Connected {
+        Vec::new()
+    } else {
+        target.test(caller.admin.connectors.account(&caller.admin, &tenant, Arc::default())).await
+    };
+    let addresses = outcomes.into_iter().map(|(address, outcome)| AddressTest {
+        address,
+        error: outcome.err().map(|failure| failure.to_string()),
+    });
+    let addresses = Vec::from_iter(addresses);
+    Ok(answer(200, &ConnectorTest { ok: addresses.iter().all(|address| address.error.is_none()), addresses }))
+}

@@ -1,0 +1,170 @@
+//! Routes that list, resend and delete a connector's dead letters.
+
+use super::origin::OriginView;
+use super::wire::{Caller, Names, Page, Params, answer, escape};
+use super::{Routes, nodes, sessions};
+use axum::Extension;
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use mast_admin::connectors::dead_letters::{self, Fate, collector_id};
+use mast_base::model::problem::Problem;
+use mast_core::ask::inspect::{Inspected, Inspection};
+use mast_core::ask::{Answer, Ask};
+use mast_core::connector::DeadLetter;
+use mast_core::ids::TenantId;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+/// Payloads are cut to this size.
+const MAX_PAYLOAD: usize = 4096;
+
+#[derive(Serialize, Deserialize, ToSchema)]
+struct DeadLetterView {
+    /// The message's ID, which it keeps when it is sent again. Null if it had QoS 0.
+    id: Option<String>,
+    /// When it was rejected, in milliseconds since the epoch.
+    time: u64,
+    topic: String,
+    reason: String,
+    /// The size of the whole payload.
+    size: usize,
+    /// The first 4 KiB, in base64.
+    payload: String,
+    /// Null if the message was stored without one.
+    origin: Option<OriginView>,
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct Oldest {
+    /// Only this many of the oldest.
+    count: Option<u64>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct DeadLettersTaken {
+    /// The dead letters that were sent again or deleted.
+    count: u64,
+    /// Those for which there was no time. Repeat the request for them.
+    remaining: u64,
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(list_dead_letters, delete_dead_letters)).routes(routes!(resend_dead_letters))
+}
+
+fn tenant_of(caller: &Caller, tenant: &str, name: &str) -> Result<TenantId, Problem> {
+    let id = caller.tenant(tenant)?;
+    let found = caller.admin.connectors.list(|(of, own)| of == tenant && own == name);
+    if found.is_empty() { Err(Problem::missing("connector")) } else { Ok(id) }
+}
+
+/// The oldest dead letters and their total, if this node holds the collecting session.
+async fn local(
+    caller: &Caller,
+    tenant: TenantId,
+    name: &str,
+) -> Result<Option<(Vec<DeadLetterView>, u64)>, Problem> {
+    let client = collector_id(name);
+    let ask = Ask::Inspect(Inspection::Queue { tenant, client: client.as_str().into() });
+    let messages = match caller.admin.ask_of(tenant, &client, ask).await.map_err(|_| Problem::slow())?.0 {
+        Answer::Inspected(Inspected::Queue(messages)) => messages,
+        Answer::Busy | Answer::Failed(_) => return Err(Problem::slow()),
+        _ => return Ok(None),
+    };
+    let views = messages.iter().filter_map(|(message, _)| {
+        let (letter, size) = (DeadLetter::of(message)?, message.payload().len());
+        Some(DeadLetterView {
+            id: letter.id.map(|id| format!("{id:032x}")),
+            time: letter.time.0,
+            topic: letter.topic.to_owned(),
+            reason: letter.reason.to_owned(),
+            size,
+            origin: letter.origin.map(OriginView::from),
+            payload: STANDARD.encode(&message.payload()[..size.min(MAX_PAYLOAD)]),
+        })
+    });
+    let session = sessions::one(&caller.admin, tenant, &client).await?;
+    Ok(Some((views.collect(), u64::from(session.queued) + u64::from(session.inflight))))
+}
+
+/// Like [`local`], on any edge.
+async fn anywhere(
+    caller: &Caller,
+    (tenant, name): (&str, &str),
+    id: TenantId,
+) -> Result<(Vec<DeadLetterView>, u64), Problem> {
+    if let Some(found) = local(caller, id, name).await? {
+        return Ok(found);
+    }
+    let uri = format!("/api/v1/tenants/{}/connectors/{}/dead-letters", escape(tenant), escape(name));
+    let pages = nodes::get_from_others(caller, uri).await.into_iter();
+    let pages = pages.filter_map(|mut page| {
+        Some((serde_json::from_value(page["items"].take()).ok()?, page["total"].as_u64()?))
+    });
+    Ok(pages.max_by_key(|(_, total)| *total).unwrap_or_default())
+}
+
+/// Shows the oldest 100 of a connector's dead letters, and their number.
+#[utoipa::path(get, path = "/api/v1/tenants/{tenant}/connectors/{name}/dead-letters", tag = "connectors",
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector")),
+    responses((status = 200, body = Page<DeadLetterView>), (status = "4XX", body = Problem)))]
+async fn list_dead_letters(
+    caller: Caller,
+    Names((tenant, name)): Names<(String, String)>,
+    forwarded: Option<Extension<nodes::Forwarded>>,
+) -> Result<Response, Problem> {
+    let id = tenant_of(&caller, &tenant, &name)?;
+    let (items, total) = match forwarded {
+        Some(_) => local(&caller, id, &name).await?.unwrap_or_default(),
+        None => anywhere(&caller, (&tenant, &name), id).await?,
+    };
+    Ok(answer(200, &Page { items, next: None, total: Some(total as _) }))
+}
+
+async fn take(
+    caller: Caller,
+    (tenant, name): (String, String),
+    oldest: Oldest,
+    fate: Fate,
+) -> Result<Response, Problem> {
+    let id = tenant_of(&caller, &tenant, &name)?;
+    let wanted = anywhere(&caller, (&tenant, &name), id).await?.1.min(oldest.count.unwrap_or(u64::MAX));
+    if wanted == 0 {
+        return Ok(answer(200, &DeadLettersTaken { count: 0, remaining: 0 }));
+    }
+    let action = if fate == Fate::Resend { "resend" } else { "purge" };
+    sessions::note(&caller, action, &tenant, &collector_id(&name)).await?;
+    let (count, remaining) =
+        dead_letters::take(&caller.admin, (id, &name), wanted, fate).await.map_err(|error| {
+            Problem::new(503, "interrupted", error.to_string(), "the other dead letters are kept; try again")
+        })?;
+    Ok(answer(200, &DeadLettersTaken { count, remaining }))
+}
+
+/// Returns a connector's dead letters to the end of its backlog, oldest first.
+#[utoipa::path(post, path = "/api/v1/tenants/{tenant}/connectors/{name}/dead-letters/resend", tag = "connectors",
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector"), Oldest),
+    responses((status = 200, body = DeadLettersTaken), (status = "4XX", body = Problem)))]
+async fn resend_dead_letters(
+    caller: Caller,
+    Names(names): Names<(String, String)>,
+    Params(oldest): Params<Oldest>,
+) -> Result<Response, Problem> {
+    take(caller, names, oldest, Fate::Resend).await
+}
+
+/// Deletes a connector's dead letters, oldest first.
+#[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/connectors/{name}/dead-letters", tag = "connectors",
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector"), Oldest),
+    responses((status = 200, body = DeadLettersTaken), (status = "4XX", body = Problem)))]
+async fn delete_dead_letters(
+    caller: Caller,
+    Names(names): Names<(String, String)>,
+    Params(oldest): Params<Oldest>,
+) -> Result<Response, Problem> {
+    take(caller, names, oldest, Fate::Delete).await
+}

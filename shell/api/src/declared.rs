@@ -1,0 +1,102 @@
+//! The steps that the routes for groups and streams share.
+
+use super::change::describe_errors;
+use super::wire::Caller;
+use mast_admin::declared::{self, Declaration};
+use mast_admin::state::Stored;
+use mast_base::model::problem::Problem;
+use mast_config::declared::{GroupKeys, StreamKeys};
+use mast_config::given::Settings;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DeclaredSettings {
+    /// The keys of the section in the configuration file. `null` restores a key's default.
+    pub settings: BTreeMap<String, Value>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct DeclarationView {
+    name: String,
+    /// `file`: the configuration sets it. `store`: this API does.
+    pub owner: &'static str,
+    /// All keys, including those that have their default.
+    pub settings: BTreeMap<String, Value>,
+    pub revision: u64,
+}
+
+impl DeclarationView {
+    pub fn of<T: Declaration>(caller: &Caller, stored: &Stored<T>) -> DeclarationView {
+        let mut name = stored.value.name();
+        let owner = if T::is_of_file(&caller.admin.control.config(), &name) { "file" } else { "store" };
+        DeclarationView {
+            name: name.pop().unwrap_or_default(),
+            owner,
+            settings: stored.value.settings(),
+            revision: stored.revision,
+        }
+    }
+}
+
+pub(super) fn find<T: Declaration>(caller: &Caller, tenant: &str, name: &str) -> Result<Stored<T>, Problem> {
+    caller.tenant(tenant)?;
+    caller.admin.state().get::<T>(&[tenant, name]).cloned().ok_or_else(|| Problem::missing(T::KIND))
+}
+
+pub(super) fn may_change<T: Declaration>(caller: &Caller, tenant: &str, name: &str) -> Result<(), Problem> {
+    let (kind, control) = (T::KIND, &caller.admin.control);
+    if T::is_of_file(&control.config(), &[tenant.to_owned(), name.to_owned()]) {
+        let (key, file) = (format!("[tenant.{tenant}.{kind}.{name}]"), control.file_for(caller.reader()));
+        return Err(Problem::of_file(&format!("this {kind}"), &key, file.as_deref()));
+    }
+    Ok(())
+}
+
+fn parse<T: Declaration>(tenant: &str, name: &str, settings: &Settings) -> Result<T, Problem> {
+    T::parse(tenant, name, settings).map_err(|errors| {
+        let (key, what) = describe_errors(&errors, &format!("tenant.{tenant}.{}.{name}.", T::KIND));
+        let field = GroupKeys::KEYS
+            .iter()
+            .chain(StreamKeys::KEYS)
+            .map(|known| known.name)
+            .chain(["name"])
+            .find(|known| *known == key);
+        Problem {
+            field,
+            ..Problem::invalid(what, "correct the settings; docs/configuration.md describes them")
+        }
+    })
+}
+
+/// Creates or replaces an object. With `merge`, it must exist, and the keys that the request omits stay.
+pub(super) async fn write<T: Declaration>(
+    caller: Caller,
+    (tenant, name): (String, String),
+    change: DeclaredSettings,
+    merge: bool,
+) -> Result<(Caller, Stored<T>), Problem> {
+    caller.tenant(&tenant)?;
+    may_change::<T>(&caller, &tenant, &name)?;
+    let stored = caller.requester().change(|admin| async move {
+        caller.tenant(&tenant)?;
+        let former = admin.state().get::<T>(&[&tenant, &name]).cloned();
+        caller.check_match(former.as_ref().map_or(0, |former| former.revision))?;
+        let mut settings = match &former {
+            Some(former) if merge => former.value.settings(),
+            None if merge => return Err(Problem::missing(T::KIND)),
+            _ => Settings::new(),
+        };
+        settings.extend(change.settings);
+        settings.retain(|_, value| !value.is_null());
+        let (value, revision) =
+            declared::store(&admin, &caller.who, parse::<T>(&tenant, &name, &settings)?).await?;
+        Ok((caller, Stored { value, revision }, former.is_none()))
+    });
+    let (caller, stored, is_new) = stored.await?;
+    declared::start_or_undo(&caller.admin, stored.value.clone(), is_new).await?;
+    Ok((caller, stored))
+}

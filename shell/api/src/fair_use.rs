@@ -1,0 +1,62 @@
+//! Charges requests, their bodies and WebSockets to the caller's tenant. A global caller is never refused.
+
+use super::nodes::Forwarded;
+use super::wire::{self, AdminHandle};
+use axum::body::{Body, HttpBody};
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use http_body_util::{BodyExt, Limited};
+use mast_base::model::problem::Problem;
+use mast_obs::http_slots::Slot;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The largest body without a token or login. Only logins and token resets read one.
+const MAX_ANONYMOUS_BODY: usize = 64 << 10;
+/// How long the body of a refused request is read. A client that is still sending would see a reset in place of the error.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The middleware. Only an authenticated request protects its connection from being replaced by a new one.
+pub(super) async fn charge(State(handle): State<AdminHandle>, mut request: Request, next: Next) -> Response {
+    // The edge that received it has charged it.
+    if request.extensions().get::<Forwarded>().is_some() {
+        return next.run(request).await;
+    }
+    let Ok(wire::Caller { admin, tenant, .. }) = wire::caller(&handle, request.headers()) else {
+        return run_anonymous(&handle, request, next).await;
+    };
+    let charges =
+        tenant.map(|tenant| admin.request_pools.charge_request(&tenant, request.body().size_hint().upper()));
+    let charges = match charges.transpose() {
+        Ok(charges) => charges.map(Arc::new),
+        Err(problem) => return refuse(problem, request.into_body()).await,
+    };
+    if let Some(charges) = &charges {
+        request.extensions_mut().insert(Arc::clone(charges));
+    }
+    if let Some(slot) = request.extensions().get::<Slot>() {
+        slot.protect();
+    }
+    next.run(request).await
+}
+
+async fn run_anonymous(handle: &AdminHandle, request: Request, next: Next) -> Response {
+    let max_body = handle.load_full().map(|admin| admin.request_pools.max_body());
+    if max_body.is_some_and(|max_body| max_body <= MAX_ANONYMOUS_BODY as u64) {
+        return next.run(request).await;
+    }
+    let response = next.run(request.map(|body| Body::new(Limited::new(body, MAX_ANONYMOUS_BODY)))).await;
+    if response.status() != StatusCode::PAYLOAD_TOO_LARGE {
+        return response;
+    }
+    let what = format!("without a token or login, a body is limited to {} KiB", MAX_ANONYMOUS_BODY >> 10);
+    Problem::new(413, "body_too_large", what, "send less").into_response()
+}
+
+async fn refuse(problem: Problem, mut body: Body) -> Response {
+    let discard = async { while let Some(Ok(_)) = body.frame().await {} };
+    tokio::time::timeout(DISCARD_TIMEOUT, discard).await.unwrap_or_default();
+    ([("retry-after", "1")], problem).into_response()
+}

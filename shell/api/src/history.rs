@@ -1,0 +1,262 @@
+//! The route that reads a stream's history.
+
+use super::Routes;
+use super::origin::OriginView;
+use super::queue::unreadable_log;
+use super::retained::PROTOCOL_LIMITS;
+use super::wire::{Caller, Names, Params, answer, bad_cursor, page_size};
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use mast_admin::Admin;
+use mast_base::model::declared::StreamObject;
+use mast_base::model::problem::Problem;
+use mast_base::timestamp::rfc3339;
+use mast_core::ask::inspect::{HistoryPage, Inspected, Inspection};
+use mast_core::ask::{Answer, Ask};
+use mast_core::codec::{Place, Props};
+use mast_core::history::{Start, StartError, format_position, parse_time};
+use mast_core::ids::TenantId;
+use mast_core::message::Message;
+use mast_core::store::position::Position;
+use mast_core::time::Wall;
+use mast_core::topic;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::time::Duration;
+use tokio::time::Instant;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+/// How long a request looks for its first message before it returns an empty page.
+const MAX_SEARCH_TIME: Duration = Duration::from_secs(2);
+/// The log is not quite in the order of receive times, because edges have different clocks and links.
+const DISORDER_MS: u64 = 60_000;
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct HistoryQuery {
+    /// A topic or filter. One stream must hold all its topics.
+    filter: String,
+    /// An age such as `2h`, an ISO 8601 time, epoch milliseconds, a position or `earliest`, the default.
+    since: Option<String>,
+    /// An age or a time. Later messages are left out. Default: the time of the first page's request.
+    until: Option<String>,
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+    /// `next` of the previous page. It replaces `since` and `until`.
+    after: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct HistoryView {
+    /// Oldest first. A page can be short or empty although `next` is set.
+    items: Vec<StoredMessage>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+    /// On the last page of a request without `until`: a later read or a `$since` subscription can continue from here.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    position: Option<String>,
+    /// The history is complete from this time on, in milliseconds since the epoch.
+    begins: u64,
+    /// Messages were asked for that are older than the history, or that were evicted during the read.
+    incomplete: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+struct StoredMessage {
+    topic: String,
+    qos: u8,
+    /// In base64.
+    payload: String,
+    content_type: Option<String>,
+    /// Each as a name and a value.
+    user_properties: Vec<Vec<String>>,
+    origin: Option<OriginView>,
+}
+
+impl StoredMessage {
+    fn of(message: &Message) -> StoredMessage {
+        let props = Props::parse(message.props(), Place::Publish).unwrap_or(Props::EMPTY);
+        StoredMessage {
+            topic: message.topic().to_owned(),
+            qos: message.qos as u8,
+            payload: STANDARD.encode(message.payload()),
+            content_type: props.content_type().map(str::to_owned),
+            user_properties: props
+                .user_properties()
+                .map(|(name, value)| vec![name.to_owned(), value.to_owned()])
+                .collect(),
+            origin: message.origin().map(OriginView::from),
+        }
+    }
+}
+
+/// A read of a range of time, which can continue in another request.
+pub(super) struct Cursor {
+    since: Wall,
+    until: Wall,
+    /// The read ends at the end of the log or with the first page that goes beyond this time.
+    stop: Wall,
+    after: Position,
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}-{}-{}", self.since.0, self.until.0, self.stop.0, format_position(&self.after))
+    }
+}
+
+impl Cursor {
+    /// From the start of the history.
+    pub fn new(since: Wall, until: Wall) -> Cursor {
+        Cursor { since, until, stop: Wall(until.0.saturating_add(DISORDER_MS)), after: Position::start() }
+    }
+
+    /// The same range of time, to be read from the start again.
+    pub fn restarted(&self) -> Cursor {
+        Cursor::new(self.since, self.until)
+    }
+
+    pub fn parse(text: &str) -> Result<Cursor, Problem> {
+        let mut parts = text.splitn(4, '-');
+        let mut time = || parts.next()?.parse().ok().map(Wall);
+        let times = time().zip(time()).zip(time());
+        match (times, Start::parse(parts.next().unwrap_or_default(), Wall(0))) {
+            (Some(((since, until), stop)), Ok(Start::After(after))) => {
+                Ok(Cursor { since, until, stop, after })
+            }
+            _ => Err(bad_cursor()),
+        }
+    }
+
+    /// Reads at most `max` messages. `is_last` is set at the end of the range.
+    pub async fn read(
+        &mut self,
+        admin: &Admin,
+        tenant: TenantId,
+        filter: &str,
+        max: usize,
+    ) -> Result<HistoryPage, Problem> {
+        let (filter, after, since, max) = (filter.into(), self.after.clone(), self.since, max as u32);
+        let request = Ask::Inspect(Inspection::History { tenant, filter, after, since, max });
+        let Answer::Inspected(Inspected::History(mut page)) =
+            admin.shard_rpc().ask_home(tenant, request).await.map_err(|_| Problem::slow())?.0
+        else {
+            return Err(unreadable_log());
+        };
+        let is_after =
+            |message: &Message, time: Wall| message.origin().is_some_and(|origin| origin.time > time);
+        page.is_last |= page.messages.first().is_some_and(|first| is_after(first, self.stop));
+        page.messages.retain(|message| !is_after(message, self.until));
+        // A read from the start expects that older messages are gone.
+        page.has_gap &= self.after != Position::start();
+        self.after = page.upto.clone();
+        Ok(page)
+    }
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(read_history))
+}
+
+/// The stream that holds all topics of a filter.
+pub(super) fn stream_of(admin: &Admin, tenant: &str, filter: &str) -> Result<StreamObject, Problem> {
+    let state = admin.state();
+    let found =
+        state.of_tenant::<StreamObject>(tenant).find(|stream| topic::covers(&stream.value.filter, filter));
+    found.map(|stream| stream.value.clone()).ok_or_else(|| no_stream(tenant, filter))
+}
+
+pub(super) fn no_stream(tenant: &str, filter: &str) -> Problem {
+    let hint = "`mast stream list` shows the streams; a new one keeps messages from its creation on";
+    Problem::new(409, "no_stream", format!("no stream of tenant {tenant} holds all topics of {filter}"), hint)
+}
+
+/// The time from which a stream's history is complete.
+pub(super) fn oldest(admin: &Admin, stream: &StreamObject) -> Wall {
+    admin.intake.policy_of(stream).start(Wall(admin.now()))
+}
+
+fn invalid_start(field: &'static str, text: &str, error: StartError) -> Problem {
+    Problem::invalid(format!("invalid {field} `{}`: {error}", text.escape_debug()), "see docs/history.md")
+        .at(field)
+}
+
+/// The time to which a rewind goes. One before the history is refused, because the result would have a gap.
+pub(super) fn rewind_time(admin: &Admin, text: &str, oldest: Wall) -> Result<Wall, Problem> {
+    match Start::parse(text, Wall(admin.now())).map_err(|error| invalid_start("to", text, error))? {
+        Start::Earliest => Ok(oldest),
+        Start::Time(time) if time >= oldest => Ok(time),
+        Start::Time(_) => {
+            let what = format!("the history begins only at {}", rfc3339(oldest.0));
+            Err(Problem::new(409, "too_old", what, "choose a later time, or `earliest`").at("to"))
+        }
+        _ => Err(Problem::invalid(
+            "a rewind needs a time, not a position",
+            "give an age, a time or `earliest`",
+        )
+        .at("to")),
+    }
+}
+
+/// The cursor of a first page, and whether its start is older than the history.
+fn first_cursor(query: &HistoryQuery, oldest: Wall, now: Wall) -> Result<(Cursor, bool), Problem> {
+    let mut cursor = match query.until.as_deref() {
+        Some(text) => Cursor::new(
+            oldest,
+            parse_time(text, now).ok_or_else(|| invalid_start("until", text, StartError::Malformed))?,
+        ),
+        // Nothing that was read is left out, so that the final position has no gap.
+        None => Cursor { since: oldest, until: Wall(u64::MAX), stop: now, after: Position::start() },
+    };
+    let text = query.since.as_deref().unwrap_or("earliest");
+    match Start::parse(text, now).map_err(|error| invalid_start("since", text, error))? {
+        Start::Time(time) if time > cursor.until => {
+            return Err(Problem::invalid("`since` is later than `until`", "swap the two times").at("since"));
+        }
+        Start::Time(time) if time < oldest => return Ok((cursor, true)),
+        Start::Time(time) => cursor.since = time,
+        Start::After(position) => (cursor.since, cursor.after) = (Wall(0), position),
+        _ => {}
+    }
+    Ok((cursor, false))
+}
+
+/// Reads the messages that a stream holds for a topic or filter. Expired messages are left out.
+#[utoipa::path(get, path = "/api/v1/tenants/{tenant}/history", tag = "history",
+    params(("tenant" = String, Path, description = "The tenant"), HistoryQuery),
+    responses((status = 200, body = HistoryView), (status = "4XX", body = Problem)))]
+async fn read_history(
+    caller: Caller,
+    Names(tenant): Names<String>,
+    Params(query): Params<HistoryQuery>,
+) -> Result<Response, Problem> {
+    let (admin, id, size) = (&caller.admin, caller.tenant(&tenant)?, page_size(query.limit)?);
+    if let Err(error) = topic::check_filter(&query.filter, &PROTOCOL_LIMITS) {
+        return Err(Problem::invalid(format!("invalid filter: {}", error.why()), "use an MQTT topic filter")
+            .at("filter"));
+    }
+    let begins = oldest(admin, &stream_of(admin, &tenant, &query.filter)?);
+    let (mut cursor, mut incomplete) = match query.after.as_deref() {
+        Some(text) => (Cursor::parse(text)?, false),
+        None => first_cursor(&query, begins, Wall(admin.now()))?,
+    };
+    let deadline = Instant::now() + MAX_SEARCH_TIME;
+    let page = loop {
+        let page = cursor.read(admin, id, &query.filter, size).await?;
+        incomplete |= page.has_gap;
+        if page.is_last || !page.messages.is_empty() || Instant::now() >= deadline {
+            break page;
+        }
+    };
+    let view = HistoryView {
+        items: page.messages.iter().map(|message| StoredMessage::of(message)).collect(),
+        next: (!page.is_last).then(|| cursor.to_string()),
+        position: (page.is_last && cursor.until == Wall(u64::MAX)).then(|| format_position(&page.upto)),
+        begins: begins.0,
+        incomplete,
+    };
+    Ok(answer(200, &view))
+}

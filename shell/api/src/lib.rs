@@ -1,0 +1,222 @@
+//! The HTTP API under `/api/v1`. Apart from the login routes, every route needs a token or a login. A tenant's caller
+//! sees only that tenant; the objects of other tenants appear not to exist.
+//!
+//! This crate validates requests and formats responses. Stored objects change only through `mast-admin`.
+
+mod access;
+pub mod alarms;
+pub mod audit;
+pub mod authenticators;
+mod backup;
+pub mod bans;
+mod branding;
+mod busiest;
+pub mod change;
+mod clients;
+pub mod cluster;
+mod configured;
+mod confirm;
+mod connector_preview;
+mod connector_rewind;
+mod connectors;
+mod dead_letters;
+mod declared;
+mod devices;
+pub mod drops;
+pub mod explain;
+pub(crate) mod fair_use;
+mod groups;
+mod history;
+mod hosts;
+pub mod limits;
+pub mod listeners;
+mod login;
+pub mod logins;
+pub mod manifest;
+pub mod membership;
+mod memory_alarm;
+pub(crate) mod mqtt;
+pub mod nodes;
+mod operators;
+mod origin;
+mod overview;
+mod presence;
+mod publish;
+mod queue;
+mod ranking;
+pub mod recordings;
+mod released;
+mod reload;
+pub mod retained;
+pub mod rules;
+pub mod sessions;
+mod share_limits;
+mod streams;
+mod subscribers;
+mod tenant_identity;
+pub mod tenants;
+pub mod tokens;
+mod topics;
+mod traces;
+mod usage;
+mod usage_range;
+mod user_batch;
+mod user_csv;
+mod user_import;
+pub mod users;
+pub mod wire;
+mod write_back;
+
+use axum::Router;
+use axum::http::Method;
+use axum::response::Response;
+use axum::routing::{any, get};
+use mast_base::model::problem::Problem;
+use serde_json::Value;
+use std::sync::LazyLock;
+use utoipa::OpenApi;
+use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
+use utoipa_axum::router::OpenApiRouter;
+use wire::{AdminHandle, Caller, answer};
+
+/// The base of the OpenAPI document.
+#[derive(OpenApi)]
+#[openapi(
+    info(title = "mast administration", description = "Tenants, users, tokens, sessions, retained messages."),
+    modifiers(&Bearer),
+    security(("token" = [])),
+    components(schemas(Problem))
+)]
+struct Document;
+
+struct Bearer;
+
+impl utoipa::Modify for Bearer {
+    fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
+        let scheme = SecurityScheme::Http(HttpBuilder::new().scheme(HttpAuthScheme::Bearer).build());
+        document.components.get_or_insert_default().add_security_scheme("token", scheme);
+    }
+}
+
+/// Routes together with their OpenAPI description.
+type Routes = OpenApiRouter<AdminHandle>;
+
+/// Modules whose responses cover all edges take the handle for their middleware.
+fn routes(handle: &AdminHandle) -> Routes {
+    Routes::with_openapi(Document::openapi())
+        .merge(audit::routes())
+        .merge(authenticators::routes())
+        .merge(backup::routes())
+        .merge(bans::routes())
+        .merge(cluster::routes())
+        .merge(drops::routes())
+        .merge(explain::routes())
+        .merge(limits::routes(handle))
+        .merge(listeners::routes())
+        .merge(logins::routes(handle))
+        .merge(recordings::routes())
+        .merge(retained::routes())
+        .merge(rules::routes(handle))
+        .merge(sessions::routes(handle))
+        .merge(tenants::routes(handle))
+        .merge(tokens::routes())
+        .merge(users::routes())
+        .merge(branding::routes())
+        .merge(clients::routes(handle))
+        .merge(connectors::routes())
+        .merge(connector_preview::routes())
+        .merge(dead_letters::routes())
+        .merge(connector_rewind::routes())
+        .merge(groups::routes(handle))
+        .merge(history::routes())
+        .merge(streams::routes())
+        .merge(alarms::routes(handle))
+        .merge(busiest::routes(handle))
+        .merge(configured::routes())
+        .merge(devices::routes(handle))
+        .merge(presence::routes())
+        .merge(user_batch::routes())
+        .merge(manifest::routes())
+        .merge(hosts::routes())
+        .merge(tenant_identity::routes())
+        .merge(login::routes())
+        .merge(mqtt::routes())
+        .merge(operators::routes())
+        .merge(overview::routes(handle))
+        .merge(publish::routes())
+        .merge(queue::routes(handle))
+        .merge(reload::routes(handle))
+        .merge(subscribers::routes(handle))
+        .merge(topics::routes())
+        .merge(traces::routes(handle))
+        .merge(usage::routes())
+        .merge(user_import::routes())
+}
+
+/// The API's router, with its fallbacks and middleware.
+pub fn router(handle: AdminHandle) -> Router {
+    Router::from(routes(&handle))
+        .route("/api/v1/openapi.json", get(document))
+        .route("/api/{*rest}", any(|| async { no_such_path() }))
+        .method_not_allowed_fallback(|| async {
+            Problem::new(405, "method", "method not allowed for this path", "see /api/v1/openapi.json")
+        })
+        .layer(axum::middleware::from_fn_with_state(handle.clone(), confirm::on_all_edges))
+        .layer(axum::middleware::from_fn_with_state(handle.clone(), fair_use::charge))
+        .layer(axum::middleware::map_response(|response: Response| async {
+            ([("cache-control", "no-store"), ("x-content-type-options", "nosniff")], response)
+        }))
+        .with_state(handle)
+}
+
+fn no_such_path() -> Problem {
+    Problem::new(404, "no_such_path", "there is no such path", "see /api/v1/openapi.json")
+}
+
+async fn document(_caller: Caller) -> Response {
+    answer(200, &*DOCUMENT)
+}
+
+static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
+    let mut document = serde_json::json!(routes(&AdminHandle::default()).into_openapi());
+    let mut operations = Vec::new();
+    for (path, item) in document["paths"].as_object_mut().into_iter().flatten() {
+        for (method, operation) in item.as_object_mut().into_iter().flatten() {
+            operation["x-role"] =
+                serde_json::json!(access::required_role(&method.to_ascii_uppercase(), path));
+            operations.push(operation);
+        }
+    }
+    // An operation is named after its handler. Where modules share that name, the tag tells them apart.
+    let ids: Vec<Value> = operations.iter().map(|operation| operation["operationId"].clone()).collect();
+    for (operation, id) in
+        operations.into_iter().zip(&ids).filter(|(_, id)| ids.iter().filter(|other| other == id).count() > 1)
+    {
+        operation["operationId"] =
+            [&operation["tags"][0], id].map(|part| part.as_str().unwrap_or_default()).join("_").into();
+    }
+    document
+});
+
+/// The names of the query parameters that a route accepts.
+fn query_of(method: &Method, path: &str) -> Vec<&'static str> {
+    // HEAD has the same parameters as GET.
+    let method = if method == Method::HEAD { &Method::GET } else { method };
+    let operation = &DOCUMENT["paths"][path][method.as_str().to_ascii_lowercase()];
+    let parameters = operation["parameters"].as_array().into_iter().flatten();
+    parameters.filter(|one| one["in"] == "query").filter_map(|one| one["name"].as_str()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_openapi_document_lists_the_paths_and_requires_a_bearer_token() {
+        let text = &*DOCUMENT;
+        let paths = text["paths"].as_object().map_or(0, serde_json::Map::len);
+        assert!(paths >= 14, "{paths} paths");
+        assert_eq!(text["security"][0]["token"], serde_json::json!([]));
+        assert_eq!(text["components"]["securitySchemes"]["token"]["scheme"], "bearer");
+    }
+}

@@ -1,0 +1,213 @@
+//! The resources of `mast export` and `mast apply`, as the API and the command line exchange them.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+/// The most resources in one request. Their changes and audit records fit into one commit.
+pub const MAX_RESOURCES: usize = 100;
+
+/// The keys of a resource and their values.
+pub type Spec = BTreeMap<String, Value>;
+
+/// The kinds, in the order in which they are applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[schema(as = ResourceKind)]
+pub enum Kind {
+    Tenant,
+    Limit,
+    Presence,
+    Branding,
+    Rule,
+    Ban,
+    User,
+    Operator,
+    Token,
+    Authenticator,
+    Identity,
+    Stream,
+    Group,
+    Listener,
+    Chain,
+    Connector,
+}
+
+/// How a kind is written in a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Layout {
+    /// Keys before the first table.
+    Root,
+    /// `[kind]`.
+    Table,
+    /// `[kind.NAME]`.
+    Named,
+    /// One key of `[limits]`.
+    Limit,
+    /// All `[[rule]]` tables together, under the key [`RULES`].
+    Rules,
+    /// One `[[ban]]` table.
+    Ban,
+}
+
+/// The mistake of a resource that keeps a secret which the broker does not have.
+pub const NOTHING_TO_KEEP: &str = "the broker has no stored value to keep";
+
+pub const RULES: &str = "rules";
+
+impl Kind {
+    pub const ALL: [Kind; 16] = {
+        use Kind::*;
+        [
+            Tenant,
+            Limit,
+            Presence,
+            Branding,
+            Rule,
+            Ban,
+            User,
+            Operator,
+            Token,
+            Authenticator,
+            Identity,
+            Stream,
+            Group,
+            Listener,
+            Chain,
+            Connector,
+        ]
+    };
+
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    /// The name of its table in a file.
+    pub fn table(self) -> String {
+        if self == Kind::Limit { "limits".to_owned() } else { self.name() }
+    }
+
+    pub const fn layout(self) -> Layout {
+        match self {
+            Kind::Tenant => Layout::Root,
+            Kind::Presence | Kind::Branding => Layout::Table,
+            Kind::Limit => Layout::Limit,
+            Kind::Rule => Layout::Rules,
+            Kind::Ban => Layout::Ban,
+            _ => Layout::Named,
+        }
+    }
+
+    /// Whether it can belong to a tenant, or else to the broker.
+    pub const fn exists_in(self, tenant: bool) -> bool {
+        match self {
+            Kind::Rule | Kind::Ban | Kind::Operator | Kind::Token => true,
+            Kind::Branding | Kind::Authenticator | Kind::Listener | Kind::Chain => !tenant,
+            _ => tenant,
+        }
+    }
+
+    /// Whether storing one may wait for a network or a session.
+    pub const fn is_slow(self) -> bool {
+        matches!(self, Kind::Connector | Kind::Identity | Kind::Authenticator | Kind::Listener | Kind::Group)
+    }
+
+    /// Whether the value must not be written into a file or shown.
+    pub fn is_secret(self, key: &str, value: &Value) -> bool {
+        value.as_str().is_some_and(|text| text.contains("PRIVATE KEY"))
+            || match self {
+                Kind::Connector => mast_config::connector::is_secret(key),
+                Kind::Identity => mast_config::tenant_identity::is_secret(key),
+                _ => matches!(key, "password" | "secret" | "headers" | "key_pem"),
+            }
+    }
+
+    /// The key of the hash that stands for a secret which the broker does not store.
+    pub const fn hash_key(self) -> Option<&'static str> {
+        match self {
+            Kind::User | Kind::Operator => Some("hash"),
+            Kind::Token => Some("digest"),
+            _ => None,
+        }
+    }
+}
+
+/// The name of a ban: what it matches.
+pub fn ban_name(spec: &Spec) -> String {
+    let named = |key: &str| Some(format!("{key}:{}", spec.get(key)?.as_str()?));
+    ["client_id", "user", "address"].into_iter().find_map(named).unwrap_or_default()
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Resource {
+    /// Absent for a resource of the broker.
+    #[serde(default)]
+    pub tenant: Option<String>,
+    /// Empty if its owner has only one of the kind.
+    #[serde(default)]
+    pub name: String,
+    /// The keys that docs/apply.schema.json describes. Null deletes the resource.
+    #[schema(value_type = Option<BTreeMap<String, Value>>, required)]
+    #[serde(deserialize_with = "Option::deserialize")]
+    pub spec: Option<Spec>,
+    /// Secret keys that keep their stored values.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keep: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ApplyRequest {
+    pub kind: Kind,
+    /// At most 100.
+    pub resources: Vec<Resource>,
+    /// Only report the mistakes and changes. The resources' tenants need not exist yet.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[schema(as = ResourceAction)]
+pub enum Action {
+    #[default]
+    None,
+    Create,
+    Update,
+    Delete,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct Mistake {
+    /// The path of the key at fault, such as `port` or `rules.2.effect`. Empty for the whole resource.
+    pub key: String,
+    pub message: String,
+}
+
+/// A key whose value changes. Secrets and hashes are masked.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct KeyChange {
+    pub key: String,
+    pub before: Value,
+    pub after: Value,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[schema(as = ResourceOutcome)]
+pub struct Outcome {
+    /// The name under which the resource is exported.
+    pub name: String,
+    pub action: Action,
+    pub changes: Vec<KeyChange>,
+    pub mistakes: Vec<Mistake>,
+    /// What only one resource can have, such as a host name.
+    pub claims: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct Applied {
+    /// In the order of the request's resources. If any has a mistake, nothing was changed.
+    pub items: Vec<Outcome>,
+}

@@ -1,0 +1,280 @@
+//! The routes behind `mast export` and `mast apply`. See docs/apply.md.
+
+mod broker;
+mod credentials;
+mod declarable;
+pub mod format;
+mod policies;
+pub mod schema;
+mod services;
+
+use super::Routes;
+use super::wire::{Body, Caller, PAGE_MAX, Page, Params, answer, bad_cursor};
+use axum::response::Response;
+use declarable::{Change, Declarable, Mistakes, Wanted};
+use format::{Action, Applied, ApplyRequest, KeyChange, Kind, MAX_RESOURCES, Outcome, Resource, Spec};
+use mast_admin::authenticators::{AuthenticatorObject, ChainObject};
+use mast_admin::bans::BanObject;
+use mast_admin::connectors::ConnectorObject;
+use mast_admin::listeners::ListenerObject;
+use mast_admin::rules::RulesObject;
+use mast_admin::state::is_named_by_tenant;
+use mast_admin::tenant_identity::IdentityObject;
+use mast_base::model::declared::{GroupObject, PresenceObject, StreamObject};
+use mast_base::model::operators::{BrandingObject, OperatorObject};
+use mast_base::model::problem::Problem;
+use mast_base::model::records::{LimitObject, TenantObject, TokenObject, UserObject};
+use mast_config::connector::HIDDEN;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use utoipa_axum::routes;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(export)).routes(routes!(apply))
+}
+
+/// Calls a generic function for the objects of a kind.
+macro_rules! of_kind {
+    ($kind:expr, $function:ident $arguments:tt) => {
+        match $kind {
+            Kind::Tenant => $function::<TenantObject> $arguments,
+            Kind::Limit => $function::<LimitObject> $arguments,
+            Kind::Presence => $function::<PresenceObject> $arguments,
+            Kind::Branding => $function::<BrandingObject> $arguments,
+            Kind::Rule => $function::<RulesObject> $arguments,
+            Kind::Ban => $function::<BanObject> $arguments,
+            Kind::User => $function::<UserObject> $arguments,
+            Kind::Operator => $function::<OperatorObject> $arguments,
+            Kind::Token => $function::<TokenObject> $arguments,
+            Kind::Authenticator => $function::<AuthenticatorObject> $arguments,
+            Kind::Identity => $function::<IdentityObject> $arguments,
+            Kind::Stream => $function::<StreamObject> $arguments,
+            Kind::Group => $function::<GroupObject> $arguments,
+            Kind::Listener => $function::<ListenerObject> $arguments,
+            Kind::Chain => $function::<ChainObject> $arguments,
+            Kind::Connector => $function::<ConnectorObject> $arguments,
+        }
+    };
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct ExportQuery {
+    #[param(inline)]
+    kind: Kind,
+    /// Absent: the caller's tenant, or everything for a global caller.
+    tenant: Option<String>,
+    /// `next` of the previous page.
+    after: Option<String>,
+}
+
+/// Lists the stored resources of a kind. They include password hashes, and masks in place of secrets.
+#[utoipa::path(get, path = "/api/v1/export", tag = "apply", params(ExportQuery),
+    responses((status = 200, body = Page<Resource>), (status = "4XX", body = Problem)))]
+async fn export(caller: Caller, Params(query): Params<ExportQuery>) -> Result<Response, Problem> {
+    let tenant = caller.selected_tenant(query.tenant)?;
+    let after: Option<Vec<String>> =
+        query.after.map(|text| serde_json::from_str(&text).map_err(|_| bad_cursor())).transpose()?;
+    let (requester, kind) = (caller.requester(), query.kind);
+    requester
+        .compute(move || Ok(answer(200, &of_kind!(kind, page(&caller, kind, tenant.as_deref(), after)))))
+        .await
+}
+
+fn page<T: Declarable>(
+    caller: &Caller,
+    kind: Kind,
+    tenant: Option<&str>,
+    after: Option<Vec<String>>,
+) -> Page<Resource> {
+    let adjacent = tenant.filter(|_| is_named_by_tenant(T::KIND));
+    let start =
+        after.map_or_else(|| Bound::Included(Vec::from_iter(adjacent.map(str::to_owned))), Bound::Excluded);
+    let objects: Vec<T> = T::table(&caller.admin.state())
+        .range((start, Bound::Unbounded))
+        .map(|(_, stored)| &stored.value)
+        .take_while(|object| adjacent.is_none() || object.tenant() == adjacent)
+        .filter(|object| tenant.is_none() || object.id().0.as_deref() == tenant)
+        .take(PAGE_MAX)
+        .cloned()
+        .collect();
+    let next = objects.get(PAGE_MAX - 1).map(|last| json!(last.name()).to_string());
+    let is_served = |object: &T| object.id().0.is_none_or(|own| caller.tenant(&own).is_ok());
+    let resource = |object: &T| {
+        let ((tenant, name), mut spec) = (object.id(), object.spec());
+        spec.iter_mut()
+            .filter(|(key, value)| kind.is_secret(key, value))
+            .for_each(|(_, value)| *value = json!(HIDDEN));
+        Resource { tenant, name, spec: Some(spec), keep: Vec::new() }
+    };
+    let items =
+        objects.iter().filter(|object| is_served(object) && object.is_exported(&caller.admin)).map(resource);
+    Page { items: items.collect(), total: None, next }
+}
+
+/// Creates, replaces or deletes resources of one kind, or reports what that would change.
+#[utoipa::path(post, path = "/api/v1/apply", tag = "apply", request_body = ApplyRequest,
+    responses((status = 200, body = Applied), (status = "4XX", body = Problem)))]
+async fn apply(caller: Caller, Body(request): Body<ApplyRequest>) -> Result<Response, Problem> {
+    if request.resources.len() > MAX_RESOURCES {
+        return Err(Problem::invalid(
+            format!("a request can have {MAX_RESOURCES} resources"),
+            "send several",
+        ));
+    }
+    let ids =
+        BTreeSet::from_iter(request.resources.iter().map(|resource| (&resource.tenant, &resource.name)));
+    if ids.len() < request.resources.len() {
+        return Err(Problem::invalid("the request has a resource twice", "send each once"));
+    }
+    let items = of_kind!(request.kind, boxed(&caller, &request)).await?;
+    Ok(answer(200, &Applied { items }))
+}
+
+type Outcomes<'a> = std::pin::Pin<Box<dyn Future<Output = Result<Vec<Outcome>, Problem>> + Send + 'a>>;
+
+fn boxed<'a, T: Declarable>(caller: &'a Caller, request: &'a ApplyRequest) -> Outcomes<'a> {
+    Box::pin(apply_all::<T>(caller, request))
+}
+
+async fn apply_all<T: Declarable>(caller: &Caller, request: &ApplyRequest) -> Result<Vec<Outcome>, Problem> {
+    let mut steps: Vec<Step<T>> = Vec::new();
+    for resource in &request.resources {
+        let mut step = Step::<T>::default();
+        if let Err(mistakes) = step.plan(caller, request, resource).await {
+            step.outcome.mistakes.extend(mistakes.0);
+        }
+        let earlier = Vec::from_iter(steps.iter().filter_map(|step| step.object.as_ref()));
+        if let Some(Err(mistakes)) = step.object.as_ref().map(|object| object.check_beside(&earlier)) {
+            step.outcome.mistakes.extend(mistakes.0);
+        }
+        steps.push(step);
+        // Other tenants' requests need not wait for a hundred resources.
+        tokio::task::yield_now().await;
+    }
+    let (mut outcomes, mut changes, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
+    for Step { outcome, former, object } in steps {
+        match outcome.action {
+            Action::Create | Action::Update => changes.extend(object.map(|object| Change { former, object })),
+            Action::Delete => deleted.extend(former),
+            Action::None => {}
+        }
+        outcomes.push(outcome);
+    }
+    if !request.dry_run && outcomes.iter().all(|outcome| outcome.mistakes.is_empty()) {
+        if !deleted.is_empty() {
+            T::delete(caller, deleted).await?;
+        }
+        if !changes.is_empty() {
+            T::store(caller, changes).await?;
+        }
+    }
+    Ok(outcomes)
+}
+
+/// What is to be done for one resource.
+struct Step<T> {
+    outcome: Outcome,
+    former: Option<T>,
+    object: Option<T>,
+}
+
+impl<T> Default for Step<T> {
+    fn default() -> Step<T> {
+        Step { outcome: Outcome::default(), former: None, object: None }
+    }
+}
+
+impl<T: Declarable> Step<T> {
+    async fn plan(
+        &mut self,
+        caller: &Caller,
+        request: &ApplyRequest,
+        resource: &Resource,
+    ) -> Result<(), Mistakes> {
+        let (kind, admin) = (request.kind, &caller.admin);
+        check_owner(caller, kind, resource)?;
+        self.former = T::find(admin, resource);
+        self.outcome.name =
+            self.former.as_ref().map_or_else(|| resource.name.clone(), |former| former.id().1);
+        let before = self.former.as_ref().map(T::spec);
+        let after = match &resource.spec {
+            Some(spec) => {
+                let (spec, mistakes) = complete(kind, spec, &resource.keep, before.as_ref());
+                let is_complete = resource.keep.is_empty() || mistakes.0.is_empty();
+                self.outcome.mistakes = mistakes.0;
+                let wanted = Wanted { caller, resource, spec, dry_run: request.dry_run };
+                match T::build(&wanted, self.former.as_ref()).await {
+                    Ok(object) => self.object = Some(object).filter(|object| !object.is_void(admin)),
+                    // They may only follow from the missing secret.
+                    Err(_) if !is_complete => return Ok(()),
+                    Err(mistakes) => return Err(mistakes),
+                }
+                self.outcome.claims = self.object.as_ref().map(T::claims).unwrap_or_default();
+                self.object.as_ref().map(T::spec)
+            }
+            None if self.former.as_ref().is_some_and(|former| former.is_needed_by(caller)) => return Ok(()),
+            None => None,
+        };
+        self.outcome.action = match (&self.former, &after) {
+            _ if before == after => return Ok(()),
+            (None, _) => Action::Create,
+            (Some(_), Some(_)) => Action::Update,
+            (Some(former), None) if former.is_exported(admin) => Action::Delete,
+            (Some(_), None) => return Ok(()),
+        };
+        self.outcome.changes = differences(kind, &before.unwrap_or_default(), &after.unwrap_or_default());
+        if T::GLOBAL_ONLY { Ok(caller.is_global()?) } else { Ok(()) }
+    }
+}
+
+fn check_owner(caller: &Caller, kind: Kind, resource: &Resource) -> Result<(), Mistakes> {
+    let has_name =
+        !matches!(kind.layout(), format::Layout::Root | format::Layout::Table | format::Layout::Rules);
+    match &resource.tenant {
+        tenant if !kind.exists_in(tenant.is_some()) => {
+            let owner = if tenant.is_some() { "the broker" } else { "a tenant" };
+            Err(Mistakes::at("", format!("a {} belongs to {owner}", kind.name())))
+        }
+        _ if has_name == resource.name.is_empty() && kind != Kind::Ban => {
+            Err(Mistakes::at("", if has_name { "the name is empty" } else { "this kind has no names" }))
+        }
+        Some(tenant) if !caller.sees(tenant) => Ok(caller.is_global()?),
+        Some(tenant) => Ok(super::tenants::check_tenant_name(tenant)?),
+        None => Ok(caller.is_global()?),
+    }
+}
+
+/// The known keys of a resource, with the stored values of those that it keeps.
+fn complete(kind: Kind, spec: &Spec, keep: &[String], stored: Option<&Spec>) -> (Spec, Mistakes) {
+    let (mut known, mut mistakes) = (Spec::new(), Mistakes::default());
+    for (key, value) in spec {
+        if mistakes.check(key, schema::check_key(kind, key)).is_some() {
+            known.insert(key.clone(), value.clone());
+        }
+    }
+    for key in keep {
+        let own = kind.hash_key().unwrap_or(key);
+        let is_kept = |value: &&Value| kind.hash_key().is_some() || kind.is_secret(own, value);
+        match stored.and_then(|stored| stored.get(own)).filter(is_kept) {
+            Some(value) => drop(known.insert(own.to_owned(), value.clone())),
+            None => mistakes.add(key, format::NOTHING_TO_KEEP),
+        }
+    }
+    (known, mistakes)
+}
+
+fn differences(kind: Kind, before: &Spec, after: &Spec) -> Vec<KeyChange> {
+    let shown = |spec: &Spec, key: &str| match spec.get(key) {
+        Some(value) if kind.is_secret(key, value) || kind.hash_key() == Some(key) => json!(HIDDEN),
+        value => json!(value),
+    };
+    let keys = BTreeSet::from_iter(before.keys().chain(after.keys()));
+    let changed = keys.into_iter().filter(|key| before.get(*key) != after.get(*key));
+    changed
+        .map(|key| KeyChange { key: key.clone(), before: shown(before, key), after: shown(after, key) })
+        .collect()
+}

@@ -1,0 +1,169 @@
+//! The keys of each kind, and the JSON Schema of the files that `mast apply` reads.
+
+use super::broker::ChainKeys;
+use super::credentials::{OperatorKeys, TokenKeys, UserKeys};
+use super::declarable::Mistakes;
+use super::format::{Kind, Layout, RULES};
+use super::policies::{BanKeys, LimitKeys, PresenceKeys, TenantKeys};
+use super::services::APPROVED;
+use mast_admin::listeners::{ListenerObject, ListenerTls};
+use mast_admin::rules::RuleSpec;
+use mast_base::model::operators::BrandingObject;
+use mast_config::connector::ConnectorKeys;
+use mast_config::declared::{GroupKeys, StreamKeys};
+use mast_config::kind::Kind as Accepts;
+use mast_config::nearest::nearest;
+use mast_config::table::Key;
+use mast_config::tenant_identity::Part;
+use mast_config::tenant_limits::own_keys;
+use mast_config::{HttpAuth, Jwt};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use utoipa::ToSchema;
+
+type Properties = Map<String, Value>;
+
+fn of_type<T: ToSchema>() -> Properties {
+    let (mut named, mut schema) = (Vec::new(), json!(T::schema()));
+    T::schemas(&mut named);
+    let mut properties = schema["properties"].take().as_object().cloned().unwrap_or_default();
+    for property in properties.values_mut() {
+        let name = property["$ref"].as_str().and_then(|path| path.rsplit('/').next());
+        if let Some((_, schema)) = named.iter().find(|(own, _)| Some(own.as_str()) == name) {
+            *property = json!(schema);
+        }
+    }
+    properties
+}
+
+/// Settings may also be text, as on the command line.
+fn of_key(key: &Key) -> (String, Value) {
+    let types: &[&str] = match key.kind {
+        Accepts::Bool | Accepts::Switch => &["boolean", "string"],
+        Accepts::Int { .. } | Accepts::Size { .. } | Accepts::Port => &["integer", "string"],
+        Accepts::List => &["array", "string"],
+        Accepts::Qos => &["array", "integer", "string"],
+        Accepts::Limit(_) => &["boolean", "integer", "string", "object"],
+        _ => &["string"],
+    };
+    (key.name.to_owned(), json!({ "type": types, "description": key.doc }))
+}
+
+fn flag(name: &str, description: &str) -> (String, Value) {
+    (name.to_owned(), json!({ "type": "boolean", "default": true, "description": description }))
+}
+
+fn properties(kind: Kind) -> Properties {
+    let approved =
+        flag(APPROVED, "If false, connectors.allow applies to its URLs, and a host name is not served.");
+    match kind {
+        Kind::Tenant => of_type::<TenantKeys>(),
+        Kind::Limit => of_type::<LimitKeys>(),
+        Kind::Presence => of_type::<PresenceKeys>(),
+        Kind::Branding => of_type::<BrandingObject>(),
+        Kind::Rule => of_type::<RuleSpec>(),
+        Kind::Ban => of_type::<BanKeys>(),
+        Kind::User => of_type::<UserKeys>(),
+        Kind::Operator => of_type::<OperatorKeys>(),
+        Kind::Token => of_type::<TokenKeys>(),
+        Kind::Chain => of_type::<ChainKeys>(),
+        Kind::Stream => StreamKeys::KEYS.iter().map(of_key).collect(),
+        Kind::Group => GroupKeys::KEYS.iter().map(of_key).collect(),
+        Kind::Connector => ConnectorKeys::KEYS.iter().map(of_key).chain([approved]).collect(),
+        Kind::Authenticator => {
+            let enabled = flag("enabled", "A disabled authenticator is skipped, but keeps its settings.");
+            Jwt::KEYS.iter().chain(HttpAuth::KEYS).map(of_key).chain([enabled]).collect()
+        }
+        Kind::Identity => {
+            let names = Part::ALL.into_iter().flat_map(Part::key_names);
+            names
+                .map(|name| (name.to_owned(), json!({ "type": ["string", "array"] })))
+                .chain([approved])
+                .collect()
+        }
+        Kind::Listener => {
+            let own =
+                of_type::<ListenerObject>().into_iter().filter(|(key, _)| key != "name" && key != "tls");
+            own.chain(of_type::<ListenerTls>()).collect()
+        }
+    }
+}
+
+static PROPERTIES: LazyLock<BTreeMap<Kind, Properties>> =
+    LazyLock::new(|| Kind::ALL.map(|kind| (kind, properties(kind))).into());
+
+pub(super) fn is_tls_key(key: &str) -> bool {
+    static KEYS: LazyLock<Properties> = LazyLock::new(of_type::<ListenerTls>);
+    KEYS.contains_key(key)
+}
+
+/// The error for a name that is not among the known ones.
+pub fn unknown<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+    let known = Vec::from_iter(known);
+    let hint = match nearest(name, known.iter().copied()) {
+        Some(near) => format!("did you mean {near}?"),
+        None if known.len() <= 16 => format!("there are {}", known.join(", ")),
+        None => "schema.json lists the valid ones".to_owned(),
+    };
+    format!("unknown {what} {name:.64?}; {hint}")
+}
+
+pub(super) fn check_key(kind: Kind, key: &str) -> Result<(), Mistakes> {
+    let known = &PROPERTIES[&kind];
+    let is_known = if kind == Kind::Rule { key == RULES } else { known.contains_key(key) };
+    is_known
+        .then_some(())
+        .ok_or_else(|| Mistakes::at(key, unknown("key", key, known.keys().map(String::as_str))))
+}
+
+fn table(properties: Properties) -> Value {
+    json!({ "type": "object", "additionalProperties": false, "properties": properties })
+}
+
+/// Lets a reference stand for a text, and requires one for a secret.
+fn with_references(kind: Kind) -> Properties {
+    let (mut properties, reference) = (PROPERTIES[&kind].clone(), json!({ "$ref": "#/$defs/reference" }));
+    for (key, schema) in properties.iter_mut().filter(|_| kind != Kind::Rule) {
+        if kind.is_secret(key, &Value::Null) {
+            *schema = reference.clone();
+        } else if schema["type"].to_string().contains("string") {
+            *schema = json!({ "anyOf": [schema, reference] });
+        }
+    }
+    properties
+}
+
+/// The schema of `broker.toml` and of a tenant's file.
+pub fn document() -> String {
+    let mut tables = with_references(Kind::Tenant);
+    for kind in Kind::ALL {
+        let one = table(with_references(kind));
+        let mut schema = match kind.layout() {
+            Layout::Root => continue,
+            Layout::Table => one,
+            Layout::Named => json!({ "type": "object", "additionalProperties": one }),
+            Layout::Limit => table(own_keys().map(of_key).collect()),
+            Layout::Rules | Layout::Ban => json!({ "type": "array", "items": one }),
+        };
+        schema["description"] = json!(match (kind.exists_in(true), kind.exists_in(false)) {
+            (true, true) => "In broker.toml or a tenant's file.",
+            (true, false) => "Only in a tenant's file.",
+            (false, _) => "Only in broker.toml.",
+        });
+        tables.insert(kind.table(), schema);
+    }
+    let mut reference = table(Map::from_iter([
+        (
+            "file".to_owned(),
+            json!({ "type": "string", "description": "A path relative to the applied directory." }),
+        ),
+        ("env".to_owned(), json!({ "type": "string", "description": "An environment variable." })),
+    ]));
+    (reference["minProperties"], reference["maxProperties"]) = (json!(1), json!(1));
+    let mut document = table(tables);
+    document["$schema"] = json!("https://json-schema.org/draft/2020-12/schema");
+    document["title"] = json!("A file for mast apply");
+    document["$defs"] = json!({ "reference": reference });
+    format!("{document:#}\n")
+}

@@ -1,0 +1,225 @@
+//! Connectors, identity settings, streams and groups as resources.
+
+use super::declarable::{Change, Declarable, Mistakes, Wanted};
+use super::format::Spec;
+use crate::wire::{Caller, Names};
+use crate::{connectors, declared, groups, streams, tenant_identity};
+use mast_admin::Admin;
+use mast_admin::connectors::ConnectorObject;
+use mast_admin::declared::Declaration;
+use mast_admin::tenant_identity::IdentityObject;
+use mast_base::model::declared::{GroupObject, StreamObject};
+use mast_base::model::problem::Problem;
+use mast_config::connector::HIDDEN;
+use mast_config::given;
+use mast_config::tenant_identity::Part;
+use serde_json::{Value, json};
+
+/// False if `connectors.allow` applies to the URLs, or the host name still needs approval.
+pub(super) const APPROVED: &str = "approved";
+
+/// Settings in normal form. A file holds one header per line, and any text may end with a line break.
+pub(super) fn normal(settings: &Spec) -> Spec {
+    let value_of = |key: &str, value: &Value| match value.as_str() {
+        Some(text) if key == "headers" => {
+            text.lines().map(str::trim).filter(|line| !line.is_empty()).collect()
+        }
+        Some(text) if text.trim_end().contains('\n') => {
+            json!(format!("{}\n", text.replace("\r\n", "\n").trim_end()))
+        }
+        _ => value.clone(),
+    };
+    let set = settings.iter().filter(|(_, value)| !value.is_null());
+    set.map(|(key, value)| (key.clone(), value_of(key, value))).collect()
+}
+
+fn with_approval(settings: &Spec, approved: bool) -> Spec {
+    let mut spec = normal(settings);
+    spec.extend((!approved).then(|| (APPROVED.to_owned(), json!(false))));
+    spec
+}
+
+/// The settings of a PUT, in which kept secrets are masked, and the approval. Only a global caller decides on that.
+fn request_of(wanted: &Wanted<'_>) -> Result<(Spec, Option<bool>), Mistakes> {
+    let mut settings = normal(&wanted.spec);
+    let approved = settings.remove(APPROVED).map_or(Some(true), |value| value.as_bool());
+    let approved = approved.ok_or_else(|| Mistakes::at(APPROVED, "approved takes true or false"))?;
+    let kept = settings.iter_mut().filter(|(key, _)| wanted.resource.keep.contains(key));
+    kept.for_each(|(_, value)| *value = json!(HIDDEN));
+    Ok((settings, wanted.caller.tenant.is_none().then_some(approved)))
+}
+
+/// A connector's PUT keeps the secrets that it omits, so they are removed by name.
+fn replacing(mut settings: Spec, former: Option<&ConnectorObject>) -> Spec {
+    for key in former.iter().flat_map(|former| former.settings.keys()) {
+        settings.entry(key.clone()).or_insert(Value::Null);
+    }
+    settings
+}
+
+impl Declarable for ConnectorObject {
+    fn spec(&self) -> Spec {
+        with_approval(&self.settings, self.trusted)
+    }
+
+    async fn build(wanted: &Wanted<'_>, former: Option<&Self>) -> Result<Self, Mistakes> {
+        let (caller, (tenant, name)) = (wanted.caller, (wanted.tenant(), wanted.name()));
+        let (settings, approved) = request_of(wanted)?;
+        connectors::check_name(caller, &tenant, &name)?;
+        let mut clear = normal(&wanted.spec);
+        clear.remove(APPROVED);
+        given::connector(&tenant, &name, &clear)
+            .map_err(|errors| Mistakes::of_settings(errors, &format!("tenant.{tenant}.connector.{name}.")))?;
+        let object =
+            connectors::prepare(caller, (tenant, name), replacing(settings, former), false, approved)?;
+        if former.is_none_or(|former| former.spec() != object.spec()) {
+            connectors::check_destinations(caller, &object).await?;
+        }
+        Ok(object)
+    }
+
+    fn is_exported(&self, admin: &Admin) -> bool {
+        !connectors::is_of_file(admin, &self.tenant, &self.name)
+    }
+
+    async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
+        for Change { former, object: ConnectorObject { tenant, name, settings, trusted } } in changes {
+            let approved = caller.tenant.is_none().then_some(trusted);
+            connectors::write(
+                caller.duplicate(),
+                (tenant, name),
+                replacing(settings, former.as_ref()),
+                false,
+                approved,
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn delete(caller: &Caller, objects: Vec<Self>) -> Result<(), Problem> {
+        for connector in objects {
+            connectors::delete_connector(caller.duplicate(), Names((connector.tenant, connector.name)))
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+impl Declarable for IdentityObject {
+    fn spec(&self) -> Spec {
+        with_approval(&self.settings, self.approved || self.part == Part::Ca)
+    }
+
+    async fn build(wanted: &Wanted<'_>, former: Option<&Self>) -> Result<Self, Mistakes> {
+        let name = &wanted.resource.name;
+        let unknown =
+            || Mistakes::at("", super::schema::unknown("identity", name, Part::ALL.map(Part::name)));
+        let (part, (settings, approved)) = (Part::parse(name).ok_or_else(unknown)?, request_of(wanted)?);
+        let names = (wanted.tenant(), part);
+        let object =
+            tenant_identity::prepare(wanted.caller, names, former, (&settings, false), approved).await?;
+        tenant_identity::check_claims(wanted.caller, &object)?;
+        Ok(object)
+    }
+
+    fn claims(&self) -> Vec<String> {
+        self.claims.iter().map(|claim| format!("the {} {claim}", self.part.name())).collect()
+    }
+
+    async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
+        for Change { object, .. } in changes {
+            let (names, approved) = (
+                (object.tenant, object.part.name().to_owned()),
+                caller.tenant.is_none().then_some(object.approved),
+            );
+            tenant_identity::write(caller.duplicate(), names, object.settings, false, approved).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete(caller: &Caller, objects: Vec<Self>) -> Result<(), Problem> {
+        for object in objects {
+            tenant_identity::delete_identity(
+                caller.duplicate(),
+                Names((object.tenant, object.part.name().to_owned())),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+}
+
+fn build_declaration<T: Declaration>(wanted: &Wanted<'_>, former: Option<&T>) -> Result<T, Mistakes> {
+    let (kind, tenant, name) = (T::KIND, wanted.tenant(), wanted.name());
+    declared::may_change::<T>(wanted.caller, &tenant, &name)?;
+    let object = T::parse(&tenant, &name, &wanted.spec)
+        .map_err(|errors| Mistakes::of_settings(errors, &format!("tenant.{tenant}.{kind}.{name}.")))?;
+    if former.is_some_and(|former| former.filter() != object.filter()) {
+        return Err(Mistakes::at(
+            "filter",
+            format!("a {kind}'s filter cannot be changed; declare a {kind} with another name"),
+        ));
+    }
+    Ok(object)
+}
+
+/// A tenant's other declarations of the same kind, unless there are too many.
+fn siblings<'a, T: Declaration>(object: &T, earlier: &[&'a T]) -> Result<Vec<&'a T>, Mistakes> {
+    let siblings = Vec::from_iter(earlier.iter().copied().filter(|other| other.tenant() == object.tenant()));
+    if siblings.len() >= T::MAX_PER_TENANT {
+        return Err(Mistakes::at("", format!("a tenant can have {} {}s", T::MAX_PER_TENANT, T::KIND)));
+    }
+    Ok(siblings)
+}
+
+macro_rules! declarable {
+    ($object:ty, $delete:path, $check:expr) => {
+        impl Declarable for $object {
+            fn spec(&self) -> Spec {
+                self.settings()
+            }
+
+            async fn build(wanted: &Wanted<'_>, former: Option<&Self>) -> Result<Self, Mistakes> {
+                build_declaration(wanted, former)
+            }
+
+            fn is_exported(&self, admin: &Admin) -> bool {
+                !Self::of_file(&admin.control.config()).iter().any(|own| own.id() == self.id())
+            }
+
+            fn check_beside(&self, earlier: &[&Self]) -> Result<(), Mistakes> {
+                siblings(self, earlier)?.into_iter().try_for_each(|other| $check(self, other))
+            }
+
+            async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
+                for Change { object, .. } in changes {
+                    let change = declared::DeclaredSettings { settings: object.settings() };
+                    declared::write::<Self>(caller.duplicate(), (object.tenant, object.name), change, false)
+                        .await?;
+                }
+                Ok(())
+            }
+
+            async fn delete(caller: &Caller, objects: Vec<Self>) -> Result<(), Problem> {
+                for object in objects {
+                    $delete(caller.duplicate(), Names((object.tenant, object.name))).await?;
+                }
+                Ok(())
+            }
+        }
+    };
+}
+
+fn check_overlap(stream: &StreamObject, other: &StreamObject) -> Result<(), Mistakes> {
+    if mast_core::topic::overlap(&stream.filter, &other.filter) {
+        return Err(Mistakes::at(
+            "filter",
+            format!("the filter overlaps {} of the stream {}", other.filter, other.name),
+        ));
+    }
+    Ok(())
+}
+
+declarable!(StreamObject, streams::delete_stream, check_overlap);
+declarable!(GroupObject, groups::delete_group, |_, _| Ok(()));

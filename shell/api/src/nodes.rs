@@ -1,0 +1,370 @@
+//! Extends API requests to all edges of a cluster: forwards a request to the other edges and combines their responses.
+//! A forwarded request carries the caller's credential, whose permissions the receiving edge looks up itself.
+
+use super::wire::{AdminHandle, Caller, answer, caller, escape, page_size};
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::extract::{Query, Request, State};
+use axum::http::Uri;
+use axum::http::header::ETAG;
+use axum::middleware::Next;
+use axum::response::Response;
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
+use mast_admin::edge::Edge;
+use mast_admin::{Admin, propagation, tenant_deletion};
+use mast_base::model::problem::Problem;
+use mast_cluster::members::{ApiRequest, Member, Part, Question, Recipients, Reply, token_of};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// How long another edge may take to respond to a read.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long another edge may take to respond to a change, which waits for the store.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(25);
+/// The most list entries requested from another edge at once. The response must fit into one NATS message.
+const MAX_PAGE_SIZE: usize = 250;
+/// The most pages that one request combines. With a very selective filter, the client needs several requests.
+const MAX_PAGES: usize = 64;
+/// Usage counters that each edge keeps separately. The others describe the shared store, and must not be summed.
+const PER_EDGE_COUNTERS: [&str; 6] =
+    ["connections", "sessions", "subscriptions", "published", "published_bytes", "delivered"];
+
+/// Marks a request that another edge forwarded, and that therefore covers only this edge. External requests cannot
+/// carry it.
+#[derive(Clone, Debug)]
+pub struct Forwarded {
+    /// The credential of the original caller.
+    pub token: String,
+}
+
+/// Runs a forwarded request through this edge's router.
+pub async fn serve(router: Router, forwarded: ApiRequest) -> Reply {
+    let body = if forwarded.body.is_null() { Body::empty() } else { Body::from(forwarded.body.to_string()) };
+    let request = Request::builder().method(forwarded.method.as_str()).uri(&forwarded.uri);
+    let request = request.extension(Forwarded { token: forwarded.token }).body(body);
+    let response = match request {
+        Ok(request) => TowerToHyperService::new(router).call(request).await,
+        Err(error) => {
+            let what = format!("invalid forwarded request: {error}");
+            return reply_of(&Problem::new(400, "path", what, "use the same version on all members"));
+        }
+    };
+    match response {
+        Ok(response) => read(response).await,
+        Err(never) => match never {},
+    }
+}
+
+fn reply_of(problem: &Problem) -> Reply {
+    Reply { status: problem.status, body: json!(problem) }
+}
+
+async fn read(response: Response) -> Reply {
+    let status = response.status().as_u16();
+    let body = to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
+    Reply { status, body: serde_json::from_slice(&body).unwrap_or_default() }
+}
+
+pub fn respond(reply: &Reply) -> Response {
+    if reply.body.is_null() {
+        let mut response = Response::default();
+        *response.status_mut() = axum::http::StatusCode::from_u16(reply.status).unwrap_or_default();
+        return response;
+    }
+    answer(reply.status, &reply.body)
+}
+
+/// The members' names, for messages.
+fn names(members: &[Member]) -> Vec<String> {
+    members.iter().map(|member| member.name.clone()).collect()
+}
+
+/// Forwards a request for `/api/v1/cluster/nodes/{node}/{what}` to the edge `node`.
+///
+/// # Errors
+/// There is no such edge, or it does not respond.
+pub async fn forward_to_edge(
+    caller: &Caller,
+    node: &str,
+    method: &str,
+    what: &str,
+    body: Value,
+) -> Result<Response, Problem> {
+    let edge = super::cluster::edge_of(caller)?;
+    let uri = format!("/api/v1/cluster/nodes/{}/{what}", escape(node));
+    let token = caller.credential.clone();
+    let question = Question::Api(ApiRequest { method: method.to_owned(), uri, token, body });
+    let responses = edge.members.ask(Recipients::Edge(node), &question, WRITE_TIMEOUT).await;
+    if let Some(reply) = responses.replies.into_values().next() {
+        return Ok(respond(&reply));
+    }
+    if responses.silent.is_empty() {
+        if edge.members.remembered().iter().any(|(m, ..)| m.part == Part::Core && m.name == node) {
+            let what = format!("{node} is a core, and has no clients");
+            return Err(Problem::new(
+                409,
+                "core",
+                what,
+                "stop it without draining: it hands over its leadership",
+            ));
+        }
+        let known = edge.members.edges().into_iter().collect::<Vec<_>>().join(", ");
+        return Err(Problem::new(
+            404,
+            "missing",
+            "no such edge is running",
+            format!("the edges are {known}"),
+        ));
+    }
+    Err(Problem::slow())
+}
+
+/// The edge and the caller, if a request must be extended to all edges. `None` if this node handles it alone.
+fn cluster_scope(handle: &AdminHandle, request: &Request) -> Option<(Arc<Edge>, Caller)> {
+    if request.extensions().get::<Forwarded>().is_some() {
+        return None;
+    }
+    let edge = handle.load_full()?.edge.get().cloned()?;
+    // An unauthenticated request is not forwarded: the local handler refuses it.
+    Some((edge, caller(handle, request.headers()).ok()?))
+}
+
+fn forwarded_request(request: &Request, caller: &Caller) -> Question {
+    let uri = request.uri().path_and_query().map(ToString::to_string).unwrap_or_default();
+    let (method, token) = (request.method().to_string(), caller.credential.clone());
+    Question::Api(ApiRequest { method, uri, token, body: Value::Null })
+}
+
+/// Middleware for bodiless requests about one session: the edge that holds the session responds.
+pub async fn on_owning_edge(State(handle): State<AdminHandle>, request: Request, next: Next) -> Response {
+    let Some((edge, caller)) = cluster_scope(&handle, &request) else { return next.run(request).await };
+    let question = forwarded_request(&request, &caller);
+    let timeout = if request.method().is_safe() { READ_TIMEOUT } else { WRITE_TIMEOUT };
+    let own = read(next.run(request).await).await;
+    if own.status != 404 {
+        return respond(&own);
+    }
+    let responses = edge.members.ask(Recipients::Edges, &question, timeout).await;
+    if let Some(reply) = responses.replies.values().find(|reply| reply.status != 404) {
+        return respond(reply);
+    }
+    if responses.silent.is_empty() {
+        return respond(&own);
+    }
+    let silent = names(&responses.silent).join(", ");
+    let what = format!("not found on the edges that responded; no response from {silent}");
+    respond(&reply_of(&Problem::new(503, "node_silent", what, "check `mast cluster status`, and try again")))
+}
+
+/// Middleware that sums the usage counters of all edges.
+pub async fn summed(State(handle): State<AdminHandle>, request: Request, next: Next) -> Response {
+    gather_from_edges(&handle, request, next, |sum, part| {
+        for name in PER_EDGE_COUNTERS {
+            let both = [&sum[name], &part[name]].map(|n| n.as_u64().unwrap_or(0));
+            sum[name] = json!(both[0] + both[1]);
+        }
+    })
+    .await
+}
+
+/// Middleware that merges the `items` of all edges, newest first.
+pub async fn merged(State(handle): State<AdminHandle>, request: Request, next: Next) -> Response {
+    gather_from_edges(&handle, request, next, |all, part| {
+        let Value::Array(mut items) = all["items"].take() else { return };
+        items.extend(part["items"].as_array().into_iter().flatten().cloned());
+        items.sort_by_key(|item| std::cmp::Reverse(item["last"].as_u64()));
+        all["total"] = json!(items.len());
+        all["items"] = Value::Array(items);
+    })
+    .await
+}
+
+/// Runs a request here and on the other edges, and folds their bodies into this edge's with `add`. Edges that fail or do
+/// not respond are listed in `missing`.
+pub(super) async fn gather_from_edges(
+    handle: &AdminHandle,
+    request: Request,
+    next: Next,
+    add: impl Fn(&mut Value, &Value),
+) -> Response {
+    let Some((edge, caller)) = cluster_scope(handle, &request) else { return next.run(request).await };
+    let question = forwarded_request(&request, &caller);
+    let response = next.run(request).await;
+    let revision = response.headers().get(ETAG).cloned();
+    let mut own = read(response).await;
+    if own.status != 200 {
+        return respond(&own);
+    }
+    let responses = edge.members.ask(Recipients::Edges, &question, READ_TIMEOUT).await;
+    let mut missing = names(&responses.silent);
+    for (member, reply) in responses.replies {
+        if reply.status == 200 {
+            add(&mut own.body, &reply.body);
+        } else {
+            missing.push(member.name);
+        }
+    }
+    report_missing(&mut own.body, missing);
+    let mut response = respond(&own);
+    response.headers_mut().extend(revision.map(|revision| (ETAG, revision)));
+    response
+}
+
+/// Like [`gather_from_edges`] for responses of one type.
+pub(super) async fn gather_as<T: Serialize + DeserializeOwned>(
+    handle: &AdminHandle,
+    request: Request,
+    next: Next,
+    add: fn(&mut T, T),
+) -> Response {
+    let add = |all: &mut Value, part: &Value| {
+        if let (Ok(mut sum), Ok(part)) = (T::deserialize(&*all), T::deserialize(part)) {
+            add(&mut sum, part);
+            *all = json!(sum);
+        }
+    };
+    gather_from_edges(handle, request, next, add).await
+}
+
+/// The successful responses of the other edges, if there are any.
+pub(super) async fn get_from_others(caller: &Caller, uri: String) -> Vec<Value> {
+    let Some(edge) = caller.admin.edge.get() else { return Vec::new() };
+    let request =
+        ApiRequest { method: "GET".to_owned(), uri, token: caller.credential.clone(), body: Value::Null };
+    edge.members
+        .ask(Recipients::Edges, &Question::Api(request), READ_TIMEOUT)
+        .await
+        .replies
+        .into_values()
+        .filter(|reply| reply.status == 200)
+        .map(|reply| reply.body)
+        .collect()
+}
+
+fn report_missing(body: &mut Value, missing: Vec<String>) {
+    if !missing.is_empty() {
+        body["missing"] = json!(missing);
+    }
+}
+
+/// Splits a cursor of the form `EDGE@CURSOR` into the edge's name token and the cursor within that edge's list.
+fn split_cursor(after: &str) -> (String, Option<String>) {
+    let (node, cursor) = after.split_once('@').unwrap_or((after, ""));
+    (node.to_owned(), Some(cursor.to_owned()).filter(|cursor| !cursor.is_empty()))
+}
+
+/// Middleware for paged lists: concatenates the lists of all edges, in the order of their names.
+pub async fn listed(State(handle): State<AdminHandle>, request: Request, next: Next) -> Response {
+    let Some((edge, caller)) = cluster_scope(&handle, &request) else { return next.run(request).await };
+    let pairs = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).map(|query| query.0);
+    let mut pairs = pairs.unwrap_or_default();
+    let limit = pairs.iter().find(|(name, _)| name == "limit").map(|(_, n)| n.parse().unwrap_or(0));
+    let Ok(size) = page_size(limit) else { return next.run(request).await };
+    let after = pairs.iter().find(|(name, _)| name == "after").map(|(_, after)| split_cursor(after));
+    pairs.retain(|(name, _)| name != "limit" && name != "after");
+    let (first, mut inner) = after.unwrap_or_default();
+    // If the cursor's edge has left the cluster, the list continues with the next one.
+    let edges = edge.members.edges().into_iter().map(|name| (token_of(&name), name));
+    let nodes: BTreeMap<String, String> = edges.filter(|(token, _)| *token >= first).collect();
+    if !nodes.contains_key(&first) {
+        inner = None;
+    }
+    let (parts, _) = request.into_parts();
+    let (mut items, mut missing) = (Vec::new(), Vec::new());
+    let mut pages = 0;
+    let mut nodes = nodes.into_iter().peekable();
+    let mut page = Map::new();
+    while let Some((token, node)) = nodes.peek().cloned() {
+        if items.len() >= size || pages >= MAX_PAGES {
+            page.insert("next".into(), json!(format!("{token}@{}", inner.unwrap_or_default())));
+            break;
+        }
+        pages += 1;
+        let uri = uri_of(parts.uri.path(), &pairs, (size - items.len()).min(MAX_PAGE_SIZE), inner.as_deref());
+        let mut request = Request::from_parts(parts.clone(), Body::empty());
+        *request.uri_mut() = uri;
+        let reply = if node == edge.members.me.name {
+            Some(read(next.clone().run(request).await).await)
+        } else {
+            let responses = edge
+                .members
+                .ask(Recipients::Edge(&node), &forwarded_request(&request, &caller), READ_TIMEOUT)
+                .await;
+            responses.replies.into_values().next()
+        };
+        match reply {
+            Some(mut reply) if reply.status == 200 => {
+                if let Value::Array(more) = reply.body["items"].take() {
+                    items.extend(more);
+                }
+                inner = reply.body["next"].as_str().map(str::to_owned);
+            }
+            // A client error would be the same on every edge.
+            Some(reply) if reply.status < 500 => return respond(&reply),
+            Some(_) | None => {
+                missing.push(node);
+                inner = None;
+            }
+        }
+        if inner.is_none() {
+            nodes.next();
+        }
+    }
+    page.insert("items".into(), Value::Array(items));
+    let mut page = Value::Object(page);
+    report_missing(&mut page, missing);
+    answer(200, &page)
+}
+
+fn uri_of(path: &str, pairs: &[(String, String)], limit: usize, after: Option<&str>) -> Uri {
+    let mut text = format!("{path}?limit={limit}");
+    let after = after.map(|after| ("after", after));
+    for (name, value) in pairs.iter().map(|(n, v)| (n.as_str(), v.as_str())).chain(after) {
+        text += &format!("&{}={}", escape(name), escape(value));
+    }
+    // Parsing cannot fail: the path came from a valid URI, and the rest is escaped.
+    text.parse().unwrap_or_default()
+}
+
+/// Responds to a request from another member of the cluster.
+pub async fn reply(edge: &Edge, router: Router, admin: &Weak<Admin>, question: Question) -> Reply {
+    match question {
+        Question::Status => Reply { status: 200, body: json!(edge.view().await) },
+        Question::Api(forwarded) if forwarded.uri == propagation::URI => match admin.upgrade() {
+            Some(admin) => propagation::reply(&admin, forwarded.body).await,
+            None => reply_of(&Problem::slow()),
+        },
+        Question::Api(forwarded) => serve(router, forwarded).await,
+        Question::EndTenant { name, step } => match admin.upgrade() {
+            Some(admin) => tenant_deletion::cluster::reply(&admin, &name, step).await,
+            // This edge is shutting down.
+            None => reply_of(&Problem::slow()),
+        },
+        Question::Connectors(names) => {
+            let owned = admin
+                .upgrade()
+                .map(|admin| admin.connectors.note_announcement(&edge.members.me.name, &names));
+            Reply { status: 200, body: json!(owned) }
+        }
+        // Only cores handle this request.
+        Question::RemoveCore { .. } => Reply { status: 404, body: Value::Null },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_paging_cursor_splits_into_an_edge_name_and_that_edges_cursor() {
+        assert_eq!(split_cursor("edge1@0.7:a@b"), ("edge1".to_owned(), Some("0.7:a@b".to_owned())));
+        assert_eq!(split_cursor("edge2@"), ("edge2".to_owned(), None));
+        let pairs = [("user".to_owned(), "a&b".to_owned())];
+        assert_eq!(uri_of("/x", &pairs, 3, Some("0.1")).to_string(), "/x?limit=3&user=a%26b&after=0.1");
+    }
+}

@@ -1,0 +1,219 @@
+//! Routes for the console's password accounts.
+
+use super::Routes;
+use super::wire::{Body, Caller, Names, Page, Params, TenantPart, answer, answer_of, page_of};
+use axum::Extension;
+use axum::extract::ConnectInfo;
+use axum::response::Response;
+use mast_admin::identity;
+use mast_base::model::operators::{OperatorObject, Role};
+use mast_base::model::problem::Problem;
+use mast_base::model::records::Object;
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+use utoipa_axum::routes;
+
+const MIN_PASSWORD: usize = 8;
+
+#[derive(Serialize, utoipa::ToSchema)]
+struct OperatorView {
+    /// The login name: `NAME`, or `TENANT:NAME`.
+    id: String,
+    /// Null for a global account.
+    tenant: Option<String>,
+    role: Role,
+    created: u64,
+    revision: u64,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewOperator {
+    name: String,
+    /// Absent: the caller's scope.
+    tenant: Option<String>,
+    role: Role,
+    /// At least 8 characters.
+    password: String,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+struct OperatorChange {
+    role: Option<Role>,
+    /// A new password ends the account's logins.
+    password: Option<String>,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+struct PasswordChange {
+    current: String,
+    password: String,
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(list_operators, create_operator))
+        .routes(routes!(change_operator, delete_operator))
+        .routes(routes!(change_password))
+}
+
+fn view(account: &OperatorObject, revision: u64) -> OperatorView {
+    OperatorView {
+        id: account.id.clone(),
+        tenant: account.tenant().map(str::to_owned),
+        role: account.role,
+        created: account.created,
+        revision,
+    }
+}
+
+pub(super) fn check_password(password: Option<&str>) -> Result<(), Problem> {
+    if password.is_some_and(|password| password.chars().count() < MIN_PASSWORD) {
+        return Err(Problem::invalid(
+            format!("a password must have at least {MIN_PASSWORD} characters"),
+            "choose a longer one",
+        )
+        .at("password"));
+    }
+    Ok(())
+}
+
+pub(super) fn check_name(name: &str) -> Result<(), Problem> {
+    if name.len() > 128
+        || !name.starts_with(char::is_alphanumeric)
+        || !name.chars().all(|c| c.is_alphanumeric() || "._-@+".contains(c))
+    {
+        return Err(Problem::invalid(
+            "a name has up to 128 letters, digits and . _ - @ +, and starts with a letter or digit",
+            "leave out TENANT:, and select the tenant separately",
+        )
+        .at("name"));
+    }
+    Ok(())
+}
+
+fn sees(caller: &Caller, account: &OperatorObject) -> bool {
+    caller.tenant.is_none() || caller.tenant.as_deref() == account.tenant()
+}
+
+fn find(caller: &Caller, id: &str) -> Result<OperatorObject, Problem> {
+    caller
+        .admin
+        .state()
+        .get(&[id])
+        .filter(|stored| sees(caller, &stored.value))
+        .map(|stored| stored.value.clone())
+        .ok_or_else(|| Problem::missing("account"))
+}
+
+async fn hash_of(caller: &Caller, password: Option<String>) -> Result<Option<String>, Problem> {
+    check_password(password.as_deref())?;
+    super::users::hash_of(caller, password, None).await
+}
+
+/// Stores what `build` returns, with no other change in between.
+async fn store(
+    caller: Caller,
+    status: u16,
+    build: impl FnOnce(&Caller) -> Result<OperatorObject, Problem> + Send + 'static,
+) -> Result<Response, Problem> {
+    caller
+        .requester()
+        .change(|admin| async move {
+            let account = build(&caller)?;
+            account.tenant().map(|tenant| caller.tenant(tenant)).transpose()?;
+            let revision = caller.store(&admin, account.clone()).await?;
+            Ok(answer_of(status, revision, &view(&account, revision)))
+        })
+        .await
+}
+
+/// Lists the accounts visible to the caller.
+#[utoipa::path(get, path = "/api/v1/operators", tag = "operators",
+    params(TenantPart),
+    responses((status = 200, body = Page<OperatorView>), (status = "4XX", body = Problem)))]
+async fn list_operators(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
+    let (caller, Params(part)) = caller.narrowed(query)?;
+    let state = caller.admin.state();
+    let seen = state.operators.values().filter(|stored| sees(&caller, &stored.value));
+    Ok(answer(
+        200,
+        &page_of(seen.map(|stored| (stored.value.id.clone(), view(&stored.value, stored.revision))), &part)?,
+    ))
+}
+
+/// Creates an account.
+#[utoipa::path(post, path = "/api/v1/operators", tag = "operators", request_body = NewOperator,
+    responses((status = 201, body = OperatorView), (status = "4XX", body = Problem)))]
+async fn create_operator(caller: Caller, Body(new): Body<NewOperator>) -> Result<Response, Problem> {
+    check_name(&new.name)?;
+    let id = match new.tenant.as_ref().or(caller.tenant.as_ref()) {
+        Some(tenant) => caller
+            .tenant(tenant)
+            .map(|_| format!("{tenant}:{}", new.name))
+            .map_err(|problem| problem.at("tenant"))?,
+        None => new.name,
+    };
+    let hash = hash_of(&caller, Some(new.password)).await?.unwrap_or_default();
+    store(caller, 201, move |caller| match find(caller, &id) {
+        Ok(_) => Err(Problem::exists("account", "choose another name").at("name")),
+        Err(_) => Ok(OperatorObject { id, hash, role: new.role, created: caller.admin.now() }),
+    })
+    .await
+}
+
+/// Changes an account's role or password. This also applies to its current logins.
+#[utoipa::path(patch, path = "/api/v1/operators/{id}", tag = "operators", request_body = OperatorChange,
+    params(("id" = String, Path, description = "Account ID")),
+    responses((status = 200, body = OperatorView), (status = "4XX", body = Problem)))]
+async fn change_operator(
+    caller: Caller,
+    Names(id): Names<String>,
+    Body(change): Body<OperatorChange>,
+) -> Result<Response, Problem> {
+    let hash = hash_of(&caller, change.password).await?;
+    store(caller, 200, move |caller| {
+        find(caller, &id).map(|old| OperatorObject {
+            hash: hash.unwrap_or(old.hash),
+            role: change.role.unwrap_or(old.role),
+            ..old
+        })
+    })
+    .await
+}
+
+/// Deletes an account and ends its logins.
+#[utoipa::path(delete, path = "/api/v1/operators/{id}", tag = "operators",
+    params(("id" = String, Path, description = "Account ID")),
+    responses((status = 204), (status = "4XX", body = Problem)))]
+async fn delete_operator(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
+    find(&caller, &id)?;
+    caller.remove::<OperatorObject>("account", &[&id], |_, _| Ok(())).await
+}
+
+/// Changes the caller's own password, which ends all its logins.
+#[utoipa::path(put, path = "/api/v1/password", tag = "operators", request_body = PasswordChange,
+    responses((status = 200, body = OperatorView), (status = "4XX", body = Problem)))]
+async fn change_password(
+    caller: Caller,
+    peer: Option<Extension<ConnectInfo<SocketAddr>>>,
+    Body(change): Body<PasswordChange>,
+) -> Result<Response, Problem> {
+    let id = caller
+        .who
+        .strip_prefix("operator:")
+        .ok_or_else(|| {
+            Problem::new(409, "no_password", "this login has no password", "log in with an account")
+        })?
+        .to_owned();
+    identity::verify(&caller.admin, &id, change.current, peer.map(|peer| peer.ip())).await.map_err(
+        |problem| match problem.status {
+            401 => Problem::invalid("the current password is wrong", "enter it again").at("current"),
+            _ => problem,
+        },
+    )?;
+    change_operator(caller, Names(id), Body(OperatorChange { role: None, password: Some(change.password) }))
+        .await
+}

@@ -1,0 +1,79 @@
+//! Routes that summarise the broker or one tenant: counters and their history.
+
+use super::wire::{AdminHandle, Caller, Params, answer};
+use super::{Routes, nodes};
+use axum::extract::Request;
+use axum::extract::State;
+use axum::middleware::Next;
+use axum::middleware::from_fn_with_state;
+use axum::response::Response;
+use mast_admin::history::{self, Sample};
+use mast_base::model::problem::Problem;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use utoipa::ToSchema;
+use utoipa_axum::router::UtoipaMethodRouterExt;
+use utoipa_axum::routes;
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct TenantQuery {
+    /// Absent: the caller's tenant, or all tenants for a global caller.
+    tenant: Option<String>,
+}
+
+impl TenantQuery {
+    pub fn resolve(self, caller: &Caller) -> Result<Option<String>, Problem> {
+        caller.selected_tenant(self.tenant)
+    }
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+struct Overview {
+    version: String,
+    now: Sample,
+    /// One sample per 10 seconds for up to 15 minutes, oldest first.
+    history: Vec<Sample>,
+    /// The edges that did not respond.
+    missing: Option<Vec<String>>,
+}
+
+pub(super) fn routes(handle: &AdminHandle) -> Routes {
+    Routes::new().routes(routes!(overview).layer(from_fn_with_state(handle.clone(), summed)))
+}
+
+async fn summed(State(handle): State<AdminHandle>, request: Request, next: Next) -> Response {
+    let add = |all: &mut Value, part: &Value| {
+        let (Ok(mut sum), Ok(part)) = (Overview::deserialize(&*all), Overview::deserialize(part)) else {
+            return;
+        };
+        sum.now.add_edge(&part.now);
+        for sample in part.history {
+            match sum.history.binary_search_by_key(&sample.at, |known| known.at) {
+                Ok(at) => sum.history[at].add_edge(&sample),
+                Err(at) => sum.history.insert(at, sample),
+            }
+        }
+        *all = json!(sum);
+    };
+    nodes::gather_from_edges(&handle, request, next, add).await
+}
+
+/// Returns current and recent counters, summed over all edges.
+#[utoipa::path(get, path = "/api/v1/overview", tag = "node",
+    params(TenantQuery),
+    responses((status = 200, body = Overview), (status = "4XX", body = Problem)))]
+async fn overview(caller: Caller, Params(query): Params<TenantQuery>) -> Result<Response, Problem> {
+    let tenant = query.resolve(&caller)?;
+    let now = history::current(&caller.admin, tenant.as_deref()).await?;
+    Ok(answer(
+        200,
+        &Overview {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            now,
+            history: caller.admin.history.of(tenant.as_deref(), now.at),
+            missing: None,
+        },
+    ))
+}

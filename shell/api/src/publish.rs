@@ -1,0 +1,163 @@
+//! Publishes over HTTP. The message takes a client's path, so the same limits and guarantees apply.
+
+use super::Routes;
+use super::wire::{Body, Caller, Names, done};
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use mast_base::model::problem::Problem;
+use mast_core::codec::{Disconnect, Publish};
+use mast_core::codec::{Packet, Property, Props, PropsBuf, Reason};
+use mast_core::identity::{Claims, Identity};
+use mast_core::ids::TenantId;
+use mast_core::message::QoS;
+use mast_runtime::accept::local::LocalClient;
+use mast_runtime::accept::local::{decode, encode};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::io;
+use utoipa_axum::routes;
+
+#[derive(Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewMessage {
+    topic: String,
+    #[serde(default)]
+    payload: String,
+    /// `payload` is in base64.
+    #[serde(default)]
+    base64: bool,
+    /// The default is 1.
+    #[schema(maximum = 2)]
+    qos: Option<u8>,
+    #[serde(default)]
+    retain: bool,
+    /// The Message Expiry Interval, in seconds.
+    expires_in: Option<u32>,
+    content_type: Option<String>,
+    response_topic: Option<String>,
+    #[serde(default)]
+    user_properties: BTreeMap<String, String>,
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(publish))
+}
+
+/// Connects as a superuser of the tenant, so only the node's rules apply.
+pub(super) fn connect(caller: &Caller, tenant: TenantId, keep_alive: u16) -> io::Result<LocalClient> {
+    let identity = Identity {
+        claims: Claims { superuser: true, ..Claims::default() },
+        ..Identity::new(tenant, Some(format!("console:{}", caller.who).into()))
+    };
+    LocalClient::connect(caller.admin.control.acceptor(), identity, keep_alive)
+}
+
+fn packet_of(message: &NewMessage, qos: QoS) -> Result<Vec<u8>, Problem> {
+    super::topics::check_topic(&message.topic, "topic")?;
+    let payload = if message.base64 {
+        STANDARD.decode(&message.payload)
+    } else {
+        Ok(message.payload.clone().into_bytes())
+    };
+    let payload = &payload.map_err(|_| {
+        Problem::invalid("the payload is not base64", "encode it, or omit base64").at("payload")
+    })?;
+    let properties = [
+        message.expires_in.map(Property::MessageExpiry),
+        message.content_type.as_deref().map(Property::ContentType),
+        message.response_topic.as_deref().map(Property::ResponseTopic),
+    ];
+    let (mut props, invalid) = (PropsBuf::new(), || {
+        Problem::invalid(
+            "the topic or a property is not valid in MQTT",
+            "use shorter text without control characters",
+        )
+    });
+    for property in properties
+        .into_iter()
+        .flatten()
+        .chain(message.user_properties.iter().map(|(name, value)| Property::UserProperty(name, value)))
+    {
+        props.push(&property).map_err(|_| invalid())?;
+    }
+    encode(&Packet::Publish(Publish {
+        dup: false,
+        qos,
+        retain: message.retain,
+        topic: &message.topic,
+        packet_id: (qos > QoS::AtMostOnce).into(),
+        props: props.as_props(),
+        payload,
+    }))
+    .map_err(|_| invalid())
+}
+
+/// The reason code in the broker's next packet.
+async fn outcome(client: &mut LocalClient) -> io::Result<Reason> {
+    Ok(match decode(&client.receive().await?) {
+        Some(Packet::ConnAck(ack)) => ack.code,
+        Some(Packet::PubAck(ack) | Packet::PubRec(ack)) => ack.reason,
+        Some(Packet::Disconnect(packet)) => packet.reason,
+        Some(Packet::PingResp) => Reason::SUCCESS,
+        _ => return Err(io::ErrorKind::InvalidData.into()),
+    })
+}
+
+async fn send(mut client: LocalClient, mut packet: Vec<u8>, qos: QoS) -> io::Result<Reason> {
+    let accepted = outcome(&mut client).await?;
+    if accepted.is_error() {
+        return Ok(accepted);
+    }
+    if qos == QoS::AtMostOnce {
+        packet.extend(encode(&Packet::PingReq)?);
+    }
+    client.send(&packet).await?;
+    let reason = outcome(&mut client).await?;
+    // Waiting for the close frees the tenant's connection before the next request.
+    if client
+        .send(&encode(&Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, props: Props::EMPTY }))?)
+        .await
+        .is_ok()
+    {
+        drop(client.receive().await);
+    }
+    Ok(reason)
+}
+
+/// Publishes a message. At QoS 1 and 2 the response is its acknowledgement.
+#[utoipa::path(post, path = "/api/v1/tenants/{tenant}/publish", tag = "messages", request_body = NewMessage,
+    params(("tenant" = String, Path, description = "The tenant")),
+    responses((status = 204), (status = "4XX", body = Problem)))]
+async fn publish(
+    caller: Caller,
+    Names(tenant): Names<String>,
+    Body(message): Body<NewMessage>,
+) -> Result<Response, Problem> {
+    let tenant = caller.tenant(&tenant)?;
+    let qos = QoS::from_bits(message.qos.unwrap_or(1))
+        .ok_or_else(|| Problem::invalid("invalid QoS", "use 0, 1 or 2").at("qos"))?;
+    let packet = packet_of(&message, qos)?;
+    let reason = async { send(connect(&caller, tenant, 0)?, packet, qos).await }.await;
+    let reason = reason.map_err(|error| {
+        Problem::new(503, "not_published", format!("the message was not acknowledged: {error}"), "try again")
+    })?;
+    let (status, hint) = match reason {
+        _ if !reason.is_error() => return Ok(done()),
+        Reason::NOT_AUTHORIZED => (403, "check the topic and the node's rules"),
+        Reason::PACKET_TOO_LARGE => (413, "send a smaller message"),
+        Reason::QUOTA_EXCEEDED => (429, "check the tenant's limits and the store's free space"),
+        Reason::SERVER_UNAVAILABLE
+        | Reason::SERVER_BUSY
+        | Reason::USE_ANOTHER_SERVER
+        | Reason::UNSPECIFIED_ERROR
+        | Reason::IMPLEMENTATION_SPECIFIC_ERROR => (503, "try again, or use another edge"),
+        _ => (422, "check the message against the tenant's limits"),
+    };
+    Err(Problem::new(
+        status,
+        "not_published",
+        format!("the message was refused: {} ({:#04x})", reason.name(), reason.0),
+        hint,
+    ))
+}

@@ -1,0 +1,123 @@
+//! Routes that show and purge a session's queued messages.
+
+use super::origin::OriginView;
+use super::sessions;
+use super::wire::{AdminHandle, Caller, Names, Page, answer, done};
+use super::{Routes, nodes};
+use axum::middleware::from_fn_with_state;
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use mast_admin::Admin;
+use mast_base::model::problem::Problem;
+use mast_core::ask::inspect::{Inspected, Inspection};
+use mast_core::ask::{Answer, Ask};
+use mast_core::ids::TenantId;
+use serde::Serialize;
+use utoipa_axum::router::UtoipaMethodRouterExt;
+use utoipa_axum::routes;
+
+/// Payloads are cut to this size.
+const MAX_PAYLOAD: usize = 4096;
+
+#[derive(Serialize, utoipa::ToSchema)]
+pub(super) struct QueuedMessage {
+    topic: String,
+    /// The QoS at which it was published.
+    qos: u8,
+    /// It was sent and is not acknowledged.
+    inflight: bool,
+    /// The size of the whole payload.
+    size: usize,
+    /// The first 4 KiB, in base64.
+    payload: String,
+    /// Milliseconds since the epoch.
+    expires: Option<u64>,
+    /// Null if the message was stored without one.
+    origin: Option<OriginView>,
+}
+
+#[derive(Serialize, utoipa::ToSchema)]
+pub(super) struct Purged {
+    purged: u64,
+}
+
+pub(super) fn routes(handle: &AdminHandle) -> Routes {
+    Routes::new().routes(
+        routes!(peek_queue, purge_queue).layer(from_fn_with_state(handle.clone(), nodes::on_owning_edge)),
+    )
+}
+
+async fn respond(
+    admin: &Admin,
+    tenant: TenantId,
+    client: &str,
+    inspection: Inspection,
+) -> Result<Response, Problem> {
+    // `ask_of` sends the request to the shard that serves this client.
+    response(
+        admin.ask_of(tenant, client, Ask::Inspect(inspection)).await.map_err(|_| Problem::slow())?.0,
+        "session",
+    )
+}
+
+/// The response for a shard's answer about the queue of a session or group, which `kind` names.
+pub(super) fn response(found: Answer, kind: &str) -> Result<Response, Problem> {
+    match found {
+        Answer::Done => Ok(done()),
+        Answer::Inspected(Inspected::Count(purged)) => Ok(answer(200, &Purged { purged })),
+        Answer::Inspected(Inspected::Queue(messages)) => {
+            let items = messages.into_iter().map(|(message, inflight)| {
+                let size = message.payload().len();
+                QueuedMessage {
+                    topic: message.topic().to_owned(),
+                    qos: message.qos as u8,
+                    inflight,
+                    origin: message.origin().map(OriginView::from),
+                    size,
+                    payload: STANDARD.encode(&message.payload()[..size.min(MAX_PAYLOAD)]),
+                    expires: message.expires.map(|at| at.0),
+                }
+            });
+            Ok(answer(200, &Page { items: items.collect(), next: None, total: None }))
+        }
+        Answer::Busy if kind == "session" => {
+            Err(Problem::new(409, "busy", "this client is connecting or disconnecting", "try again"))
+        }
+        Answer::Busy => Err(Problem::new(409, "busy", format!("this {kind} is busy"), "try again")),
+        Answer::Failed(_) => Err(unreadable_log()),
+        _ => Err(Problem::missing(kind)),
+    }
+}
+
+pub(super) fn unreadable_log() -> Problem {
+    Problem::new(503, "store_unavailable", "the log cannot be read", "check /readyz, and try again")
+}
+
+/// Shows up to 100 of a session's oldest queued messages, without removing them.
+#[utoipa::path(get, path = "/api/v1/tenants/{tenant}/sessions/{client}/queue", tag = "sessions",
+    params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client id")),
+    responses((status = 200, body = Page<QueuedMessage>), (status = "4XX", body = Problem)))]
+async fn peek_queue(
+    caller: Caller,
+    Names((tenant, client)): Names<(String, String)>,
+) -> Result<Response, Problem> {
+    let tenant = caller.tenant(&tenant)?;
+    respond(&caller.admin, tenant, &client, Inspection::Queue { tenant, client: client.as_str().into() })
+        .await
+}
+
+/// Drops a session's unsent messages, and counts them as `purged`. Messages in flight and those of shared groups stay.
+#[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/sessions/{client}/queue", tag = "sessions",
+    params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client id")),
+    responses((status = 200, body = Purged), (status = "4XX", body = Problem)))]
+async fn purge_queue(
+    caller: Caller,
+    Names((name, client)): Names<(String, String)>,
+) -> Result<Response, Problem> {
+    let tenant = caller.tenant(&name)?;
+    sessions::one(&caller.admin, tenant, &client).await?;
+    sessions::note(&caller, "purge", &name, &client).await?;
+    respond(&caller.admin, tenant, &client, Inspection::Purge { tenant, client: client.as_str().into() })
+        .await
+}

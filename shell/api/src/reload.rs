@@ -1,0 +1,49 @@
+//! Reloads the configuration, as SIGHUP does.
+
+use super::wire::{AdminHandle, Caller, Page, answer};
+use super::{Routes, nodes};
+use axum::Extension;
+use axum::middleware::from_fn_with_state;
+use axum::response::Response;
+use mast_admin::reconcile::Cause;
+use mast_base::model::problem::Problem;
+use serde::Serialize;
+use utoipa_axum::router::UtoipaMethodRouterExt;
+use utoipa_axum::routes;
+
+#[derive(Serialize, utoipa::ToSchema)]
+struct Reloaded {
+    node: String,
+    /// Why the node keeps its previous configuration.
+    error: Option<String>,
+    warnings: Vec<String>,
+}
+
+pub(super) fn routes(handle: &AdminHandle) -> Routes {
+    Routes::new().routes(routes!(reload).layer(from_fn_with_state(handle.clone(), nodes::merged)))
+}
+
+/// Makes this node, or every edge of a cluster, read its configuration and the files that it names again.
+#[utoipa::path(post, path = "/api/v1/reload", tag = "node",
+    responses((status = 200, body = Page<Reloaded>), (status = "4XX", body = Problem)))]
+async fn reload(caller: Caller, forwarded: Option<Extension<nodes::Forwarded>>) -> Result<Response, Problem> {
+    caller.is_global()?;
+    if forwarded.is_none() {
+        caller.note("reload", "configuration".to_owned()).await?;
+    }
+    let mut outcome = caller.admin.reload().await.ok_or_else(Problem::slow)?;
+    if let Ok(warnings) = &mut outcome {
+        // The reload itself applies bans and connectors in the background.
+        caller.admin.reconcile(Cause::Reload).await?;
+        warnings.extend(mast_admin::declared::apply_configured(&caller.admin).await);
+        caller.admin.connectors.ready(|_| true).await;
+    }
+    Ok(answer(
+        200,
+        &Page::whole(vec![Reloaded {
+            node: caller.admin.control.config().node_name.clone(),
+            error: outcome.clone().err(),
+            warnings: outcome.unwrap_or_default(),
+        }]),
+    ))
+}

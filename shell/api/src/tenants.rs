@@ -1,0 +1,325 @@
+//! Routes that list, create, update and delete tenants, and report their usage.
+
+use super::Routes;
+use super::nodes;
+use super::wire::AdminHandle;
+use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, check_description, page_of};
+use axum::middleware::from_fn_with_state;
+use axum::response::Response;
+use mast_admin::{Admin, tenant_deletion};
+use mast_base::model::problem::Problem;
+use mast_base::model::records::{Object, TenantObject, UserObject};
+use mast_core::ask::{Answer, Ask};
+use mast_core::sys::TenantCounters;
+use mast_core::sys::drops::DropTotals;
+use mast_core::tenant::registry::{NameError, check_name};
+use mast_obs::Metrics;
+use mast_runtime::driver::metrics::{add_tenant, drop_samples, tenant_samples};
+use serde::{Deserialize, Serialize};
+use utoipa_axum::router::UtoipaMethodRouterExt;
+use utoipa_axum::routes;
+
+/// A tenant.
+#[derive(Debug, Serialize, utoipa::ToSchema)]
+pub struct TenantView {
+    pub name: String,
+    pub description: String,
+    /// `serving`, or `ending` while it is being deleted.
+    pub state: &'static str,
+    /// `store`: created through the API. `file`: defined in the configuration file, and changed only there.
+    pub owner: &'static str,
+    /// A password file holds its users, so the API cannot change them.
+    pub users_locked: bool,
+    /// Milliseconds since the epoch; 0 for tenants of the configuration file.
+    pub created: u64,
+    /// Changes with every update; 0 for tenants of the configuration file.
+    pub revision: u64,
+}
+
+/// A tenant to create.
+#[derive(Debug, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewTenant {
+    /// 1 to 64 characters from A-Z, a-z, 0-9, _ and -.
+    pub name: String,
+    #[serde(default)]
+    pub description: String,
+}
+
+/// Changes to a tenant.
+#[derive(Debug, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TenantChange {
+    pub description: Option<String>,
+}
+
+/// A tenant's current usage.
+#[derive(Debug, Default, Serialize, utoipa::ToSchema)]
+pub struct Usage {
+    pub connections: u64,
+    pub sessions: u64,
+    pub subscriptions: u64,
+    pub retained_messages: u64,
+    /// Messages that the log holds for the tenant's sessions.
+    pub log_messages: u64,
+    pub log_bytes: u64,
+    pub users: u64,
+    /// PUBLISH packets received since the start.
+    pub published: u64,
+    pub published_bytes: u64,
+    /// PUBLISH packets sent since the start.
+    pub delivered: u64,
+}
+
+fn view(name: &str, record: Option<(&TenantObject, u64)>, of_file: bool) -> TenantView {
+    let (object, revision) = record.unzip();
+    TenantView {
+        name: name.to_owned(),
+        description: object.map(|o| o.description.clone()).unwrap_or_default(),
+        state: if object.is_some_and(|o| o.ending) { "ending" } else { "serving" },
+        owner: if of_file { "file" } else { "store" },
+        users_locked: false,
+        created: object.map_or(0, |o| o.created),
+        revision: revision.unwrap_or(0),
+    }
+}
+
+/// The configured or stored tenant with this name.
+fn find_tenant(admin: &Admin, name: &str) -> Option<TenantView> {
+    let of_file = admin.control.is_of_file(name);
+    let users_locked = admin
+        .control
+        .config()
+        .tenant_sections
+        .get(name)
+        .is_some_and(|section| section.password_file.is_some());
+    let state = admin.state();
+    let record = state.get::<TenantObject>(&[name]).map(|stored| (&stored.value, stored.revision));
+    (of_file || record.is_some()).then(|| TenantView { users_locked, ..view(name, record, of_file) })
+}
+
+pub(super) fn routes(handle: &AdminHandle) -> Routes {
+    Routes::new()
+        .routes(routes!(list, create))
+        .routes(routes!(read, change, delete))
+        .routes(routes!(usage).layer(from_fn_with_state(handle.clone(), nodes::summed)))
+}
+
+/// Lists the tenants visible to the caller.
+#[utoipa::path(get, path = "/api/v1/tenants", tag = "tenants", params(Part),
+    responses((status = 200, body = Page<TenantView>), (status = "4XX", body = Problem)))]
+pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
+    let admin = &caller.admin;
+    let (config, state) = (admin.control.config(), admin.state());
+    let mut names: Vec<&str> = match &caller.tenant {
+        Some(own) => vec![own],
+        None => config.tenants.iter().chain(state.tenants.keys().flatten()).map(String::as_str).collect(),
+    };
+    names.sort();
+    names.dedup();
+    let Page { items, total, next } = page_of(names.into_iter().map(|name| (name.to_owned(), name)), &part)?;
+    let names: Vec<String> = items.into_iter().map(str::to_owned).collect();
+    drop(state);
+    let items = names.iter().filter_map(|name| find_tenant(admin, name)).collect();
+    Ok(answer(200, &Page::<TenantView> { items, total, next }))
+}
+
+fn name_problem(error: NameError) -> Problem {
+    match error {
+        NameError::Length | NameError::Character => Problem::invalid(
+            "a tenant's name must be 1 to 64 characters from A-Z, a-z, 0-9, _ and -",
+            "choose another name; put the display name in the description",
+        ),
+        NameError::Reserved => {
+            Problem::invalid("this name is reserved for mast itself", "choose another name")
+        }
+    }
+}
+
+pub(super) fn check_tenant_name(name: &str) -> Result<(), Problem> {
+    check_name(name).map_err(|error| name_problem(error).at("name"))
+}
+
+/// Creates a tenant. Once the request returns, it is available to clients on every listener.
+#[utoipa::path(post, path = "/api/v1/tenants", tag = "tenants", request_body = NewTenant,
+    responses((status = 201, body = TenantView), (status = "4XX", body = Problem)))]
+pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Response, Problem> {
+    caller.is_global()?;
+    caller.may_write()?;
+    check_tenant_name(&new.name)?;
+    check_description(&new.description)?;
+    let who = caller.who.clone();
+    let view = caller
+        .requester()
+        .change(|admin| async move {
+            match find_tenant(&admin, &new.name).map(|view| view.state) {
+                Some("ending") => {
+                    let hint = "wait for the deletion to finish; the name can then be reused";
+                    return Err(Problem::new(409, "ending", "a tenant of this name is being deleted", hint));
+                }
+                Some(_) => return Err(Problem::exists("tenant", "choose another name").at("name")),
+                None => {}
+            }
+            let object = TenantObject {
+                name: new.name.clone(),
+                description: new.description,
+                created: admin.now(),
+                ending: false,
+            };
+            let mut batch = admin.batch(&who);
+            batch.put(&admin.state(), object)?;
+            admin.commit(batch).await?;
+            admin.control.open_tenants(&[&new.name]);
+            admin.settle().await?;
+            find_tenant(&admin, &new.name).ok_or_else(|| Problem::missing("tenant"))
+        })
+        .await?;
+    Ok(answer_of(201, view.revision, &view))
+}
+
+/// Returns a tenant.
+#[utoipa::path(get, path = "/api/v1/tenants/{tenant}", tag = "tenants",
+    params(("tenant" = String, Path, description = "Tenant name")),
+    responses((status = 200, body = TenantView), (status = "4XX", body = Problem)))]
+pub async fn read(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
+    let found = find_tenant(&caller.admin, &name).filter(|_| caller.sees(&name));
+    let view = found.ok_or_else(|| Problem::missing("tenant"))?;
+    Ok(answer_of(200, view.revision, &view))
+}
+
+pub(super) fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
+    if admin.control.is_of_file(name) {
+        let config = admin.control.config();
+        let key = if config.tenant_sections.contains_key(name) {
+            format!("[tenant.{name}]")
+        } else {
+            "tenants.names".to_owned()
+        };
+        return Err(Problem::of_file(&format!("tenant {name}"), &key, config.file.as_deref()));
+    }
+    Ok(())
+}
+
+/// Updates a tenant.
+#[utoipa::path(patch, path = "/api/v1/tenants/{tenant}", tag = "tenants", request_body = TenantChange,
+    params(("tenant" = String, Path, description = "Tenant name")),
+    responses((status = 200, body = TenantView), (status = "4XX", body = Problem)))]
+pub async fn change(
+    caller: Caller,
+    Names(name): Names<String>,
+    Body(change): Body<TenantChange>,
+) -> Result<Response, Problem> {
+    caller.tenant(&name)?;
+    caller.is_global()?;
+    caller.may_write()?;
+    if let Some(description) = &change.description {
+        check_description(description)?;
+    }
+    let who = caller.who.clone();
+    let view = caller
+        .requester()
+        .change(|admin| async move {
+            owned_by_file(&admin, &name)?;
+            let stored = admin.state().get::<TenantObject>(&[&name]).cloned();
+            let stored = stored.filter(|k| !k.value.ending).ok_or_else(|| Problem::missing("tenant"))?;
+            caller.check_match(stored.revision)?;
+            let mut object = stored.value;
+            if let Some(description) = change.description {
+                object.description = description;
+            }
+            let mut batch = admin.batch(&who);
+            batch.put(&admin.state(), object)?;
+            admin.commit(batch).await?;
+            find_tenant(&admin, &name).ok_or_else(|| Problem::missing("tenant"))
+        })
+        .await?;
+    Ok(answer_of(200, view.revision, &view))
+}
+
+/// Deletes a tenant and all its stored data: its clients are disconnected (0x98), its sessions end without
+/// wills, and its messages, users, rules, limits and tokens are removed. The request returns immediately; the
+/// tenant is `ending` until the deletion finishes.
+#[utoipa::path(delete, path = "/api/v1/tenants/{tenant}", tag = "tenants",
+    params(("tenant" = String, Path, description = "Tenant name")),
+    responses((status = 202, body = TenantView), (status = "4XX", body = Problem)))]
+pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
+    if !caller.sees(&name) || find_tenant(&caller.admin, &name).is_none() {
+        return Err(Problem::missing("tenant"));
+    }
+    caller.is_global()?;
+    caller.may_write()?;
+    let who = caller.who.clone();
+    let view = caller
+        .requester()
+        .change(|admin| async move {
+            owned_by_file(&admin, &name)?;
+            let stored = admin.state().get::<TenantObject>(&[&name]).cloned();
+            let stored = stored.ok_or_else(|| Problem::missing("tenant"))?;
+            if !stored.value.ending {
+                caller.check_match(stored.revision)?;
+                let mut batch = admin.batch(&who);
+                batch.put(&admin.state(), TenantObject { ending: true, ..stored.value })?;
+                admin.commit(batch).await?;
+                admin.control.close_tenant(&name);
+                tenant_deletion::start(&admin, name.clone());
+            }
+            find_tenant(&admin, &name).ok_or_else(|| Problem::missing("tenant"))
+        })
+        .await?;
+    Ok(answer_of(202, view.revision, &view))
+}
+
+/// Returns a tenant's current usage. In a cluster it covers all edges, and `missing` lists edges that did not
+/// respond.
+#[utoipa::path(get, path = "/api/v1/tenants/{tenant}/usage", tag = "tenants",
+    params(("tenant" = String, Path, description = "Tenant name")),
+    responses((status = 200, body = Usage), (status = "4XX", body = Problem)))]
+pub async fn usage(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
+    let id = caller.tenant(&name)?;
+    let answers =
+        caller.admin.shard_rpc().ask_all(&Ask::Usage { tenant: id }).await.map_err(|_| Problem::slow())?;
+    let mut sum = Usage::default();
+    for reply in answers {
+        let Answer::Usage(counters) = reply else { return Err(Problem::missing("tenant")) };
+        add(&mut sum, &counters);
+    }
+    (sum.log_bytes, sum.log_messages) = caller.admin.control.log_of(id);
+    sum.users = caller.admin.catalog().count(UserObject::KIND, &name) as u64;
+    Ok(answer(200, &sum))
+}
+
+/// Renders one tenant's metrics, for a scrape that uses a token of that tenant.
+pub async fn metrics(admin: &Admin, name: &str) -> Result<String, Problem> {
+    let id = admin.control.tenant(name).ok_or_else(|| Problem::missing("tenant"))?;
+    let answers = admin.shard_rpc().ask_all(&Ask::Usage { tenant: id }).await.map_err(|_| Problem::slow())?;
+    let mut sum = TenantCounters::default();
+    for reply in answers {
+        if let Answer::Usage(counters) = reply {
+            add_tenant(&mut sum, &counters);
+        }
+    }
+    let mut dropped = DropTotals::default();
+    for reply in admin.shard_rpc().ask_all(&Ask::Drops { tenant: id }).await.map_err(|_| Problem::slow())? {
+        if let Answer::Drops(Some(drops)) = reply {
+            dropped.add(drops.totals());
+        }
+    }
+    let mut backlog = mast_obs::metrics::Samples::default();
+    admin.history.write_metrics(|tenant| (tenant == name).then(|| name.to_owned()), &mut backlog);
+    let (own, name) = (Metrics::default(), name.to_owned());
+    own.register(move |out| {
+        tenant_samples(&name, &sum, out);
+        drop_samples(&name, &dropped, out);
+    });
+    Ok(own.render() + &backlog.into_text())
+}
+
+fn add(sum: &mut Usage, counters: &TenantCounters) {
+    sum.connections += counters.connected;
+    sum.sessions += counters.sessions;
+    sum.subscriptions += counters.subscriptions;
+    sum.retained_messages += counters.retained;
+    sum.published += counters.publish_in;
+    sum.published_bytes += counters.publish_bytes_in;
+    sum.delivered += counters.publish_out;
+}

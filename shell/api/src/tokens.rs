@@ -1,0 +1,263 @@
+//! Routes that list, create and revoke API tokens.
+
+use super::Routes;
+use super::wire::AdminHandle;
+use super::wire::TenantPart;
+use super::wire::{Body, Caller, Names, Page, Params, Part, answer, check_description, done, page_of};
+use axum::extract::State;
+use axum::http::{header::AUTHORIZATION, request::Parts};
+use axum::response::Response;
+use mast_admin::recovery;
+use mast_admin::tokens as secret;
+use mast_base::model::operators::Role;
+use mast_base::model::problem::Problem;
+use mast_base::model::records::TokenObject;
+use serde::{Deserialize, Serialize};
+use utoipa_axum::routes;
+
+/// A token, without its secret.
+#[derive(Debug, Serialize, utoipa::ToSchema)]
+pub struct TokenView {
+    pub id: String,
+    pub description: String,
+    /// The tenant to which the token is limited. Absent for a global token.
+    pub tenant: Option<String>,
+    pub read_only: bool,
+    /// The expiry time, in milliseconds since the epoch. Absent if it never expires.
+    pub expires: Option<u64>,
+    pub created: u64,
+    pub role: Role,
+}
+
+/// A token to create.
+#[derive(Debug, Default, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewToken {
+    #[serde(default)]
+    pub description: String,
+    /// The tenant to which the token is limited. Absent for a global token.
+    pub tenant: Option<String>,
+    #[serde(default)]
+    pub read_only: bool,
+    /// The token's lifetime, in seconds. If absent, it never expires.
+    #[schema(minimum = 1)]
+    pub expires_in: Option<u64>,
+    /// The default is `admin`, or `viewer` with `read_only`.
+    pub role: Option<Role>,
+}
+
+/// A newly created token. Only this response contains its secret.
+#[derive(Debug, Serialize, utoipa::ToSchema)]
+pub struct MadeToken {
+    /// Creating this token revoked the bootstrap token.
+    pub bootstrap_revoked: bool,
+    /// To be sent as `Authorization: Bearer`.
+    pub token: String,
+    #[serde(flatten)]
+    pub about: TokenView,
+}
+
+fn view(token: &TokenObject) -> TokenView {
+    TokenView {
+        id: token.id.clone(),
+        description: token.description.clone(),
+        tenant: token.tenant.clone(),
+        read_only: token.role() == Role::Viewer,
+        expires: token.expires,
+        created: token.created,
+        role: token.role(),
+    }
+}
+
+/// A tenant's caller sees only that tenant's tokens.
+fn sees(caller: &Caller, token: &TokenObject) -> bool {
+    caller.tenant.is_none() || caller.tenant == token.tenant
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(scope))
+        .routes(routes!(reset))
+        .routes(routes!(list_selected, create))
+        .routes(routes!(revoke))
+}
+
+/// Lists the tokens visible to the caller.
+#[utoipa::path(get, path = "/api/v1/tokens", tag = "tokens", operation_id = "list", params(TenantPart),
+    responses((status = 200, body = Page<TokenView>), (status = "4XX", body = Problem)))]
+async fn list_selected(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
+    let (caller, part) = caller.narrowed(query)?;
+    list(caller, part).await
+}
+
+/// A page of the entries that the caller may see.
+pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
+    let state = caller.admin.state();
+    let seen = state.tokens.values().map(|stored| &stored.value).filter(|token| sees(&caller, token));
+    Ok(answer(200, &page_of(seen.map(|token| (token.id.clone(), view(token))), &part)?))
+}
+
+/// Creates a token. A tenant token creates tokens for its own tenant. The first permanent global token with
+/// write access revokes the bootstrap token.
+#[utoipa::path(post, path = "/api/v1/tokens", tag = "tokens", request_body = NewToken,
+    responses((status = 201, body = MadeToken), (status = "4XX", body = Problem)))]
+pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Response, Problem> {
+    caller.may_write()?;
+    check_description(&new.description)?;
+    let role = new.role.unwrap_or(if new.read_only { Role::Viewer } else { Role::Admin });
+    if new.read_only && role != Role::Viewer {
+        return Err(Problem::invalid("read_only contradicts the role", "send only role").at("role"));
+    }
+    let tenant = new.tenant.or_else(|| caller.tenant.clone());
+    if let Some(tenant) = &tenant {
+        caller.tenant(tenant)?;
+    }
+    if new.expires_in == Some(0) {
+        return Err(Problem::invalid(
+            "expires_in must be at least 1 second",
+            "omit it for a token that never expires",
+        ));
+    }
+    let random = |_| Problem::no_random();
+    let (token, digest) = secret::generate().map_err(random)?;
+    let id = secret::generate_id().map_err(random)?;
+    let created = caller.admin.now();
+    let expires = new.expires_in.map(|secs| created.saturating_add(secs.saturating_mul(1000)));
+    let object = TokenObject {
+        id,
+        description: new.description,
+        digest,
+        tenant,
+        read_only: role < Role::Admin,
+        operator: role == Role::Operator,
+        expires,
+        created,
+        bootstrap: false,
+    };
+    let about = view(&object);
+    let bootstrap_revoked = caller
+        .requester()
+        .change(|admin| async move {
+            if let Some(tenant) = &object.tenant {
+                caller.tenant(tenant)?;
+            }
+            let replaces = object.tenant.is_none()
+                && !object.read_only
+                && object.expires.is_none()
+                && admin.state().tokens.values().any(|stored| stored.value.bootstrap);
+            let mut batch = admin.batch(&caller.who);
+            {
+                let state = admin.state();
+                batch.put(&state, object)?;
+                if replaces {
+                    for stored in state.tokens.values().filter(|stored| stored.value.bootstrap) {
+                        batch.delete(&stored.value);
+                    }
+                }
+            }
+            admin.commit(batch).await?;
+            if replaces {
+                secret::remove_bootstrap_file(&admin.control.config().data_dir);
+                mast_base::warn!("bootstrap token revoked: a permanent global token replaces it");
+            }
+            Ok(replaces)
+        })
+        .await?;
+    Ok(answer(201, &MadeToken { token, about, bootstrap_revoked }))
+}
+
+/// Revokes a token. It is invalid once the request returns.
+#[utoipa::path(delete, path = "/api/v1/tokens/{id}", tag = "tokens",
+    params(("id" = String, Path, description = "Token ID")),
+    responses((status = 204), (status = "4XX", body = Problem)))]
+pub async fn revoke(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
+    caller.may_write()?;
+    caller
+        .requester()
+        .change(|admin| async move {
+            let mut batch = admin.batch(&caller.who);
+            let bootstrap = {
+                let state = admin.state();
+                let stored = state.get::<TokenObject>(&[&id]).filter(|stored| sees(&caller, &stored.value));
+                let stored = stored.ok_or_else(|| Problem::missing("token"))?;
+                let stays = |token: &TokenObject| {
+                    token.id != id && token.tenant.is_none() && !token.read_only && token.expires.is_none()
+                };
+                let last = stored.value.tenant.is_none()
+                    && !stored.value.read_only
+                    && !state.tokens.values().any(|other| stays(&other.value));
+                if last {
+                    return Err(Problem::new(
+                        409,
+                        "last_token",
+                        "this is the last global token with write access and no expiry",
+                        "create another one first: the broker cannot be administered without one",
+                    ));
+                }
+                batch.delete(&stored.value);
+                stored.value.bootstrap
+            };
+            admin.commit(batch).await?;
+            if bootstrap {
+                secret::remove_bootstrap_file(&admin.control.config().data_dir);
+            }
+            Ok(())
+        })
+        .await?;
+    Ok(done())
+}
+
+/// A caller and its permissions.
+#[derive(Serialize, utoipa::ToSchema)]
+pub(crate) struct Scope {
+    /// Null for a global caller.
+    tenant: Option<String>,
+    /// The ID of its token, `operator:ID` or `oidc:NAME`.
+    who: String,
+    role: Role,
+    /// It uses the bootstrap token, and should create an account.
+    bootstrap: bool,
+    /// With a cookie login: the value of the `X-CSRF-Token` header that changes require.
+    csrf_token: Option<String>,
+}
+
+impl Scope {
+    pub(super) fn of(caller: &Caller, cookie: Option<&str>) -> Scope {
+        let bootstrap = caller
+            .admin
+            .state()
+            .get::<TokenObject>(&[&caller.who])
+            .is_some_and(|stored| stored.value.bootstrap);
+        Scope {
+            tenant: caller.tenant.clone(),
+            who: caller.who.clone(),
+            role: caller.role,
+            bootstrap,
+            csrf_token: cookie.map(super::access::csrf_token),
+        }
+    }
+}
+
+/// Returns the caller of this request.
+#[utoipa::path(get, path = "/api/v1/scope", tag = "tokens", operation_id = "token_scope",
+    responses((status = 200, body = Scope), (status = "4XX", body = Problem)))]
+pub(crate) async fn scope(caller: Caller) -> Response {
+    answer(200, &Scope::of(&caller, super::access::login_cookie(&caller.headers)))
+}
+
+/// Creates a global token for `mast token reset`. The bearer value is a recovery key instead of a token.
+#[utoipa::path(post, path = "/api/v1/token-reset", tag = "tokens", operation_id = "token_reset",
+    responses((status = 201, body = MadeToken), (status = "4XX", body = Problem)))]
+pub(crate) async fn reset(State(handle): State<AdminHandle>, request: Parts) -> Result<Response, Problem> {
+    super::wire::check_query(&request)?;
+    let admin = handle.load_full().ok_or_else(Problem::slow)?;
+    let key =
+        request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+    if !key.is_some_and(|key| recovery::accepts(&admin.control.config(), key)) {
+        let hint = "run `mast token reset` with this node's data directory or the cluster secret";
+        return Err(Problem::new(401, "bad_recovery_key", "invalid recovery key", hint));
+    }
+    mast_base::warn!("creating a global token for `mast token reset`");
+    let new = NewToken { description: "reset".into(), ..NewToken::default() };
+    create(Caller::recovery(admin), Body(new)).await
+}

@@ -1,0 +1,125 @@
+//! Packet traces. A trace runs on all edges, because its client may connect to any.
+
+use super::wire::{AdminHandle, Caller, Names, Params, answer};
+use super::{Routes, nodes};
+use axum::Extension;
+use axum::extract::Request;
+use axum::extract::State;
+use axum::middleware::Next;
+use axum::middleware::from_fn_with_state;
+use axum::response::Response;
+use mast_admin::Admin;
+use mast_base::model::problem::Problem;
+use mast_mailbox::ShardMessage;
+use mast_recording::packet_trace::{Trace, TracedPacket};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::sync::Arc;
+use utoipa_axum::router::UtoipaMethodRouterExt;
+use utoipa_axum::routes;
+
+const MAX_SECONDS: u64 = 3600;
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct TraceQuery {
+    /// How long to trace. The default is 60.
+    #[param(minimum = 1, maximum = 3600)]
+    seconds: Option<u64>,
+}
+
+#[derive(Serialize, utoipa::ToSchema)]
+struct TraceView {
+    running: bool,
+    /// When it ends or ended, in milliseconds since the epoch. Null if there is no trace.
+    until: Option<u64>,
+    /// The last 1,000 packets on each node, oldest first.
+    items: Vec<TracedPacket>,
+}
+
+pub(super) fn routes(handle: &AdminHandle) -> Routes {
+    Routes::new().routes(
+        routes!(read_trace, start_trace, stop_trace).layer(from_fn_with_state(handle.clone(), on_all_edges)),
+    )
+}
+
+async fn on_all_edges(State(handle): State<AdminHandle>, request: Request, next: Next) -> Response {
+    let add = |all: &mut Value, part: &Value| {
+        if part["until"].as_u64() > all["until"].as_u64() {
+            (all["until"], all["running"]) = (part["until"].clone(), part["running"].clone());
+        }
+        if let (Some(items), Some(more)) = (all["items"].as_array_mut(), part["items"].as_array()) {
+            items.extend_from_slice(more);
+            items.sort_by_key(|item| item["at"].as_u64());
+        }
+    };
+    nodes::gather_from_edges(&handle, request, next, add).await
+}
+
+fn view(admin: &Admin, trace: Option<Arc<Trace>>) -> Response {
+    let until = trace.as_ref().map(|trace| trace.until_ms());
+    answer(
+        200,
+        &TraceView {
+            running: until > Some(admin.now()),
+            until,
+            items: trace.map(|trace| trace.packets()).unwrap_or_default(),
+        },
+    )
+}
+
+/// Returns a client's running or last trace.
+#[utoipa::path(get, path = "/api/v1/tenants/{tenant}/traces/{client}", tag = "traces",
+    params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client id")),
+    responses((status = 200, body = TraceView), (status = "4XX", body = Problem)))]
+async fn read_trace(
+    caller: Caller,
+    Names((tenant, client)): Names<(String, String)>,
+) -> Result<Response, Problem> {
+    caller.tenant(&tenant)?;
+    Ok(view(&caller.admin, caller.admin.traces.get(&tenant, &client)))
+}
+
+/// Starts a new trace of a client's packets. The client need not be connected.
+#[utoipa::path(post, path = "/api/v1/tenants/{tenant}/traces/{client}", tag = "traces",
+    params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client id"), TraceQuery),
+    responses((status = 200, body = TraceView), (status = "4XX", body = Problem)))]
+async fn start_trace(
+    caller: Caller,
+    Names((tenant, client)): Names<(String, String)>,
+    Params(query): Params<TraceQuery>,
+    forwarded: Option<Extension<nodes::Forwarded>>,
+) -> Result<Response, Problem> {
+    let (admin, id, seconds) = (&caller.admin, caller.tenant(&tenant)?, query.seconds.unwrap_or(60));
+    if !(1..=MAX_SECONDS).contains(&seconds) {
+        return Err(Problem::invalid(
+            format!("seconds must be 1 to {MAX_SECONDS}"),
+            "choose another duration",
+        )
+        .at("seconds"));
+    }
+    if forwarded.is_none() {
+        super::sessions::note(&caller, "trace", &tenant, &client).await?;
+    }
+    let trace = Arc::new(Trace::new(id, &client, admin.control.node(), admin.now() + 1000 * seconds));
+    admin.traces.insert(&tenant, &client, Arc::clone(&trace), admin.now())?;
+    admin.shard_rpc().tell_all(|| ShardMessage::Trace(Arc::clone(&trace)));
+    admin.settle().await?;
+    Ok(view(admin, Some(trace)))
+}
+
+/// Stops a trace. Its packets stay readable.
+#[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/traces/{client}", tag = "traces",
+    params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client id")),
+    responses((status = 200, body = TraceView), (status = "4XX", body = Problem)))]
+async fn stop_trace(
+    caller: Caller,
+    Names((tenant, client)): Names<(String, String)>,
+) -> Result<Response, Problem> {
+    caller.tenant(&tenant)?;
+    Ok(view(
+        &caller.admin,
+        caller.admin.traces.get(&tenant, &client).inspect(|trace| trace.stop(caller.admin.now())),
+    ))
+}

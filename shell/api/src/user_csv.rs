@@ -1,0 +1,192 @@
+//! Parses a table of users as spreadsheets save it and as people type it.
+
+use super::users::{NewUser, check_profile};
+use mast_base::model::client_type::ClientType;
+use mast_base::model::problem::Problem;
+use mast_base::user_file::invisible;
+use std::collections::BTreeMap;
+
+const MAX_ROWS: usize = 250_000;
+const MAX_COLUMNS: usize = 256;
+const COLUMNS: [&str; 8] =
+    ["name", "password", "hash", "client_type", "groups", "client_id", "superuser", "enabled"];
+const ATTRIBUTE: &str = "attribute.";
+
+pub(super) fn rejected(message: impl Into<String>) -> Problem {
+    Problem::invalid(message, "nothing was imported; correct the file and send it again").at("csv")
+}
+
+/// Calls `visit` with the line number and the user of each row. Fails if the table as a whole is unusable.
+pub(super) fn parse(
+    text: &str,
+    mut visit: impl FnMut(usize, Result<NewUser, Problem>),
+) -> Result<(), Problem> {
+    let text = text.trim_start_matches('\u{FEFF}').replace("\r\n", "\n").replace('\r', "\n");
+    // Excel may name its delimiter in a first line.
+    let (named, text) = match text.strip_prefix("sep=").and_then(|rest| rest.split_at_checked(1)) {
+        Some((delimiter, rest)) => (delimiter.bytes().next(), rest),
+        None => (None, &*text),
+    };
+    let delimiter =
+        named.or_else(|| text.trim_start().bytes().find(|byte| b",;\t|".contains(byte))).unwrap_or(b',');
+    let text = without_padding(text, char::from(delimiter));
+    let mut reader = csv::ReaderBuilder::new()
+        .has_headers(false)
+        .flexible(true)
+        .delimiter(delimiter)
+        .from_reader(text.as_bytes());
+    // The CSV reader reports a row's position as that of any blank lines before it, so skip those.
+    let line = |at: &csv::Position| {
+        at.line() as usize + text.bytes().skip(at.byte() as usize).take_while(|byte| *byte == b'\n').count()
+    };
+    let (mut row, mut header, mut rows) = (csv::StringRecord::new(), None, 0);
+    while rows <= MAX_ROWS && reader.read_record(&mut row).map_err(|error| rejected(error.to_string()))? {
+        if row.len() > MAX_COLUMNS {
+            return Err(rejected(format!("a row has more than {MAX_COLUMNS} columns")));
+        }
+        match &header {
+            _ if row.as_slice().trim().is_empty() => {}
+            None => header = Some(header_of(&row)?),
+            Some(header) => {
+                rows += 1;
+                visit(row.position().map_or(0, line), user_of(header, &row));
+            }
+        }
+    }
+    if !(1..=MAX_ROWS).contains(&rows) {
+        return Err(rejected(format!("expected a header row and 1 to {MAX_ROWS} users")));
+    }
+    Ok(())
+}
+
+/// Removes the spaces around quoted cells. If the header has spaces next to its delimiters, as in `name, password`, it also
+/// removes those around other cells. Otherwise they could belong to a password.
+fn without_padding(text: &str, delimiter: char) -> String {
+    let header = text.trim_start().lines().next().unwrap_or_default();
+    let padded = [format!("{delimiter} "), format!(" {delimiter}")].iter().any(|pair| header.contains(pair));
+    let (mut out, mut rest) = (String::with_capacity(text.len()), text);
+    while !rest.is_empty() {
+        let unpadded = rest.trim_start_matches(' ');
+        let quoted = unpadded.starts_with('"');
+        if quoted {
+            // A doubled quote closes and reopens the cell.
+            rest = unpadded;
+            while let Some(inner) = rest.strip_prefix('"') {
+                let (part, after) = rest.split_at(inner.find('"').map_or(rest.len(), |at| at + 2));
+                out.push_str(part);
+                rest = after;
+            }
+        }
+        let (cell, after) = rest.split_at(rest.find([delimiter, '\n']).unwrap_or(rest.len()));
+        out.push_str(match (quoted, padded) {
+            (true, _) => cell.trim_end_matches(' '),
+            (false, true) => cell.trim_matches(' '),
+            (false, false) => cell,
+        });
+        let mut after = after.chars();
+        out.extend(after.next());
+        rest = after.as_str();
+    }
+    out
+}
+
+/// The standard spelling of a column's name.
+fn column_of(name: &str) -> String {
+    let Some((kind, attribute)) = name.split_once('.') else {
+        let column = name.to_lowercase().replace(|c: char| c.is_whitespace() || c == '-', "_");
+        return if matches!(&*column, "username" | "user_name") { "name".into() } else { column };
+    };
+    // Attribute names are case-sensitive. Capitals that style the whole heading are not part of the name.
+    let is_styled = match kind {
+        "ATTRIBUTE" => !attribute.contains(char::is_lowercase),
+        "Attribute" => attribute.split(['_', '-']).all(|word| !word.chars().skip(1).any(char::is_uppercase)),
+        _ => false,
+    };
+    if is_styled { name.to_lowercase() } else { format!("{}.{attribute}", kind.to_lowercase()) }
+}
+
+fn header_of(row: &csv::StringRecord) -> Result<Vec<String>, Problem> {
+    let mut header = Vec::new();
+    for (number, column) in (1..).zip(row.iter().map(str::trim).map(column_of)) {
+        if !column.is_empty() && header.contains(&column) {
+            return Err(rejected(format!("header: column {number} repeats {column}")));
+        }
+        if !column.is_empty() && !COLUMNS.contains(&&*column) && !column.starts_with(ATTRIBUTE) {
+            return Err(rejected(format!(
+                "column {number} of the first row must be one of the headers {} or attribute.NAME; remove other columns \
+                 and any rows above the header",
+                COLUMNS.join(", ")
+            )));
+        }
+        header.push(column);
+    }
+    if !header.iter().any(|column| column == "name") {
+        return Err(rejected("header: the column name is missing"));
+    }
+    Ok(header)
+}
+
+fn flag(column: &str, text: &str) -> Result<bool, Problem> {
+    match &*text.to_ascii_lowercase() {
+        "true" | "yes" | "1" => Ok(true),
+        "false" | "no" | "0" => Ok(false),
+        _ => Err(rejected(format!("{column} must be true or false"))),
+    }
+}
+
+fn user_of(header: &[String], row: &csv::StringRecord) -> Result<NewUser, Problem> {
+    let mut user = NewUser {
+        name: String::new(),
+        password: None,
+        hash: None,
+        client_id: None,
+        client_type: None,
+        attributes: BTreeMap::new(),
+        groups: Vec::new(),
+        superuser: false,
+        enabled: None,
+    };
+    for (at, cell) in row.iter().enumerate().filter(|(_, cell)| !cell.trim().is_empty()) {
+        let (column, text) = (header.get(at).map_or("", String::as_str), cell.trim());
+        // Control characters get a more specific error below.
+        if !matches!(column, "password" | "hash") && !text.is_ascii() {
+            invisible::check(text).map_err(|problem| rejected(format!("column {}: {problem}", at + 1)))?;
+        }
+        match column {
+            "" => return Err(rejected(format!("column {} has no header", at + 1))),
+            "password" if text != cell || cell.contains(char::is_control) => {
+                return Err(rejected(
+                    "the password has surrounding spaces, a control character or an unclosed quote",
+                ));
+            }
+            "password" => user.password = Some(text.into()),
+            "name" if text.contains("E+") && text.replace(',', ".").parse::<f64>().is_ok() => {
+                return Err(rejected("a spreadsheet has rounded this name; format the column as text"));
+            }
+            "name" => user.name = text.into(),
+            "hash" => user.hash = Some(text.into()),
+            "client_id" => user.client_id = Some(text.into()),
+            "superuser" => user.superuser = flag(column, text)?,
+            "enabled" => user.enabled = Some(flag(column, text)?),
+            "client_type" => {
+                user.client_type = Some(match &*text.to_ascii_lowercase() {
+                    "device" => ClientType::Device,
+                    "application" => ClientType::Application,
+                    _ => return Err(rejected("client_type must be device or application")),
+                });
+            }
+            "groups" => {
+                let groups = text.split([';', ',']).map(str::trim).filter(|group| !group.is_empty());
+                user.groups = groups.map(str::to_owned).collect();
+            }
+            attribute => {
+                user.attributes
+                    .insert(attribute.strip_prefix(ATTRIBUTE).unwrap_or(attribute).into(), text.into());
+            }
+        }
+    }
+    if user.name.is_empty() {
+        return Err(rejected("the name is empty"));
+    }
+    check_profile(&user).map(|()| user)
+}

@@ -1,0 +1,343 @@
+//! Creates users from CSV. All rows are checked first, then stored and activated in batches.
+
+use super::Routes;
+use super::user_csv::{self, rejected};
+use super::users::{NewUser, check_credential, check_new, creation_time, hash_of, new_user, owned_by_file};
+use super::wire::{Caller, Names, answer};
+use axum::body::Body;
+use axum::response::Response;
+use http_body_util::BodyExt;
+use mast_admin::Admin;
+use mast_base::model::problem::Problem;
+use mast_base::model::records::UserObject;
+use mast_base::sync::lock;
+use mast_base::user_file::Limit;
+use mast_net::auth::hash::StoredHash;
+use mast_obs::{budget, process};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use utoipa_axum::routes;
+
+/// The largest CSV file, with room for its escapes in JSON.
+const MAX_BODY: Limit = Limit::mebibytes(48);
+/// Imports above `limits.max_admin_body` that may run at once, each for another tenant.
+const MAX_LARGE_IMPORTS: usize = 2;
+/// The measured peak memory of an import, per user and per byte of its request.
+const MEMORY_PER_USER: u64 = 6 << 10;
+const MEMORY_PER_BYTE: u64 = 6;
+/// Users per commit.
+const BATCH_ROWS: usize = 900;
+/// A cluster splits a commit above 500 writes. It would then not be atomic, and this node would activate parts of it as if
+/// another node had written them.
+const CLUSTER_BATCH_ROWS: usize = 490;
+const BATCH_BYTES: usize = 1 << 20;
+/// Attempts to store a batch while other nodes make changes.
+const BATCH_ATTEMPTS: u32 = 10;
+const CONFLICT_PAUSE: Duration = Duration::from_millis(20);
+/// Less than the admin endpoint's timeout, so that the caller learns that the import continues.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(25);
+/// Hashing has to end before the request times out.
+const MAX_PASSWORDS: usize = 200;
+const MAX_GENERATED: usize = 50_000;
+/// The passwords that are generated in one turn.
+const GENERATE_ROWS: usize = 500;
+const MAX_REPORTED: usize = 50;
+const RESUME: &str = "to import the rest, repeat it with --skip-existing (API: skip_existing)";
+
+#[derive(Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+struct UserImport {
+    /// Up to 32 MiB: a header row and up to 250,000 users, of which up to 200 have a `password` instead of a `hash`. Other
+    /// columns: `name`, `client_type`, `groups` (separated by `;` or `,`), `client_id`, `superuser`, `enabled` and `attribute.NAME`.
+    csv: String,
+    /// Skip the rows of existing users instead of rejecting the file. Those users are not changed.
+    skip_existing: Option<bool>,
+    /// Give up to 50,000 users without a password or hash a random password.
+    generate_passwords: Option<bool>,
+}
+
+#[derive(Serialize, utoipa::ToSchema)]
+struct Imported {
+    imported: usize,
+    /// Present with `skip_existing`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<usize>,
+    /// The generated passwords, as CSV with `name` and `password`. They cannot be read again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    credentials: Option<String>,
+    /// With status 202: why some of the users in `credentials` may not exist yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    incomplete: Option<String>,
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(import_users))
+}
+
+/// The tenants with a large import in progress.
+static LARGE_IMPORTS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// A tenant's entry in [`LARGE_IMPORTS`].
+struct Permit(String);
+
+impl Permit {
+    fn acquire(tenant: &str) -> Result<Permit, Problem> {
+        let mut running = lock(&LARGE_IMPORTS);
+        if running.len() < MAX_LARGE_IMPORTS && running.insert(tenant.to_owned()) {
+            return Ok(Permit(tenant.to_owned()));
+        }
+        Err(Problem::new(
+            429,
+            "throttled",
+            "another large import is in progress",
+            "try again in a few seconds",
+        ))
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        lock(&LARGE_IMPORTS).remove(&self.0);
+    }
+}
+
+fn too_large() -> Problem {
+    let message = format!("the CSV is larger than the limit of {}", Limit::USER_CSV);
+    Problem::new(413, "body_too_large", message, "split the file").at("csv")
+}
+
+/// The bytes that the node can allocate before it starts to refuse the connections of all tenants.
+fn free_memory(admin: &Admin) -> u64 {
+    let limits = &admin.control.config().limits;
+    let threshold = budget::bytes(limits).unwrap_or(u64::MAX) / 100 * u64::from(limits.memory_refuse_percent);
+    threshold.saturating_sub(process::private_bytes().unwrap_or(0))
+}
+
+fn out_of_memory(free: u64) -> Problem {
+    let users = (free / MEMORY_PER_USER).max(BATCH_ROWS as u64);
+    let message = format!("the node's memory budget leaves room to import about {users} users at once");
+    Problem::new(413, "too_large", message, "split the file, or raise limits.memory_budget").at("csv")
+}
+
+async fn receive(
+    caller: &Caller,
+    tenant: &str,
+    body: &mut Body,
+) -> Result<(Vec<u8>, Option<Permit>), Problem> {
+    caller.tenant(tenant)?;
+    owned_by_file(&caller.admin, tenant, caller.reader())?;
+    let ordinary = caller.admin.control.config().limits.max_admin_body as usize;
+    let (mut bytes, mut permit, free) = (Vec::new(), None, free_memory(&caller.admin));
+    while let Some(frame) = body.frame().await {
+        let frame =
+            frame.map_err(|_| Problem::new(400, "body", "the body could not be read", "send it again"))?;
+        bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
+        MAX_BODY.check(bytes.len() as u64).map_err(|_| too_large())?;
+        if bytes.len() > ordinary && bytes.len() as u64 * MEMORY_PER_BYTE > free {
+            return Err(out_of_memory(free));
+        }
+        if bytes.len() > ordinary && permit.is_none() {
+            permit = Some(Permit::acquire(tenant)?);
+        }
+    }
+    Ok((bytes, permit))
+}
+
+/// Checks all rows, and reports their mistakes together. Returns the new users and the number of skipped rows. Blocks.
+fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<(Vec<NewUser>, Option<usize>), Problem> {
+    let json = body.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(&body);
+    let import: UserImport = serde_json::from_slice(json).map_err(|error| {
+        let hint = "send JSON as /api/v1/openapi.json describes it";
+        Problem::new(400, "body", format!("invalid request body: {error}"), hint)
+    })?;
+    drop(body);
+    Limit::USER_CSV.check(import.csv.len() as u64).map_err(|_| too_large())?;
+    let mut users: Vec<NewUser> = Vec::new();
+    let (mut lines, mut mistakes, mut unreported) = (HashMap::new(), Vec::new(), 0);
+    let mut skipped = (import.skip_existing == Some(true)).then_some(0);
+    let free = free_memory(admin);
+    let fits = |count: usize| count <= BATCH_ROWS || count as u64 * MEMORY_PER_USER <= free;
+    user_csv::parse(&import.csv, |line, user| {
+        if !fits(users.len()) {
+            return;
+        }
+        let checked = user.and_then(|user| {
+            if import.generate_passwords != Some(true) {
+                check_new(&user)?;
+            }
+            if let Some(other) = lines.insert(user.name.clone(), line) {
+                return Err(rejected(format!("the name is also in row {other}")));
+            }
+            if admin.state().get::<UserObject>(&[tenant, &user.name]).is_some() {
+                let exists = || {
+                    rejected("this user already exists; to keep it, use --skip-existing (API: skip_existing)")
+                };
+                *skipped.as_mut().ok_or_else(exists)? += 1;
+                return Ok(None);
+            }
+            check_credential(user.password.as_deref(), user.hash.as_deref()).map(|()| Some(user))
+        });
+        match checked {
+            Ok(user) => users.extend(user),
+            Err(problem) if mistakes.len() < MAX_REPORTED => {
+                mistakes.push(format!("row {line}: {}", problem.what))
+            }
+            Err(_) => unreported += 1,
+        }
+    })?;
+    if !fits(users.len()) {
+        return Err(out_of_memory(free));
+    }
+    if unreported > 0 {
+        mistakes.push(format!("and {unreported} more rows"));
+    }
+    if users.iter().filter(|user| user.password.is_some()).count() > MAX_PASSWORDS {
+        mistakes
+            .push(format!("more than {MAX_PASSWORDS} rows have a password: split the file, or use hashes"));
+    }
+    if users.iter().filter(|user| needs_password(user)).count() > MAX_GENERATED {
+        mistakes.push(format!("more than {MAX_GENERATED} rows need a password: split the file"));
+    }
+    if mistakes.is_empty() { Ok((users, skipped)) } else { Err(rejected(mistakes.join("\n"))) }
+}
+
+const fn needs_password(user: &NewUser) -> bool {
+    user.password.is_none() && user.hash.is_none()
+}
+
+/// Gives a hash to the users that need a password. Returns their passwords as CSV, if there are any.
+async fn generate_passwords(caller: &Caller, users: &mut [NewUser]) -> Result<Option<String>, Problem> {
+    let mut users = Vec::from_iter(users.iter_mut().filter(|user| needs_password(user)));
+    let mut rows = vec![["name", "password"].map(str::to_owned)];
+    for part in users.chunks_mut(GENERATE_ROWS) {
+        let count = part.len();
+        let generate =
+            move || (0..count).map(|_| StoredHash::generate().map_err(|_| Problem::no_random())).collect();
+        let generated: Vec<_> = caller.requester().compute(generate).await?;
+        for (user, (password, hash)) in part.iter_mut().zip(generated) {
+            user.hash = Some(hash.to_string());
+            rows.push([user.name.clone(), password]);
+        }
+    }
+    let mut csv = csv::Writer::from_writer(Vec::new());
+    let text = rows
+        .iter()
+        .try_for_each(|row| csv.write_record(row))
+        .ok()
+        .and_then(|()| String::from_utf8(csv.into_inner().ok()?).ok());
+    Ok(text.filter(|_| rows.len() > 1))
+}
+
+/// Checked users on their way to the store.
+struct Import {
+    caller: Caller,
+    tenant: String,
+    users: Vec<UserObject>,
+}
+
+impl Import {
+    /// Stores the batch that follows the `stored` users, and returns their new number. Only within [`Admin::change`].
+    async fn store_batch(self: Arc<Self>, stored: usize) -> Result<usize, Problem> {
+        let Import { caller, tenant, users } = &*self;
+        let admin = &caller.admin;
+        let rows = if admin.is_shared() { CLUSTER_BATCH_ROWS } else { BATCH_ROWS };
+        let next = &users[stored..users.len().min(stored + rows)];
+        caller.tenant(tenant)?;
+        let created = creation_time(admin, &next.iter().map(|user| &*user.name).collect());
+        let (mut batch, mut count, mut bytes) = (admin.batch(&caller.who), 0, 0);
+        for user in next {
+            if admin.state().get::<UserObject>(&[tenant, &user.name]).is_some() {
+                return Err(rejected(format!("the user {:?} was created meanwhile", user.name)));
+            }
+            batch.put_unaudited(UserObject { created, ..user.clone() })?;
+            count += 1;
+            bytes += user.groups.iter().chain(user.attributes.values()).map(String::len).sum::<usize>();
+            if bytes > BATCH_BYTES {
+                break;
+            }
+        }
+        // In a cluster, the audit record is also what detects a concurrent change.
+        batch.note("import", format!("user/{tenant}/({count} users)"), Some(tenant))?;
+        admin.commit(batch).await.map(|_| stored + count)
+    }
+
+    /// Each batch is a change of its own, so that other callers get their turn.
+    async fn run(self: Arc<Self>) -> Result<(), Problem> {
+        let (tenant, total) = (&self.tenant, self.users.len());
+        let (mut progress, mut attempts, mut result) = (0, 1, Ok(()));
+        while progress < total && result.is_ok() {
+            match self.caller.requester().change(|_| Arc::clone(&self).store_batch(progress)).await {
+                Ok(next) => (progress, attempts) = (next, 1),
+                Err(problem) if problem.is_overtaken() && attempts < BATCH_ATTEMPTS => {
+                    tokio::time::sleep(CONFLICT_PAUSE * attempts).await;
+                    attempts += 1;
+                }
+                Err(problem) => result = Err(problem),
+            }
+        }
+        result.map_err(|problem| match progress {
+            0 => problem,
+            stored => {
+                let message = format!("the import stopped after {stored} of {total} users: {}", problem.what);
+                mast_base::warn!(tenant, "{message}");
+                Problem::new(503, "import_incomplete", message, RESUME)
+            }
+        })
+    }
+}
+
+/// Creates users from CSV. If any row is invalid, the error has one line per row and nothing is imported.
+#[utoipa::path(post, path = "/api/v1/tenants/{tenant}/user-import", tag = "users", request_body = UserImport,
+    params(("tenant" = String, Path, description = "The tenant")),
+    responses((status = 201, body = Imported), (status = 202, body = Imported), (status = "4XX", body = Problem)))]
+async fn import_users(
+    caller: Caller,
+    Names(tenant): Names<String>,
+    mut body: Body,
+) -> Result<Response, Problem> {
+    let received = receive(&caller, &tenant, &mut body).await;
+    // A client that is still sending would see a reset connection in place of the error. The request's timeout bounds this.
+    while received.is_err() && matches!(body.frame().await, Some(Ok(_))) {}
+    let (bytes, permit) = received?;
+    let (passwords, mut generated) = tokio::sync::oneshot::channel();
+    // A task of its own, so that the import completes even if the caller leaves.
+    let task = tokio::spawn(async move {
+        let _permit = permit;
+        let (admin, name) = (Arc::clone(&caller.admin), tenant.clone());
+        let checked = tokio::task::spawn_blocking(move || check(&admin, &name, bytes)).await;
+        let (mut rows, skipped) = checked.map_err(|_| Problem::slow())??;
+        if let Some(credentials) = generate_passwords(&caller, &mut rows).await? {
+            // If the caller has left, nobody would ever know them.
+            passwords.send(credentials).map_err(|_| Problem::slow())?;
+        }
+        let mut users = Vec::with_capacity(rows.len());
+        for mut user in rows {
+            let hash = match user.hash.take() {
+                Some(hash) => hash,
+                None => hash_of(&caller, user.password.take(), None).await?.unwrap_or_default(),
+            };
+            users.push(new_user(tenant.clone(), user, hash, caller.admin.now()));
+        }
+        let imported = Imported { imported: users.len(), skipped, credentials: None, incomplete: None };
+        let (requester, import) = (caller.requester(), Import { caller, tenant, users });
+        let check = move || import.caller.admin.check_room(&import.tenant, &import.users).map(|()| import);
+        Arc::new(requester.compute(check).await?).run().await.map(|()| imported)
+    });
+    let result = match tokio::time::timeout(RESPONSE_TIMEOUT, task).await {
+        Ok(result) => result.map_err(|_| Problem::slow())?,
+        Err(_) => {
+            let hint = format!("check the list of users later; {RESUME}");
+            Err(Problem::new(503, "import_incomplete", "the import is still running", hint))
+        }
+    };
+    match (result, generated.try_recv().ok()) {
+        (Ok(imported), credentials) => Ok(answer(201, &Imported { credentials, ..imported })),
+        (Err(problem), credentials @ Some(_)) if problem.code == "import_incomplete" => {
+            let incomplete = Some(format!("{}; {}", problem.what, problem.way_out));
+            Ok(answer(202, &Imported { imported: 0, skipped: None, credentials, incomplete }))
+        }
+        (Err(problem), _) => Err(problem),
+    }
+}

@@ -1,0 +1,115 @@
+//! The stored form of declared groups, streams and presence.
+
+use super::records::Object;
+use mast_core::declared::{GroupPolicy, StreamPolicy};
+use mast_core::store::position::{Position, Seq};
+use mast_core::time::Wall;
+use serde::{Deserialize, Serialize};
+
+/// A shared subscription that exists without members. The fields are those of `[tenant.<name>.group.<name>]`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupObject {
+    pub tenant: String,
+    pub name: String,
+    pub filter: String,
+    pub order: String,
+    pub single_active: bool,
+    pub max_messages: u64,
+    pub max_bytes: u64,
+    pub ack_timeout_ms: u64,
+}
+
+impl GroupObject {
+    #[doc(hidden)]
+    pub fn policy(&self) -> GroupPolicy {
+        let mut policy = GroupPolicy::new(&self.filter);
+        (policy.order, policy.single_active) = (self.order.parse().unwrap_or_default(), self.single_active);
+        (policy.max_messages, policy.max_bytes) = (self.max_messages, self.max_bytes);
+        policy.ack_timeout_ms = self.ack_timeout_ms;
+        policy
+    }
+
+    /// The filter with which a client joins.
+    #[doc(hidden)]
+    pub fn shared_filter(&self) -> String {
+        format!("$share/{}/{}", self.name, self.filter)
+    }
+}
+
+/// A filter whose messages are kept after delivery.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StreamObject {
+    pub tenant: String,
+    pub name: String,
+    pub filter: String,
+    pub keep_ms: u64,
+    pub max_bytes: u64,
+    pub keep_qos0: bool,
+    /// Milliseconds since the epoch. The history has no earlier messages.
+    pub created: u64,
+    /// Names its history in the store, in hexadecimal digits. A restore changes it.
+    pub id: String,
+    /// The log position before a restored history, with one sequence per partition.
+    pub starts_after: Vec<u64>,
+}
+
+impl StreamObject {
+    /// `evicted` is the receive time of the newest message that a limit has deleted.
+    #[doc(hidden)]
+    pub fn policy(&self, evicted: Wall) -> StreamPolicy {
+        let mut policy = StreamPolicy::new(&self.filter, self.keep_ms);
+        policy.complete_since = evicted.max(Wall(self.created));
+        policy
+    }
+
+    #[doc(hidden)]
+    pub fn start_position(&self) -> Position {
+        self.starts_after.iter().copied().map(Seq).collect()
+    }
+}
+
+/// What a store holds of one stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HistoryUse {
+    pub messages: u64,
+    pub bytes: u64,
+    /// The receive time of the newest message that was deleted.
+    pub evicted: Wall,
+}
+
+macro_rules! of_tenant {
+    ($($object:ty = $kind:literal),*) => {
+        $(impl Object for $object {
+            const KIND: &'static str = $kind;
+
+            fn name(&self) -> Vec<String> {
+                vec![self.tenant.clone(), self.name.clone()]
+            }
+
+            fn tenant(&self) -> Option<&str> {
+                Some(&self.tenant)
+            }
+        })*
+    };
+}
+
+of_tenant!(GroupObject = "group", StreamObject = "stream");
+
+/// Turns presence on for a tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PresenceObject {
+    pub tenant: String,
+}
+
+impl Object for PresenceObject {
+    const KIND: &'static str = "presence";
+
+    fn name(&self) -> Vec<String> {
+        vec![self.tenant.clone()]
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        Some(&self.tenant)
+    }
+}

@@ -1,0 +1,9 @@
+//! Stored admin records and API errors: the data types that the store, the cluster and the admin API share.
+
+pub mod client_type;
+pub mod declared;
+pub mod excerpt;
+pub mod operators;
+pub mod problem;
+pub mod records;
+pub mod usage;

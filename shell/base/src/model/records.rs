@@ -1,0 +1,329 @@
+//! The admin objects in the store. Each is one record, keyed by its kind and name. A value starts with a format number,
+//! so that later versions can read what earlier ones wrote.
+
+#[doc(hidden)]
+pub use super::declared::StreamObject;
+use super::excerpt::Excerpt;
+use crate::model::client_type::ClientType;
+use bytes::Bytes;
+use mast_core::store::key::{Key, Space};
+use mast_core::tenant::registry::OWN;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The format that this version writes, and the only one so far.
+const FORMAT: u8 = 1;
+
+/// An admin object that can be stored.
+pub trait Object: Serialize + DeserializeOwned + Clone {
+    /// The first part of the object's key, and of its name in the audit log.
+    const KIND: &'static str;
+
+    /// The remaining parts of the object's key. They must not contain NUL.
+    fn name(&self) -> Vec<String>;
+
+    /// The tenant that owns the object. Deleting that tenant deletes the object.
+    fn tenant(&self) -> Option<&str>;
+
+    /// The object as the audit log shows it, without secrets.
+    fn shown(&self) -> Value {
+        serde_json::to_value(self).unwrap_or_default()
+    }
+}
+
+/// A tenant.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TenantObject {
+    pub name: String,
+    #[serde(default)]
+    pub description: String,
+    /// Milliseconds since the epoch.
+    pub created: u64,
+    /// The tenant is being deleted. This record stays until all its other data is gone.
+    #[serde(default)]
+    pub ending: bool,
+}
+
+impl Object for TenantObject {
+    const KIND: &'static str = "tenant";
+
+    fn name(&self) -> Vec<String> {
+        vec![self.name.clone()]
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        Some(&self.name)
+    }
+}
+
+/// A user of a tenant.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct UserObject {
+    pub tenant: String,
+    pub name: String,
+    /// The password hash, in the format of a password file.
+    pub hash: String,
+    /// A pattern that the client ID must match: `*` is any text, and `%u` the user name.
+    #[serde(default)]
+    pub client_id: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_type: Option<ClientType>,
+    /// Values for the placeholders in access rules.
+    #[serde(default)]
+    pub attributes: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
+    /// The user is exempt from its tenant's access rules.
+    #[serde(default)]
+    pub superuser: bool,
+    pub enabled: bool,
+    pub created: u64,
+}
+
+impl Object for UserObject {
+    const KIND: &'static str = "user";
+
+    fn name(&self) -> Vec<String> {
+        vec![self.tenant.clone(), self.name.clone()]
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        Some(&self.tenant)
+    }
+
+    fn shown(&self) -> Value {
+        let mut value = serde_json::to_value(self).unwrap_or_default();
+        if let Some(fields) = value.as_object_mut() {
+            fields.remove("hash");
+        }
+        value
+    }
+}
+
+/// A limit of a tenant.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LimitObject {
+    pub tenant: String,
+    /// The limit's name in the table of tenant limits.
+    pub name: String,
+    pub value: u64,
+    /// Violations are counted, but the limit is not enforced.
+    pub observe: bool,
+}
+
+impl Object for LimitObject {
+    const KIND: &'static str = "limit";
+
+    fn name(&self) -> Vec<String> {
+        vec![self.tenant.clone(), self.name.clone()]
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        Some(&self.tenant)
+    }
+}
+
+/// A token for the admin API.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TokenObject {
+    pub id: String,
+    #[serde(default)]
+    pub description: String,
+    /// SHA-256 of the token, in hexadecimal digits.
+    pub digest: String,
+    /// The tenant to which the token is limited. `None` for a global token.
+    pub tenant: Option<String>,
+    pub read_only: bool,
+    /// With `read_only`: the token has the operator role, so it may still act on clients and messages.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub operator: bool,
+    /// Milliseconds since the epoch.
+    pub expires: Option<u64>,
+    pub created: u64,
+    /// This is the bootstrap token, which the broker created at its first start.
+    #[serde(default)]
+    pub bootstrap: bool,
+}
+
+impl Object for TokenObject {
+    const KIND: &'static str = "token";
+
+    fn name(&self) -> Vec<String> {
+        vec![self.id.clone()]
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        self.tenant.as_deref()
+    }
+
+    fn shown(&self) -> Value {
+        let mut value = serde_json::to_value(self).unwrap_or_default();
+        if let Some(fields) = value.as_object_mut() {
+            fields.remove("digest");
+        }
+        value
+    }
+}
+
+/// Marks that the broker has completed its first start.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct MarkObject {
+    /// A bootstrap token has already been created for this store.
+    pub bootstrapped: bool,
+}
+
+impl Object for MarkObject {
+    const KIND: &'static str = "mark";
+
+    fn name(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        None
+    }
+}
+
+/// An entry of the audit log.
+#[derive(Clone, Debug, Serialize, Deserialize, PartialEq, utoipa::ToSchema)]
+pub struct AuditObject {
+    /// The entry's sequence number.
+    pub number: u64,
+    /// Milliseconds since the epoch.
+    pub at: u64,
+    /// The token ID or account that made the change; `mast` for the broker itself.
+    pub who: String,
+    /// `create`, `update` or `delete`.
+    pub action: String,
+    /// The object's kind and name, such as `user/acme/ann`. A long name is truncated.
+    pub object: String,
+    /// The affected tenant.
+    pub tenant: Option<String>,
+    /// The object before the change, without secrets. A large one is replaced by `shortened_from_bytes` and
+    /// `beginning`.
+    #[schema(value_type = Option<Value>)]
+    pub before: Option<Excerpt>,
+    /// The object after the change, in the same form as `before`.
+    #[schema(value_type = Option<Value>)]
+    pub after: Option<Excerpt>,
+}
+
+impl AuditObject {
+    #[doc(hidden)]
+    pub fn name_of(number: u64) -> Vec<String> {
+        // The fixed width makes keys sort in the order of the changes.
+        vec![format!("{number:020}")]
+    }
+}
+
+impl Object for AuditObject {
+    const KIND: &'static str = "audit";
+
+    fn name(&self) -> Vec<String> {
+        AuditObject::name_of(self.number)
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        None
+    }
+}
+
+/// The key of an object.
+pub fn key<T: Object>(object: &T) -> Key {
+    key_of(T::KIND, &object.name())
+}
+
+/// The key of the object with this kind and name.
+pub fn key_of(kind: &str, name: &[String]) -> Key {
+    let parts: Vec<&[u8]> =
+        std::iter::once(kind.as_bytes()).chain(name.iter().map(String::as_bytes)).collect();
+    Key::new(Space::Admin, OWN, &parts)
+}
+
+/// The object kind in a key.
+pub fn kind_of(key: &Key) -> Option<&str> {
+    let (_, _, rest) = key.split()?;
+    std::str::from_utf8(rest.split(|b| *b == 0).next()?).ok()
+}
+
+/// The object kind and name in a key.
+pub fn parts_of(key: &Key) -> Option<(&str, Vec<String>)> {
+    let (_, _, rest) = key.split()?;
+    let mut parts = std::str::from_utf8(rest).ok()?.split('\0');
+    Some((parts.next()?, parts.map(str::to_owned).collect()))
+}
+
+/// The tenant's name, if this is the key of a [`TenantObject`].
+pub fn tenant_of(key: &Key) -> Option<String> {
+    let (kind, name) = parts_of(key).filter(|_| key.space() == Some(Space::Admin))?;
+    (kind == TenantObject::KIND).then(|| name.into_iter().next())?
+}
+
+/// Encodes an object as a record's value.
+pub fn encode<T: Object>(object: &T) -> Result<Bytes, serde_json::Error> {
+    let mut value = vec![FORMAT];
+    serde_json::to_writer(&mut value, object)?;
+    Ok(value.into())
+}
+
+/// Decodes a record's value. Fails if it is malformed or has an unknown format.
+pub fn decode<T: Object>(value: &[u8]) -> Result<T, String> {
+    match value.split_first() {
+        Some((&FORMAT, json)) => serde_json::from_slice(json).map_err(|e| format!("{} record: {e}", T::KIND)),
+        Some((format, _)) => Err(format!(
+            "a {} record has format {format}, but this version reads format {FORMAT}; use the version that wrote it",
+            T::KIND
+        )),
+        None => Err(format!("a {} record is empty", T::KIND)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_round_trips_and_a_newer_format_is_rejected() {
+        let tenant =
+            TenantObject { name: "acme".into(), description: String::new(), created: 7, ending: true };
+        let value = encode(&tenant).expect("encodable");
+        let back: TenantObject = decode(&value).expect("the same");
+        assert_eq!((back.name.as_str(), back.created, back.ending), ("acme", 7, true));
+        assert_eq!(kind_of(&key(&tenant)), Some("tenant"));
+        let mut later = value.to_vec();
+        later[0] = 2;
+        let error = decode::<TenantObject>(&later).expect_err("a later format");
+        assert!(error.contains("format 2") && error.contains("use the version that wrote it"), "{error}");
+    }
+
+    #[test]
+    fn audit_records_omit_password_hashes_and_token_digests() {
+        let user = UserObject {
+            client_type: None,
+            tenant: "acme".into(),
+            name: "ann".into(),
+            hash: "$secret$".into(),
+            client_id: None,
+            attributes: BTreeMap::new(),
+            superuser: false,
+            groups: Vec::new(),
+            enabled: true,
+            created: 0,
+        };
+        let token = TokenObject {
+            id: "t".into(),
+            description: String::new(),
+            digest: "$secret$".into(),
+            tenant: None,
+            read_only: false,
+            operator: false,
+            expires: None,
+            created: 0,
+            bootstrap: false,
+        };
+        assert!(
+            !user.shown().to_string().contains("secret") && !token.shown().to_string().contains("secret")
+        );
+    }
+}

@@ -1,0 +1,167 @@
+//! Divides the time of a few workers among tenants. The waiting tenant that has used the least time runs next.
+
+use super::{Charge, Pool, ShareExceeded, Shares};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// The time used by at most this many idle tenants is remembered.
+const MAX_IDLE_TENANTS: usize = 1024;
+
+/// A weighted fair queue of jobs, which are charged for the time that they hold their [`Turn`].
+#[derive(Debug)]
+pub struct Turns {
+    shares: Arc<Shares>,
+    /// Bounds the waiting and running jobs.
+    queue: Arc<Pool>,
+    workers: usize,
+    workers_per_tenant: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    running: usize,
+    /// The used time of the tenant that started last. An idle tenant resumes from here, so it cannot save up time.
+    baseline: Duration,
+    tenants: BTreeMap<Arc<str>, Tenant>,
+}
+
+#[derive(Debug, Default)]
+struct Tenant {
+    /// Worker time divided by the tenant's weight.
+    used: Duration,
+    running: usize,
+    waiting: VecDeque<oneshot::Sender<Worker>>,
+}
+
+/// The permission to run one job. Dropping it charges the elapsed time and starts the next job.
+#[derive(Debug)]
+#[must_use]
+pub struct Turn {
+    _worker: Worker,
+    _queued: Charge,
+}
+
+#[derive(Debug)]
+struct Worker {
+    /// `None` if the job was cancelled before it received this.
+    turns: Option<Arc<Turns>>,
+    tenant: Arc<str>,
+    started: Instant,
+}
+
+impl Turns {
+    /// Runs `workers` jobs at once, at most `workers_per_tenant` for one tenant, and holds `capacity` jobs in all.
+    pub fn new(
+        shares: &Arc<Shares>,
+        resource: &'static str,
+        (workers, workers_per_tenant): (usize, usize),
+        capacity: usize,
+    ) -> Arc<Turns> {
+        let queue = shares.pool(resource, capacity as u64);
+        Arc::new(Turns {
+            shares: Arc::clone(shares),
+            queue,
+            workers,
+            workers_per_tenant,
+            state: Mutex::default(),
+        })
+    }
+
+    /// Waits until a job of `tenant` may run.
+    ///
+    /// # Errors
+    /// The queue is nearly full, and the tenant has its fair share of it.
+    pub async fn wait(self: &Arc<Turns>, tenant: &str) -> Result<Turn, ShareExceeded> {
+        let queued = self.queue.try_charge(tenant, 1)?;
+        let (sender, receiver) = oneshot::channel();
+        {
+            let mut state = self.state();
+            let baseline = state.baseline;
+            let own = state.tenants.entry(Arc::from(tenant)).or_default();
+            own.used = own.used.max(baseline);
+            if own.waiting.len() as u64 >= 2 * self.queue.capacity() {
+                own.waiting.retain(|job| !job.is_closed());
+            }
+            own.waiting.push_back(sender);
+            self.start_jobs(&mut state);
+        }
+        let worker = receiver.await.map_err(|_| ShareExceeded { resource: self.queue.resource() })?;
+        Ok(Turn { _worker: worker, _queued: queued })
+    }
+
+    fn start_jobs(self: &Arc<Turns>, state: &mut State) {
+        while state.running < self.workers {
+            let ready = state.tenants.iter_mut();
+            let ready =
+                ready.filter(|(_, own)| !own.waiting.is_empty() && own.running < self.workers_per_tenant);
+            let Some((tenant, own)) = ready.min_by_key(|(_, own)| (own.used, own.running)) else { break };
+            let Some(job) = own.waiting.pop_front() else { break };
+            let turns = Some(Arc::clone(self));
+            match job.send(Worker { turns, tenant: Arc::clone(tenant), started: Instant::now() }) {
+                Ok(()) => {
+                    own.running += 1;
+                    state.running += 1;
+                    state.baseline = state.baseline.max(own.used);
+                }
+                Err(mut unused) => unused.turns = None,
+            }
+        }
+        let (baseline, is_crowded) = (state.baseline, state.tenants.len() > MAX_IDLE_TENANTS);
+        state.tenants.retain(|_, own| {
+            own.running > 0 || !own.waiting.is_empty() || own.used > baseline && !is_crowded
+        });
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        let Some(turns) = self.turns.take() else { return };
+        let weight = turns.shares.entitlement(&self.tenant).weight.max(1);
+        let mut state = turns.state();
+        state.running -= 1;
+        if let Some(own) = state.tenants.get_mut(&self.tenant) {
+            own.running -= 1;
+            own.used += self.started.elapsed() / weight;
+        }
+        turns.start_jobs(&mut state);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[tokio::test(start_paused = true)]
+    async fn tenants_share_time_and_not_the_number_of_jobs() {
+        let turns = Turns::new(&Arc::default(), "hashing", (1, 1), 100);
+        let order = Mutex::new(String::new());
+        let job = async |(tenant, millis): (&str, u64)| {
+            let _turn = turns.wait(tenant).await.expect("the queue has room");
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+            order.lock().expect("not poisoned").push_str(tenant);
+        };
+        let jobs = [("a", 1000); 3].into_iter().chain([("b", 2); 5]);
+        futures_util::future::join_all(jobs.map(job)).await;
+        assert_eq!(*order.lock().expect("not poisoned"), "abbbbbaa");
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_job_frees_its_place_and_its_worker() {
+        let turns = Turns::new(&Arc::default(), "hashing", (1, 1), 4);
+        let running = turns.wait("a").await.expect("the queue has room");
+        for _ in 0..20 {
+            assert!(turns.wait("a").now_or_never().is_none());
+        }
+        drop(running);
+        assert!(turns.wait("b").now_or_never().is_some_and(|turn| turn.is_ok()));
+    }
+}

@@ -1,0 +1,73 @@
+//! Checks whether a core's replicas have caught up since its server started. Until they have, stopping another core
+//! could lose the quorum or data.
+
+use async_nats::HeaderMap;
+use bytes::Bytes;
+use mast_nats::api::Api;
+use serde_json::Value;
+use std::time::Duration;
+
+/// The time between the two health reports that must agree.
+const CONFIRMATION_DELAY: Duration = Duration::from_millis(300);
+
+#[derive(Debug, Default)]
+pub(super) struct CatchUp {
+    /// The ID of the server process that has caught up. That process is not checked again, because replicas lag briefly
+    /// under load.
+    done: Option<String>,
+}
+
+impl CatchUp {
+    /// Queries the server's health over `system`, a connection of the system account.
+    ///
+    /// # Errors
+    /// Describes what the server is still waiting for.
+    pub async fn check(&mut self, system: &Api) -> Result<(), String> {
+        let id = system.client.server_info().server_id;
+        if self.done.as_ref() == Some(&id) {
+            return Ok(());
+        }
+        // nats-server can briefly report a replica as healthy while it is still receiving its data.
+        check_health(system, &id).await?;
+        tokio::time::sleep(CONFIRMATION_DELAY).await;
+        check_health(system, &id).await?;
+        self.done = Some(id);
+        Ok(())
+    }
+}
+
+async fn check_health(system: &Api, server_id: &str) -> Result<(), String> {
+    let request = Bytes::from_static(br#"{"details":true}"#);
+    let response =
+        system.publish(format!("$SYS.REQ.SERVER.{server_id}.HEALTHZ"), HeaderMap::new(), request).await;
+    let pending = pending(&response.map_err(|error| format!("nats-server: {error}"))?["data"]);
+    if pending.is_empty() {
+        return Ok(());
+    }
+    Err(format!("this core's replicas are catching up: {}", pending.join("; ")))
+}
+
+/// The errors of a health report, except those of consumers: they hold no data, and edges create new ones.
+fn pending(report: &Value) -> Vec<String> {
+    let errors =
+        report["errors"].as_array().into_iter().flatten().filter(|error| error["type"] != "CONSUMER");
+    errors.chain([report]).filter_map(|error| Some(error["error"].as_str()?.to_owned())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn stream_and_metadata_errors_delay_readiness_and_consumer_errors_do_not() {
+        let errors = json!([
+            { "type": "JETSTREAM", "error": "metadata" },
+            { "type": "STREAM", "stream": "S", "error": "stream" },
+            { "type": "CONSUMER", "stream": "S", "consumer": "c", "error": "consumer" },
+        ]);
+        assert_eq!(pending(&json!({ "status": "error", "errors": errors })), ["metadata", "stream"]);
+        assert_eq!(pending(&json!({ "status": "unavailable", "error": "server" })), ["server"]);
+        assert!(pending(&json!({ "status": "ok" })).is_empty());
+    }
+}

@@ -1,0 +1,194 @@
+//! Generates the nats-server configuration from mast's, and manages the server's directory.
+
+use super::credentials::{Credentials, User};
+use super::members::token_of;
+use mast_config::cluster::max_payload;
+use mast_config::{Cluster, Config};
+use std::fs::{File, TryLockError};
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+/// Disk space for JetStream's own data, on top of the streams.
+const STORE_OVERHEAD_BYTES: u64 = 1 << 30;
+/// Bytes of a NATS protocol line other than its subject.
+const CONTROL_LINE_OVERHEAD_BYTES: usize = 256;
+
+/// JetStream stores a subject's length in 16 bits. It does not refuse a longer subject, but loses the batch on every
+/// attempt.
+const MAX_STORED_SUBJECT_BYTES: usize = 65_535;
+
+/// The maximum subject length. Encoding can expand each byte of a topic to three.
+#[must_use]
+pub fn max_subject(config: &Config) -> usize {
+    let wanted =
+        (3 * usize::from(config.mqtt.max_topic_bytes) + 1024).max(8192) - CONTROL_LINE_OVERHEAD_BYTES;
+    wanted.min(MAX_STORED_SUBJECT_BYTES)
+}
+
+/// The name of this node's server: `node.name`, with characters that NATS does not allow replaced.
+#[must_use]
+pub fn server_name(config: &Config) -> String {
+    token_of(&config.node_name)
+}
+
+/// The URL at which mast connects to its own server.
+#[must_use]
+pub fn own_url(cluster: &Cluster) -> String {
+    let host = match cluster.client_bind.as_str() {
+        "0.0.0.0" => "127.0.0.1".to_owned(),
+        v6 if v6.contains(':') => format!("[{}]", if v6 == "::" { "::1" } else { v6 }),
+        v4 => v4.to_owned(),
+    };
+    format!("nats://{host}:{}", cluster.client_port)
+}
+
+fn quoted(text: &str) -> String {
+    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+}
+
+fn listen(host: &str, port: u16) -> String {
+    let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+    quoted(&format!("{host}:{port}"))
+}
+
+/// `[ "<scheme>://user:password@host:port", … ]`
+fn urls(scheme: &str, credentials: &Credentials, user: User, addresses: &[String]) -> String {
+    let (name, password) = credentials.login(user);
+    let url = |address: &String| quoted(&format!("{scheme}://{name}:{password}@{address}"));
+    format!("[ {} ]", addresses.iter().map(url).collect::<Vec<_>>().join(", "))
+}
+
+fn tls(cluster: &Cluster) -> String {
+    match (&cluster.tls_cert, &cluster.tls_key, &cluster.tls_ca) {
+        (Some(cert), Some(key), Some(ca)) => {
+            let [cert, key, ca] = [cert, key, ca].map(|path| quoted(&path.display().to_string()));
+            format!(
+                "  tls {{ cert_file: {cert}, key_file: {key}, ca_file: {ca}, verify: true, timeout: 5 }}\n"
+            )
+        }
+        _ => String::new(),
+    }
+}
+
+/// The `authorization` block of a route or leaf node listener.
+fn login(credentials: &Credentials, user: User, more: &str) -> String {
+    let (name, password) = credentials.login(user);
+    format!("  authorization {{ user: {name}, password: {}, timeout: 5{more} }}\n", quoted(&password))
+}
+
+/// The configuration that cores and edges share. Clients use the account MAST, and monitoring uses SYS.
+///
+/// A server that does not answer pings for 4 to 6 s is disconnected. That is no shorter than a leader election, because
+/// reconnecting would make a merely slow server even slower.
+fn common_config(config: &Config, credentials: &Credentials, name: &str, jetstream: &str) -> String {
+    let [(client, client_pw), (system, system_pw)] =
+        [User::Client, User::System].map(|user| credentials.login(user));
+    let cluster = &config.cluster;
+    format!(
+        "# Written by mast at each start, from its own configuration: change that.\n\
+         server_name: {}\nlisten: {}\nlogtime: false\nping_interval: \"2s\"\nping_max: 2\n\
+         max_payload: {}\nmax_control_line: {}\n\
+         accounts {{\n  SYS {{ users: [ {{ user: {system}, password: {} }} ] }}\n  \
+         MAST {{ {jetstream}users: [ {{ user: {client}, password: {} }} ] }}\n}}\nsystem_account: SYS\n",
+        quoted(name),
+        listen(&cluster.client_bind, cluster.client_port),
+        max_payload(&config.mqtt),
+        max_subject(config) + CONTROL_LINE_OVERHEAD_BYTES,
+        quoted(&system_pw),
+        quoted(&client_pw),
+    )
+}
+
+/// The configuration of a core's server without its connections to other servers.
+pub(super) fn isolated_core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
+    let cluster = &config.cluster;
+    let mut text = common_config(config, credentials, &server_name(config), "jetstream: enabled, ");
+    // The server syncs before it acknowledges. The batch limits must cover the commit queues of many edges at once.
+    text += &format!(
+        "jetstream {{\n  store_dir: {}, domain: {}, sync_interval: always\n  \
+         max_memory_store: 256MB, max_file_store: {}\n  \
+         limits {{ batch {{ max_inflight_per_stream: 1000, max_inflight_total: 1000 }} }}\n}}\n",
+        quoted(&dir.display().to_string()),
+        quoted(&cluster.name),
+        // A migration needs room for a copy.
+        cluster.max_bytes.saturating_mul(2).saturating_add(STORE_OVERHEAD_BYTES),
+    );
+    text
+}
+
+/// The configuration of a core's server, which stores its data in `dir`.
+#[must_use]
+pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
+    let (cluster, mut text) = (&config.cluster, isolated_core(config, credentials, dir));
+    text += &format!("server_tags: [ {} ]\n", quoted(&mast_nats::log::placement::tag(&server_name(config))));
+    let (bind, tls) = (cluster.members_bind(), tls(cluster));
+    if !cluster.cores.is_empty() {
+        text += &format!(
+            "cluster {{\n  name: {}, listen: {}, ping_interval: \"2s\"\n{}{tls}  routes: {}\n}}\n",
+            quoted(&cluster.name),
+            listen(bind, cluster.route_port),
+            login(credentials, User::Route, ""),
+            urls("nats-route", credentials, User::Route, &cluster.routes()),
+        );
+    }
+    let leaf = login(credentials, User::Leaf, ", account: MAST");
+    text += &format!("leafnodes {{\n  listen: {}\n{leaf}{tls}}}\n", listen(bind, cluster.leaf_port));
+    text
+}
+
+/// The configuration of an edge's server, which stores nothing. The random number `run` makes its name unique. The
+/// cores disconnect a server when a newer one has the same name, so a duplicate `node.name` would otherwise stop a
+/// working edge.
+#[must_use]
+pub fn edge(config: &Config, credentials: &Credentials, run: u64) -> String {
+    let name = format!("edge-{}-{run:08x}", server_name(config));
+    let mut text = common_config(config, credentials, &name, "");
+    let cores = urls("nats-leaf", credentials, User::Leaf, &config.cluster.leaf_addresses());
+    // The server reconnects only after its last write has ended. By default, a write to a silent core blocks twice for 10 s.
+    text += &format!(
+        "leafnodes {{\n  reconnect: 1s, write_deadline: \"4s\", write_timeout: close\n  remotes: [ {{ urls: {cores}, account: MAST\n{} }} ]\n}}\n",
+        tls(&config.cluster)
+    );
+    text
+}
+
+/// The server's directory, locked against other mast processes.
+pub struct ServerDir {
+    /// The directory's path.
+    pub dir: PathBuf,
+    _lock: File,
+}
+
+impl ServerDir {
+    /// Creates and locks `nats/` in the data directory.
+    ///
+    /// # Errors
+    /// The directory cannot be created, or another process has locked it.
+    pub fn open(data_dir: &Path) -> Result<ServerDir, String> {
+        let dir = data_dir.join("nats");
+        let bad = |e: std::io::Error| format!("{}: {e}; choose another with node.data_dir", dir.display());
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(bad)?;
+        let lock = File::create(dir.join("lock")).map_err(bad)?;
+        match lock.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::Error(error)) => return Err(bad(error)),
+            Err(TryLockError::WouldBlock) => {
+                let place = dir.display();
+                return Err(format!("{place} is in use by another mast: give each its own node.data_dir"));
+            }
+        }
+        Ok(ServerDir { dir, _lock: lock })
+    }
+
+    /// Writes the configuration file and returns its path. Only its owner can read it, because it contains passwords.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn write(&self, text: &str) -> Result<PathBuf, String> {
+        let path = self.dir.join("nats-server.conf");
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
+        written.map(|()| path.clone()).map_err(|e| format!("{}: {e}", path.display()))
+    }
+}

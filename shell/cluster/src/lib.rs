@@ -1,0 +1,60 @@
+//! The cluster roles: a core runs nats-server with JetStream, and an edge connects to the cores.
+//!
+//! - [`binary`] finds nats-server, [`conf`] writes its configuration, [`process`] keeps it running and [`server_log`]
+//!   forwards its log.
+//! - [`core`] runs a core node, and [`monitor`] tracks JetStream's health.
+//! - [`link`](mod@link) connects an edge to the cluster.
+//! - [`members`] carries heartbeats and requests between nodes.
+//!
+//! This crate touches the server's process and directory, and NATS. It never reaches a shard or a client.
+
+pub mod binary;
+mod catch_up;
+pub mod child;
+pub mod conf;
+pub mod core;
+pub mod credentials;
+pub mod embedded;
+mod growth;
+mod interrupted_batches;
+pub mod link;
+pub mod members;
+pub mod monitor;
+pub mod process;
+pub mod server_log;
+pub mod status;
+
+pub use link::{Guard, Link, start_link};
+
+use async_nats::{Client, ConnectOptions};
+use std::time::Duration;
+
+/// The subject on which cores give joining edges the cluster's settings.
+const INFO_SUBJECT: &str = "mast.core.info";
+/// The timeout for connecting to a NATS server and for requests to it.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// User and password.
+pub type Login = (String, String);
+
+/// Makes one attempt to connect. Once connected, the client reconnects automatically.
+async fn connect(servers: &[String], login: Option<&Login>) -> Result<Client, String> {
+    connect_with(ConnectOptions::new(), servers, login).await
+}
+
+async fn connect_with(
+    options: ConnectOptions,
+    servers: &[String],
+    login: Option<&Login>,
+) -> Result<Client, String> {
+    let mut options = options
+        .name("mast")
+        .ping_interval(Duration::from_secs(1))
+        .connection_timeout(REQUEST_TIMEOUT)
+        .max_reconnects(None)
+        .reconnect_delay_callback(|tries| Duration::from_millis((20 << tries.min(5)) as u64));
+    if let Some((user, password)) = login {
+        options = options.user_and_password(user.clone(), password.clone());
+    }
+    options.connect(servers.to_vec()).await.map_err(|e| e.to_string())
+}

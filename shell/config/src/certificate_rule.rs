@@ -1,0 +1,133 @@
+//! Validates a `[[certificate]]` rule, which maps client certificates to a user. [`mast_net::auth::certificate`] applies it.
+
+use super::CertificateKeys;
+use super::{kind::Kind, table::Key};
+use mast_core::identity::ClientType;
+
+/// The subject attributes that a rule may name, with their object identifiers.
+pub const SUBJECT_ATTRIBUTES: [(&str, &str); 10] = [
+    ("CN", "2.5.4.3"),
+    ("O", "2.5.4.10"),
+    ("OU", "2.5.4.11"),
+    ("C", "2.5.4.6"),
+    ("ST", "2.5.4.8"),
+    ("L", "2.5.4.7"),
+    ("serialNumber", "2.5.4.5"),
+    ("UID", "0.9.2342.19200300.100.1.1"),
+    ("DC", "0.9.2342.19200300.100.1.25"),
+    ("emailAddress", "1.2.840.113549.1.9.1"),
+];
+
+/// The SHA-256 digest of a CA's certificate.
+pub type Fingerprint = [u8; 32];
+
+const ISSUER: Key = Key {
+    name: "issuer",
+    kind: Kind::Text,
+    default: "",
+    doc: " SHA-256 fingerprint of a CA in `client_ca`, as `openssl x509 -noout -fingerprint -sha256` prints it. The rule \
+          then matches only that CA's certificates, and they are refused unless such a rule matches. Empty: any CA that no \
+          rule names.",
+};
+
+/// The keys of a rule. `issuer` is not a field of the released [`CertificateKeys`].
+pub(super) const KEYS: [Key; CertificateKeys::KEYS.len() + 1] = {
+    let mut keys = [ISSUER; CertificateKeys::KEYS.len() + 1];
+    keys.split_at_mut(1).1.copy_from_slice(CertificateKeys::KEYS);
+    keys
+};
+
+fn fingerprint(text: &str) -> Option<Fingerprint> {
+    let digits = text.rsplit('=').next()?.chars().filter(|c| *c != ':').map(|c| c.to_digit(16));
+    let digits: Vec<u32> = digits.collect::<Option<_>>().filter(|digits: &Vec<u32>| digits.len() == 64)?;
+    Some(std::array::from_fn(|at| (digits[2 * at] << 4 | digits[2 * at + 1]) as u8))
+}
+
+/// A validated rule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateRule {
+    #[doc(hidden)]
+    pub issuer: Option<Fingerprint>,
+    #[doc(hidden)]
+    pub cn: Option<String>,
+    #[doc(hidden)]
+    pub san: Option<String>,
+    #[doc(hidden)]
+    pub subject: Vec<(&'static str, String)>,
+    #[doc(hidden)]
+    pub tenant: Option<String>,
+    #[doc(hidden)]
+    pub user: String,
+    #[doc(hidden)]
+    pub client_id: Option<String>,
+    #[doc(hidden)]
+    pub client_type: Option<ClientType>,
+}
+
+/// Validates the keys of a rule. An error holds the invalid key and a message.
+pub fn rule(keys: &CertificateKeys) -> Result<CertificateRule, (&'static str, String)> {
+    rule_for_issuer(keys, None)
+}
+
+/// Like [`rule`], with the value of the key `issuer`.
+pub(super) fn rule_for_issuer(
+    keys: &CertificateKeys,
+    issuer: Option<&str>,
+) -> Result<CertificateRule, (&'static str, String)> {
+    let problem = "expected the output of `openssl x509 -in ca.pem -noout -fingerprint -sha256`";
+    let issuer =
+        issuer.map(|text| fingerprint(text).ok_or_else(|| ("issuer", problem.to_owned()))).transpose()?;
+    let mut subject = Vec::new();
+    for text in &keys.subject {
+        let part = text.split_once('=').and_then(|(word, pattern)| {
+            let known =
+                SUBJECT_ATTRIBUTES.iter().find(|(known, _)| known.eq_ignore_ascii_case(word.trim()))?;
+            Some((known.0, pattern.trim().to_owned()))
+        });
+        let words = || SUBJECT_ATTRIBUTES.map(|(word, _)| word).join(", ");
+        let problem = || {
+            (
+                "subject",
+                format!(
+                    "\"{text}\" is not an attribute and a pattern, such as \"O=acme\"; attributes: {}",
+                    words()
+                ),
+            )
+        };
+        subject.push(part.ok_or_else(problem)?);
+    }
+    if issuer.is_none() && keys.cn.is_none() && keys.san.is_none() && subject.is_empty() {
+        return Err((
+            "cn",
+            "a rule needs a condition: cn, san or subject; cn = \"*\" matches every common name".into(),
+        ));
+    }
+    if keys.user.is_empty() {
+        return Err(("user", "a rule needs a user name".into()));
+    }
+    let client_type = |name: &str| {
+        ClientType::parse(name)
+            .ok_or_else(|| ("client_type", format!("expected device or application, not \"{name}\"")))
+    };
+    let rule = CertificateRule {
+        issuer,
+        cn: keys.cn.clone(),
+        san: keys.san.clone(),
+        subject,
+        tenant: keys.tenant.clone(),
+        user: keys.user.clone(),
+        client_id: keys.client_id.clone(),
+        client_type: keys.client_type.as_deref().map(client_type).transpose()?,
+    };
+    Ok(rule)
+}
+
+impl CertificateRule {
+    /// Whether every certificate that has a common name satisfies it.
+    pub fn matches_all(&self) -> bool {
+        self.issuer.is_none()
+            && self.cn.as_deref() == Some("*")
+            && self.san.is_none()
+            && self.subject.is_empty()
+    }
+}

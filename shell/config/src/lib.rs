@@ -1,0 +1,375 @@
+//! Loads the configuration from a TOML file, `MAST__SECTION__KEY` environment variables and flags. Unknown keys are
+//! errors, and each value records its origin.
+//!
+//! This crate reads files and the environment. It starts nothing, and holds no state of a running broker.
+
+mod additions;
+pub mod ban_match;
+pub mod bans;
+pub mod certificate_rule;
+pub mod cluster;
+pub mod connector;
+mod connector_address;
+pub mod console;
+pub mod core_settings;
+pub mod declared;
+pub mod destinations;
+pub mod error;
+pub mod given;
+pub mod http_auth;
+pub mod http_request;
+pub mod identity;
+pub mod keys;
+pub mod kind;
+mod layers;
+pub mod limits;
+mod listener_clients;
+pub mod listeners;
+pub mod mapping;
+pub(crate) mod messages;
+pub mod nearest;
+pub mod place;
+pub mod reference;
+pub mod rules;
+pub mod share_limits;
+pub mod table;
+pub mod tenant_identity;
+pub mod tenant_limits;
+#[cfg(test)]
+mod tests;
+pub mod transport;
+pub(crate) mod usage;
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{Arc, OnceLock},
+};
+
+pub use bans::Flapping;
+pub use cluster::{Cluster, Role};
+pub use error::{ConfigError, ConfigErrors, Origin};
+pub use http_auth::{HttpAuth, HttpWire};
+pub use identity::{Authenticator, CertificateKeys, Jwt, Tenant};
+pub use keys::{
+    Admin, Auth, Durability, LogFormat, LogLevel, Mqtt, Node, Offline, Record, Store, UsernameFrom, WhenFull,
+};
+pub use layers::{Layers, Setting};
+pub use limits::Limits;
+pub use listeners::{Endpoint, Listener, TlsFiles, WsSettings};
+pub use place::Place;
+pub use rules::{DefaultAccess, RuleLists};
+
+use bans::Ban;
+use certificate_rule::CertificateRule;
+use keys::{Tenants, Tls};
+use kind::Switch;
+use mast_core::tenant::limits::{Limit, Row, TenantLimits};
+
+/// The exit code for a configuration that cannot be used (`EX_CONFIG`).
+pub const EXIT_CONFIG: u8 = 78;
+
+/// The complete, validated configuration.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Config {
+    pub node: Node,
+    /// `node.name`, or the host's name.
+    pub node_name: String,
+    /// `node.data_dir`, or the default for this process.
+    pub data_dir: PathBuf,
+    pub listeners: Vec<Listener>,
+    pub auth: Auth,
+    pub mqtt: Mqtt,
+    pub limits: Limits,
+    pub offline: Offline,
+    pub store: Store,
+    pub admin: Admin,
+    pub oidc: console::Oidc,
+    pub record: Record,
+    /// Addresses of `admin.bind`.
+    pub admin_addresses: Vec<std::net::SocketAddr>,
+    pub tenants: Vec<String>,
+    /// The `[tenant.<name>]` sections, by tenant name.
+    pub tenant_sections: BTreeMap<String, Tenant>,
+    /// Default limits for all tenants.
+    pub tenant_limits: TenantLimits,
+    /// Per-tenant limits, which override the defaults.
+    pub own_limits: BTreeMap<String, TenantLimits>,
+    pub certificate_rules: Vec<CertificateRule>,
+    /// Rules of the node and of tenants.
+    pub rules: RuleLists,
+    pub jwt: Jwt,
+    pub http_auth: HttpAuth,
+    /// Client bans.
+    pub bans: Vec<Ban>,
+    pub flapping: Flapping,
+    pub cluster: Cluster,
+    pub connector_limits: additions::ConnectorsAndAdditions,
+    pub connectors: Vec<connector::Connector>,
+    pub default_tenant: Option<String>,
+    /// The file it was read from, for a reload.
+    pub file: Option<PathBuf>,
+    /// Warnings about settings that are valid but probably unintended.
+    pub remarks: Vec<String>,
+}
+
+/// One value from the command line: the flag as typed, the key's path and the text.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FlagValue {
+    pub flag: &'static str,
+    pub path: &'static [&'static str],
+    pub value: String,
+}
+
+/// The sources of a configuration. They are kept so that SIGHUP can reload them.
+#[derive(Debug, Clone, Default)]
+pub struct Sources {
+    pub file: Option<PathBuf>,
+    pub place: Place,
+    pub flags: Vec<FlagValue>,
+    /// `--port`: the plain listener's port.
+    pub port: Option<u16>,
+    /// The cached contents of `file` if it can be read only once, such as a pipe.
+    pub once: Arc<OnceLock<String>>,
+}
+
+impl Config {
+    /// All tenants in the order of their ids, each with whether it is spread over all shards.
+    pub fn placed_tenants(&self) -> Vec<(&str, bool)> {
+        self.tenants.iter().map(|name| (name.as_str(), self.spreads(name))).collect()
+    }
+
+    /// Whether a tenant is spread over all shards. It is, unless its section says otherwise.
+    #[doc(hidden)]
+    pub fn spreads(&self, tenant: &str) -> bool {
+        match self.tenant_sections.get(tenant).map(|section| section.spread) {
+            Some(Switch::Off) => false,
+            Some(Switch::On | Switch::Auto) | None => true,
+        }
+    }
+}
+
+impl Sources {
+    /// Reads and validates the configuration. Reports all errors at once.
+    pub fn load(&self) -> Result<Config, ConfigErrors> {
+        self.load_layers().map(|(config, _)| config)
+    }
+
+    /// Like [`Sources::load`], but also returns the origin of each value.
+    pub fn load_layers(&self) -> Result<(Config, Layers), ConfigErrors> {
+        let text = match &self.file {
+            None => None,
+            Some(path) => Some((path.as_path(), self.read(path)?)),
+        };
+        self.check(text.as_ref().map(|(p, t)| (*p, t.as_str())))
+    }
+
+    fn read(&self, path: &Path) -> Result<String, ConfigErrors> {
+        if let Some(text) = self.once.get() {
+            return Ok(text.clone());
+        }
+        let text = mast_base::user_file::read_text(path).map_err(|e| {
+            let path = path.display().to_string();
+            ConfigErrors(vec![ConfigError::Unreadable { path, reason: e.to_string() }])
+        })?;
+        if path.metadata().is_ok_and(|file| !file.is_file()) {
+            return Ok(self.once.get_or_init(|| text).clone());
+        }
+        Ok(text)
+    }
+
+    /// Like [`Sources::load_layers`], but uses the given path and text instead of reading [`Sources::file`].
+    pub fn check(&self, file: Option<(&Path, &str)>) -> Result<(Config, Layers), ConfigErrors> {
+        let mut layers = Layers::default();
+        if let Some((path, text)) = file {
+            layers.add_file(path, text);
+        }
+        layers.add_env(self.place.variables.iter().map(|(k, v)| (k.as_str(), v.as_str())));
+        for flag in &self.flags {
+            layers.add_flag(flag.flag, flag.path, &flag.value);
+        }
+        match self.build(&mut layers) {
+            Some(config) if layers.errors.is_empty() => Ok((config, layers)),
+            Some(_) | None => Err(ConfigErrors(layers.errors)),
+        }
+    }
+
+    fn build(&self, layers: &mut Layers) -> Option<Config> {
+        macro_rules! section {
+            ($ty:ty, $name:literal) => {
+                match <$ty>::build(&layers.section(&[$name], <$ty>::KEYS)) {
+                    Ok(section) => section,
+                    Err(key) => {
+                        invalid(layers, &[$name, key], "invalid value for this key".into());
+                        return None;
+                    }
+                }
+            };
+        }
+        let node = section!(Node, "node");
+        let auth = section!(Auth, "auth");
+        let tls = section!(Tls, "tls");
+        let mqtt = section!(Mqtt, "mqtt");
+        let limits = section!(Limits, "limits");
+        let offline = section!(Offline, "offline");
+        let store = section!(Store, "store");
+        let mut admin = section!(Admin, "admin");
+        let oidc = section!(console::Oidc, "oidc");
+        console::check(layers, &admin, &oidc);
+        let record = section!(Record, "record");
+        let messages = section!(messages::Messages, "messages");
+        messages::check(layers, &messages);
+        let usage = section!(usage::Usage, "usage");
+        let tenants = section!(Tenants, "tenants");
+        let jwt = section!(Jwt, "jwt");
+        let http_auth = section!(HttpAuth, "http_auth");
+        let flapping = section!(Flapping, "flapping");
+        let mut cluster = section!(Cluster, "cluster");
+        let joins_local_core = cluster::join_local_core(layers, &mut cluster, &mut admin);
+        let connector_limits = section!(connector::Connectors, "connectors");
+        let (names, tenant_sections) = identity::tenants(layers, &tenants);
+        let mut tenant_limits = tenant_limits::build(layers, &["tenant_limits"], &tenant_limits::KEYS).0;
+        if limits.max_connections_per_tenant > 0 {
+            // `limits.max_connections_per_tenant` is the older name of `tenant_limits.connections`.
+            let limit = Limit::enforced(limits.max_connections_per_tenant as u64);
+            tenant_limits.rows[Row::Connections as usize].get_or_insert(limit);
+        }
+        let (mut own_limits, mut additions) = (
+            BTreeMap::new(),
+            additions::Additions {
+                share_limits: BTreeMap::new(),
+                messages,
+                usage,
+                listener_clients: listener_clients::all(layers),
+                rule_keys: rules::as_written(layers, &names),
+                declared: declared::all(layers, &names),
+            },
+        );
+        for name in tenant_sections.keys() {
+            let (own, shares) =
+                tenant_limits::build(layers, &["tenant", name, "limits"], &tenant_limits::OWN_KEYS);
+            own_limits.extend((own != TenantLimits::default()).then(|| (name.clone(), own)));
+            additions.share_limits.extend((shares != Default::default()).then(|| (name.clone(), shares)));
+        }
+        let certificate_rules = identity::certificate_rules(layers, &names);
+        let rules = rules::rules(layers, &names);
+        identity::check_jwt(layers, &jwt);
+        http_auth::check(layers, &http_auth);
+        let bans = bans::bans(layers, &names);
+        let connectors = connector::all(layers, &names, &connector_limits);
+        check_memory(layers, &limits);
+        check_store(layers, &store);
+        if !mqtt.accept_v3 && !mqtt.accept_v5 {
+            invalid(
+                layers,
+                &["mqtt", "accept_v5"],
+                "at least one of accept_v3 and accept_v5 must be true".into(),
+            );
+        }
+        let admin_addresses = admin_addresses(layers, &admin);
+        let shared = listeners::Shared {
+            auth: &auth,
+            tls: &tls,
+            jwt: &jwt,
+            http: &http_auth,
+            tenants: &names,
+            sections: &tenant_sections,
+        };
+        let mut remarks: Vec<String> =
+            self.place.variables.keys().filter_map(|name| layers::misspelled_variable(name)).collect();
+        cluster::check(layers, &cluster, &mqtt, &mut remarks);
+        for (name, tenant) in &tenant_sections {
+            cluster::check_telemetry(layers, &["tenant", name, "telemetry"], &tenant.telemetry);
+        }
+        let listeners = match cluster.role.has_clients() {
+            true => listeners::build(layers, &shared, self.port, &mut remarks),
+            false => Vec::new(),
+        };
+        let data_dir = node.data_dir.clone().or_else(|| {
+            self.place.data_dir().map(|dir| if joins_local_core { dir.join("edge") } else { dir })
+        });
+        if data_dir.is_none() {
+            let what = "there is no home directory to put the data in; specify a directory";
+            invalid(layers, &["node", "data_dir"], what.into());
+        }
+        Some(Config {
+            node_name: node.name.clone().unwrap_or_else(|| self.place.node_name()),
+            data_dir: data_dir?,
+            node,
+            listeners,
+            auth,
+            mqtt,
+            limits,
+            offline,
+            store,
+            admin,
+            oidc,
+            record,
+            admin_addresses,
+            tenants: names,
+            tenant_sections,
+            tenant_limits,
+            own_limits,
+            certificate_rules,
+            rules,
+            jwt,
+            http_auth,
+            bans,
+            flapping,
+            cluster,
+            connector_limits: additions::ConnectorsAndAdditions(connector_limits, additions),
+            connectors,
+            default_tenant: tenants.default,
+            file: self.file.clone(),
+            remarks,
+        })
+    }
+}
+
+fn check_memory(layers: &mut Layers, limits: &Limits) {
+    let (refuse, pause) = (limits.memory_refuse_percent, limits.memory_pause_percent);
+    let cut = limits.memory_cut_percent;
+    if pause > cut {
+        let what = format!("pausing publishers ({pause}) must precede disconnecting consumers ({cut})");
+        invalid(layers, &["limits", "memory_pause_percent"], what);
+    }
+    if refuse > pause {
+        let what = format!("refusing connections ({refuse}) must precede pausing publishers ({pause})");
+        invalid(layers, &["limits", "memory_refuse_percent"], what);
+    }
+}
+
+fn check_store(layers: &mut Layers, store: &Store) {
+    if store.max_bytes != 0 && store.max_bytes / 4 < store.segment_size {
+        let what = format!(
+            "{} bytes hold fewer than four journal files of {}; raise it, or lower store.segment_size",
+            store.max_bytes, store.segment_size
+        );
+        invalid(layers, &["store", "max_bytes"], what);
+    }
+}
+
+fn admin_addresses(layers: &mut Layers, admin: &Admin) -> Vec<std::net::SocketAddr> {
+    let mut addresses = Vec::new();
+    for text in &admin.bind {
+        match listeners::bind_address(text) {
+            Some((ip, Some(port))) => addresses.push((ip, port).into()),
+            Some((_, None)) | None => {
+                let what = format!("\"{text}\" is not an address with a port, such as \"127.0.0.1:18083\"");
+                invalid(layers, &["admin", "bind"], what);
+            }
+        }
+    }
+    addresses
+}
+
+fn invalid(layers: &mut Layers, path: &[&str], problem: String) {
+    let origin = layers.origin(path);
+    layers.errors.push(ConfigError::Invalid { origin, key: path.join("."), problem });
+}
+
+/// The configuration file to use without `-c`: `/etc/mast/mast.toml`, if it exists.
+pub fn default_file() -> Option<PathBuf> {
+    let path = PathBuf::from("/etc/mast/mast.toml");
+    path.exists().then_some(path)
+}

@@ -1,0 +1,121 @@
+//! A connector's expressions: its keys `where`, `fields`, `tags` and `columns`, and their defaults.
+
+use super::connector::{ConnectorKeys, ConnectorType, Format, Problems};
+use mast_expression::{Expression, Field, Mapping};
+
+const MAX_FIELDS: usize = 100;
+/// Every change to a connector compiles the expressions of all.
+const MAX_TOTAL_BYTES: usize = 8 << 10;
+/// PostgreSQL cuts a longer name.
+const MAX_NAME_BYTES: usize = 63;
+/// The payload is passed on as text, so that the database keeps its numbers exact.
+const DEFAULT_COLUMNS: [&str; 6] =
+    ["id=id", "time=time", "topic=topic", "client_id=client_id", "username=username", "payload=raw"];
+
+/// What the values of a connector's fields become.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    /// There are no fields.
+    Message,
+    /// A JSON object.
+    Object,
+    /// A point of InfluxDB, whose first values are tags. With `is_payload`, the last one holds the point's fields.
+    Point { tags: usize, is_payload: bool },
+    /// A row of the default table.
+    DefaultRow,
+    /// A row. The first column is the message's ID. With `adds_time`, the second one is used if the table has it.
+    Row { adds_time: bool },
+}
+
+pub(super) fn is_valid_name(name: &str) -> bool {
+    (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.contains(|c: char| c.is_control() || c == '\\')
+}
+
+fn compile(key: &'static str, entries: &[impl AsRef<str>], problems: &mut Problems) -> Vec<Field> {
+    let mut fields: Vec<Field> = Vec::new();
+    for entry in entries.iter().map(AsRef::as_ref) {
+        // A variable alone names its field.
+        let (name, source) = entry.split_once('=').unwrap_or((entry, entry));
+        let (name, source) = (name.trim(), source.trim());
+        match Expression::compile(source) {
+            _ if !is_valid_name(name) => {
+                problems.add(
+                    key,
+                    "write each as NAME=EXPRESSION, with a name of 1 to 63 bytes without backslashes",
+                );
+            }
+            _ if fields.iter().any(|field| field.name == name) => {
+                problems.add(key, format!("{name} is set twice"))
+            }
+            Err(error) => problems.add(key, format!("{name}: {error}")),
+            Ok(expression) if !entry.contains('=') && !expression.is_variable(name) => {
+                problems.add(key, format!("{name}: write it as NAME=EXPRESSION"));
+            }
+            Ok(expression) => fields.push(Field { name: name.to_owned(), expression }),
+        }
+    }
+    fields
+}
+
+/// Puts the ID first, and adds it and the receive time unless a column has their name or value.
+fn columns(keys: &ConnectorKeys, problems: &mut Problems) -> (Layout, Vec<Field>) {
+    if keys.columns.is_empty() {
+        return (Layout::DefaultRow, compile("columns", &DEFAULT_COLUMNS, problems));
+    }
+    let mut own = compile("columns", &keys.columns, problems);
+    let find = |own: &[Field], name: &str| {
+        let by_value = own.iter().position(|field| field.expression.is_variable(name));
+        by_value.or_else(|| own.iter().position(|field| field.name == name))
+    };
+    let adds_time = find(&own, "time").is_none();
+    let mut all = match find(&own, "id") {
+        Some(index) => vec![own.remove(index)],
+        None => compile("columns", &["id"], problems),
+    };
+    if adds_time {
+        all.extend(compile("columns", &["time"], problems));
+    }
+    all.extend(own);
+    (Layout::Row { adds_time }, all)
+}
+
+fn point(keys: &ConnectorKeys, problems: &mut Problems) -> (Layout, Vec<Field>) {
+    let (mut all, is_payload) = (compile("tags", &keys.tags, problems), keys.fields.is_empty());
+    problems.check(all.iter().all(|tag| tag.name != "time"), "tags", "InfluxDB reserves the name time");
+    if keys.tags.is_empty() {
+        all = compile("tags", &["topic"], problems);
+    }
+    // InfluxDB is faster with sorted tags.
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    let tags = all.len();
+    all.extend(if is_payload {
+        compile("fields", &["payload"], problems)
+    } else {
+        compile("fields", &keys.fields, problems)
+    });
+    let is_measurement = is_valid_name(&keys.measurement) && !keys.measurement.starts_with('#');
+    problems.check(is_measurement, "measurement", "must be 1 to 63 bytes without backslashes or a leading #");
+    (Layout::Point { tags, is_payload }, all)
+}
+
+pub(super) fn build(keys: &ConnectorKeys, kind: ConnectorType, problems: &mut Problems) -> (Layout, Mapping) {
+    let all = || keys.r#where.iter().chain(&keys.fields).chain(&keys.tags).chain(&keys.columns);
+    if all().count() > MAX_FIELDS || all().map(String::len).sum::<usize>() > MAX_TOTAL_BYTES {
+        let key = if keys.columns.is_empty() { "fields" } else { "columns" };
+        problems.add(
+            key,
+            format!("a connector has at most {MAX_FIELDS} expressions, with {MAX_TOTAL_BYTES} bytes in all"),
+        );
+        return (Layout::Message, Mapping::default());
+    }
+    let condition = keys.r#where.as_ref().and_then(|source| {
+        Expression::compile(source).map_err(|error| problems.add("where", error.to_string())).ok()
+    });
+    let (layout, fields) = match (kind, keys.format) {
+        (ConnectorType::Postgres, _) => columns(keys, problems),
+        (_, Format::Influx) => point(keys, problems),
+        _ if keys.fields.is_empty() => (Layout::Message, Vec::new()),
+        _ => (Layout::Object, compile("fields", &keys.fields, problems)),
+    };
+    (layout, Mapping::new(condition, fields))
+}

@@ -1,0 +1,131 @@
+//! Connects to a target's addresses in turn, and pauses between the attempts.
+
+use super::oauth::Token;
+use super::requests::{self, Records};
+use super::{Failure, Link, State, Target, http, mqtt, nats};
+use mast_config::connector::{Address, Connector, ConnectorType};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How often a connector on a spare address checks the first one. It doubles after each return that does not last.
+const RETURN_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
+
+/// State that is kept across connection attempts.
+#[derive(Default)]
+struct Progress {
+    records: Records,
+    token: Arc<Token>,
+    /// The remote broker has refused Mosquitto's bridge flag.
+    plain_mqtt: bool,
+}
+
+/// Moves messages over one address. `Ok` asks for a new connection although nothing has failed.
+async fn attempt(
+    link: &Link,
+    target: &Arc<Target>,
+    address: &Address,
+    progress: &mut Progress,
+) -> Result<(), Failure> {
+    let ended = match target.connector.kind {
+        ConnectorType::Mqtt => mqtt::run(link, target, address, &mut progress.plain_mqtt).await,
+        ConnectorType::Http => {
+            let webhook = http::Webhook::open(target, link.account(), address, &progress.token).await?;
+            requests::run(&webhook, link, target, &mut progress.records).await
+        }
+        #[cfg(not(feature = "kafka"))]
+        ConnectorType::Kafka => Err(Failure::new(super::NO_KAFKA)),
+        #[cfg(feature = "kafka")]
+        ConnectorType::Kafka => {
+            let producer = super::kafka::Producer::open(target, link.account(), address).await?;
+            let outdated = async {
+                producer.partitions_changed(link, address).await;
+                link.finish_requests().await;
+            };
+            tokio::select! {
+                ended = requests::run(&producer, link, target, &mut progress.records) => ended,
+                () = outdated => return Ok(()),
+            }
+        }
+        #[cfg(not(feature = "postgres"))]
+        ConnectorType::Postgres => Err(Failure::new(super::NO_POSTGRES)),
+        #[cfg(feature = "postgres")]
+        ConnectorType::Postgres => {
+            let database = super::postgres::Database::open(target, link.account(), address).await?;
+            requests::run(&database, link, target, &mut progress.records).await
+        }
+        ConnectorType::Nats => nats::run(link, target, address, &mut progress.records).await,
+    };
+    ended.map(|never| match never {})
+}
+
+/// Returns when a connector on a spare address can go back to the first one.
+async fn first_is_back(link: &Link, target: &Arc<Target>, interval: Duration) {
+    loop {
+        tokio::time::sleep(interval).await;
+        if target.test_address(link.account(), &target.connector.addresses[0]).await.is_ok() {
+            return link.finish_requests().await;
+        }
+    }
+}
+
+/// Moves messages until it is cancelled. It tries the addresses in order, and pauses after the last one.
+pub async fn deliver(link: &Link, target: &Arc<Target>) -> Infallible {
+    let Connector { keys, addresses, kind, .. } = &target.connector;
+    link.start();
+    if !keys.enabled {
+        link.set_state(State::Disabled);
+        return std::future::pending().await;
+    }
+    link.set_state(State::Connecting);
+    let prefers_first = matches!(kind, ConnectorType::Mqtt | ConnectorType::Http | ConnectorType::Postgres)
+        && !keys.round_robin;
+    let (mut progress, mut backoff, mut return_interval) =
+        (Progress::default(), keys.retry_min, RETURN_INTERVALS.0);
+    'round: loop {
+        // The dispatcher's pause applies if a request has failed, and the backoff if only connections have.
+        let mut pause = None;
+        for (index, address) in addresses.iter().enumerate() {
+            let (started, finished_count) = (Instant::now(), link.finished_count());
+            let ended = tokio::select! {
+                ended = attempt(link, target, address, &mut progress) => ended,
+                failure = link.revoked() => Err(failure),
+                () = first_is_back(link, target, return_interval), if prefers_first && index > 0 => {
+                    return_interval = RETURN_INTERVALS.1.min(2 * return_interval);
+                    Ok(())
+                }
+            };
+            pause = pause.max(link.update(|session| {
+                session.dispatcher().disconnected();
+                session.dispatcher().take_failure();
+                session.settle();
+                session.dispatcher().take_pause(link.now()).map(Duration::from_millis)
+            }));
+            let Err(failure) = ended else { continue 'round };
+            link.release_memory();
+            link.update(|session| progress.records.follow(session));
+            let was_healthy = link.is_connected()
+                && (link.finished_count() != finished_count || started.elapsed() > keys.retry_max);
+            link.fail(format!("{}: {failure}", address.authority()));
+            if was_healthy {
+                backoff = keys.retry_min;
+                return_interval = if index == 0 { RETURN_INTERVALS.0 } else { return_interval };
+                break;
+            }
+        }
+        // Jitter keeps many brokers from reconnecting at the same moment.
+        let jitter = mast_base::entropy::entropy().unwrap_or_default() as u32 % 250;
+        let jittered = backoff - backoff * jitter / 1000;
+        // The first message does not wait for a pause that has grown while there was nothing to send.
+        let first_message = async {
+            tokio::time::sleep(keys.retry_min).await;
+            link.watch(|session| !session.pending().is_empty()).await;
+        };
+        tokio::select! {
+            () = tokio::time::sleep(pause.map_or(jittered, |pause| pause + pause * jitter / 2000)) => {}
+            () = first_message, if pause.is_none() && !link.has_backlog() => {}
+        }
+        backoff = keys.retry_max.min(2 * backoff);
+    }
+}

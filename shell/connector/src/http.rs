@@ -1,0 +1,253 @@
+//! Webhooks. Redirects are not followed, and only the configured URL is requested.
+
+use super::oauth::Token;
+use super::record::{Record, is_encoded};
+use super::requests::{Replies, Request, Sink};
+use super::resources::Connections;
+use super::{Account, Failure, Target, dial};
+use aws_lc_rs::hmac;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, RETRY_AFTER, USER_AGENT};
+use hyper::{HeaderMap, StatusCode};
+use hyper_util::rt::TokioIo;
+use mast_base::clock::Clock;
+use mast_config::connector::{Address, Format};
+use mast_config::mapping::Layout;
+use mast_core::connector::dispatch::{Channel, Reply};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+
+/// A longer response is not read, and its connection is not reused.
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+/// A response with a longer status line and headers fails the attempt.
+const MAX_HEAD_BYTES: usize = 64 << 10;
+const HEAD_TOO_LARGE: &str = "the response headers exceed the limit of 65536 bytes or 100 fields";
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
+
+pub(super) struct Webhook {
+    /// The dispatcher gives each one request at a time.
+    senders: Vec<Mutex<Sender>>,
+    records_per_request: usize,
+    _connections: Connections,
+}
+
+/// Sends requests over one connection, one at a time.
+struct Sender {
+    target: Arc<Target>,
+    address: Address,
+    token: Arc<Token>,
+    connection: Option<Connection>,
+}
+
+/// The request handle, and a set that owns the connection's task and aborts it on drop.
+type Connection = (SendRequest<Full<Bytes>>, JoinSet<hyper::Result<()>>);
+
+impl Webhook {
+    /// Connects once. It uses fewer connections than `concurrency` if the tenant's share does not cover them.
+    pub async fn open(
+        target: &Arc<Target>,
+        account: &Account,
+        address: &Address,
+        token: &Arc<Token>,
+    ) -> Result<Webhook, Failure> {
+        let keys = &target.connector.keys;
+        // The token endpoint needs one more socket.
+        let connections =
+            account.connections(keys.concurrency, usize::from(target.connector.token_endpoint.is_some()))?;
+        let new_sender = |_| Sender {
+            target: Arc::clone(target),
+            address: address.clone(),
+            token: Arc::clone(token),
+            connection: None,
+        };
+        let mut senders: Vec<Mutex<Sender>> =
+            (0..connections.count()).map(new_sender).map(Mutex::new).collect();
+        target.timed(token.header(target, None)).await?;
+        target.timed(senders[0].get_mut().connect()).await?;
+        let records_per_request = if is_encoded(&target.connector) { keys.batch } else { 1 };
+        Ok(Webhook { senders, records_per_request, _connections: connections })
+    }
+}
+
+impl Sink for Webhook {
+    fn channel(&self) -> Channel {
+        Channel::Lanes { count: self.senders.len(), batch: self.records_per_request, fail_separately: false }
+    }
+
+    async fn submit<'a>(&'a self, requests: Vec<Request>, replies: &mut Replies<'a>) -> Result<(), Failure> {
+        for Request { id, lane, records } in requests {
+            let send = async move {
+                let records = Vec::from_iter(records.iter().map(|(record, _)| &**record));
+                vec![(id, self.senders[lane].lock().await.post(&records).await)]
+            };
+            replies.push(send.boxed());
+        }
+        Ok(())
+    }
+}
+
+impl Sender {
+    async fn connect(&mut self) -> Result<&mut SendRequest<Full<Bytes>>, Failure> {
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => {
+                let stream = TokioIo::new(dial::open(&self.target, &self.address).await?);
+                let (sender, connection) = http1::Builder::new()
+                    .max_buf_size(MAX_HEAD_BYTES)
+                    .handshake(stream)
+                    .await
+                    .map_err(Failure::new)?;
+                (sender, JoinSet::from_iter([connection]))
+            }
+        };
+        Ok(&mut self.connection.insert(connection).0)
+    }
+
+    fn build(&self, records: &[&Record]) -> Result<hyper::Request<Full<Bytes>>, hyper::http::Error> {
+        let (connector, mut headers) = (&self.target.connector, HeaderMap::new());
+        let keys = &connector.keys;
+        let joined =
+            |separator: u8| Vec::from_iter(records.iter().map(|record| &*record.body)).join(&separator);
+        let (body, content_type) = match (keys.format, records) {
+            (Format::Influx, _) => {
+                ([joined(b'\n'), vec![b'\n']].concat().into(), "text/plain; charset=utf-8")
+            }
+            (Format::JsonEachRow, _) => {
+                ([joined(b'\n'), vec![b'\n']].concat().into(), "application/x-ndjson")
+            }
+            (Format::Raw, [record]) => {
+                for (name, value) in record.escaped_headers() {
+                    headers.try_append(HeaderName::try_from(name)?, HeaderValue::try_from(value)?)?;
+                }
+                let is_json = record.client.is_some() || connector.layout == Layout::Object;
+                (record.body.clone(), if is_json { "application/json" } else { "application/octet-stream" })
+            }
+            (_, [record]) => (record.array.clone(), "application/json"),
+            _ => ([b"[", &*joined(b','), b"]"].concat().into(), "application/json"),
+        };
+        headers.insert(HOST, self.address.host_header().try_into()?);
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        headers.insert(USER_AGENT, HeaderValue::from_static(concat!("mast/", env!("CARGO_PKG_VERSION"))));
+        if let Some(token) = &keys.token {
+            headers.insert(AUTHORIZATION, format!("Bearer {token}").try_into()?);
+        } else if let Some(user) = &keys.username {
+            let login = STANDARD.encode(format!("{user}:{}", keys.password.as_deref().unwrap_or_default()));
+            headers.insert(AUTHORIZATION, format!("Basic {login}").try_into()?);
+        }
+        if let Some(secret) = &keys.hmac_secret {
+            headers.insert("mast-signature", signature(secret, Clock::wall().0 / 1000, &body).try_into()?);
+        }
+        for (name, value) in keys.headers.iter().filter_map(|text| mast_config::http_request::header(text)) {
+            // Configured headers must not change how the body is framed.
+            if !["content-length", "transfer-encoding"].contains(&name.as_str()) {
+                headers.insert(name, value);
+            }
+        }
+        let mut request = hyper::Request::post(&self.address.path).body(Full::new(body))?;
+        *request.headers_mut() = headers;
+        Ok(request)
+    }
+
+    async fn exchange(
+        &mut self,
+        request: hyper::Request<Full<Bytes>>,
+    ) -> Result<(StatusCode, HeaderMap), Failure> {
+        let sender = self.connect().await?;
+        sender.ready().await.map_err(Failure::new)?;
+        let (head, body) = sender.send_request(request).await.map_err(describe)?.into_parts();
+        let mut body = Limited::new(body, MAX_RESPONSE_BYTES);
+        while let Some(frame) = body.frame().await {
+            if frame.is_err() {
+                self.connection = None;
+                break;
+            }
+        }
+        Ok((head.status, head.headers))
+    }
+
+    /// Sends a request, again on a new connection if the server may have closed the idle one.
+    async fn send(
+        &mut self,
+        request: &hyper::Request<Full<Bytes>>,
+    ) -> Result<(StatusCode, HeaderMap), Reply> {
+        if self.connection.is_some() {
+            match self.exchange(request.clone()).await {
+                Err(failure) if failure.message != HEAD_TOO_LARGE => self.connection = None,
+                outcome => return outcome.map_err(|failure| Reply::Failed(failure.message)),
+            }
+        }
+        self.connect().await.map_err(unavailable)?;
+        self.exchange(request.clone()).await.map_err(|failure| Reply::Failed(failure.message))
+    }
+
+    /// Sends a request with the OAuth token, and once more with a new token if the server refuses it.
+    async fn send_authorized(
+        &mut self,
+        mut request: hyper::Request<Full<Bytes>>,
+    ) -> Result<(StatusCode, HeaderMap), Reply> {
+        let mut refused = None;
+        loop {
+            let header = self.token.header(&self.target, refused.as_ref()).await.map_err(unavailable)?;
+            request.headers_mut().extend(header.clone().map(|header| (AUTHORIZATION, header)));
+            let response = self.send(&request).await?;
+            if response.0 != StatusCode::UNAUTHORIZED || header.is_none() || refused.is_some() {
+                return Ok(response);
+            }
+            refused = header;
+        }
+    }
+
+    async fn post(&mut self, records: &[&Record]) -> Reply {
+        let Ok(request) = self.build(records) else {
+            return Reply::Rejected("its properties do not fit into HTTP headers".into());
+        };
+        let (status, headers) = match self.send_authorized(request).await {
+            Ok(response) => response,
+            Err(reply) => return reply,
+        };
+        let reason = || format!("HTTP status {status}");
+        match (status.as_u16(), retry_after(&headers)) {
+            (200..300, _) => Reply::Accepted,
+            (400 | 413 | 415 | 422 | 431, _) => Reply::Rejected(reason()),
+            (429 | 503, pause) | (_, pause @ Some(_)) => {
+                Reply::Busy { reason: reason(), retry_after_ms: pause.unwrap_or_default().as_millis() as u64 }
+            }
+            (_, None) => Reply::Failed(reason()),
+        }
+    }
+}
+
+/// The reply if the target has not seen the request.
+fn unavailable(failure: Failure) -> Reply {
+    Reply::Busy { reason: failure.message, retry_after_ms: 0 }
+}
+
+fn describe(error: hyper::Error) -> Failure {
+    if error.is_parse_too_large() { Failure::new(HEAD_TOO_LARGE) } else { Failure::new(error) }
+}
+
+fn signature(secret: &str, seconds: u64, body: &[u8]) -> String {
+    let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()));
+    context.update(format!("{seconds}.").as_bytes());
+    context.update(body);
+    let digits: String = context.sign().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("t={seconds},v1={digits}")
+}
+
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let until = || {
+        httpdate::parse_http_date(text)
+            .ok()?
+            .duration_since(UNIX_EPOCH + Duration::from_millis(Clock::wall().0))
+            .ok()
+    };
+    text.parse().ok().map(Duration::from_secs).or_else(until).map(|pause| pause.min(MAX_RETRY_AFTER))
+}

@@ -1,0 +1,145 @@
+//! The I/O of connectors: MQTT bridges, webhooks, Kafka, NATS and PostgreSQL.
+//!
+//! A [`Link`] holds a connector's session with this broker. [`deliver`] moves its messages to and from the target, and
+//! reconnects for as long as the link exists.
+//!
+//! This crate opens outgoing connections. It reaches the broker only as an MQTT client, and never a store.
+
+mod attempts;
+mod bridge_mapping;
+mod dial;
+mod http;
+#[cfg(feature = "kafka")]
+mod kafka;
+mod line_protocol;
+mod link;
+mod mqtt;
+mod nats;
+mod oauth;
+mod pacer;
+#[cfg(feature = "postgres")]
+mod postgres;
+pub mod preview;
+mod proxy;
+mod read_ahead;
+mod record;
+mod requests;
+mod resources;
+#[cfg(feature = "kafka")]
+mod socks;
+mod status;
+mod table;
+mod threads;
+
+pub use attempts::deliver;
+pub use dial::Reach;
+pub use link::{Link, LinkError};
+pub use preview::preview;
+pub use resources::{Account, Resources};
+pub use status::{Snapshot, State, Status};
+pub use table::ddl;
+pub use threads::Threads;
+
+use mast_config::connector::{Address, Connector, ConnectorType};
+use mast_core::connector::dispatch::Policy;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The error of a Kafka connector in a build without Kafka. The connector keeps its backlog.
+const NO_KAFKA: &str = "this build of mast has no Kafka client: rebuild it with the `kafka` feature";
+const NO_POSTGRES: &str =
+    "this build of mast has no PostgreSQL client: rebuild it with the `postgres` feature";
+
+/// The shortest time without progress that is an alarm.
+const MIN_STALL: Duration = Duration::from_secs(5);
+
+/// A connector with the node's settings that it depends on.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Target {
+    pub connector: Connector,
+    pub reach: Reach,
+    /// Identifies the connector to the target. It is the same on every edge.
+    pub identity: String,
+    /// `cluster.name`, which prefixes the NATS subjects and streams that connectors must not touch.
+    pub cluster: String,
+}
+
+/// Why an attempt ended. Its message is shown to the tenant, so it never contains an HTTP response body.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Failure {
+    message: String,
+}
+
+impl Failure {
+    fn new(message: impl Display) -> Failure {
+        Failure { message: message.to_string() }
+    }
+}
+
+impl Target {
+    /// Applies the connector's timeout to one operation on the target.
+    async fn timed<T>(&self, step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+        let outcome = tokio::time::timeout(self.connector.keys.timeout, step).await;
+        outcome.unwrap_or_else(|_| Err(Failure::new("timed out")))
+    }
+
+    pub fn policy(&self) -> Policy {
+        let (keys, mut policy) = (&self.connector.keys, Policy::default());
+        [policy.timeout_ms, policy.retry_min_ms, policy.retry_max_ms] =
+            [keys.timeout, keys.retry_min, keys.retry_max].map(|time| time.as_millis() as u64);
+        policy.rate = keys.rate;
+        policy
+    }
+
+    /// A backlog that has not moved for this long is an alarm.
+    pub fn stall_limit(&self) -> Duration {
+        MIN_STALL.max(2 * self.connector.keys.timeout)
+    }
+
+    /// Checks the certificates and credentials without contacting the target.
+    pub fn check(&self) -> Result<(), Failure> {
+        if !cfg!(feature = "kafka") && self.connector.kind == ConnectorType::Kafka {
+            return Err(Failure::new(NO_KAFKA));
+        }
+        if !cfg!(feature = "postgres") && self.connector.kind == ConnectorType::Postgres {
+            return Err(Failure::new(NO_POSTGRES));
+        }
+        if self.connector.addresses.iter().any(|address| address.tls) {
+            dial::tls_config(&self.connector.keys)?;
+        }
+        nats::check(self)
+    }
+
+    /// Connects to each address and logs in, without sending a message. Returns each one's outcome.
+    pub async fn test(self: Arc<Self>, account: Arc<Account>) -> Vec<(String, Result<(), Failure>)> {
+        let mut outcomes = Vec::new();
+        for address in &self.connector.addresses {
+            outcomes.push((address.authority(), self.test_address(&account, address).await));
+        }
+        outcomes
+    }
+
+    async fn test_address(
+        self: &Arc<Self>,
+        account: &Arc<Account>,
+        address: &Address,
+    ) -> Result<(), Failure> {
+        match self.connector.kind {
+            ConnectorType::Mqtt => mqtt::test(self, account, address).await,
+            ConnectorType::Http => {
+                http::Webhook::open(self, account, address, &Arc::default()).await.map(drop)
+            }
+            #[cfg(feature = "kafka")]
+            ConnectorType::Kafka => kafka::Producer::open(self, account, address).await.map(drop),
+            #[cfg(not(feature = "kafka"))]
+            ConnectorType::Kafka => Err(Failure::new(NO_KAFKA)),
+            #[cfg(feature = "postgres")]
+            ConnectorType::Postgres => postgres::Database::open(self, account, address).await.map(drop),
+            #[cfg(not(feature = "postgres"))]
+            ConnectorType::Postgres => Err(Failure::new(NO_POSTGRES)),
+            ConnectorType::Nats => nats::test(self, account, address).await,
+        }
+    }
+}

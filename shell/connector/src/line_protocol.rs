@@ -1,0 +1,107 @@
+//! InfluxDB's line protocol. Text that its parser could take for syntax is escaped or refused.
+
+use mast_core::origin::Origin;
+use mast_expression::{Field, Value};
+
+/// The times that fit into its 64 bits of nanoseconds.
+const MAX_MILLIS: i64 = i64::MAX / 1_000_000 - 1;
+
+/// Appends a measurement, key or tag value. There is no escape for a line break, or for a backslash in front of a
+/// delimiter.
+fn push_name(line: &mut String, name: &str, special: &[char]) -> Result<(), String> {
+    let mut after_backslash = name.split('\\').skip(1);
+    if name.contains(char::is_control)
+        || after_backslash.any(|rest| rest.is_empty() || rest.starts_with(special))
+    {
+        return Err(format!(
+            "line protocol cannot hold the name or tag \"{:.100}\"",
+            name.escape_debug().to_string()
+        ));
+    }
+    for c in name.chars() {
+        line.extend(special.contains(&c).then_some('\\').into_iter().chain([c]));
+    }
+    Ok(())
+}
+
+fn text_of(value: &Value) -> String {
+    match value {
+        Value::Text(text) => text.clone(),
+        Value::Bytes(_) => value.to_json().trim_matches('"').to_owned(),
+        _ => value.to_json(),
+    }
+}
+
+fn field_value(value: &Value, is_payload: bool) -> String {
+    match value {
+        // A field keeps its first type, and the other numbers of a payload are floats.
+        Value::Int(_) | Value::Uint(_) if is_payload => value.to_json(),
+        Value::Bool(_) | Value::Double(_) => value.to_json(),
+        Value::Int(number) => format!("{number}i"),
+        // InfluxDB 1 has no unsigned integers.
+        Value::Uint(number) => {
+            i64::try_from(*number).map_or_else(|_| number.to_string(), |number| format!("{number}i"))
+        }
+        _ => format!("\"{}\"", text_of(value).replace('\\', "\\\\").replace('"', "\\\"")),
+    }
+}
+
+/// One point, without a line break. `fields` and `row` start with `tags` tags. With `is_payload`, the one other value is
+/// the payload, whose members become the point's fields.
+pub(super) fn encode(
+    measurement: &str,
+    (fields, row): (&[Field], &[Value]),
+    (tags, is_payload): (usize, bool),
+    origin: Option<Origin<'_>>,
+) -> Result<String, String> {
+    const KEY: &[char] = &[',', '=', ' '];
+    let mut line = String::new();
+    push_name(&mut line, measurement, &[',', ' '])?;
+    let named = || fields.iter().map(|field| field.name.as_str()).zip(row);
+    for (name, value) in named().take(tags).filter(|(_, value)| **value != Value::Null) {
+        let text = text_of(value);
+        if !text.is_empty() {
+            line.push(',');
+            push_name(&mut line, name, KEY)?;
+            line.push('=');
+            push_name(&mut line, &text, KEY)?;
+        }
+    }
+    let values: Vec<(&str, &Value)> = match &row[tags..] {
+        [Value::Map(members)] if is_payload => members
+            .iter()
+            .map(|(name, value)| (if name == "time" { "payload_time" } else { name }, value))
+            .collect(),
+        [value] if is_payload => vec![("value", value)],
+        _ => named().skip(tags).collect(),
+    };
+    let (mut millis, mut separator) = (origin.map(|origin| origin.time.0 as i64), ' ');
+    for (name, value) in values.into_iter().filter(|(_, value)| **value != Value::Null) {
+        match (name, value) {
+            ("time", Value::Int(number)) => millis = Some(*number),
+            ("time", Value::Double(number)) => millis = Some(*number as i64),
+            ("time", other) => {
+                return Err(format!("time: expected milliseconds since the epoch, not {}", other.kind()));
+            }
+            ("", _) => return Err("line protocol cannot hold an empty field name".to_owned()),
+            _ => {
+                line.push(std::mem::replace(&mut separator, ','));
+                push_name(&mut line, name, KEY)?;
+                line.push('=');
+                line.push_str(&field_value(value, is_payload));
+            }
+        }
+    }
+    if separator == ' ' {
+        return Err("a point needs a field that is not null".to_owned());
+    }
+    if let Some(millis) = millis {
+        if !(-MAX_MILLIS..=MAX_MILLIS).contains(&millis) {
+            return Err("time: it is outside InfluxDB's range".to_owned());
+        }
+        // Points with the same tags and time overwrite each other, which only the copies of one message may do.
+        let nanos = origin.map_or(0, |origin| origin.serial % 1_000_000) as i64;
+        line.push_str(&format!(" {}", millis * 1_000_000 + nanos));
+    }
+    Ok(line)
+}

@@ -1,0 +1,356 @@
+//! A connector's session with this broker, shared between the socket's task and the target's.
+
+use super::Failure;
+use super::pacer::Pacer;
+use super::read_ahead::ReadAhead;
+use super::resources::Account;
+use super::status::{State, Status};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use mast_base::clock::Clock;
+use mast_config::connector::Connector;
+use mast_core::connector::{Session, SessionError};
+use mast_core::time::Mono;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio::sync::{Notify, watch};
+
+const READ_BYTES: usize = 64 << 10;
+/// How often deadlines are checked while messages are in flight, and otherwise.
+const BUSY_TICK: Duration = Duration::from_millis(100);
+const IDLE_TICK: Duration = Duration::from_secs(1);
+
+/// Why a link ended.
+#[derive(Debug, thiserror::Error)]
+pub enum LinkError {
+    #[error("{0}")]
+    Session(SessionError),
+    #[error("the connector's session ended: {0}")]
+    Io(#[from] std::io::Error),
+}
+
+/// The bytes from the broker that the session has not consumed.
+#[derive(Default)]
+struct Input {
+    bytes: BytesMut,
+    /// The size of the one large packet that the buffer was allocated for.
+    dedicated_to: Option<usize>,
+}
+
+impl Input {
+    /// Makes room for the next read, and returns how many bytes it may have. 0 if the next message does not fit.
+    fn prepare_read(&mut self, session: &Session) -> usize {
+        let incoming = Session::incoming(&self.bytes);
+        if incoming.is_some_and(|message| !session.has_room_for(message)) {
+            return 0;
+        }
+        let large = incoming.map(|message| message.packet_bytes).filter(|size| *size > READ_BYTES);
+        if large != self.dedicated_to {
+            // A large packet gets its own allocation, which is freed with it.
+            let mut bytes = BytesMut::with_capacity(large.unwrap_or(READ_BYTES));
+            bytes.extend_from_slice(&self.bytes);
+            (self.bytes, self.dedicated_to) = (bytes, large);
+        }
+        if let Some(size) = large {
+            return size - self.bytes.len();
+        }
+        // Deliveries share the buffer, so it is replaced only when it is nearly used up.
+        if self.bytes.capacity() - self.bytes.len() < READ_BYTES / 16 {
+            self.bytes.reserve(READ_BYTES);
+        }
+        READ_BYTES
+    }
+}
+
+pub struct Link {
+    session: Mutex<(Session, ReadAhead)>,
+    account: Arc<Account>,
+    /// Signalled when the socket to the broker has made progress.
+    changed: watch::Sender<()>,
+    /// Wakes the socket's task, because the session may have new output.
+    updated: Notify,
+    status: Arc<Status>,
+    clock: Clock,
+    /// `tenant/name`, for log lines.
+    name: String,
+    state_topic: Option<String>,
+    /// The messages that the session has finished and the target has accepted, at the last report.
+    progress: AtomicU64,
+    count_backlog: CountBacklog,
+}
+
+/// Asks the broker how many messages the connector has yet to deliver.
+pub(crate) type CountBacklog = Box<dyn Fn() -> BoxFuture<'static, u64> + Send + Sync>;
+
+impl Link {
+    /// `session` must come from [`Session::paused`].
+    pub fn new(
+        session: Session,
+        connector: &Connector,
+        account: Arc<Account>,
+        clock: Clock,
+        count_backlog: CountBacklog,
+    ) -> Link {
+        Link {
+            session: Mutex::new((session, ReadAhead::new(Arc::clone(&account), connector, clock.mono()))),
+            changed: watch::Sender::new(()),
+            updated: Notify::new(),
+            status: Arc::clone(account.status()),
+            account,
+            clock,
+            name: format!("{}/{}", connector.tenant, connector.name),
+            state_topic: connector.keys.state_topic.clone(),
+            progress: AtomicU64::new(0),
+            count_backlog,
+        }
+    }
+
+    pub(super) fn now(&self) -> Mono {
+        self.clock.mono()
+    }
+
+    fn with<T>(&self, read: impl FnOnce(&mut Session) -> T) -> T {
+        self.with_read_ahead(|session, _| read(session))
+    }
+
+    fn with_read_ahead<T>(&self, read: impl FnOnce(&mut Session, &mut ReadAhead) -> T) -> T {
+        let (session, read_ahead) = &mut *self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        read(session, read_ahead)
+    }
+
+    pub(super) fn account(&self) -> &Arc<Account> {
+        &self.account
+    }
+
+    /// Lets the session fetch messages once its subscriptions are stored.
+    pub(super) fn start(&self) {
+        self.with_read_ahead(|_, read_ahead| read_ahead.start());
+        self.updated.notify_one();
+    }
+
+    /// Reports that the target is ready for messages.
+    pub(super) fn target_connected(&self) {
+        self.with_read_ahead(|_, read_ahead| read_ahead.target_connected());
+        self.updated.notify_one();
+    }
+
+    /// Whether a message that the target has not taken has reached the connector.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.with_read_ahead(|session, read_ahead| read_ahead.oldest(session).is_some())
+    }
+
+    pub(super) fn has_new_messages(&self) -> bool {
+        self.with(|session| session.has_new_messages())
+    }
+
+    pub(super) async fn backlog(&self) -> u64 {
+        (self.count_backlog)().await
+    }
+
+    /// Frees the memory of a failed attempt.
+    pub(super) fn release_memory(&self) {
+        self.with_read_ahead(|session, read_ahead| read_ahead.target_failed(session, self.now()));
+        self.updated.notify_one();
+    }
+
+    /// Stops sending, and returns when all requests have ended.
+    pub(super) async fn finish_requests(&self) {
+        let step = |session: &mut Session| {
+            session.dispatcher().pause(self.now(), 2 * BUSY_TICK.as_millis() as u64);
+            session.dispatcher().in_flight()
+        };
+        while self.update(step) > 0 {
+            tokio::time::sleep(BUSY_TICK / 10).await;
+        }
+    }
+
+    /// Returns when the attempt must end, because another tenant needs its memory.
+    pub(super) async fn revoked(&self) -> Failure {
+        loop {
+            tokio::time::sleep(IDLE_TICK).await;
+            if let Err(failure) = self.with_read_ahead(|_, read_ahead| read_ahead.check_slot()) {
+                return failure;
+            }
+        }
+    }
+
+    /// Changes the session and wakes the socket's task.
+    pub fn update<T>(&self, change: impl FnOnce(&mut Session) -> T) -> T {
+        let result = self.with(change);
+        self.updated.notify_one();
+        result
+    }
+
+    pub(super) fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    /// Returns when `condition` holds. Unlike [`Link::wait`], it does not wake the socket's task.
+    pub async fn watch(&self, condition: impl Fn(&Session) -> bool) {
+        let mut changes = self.changes();
+        while !self.with(|session| condition(session)) {
+            changes.changed().await.unwrap_or_default();
+        }
+    }
+
+    /// Calls `step` whenever the session has changed, until it returns a value.
+    pub async fn wait<T>(&self, mut step: impl FnMut(&mut Session) -> Option<T>) -> T {
+        let mut changes = self.changes();
+        loop {
+            if let Some(value) = self.update(&mut step) {
+                return value;
+            }
+            // The sender lives as long as `self`.
+            changes.changed().await.unwrap_or_default();
+        }
+    }
+
+    /// Moves bytes between the session and the broker's socket until the connection ends.
+    pub async fn pump(&self, mut stream: UnixStream) -> LinkError {
+        let (mut reader, mut writer) = stream.split();
+        let (mut input, mut output, mut pacer) = (Input::default(), Bytes::new(), Pacer::default());
+        let [mut busy_tick, mut idle_tick] = [BUSY_TICK, IDLE_TICK].map(|period| {
+            let mut tick = tokio::time::interval(period);
+            tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+            tick
+        });
+        let mut has_changed = false;
+        loop {
+            let step = self.with_read_ahead(|session, read_ahead| {
+                let (now, unparsed) = (self.now(), input.bytes.len());
+                read_ahead.step(session, &mut input.bytes, now)?;
+                session.settle();
+                has_changed |= input.bytes.len() != unparsed;
+                if output.is_empty() {
+                    output = session.take_output(now).into();
+                }
+                session.set_unwritten(output.len());
+                self.report(session, read_ahead);
+                Ok((input.prepare_read(session), read_ahead.is_busy(session, &input.bytes)))
+            });
+            let (readable, is_busy) = match step {
+                Ok(step) => step,
+                Err(error) => return LinkError::Session(error),
+            };
+            if std::mem::take(&mut has_changed) {
+                self.changed.send_replace(());
+            }
+            let granted =
+                std::future::poll_fn(|cx| self.with_read_ahead(|_, read_ahead| read_ahead.poll_slots(cx)));
+            let mut buffer = (&mut input.bytes).limit(readable);
+            let moved = tokio::select! {
+                read = reader.read_buf(&mut buffer), if readable > 0 => match read {
+                    Ok(0) => return LinkError::Io(std::io::ErrorKind::UnexpectedEof.into()),
+                    Ok(count) => count,
+                    Err(error) => return error.into(),
+                },
+                written = writer.write(&output), if !output.is_empty() => match written {
+                    Ok(count) => {
+                        output.advance(count);
+                        count
+                    }
+                    Err(error) => return self.reason_for(error, &mut reader, input.bytes.split()).await,
+                },
+                () = self.updated.notified() => continue,
+                () = granted => continue,
+                _ = busy_tick.tick(), if is_busy => continue,
+                _ = idle_tick.tick() => {
+                    self.with_read_ahead(|session, read_ahead| read_ahead.shrink(session, &input.bytes));
+                    0
+                }
+            };
+            has_changed = true;
+            pacer.spend(moved).await;
+        }
+    }
+
+    /// Finds the cause of a failed write. The broker may have closed the connection after a DISCONNECT that is still
+    /// unread.
+    async fn reason_for(
+        &self,
+        error: std::io::Error,
+        reader: &mut (impl AsyncReadExt + Unpin),
+        mut input: BytesMut,
+    ) -> LinkError {
+        while reader.read_buf(&mut input).await.is_ok_and(|count| count > 0) {}
+        let receive = |session: &mut Session| {
+            // The messages before DISCONNECT would stop the parser if they did not fit.
+            session.pause(usize::MAX);
+            session.set_buffer_limit(usize::MAX);
+            session.receive(self.now(), &mut input)
+        };
+        self.with(receive).map_or_else(LinkError::Session, |()| error.into())
+    }
+
+    /// Copies the session's counters and latest warning to the connector's status.
+    fn report(&self, session: &mut Session, read_ahead: &ReadAhead) {
+        let ((counts, warning), now) = (session.take_counts(), self.clock.now());
+        let mut status = self.status.lock();
+        status.counts.delivered += counts.delivered;
+        status.counts.received += counts.received;
+        status.counts.dead_lettered += counts.dead_lettered;
+        status.counts.dropped += counts.dropped;
+        status.filtered += session.take_filtered();
+        status.oldest =
+            read_ahead.oldest(session).map(|at| now.wall.0.saturating_sub(now.mono.micros_since(at) / 1000));
+        let progress = session.finished() + session.dispatcher().accepted();
+        let has_progress = self.progress.swap(progress, Ordering::Relaxed) != progress;
+        if has_progress || status.oldest.is_none() {
+            status.stalled_since = None;
+        }
+        if status.oldest.is_some() {
+            status.stalled_since.get_or_insert(now.wall.0);
+        }
+        if let Some(warning) = warning {
+            status.last_error = Some((shortened(warning), now.wall.0));
+        }
+    }
+
+    /// The number of messages that the connector has finished in either direction.
+    pub(super) fn finished_count(&self) -> u64 {
+        self.with_read_ahead(|session, read_ahead| self.report(session, read_ahead));
+        let counts = self.status.lock().counts;
+        counts.delivered + counts.received + counts.dead_lettered + counts.dropped
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.status.lock().state == State::Connected
+    }
+
+    pub(super) fn set_state(&self, state: State) {
+        let before = std::mem::replace(&mut self.status.lock().state, state);
+        let connected = state == State::Connected;
+        if before != State::Standby && (before == State::Connected) == connected {
+            return;
+        }
+        if connected {
+            mast_base::info!(connector = self.name, "connector connected");
+        }
+        if let Some(topic) = &self.state_topic {
+            self.update(|session| session.publish_state(topic, connected));
+        }
+    }
+
+    /// Records a failed attempt. An outage is logged once.
+    pub(super) fn fail(&self, error: String) {
+        let error = shortened(error);
+        if self.status.lock().state != State::Retrying {
+            mast_base::warn!(
+                connector = self.name,
+                error,
+                "connector failed; keeping its backlog and retrying"
+            );
+        }
+        self.status.lock().last_error = Some((error, self.clock.now().wall.0));
+        self.set_state(State::Retrying);
+    }
+}
+
+/// Truncates an error message, which can quote topics and text from remote systems.
+fn shortened(mut text: String) -> String {
+    text.truncate(text.floor_char_boundary(500));
+    text
+}

@@ -1,0 +1,109 @@
+//! Bounds what a server can make the client library buffer, which has no limits of its own.
+
+use mast_net::listen::outbound::Io;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// The limit on one message, and on all those of a connection that the library keeps.
+const MAX_BYTES: usize = 256 << 10;
+
+/// Follows the message boundaries in the server's bytes.
+#[derive(Default)]
+struct Messages {
+    /// The type and length of the next message, as far as they have arrived.
+    header: Vec<u8>,
+    /// The bytes left of the current message.
+    remaining: usize,
+    retained: usize,
+    is_logged_in: bool,
+}
+
+impl Messages {
+    fn follow(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        loop {
+            let skipped = self.remaining.min(bytes.len());
+            self.remaining -= skipped;
+            let (start, rest) = bytes[skipped..].split_at((5 - self.header.len()).min(bytes.len() - skipped));
+            self.header.extend_from_slice(start);
+            let [kind, a, b, c, d] = self.header[..] else { return Ok(()) };
+            let length = u32::from_be_bytes([a, b, c, d]) as usize;
+            // Parameters and rows are kept, and so are notices during the login.
+            if !self.is_logged_in || matches!(kind, b'S' | b'D') {
+                self.retained = self.retained.saturating_add(length.saturating_add(64));
+            }
+            if length.max(self.retained) > MAX_BYTES {
+                return Err(io::Error::other(
+                    "the response exceeds 256 KiB, or this is not a PostgreSQL server",
+                ));
+            }
+            self.is_logged_in |= kind == b'Z';
+            self.header.clear();
+            (self.remaining, bytes) = (length.saturating_sub(4), rest);
+        }
+    }
+}
+
+pub(super) struct Guarded {
+    stream: Box<dyn Io>,
+    messages: Messages,
+}
+
+impl Guarded {
+    pub fn new(stream: Box<dyn Io>) -> Guarded {
+        Guarded { stream, messages: Messages::default() }
+    }
+}
+
+impl AsyncRead for Guarded {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        Poll::Ready(self.messages.follow(&buf.filled()[before..]))
+    }
+}
+
+impl AsyncWrite for Guarded {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(kind: u8, len: usize) -> Vec<u8> {
+        [&[kind][..], &(len as u32 + 4).to_be_bytes(), &vec![0xff; len]].concat()
+    }
+
+    #[test]
+    fn only_large_or_retained_messages_reach_the_limit() {
+        let follows = |bytes: Vec<u8>, step| {
+            let mut messages = Messages::default();
+            bytes.chunks(step).all(|chunk| messages.follow(chunk).is_ok())
+        };
+        for step in [1, 7, 100_000] {
+            let after_login = |bytes: Vec<u8>| follows([message(b'Z', 1), bytes].concat(), step);
+            assert!(after_login(
+                [message(b'C', 10), message(b'2', 0), message(b'N', 100)].concat().repeat(5000)
+            ));
+            assert!(!after_login(message(b'E', MAX_BYTES)));
+            assert!(!after_login(message(b'S', 10).repeat(5000)));
+            assert!(!follows(message(b'N', 10).repeat(5000), step));
+        }
+    }
+}

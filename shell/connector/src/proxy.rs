@@ -1,0 +1,67 @@
+//! Tunnels TLS connections through the HTTP proxy in `HTTPS_PROXY`, except to the hosts in `NO_PROXY`.
+
+use super::Failure;
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use mast_config::connector::Address;
+use std::sync::LazyLock;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+const MAX_RESPONSE_BYTES: usize = 16 << 10;
+
+static ENVIRONMENT: LazyLock<Matcher> = LazyLock::new(|| {
+    let first = |names: [&str; 2]| {
+        names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+    };
+    let [proxy, exceptions] = [["HTTPS_PROXY", "https_proxy"], ["NO_PROXY", "no_proxy"]].map(first);
+    // The matcher does not apply `*` to IP addresses.
+    let is_off = exceptions.iter().flat_map(|list| list.split(',')).any(|entry| entry.trim() == "*");
+    Matcher::builder()
+        .https(proxy.filter(|_| !is_off).unwrap_or_default())
+        .no(exceptions.unwrap_or_default())
+        .build()
+});
+
+pub(super) struct Proxy(Intercept);
+
+impl Proxy {
+    /// The proxy for an address; `None` to connect directly.
+    pub fn of(address: &Address) -> Option<Proxy> {
+        let uri = format!("https://{}", address.authority()).parse().ok().filter(|_| address.tls)?;
+        ENVIRONMENT.intercept(&uri).map(Proxy)
+    }
+
+    /// Opens a tunnel to `authority`.
+    pub async fn tunnel(&self, authority: &str) -> Result<TcpStream, Failure> {
+        self.connect(authority).await.map_err(|error| Failure::new(format!("HTTPS_PROXY: {error}")))
+    }
+
+    async fn connect(&self, authority: &str) -> std::io::Result<TcpStream> {
+        let (uri, fail) = (self.0.uri(), |text: String| Err(std::io::Error::other(text)));
+        if uri.scheme_str() != Some("http") {
+            return fail("only http:// proxies are supported".into());
+        }
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let mut stream = TcpStream::connect((host, uri.port_u16().unwrap_or(80))).await?;
+        let login = self.0.basic_auth().and_then(|header| header.to_str().ok());
+        let login = login.map(|header| format!("Proxy-Authorization: {header}\r\n")).unwrap_or_default();
+        stream
+            .write_all(format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n{login}\r\n").as_bytes())
+            .await?;
+        // One byte at a time, because a NATS server's first line can follow at once.
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            if head.len() >= MAX_RESPONSE_BYTES {
+                return fail(format!("the response exceeds the limit of {MAX_RESPONSE_BYTES} bytes"));
+            }
+            head.push(stream.read_u8().await?);
+        }
+        let mut headers = [httparse::EMPTY_HEADER; 100];
+        let mut response = httparse::Response::new(&mut headers);
+        response.parse(&head).map_err(std::io::Error::other)?;
+        match response.code {
+            Some(200..300) => Ok(stream),
+            code => fail(format!("the proxy refused the tunnel with HTTP status {}", code.unwrap_or(0))),
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! A message or client event as a target receives it.
+
+use super::line_protocol;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use mast_config::connector::{Connector, ConnectorType, Format};
+use mast_config::mapping::Layout;
+use mast_core::codec::Publish;
+use mast_core::connector::dispatch::Outcome;
+use mast_core::connector::{ClientEvent, Delivery, EVENT_TOPIC};
+use mast_core::time::Wall;
+use mast_expression::{Field, Input, Value};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Serialize;
+use serde::de::IgnoredAny;
+use serde_json::{Map, json};
+
+const HEADER_NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+const HEADER_VALUE: &AsciiSet = &CONTROLS.add(b'%').add(b' ');
+/// The usual size of an envelope without its message.
+const ENVELOPE_BYTES: usize = 224;
+pub(super) const PROPERTY_PREFIX: &str = "Mast-Property-";
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Record {
+    /// 32 hexadecimal digits.
+    pub id: String,
+    /// The topic after the route's prefixes are applied.
+    pub topic: String,
+    /// For events, the client ID. Records with the same topic and client must stay in order.
+    pub client: Option<String>,
+    /// When the broker received it.
+    #[cfg_attr(not(feature = "kafka"), expect(dead_code))]
+    pub time: Option<Wall>,
+    pub body: Bytes,
+    /// For PostgreSQL, in place of a body: the value of each of the connector's fields.
+    pub row: Vec<Value>,
+    /// A JSON body as an array of one, which shares its memory. Otherwise empty.
+    pub array: Bytes,
+    /// Metadata that the body lacks. Names and values are arbitrary text.
+    pub headers: Vec<(String, String)>,
+}
+
+#[derive(Serialize)]
+struct Envelope<'a> {
+    id: &'a str,
+    r#type: &'static str,
+    tenant: &'a str,
+    topic: &'a str,
+    qos: u8,
+    retain: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client_id: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    username: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    response_topic: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    correlation_data_base64: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    user_properties: Vec<(&'a str, &'a str)>,
+}
+
+/// Whether a message is sent as an envelope or as its fields, so that a webhook's request can hold several.
+pub(super) fn is_encoded(connector: &Connector) -> bool {
+    match connector.keys.format {
+        Format::Auto => connector.kind == ConnectorType::Http,
+        Format::Json | Format::JsonEachRow | Format::Influx => true,
+        Format::Raw => false,
+    }
+}
+
+/// The message's ID, or a random one if it has none.
+pub(super) fn id_of(delivery: &Delivery) -> String {
+    let random = || u128::from(mast_base::entropy::entropy().unwrap_or_default());
+    let id = delivery.id().unwrap_or_else(|| random() << 64 | random());
+    // `format!` takes several times as long for 128 bits.
+    let digits: [u8; 32] =
+        std::array::from_fn(|at| b"0123456789abcdef"[(id >> (124 - 4 * at)) as usize % 16]);
+    String::from_utf8(digits.into()).unwrap_or_default()
+}
+
+/// Names and values as a JSON object, in their order.
+struct Object<'a>(&'a [Field], &'a [Value]);
+
+impl Serialize for Object<'_> {
+    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        out.collect_map(self.0.iter().map(|field| &field.name).zip(self.1))
+    }
+}
+
+fn to_json(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).unwrap_or_default().into()
+}
+
+/// Fails for a row that no table can hold, so that it does not cost its batch a retry.
+fn check_row(connector: &Connector, row: &[Value], payload: &[u8]) -> Result<(), String> {
+    if connector.layout == Layout::DefaultRow {
+        serde_json::from_slice::<IgnoredAny>(payload)
+            .map_err(|error| format!("the payload is not JSON: {error}"))?;
+    }
+    let with_nul = row.iter().position(|value| matches!(value, Value::Text(text) if text.contains('\0')));
+    with_nul.map_or(Ok(()), |at| {
+        Err(format!("{}: PostgreSQL's text cannot hold a NUL byte", connector.mapping.fields()[at].name))
+    })
+}
+
+impl Record {
+    /// Encodes a delivery, and adds the work of its expressions to `work`. The error says why it is not sent.
+    pub fn new(connector: &Connector, delivery: &Delivery, work: &mut usize) -> Result<Record, Outcome> {
+        let (id, publish, origin) = (id_of(delivery), delivery.publish(), delivery.origin());
+        if publish.topic != EVENT_TOPIC {
+            return Record::of_message(
+                connector,
+                &Input { id: &id, tenant: &connector.tenant, publish, origin },
+                work,
+            );
+        }
+        let mut record = Record { id, time: origin.map(|origin| origin.time), ..Record::default() };
+        if record.fill_event(connector, &publish) { Ok(record) } else { Err(Outcome::Skipped) }
+    }
+
+    /// Like [`Record::new`], for a message that is not a client event.
+    pub fn of_message(connector: &Connector, input: &Input<'_>, work: &mut usize) -> Result<Record, Outcome> {
+        let (topic, _) = connector.routes.to_remote(input.publish.topic).ok_or(Outcome::Skipped)?;
+        let row =
+            connector.mapping.apply(input, work).map_err(|error| Outcome::Rejected(error.to_string()))?;
+        let (row, fields) = (row.ok_or(Outcome::Filtered)?, connector.mapping.fields());
+        if input.size() > connector.keys.max_message_size as usize {
+            return Err(Outcome::Rejected("it exceeds max_message_size".into()));
+        }
+        let time = input.origin.map(|origin| origin.time);
+        let mut record = Record { id: input.id.to_owned(), topic, time, ..Record::default() };
+        match connector.layout {
+            Layout::Message if is_encoded(connector) => record.fill_envelope(connector, input),
+            Layout::Message => record.fill_raw(
+                input,
+                Bytes::copy_from_slice(input.publish.payload),
+                input.publish.props.content_type(),
+            ),
+            Layout::Object if is_encoded(connector) => record.set_json(connector, &Object(fields, &row), 0),
+            Layout::Object => {
+                record.fill_raw(input, to_json(&Object(fields, &row)), Some("application/json"))
+            }
+            Layout::Point { tags, is_payload } => {
+                let line = line_protocol::encode(
+                    &connector.keys.measurement,
+                    (fields, &row),
+                    (tags, is_payload),
+                    input.origin,
+                );
+                record.body = line.map_err(Outcome::Rejected)?.into();
+            }
+            Layout::DefaultRow | Layout::Row { .. } => {
+                check_row(connector, &row, input.publish.payload).map_err(Outcome::Rejected)?;
+                record.row = row;
+            }
+        }
+        Ok(record)
+    }
+
+    /// About the memory of its encoded form.
+    pub fn size(&self) -> usize {
+        self.body.len() + self.row.iter().map(Value::size).sum::<usize>()
+    }
+
+    /// The row as it is shown in a preview.
+    pub fn row_as_json(&self, connector: &Connector) -> Bytes {
+        let readable = |value: &Value| match value {
+            Value::Bytes(bytes) => {
+                String::from_utf8(bytes.clone()).map_or_else(|_| value.clone(), Value::Text)
+            }
+            _ => value.clone(),
+        };
+        to_json(&Object(connector.mapping.fields(), &Vec::from_iter(self.row.iter().map(readable))))
+    }
+
+    fn fill_envelope(&mut self, connector: &Connector, input: &Input<'_>) {
+        let Input { id, tenant, publish, origin } = input;
+        let (props, text) = (publish.props, std::str::from_utf8(publish.payload).ok());
+        let topic = std::mem::take(&mut self.topic);
+        let envelope = Envelope {
+            id,
+            r#type: "message",
+            tenant,
+            topic: &topic,
+            qos: input.qos(),
+            retain: publish.retain,
+            time: origin.map(|origin| origin.time.0),
+            client_id: origin.map(|origin| origin.client_id),
+            username: origin.and_then(|origin| origin.username),
+            payload: text,
+            payload_base64: text.is_none().then(|| STANDARD.encode(publish.payload)),
+            content_type: props.content_type(),
+            response_topic: props.response_topic(),
+            correlation_data_base64: props.correlation_data().map(|data| STANDARD.encode(data)),
+            user_properties: props.user_properties().collect(),
+        };
+        self.set_json(connector, &envelope, ENVELOPE_BYTES + input.size());
+        self.topic = topic;
+    }
+
+    fn fill_raw(
+        &mut self,
+        Input { publish, origin, .. }: &Input<'_>,
+        body: Bytes,
+        content_type: Option<&str>,
+    ) {
+        let props = publish.props;
+        self.body = body;
+        let correlation = props.correlation_data().map(|data| STANDARD.encode(data));
+        let time = origin.map(|origin| origin.time.0.to_string());
+        let known = [
+            ("Mast-Id", Some(&*self.id)),
+            ("Mast-Topic", Some(&*self.topic)),
+            ("Mast-Retain", publish.retain.then_some("true")),
+            ("Mast-Time", time.as_deref()),
+            ("Mast-Client-Id", origin.map(|origin| origin.client_id)),
+            ("Mast-Username", origin.and_then(|origin| origin.username)),
+            ("Mast-Content-Type", content_type),
+            ("Mast-Response-Topic", props.response_topic()),
+            ("Mast-Correlation-Data", correlation.as_deref()),
+        ];
+        self.headers = known
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned())))
+            .collect();
+        // The prefix keeps a publisher from setting headers that the target acts on.
+        self.headers.extend(
+            props
+                .user_properties()
+                .map(|(name, value)| (format!("{PROPERTY_PREFIX}{name}"), value.to_owned())),
+        );
+    }
+
+    /// Returns false if the connector has not selected this type of event.
+    fn fill_event(&mut self, connector: &Connector, publish: &Publish<'_>) -> bool {
+        let mut fields = Map::from_iter([
+            ("id".to_owned(), json!(self.id)),
+            ("tenant".to_owned(), json!(connector.tenant)),
+        ]);
+        for (name, text) in publish.props.user_properties() {
+            let value = match name {
+                "connection" | "time" | "qos" | "session_present" => {
+                    text.parse().unwrap_or(serde_json::Value::Null)
+                }
+                _ => json!(text),
+            };
+            if name == "client_id" {
+                self.client = Some(text.to_owned());
+            }
+            // Skip event types that only another connector of the tenant has selected.
+            if name == "event"
+                && ClientEvent::ALL
+                    .iter()
+                    .any(|event| event.name() == text && connector.events & event.bit() != 0)
+            {
+                self.topic = format!("{}/{text}", connector.keys.event_topic);
+            }
+            fields.insert(if name == "event" { "type" } else { name }.to_owned(), value);
+        }
+        self.set_json(connector, &fields, ENVELOPE_BYTES);
+        !self.topic.is_empty()
+    }
+
+    /// `size_hint` is about the size of the JSON.
+    fn set_json(&mut self, connector: &Connector, value: &impl Serialize, size_hint: usize) {
+        let mut array = Vec::with_capacity(size_hint);
+        self.array =
+            if serde_json::to_writer(&mut array, &[value]).is_ok() { array.into() } else { "[]".into() };
+        self.body = self.array.slice(1..self.array.len() - 1);
+        // A webhook's batch has no headers for its records.
+        if connector.kind != ConnectorType::Http || !is_encoded(connector) {
+            self.headers = vec![
+                ("Mast-Id".into(), self.id.clone()),
+                ("Mast-Content-Type".into(), "application/json".into()),
+            ];
+        }
+    }
+
+    /// Records with the same key must stay in order.
+    pub fn order_key(&self) -> &str {
+        self.client.as_deref().unwrap_or(&self.topic)
+    }
+
+    /// The headers, percent-encoded for a text protocol.
+    pub fn escaped_headers(&self) -> impl Iterator<Item = (String, String)> {
+        self.headers.iter().map(|(name, value)| {
+            (
+                utf8_percent_encode(name, HEADER_NAME).to_string(),
+                utf8_percent_encode(value, HEADER_VALUE).to_string(),
+            )
+        })
+    }
+}

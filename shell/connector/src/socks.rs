@@ -1,0 +1,279 @@
+//! A SOCKS5 relay on loopback. The Kafka client connects to whichever brokers the cluster advertises, and a proxy is
+//! its only hook for checking those addresses and limiting what the brokers send. The relay also handles TLS, so that it
+//! can read the responses.
+//!
+//! The client takes a throttled response for a failed one, and would store its records again. The relay therefore removes
+//! the throttle time, and the connector pauses instead.
+
+use super::pacer::Pacer;
+use super::resources::Sockets;
+use super::{Account, Failure, Target, dial};
+use mast_base::sync::lock;
+use mast_config::connector::Address;
+use std::collections::VecDeque;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+/// A client has one connection per partition, and two for metadata.
+const MAX_CONNECTIONS: usize = 1026;
+/// The client's socket, the relay's end of it, and the socket to the broker.
+const SOCKETS_PER_CONNECTION: usize = 3;
+/// Only metadata is larger than this. The client remembers every broker in it, so the total is limited too.
+const SMALL_RESPONSE_BYTES: usize = 8 << 10;
+const MAX_LARGE_RESPONSES: usize = 8;
+/// The client hashes the password this often without yielding. Kafka allows 16,384.
+const MAX_SCRAM_ITERATIONS: u64 = 65_536;
+const PRODUCE: u16 = 0;
+const METADATA: u16 = 3;
+const SASL_AUTHENTICATE: u16 = 36;
+const MAX_THROTTLE_MS: u32 = 300_000;
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// An error that the tenant should see in place of the client's.
+fn violation(cause: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, cause.to_string())
+}
+
+/// The state that a relay's connections share.
+struct Shared {
+    target: Arc<Target>,
+    tls: bool,
+    /// The client appends this to its ID, so that no other process can use the connector's certificate.
+    secret: String,
+    max_response_bytes: usize,
+    /// The bytes by which responses have exceeded [`SMALL_RESPONSE_BYTES`].
+    metadata_bytes: AtomicUsize,
+    /// The longest throttle time since it was last taken.
+    throttle_ms: AtomicU32,
+    failure: Mutex<Option<Failure>>,
+}
+
+/// The API key and version of each unanswered request. The client has few at a time.
+type Unanswered = Mutex<VecDeque<(u16, u16)>>;
+
+/// Relays connections to permitted destinations until it is dropped.
+pub(super) struct Relay {
+    address: SocketAddr,
+    shared: Arc<Shared>,
+    _listener: Sockets,
+    _task: JoinSet<()>,
+}
+
+impl Relay {
+    pub async fn start(
+        target: &Arc<Target>,
+        account: &Arc<Account>,
+        tls: bool,
+        max_response_bytes: usize,
+    ) -> Result<Relay, Failure> {
+        let charge = account.sockets(1)?;
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(Failure::new)?;
+        let (address, secret) = (listener.local_addr().map_err(Failure::new)?, dial::relay_secret()?);
+        let (target, (metadata_bytes, throttle_ms, failure)) = (Arc::clone(target), Default::default());
+        let shared = Arc::new(Shared {
+            target,
+            tls,
+            secret,
+            max_response_bytes,
+            metadata_bytes,
+            throttle_ms,
+            failure,
+        });
+        let (own, account) = (Arc::clone(&shared), Arc::clone(account));
+        let accept = async move {
+            let mut connections = JoinSet::new();
+            while let Ok((client, _)) = listener.accept().await {
+                while connections.try_join_next().is_some() {}
+                match account.sockets(SOCKETS_PER_CONNECTION) {
+                    Ok(_) if connections.len() >= MAX_CONNECTIONS => {
+                        own.fail(format!("the client exceeds the limit of {MAX_CONNECTIONS} connections"));
+                    }
+                    Ok(sockets) => drop(connections.spawn(Arc::clone(&own).serve(client, sockets))),
+                    Err(failure) => own.fail(failure),
+                }
+            }
+        };
+        Ok(Relay { address, shared, _listener: charge, _task: JoinSet::from_iter([accept]) })
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The ID that the client must use. The brokers see only the connector's identity.
+    pub fn client_id(&self) -> String {
+        format!("{}{}", self.shared.target.identity, self.shared.secret)
+    }
+
+    /// The pause that a broker has asked for.
+    pub fn take_throttle(&self) -> std::time::Duration {
+        std::time::Duration::from_millis(
+            self.shared.throttle_ms.swap(0, Ordering::Relaxed).min(MAX_THROTTLE_MS).into(),
+        )
+    }
+
+    /// Why a connection failed. The Kafka client itself sees only a closed socket.
+    pub fn take_failure(&self) -> Option<Failure> {
+        lock(&self.shared.failure).take()
+    }
+}
+
+async fn read_bytes(stream: &mut (impl AsyncRead + Unpin), count: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; count];
+    stream.read_exact(&mut bytes).await.map(|_| bytes)
+}
+
+async fn read_length_prefixed(client: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let length = client.read_u8().await?;
+    read_bytes(client, length.into()).await
+}
+
+/// Writes `head` and the next `count` bytes of `from`. An idle connection thus holds no buffer.
+async fn forward(
+    mut head: Vec<u8>,
+    (from, mut count): (&mut (impl AsyncRead + Unpin), usize),
+    to: &mut (impl AsyncWrite + Unpin),
+    pacer: &mut Pacer,
+) -> io::Result<()> {
+    loop {
+        let start = head.len();
+        head.resize(start + count.min(BUFFER_BYTES), 0);
+        count -= from.read_exact(&mut head[start..]).await?;
+        to.write_all(&head).await?;
+        pacer.spend(head.len()).await;
+        if count == 0 {
+            return to.flush().await;
+        }
+        head.clear();
+    }
+}
+
+/// The highest iteration count in a SCRAM challenge.
+fn scram_iterations(response: &[u8]) -> u64 {
+    let count = |text: &str| {
+        let digits = text.trim_start_matches('+').bytes().take_while(u8::is_ascii_digit);
+        digits.fold(0, |count: u64, digit| count.saturating_mul(10).saturating_add((digit - b'0').into()))
+    };
+    String::from_utf8_lossy(response).split(",i=").skip(1).map(count).max().unwrap_or(0)
+}
+
+impl Shared {
+    fn fail(&self, cause: impl std::fmt::Display) {
+        // The client retries by itself, and the first cause is the informative one.
+        lock(&self.failure).get_or_insert_with(|| Failure::new(cause));
+    }
+
+    async fn serve(self: Arc<Self>, mut client: TcpStream, _sockets: Sockets) -> io::Result<()> {
+        client.set_nodelay(true)?;
+        client.read_u8().await?;
+        read_length_prefixed(&mut client).await?;
+        client.write_all(&[5, 0]).await?;
+        // Version 5, CONNECT, reserved, and a host name: the only form that the client sends.
+        if client.read_u32().await? != 0x0501_0003 {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let host = String::from_utf8_lossy(&read_length_prefixed(&mut client).await?).to_ascii_lowercase();
+        let port = client.read_u16().await?;
+        let address = Address { host, port, tls: self.tls, websocket: false, path: String::new() };
+        self.relay(&mut client, &address).await.inspect_err(|error| {
+            if error.kind() == io::ErrorKind::InvalidData {
+                self.fail(format!("broker {}: {error}", address.authority()));
+            }
+        })
+    }
+
+    async fn relay(&self, client: &mut TcpStream, address: &Address) -> io::Result<()> {
+        let (from_broker, to_broker) =
+            tokio::io::split(dial::open(&self.target, address).await.map_err(violation)?);
+        client.write_all(&[5, 0, 0, 1, 0, 0, 0, 0, 0, 0]).await?;
+        let (from_client, to_client) = client.split();
+        let unanswered = Mutex::default();
+        tokio::select! {
+            ended = self.requests(from_client, to_broker, &unanswered) => ended,
+            ended = self.responses(from_broker, to_client, &unanswered) => ended,
+        }
+    }
+
+    async fn requests(
+        &self,
+        mut client: tokio::net::tcp::ReadHalf<'_>,
+        mut broker: impl AsyncWrite + Unpin,
+        unanswered: &Unanswered,
+    ) -> io::Result<()> {
+        let (identity, mut pacer) = (self.target.identity.as_bytes(), Pacer::default());
+        loop {
+            // The size, and then the API key, the version, the correlation ID and the client ID with its length.
+            let size = client.read_u32().await? as usize;
+            // The client leaves Nagle's algorithm on, so the rest would wait 40 ms for a delayed acknowledgement.
+            client.as_ref().set_quickack(true)?;
+            let header = read_bytes(&mut client, 10 + identity.len() + self.secret.len()).await?;
+            let body = size.checked_sub(header.len()).filter(|_| header.ends_with(self.secret.as_bytes()));
+            let body = body.ok_or(io::ErrorKind::PermissionDenied)?;
+            lock(unanswered)
+                .push_back([0, 2].map(|at| u16::from_be_bytes([header[at], header[at + 1]])).into());
+            let (size, id_length) = ((size - self.secret.len()) as u32, identity.len() as u16);
+            let head = [&size.to_be_bytes(), &header[..8], &id_length.to_be_bytes(), identity].concat();
+            forward(head, (&mut client, body), &mut broker, &mut pacer).await?;
+        }
+    }
+
+    async fn responses(
+        &self,
+        mut broker: impl AsyncRead + Unpin,
+        mut client: impl AsyncWrite + Unpin,
+        unanswered: &Unanswered,
+    ) -> io::Result<()> {
+        let mut pacer = Pacer::default();
+        loop {
+            let size = broker.read_u32().await?;
+            let (mut head, mut left) = (size.to_be_bytes().to_vec(), size as usize);
+            let (key, version) = lock(unanswered)
+                .pop_front()
+                .ok_or_else(|| violation("it sent a response without a request"))?;
+            self.check_size(left, key)?;
+            if key == SASL_AUTHENTICATE {
+                head.extend(read_bytes(&mut broker, std::mem::take(&mut left)).await?);
+                if scram_iterations(&head) > MAX_SCRAM_ITERATIONS {
+                    return Err(violation(format!(
+                        "SCRAM exceeds the limit of {MAX_SCRAM_ITERATIONS} iterations"
+                    )));
+                }
+            }
+            // These are the versions without tagged fields. The client supports no later ones.
+            let through_throttle = match (key, version) {
+                (PRODUCE, 1..=8) => left,
+                (METADATA, 3..=8) => left.min(8),
+                _ => 0,
+            };
+            if through_throttle >= 8 {
+                head.extend(read_bytes(&mut broker, through_throttle).await?);
+                left -= through_throttle;
+                let millis =
+                    head.last_chunk_mut().map_or(0, |bytes| i32::from_be_bytes(std::mem::take(bytes)));
+                self.throttle_ms.fetch_max(millis.try_into().unwrap_or(0), Ordering::Relaxed);
+            }
+            forward(head, (&mut broker, left), &mut client, &mut pacer).await?;
+        }
+    }
+
+    fn check_size(&self, size: usize, key: u16) -> io::Result<()> {
+        let limit = if [PRODUCE, SASL_AUTHENTICATE].contains(&key) {
+            SMALL_RESPONSE_BYTES
+        } else {
+            self.max_response_bytes
+        };
+        if size > limit {
+            return Err(violation(format!("a response of {size} bytes exceeds the limit of {limit} bytes")));
+        }
+        let (excess, total_limit) = (size.saturating_sub(SMALL_RESPONSE_BYTES), MAX_LARGE_RESPONSES * limit);
+        if excess > 0 && self.metadata_bytes.fetch_add(excess, Ordering::Relaxed) + excess > total_limit {
+            return Err(violation(format!("its metadata exceeds the limit of {total_limit} bytes in total")));
+        }
+        Ok(())
+    }
+}

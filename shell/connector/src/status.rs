@@ -1,0 +1,72 @@
+//! A connector's state, counters and last error, for the admin API and metrics.
+
+use mast_core::connector::Counts;
+use serde::{Deserialize, Serialize};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// A connector's state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[schema(as = ConnectorState)]
+pub enum State {
+    /// It does not run on this node.
+    #[default]
+    Standby,
+    Connecting,
+    Connected,
+    /// The last attempt failed.
+    Retrying,
+    Disabled,
+}
+
+/// A connector's status on one node, since the node started. Times are milliseconds since the epoch.
+#[derive(Clone, Debug, Default)]
+pub struct Snapshot {
+    pub state: State,
+    pub counts: Counts,
+    /// Messages for which `where` was false.
+    pub filtered: u64,
+    /// When the oldest message that the target has not acknowledged reached the connector.
+    pub oldest: Option<u64>,
+    /// Since when it has had a backlog without delivering any of it.
+    pub stalled_since: Option<u64>,
+    pub last_error: Option<(String, u64)>,
+    /// The shared resource of which its tenant has used up its share.
+    pub waiting_for: Option<&'static str>,
+}
+
+impl Snapshot {
+    /// [`Snapshot::stalled_since`], if that is long enough ago to be an alarm.
+    pub fn alarming_stall(&self, target: &super::Target, now: u64) -> Option<u64> {
+        let is_long =
+            |since: &u64| u128::from(now.saturating_sub(*since)) >= target.stall_limit().as_millis();
+        self.stalled_since.filter(is_long).filter(|_| self.state != State::Disabled)
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Status(Mutex<Snapshot>);
+
+impl Status {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Snapshot> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn snapshot(&self) -> Snapshot {
+        self.lock().clone()
+    }
+
+    /// Records that the connector has stopped on this node. `error` is `None` if another edge took it over.
+    pub fn stop(&self, error: Option<(String, u64)>) {
+        let mut status = self.lock();
+        (status.state, status.oldest, status.waiting_for) = (State::Standby, None, None);
+        status.stalled_since = None;
+        status.last_error = error.or(status.last_error.take());
+    }
+}
+
+impl From<Snapshot> for Status {
+    fn from(snapshot: Snapshot) -> Status {
+        Status(Mutex::new(snapshot))
+    }
+}

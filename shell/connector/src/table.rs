@@ -1,0 +1,50 @@
+//! The names and definition of a PostgreSQL connector's table.
+
+use mast_config::connector::Connector;
+use mast_config::mapping::Layout;
+use mast_expression::{Field, Value};
+
+/// The types of the default table's columns.
+const DEFAULT_TYPES: [&str; 6] = ["uuid", "timestamptz", "text NOT NULL", "text", "text", "jsonb NOT NULL"];
+
+/// A name as an SQL identifier.
+pub(super) fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// The table's name as SQL, with its schema if it has one.
+pub(super) fn name(connector: &Connector) -> String {
+    Vec::from_iter(connector.keys.table.split('.').map(quoted)).join(".")
+}
+
+fn type_of(Field { name, expression }: &Field, sample: &Value) -> &'static str {
+    match sample {
+        _ if expression.is_variable("id") => "uuid",
+        _ if expression.is_variable("time") || name == "time" => "timestamptz",
+        _ if expression.is_variable("payload") => "jsonb",
+        Value::Null | Value::Text(_) => "text",
+        Value::Bool(_) => "boolean",
+        Value::Int(_) => "bigint",
+        Value::Uint(_) => "numeric",
+        Value::Double(_) => "double precision",
+        Value::Bytes(_) => "bytea",
+        Value::List(_) | Value::Map(_) => "jsonb",
+    }
+}
+
+/// The statement that creates the table. For a connector's own columns, it needs a `sample` row for their types.
+pub fn ddl(connector: &Connector, sample: Option<&[Value]>) -> Option<String> {
+    let fields = connector.mapping.fields();
+    let types: Vec<&str> = match connector.layout {
+        Layout::DefaultRow => DEFAULT_TYPES.into(),
+        Layout::Row { .. } => {
+            fields.iter().zip(sample?).map(|(field, value)| type_of(field, value)).collect()
+        }
+        Layout::Message | Layout::Object | Layout::Point { .. } => return None,
+    };
+    let mut columns = Vec::from_iter(
+        fields.iter().zip(types).map(|(field, kind)| format!("{} {kind}", quoted(&field.name))),
+    );
+    columns.first_mut()?.push_str(" PRIMARY KEY");
+    Some(format!("CREATE TABLE {} ({});", name(connector), columns.join(", ")))
+}

@@ -1,0 +1,292 @@
+//! A shard's mailbox: the queue of messages from other threads. A batch of any size costs one lock and one wakeup. No
+//! message may be dropped, so senders check how full the queue is and slow down their own inputs.
+//!
+//! This crate carries sockets and store events between threads, and performs no I/O itself.
+
+use futures_util::task::AtomicWaker;
+use mast_core::ask::Ask;
+use mast_core::cluster::cast::Cast;
+use mast_core::cluster::mail::Letter;
+use mast_core::cluster::moving::MoveOrder;
+use mast_core::codec::Reason;
+use mast_core::conn::handshake::{Admission, AuthAnswer};
+use mast_core::ids::{NodeId, OpId, ShardIx};
+use mast_core::intake::Intake;
+use mast_core::settings::Settings;
+use mast_core::shard::peer::PeerMsg;
+use mast_core::tenant::Tenancy;
+use mast_net::listen::socket::Socket;
+use mast_net::listen::transport::Transport;
+use mast_recording::packet_trace::Trace;
+use mast_recording::writer::RecordingWriter;
+use mast_store::{Event, Room, Sink};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::Notify;
+
+/// Above this many queued messages, other shards stop reading from publishers, and a store that can wait stops sending
+/// events.
+const CONGESTED_LEN: usize = 16 * 1024;
+/// Above this many, other shards stop reading from all clients, and QoS 0 messages from other nodes are dropped.
+const CROWDED_LEN: usize = 4 * CONGESTED_LEN;
+
+/// A connection on its way from the acceptor to its shard.
+#[derive(Debug)]
+pub struct Arrival {
+    /// The socket, not registered with any runtime.
+    pub socket: Socket,
+    /// The TLS and WebSocket state.
+    pub transport: Transport,
+    /// The authenticated client and its CONNECT.
+    pub admission: Box<Admission>,
+    /// Bytes that must be written first, such as the WebSocket response or TLS records.
+    pub unwritten: Vec<u8>,
+    /// The client's address and ID, for log lines.
+    pub peer: Box<str>,
+    /// Counts the connection against the connection limits until it is dropped.
+    pub permit: Option<Permit>,
+    /// Decides whether the client may still connect.
+    pub last_look: FinalCheck,
+}
+
+/// A check that the shard runs as it admits a client. A ban that was added after the login would otherwise miss the client,
+/// because it has no session yet when the ban disconnects the matching ones.
+pub struct FinalCheck(pub Box<dyn Fn(&Admission) -> bool + Send>);
+
+impl std::fmt::Debug for FinalCheck {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LastLook")
+    }
+}
+
+/// A slot under the connection limits, released when it is dropped.
+pub struct Permit(pub Box<dyn Send>);
+
+impl std::fmt::Debug for Permit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Permit")
+    }
+}
+
+/// A message to a shard.
+#[derive(Debug)]
+pub enum ShardMessage {
+    /// A new connection from the acceptor.
+    Arrival(Box<Arrival>),
+    /// An event from the store.
+    Store(Event),
+    /// A message from another shard of this node.
+    Peer(ShardIx, PeerMsg),
+    /// A broadcast from another node.
+    Cast(NodeId, Cast),
+    /// A sequenced message from a shard of another node.
+    Letter(NodeId, ShardIx, Letter),
+    /// The result of a re-authentication.
+    Auth(OpId, AuthAnswer),
+    /// New settings and tenants.
+    Reconfigure(Box<Settings>, Tenancy),
+    /// An admin request, with the token for its response.
+    Ask(u64, Ask),
+    /// Memory is short: return freed memory to the system and, if `cut` is set, disconnect consumers.
+    Relieve { cut: bool },
+    /// Starts moving clients to other nodes; `None` stops it.
+    Move(Option<MoveOrder>),
+    /// Starts a packet trace.
+    Trace(Arc<Trace>),
+    /// Starts a recording; `None` stops it.
+    Record(Option<Box<RecordingWriter>>),
+    /// Disconnects all clients with this reason.
+    Drain(Reason),
+}
+
+impl ShardMessage {
+    /// How many messages this counts as in the backlog. A large message counts once for every `unit` bytes.
+    fn weight(&self, unit: usize) -> usize {
+        let by_size = |bytes: usize| bytes.checked_div(unit).unwrap_or(0);
+        match self {
+            ShardMessage::Peer(_, PeerMsg::Routes(batch)) => batch.len().max(by_size(batch.size())),
+            ShardMessage::Peer(_, PeerMsg::Route { message }) => by_size(message.size()).max(1),
+            ShardMessage::Store(Event::Committed(batch)) => {
+                let bytes = batch.entries.iter().map(|entry| entry.append.message.size()).sum();
+                batch.entries.len().max(by_size(bytes)).max(1)
+            }
+            ShardMessage::Peer(..)
+            | ShardMessage::Arrival(_)
+            | ShardMessage::Store(_)
+            | ShardMessage::Cast(..)
+            | ShardMessage::Letter(..)
+            | ShardMessage::Auth(..)
+            | ShardMessage::Reconfigure(..)
+            | ShardMessage::Ask(..)
+            | ShardMessage::Relieve { .. }
+            | ShardMessage::Move(_)
+            | ShardMessage::Trace(_)
+            | ShardMessage::Record(_)
+            | ShardMessage::Drain(_) => 1,
+        }
+    }
+}
+
+/// The mailbox of one shard.
+#[derive(Debug, Default)]
+pub struct Mailbox {
+    queue: Mutex<Vec<ShardMessage>>,
+    /// The sum of the queued messages' weights.
+    len: AtomicUsize,
+    /// The bytes per unit of [`ShardMessage::weight`]; 0 if size does not count.
+    unit: usize,
+    arrived: Notify,
+    /// The task that last called [`Mailbox::take_and_listen`]. It is woken instead of `arrived`.
+    listener: AtomicWaker,
+    has_listener: AtomicBool,
+    /// Notified when a congested queue is emptied.
+    emptied: Notify,
+    lagging: AtomicBool,
+    /// Settings that accompany [`ShardMessage::Reconfigure`], which cannot gain a field.
+    intake: Mutex<Arc<Intake>>,
+}
+
+// `AtomicWaker` stays usable after a panic, but does not declare it.
+impl std::panic::RefUnwindSafe for Mailbox {}
+
+impl Mailbox {
+    #[doc(hidden)]
+    pub fn intake(&self) -> Arc<Intake> {
+        Arc::clone(&self.intake.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
+    }
+
+    #[doc(hidden)]
+    pub fn set_intake(&self, intake: Arc<Intake>) {
+        *self.intake.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = intake;
+    }
+
+    /// A mailbox that is also congested once its messages take about `bytes`.
+    #[doc(hidden)]
+    pub fn within(bytes: usize) -> Mailbox {
+        Mailbox { unit: bytes / CONGESTED_LEN, ..Mailbox::default() }
+    }
+
+    /// Adds a message.
+    pub fn push(&self, mail: ShardMessage) {
+        self.push_all(std::iter::once(mail));
+    }
+
+    /// Adds several messages with one wakeup.
+    pub fn push_all(&self, mail: impl IntoIterator<Item = ShardMessage>) {
+        let was_empty = {
+            let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+            let was_empty = queue.is_empty();
+            let mut weight = if was_empty { 0 } else { self.len.load(Ordering::Relaxed) };
+            queue.extend(mail.into_iter().inspect(|m| weight += m.weight(self.unit)));
+            self.len.store(weight, Ordering::Relaxed);
+            was_empty
+        };
+        if was_empty && self.has_listener.load(Ordering::Relaxed) {
+            self.listener.wake();
+        } else if was_empty {
+            self.arrived.notify_one();
+        }
+    }
+
+    /// Whether the queue is empty. The result may be slightly out of date.
+    pub fn is_empty(&self) -> bool {
+        self.len.load(Ordering::Relaxed) == 0
+    }
+
+    /// Whether senders that can wait should pause.
+    pub fn is_congested(&self) -> bool {
+        self.len.load(Ordering::Relaxed) > CONGESTED_LEN
+    }
+
+    /// Whether the queue is so long that messages without a delivery guarantee should be dropped.
+    pub fn is_crowded(&self) -> bool {
+        self.len.load(Ordering::Relaxed) > CROWDED_LEN
+    }
+
+    /// Whether the shard has taken its messages but has too many deliveries waiting, so that publishers should pause.
+    #[doc(hidden)]
+    pub fn is_lagging(&self) -> bool {
+        self.lagging.load(Ordering::Relaxed)
+    }
+
+    #[doc(hidden)]
+    pub fn set_lagging(&self, is_lagging: bool) {
+        self.lagging.store(is_lagging, Ordering::Relaxed);
+    }
+
+    /// Waits until the mailbox is not congested.
+    pub async fn room(&self) {
+        loop {
+            // Created before the check, so that a notification in between is not missed.
+            let emptied = self.emptied.notified();
+            if !self.is_congested() {
+                return;
+            }
+            emptied.await;
+        }
+    }
+
+    /// Takes all messages by swapping the queue with `into`, which should be empty.
+    pub fn take(&self, into: &mut Vec<ShardMessage>) {
+        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::swap(&mut *queue, into);
+        let taken = self.len.swap(0, Ordering::Relaxed);
+        drop(queue);
+        if taken > CONGESTED_LEN {
+            self.emptied.notify_waiters();
+        }
+    }
+
+    /// Like [`Mailbox::take`], and wakes `waker` when more arrives.
+    #[doc(hidden)]
+    pub fn take_and_listen(&self, into: &mut Vec<ShardMessage>, waker: &std::task::Waker) {
+        // The queue's lock orders this before any push that the take misses.
+        self.has_listener.store(true, Ordering::Relaxed);
+        self.listener.register(waker);
+        self.take(into);
+    }
+
+    /// Waits for a message.
+    pub async fn wait(&self) {
+        self.arrived.notified().await;
+    }
+}
+
+/// Delivers the store's events to a shard's mailbox.
+pub struct StoreSink(pub Arc<Mailbox>);
+
+impl Sink for StoreSink {
+    fn deliver(&mut self, events: Vec<Event>) {
+        self.0.push_all(events.into_iter().map(ShardMessage::Store));
+    }
+
+    fn room(&self) -> Room {
+        let mailbox = Arc::clone(&self.0);
+        Box::pin(async move { mailbox.room().await })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    #[test]
+    fn a_sender_that_waits_for_room_resumes_once_the_backlog_is_taken() {
+        let mailbox = Mailbox::default();
+        let mut cx = Context::from_waker(Waker::noop());
+        mailbox.push_all((0..CONGESTED_LEN).map(|_| ShardMessage::Relieve { cut: false }));
+        assert!(pin!(mailbox.room()).poll(&mut cx).is_ready());
+        mailbox.push(ShardMessage::Relieve { cut: false });
+        let mut room = pin!(mailbox.room());
+        assert!(room.as_mut().poll(&mut cx).is_pending());
+        // A congested mailbox still accepts messages.
+        mailbox.push_all((CONGESTED_LEN..CROWDED_LEN).map(|_| ShardMessage::Relieve { cut: false }));
+        assert!(mailbox.is_crowded());
+        let mut mail = Vec::new();
+        mailbox.take(&mut mail);
+        assert_eq!(mail.len(), CROWDED_LEN + 1);
+        assert!(room.as_mut().poll(&mut cx).is_ready());
+    }
+}

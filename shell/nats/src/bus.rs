@@ -1,0 +1,463 @@
+//! Inter-node messages over core NATS, delivered at most once to one node or to all. When a receiving shard is overloaded,
+//! only QoS 0 messages are dropped.
+//!
+//! A `ShardMessage` is either a `Cast`, which goes to every shard of the receiving node, or a `Letter`, a sequenced message for
+//! one shard. A QoS 0 publish is a `Cast::Route`. Messages for the same node are combined into *packs*, many to one
+//! NATS message. If either node has a slow link, they go through a [paced channel](super::bus_channels) instead.
+
+use super::NatsClient;
+use super::bus_channels::Channels;
+use super::connection::Subscription;
+use super::deletions::Deletions;
+use super::linger::Linger;
+use super::link::channel::Packet;
+use super::link::group_of;
+use super::packs::{Pack, Packs, single, unpack};
+use super::peers::Notice;
+use super::shared::Shared;
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use mast_base::fair::Flow;
+use mast_base::sync::lock;
+use mast_core::cluster::cast::Cast;
+use mast_core::cluster::wire::{self, decode, encode};
+use mast_core::ids::{NodeId, SessionUid, TenantId};
+use mast_core::shard::peer::PeerMsg;
+use mast_core::tenant::registry::Registry;
+use mast_mailbox::{Mailbox, ShardMessage};
+use mast_obs::memory::Pressure;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::time::Instant;
+
+/// The capacity of the outgoing queue, in messages.
+const QUEUE_CAPACITY: usize = 65_536;
+/// Above this queue length, the node stops reading from publishers.
+const CONGESTION_THRESHOLD: usize = QUEUE_CAPACITY / 8;
+/// The most bytes in transit to the core nodes. More would fill the servers' buffers and delay store requests.
+const MAX_IN_TRANSIT_BYTES: usize = 1 << 20;
+/// The approximate protocol overhead of one NATS message, in bytes.
+const MESSAGE_OVERHEAD: usize = 64;
+/// The most incoming messages that are collected before they are passed to the shards.
+const RECEIVE_BATCH: usize = 256;
+/// Outgoing messages that are routed and packed together.
+const SEND_BATCH: usize = 1024;
+/// In a steady stream, small batches are sent this far apart. Timers add up to a millisecond.
+const SEND_INTERVAL: Duration = Duration::from_micros(1250);
+/// The interval at which unacknowledged interest is repeated.
+const NOTICE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Carries messages between this node's shards and other nodes.
+pub struct Bus {
+    node: NodeId,
+    root: String,
+    registry: Arc<ArcSwap<Registry>>,
+    out: Sender<(Option<NodeId>, wire::Mail)>,
+    /// The core nodes do not respond. Messages are then dropped instead of pausing publishers.
+    is_cut_off: AtomicBool,
+    channels: Mutex<Channels>,
+    /// Notified when the channels may have something to send.
+    channels_changed: Notify,
+    /// This node's link is paced, and messages are waiting for it.
+    is_backlogged: AtomicBool,
+    shards: Vec<Arc<Mailbox>>,
+    pressure: Arc<Pressure>,
+    /// Messages that could not be sent, decoded or routed to a shard.
+    lost: AtomicU64,
+    /// Incoming messages that were dropped because of overload.
+    missed: Arc<AtomicU64>,
+}
+
+impl Bus {
+    /// Connects this node's shards to other nodes. Blocks until the subscriptions have been sent to the servers.
+    ///
+    /// # Errors
+    /// Subscribing failed.
+    pub fn open(
+        client: &NatsClient,
+        node: NodeId,
+        registry: Arc<ArcSwap<Registry>>,
+        (shards, pressure): (Vec<Arc<Mailbox>>, Arc<Pressure>),
+    ) -> Result<Arc<Bus>, String> {
+        let joining = Bus::open_on_current_runtime(client.clone(), node, registry, (shards, pressure));
+        let opened = super::wait(&client.runtime, joining);
+        opened.map_err(|e| e.to_string())?
+    }
+
+    /// Like [`Bus::open`], without blocking. For the simulator.
+    #[doc(hidden)]
+    pub async fn open_on_current_runtime(
+        client: NatsClient,
+        node: NodeId,
+        registry: Arc<ArcSwap<Registry>>,
+        (shards, pressure): (Vec<Arc<Mailbox>>, Arc<Pressure>),
+    ) -> Result<Arc<Bus>, String> {
+        let (out, queue) = channel(QUEUE_CAPACITY);
+        let (connection, root) = (client.shared.api.connection(), client.root().to_owned());
+        let run = crc32fast::hash(client.shared.life.as_bytes());
+        let bus = Arc::new(Bus {
+            node,
+            root,
+            registry,
+            out,
+            is_cut_off: AtomicBool::new(false),
+            channels: Mutex::new(Channels::new(node, run, connection.max_payload())),
+            channels_changed: Notify::new(),
+            is_backlogged: AtomicBool::new(false),
+            shards,
+            pressure,
+            lost: AtomicU64::new(0),
+            missed: client.missed(),
+        });
+        for subject in [bus.subject(None), bus.subject(Some(node))] {
+            let subscribed = connection.subscribe(subject).await;
+            let subscription =
+                subscribed.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
+            tokio::spawn(receive_all(Arc::clone(&bus), Arc::clone(&client.shared), subscription));
+        }
+        let notices = connection.subscribe(notice_subject(&bus.root, node)).await;
+        let notices = notices.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
+        // After the flush, any node that learns of this one can reach it.
+        connection.flush().await.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
+        lock(&client.shared.peers).start(node);
+        client.shared.notices_due.notify_one();
+        tokio::spawn(exchange_interest(Arc::clone(&client.shared), notices));
+        tokio::spawn(run_channels(Arc::clone(&bus), Arc::clone(&client.shared)));
+        tokio::spawn(send_all(Arc::clone(&bus), client, queue));
+        Ok(bus)
+    }
+
+    fn subject(&self, to: Option<NodeId>) -> String {
+        match to {
+            Some(node) => format!("{}.node.{:016x}", self.root, node.0),
+            None => format!("{}.cast", self.root),
+        }
+    }
+
+    /// Sends to one node, or to all others. A QoS 0 message goes only to the nodes that want its topic.
+    pub fn send(&self, to: Option<NodeId>, mail: &wire::Mail) {
+        if self.out.try_send((to, mail.clone())).is_err() {
+            self.count_lost();
+        }
+    }
+
+    /// Whether to stop reading from publishers, because they send faster than the link to the core nodes can carry.
+    pub fn is_congested(&self) -> bool {
+        self.out.capacity() < QUEUE_CAPACITY - CONGESTION_THRESHOLD
+            && !self.is_cut_off.load(Ordering::Relaxed)
+    }
+
+    /// Whether to stop reading from a publisher, because too much of it or its tenant waits for this node's slow link.
+    #[doc(hidden)]
+    pub fn holds_back(&self, tenant: TenantId, publisher: SessionUid) -> bool {
+        self.is_backlogged.load(Ordering::Relaxed)
+            && lock(&self.channels).holds_back(Flow { group: group_of(tenant), member: publisher.0 })
+    }
+
+    /// The size of the messages that wait for a slow link, this node's or another's.
+    #[doc(hidden)]
+    pub fn queued_bytes(&self) -> usize {
+        lock(&self.channels).queued_bytes()
+    }
+
+    fn count_lost(&self) {
+        self.lost.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The number of inter-node messages that were dropped for any reason.
+    pub fn lost(&self) -> u64 {
+        self.lost.load(Ordering::Relaxed) + self.missed.load(Ordering::Relaxed)
+    }
+}
+
+/// Packs and sends the outgoing queue.
+async fn send_all(bus: Arc<Bus>, client: NatsClient, mut queue: Receiver<(Option<NodeId>, wire::Mail)>) {
+    let (connection, mut in_transit_bytes) = (client.shared.api.connection(), 0);
+    let mut linger = Linger::new(SEND_INTERVAL);
+    while let Some(first) = queue.recv().await {
+        // A sequenced message is usually one that something waits for.
+        if let Some(deadline) = linger.deadline(1 + queue.len(), Instant::now())
+            && matches!(first.1, wire::Mail::Cast(_))
+        {
+            tokio::time::sleep_until(deadline).await;
+        }
+        linger.sent(1 + queue.len(), Instant::now());
+        let outgoing = std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok()));
+        for Pack { to, bytes, messages } in bus.pack(&client.shared, outgoing.take(SEND_BATCH)) {
+            in_transit_bytes += bytes.len() + MESSAGE_OVERHEAD;
+            if in_transit_bytes > MAX_IN_TRANSIT_BYTES {
+                // A round trip confirms that the earlier messages have reached the core nodes.
+                bus.is_cut_off.store(!client.has_crossed().await, Ordering::Relaxed);
+                in_transit_bytes = 0;
+            }
+            if let Err(error) = connection.publish(bus.subject(to), bytes.into()).await {
+                bus.lost.fetch_add(messages, Ordering::Relaxed);
+                mast_base::debug!(%error, "failed to send inter-node messages");
+            }
+        }
+    }
+}
+
+/// Sends the packets of the paced channels.
+async fn run_channels(bus: Arc<Bus>, shared: Arc<Shared>) {
+    let mut ticks = tokio::time::interval(Duration::from_secs(1));
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let is_in_use = !lock(&bus.channels).is_empty();
+        tokio::select! {
+            _ = ticks.tick(), if is_in_use => lock(&bus.channels).tick(Instant::now()),
+            () = bus.channels_changed.notified() => {}
+        }
+        let packets = {
+            let channels = &mut *lock(&bus.channels);
+            let packets = channels.take_packets(Instant::now());
+            bus.lost.fetch_add(channels.take_lost(), Ordering::Relaxed);
+            bus.is_backlogged.store(shared.is_paced() && channels.queued_bytes() > 0, Ordering::Relaxed);
+            packets
+        };
+        for (to, packet) in packets {
+            // The receiver counts what it misses.
+            if let Err(error) = shared.api.connection().publish(bus.subject(Some(to)), packet).await {
+                mast_base::debug!(%error, "failed to send inter-node messages");
+            }
+        }
+    }
+}
+
+/// The tenant that a message names, and the position in the stream at which its sender resolved that name.
+fn tenant_of(mail: &wire::Mail, position: Option<u64>) -> Option<(TenantId, u64)> {
+    match mail {
+        wire::Mail::Cast(Cast::Route(message)) => Some((message.tenant, position?)),
+        wire::Mail::Cast(Cast::Claim { tenant, at, .. }) => Some((*tenant, at.0)),
+        wire::Mail::Cast(Cast::Used(_)) => None,
+        wire::Mail::Letter { letter, .. } => match letter.msg.as_deref()? {
+            PeerMsg::GroupJoin(join) => Some((join.tenant, position?)),
+            PeerMsg::GroupDeliver { message, .. } => Some((message.tenant, position?)),
+            _ => None,
+        },
+    }
+}
+
+fn notice_subject(root: &str, node: NodeId) -> String {
+    format!("{root}.interest.{:016x}", node.0)
+}
+
+/// Sends this edge's interest to its peers and applies theirs.
+async fn exchange_interest(shared: Arc<Shared>, mut incoming: Subscription) {
+    let mut repeat = tokio::time::interval(NOTICE_INTERVAL);
+    repeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        lock(&shared.peers).set_paced(shared.is_paced());
+        let due = tokio::select! {
+            _ = repeat.tick() => lock(&shared.peers).due(Instant::now()),
+            () = shared.notices_due.notified() => lock(&shared.peers).due(Instant::now()),
+            Some(message) = incoming.next() => {
+                let Ok(notice) = serde_json::from_slice::<Notice>(&message.payload) else { continue };
+                Vec::from_iter(lock(&shared.peers).receive(notice, Instant::now()))
+            }
+        };
+        for (to, notice) in due {
+            let body = serde_json::to_vec(&notice).unwrap_or_default();
+            if let Err(error) =
+                shared.api.connection().publish(notice_subject(&shared.options.root, to), body.into()).await
+            {
+                mast_base::debug!(%error, "failed to send this edge's interest; will retry");
+            }
+        }
+    }
+}
+
+/// Passes a subscription's messages to the shards in batches.
+async fn receive_all(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: Subscription) {
+    let mut per_shard: Vec<Vec<ShardMessage>> = bus.shards.iter().map(|_| Vec::new()).collect();
+    while let Some(message) = subscription.next().await {
+        bus.receive_message(&shared, &message.payload, &mut per_shard);
+        for _ in 1..RECEIVE_BATCH {
+            if per_shard.iter().any(|mail| mail.len() >= RECEIVE_BATCH) {
+                break;
+            }
+
+            // Add the messages that have already arrived to the same batch.
+            let Some(Some(message)) = futures_util::FutureExt::now_or_never(subscription.next()) else {
+                break;
+            };
+            bus.receive_message(&shared, &message.payload, &mut per_shard);
+        }
+        for (mail, shard) in per_shard.iter_mut().zip(&bus.shards).filter(|(mail, _)| !mail.is_empty()) {
+            shard.push_all(mail.drain(..));
+        }
+    }
+}
+
+impl Bus {
+    /// Takes messages until their copies fill [`MAX_IN_TRANSIT_BYTES`], which bounds memory for large messages and many peers.
+    fn pack(
+        &self,
+        shared: &Shared,
+        outgoing: impl Iterator<Item = (Option<NodeId>, wire::Mail)>,
+    ) -> Vec<Pack> {
+        // The position is read first, so the registry is at least as new.
+        let position = shared.announced();
+        let (mut packs, mut nodes) =
+            (Packs::new(position, shared.api.connection().max_payload()), Vec::new());
+        let (mut channels, paced) = (lock(&self.channels), shared.is_paced());
+        let (registry, mut peers) = (self.registry.load(), lock(&shared.peers));
+        let mut copied = 0;
+        for (to, mail) in outgoing {
+            nodes.clear();
+            nodes.extend(to);
+            if let (None, wire::Mail::Cast(Cast::Route(message))) = (to, &mail) {
+                peers.route(registry.name(message.tenant).unwrap_or_default(), message.topic(), &mut nodes);
+                if nodes.is_empty() {
+                    continue;
+                }
+            }
+            let Some(bytes) = encode(self.node, &mail, &registry) else {
+                self.count_lost();
+                continue;
+            };
+            if nodes.is_empty() {
+                packs.push_bare(None, &bytes);
+            }
+            let mut alone = None;
+            for node in &nodes {
+                if peers.needs_channel(*node) || channels.is_busy(*node) {
+                    let pack = alone.get_or_insert_with(|| single(position, &bytes)).clone();
+                    channels.push(*node, (&mail, pack), paced, Instant::now());
+                    self.channels_changed.notify_one();
+                } else if peers.reads_packs(*node) {
+                    packs.push(*node, &bytes);
+                } else {
+                    packs.push_bare(Some(*node), &bytes);
+                }
+            }
+            copied += bytes.len() * nodes.len().max(1);
+            if copied >= MAX_IN_TRANSIT_BYTES {
+                break;
+            }
+        }
+        packs.finish()
+    }
+
+    /// Handles a NATS message: a pack, or a packet of a channel.
+    fn receive_message(&self, shared: &Shared, payload: &Bytes, per_shard: &mut [Vec<ShardMessage>]) {
+        let Some(packet) = Packet::parse(payload) else {
+            return self.receive(&lock(&shared.deletions), payload, per_shard);
+        };
+        let packs = lock(&self.channels).receive(packet, Instant::now());
+        self.channels_changed.notify_one();
+        packs.iter().for_each(|pack| self.receive(&lock(&shared.deletions), pack, per_shard));
+    }
+
+    /// Decodes a pack into the shards' batches.
+    fn receive(&self, deletions: &Deletions, payload: &[u8], per_shard: &mut [Vec<ShardMessage>]) {
+        let ((position, messages), registry) = (unpack(payload), self.registry.load());
+        // The sender may not have learned yet that a tenant was deleted and its name reused.
+        let outdated = |mail: &wire::Mail| {
+            let (tenant, position) = tenant_of(mail, position)?;
+            Some(deletions.is_outdated(registry.name(tenant)?, position))
+        };
+        for message in messages {
+            match decode(message, &registry) {
+                Some((from, mail)) if outdated(&mail) != Some(true) => self.dispatch(from, mail, per_shard),
+                // Its tenant is unknown here or deleted, or it is from a later release.
+                _ => self.count_lost(),
+            }
+        }
+    }
+
+    /// Adds a broadcast to every shard's batch, or a sequenced message to its target's.
+    fn dispatch(&self, from: NodeId, mail: wire::Mail, per_shard: &mut [Vec<ShardMessage>]) {
+        if from == self.node {
+            return;
+        }
+        match mail {
+            wire::Mail::Cast(cast) => {
+                // Remote publishers cannot be paused from here, so QoS 0 messages are dropped under overload.
+                let droppable = matches!(cast, Cast::Route(_));
+                let lacks_memory =
+                    matches!(&cast, Cast::Route(message) if self.pressure.pauses_tenant(message.tenant));
+                let is_overloaded = |shard: &Mailbox| shard.is_crowded() || lacks_memory;
+                let mut missed = false;
+                for (mail, shard) in per_shard.iter_mut().zip(&self.shards) {
+                    if droppable && is_overloaded(shard) {
+                        missed = true;
+                    } else {
+                        mail.push(ShardMessage::Cast(from, cast.clone()));
+                    }
+                }
+                self.missed.fetch_add(u64::from(missed), Ordering::Relaxed);
+            }
+            wire::Mail::Letter { from: shard, to, letter } => match per_shard.get_mut(usize::from(to.0)) {
+                Some(mail) => mail.push(ShardMessage::Letter(from, shard, letter)),
+                None => self.count_lost(),
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use mast_core::cluster::mail::Letter;
+    use mast_core::ids::{SessionUid, ShardIx, TenantId};
+    use mast_core::message::{Message, MessageParts, QoS};
+    use mast_core::store::position::Seq;
+
+    #[test]
+    fn an_overloaded_shard_drops_and_counts_only_qos_0_messages() {
+        let registry = Registry::placed(&[("acme", true)]).unwrap_or_default();
+        let shards: Vec<Arc<Mailbox>> = vec![Arc::default(), Arc::default()];
+        let bus = Bus {
+            node: NodeId(1),
+            root: String::new(),
+            registry: Arc::new(ArcSwap::from_pointee(registry.clone())),
+            out: channel(1).0,
+            is_cut_off: AtomicBool::new(false),
+            channels: Mutex::new(Channels::new(NodeId(1), 1, 1 << 20)),
+            channels_changed: Notify::new(),
+            is_backlogged: AtomicBool::new(false),
+            shards: shards.clone(),
+            pressure: Arc::default(),
+            lost: AtomicU64::new(0),
+            missed: Arc::default(),
+        };
+        let message = Message::new(&MessageParts {
+            tenant: TenantId(0),
+            qos: QoS::AtMostOnce,
+            retain: false,
+            expires: None,
+            publisher: SessionUid(4),
+            topic: "t",
+            props: &[],
+            payload: b"x",
+        });
+        let claim = Cast::Claim { tenant: TenantId(0), client: "c".into(), principal: None, at: Seq(1) };
+        let letter = Letter { run: 1, number: 0, heard: (0, 0), places: Vec::new(), msg: None };
+        let mails = [
+            wire::Mail::Cast(Cast::Route(message)),
+            wire::Mail::Cast(claim),
+            wire::Mail::Letter { from: ShardIx(0), to: ShardIx(0), letter },
+        ];
+        let receive_all = || {
+            let mut per_shard = vec![Vec::new(), Vec::new()];
+            for mail in &mails {
+                let bytes = encode(NodeId(2), mail, &registry).expect("the tenant is registered");
+                bus.receive(&Deletions::default(), &bytes, &mut per_shard);
+            }
+            (per_shard.iter().map(Vec::len).collect::<Vec<_>>(), bus.lost())
+        };
+        assert_eq!(receive_all(), (vec![3, 2], 0));
+        while !shards[0].is_crowded() {
+            shards[0].push(ShardMessage::Relieve { cut: false });
+        }
+        assert_eq!(receive_all(), (vec![2, 2], 1));
+        bus.pressure.set(95, 80, 90, 99);
+        assert_eq!(receive_all(), (vec![2, 1], 2));
+    }
+}

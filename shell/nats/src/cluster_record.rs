@@ -1,0 +1,78 @@
+//! The settings that all edges share, stored in the stream's metadata: the format level and the size limit.
+//!
+//! mast enforces the limit itself. With `max_bytes` on the stream, the leader's work per message grows with the number
+//! of messages in flight.
+
+use super::options::{NatsOptions, Resize};
+use serde_json::{Value, json};
+
+const FORMAT_KEY: &str = "mast.format";
+const MAX_BYTES_KEY: &str = "mast.max_bytes";
+/// The format level of a single stream.
+pub(crate) const SINGLE_STREAM: u64 = 1;
+/// The format level of KV buckets with a partitioned log.
+pub const PARTITIONED: u64 = 2;
+/// The format level at which a message can be stored for some sessions only.
+pub const RESTRICTED_MESSAGES: u64 = 3;
+/// The format level at which tenants can store their own authenticators and host names.
+pub const TENANT_IDENTITY: u64 = 4;
+/// The format level at which the offline queues of several filters can share a chunk.
+pub(crate) const SHARED_CHUNKS: u64 = 4;
+/// The format level at which messages have an origin.
+pub const ORIGIN: u64 = 4;
+/// The format level at which tenants can declare groups and streams.
+pub const DECLARATIONS: u64 = 4;
+pub(crate) const NEWEST: u64 = SHARED_CHUNKS;
+
+/// The stream was written by a newer version.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "it has format level {0}, but this version supports up to {1}; upgrade mast on this node, or raise cluster.max_format_level"
+)]
+pub(crate) struct NewerFormat(u64, u64);
+
+fn number(config: &Value, key: &str) -> Option<u64> {
+    config["metadata"][key].as_str()?.parse().ok()
+}
+
+pub fn level(config: &Value) -> u64 {
+    number(config, FORMAT_KEY).unwrap_or(SINGLE_STREAM)
+}
+
+/// The level of a stream, unless it is above `highest`.
+pub(crate) fn supported(config: &Value, highest: u64) -> Result<u64, NewerFormat> {
+    Some(level(config)).filter(|level| *level <= highest).ok_or_else(|| NewerFormat(level(config), highest))
+}
+
+pub(crate) fn set_level(metadata: &mut Value, level: u64) {
+    metadata[FORMAT_KEY] = json!(level.to_string());
+}
+
+/// The size limit in a stream configuration. Streams without a record have it in `max_bytes`.
+pub fn max_bytes(config: &Value) -> Option<u64> {
+    number(config, MAX_BYTES_KEY).or_else(|| config["max_bytes"].as_u64())
+}
+
+/// The metadata that a stream with `config` should have once this edge has joined. Joining never raises the level of
+/// a partitioned store.
+pub(crate) fn metadata(config: &Value, options: &NatsOptions, format: u64) -> Result<Value, NewerFormat> {
+    let level = Some(supported(config, format)?).filter(|level| *level >= PARTITIONED).unwrap_or(format);
+    let limit = match (max_bytes(config), options.resize) {
+        (None, _) | (_, Resize::Set) => options.max_bytes,
+        (Some(limit), Resize::Keep) => limit,
+        (Some(limit), Resize::Raise) => {
+            if limit > options.max_bytes {
+                mast_base::warn!(
+                    limit,
+                    configured = options.max_bytes,
+                    "cluster.max_bytes ignored: an edge cannot lower the cluster's limit"
+                );
+            }
+            limit.max(options.max_bytes)
+        }
+    };
+    let mut metadata = config["metadata"].clone();
+    set_level(&mut metadata, level);
+    metadata[MAX_BYTES_KEY] = json!(limit.to_string());
+    Ok(metadata)
+}

@@ -1,0 +1,238 @@
+//! The state bucket's feed: follows the keys that all nodes share, and announces them to the shards in stream order.
+//!
+//! It also serves barriers. For each round of requests, the edge writes a numbered *fence* message to its own subject.
+//! When the feed reads that back, everything stored before it has been announced, and the requests complete.
+
+use super::api::ApiError;
+use super::log::Log;
+use super::ordered::Ordered;
+use super::plan::LONG_TOMBSTONE;
+use super::shared::{Shared, empty_announcement};
+use super::subjects::Named;
+use super::wire::Stored;
+use bytes::Bytes;
+use mast_base::model::records::{TenantObject, decode, tenant_of};
+use mast_base::sync::lock;
+use mast_core::ids::TenantId;
+use mast_core::store::key::Key;
+use mast_core::store::port::{Committed, CommittedRecord, Restored};
+use mast_core::store::position::Seq;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The most stream messages in one announcement.
+const MAX_ANNOUNCEMENT: usize = 500;
+/// The pause before a fence that was certainly not stored is written again.
+const FENCE_RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// How long the feed waits for administration to apply a tenant's creation or deletion.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Each tenant's creation time, by name. A different time means that the tenant was deleted and created again.
+#[derive(Debug, Default)]
+pub struct TenantCreationTimes(BTreeMap<String, u64>);
+
+impl TenantCreationTimes {
+    /// Reads the creation times from the startup records.
+    #[must_use]
+    pub fn read(restored: &[Restored]) -> TenantCreationTimes {
+        let mut creation_times = TenantCreationTimes::default();
+        for record in restored {
+            if let Restored::Key { key, value, .. } = record
+                && let Some(tenant) = tenant_of(key)
+            {
+                creation_times.update(&tenant, value);
+            }
+        }
+        creation_times
+    }
+
+    /// Records a tenant's creation time. Returns true if it replaces an earlier tenant of the same name.
+    fn update(&mut self, tenant: &str, record: &[u8]) -> bool {
+        // An unreadable record is reported by the admin code that applies it.
+        let Ok(TenantObject { created, .. }) = decode(record) else { return false };
+        self.0.insert(tenant.to_owned(), created).is_some_and(|former| former != created)
+    }
+}
+
+/// Announces the state bucket from revision `next` on, until the store closes.
+pub(super) async fn follow_state(
+    shared: Arc<Shared>,
+    log: Arc<Log>,
+    next: u64,
+    creation_times: TenantCreationTimes,
+) {
+    let mut announcer = Announcer::new(&shared, creation_times);
+    let kinds = log.followed_kinds().iter().map(|kind| shared.subjects.all_of(kind));
+    let subjects = kinds.chain([announcer.fence.clone()]).collect();
+    let mut consumer = Ordered::new(shared.feed.clone(), subjects, next);
+    loop {
+        for stored in announcer.receive(&mut consumer, LONG_TOMBSTONE).await {
+            log.record_seen(&stored);
+            if !announcer.is_own_fence(&stored)
+                && let Some(Named::Key(key)) = shared.subjects.read(&stored.subject)
+            {
+                announcer.add_record(key, &stored).await;
+            }
+        }
+        announcer.finish();
+    }
+}
+
+/// Collects a batch of stream messages into announcements.
+pub(super) struct Announcer<'a> {
+    shared: &'a Shared,
+    creation_times: TenantCreationTimes,
+    /// The subject of this edge's fences.
+    fence: String,
+    /// The number and sequence of the latest own fence in the batch.
+    passed: Option<(u64, u64)>,
+    /// What has not been announced yet. Its `upto` is the end of the batch.
+    pub pending: Committed,
+}
+
+impl<'a> Announcer<'a> {
+    pub fn new(shared: &'a Shared, creation_times: TenantCreationTimes) -> Announcer<'a> {
+        let fence = shared.subjects.fence(&shared.options.node);
+        Announcer { shared, creation_times, fence, passed: None, pending: empty_announcement(0) }
+    }
+
+    /// Waits for the next batch, and until the shards have room for it. An edge that was disconnected for longer than
+    /// `retention` may have missed deletions.
+    pub async fn receive(&mut self, consumer: &mut Ordered, retention: Duration) -> Vec<Stored> {
+        let shared = self.shared;
+        let batch = consumer.next(MAX_ANNOUNCEMENT, &|what| shared.trouble("feed", what)).await;
+        if consumer.longest_silence() > retention {
+            let what = "was disconnected for longer than the message retention period: restart this node";
+            shared.trouble("feed, former messages", Some(what.to_owned()));
+        }
+        // Flow control pauses the consumer meanwhile.
+        shared.wait_for_sinks().await;
+        self.pending.upto = batch.last().map_or(self.pending.upto, |last| Seq(last.seq));
+        batch
+    }
+
+    /// Whether a message is one of this edge's fences. Its barriers then pass with the batch.
+    pub fn is_own_fence(&mut self, stored: &Stored) -> bool {
+        if stored.subject != self.fence {
+            return false;
+        }
+        let text = std::str::from_utf8(&stored.body).unwrap_or_default();
+        let number = text.split_once(' ').filter(|(run_id, _)| *run_id == self.shared.life);
+        let number = number.and_then(|(_, number)| number.parse().ok());
+        self.passed = number.map(|number: u64| (number, stored.seq)).or(self.passed);
+        true
+    }
+
+    /// Adds a key's new value. After a tenant's deletion, waits until this edge has released the name, so that later data
+    /// under it belongs to the next tenant.
+    pub async fn add_record(&mut self, key: Key, stored: &Stored) {
+        let (seq, value) = (Seq(stored.seq), (!stored.is_removal()).then(|| stored.body.clone()));
+        let Some(tenant) = tenant_of(&key) else {
+            return self.pending.records.push(CommittedRecord { seq, key, value });
+        };
+        // An edge that was disconnected may see only the next tenant's record, and has to delete the previous one first.
+        let replaced = value.as_ref().is_some_and(|value| self.creation_times.update(&tenant, value));
+        let removed = replaced || value.is_none();
+        note_deletion(self.shared, &tenant, stored, removed);
+        if removed {
+            self.pending.records.push(CommittedRecord { seq, key: key.clone(), value: None });
+            let former = self.shared.registry.load().id(&tenant);
+            // Alone, or the deletion could be applied to the next tenant of this name.
+            self.announce(if replaced { Seq(seq.0 - 1) } else { seq });
+            if former.is_some() && !wait_for_change(self.shared, &tenant, former).await {
+                mast_base::warn!(tenant, "store: a deleted tenant is still registered on this node");
+            }
+        }
+        match value {
+            Some(_) => self.pending.records.push(CommittedRecord { seq, key, value }),
+            None => drop(self.creation_times.0.remove(&tenant)),
+        }
+    }
+
+    /// Announces what has been collected, as everything up to `upto`.
+    pub fn announce(&mut self, upto: Seq) {
+        let rest = empty_announcement(self.pending.upto.0);
+        self.shared.announce(Committed { upto, ..std::mem::replace(&mut self.pending, rest) });
+    }
+
+    /// Announces the rest of the batch, and releases the barriers that waited for it.
+    pub fn finish(&mut self) {
+        self.announce(self.pending.upto);
+        if let Some(passed) = self.passed.take() {
+            self.shared.fence.send_replace(passed);
+        }
+    }
+}
+
+/// Notes a tenant whose deletion is in progress at startup.
+pub(super) fn note_pending_deletion(shared: &Shared, key: &Key, value: &[u8]) {
+    if let Some(tenant) =
+        tenant_of(key).filter(|_| decode(value).is_ok_and(|object: TenantObject| object.ending))
+    {
+        lock(&shared.deletions).deleted(&tenant, shared.registry.load().id(&tenant));
+    }
+}
+
+/// Follows a tenant's record. `removed` is also true if a new tenant has replaced the old one.
+fn note_deletion(shared: &Shared, tenant: &str, record: &Stored, removed: bool) {
+    let ending = decode(&record.body).ok().map(|object: TenantObject| object.ending);
+    let mut deletions = lock(&shared.deletions);
+    if removed || ending == Some(true) {
+        deletions.deleted(tenant, shared.registry.load().id(tenant));
+    }
+    if ending == Some(false) {
+        deletions.exists(tenant, record.seq);
+    }
+}
+
+/// Waits until `name` no longer maps to the tenant ID `former`. Returns false after [`REGISTRY_TIMEOUT`].
+pub(super) async fn wait_for_change(shared: &Shared, name: &str, former: Option<TenantId>) -> bool {
+    let changed = async {
+        loop {
+            let changed = shared.registered.notified();
+            if shared.registry.load().id(name) != former {
+                return;
+            }
+            changed.await;
+        }
+    };
+    tokio::time::timeout(REGISTRY_TIMEOUT, changed).await.is_ok()
+}
+
+/// Serves barrier requests: writes one fence for all waiting requests, and completes them once the feed has read it back.
+pub async fn fences(shared: Arc<Shared>) {
+    let mut passed = shared.fence.subscribe();
+    let mut number = passed.borrow().0;
+    loop {
+        let waiting = shared.fences().await;
+        number += 1;
+        let seq = loop {
+            let written = write_fence(&shared, number).await;
+            if let Err(error) = &written {
+                shared.trouble("fence", Some(error.to_string()));
+            }
+            // The fence may have been stored even if the write timed out.
+            let read_back = passed.wait_for(|(last, _)| *last >= number);
+            let was_refused = matches!(written, Err(ApiError::Nobody | ApiError::Busy(_)));
+            let wait = if was_refused { FENCE_RETRY_PAUSE } else { shared.api.timeout().current() };
+            match tokio::time::timeout(wait, read_back).await {
+                Ok(Ok(read_back)) => break read_back.1,
+                Ok(Err(_)) => return,
+                Err(_) => {}
+            }
+        };
+        shared.trouble("fence", None);
+        for waiter in waiting {
+            // The requester may have stopped waiting.
+            let _gone: Result<(), u64> = waiter.send(seq);
+        }
+    }
+}
+
+async fn write_fence(shared: &Shared, number: u64) -> Result<(), ApiError> {
+    let subject = shared.subjects.fence(&shared.options.node);
+    let headers = super::wire::replacing(&subject);
+    let body = Bytes::from(format!("{} {number}", shared.life));
+    shared.api.publish(subject, headers, body).await.map(|_| ())
+}

@@ -1,0 +1,289 @@
+//! Finds how much of a session's backlog has to be dropped to meet its count and byte limits. The result is a *floor*:
+//! the position up to which messages are dropped.
+//!
+//! A short backlog is read in full. A long one is estimated from the server's counts. If the estimate exceeds a limit,
+//! the newest part (the *tail*) is read to find the floor, so an estimate never decides which messages are dropped.
+//! What was read from the start of a backlog is kept for the session's first pages.
+
+use super::backlog::{Found, Reader, ranges};
+use super::cover::matches;
+use super::records::{Amount, Layout};
+use super::scan::retry;
+use super::{Log, pack};
+use crate::api::ApiError;
+use futures_util::future::try_join_all;
+use mast_core::store::partitioned::Measured;
+use mast_core::store::port::{LogEntry, LogRead};
+use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::time::Wall;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A backlog of up to this many messages, or bytes, is measured exactly.
+const SHORT: Amount = Amount { count: 10_000, bytes: 16 << 20 };
+const UNLIMITED: Amount = Amount { count: u64::MAX, bytes: u64::MAX };
+/// A backlog that takes longer than this to read is not short either, so that a slow link does not time the measurement out.
+const SHORT_TIME: Duration = Duration::from_secs(4);
+/// That applies only once this many bytes have arrived. A pause of the servers is no reason to estimate.
+const SLOW_LINK_BYTES: u64 = 256 << 10;
+/// The bytes requested for a sample, which its subjects share.
+const SAMPLE_BYTES: usize = 1 << 20;
+/// Each subject returns at least one message, so a sample leaves out the remaining subjects once it has this size.
+const MAX_SAMPLE_BYTES: usize = 3 << 20;
+
+/// The share of `limit` that `amount` uses, by count or by bytes, whichever is higher. Above 1 means over the limit.
+/// Adding 0.5 avoids a division by zero.
+fn load(amount: Amount, limit: Amount) -> f64 {
+    (amount.count as f64 / (limit.count as f64 + 0.5)).max(amount.bytes as f64 / (limit.bytes as f64 + 0.5))
+}
+
+/// The messages in a range of one partition.
+#[derive(Default)]
+struct Sizes {
+    /// The sequence and size in bytes of each message that was read.
+    messages: Vec<(Seq, u64)>,
+    total: Amount,
+    /// Runs of messages that were deleted or not read, each as a sequence at or after its end, and its message count.
+    skipped: Vec<(Seq, u64)>,
+    /// The number of deleted messages after the last one that was read.
+    trimmed: u64,
+}
+
+impl Sizes {
+    fn add(&mut self, found: &Found, now: Wall) {
+        self.trimmed += found.trimmed;
+        if let Some(LogEntry { seq, message, .. }) =
+            found.entry.as_ref().filter(|entry| !entry.message.is_expired(now))
+        {
+            self.skipped.extend((self.trimmed > 0).then_some((*seq, std::mem::take(&mut self.trimmed))));
+            self.messages.push((*seq, message.size() as u64));
+            self.total.add(Amount { bytes: message.size() as u64, count: 1 });
+        }
+    }
+
+    /// Adds the range that starts after this one's last message.
+    fn followed_by(mut self, later: Sizes) -> Sizes {
+        self.messages.extend(later.messages);
+        self.skipped.extend(later.skipped);
+        self.total.add(later.total);
+        Sizes { trimmed: later.trimmed, ..self }
+    }
+}
+
+/// Reads the sizes of a range's messages.
+async fn sizes(log: &Log, read: &LogRead, (after, upto): (Seq, Seq)) -> Result<Sizes, ApiError> {
+    let (mut reader, mut sizes) = (Reader::new(log, read, after, true)?, Sizes::default());
+    while let Some(found) = reader.next(log, upto).await? {
+        sizes.add(&found, read.now);
+    }
+    Ok(sizes)
+}
+
+/// Reads the sizes of a backlog's messages while it may be short, and returns whether it is. The messages are kept for
+/// the session's pages.
+async fn sizes_if_short(
+    log: &Log,
+    read: &LogRead,
+    ranges: &[(Seq, Seq)],
+) -> Result<(Vec<Sizes>, bool), ApiError> {
+    // Pages include expired messages, so that the session can count them.
+    let (with_expired, started) = (LogRead { now: Wall(0), ..read.clone() }, Instant::now());
+    let (mut partitions, mut total, mut held) = (Vec::new(), Amount::default(), Amount::default());
+    for (after, upto) in ranges.iter().copied() {
+        let (mut reader, mut sizes, mut last) =
+            (Reader::new(log, &with_expired, after, true)?, Sizes::default(), after);
+        let mut is_short = true;
+        while is_short && let Some((seq, found)) = reader.peek(log, last, upto).await? {
+            last = seq;
+            sizes.add(found, read.now);
+            held.add(Amount {
+                bytes: found.entry.as_ref().map_or(0, |entry| entry.message.size() as u64),
+                count: 1,
+            });
+            // Expired messages do not count towards `SHORT`, so they must not pile up in the reader.
+            if load(held, SHORT) > 1.5 {
+                while reader.next(log, seq).await?.is_some() {}
+            }
+            let so_far =
+                Amount { bytes: total.bytes + sizes.total.bytes, count: total.count + sizes.total.count };
+            is_short = load(so_far, SHORT) <= 1.0
+                && (so_far.bytes < SLOW_LINK_BYTES || started.elapsed() < SHORT_TIME);
+        }
+        if last > after {
+            log.paused.offer(reader);
+        }
+        total.add(sizes.total);
+        partitions.push(sizes);
+        if !is_short {
+            return Ok((partitions, false));
+        }
+    }
+    Ok((partitions, true))
+}
+
+/// Estimates the messages of `subjects`, each after its stream sequence, from the first few of each.
+async fn sample(
+    log: &Log,
+    (reader, read): (&Reader, &LogRead),
+    partition: Partition,
+    subjects: &BTreeMap<String, u64>,
+) -> Result<Amount, ApiError> {
+    let (api, max_bytes) = (log.reads.partition(partition), SAMPLE_BYTES.div_ceil(subjects.len().max(1)));
+    let (mut count, mut bytes, mut sampled, mut received) = (0.0, 0.0, 0_usize, 0);
+    for (subject, before) in subjects {
+        if received > MAX_SAMPLE_BYTES {
+            break;
+        }
+        let request =
+            json!({ "seq": before + 1, "next_by_subj": subject, "batch": 32, "max_bytes": max_bytes });
+        let page = retry(|| api.direct(&request)).await?;
+        // Each sampled stream message also stands for its share of those that the server reports as remaining.
+        let scale = 1.0 + page.pending as f64 / page.messages.len().max(1) as f64;
+        for stored in &page.messages {
+            received += stored.body.len();
+            // Overlapping subjects share a message.
+            let sharing = subjects
+                .iter()
+                .filter(|(other, before)| **before < stored.seq && matches(other, &stored.subject));
+            let weight = scale / sharing.count().max(1) as f64;
+            let entries = pack::decode_all(partition, std::slice::from_ref(stored), read.tenant);
+            for entry in entries.iter().filter_map(|entry| reader.wanted(entry)) {
+                (count, bytes) = (count + weight, bytes + weight * entry.message.size() as f64);
+            }
+        }
+        sampled += 1;
+    }
+    let scaled = |sum: f64| (sum * subjects.len() as f64 / sampled.max(1) as f64).round() as u64;
+    Ok(Amount { count: scaled(count), bytes: scaled(bytes) })
+}
+
+/// Estimates the messages after `after`, and counts those that a limit has deleted.
+async fn estimate(log: &Log, read: &LogRead, after: Seq) -> Result<(Amount, u64), ApiError> {
+    let (reader, partition, mut total) =
+        (Reader::new(log, read, after, true)?, after.partition(), Amount::default());
+    let (chunks, end) = reader.chunks(log).await?;
+    chunks.iter().filter_map(|chunk| chunk.amount()).for_each(|amount| total.add(amount));
+    if partition.0 > 0 {
+        total.add(sample(log, (&reader, read), partition, &reader.subjects(log, after.max(end))).await?);
+    }
+    Ok((total, chunks.iter().filter(|chunk| chunk.amount().is_none()).map(|chunk| chunk.lost()).sum()))
+}
+
+/// Reads a tail of the range that is just long enough to exceed the limit by itself, or the whole range if none does.
+/// `start` is what has been read from the start of the range already.
+async fn tail(
+    log: &Log,
+    read: &LogRead,
+    (after, upto): (Seq, Seq),
+    start: Sizes,
+    limit: Amount,
+) -> Result<Sizes, ApiError> {
+    let (all, all_lost) = estimate(log, read, after).await?;
+    // `rest` is the estimate for the tail after `low`.
+    let (mut low, mut high, mut rest) = (after, upto, (all, all_lost));
+    // Binary search for a tail that is estimated at 1.2 to 1.5 times the limit.
+    while load(rest.0, limit) > 1.5 && high.0 - low.0 > Seq::PACK as u64 {
+        // Round up to the end of a pack, because the server counts whole stream messages.
+        let middle = Seq(low.0.midpoint(high.0) | (Seq::PACK as u64 - 1));
+        if middle >= high {
+            break;
+        }
+        let found = estimate(log, read, middle).await?;
+        if load(found.0, limit) > 1.2 {
+            (low, rest) = (middle, found);
+        } else {
+            high = middle;
+        }
+    }
+    let known = start.messages.last().map_or(after, |(seq, _)| *seq);
+    let read_rest = async move { Ok(start.followed_by(sizes(log, read, (known, upto)).await?)) };
+    if low <= known {
+        return read_rest.await;
+    }
+    let mut end = sizes(log, read, (low, upto)).await?;
+    // The estimate was too high: the tail fits, so the cut may lie before it.
+    if load(end.total, limit) <= 1.0 {
+        return read_rest.await;
+    }
+    end.skipped.push((low, (all.count + all_lost).saturating_sub(end.total.count + rest.1)));
+    Ok(end)
+}
+
+/// Drops the oldest messages until the rest is within the limit. Partitions of one generation lose the same share.
+fn cut(layout: &Layout, partitions: &[Sizes], limit: Amount) -> Measured {
+    // Sort by generation, then by relative position in the partition. Positive floats sort like their bits.
+    let mut order = Vec::new();
+    for sizes in partitions {
+        let skipped: u64 = sizes.skipped.iter().map(|(_, count)| count).sum();
+        for (place, (seq, size)) in (skipped + 1..).zip(&sizes.messages) {
+            order.push((
+                layout.generation_of(seq.partition()).first,
+                (place as f64 / (skipped + sizes.total.count) as f64).to_bits(),
+                *seq,
+                *size,
+            ));
+        }
+    }
+    order.sort_unstable();
+    // Keep the newest messages while they fit. Those that remain in `order` are dropped.
+    let mut kept = Amount::default();
+    while let Some((.., bytes)) =
+        order.pop_if(|(.., size)| kept.count < limit.count && kept.bytes + *size <= limit.bytes)
+    {
+        kept.add(Amount { bytes, count: 1 });
+    }
+    let floor: Position = order.iter().map(|(_, _, seq, _)| *seq).collect();
+    let skipped = partitions
+        .iter()
+        .flat_map(|sizes| &sizes.skipped)
+        .filter(|(seq, _)| floor.covers(seq.partition(), *seq));
+    Measured {
+        dropped: order.len() as u64 + skipped.map(|(_, count)| count).sum::<u64>(),
+        floor,
+        kept: kept.count,
+        kept_bytes: kept.bytes,
+        upto: Position::start(),
+    }
+}
+
+/// Measures the backlog after `from` against `limit`, for [`Query::Bound`].
+pub(super) async fn measure(
+    log: &Log,
+    read: &LogRead,
+    from: &Position,
+    limit: Amount,
+) -> Result<Measured, ApiError> {
+    let upto = log.head();
+    let (ranges, mut partitions, mut is_short) = (ranges(from, &upto), Vec::new(), true);
+    if limit == UNLIMITED {
+        for range in &ranges {
+            partitions.push(sizes(log, read, *range).await?);
+        }
+    } else {
+        (partitions, is_short) = sizes_if_short(log, read, &ranges).await?;
+    }
+    if !is_short {
+        let mut total = Amount::default();
+        partitions.iter().for_each(|sizes| total.add(sizes.total));
+        let mut estimated = Amount::default();
+        for (after, _) in &ranges {
+            estimated.add(estimate(log, read, *after).await?.0);
+        }
+        if load(estimated, limit).max(load(total, limit)) <= 1.0 {
+            return Ok(Measured {
+                kept: estimated.count,
+                kept_bytes: estimated.bytes,
+                upto,
+                ..Measured::default()
+            });
+        }
+        partitions.resize_with(ranges.len(), Sizes::default);
+        let tails =
+            ranges.into_iter().zip(partitions).map(|(range, start)| tail(log, read, range, start, limit));
+        partitions = try_join_all(tails).await?;
+    }
+    let layout = log.layout.borrow().clone();
+    Ok(Measured { upto, ..cut(&layout, &partitions, limit) })
+}

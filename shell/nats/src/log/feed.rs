@@ -1,0 +1,355 @@
+//! Announces the partitions to the shards. Each open partition has one consumer, filtered by this edge's interest.
+//!
+//! The *interest* is the set of topics that the edge's shards need. When it or the partition's epoch changes the
+//! subjects to consume, the feed discards what it has not announced yet and starts a new consumer at the announced
+//! position.
+//!
+//! The consumer also receives this edge's own fences. A batch with messages that local clients may want contains one,
+//! and its commits complete when the feed passes that. Announced messages are also kept in a *ring*,
+//! an in-memory cache that serves sessions which lag only slightly.
+//!
+//! A partition's *epoch* record lists its writers; rewriting it makes all batches in transit fail. A *fence* is an
+//! empty message that an edge writes in order to read it back. A tenant's *token* stands for it
+//! in subjects: its name, plus a suffix if that name was deleted before.
+
+use super::commit::Completion;
+use super::feed_filter::FeedFilter;
+use super::interest::{Interest, Selection};
+use super::records::{Epoch, Generation};
+use super::{Log, pack};
+use crate::ordered::Ordered;
+use crate::ring::{CachedMessage, Ring};
+use crate::wire::Stored;
+use mast_base::sync::lock;
+use mast_core::ids::{ShardIx, TenantId};
+use mast_core::store::partitioned::Notice;
+use mast_core::store::port::{Committed, LogEntry, LogRead};
+use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::topic::Shapes;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+/// The most stream messages per consumer read, and the number of MQTT messages at which an announcement ends.
+const BATCH: usize = 500;
+/// How long an acknowledgement waits for the feed on a paced link.
+const MAX_FEED_WAIT: Duration = Duration::from_millis(100);
+
+/// The state of all partitions' feeds on this edge.
+struct Progress {
+    /// How far each partition has been announced to the shards.
+    announced: Position,
+    /// The highest sequences that this edge has written.
+    written: Position,
+    interest: Interest,
+    epochs: BTreeMap<Partition, Arc<Epoch>>,
+    rings: BTreeMap<Partition, Ring>,
+    /// Commits that complete once their batch has been announced, by the sequence of the batch's fence.
+    stored: BTreeMap<Seq, Vec<Completion>>,
+    /// Counts the changes that can affect a consumer.
+    version: u64,
+}
+
+/// One lock orders all announcements and changes of interest.
+pub(super) struct Feeds {
+    progress: Mutex<Progress>,
+    /// Signals that the announced position has advanced.
+    advanced: watch::Sender<()>,
+    /// Signals that `Progress::version` has increased.
+    changed: watch::Sender<()>,
+}
+
+impl Feeds {
+    pub fn new() -> Feeds {
+        let (announced, written, epochs, rings, stored) = Default::default();
+        let progress =
+            Progress { announced, written, interest: Interest::new(), epochs, rings, stored, version: 0 };
+        Feeds {
+            progress: Mutex::new(progress),
+            advanced: watch::Sender::default(),
+            changed: watch::Sender::default(),
+        }
+    }
+
+    pub fn announced(&self) -> Position {
+        lock(&self.progress).announced.clone()
+    }
+
+    /// Waits until everything up to `position` has been announced.
+    pub async fn reach(&self, position: &Position) {
+        let mut advanced = self.advanced.subscribe();
+        while !lock(&self.progress).announced.covers_all(position) && advanced.changed().await.is_ok() {}
+    }
+
+    /// The newest known epoch. It lists all packs that have been announced.
+    pub fn epoch(&self, partition: Partition) -> Arc<Epoch> {
+        lock(&self.progress).epochs.get(&partition).cloned().unwrap_or_default()
+    }
+
+    /// Records a partition's epoch, unless the same or a newer one is known.
+    pub fn set_epoch(&self, partition: Partition, epoch: Epoch) {
+        let mut progress = lock(&self.progress);
+        if progress.epochs.get(&partition).is_none_or(|known| known.seq < epoch.seq) {
+            progress.epochs.insert(partition, Arc::new(epoch));
+            self.change(&mut progress);
+        }
+    }
+
+    fn change(&self, progress: &mut Progress) {
+        progress.version += 1;
+        self.changed.send_replace(());
+    }
+
+    /// The topics that the feeds carry, apart from retained updates.
+    pub fn selection(&self) -> Arc<Selection> {
+        lock(&self.progress).interest.current().1
+    }
+
+    /// Makes the feeds carry all retained updates of a tenant, even those without a subscriber here.
+    pub fn follow_retained(&self, token: &str) {
+        let mut progress = lock(&self.progress);
+        if progress.interest.follow_retained(token) {
+            self.change(&mut progress);
+        }
+    }
+
+    /// The next messages after `after` and the last sequence examined, if the in-memory ring holds them.
+    pub fn recent(&self, token: &str, read: &LogRead, after: Seq, upto: Seq) -> Option<(Vec<LogEntry>, Seq)> {
+        let (progress, partition) = (lock(&self.progress), after.partition());
+        let followed = read.filters.iter().all(|f| {
+            f.filter.starts_with("$SYS/")
+                || progress.interest.has_followed(token, &f.filter, after.max(f.start.get(partition)))
+        });
+        let (entries, covered) =
+            progress.rings.get(&partition).filter(|_| followed)?.page(read, after.0, upto.0)?;
+        Some((entries, Seq(covered)))
+    }
+}
+
+impl Progress {
+    /// Completes the commits of one partition whose batches end at or before `upto`.
+    fn complete(&mut self, log: &Log, upto: Seq) {
+        let passed = self.stored.extract_if(upto.partition().start()..=upto, |_, _| true);
+        log.complete(passed.flat_map(|(_, completions)| completions));
+        log.feeds.advanced.send_replace(());
+    }
+}
+
+impl Log {
+    pub(super) fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
+        let (token, progress) = (self.token(tenant).ok(), &mut *lock(&self.feeds.progress));
+        if progress.interest.set(shard, tenant, token.as_deref(), shapes, &progress.announced) {
+            self.feeds.change(progress);
+            self.advertise(&progress.interest);
+        }
+    }
+
+    /// Sends the interest to the peers, which route QoS 0 by it.
+    fn advertise(&self, interest: &Interest) {
+        let (version, selection) = interest.current();
+        let filters = selection.filters();
+        let fits = json!(filters).to_string().len() < self.state.api.connection().max_payload() / 2;
+        lock(&self.state.peers).set_own(version, if fits { filters } else { vec!["#".to_owned()] });
+        self.state.notices_due.notify_one();
+    }
+
+    pub(super) fn start_at(&self, head: Position) {
+        let mut progress = lock(&self.feeds.progress);
+        progress.announced = head;
+        self.advertise(&progress.interest);
+    }
+
+    /// Completes the commits of a stored batch once the feed has passed `last`.
+    pub(super) fn stored(&self, last: Seq, completions: Vec<Completion>) {
+        let mut progress = lock(&self.feeds.progress);
+        progress.written.raise(last.partition(), last);
+        if progress.announced.covers(last.partition(), last) {
+            self.complete(completions);
+        } else {
+            progress.stored.insert(last, completions);
+        }
+    }
+
+    /// Like [`Log::stored`], but waits only briefly. On a slow link the feed can lag far behind, because of another
+    /// tenant's messages, and acknowledgements must not.
+    pub(super) fn complete_soon(self: &Arc<Log>, last: Seq, completions: Vec<Completion>) {
+        if completions.is_empty() {
+            return;
+        }
+        let log = Arc::clone(self);
+        tokio::spawn(async move {
+            drop(timeout(MAX_FEED_WAIT, log.feeds.reach(&Position::from_iter([last]))).await);
+            log.complete(completions);
+        });
+    }
+
+    /// Sends a notice to all shards, as an announcement that advances no position.
+    pub(super) fn notify(&self, notice: &Notice) {
+        self.state.broadcast(Committed {
+            partition: Partition(0),
+            entries: Vec::new(),
+            records: vec![notice.record()],
+            upto: Seq(0),
+        });
+    }
+
+    /// Continues after `end`, because the log up to there may have been trimmed without this edge.
+    pub(super) fn skip_to(&self, end: &Position) {
+        let mut progress = lock(&self.feeds.progress);
+        for (partition, seq) in end.iter().filter(|(partition, _)| partition.0 > 0) {
+            progress.announced.raise(partition, seq);
+        }
+        progress.rings.clear();
+        self.notify(&Notice::Gap(progress.announced.clone()));
+        end.iter().for_each(|(_, seq)| progress.complete(self, seq));
+        self.feeds.change(&mut progress);
+    }
+}
+
+/// The task that announces one partition.
+struct Feed {
+    log: Arc<Log>,
+    generation: Generation,
+    partition: Partition,
+    /// The consumer's subjects, and the version at which they were last checked.
+    subjects: (BTreeSet<String>, u64),
+    /// The last sequence that this task has announced or skipped.
+    position: Seq,
+}
+
+impl Feed {
+    /// The subjects that the consumer needs under the current interest and epoch.
+    fn wanted(&self, progress: &Progress) -> BTreeSet<String> {
+        let (names, epoch) =
+            (self.log.names(), progress.epochs.get(&self.partition).cloned().unwrap_or_default());
+        let mut subjects = progress.interest.subjects(names, self.generation, self.partition, &epoch);
+        subjects
+            .extend([names.epoch(self.partition), names.marker(self.partition, self.log.node(), "fence")]);
+        subjects.insert(names.trim_marker(self.partition));
+        subjects
+    }
+
+    /// Whether the consumer still delivers what follows the announced position.
+    fn is_current(&mut self, progress: &Progress) -> bool {
+        if self.subjects.1 != progress.version && self.subjects.0 == self.wanted(progress) {
+            self.subjects.1 = progress.version;
+        }
+        self.subjects.1 == progress.version && progress.announced.get(self.partition) <= self.position
+    }
+
+    /// Completes when the consumer has to be replaced.
+    async fn outdated(&mut self) {
+        let (log, mut changed) = (Arc::clone(&self.log), self.log.feeds.changed.subscribe());
+        while self.is_current(&lock(&log.feeds.progress)) && changed.changed().await.is_ok() {}
+    }
+
+    /// Announces the next messages. Returns false if the consumer has to be replaced.
+    fn announce(&mut self, messages: &mut std::vec::IntoIter<Stored>) -> bool {
+        let (log, partition) = (Arc::clone(&self.log), self.partition);
+        let (mut entries, mut upto, mut unknown_tenant) = (Vec::new(), self.position, false);
+        let epoch_subject = log.names().epoch(partition);
+        while entries.len() < BATCH
+            && upto < partition.end()
+            && let Some(stored) = messages.next()
+        {
+            upto = Seq::through(partition, stored.seq);
+            if stored.subject == epoch_subject
+                && let Ok(epoch) = Epoch::read(Some(&stored))
+            {
+                if epoch.closed {
+                    upto = partition.end();
+                }
+                log.feeds.set_epoch(partition, epoch);
+            }
+            let tenant_of = |token: &str| {
+                let id = lock(&log.tenants).id(token);
+                unknown_tenant |= id.is_none();
+                id
+            };
+            pack::decode(partition, &stored, tenant_of, &mut entries);
+        }
+        let mut progress = lock(&log.feeds.progress);
+        if !self.is_current(&progress) {
+            return false;
+        }
+        // The ring must have no gap for a tenant that is registered later.
+        if unknown_tenant || upto == partition.end() {
+            progress.rings.remove(&partition);
+        } else {
+            let bytes = log.state.options.ring_bytes / usize::from(self.generation.count);
+            let ring = progress.rings.entry(partition).or_insert_with(|| Ring::new(bytes, self.position.0));
+            entries
+                .iter()
+                .filter_map(|entry| CachedMessage::new(entry.seq.0, &entry.append))
+                .for_each(|cached| ring.push(cached));
+        }
+        self.position = upto;
+        progress.announced.raise(partition, upto);
+        log.state.broadcast(Committed { partition, entries, records: Vec::new(), upto });
+        progress.complete(&log, upto);
+        upto < partition.end()
+    }
+
+    /// Announces what one consumer delivers, until it has to be replaced.
+    async fn follow(
+        &mut self,
+        consumer: &mut Ordered,
+        filter: &mut FeedFilter,
+        report_fault: &(dyn Fn(Option<String>) + Sync),
+    ) {
+        // The stream sequence at which to start a new consumer; `None` while the current one can continue.
+        let mut restart = Some(self.position.in_stream() + 1);
+        loop {
+            // Filters that the server rejects, for example because of their size, must not stop the feed.
+            if let Some(next) = restart
+                && (consumer.follow(filter.on_server(), next).await
+                    || filter.bypass(Instant::now()) && consumer.follow(filter.on_server(), next).await)
+            {
+                report_fault(None);
+            }
+            let mut messages = tokio::select! { messages = consumer.next(BATCH, report_fault) => messages, () = self.outdated() => return };
+            let written = lock(&self.log.feeds.progress).written.get(self.partition).in_stream();
+            restart = filter.apply(&mut messages, written, Instant::now());
+            let mut messages = messages.into_iter();
+            while messages.len() > 0 {
+                // Flow control pauses the consumer meanwhile.
+                self.log.state.wait_for_sinks().await;
+                self.log.readers.registered().await;
+                if !self.announce(&mut messages) {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+/// Announces a partition until it is closed.
+pub(super) async fn run(log: Arc<Log>, generation: Generation, partition: Partition) {
+    let report_fault = |what| log.state.set_fault(&format!("feed {}", partition.0), what);
+    let mut feed = Feed {
+        log: Arc::clone(&log),
+        generation,
+        partition,
+        subjects: Default::default(),
+        position: partition.start(),
+    };
+    let mut consumer = Ordered::new(log.reads.partition(partition), Vec::new(), 1);
+    let mut filter = FeedFilter::new(Instant::now(), log.feeds.announced().get(partition).in_stream());
+    loop {
+        {
+            let progress = lock(&log.feeds.progress);
+            feed.position = feed.position.max(progress.announced.get(partition));
+            feed.subjects = (feed.wanted(&progress), progress.version);
+        }
+        if feed.position == partition.end() {
+            break;
+        }
+        filter.set(feed.subjects.0.iter().cloned().collect());
+        feed.follow(&mut consumer, &mut filter, &report_fault).await;
+    }
+    report_fault(None);
+    consumer.end();
+}

@@ -1,0 +1,146 @@
+//! Opens and closes partitions. Raising their number closes all current ones and opens a new *generation*. An edge uses the
+//! new one only after it has announced the previous one to its end, so each topic keeps its order.
+//!
+//! A *feed* consumes a stream and *announces* its writes, that is, delivers them to the node's shards in order. A
+//! partition's *epoch* record lists its writers; rewriting it makes all batches in transit fail.
+
+use super::barriers::fence;
+use super::batch::{Put, is_conflict};
+use super::records::{Epoch, Generation, Layout, parse};
+use super::scan::{last_of, retry};
+use super::{Log, feed, placement, setup, writer};
+use crate::api::ApiError;
+use futures_util::future::try_join_all;
+use mast_core::store::position::Partition;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Why the number of partitions was not raised.
+#[derive(Debug, thiserror::Error)]
+pub enum GrowError {
+    #[error("the log already has {0} partitions, and their number cannot be lowered")]
+    Lower(u16),
+    #[error("only {0} more partitions can be created in this cluster")]
+    Exhausted(u16),
+    #[error(transparent)]
+    Store(#[from] ApiError),
+}
+
+/// Reads a partition's epoch record (its writers, packed filters and whether it is closed) from the leader, and caches
+/// it.
+pub(super) async fn read_epoch(log: &Log, partition: Partition) -> Result<Arc<Epoch>, ApiError> {
+    let stored = last_of(&log.reads.partition(partition), &log.names().epoch(partition)).await?;
+    log.feeds.set_epoch(partition, Epoch::read(stored.as_ref())?);
+    Ok(log.feeds.epoch(partition))
+}
+
+/// Rewrites the epoch of a partition, unless it is closed. Batches in transit then fail and are sent again.
+pub(super) async fn change_epoch(
+    log: &Log,
+    partition: Partition,
+    change: impl Fn(&mut Epoch),
+) -> Result<(), ApiError> {
+    loop {
+        let mut epoch = Epoch::clone(&*read_epoch(log, partition).await?);
+        if epoch.closed {
+            return Ok(());
+        }
+        let (before, api) = (epoch.writers.clone(), log.writes.partition(partition));
+        change(&mut epoch);
+        // Each writer's batches are conditional on its guard message. The current writers' guards directly follow the
+        // record, as `Epoch::guard_of` expects. Those of removed writers are rewritten too, so that their batches fail.
+        let guards = epoch
+            .writers
+            .iter()
+            .chain(before.difference(&epoch.writers))
+            .map(|node| Put::new(log.names().guard(partition, node), ""));
+        let puts: Vec<Put> = [Put::json(log.names().epoch(partition), &epoch).after(epoch.seq)]
+            .into_iter()
+            .chain(guards)
+            .collect();
+        match retry(|| super::batch::send(&api, &puts)).await.map(|last| last + 1 - puts.len() as u64) {
+            Err(error) if is_conflict(&error) => sleep(Duration::from_millis(5)).await,
+            result => return result.map(|seq| log.feeds.set_epoch(partition, Epoch { seq, ..epoch })),
+        }
+    }
+}
+
+async fn close(log: &Log, partitions: impl Iterator<Item = Partition>) -> Result<(), ApiError> {
+    try_join_all(partitions.map(|partition| change_epoch(log, partition, |epoch| epoch.closed = true)))
+        .await
+        .map(drop)
+}
+
+/// Positions a starting edge at the head of the log.
+pub(super) async fn join(log: &Log) -> Result<Generation, ApiError> {
+    let generation = log.layout.borrow().newest();
+    close(log, (1..generation.first).map(Partition)).await?;
+    let mut head = fence(log, generation).await?;
+    try_join_all(generation.partitions().map(|partition| read_epoch(log, partition))).await?;
+    for partition in log.layout.borrow().partitions().filter(|partition| log.feeds.epoch(*partition).closed) {
+        head.raise(partition, partition.end());
+    }
+    log.start_at(head);
+    log.writers.switch(generation);
+    Ok(generation)
+}
+
+/// Runs the feeds and writers of one generation after another. Every edge helps to close a superseded one.
+pub(super) async fn run(log: Arc<Log>, mut generation: Generation) {
+    let mut layout = log.layout.subscribe();
+    loop {
+        let mut tasks = tokio::task::JoinSet::new();
+        for partition in generation.partitions() {
+            tasks.spawn(feed::run(Arc::clone(&log), generation, partition));
+            tasks.spawn(writer::run(Arc::clone(&log), partition));
+        }
+        let following = Partition(generation.first + generation.count);
+        let Ok(next) = layout
+            .wait_for(|layout| layout.newest() != generation)
+            .await
+            .map(|layout| layout.generation_of(following))
+        else {
+            return;
+        };
+        log.insist("partitions", || {
+            try_join_all(next.partitions().map(|partition| read_epoch(&log, partition)))
+        })
+        .await;
+        log.insist("partitions", || close(&log, generation.partitions())).await;
+        log.writers.wake_all();
+        tasks.join_all().await;
+        mast_base::info!(partitions = next.count, "store: switched to new log partitions");
+        log.writers.switch(next);
+        generation = next;
+    }
+}
+
+impl Log {
+    /// Raises the number of partitions. The request can be repeated.
+    pub async fn set_partitions(&self, count: u16) -> Result<(), GrowError> {
+        loop {
+            let subject = self.names().control("layout");
+            let stored = last_of(&self.reads.state, &subject).await?.unwrap_or_default();
+            let mut layout: Layout =
+                parse(&stored).ok_or_else(|| ApiError::local("the layout record is unreadable"))?;
+            let (current, first) = (layout.newest().count, layout.newest().first + layout.newest().count);
+            match Partition::LAST.0 + 1 - first {
+                _ if count == current => break,
+                _ if count < current => return Err(GrowError::Lower(current)),
+                left if count > left => return Err(GrowError::Exhausted(left)),
+                _ => layout.generations.push(Generation { first, count }),
+            }
+            setup::create_partitions(&self.writes, layout.newest()).await?;
+            placement::spread_leaders(&self.writes, layout.newest()).await;
+            match Put::json(subject, &layout).after(stored.seq).store(&self.writes.state).await {
+                Err(error) if !is_conflict(&error) => return Err(error.into()),
+                _ => {}
+            }
+        }
+        while self.writers.generation().count < count {
+            sleep(Duration::from_millis(10)).await;
+        }
+        Ok(())
+    }
+}

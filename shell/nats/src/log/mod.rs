@@ -1,0 +1,417 @@
+//! The partitioned log, which holds a cluster's MQTT messages, and the buckets around it (docs/adr/0007). This file has
+//! the state that the log's tasks share on one edge (a node that serves clients), and starts those tasks. Keys, such as
+//! sessions, go to the state bucket through the parent module's ordered commit queues instead.
+//!
+//! [`intake`] admits a commit, [`commit`] splits it, [`writer`] appends to a partition, and [`feed`] consumes it and *announces* its
+//! messages, that is, delivers them to the edge's shards in order. [`query`] responds to reads.
+//! [`janitor`] trims the log after moving undelivered messages to [`queues`]. The code calls such messages *owed*.
+//! It runs on one node at a time, normally a core ([`duty`]). [`admission`] charges each message to its tenant.
+//!
+//! Terms used throughout:
+//!
+//! - A *partition* is one JetStream stream of the log. The partitions that are open at the same time form a
+//!   *generation*.
+//! - A `Seq` identifies an MQTT message by partition, stream sequence and index in its *pack*, a stream message that
+//!   holds several MQTT messages. A `Position` has one `Seq` per partition.
+//! - A partition's *epoch* is a record in that partition which lists its writers. Rewriting it starts a new epoch and
+//!   makes all batches in transit fail.
+//! - A tenant's *token* stands for it in subjects. It is the name, plus a suffix once a tenant of that name has been
+//!   deleted.
+//! - A *floor*, or low-water mark, is the position up to which a subscriber needs no more messages.
+//! - A *shape* is a topic filter, widened if necessary so that a few shapes cover many subscriptions.
+
+use self::names::{Names, Streams};
+use self::records::{Generation, Layout, Trim, parse};
+use self::scan::latest;
+use crate::api::{ApiError, Backoff};
+use crate::shared::Shared;
+use crate::subjects::Named;
+use crate::wire::Stored;
+use mast_base::sync::lock;
+use mast_core::ids::{SessionUid, TenantId};
+use mast_core::store::partitioned::ALL_TOPICS;
+use mast_core::store::port::Restored;
+use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::time::Wall;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+mod admission;
+mod archive;
+mod backend;
+mod backlog;
+mod barriers;
+mod batch;
+mod bound;
+mod chunk;
+mod commit;
+mod copier;
+mod copy_job;
+pub mod core_janitor;
+mod cover;
+mod division;
+mod duty;
+mod eviction;
+mod export;
+mod feed;
+mod feed_filter;
+mod generations;
+mod grouping;
+mod held;
+mod history;
+mod intake;
+mod interest;
+mod janitor;
+mod level;
+mod migrate;
+mod names;
+mod outbox;
+mod pack;
+pub mod placement;
+mod progress;
+mod query;
+mod queues;
+mod readers;
+mod records;
+mod retained;
+mod retained_pages;
+mod retained_usage;
+mod scan;
+mod searches;
+mod sessions;
+pub(super) mod setup;
+mod slice;
+mod space;
+mod subscribers;
+mod tenants;
+mod transit;
+mod writer;
+
+use arc_swap::ArcSwap;
+pub use generations::GrowError;
+pub use level::UpgradeError;
+use tokio::sync::watch;
+
+/// Settings of the partitioned log.
+#[derive(Clone, Debug, Default)]
+pub struct LogSettings {
+    /// The number of partitions in a new cluster.
+    pub partitions: u16,
+    /// The number of shards whose low-water marks this edge waits for before it acknowledges a trim.
+    pub shards: usize,
+    /// The lease period of the edges that a migration waits for.
+    pub lease: Duration,
+    /// The interval at which the log is trimmed, unless its size requires that earlier.
+    pub trim_interval: Duration,
+    /// Telemetry filters by tenant name. The empty name is the default.
+    pub telemetry: BTreeMap<String, Vec<String>>,
+    /// Client ID patterns of APPLICATION clients.
+    pub applications: Vec<Box<str>>,
+    /// The highest format level that the edge offers; 0 for the newest.
+    pub max_format_level: u64,
+}
+
+impl LogSettings {
+    #[doc(hidden)]
+    pub fn of(config: &mast_config::Config, shards: usize) -> LogSettings {
+        let own =
+            config.tenant_sections.iter().map(|(name, tenant)| (name.clone(), tenant.telemetry.clone()));
+        let telemetry = own
+            .chain([(String::new(), config.cluster.telemetry.clone())])
+            .filter(|(_, filters)| !filters.is_empty())
+            .collect();
+        let applications =
+            config.offline.application_clients.iter().map(|pattern| Box::from(&**pattern)).collect();
+        LogSettings {
+            partitions: config.cluster.partitions,
+            shards,
+            lease: config.cluster.lease,
+            trim_interval: config.cluster.trim_interval,
+            telemetry,
+            applications,
+            max_format_level: config.cluster.max_format_level,
+        }
+    }
+}
+
+/// The state that the log's tasks share on one edge.
+pub struct Log {
+    state: Arc<Shared>,
+    /// The streams, through the connection for writes.
+    writes: Streams,
+    /// The same streams through a second connection, so that reads do not delay acknowledgements.
+    reads: Streams,
+    settings: ArcSwap<LogSettings>,
+    /// The latest known list of generations.
+    layout: watch::Sender<Layout>,
+    /// The latest known trim record, which says how far the log has been trimmed.
+    trim: watch::Sender<Trim>,
+    /// The token of each tenant.
+    tenants: Mutex<tenants::Tenants>,
+    /// The state of the partitions' consumers, including how far each has announced.
+    feeds: feed::Feeds,
+    /// Requests to wait until this edge has announced every message that was stored earlier.
+    barriers: barriers::Barriers,
+    /// The commits that wait to be admitted.
+    intake: intake::Intake,
+    progress: progress::Progress,
+    searches: searches::Searches,
+    /// The messages that wait to be appended to each partition.
+    writers: writer::Writers,
+    /// Tracks messages that are committed together with keys, and so reach the log by way of the state bucket.
+    outbox: outbox::Outbox,
+    /// Every edge's report of what it still needs from the log. A trim waits for these reports.
+    readers: readers::Readers,
+    /// Triggers the copying of retained messages from the log to the retained bucket, one copy at a time.
+    copier: copier::Copier,
+    /// Backlog reads that have fetched ahead, kept until their session requests its next page.
+    paused: backlog::Paused,
+    /// The result of the latest measurement of the streams, and the tenants' size limits.
+    space: space::Accounts,
+    /// The space that is left for messages, and the charges of those that are not stored yet.
+    admissions: admission::Admissions,
+    /// The size of each tenant's retained messages.
+    retained_usage: retained_usage::RetainedUsage,
+    /// Whether this node is an edge or a core, and what it knows about the janitor.
+    duty: duty::Duty,
+    /// The tenants' streams.
+    streams: history::Streams,
+    /// Makes a trim due early.
+    triggers: janitor::Triggers,
+    /// The cluster's format level, which determines the stored formats that this edge may write.
+    level: std::sync::atomic::AtomicU64,
+}
+
+impl Log {
+    /// Creates the state from `kept`, the raw records that were read from the state bucket at startup.
+    fn new(state: Arc<Shared>, settings: LogSettings, duty: duty::Duty, kept: &[Stored]) -> Arc<Log> {
+        let log = Arc::new(Log {
+            writes: Streams::new(&state.api, &state.options),
+            reads: Streams::new(&state.feed, &state.options),
+            settings: ArcSwap::from_pointee(settings),
+            layout: watch::Sender::default(),
+            trim: watch::Sender::default(),
+            tenants: Mutex::default(),
+            feeds: feed::Feeds::new(),
+            barriers: barriers::Barriers::default(),
+            intake: intake::Intake::default(),
+            progress: progress::Progress::default(),
+            searches: searches::Searches::default(),
+            writers: writer::Writers::default(),
+            outbox: outbox::Outbox::default(),
+            readers: readers::Readers::new(!duty.is_core()),
+            copier: copier::Copier::default(),
+            paused: backlog::Paused::default(),
+            space: space::Accounts::default(),
+            admissions: admission::Admissions::new(),
+            retained_usage: retained_usage::RetainedUsage::default(),
+            duty,
+            streams: history::Streams::default(),
+            triggers: janitor::Triggers::default(),
+            level: 0.into(),
+            state,
+        });
+        log.state.log.get_or_init(|| Arc::downgrade(&log));
+        kept.iter().for_each(|stored| log.record_seen(stored));
+        lock(&log.tenants).register(&log.state.registry.load());
+        log
+    }
+
+    /// Registers this edge as a reader of the log, finds the log's head and starts the background tasks. `kept` holds
+    /// the raw records that were read from the state bucket at startup. `restored` is what the shards start from: this
+    /// adds the log's head, and one key for each departed node whose sessions they must take over.
+    pub(super) async fn start(
+        state: Arc<Shared>,
+        settings: LogSettings,
+        kept: &[Stored],
+        restored: &mut Vec<Restored>,
+    ) -> Result<Arc<Log>, ApiError> {
+        let log = Log::new(state, settings, duty::Duty::of_edge(), kept);
+        // Register first, so that the janitor waits for this edge before it trims past the head.
+        let revision = readers::register(&log).await?;
+        let generation = generations::join(&log).await?;
+        // Replace the final `End` record, whose head covers only the state bucket.
+        restored.pop();
+        // A node has departed once its lease is deleted. Seeing one of its session keys makes this edge take its
+        // sessions over.
+        restored.extend(sessions::departed_owners(&log, kept).await?);
+        restored.push(Restored::End { head: log.head() });
+        log.spawn_common_tasks(generation).await?;
+        // Admits held commits, and tells the shards while slow operations are making progress.
+        tokio::spawn(intake::run(Arc::clone(&log)));
+        tokio::spawn(progress::run(Arc::clone(&log)));
+        // Renews this edge's registration as a reader, like a lease.
+        tokio::spawn(readers::renew(Arc::clone(&log), revision));
+        // Responds to each step of a trim with what this edge still needs.
+        tokio::spawn(readers::acknowledge(Arc::clone(&log)));
+        // Copies partitions for a janitor on an edge.
+        let subject = copy_job::edge_subject(&log.state.options.root, &log.state.life);
+        tokio::spawn(copy_job::serve(log.writes.clone(), log.reads.clone(), subject));
+        // Asks a core to be the janitor.
+        tokio::spawn(duty::delegate(Arc::clone(&log)));
+        Ok(log)
+    }
+
+    /// Measures the streams, and starts the tasks that run on both edges and cores.
+    async fn spawn_common_tasks(self: &Arc<Log>, generation: Generation) -> Result<(), ApiError> {
+        scan::retry(|| space::measure(self)).await?;
+        // Consumes and writes the open partitions, and moves on to each new generation.
+        tokio::spawn(generations::run(Arc::clone(self), generation));
+        // Completes the requests in `barriers`.
+        tokio::spawn(barriers::serve(Arc::clone(self)));
+        // Deletes outbox entries whose messages have reached the log.
+        tokio::spawn(outbox::clean(Arc::clone(self)));
+        // Copies new retained messages to the retained bucket.
+        tokio::spawn(copier::run(Arc::clone(self)));
+        // Counts each tenant's retained messages.
+        tokio::spawn(retained_usage::run(Arc::clone(self)));
+        // Measures the streams periodically.
+        tokio::spawn(space::watch(Arc::clone(self)));
+        // On one node at a time: trims the log, forwards abandoned outbox entries and spreads the partitions' leaders.
+        tokio::spawn(janitor::run(Arc::clone(self)));
+        Ok(())
+    }
+
+    /// The kinds of keys in the state bucket whose changes this node needs.
+    pub(super) fn followed_kinds(&self) -> &'static [&'static str] {
+        if self.duty.is_core() { &["meta", "cluster"] } else { &["sessions", "meta", "cluster"] }
+    }
+
+    const fn names(&self) -> &Names {
+        &self.reads.names
+    }
+
+    fn node(&self) -> &str {
+        &self.state.options.node
+    }
+
+    /// The size of the commits that wait to be admitted.
+    pub fn held_bytes(&self) -> usize {
+        self.intake.held_bytes()
+    }
+
+    /// Whether to stop reading from a client. `publisher` is `None` if it has not published yet.
+    pub(super) fn holds_back(&self, tenant: TenantId, publisher: Option<SessionUid>) -> bool {
+        self.intake.holds_back(tenant, publisher)
+    }
+
+    fn now(&self) -> Wall {
+        (self.state.options.clock)()
+    }
+
+    /// Everything up to here has been announced to the shards.
+    fn head(&self) -> Position {
+        let mut head = self.feeds.announced();
+        head.raise(Partition(0), Seq(self.state.announced()));
+        head
+    }
+
+    /// The position up to which messages have left the log. Those still needed are in the offline queues.
+    fn trimmed(&self) -> Position {
+        records::position(&self.trim.borrow().trimmed)
+    }
+
+    fn token(&self, tenant: TenantId) -> Result<Arc<str>, ApiError> {
+        lock(&self.tenants).token(tenant).ok_or_else(ApiError::unknown_tenant)
+    }
+
+    /// Waits until this edge has read the whole state bucket, and returns its position.
+    async fn state_barrier(&self) -> Result<u64, ApiError> {
+        self.state.barrier().await.ok_or_else(ApiError::closed)
+    }
+
+    /// The matching keys of the state bucket, including tombstones, as of revision `min_revision` or later.
+    async fn keys(
+        &self,
+        subjects: &[String],
+        min_revision: u64,
+    ) -> Result<BTreeMap<String, Stored>, ApiError> {
+        // This edge's fence (the message that it writes and reads back to catch up) always exists. Requesting it too
+        // keeps the response from being empty, and only a non-empty response shows how current the replica is.
+        latest(&self.reads.state, subjects, &self.names().state.fence(self.node()), min_revision).await
+    }
+
+    /// Applies a changed record of the state bucket: the layout, the trim position, a reader's report, or a tenant's
+    /// token or retained totals.
+    pub(super) fn record_seen(&self, stored: &Stored) {
+        let key = stored.subject.splitn(3, '.').nth(2).unwrap_or_default();
+        match key.strip_prefix("cluster._sys.") {
+            Some("layout") => self.layout.send_modify(|known| {
+                if let Some(layout) = parse::<Layout>(stored)
+                    .filter(|layout| layout.generations.len() > known.generations.len())
+                {
+                    *known = layout;
+                }
+            }),
+            Some("trim") => self.trim.send_modify(|known| {
+                if let Some(trim) = parse::<Trim>(stored).filter(|_| stored.seq > known.revision) {
+                    *known = Trim { revision: stored.seq, ..trim };
+                }
+            }),
+            Some(name) => {
+                if let Some(node) = name.strip_prefix("reader.") {
+                    self.report_seen(node, stored);
+                }
+            }
+            None if key.starts_with("meta._sys.generation.") => {
+                if let Some(Named::Key(key)) = self.names().state.read(&stored.subject) {
+                    lock(&self.tenants).record_seen(&key, &stored.body);
+                    self.retained_usage.generation_seen(&key, stored.seq);
+                }
+            }
+            None if key.starts_with("meta._sys.stream.") => {
+                if let Some(Named::Key(key)) = self.names().state.read(&stored.subject) {
+                    self.streams.record_seen(&key, stored);
+                }
+            }
+            None if key.ends_with(".retained-totals.watermark") => {
+                if let Some(Named::Key(key)) = self.names().state.read(&stored.subject) {
+                    self.retained_usage.record_seen(&key, stored);
+                }
+            }
+            None => {}
+        }
+    }
+
+    /// Applies reloaded settings.
+    pub fn configure(&self, settings: LogSettings) {
+        self.settings.store(Arc::new(settings));
+        self.duty.refresh();
+    }
+
+    /// Deletes a tenant's retained messages and offline queues. Its log entries go with the next trim.
+    async fn purge(&self, tenant: TenantId) -> Result<(), ApiError> {
+        let token = self.token(tenant)?;
+        // First bring the retained bucket up to date with the log. Otherwise a later copy could put the tenant's last
+        // retained messages back after the purge.
+        self.barriers.wait().await?;
+        copier::copy(self).await?;
+        let retained = self.names().retained(&token, ALL_TOPICS).ok_or_else(ApiError::subject_too_long)?;
+        let purges = [
+            (&self.writes.retained, retained),
+            (&self.writes.queues, self.names().in_queues(&format!("{token}.>"))),
+        ];
+        for (api, filter) in purges {
+            api.stream_request("STREAM.PURGE", &json!({ "filter": filter })).await?;
+        }
+        Ok(())
+    }
+
+    /// Repeats `step` until it succeeds, and reports its failures in the store's health.
+    async fn insist<T, F: Future<Output = Result<T, ApiError>>>(
+        &self,
+        part: &str,
+        step: impl Fn() -> F,
+    ) -> T {
+        let (mut backoff, mut fault) = (Backoff::default(), super::fault::Fault::of(&self.state, part));
+        loop {
+            match step().await {
+                Ok(value) => return value,
+                Err(error) => fault.raise(error),
+            }
+            backoff.wait().await;
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Responds to the shards' reads of the cluster store: passes each kind of read to the module that serves it, under a
+//! timeout, and sends the result to the shard.
+//!
+//! A *barrier* waits until the node's shards have been sent everything that was stored earlier.
+
+use super::history::{self, Selection};
+use super::records::Amount;
+use super::{Log, backlog, barriers, bound, retained_pages, searches, sessions};
+use crate::api::ApiError;
+use crate::link::on_behalf_of;
+use mast_base::sync::lock;
+use mast_core::ids::{OpId, ShardIx, TenantId};
+use mast_core::store::partitioned::{Query, Response};
+use mast_core::store::port::{LogPage, Read, ReadResult, Refusal};
+use mast_core::store::position::Seq;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The tenant whose messages a read returns.
+fn bulk_reader(read: &Read) -> Option<TenantId> {
+    let Read::Partitioned(query) = read else { return None };
+    match &**query {
+        Query::Log { read, .. } | Query::Bound { read, .. } | Query::At { read, .. } => Some(read.tenant),
+        Query::History { read, .. } | Query::Seek { read, .. } => Some(read.tenant),
+        Query::Retained { tenant, .. } | Query::Barrier { tenant, .. } => Some(*tenant),
+        Query::Session { .. } | Query::Owned { .. } | Query::LowWater { .. } | Query::Payloads { .. } => None,
+    }
+}
+
+fn single_node_only() -> ApiError {
+    ApiError::local("only the store of a single node supports this read")
+}
+
+impl Log {
+    pub(super) async fn read(self: Arc<Log>, shard: ShardIx, op: OpId, read: Read) {
+        let result = self.progress.limit(on_behalf_of(bulk_reader(&read), self.respond(shard, read))).await;
+        if let Err(error @ ApiError::Refused { .. }) = &result {
+            mast_base::warn!(%error, "store: a read failed");
+        }
+        self.state.complete_read(shard, op, result.unwrap_or(ReadResult::Failed(Refusal::Unavailable)));
+    }
+
+    /// Waits for earlier `messages` to be announced, and until the peers route QoS 0 by the current interest.
+    async fn catch_up(&self, messages: impl Future<Output = Result<(), ApiError>>) -> Result<(), ApiError> {
+        messages.await?;
+        while !lock(&self.state.peers).is_settled(Instant::now()) {
+            sleep(Duration::from_millis(1)).await;
+        }
+        Ok(())
+    }
+
+    /// Like [`Log::catch_up`], and also waits for earlier changes of keys.
+    async fn barrier(
+        &self,
+        messages: impl Future<Output = Result<(), ApiError>>,
+    ) -> Result<ReadResult, ApiError> {
+        let (at, ()) = tokio::try_join!(self.state_barrier(), self.catch_up(messages))?;
+        Ok(ReadResult::Barrier { at: Seq(at) })
+    }
+
+    fn name_of(&self, tenant: TenantId) -> Result<String, ApiError> {
+        self.state.registry.load().name(tenant).map(str::to_owned).ok_or_else(ApiError::unknown_tenant)
+    }
+
+    async fn respond(&self, shard: ShardIx, read: Read) -> Result<ReadResult, ApiError> {
+        let query = match read {
+            Read::Barrier => return self.barrier(self.barriers.wait()).await,
+            Read::Client { tenant, client, at_least } => {
+                let name = self.name_of(tenant)?;
+                // Only the read after a claim is used to resume the session.
+                let catch_up = async {
+                    if at_least > Seq(0) { self.catch_up(self.barriers.wait()).await } else { Ok(()) }
+                };
+                let (records, lookup, caught_up) = tokio::join!(
+                    crate::records::client(&self.state, &name, &client, at_least.0),
+                    sessions::lookup(self, &name, &client),
+                    catch_up
+                );
+                return lookup.and(caught_up).map(|()| records);
+            }
+            Read::Partitioned(query) => *query,
+            Read::Log(_) | Read::At { .. } | Read::Bound { .. } => return Err(single_node_only()),
+        };
+        if let Query::History { catch_up: true, .. } = query {
+            self.barriers.wait().await?;
+        }
+        // Backlogs must not delay CONNECT and SUBSCRIBE.
+        let _permit = match query {
+            Query::Log { .. }
+            | Query::Bound { .. }
+            | Query::At { .. }
+            | Query::History { .. }
+            | Query::Seek { .. } => self.state.reads.acquire().await.ok(),
+            _ => None,
+        };
+        let response = match query {
+            Query::Log { read, from, stored } => {
+                backlog::page(self, &read, &from, stored, &Selection::default()).await?
+            }
+            Query::History { read, from, since, catch_up } => {
+                // Only admin requests catch up, and they have no backlog.
+                backlog::page(self, &read, &from, false, &Selection::new(self, &read, since, catch_up))
+                    .await?
+            }
+            Query::Barrier { tenant, filters } => {
+                return self.barrier(barriers::wait_for_filters(self, tenant, &filters)).await;
+            }
+            Query::Seek { read, since } => history::seek(self, &read, since).await?,
+            Query::Bound { read, from, max_count, max_bytes } => Response::Bound(
+                bound::measure(self, &read, &from, Amount { bytes: max_bytes, count: max_count }).await?,
+            ),
+            Query::At { read, seqs } => {
+                return Ok(ReadResult::Page(LogPage {
+                    entries: backlog::at(self, &read, &seqs).await?,
+                    ..LogPage::default()
+                }));
+            }
+            Query::Session { tenant, client } => {
+                let (at, stored) = sessions::lookup(self, &self.name_of(tenant)?, &client).await?;
+                Response::Session { at, stored }
+            }
+            Query::Owned { node, after } => sessions::owned(self, node, after).await?,
+            Query::Retained { tenant, filter, after } => {
+                let read = retained_pages::read(self, tenant, &filter, after);
+                if searches::is_search(&filter) && !self.state.is_paced() && lock(&self.tenants).are_several()
+                {
+                    self.searches.run(&self.name_of(tenant)?, read).await?
+                } else {
+                    read.await?
+                }
+            }
+            Query::Payloads { .. } => return Err(single_node_only()),
+            // Not a real read: before a trim, the shard reports the positions up to which it needs no messages.
+            Query::LowWater { request, floors } => {
+                self.readers.low_water(shard, request, floors);
+                Response::LowWater
+            }
+        };
+        Ok(response.into())
+    }
+}

@@ -1,0 +1,255 @@
+//! Opens the store: connects, prepares the streams, and invalidates the batches that this node's previous process left in
+//! transit. It then writes a fence and reads the shared records up to it. The feed starts after that fence.
+//!
+//! A node's *fence* is a message that it writes and reads back to know that it has caught up with the stream. A *feed*
+//! consumes a stream and *announces* its writes, that is, delivers them to the node's shards in order. A *lane* is one
+//! of the store's ordered commit queues. A *marker* is the last message of an atomic batch, and shows afterwards
+//! whether the batch was stored.
+
+use super::api::{Api, ApiError, Backoff};
+use super::error::NatsError;
+use super::link::Link;
+use super::log::{LogSettings, setup};
+use super::options::NatsOptions;
+use super::ordered::Ordered;
+use super::subjects::Subjects;
+use super::version::check_version;
+use super::wire::{Entry, Stored, read};
+use crate::timeout::AdaptiveTimeout;
+use async_nats::{Client, Event};
+use bytes::Bytes;
+use mast_core::store::key::{Key, Space};
+use mast_core::store::port::Restored;
+use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::tenant::registry::Registry;
+use mast_store::{AdminRecord, TenantsOf};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// The most messages taken from the consumer at once while loading the stored state.
+const LOAD_BATCH: usize = 1000;
+/// The most messages that one NATS subscription buffers.
+const SUBSCRIPTION_CAPACITY: usize = 1 << 17;
+
+/// The connections and the stored state that the store starts with.
+pub struct InitialState {
+    /// The connection for writes, and the one for the feed and reads.
+    pub api: (Api, Api),
+    /// The sequence of each lane's last marker.
+    pub markers: Vec<u64>,
+    /// The sequence up to which the state was read: that of the fence message which this edge wrote at startup.
+    pub head: u64,
+    /// The latest record of each subject.
+    pub kept: BTreeMap<String, Stored>,
+    /// The saved records of each tenant's log usage. Only format 1 has them.
+    pub usage: Vec<Bytes>,
+}
+
+async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) -> Result<Client, NatsError> {
+    let missed = Arc::clone(missed);
+    let started = tokio::time::Instant::now();
+    let errors = mast_obs::log::RateLimited::new(Duration::from_secs(60), 1);
+    let lame_duck = Arc::new(tokio::sync::Notify::new());
+    let notice = Arc::clone(&lame_duck);
+    let mut connect = options
+        .external
+        .clone()
+        .unwrap_or_default()
+        .name(format!("mast {} {purpose}", options.node))
+        // Only missed pings reveal a frozen server.
+        .ping_interval(Duration::from_secs(2))
+        .connection_timeout(Duration::from_secs(2))
+        .max_reconnects(None)
+        .reconnect_delay_callback(|attempts| Duration::from_millis((20 << attempts.min(5)) as u64))
+        .subscription_capacity(SUBSCRIPTION_CAPACITY)
+        .event_callback(move |event| {
+            if let Event::SlowConsumer(_) = event {
+                missed.fetch_add(1, Ordering::Relaxed);
+            }
+            if event == Event::LameDuckMode {
+                notice.notify_one();
+            }
+            if let Event::ServerError(error) = event
+                && errors.permit((), started.elapsed()).is_some()
+            {
+                mast_base::warn!(%error, "store: NATS reported an error");
+            }
+            std::future::ready(())
+        });
+    if let Some((user, password)) = &options.login {
+        connect = connect.user_and_password(user.clone(), password.clone());
+    }
+    let mut backoff = Backoff::default();
+
+    loop {
+        match connect.clone().connect(options.servers.clone()).await {
+            Ok(client) => {
+                if options.external.is_some() {
+                    tokio::spawn(leave_lame_ducks(client.clone(), lame_duck));
+                }
+                return Ok(client);
+            }
+            Err(error) if started.elapsed() > options.start_timeout() => {
+                return Err(NatsError::Connect(error.to_string()));
+            }
+            Err(_) => backoff.wait().await,
+        }
+    }
+}
+
+/// Moves the connection and the feeds off a server that announces its shutdown.
+async fn leave_lame_ducks(client: Client, notice: Arc<tokio::sync::Notify>) {
+    loop {
+        notice.notified().await;
+        let server = client.server_info().server_name;
+        mast_base::info!(server, "store: the NATS server is in lame duck mode; reconnecting");
+        if client.flush().await.is_ok() && client.force_reconnect().await.is_ok() {
+            super::ordered::evacuate(&client, &server).await;
+        }
+    }
+}
+
+/// Writes a marker unconditionally, retrying until it is acknowledged. Returns its sequence.
+async fn write_marker(api: &Api, subject: String, body: &str) -> Result<u64, NatsError> {
+    let mut backoff = Backoff::default();
+    loop {
+        let headers = super::wire::replacing(&subject);
+        match api.publish(subject.clone(), headers, Bytes::copy_from_slice(body.as_bytes())).await {
+            Ok(ack) => return Ok(ack["seq"].as_u64().unwrap_or(0)),
+            Err(ApiError::Silence | ApiError::Nobody | ApiError::Busy(_)) => backoff.wait().await,
+            Err(error) => {
+                return Err(NatsError::Stream { name: api.stream().to_owned(), reason: error.to_string() });
+            }
+        }
+    }
+}
+
+/// Opens two connections: one for writes, and one for the feed and reads.
+pub(super) async fn connect_both(options: &NatsOptions) -> Result<(Api, Api), NatsError> {
+    options.check().map_err(NatsError::Options)?;
+    let timeout = AdaptiveTimeout::new(options.request_timeout());
+    let open = async |purpose| {
+        let missed = Arc::default();
+        let client = connect(options, purpose, &missed).await?;
+        let mut api = Api::new(client, options.domain.as_deref(), &options.stream(), timeout.clone());
+        api.missed = missed;
+        Ok::<_, NatsError>(api)
+    };
+    let (api, feed) = (open("writes").await?, open("reads").await?);
+    check_version(&api.client.server_info().version)?;
+    Ok((api, feed))
+}
+
+/// Prepares the buckets and partitions, migrating a cluster of format 1, and reads the keys that concern all nodes.
+pub(super) async fn open_buckets(
+    (api, feed): (Api, Api),
+    options: &NatsOptions,
+    settings: &LogSettings,
+) -> Result<InitialState, NatsError> {
+    let link = Link::start(&api, options).await;
+    let (api, feed) = (api.over(Arc::clone(&link)), feed.over(link));
+    let name = setup::prepare(&api, options, settings).await?;
+    let apis = (api.for_stream(name.clone()), feed.for_stream(name));
+    read_state(apis, options, &["meta", "cluster"]).await
+}
+
+/// The subjects of the stream that `api` addresses.
+pub(super) fn subjects_of(api: &Api, options: &NatsOptions) -> Subjects {
+    if api.stream() == options.stream() {
+        Subjects::new(&options.root, 0, options.max_subject)
+    } else {
+        Subjects::in_bucket(&options.root, options.max_subject)
+    }
+}
+
+/// Reads the latest record of each subject of the given kinds.
+///
+/// It first overwrites this edge's lane markers, so that batches of its previous process that are still in transit
+/// fail. It then writes a fence message, and reads until that comes back.
+pub(super) async fn read_state(
+    (api, feed): (Api, Api),
+    options: &NatsOptions,
+    kinds: &[&str],
+) -> Result<InitialState, NatsError> {
+    let subjects = subjects_of(&api, options);
+    let mut markers = Vec::with_capacity(options.lanes);
+    for lane in 0..options.lanes {
+        markers.push(write_marker(&api, subjects.lane(&options.node, lane), "open").await?);
+    }
+    let fence = subjects.fence(&options.node);
+    if options.external.is_some() {
+        super::external::check_limits(&api, &fence).await?;
+    }
+    let head = write_marker(&api, fence.clone(), "open").await?;
+    let followed = kinds.iter().map(|kind| subjects.all_of(kind)).chain([fence]).collect();
+    let mut kept = BTreeMap::new();
+    let mut ordered = Ordered::of_latest(feed.clone(), followed);
+    let report_fault = |what: Option<String>| {
+        if let Some(what) = what {
+            mast_base::warn!(what, "store: cannot read the stored state yet");
+        }
+    };
+    let mut last = 0;
+    while last < head {
+        for stored in ordered.next(LOAD_BATCH, &report_fault).await {
+            last = stored.seq;
+            // The feed announces everything after the fence.
+            if last <= head {
+                kept.insert(stored.subject.clone(), stored);
+            }
+        }
+    }
+    ordered.end();
+    Ok(InitialState { api: (api, feed), markers, head, kept, usage: Vec::new() })
+}
+
+/// Builds the tenant registry and the shards' startup records: the keys in order, the retained messages, and the head of
+/// the log.
+///
+/// # Errors
+/// `tenants` rejects the stored admin records.
+pub fn restore(
+    options: &NatsOptions,
+    found: &mut InitialState,
+    tenants: TenantsOf<'_>,
+) -> Result<(Registry, Vec<Restored>), NatsError> {
+    let subjects = subjects_of(&found.api.0, options);
+    let (mut keys, mut messages): (BTreeMap<Key, (Bytes, Seq)>, Vec<Stored>) = Default::default();
+    // The tenants are not known until the admin records are read, so messages are set aside and decoded afterwards.
+    let no_tenants = Registry::default();
+    for stored in std::mem::take(&mut found.kept).into_values().filter(|s| !s.is_removal()) {
+        match read(subjects.read(&stored.subject), &stored, &no_tenants) {
+            Entry::Key(key, Some(value)) => {
+                keys.insert(key, (value, Seq(stored.seq)));
+            }
+            Entry::Stranger(_) => messages.push(stored),
+            Entry::Key(_, None) | Entry::Message(..) | Entry::Nothing => {}
+        }
+    }
+    let is_admin = |key: &Key| key.split().is_some_and(|(space, ..)| space == Space::Admin);
+    let admin: Vec<AdminRecord> = keys
+        .iter()
+        .filter(|(key, _)| is_admin(key))
+        .map(|(key, (value, revision))| AdminRecord {
+            key: key.clone(),
+            value: value.clone(),
+            revision: *revision,
+        })
+        .collect();
+    let registry = tenants(&admin).map_err(NatsError::Admin)?;
+    let now = (options.clock)();
+    let key = |(key, (value, revision))| Restored::Key { key, value, revision };
+    let mut restored: Vec<Restored> = keys.into_iter().map(key).collect();
+    for stored in messages {
+        if let Entry::Message(append, _) = read(subjects.read(&stored.subject), &stored, &registry)
+            && !append.message.is_expired(now)
+        {
+            let (partition, seq) = (append.partition, Seq(stored.seq + stored.offset));
+            restored.push(Restored::Retained { partition, seq, message: append.message });
+        }
+    }
+    restored.push(Restored::End { head: Position::at(Partition(0), Seq(found.head)) });
+    Ok((registry, restored))
+}

@@ -1,0 +1,159 @@
+//! Starts the store's tasks, once [`super::open`] has read its state.
+//!
+//! A *lane* is one of the store's ordered commit queues. A *marker* is the last message of an atomic batch, and shows
+//! afterwards whether the batch was stored. A *barrier* waits until the node's shards have been sent everything that
+//! was stored earlier. A *sink* receives the store's events for one shard.
+
+use super::api::Api;
+use super::backend::Backend;
+use super::connection::Transport;
+use super::feed::{self, TenantCreationTimes};
+use super::lane::Lane;
+use super::log::{Log, LogSettings};
+use super::open::{self, InitialState};
+use super::plan::KeysOnly;
+use super::shared::Shared;
+use super::wire::Stored;
+use super::{NatsClient, NatsError, NatsOptions};
+use crate::timeout::AdaptiveTimeout;
+use mast_base::sync::lock;
+use mast_core::store::port::Restored;
+use mast_core::tenant::registry::Registry;
+use mast_store::{AdminRecord, Sink, TenantsOf};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+/// The state that was read at startup.
+pub(super) struct Startup {
+    pub options: NatsOptions,
+    pub found: InitialState,
+    /// The raw records, including tombstones.
+    pub records: Vec<Stored>,
+    pub registry: Registry,
+    pub restored: Vec<Restored>,
+}
+
+/// A store whose tasks are running.
+pub(super) struct Started {
+    pub client: NatsClient,
+    pub lanes: Vec<JoinHandle<()>>,
+    pub restored: Vec<Restored>,
+}
+
+impl Startup {
+    pub fn new(
+        options: NatsOptions,
+        mut found: InitialState,
+        tenants: TenantsOf<'_>,
+    ) -> Result<Startup, NatsError> {
+        let records = found.kept.values().cloned().collect();
+        let (registry, restored) = open::restore(&options, &mut found, tenants)?;
+        Ok(Startup { options, found, records, registry, restored })
+    }
+
+    /// The state that the store's tasks share.
+    pub fn shared(&self, sinks: Vec<Box<dyn Sink>>) -> Arc<Shared> {
+        let Startup { options, found, registry, restored, .. } = self;
+        let format = (open::subjects_of(&found.api.0, options), &KeysOnly as _);
+        let shared = Shared::with_format(
+            options.clone(),
+            found.api.clone(),
+            registry.clone(),
+            sinks,
+            found.head,
+            format,
+        );
+        note_restored(&shared, restored);
+        Arc::new(shared)
+    }
+
+    /// Spawns the store's tasks on the current runtime.
+    pub async fn start(self, settings: LogSettings, sinks: Vec<Box<dyn Sink>>) -> Result<Started, NatsError> {
+        let shared = self.shared(sinks);
+        let Startup { found, records, mut restored, .. } = self;
+        let log =
+            Log::start(Arc::clone(&shared), settings, &records, &mut restored).await.map_err(|error| {
+                NatsError::Stream { name: shared.api.stream().to_owned(), reason: error.to_string() }
+            })?;
+        let creation_times = TenantCreationTimes::read(&restored);
+        // Consumes the state bucket and delivers changes of the shared keys to the shards.
+        tokio::spawn(feed::follow_state(
+            Arc::clone(&shared),
+            Arc::clone(&log),
+            found.head + 1,
+            creation_times,
+        ));
+        Ok(Started::new(shared, log, found.markers, restored))
+    }
+}
+
+/// Notes the other edges, and the tenants that are being deleted.
+pub(super) fn note_restored(shared: &Shared, restored: &[Restored]) {
+    for record in restored {
+        if let Restored::Key { key, value, .. } = record {
+            lock(&shared.peers).record_seen(key, true);
+            feed::note_pending_deletion(shared, key, value);
+        }
+    }
+}
+
+impl Started {
+    /// Spawns the task that serves barriers, and one lane for each entry of `markers`, which is the sequence of that
+    /// lane's last marker.
+    pub fn new(
+        shared: Arc<Shared>,
+        backend: Arc<dyn Backend>,
+        markers: Vec<u64>,
+        restored: Vec<Restored>,
+    ) -> Started {
+        let spawn_lane = |(ix, last)| {
+            let shared = Arc::clone(&shared);
+            tokio::spawn(async move {
+                match Lane::open(Arc::clone(&shared), ix, last).await {
+                    Ok(lane) => lane.run().await,
+                    Err(error) => shared.set_fault(&format!("lane {ix}"), Some(error.to_string())),
+                }
+            })
+        };
+        let lanes = markers.into_iter().enumerate().map(spawn_lane).collect();
+        tokio::spawn(feed::fences(Arc::clone(&shared)));
+        Started { client: NatsClient { shared, runtime: Handle::current(), backend }, lanes, restored }
+    }
+}
+
+/// Opens a store on the current runtime and runs it until that ends. Without `log`, it opens format 1.
+#[doc(hidden)]
+pub async fn open_on_current_runtime(
+    options: NatsOptions,
+    log: Option<LogSettings>,
+    registry: Registry,
+    sinks: Vec<Box<dyn Sink>>,
+) -> Result<NatsClient, NatsError> {
+    let found = match &log {
+        Some(settings) => open::open_buckets(open::connect_both(&options).await?, &options, settings).await?,
+        None => crate::format1::open(&options).await?,
+    };
+    let startup = Startup::new(options, found, &mut |_| Ok(registry.clone()))?;
+    let started = match log {
+        Some(settings) => startup.start(settings, sinks).await?,
+        None => super::format1::start(startup, sinks).await?,
+    };
+    Ok(started.client)
+}
+
+/// Opens the store on the current runtime, over one transport for writes and one for reads. For the simulator.
+#[doc(hidden)]
+pub async fn open_in_memory(
+    transports: [Arc<dyn Transport>; 2],
+    options: NatsOptions,
+    settings: LogSettings,
+    mut tenants: impl FnMut(&[AdminRecord]) -> Result<Registry, String>,
+    sinks: Vec<Box<dyn Sink>>,
+) -> Result<(NatsClient, Vec<Restored>), NatsError> {
+    let timeout = AdaptiveTimeout::new(options.request_timeout());
+    let apis = transports.map(|transport| Api::in_memory(transport, &options.stream(), timeout.clone()));
+    let found = open::open_buckets(apis.into(), &options, &settings).await?;
+    let started = Startup::new(options, found, &mut tenants)?.start(settings, sinks).await?;
+    Ok((started.client, started.restored))
+}

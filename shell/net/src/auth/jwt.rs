@@ -1,0 +1,286 @@
+//! Verifies JSON web tokens sent in the password field: first the algorithm and signature, then the claims.
+//!
+//! The library checks only the signature. The claims are validated here, against the time that the caller passes, so
+//! that no library default can weaken the checks. An unlisted algorithm, a duplicate claim and a tenant claim that is
+//! not a single string are all refused.
+
+use super::refused::Owner;
+use mast_core::identity::ClientType;
+use std::{collections::BTreeMap, fmt};
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use jsonwebtoken::{Algorithm, Validation, decode};
+use mast_core::{conn::handshake, tenant::registry::check_name, time::Wall};
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
+use serde_json::Value;
+
+use super::{
+    chain::User,
+    http::wire,
+    jwt_keys::{JwtKeys, JwtKeysError, Key},
+};
+use mast_config::Jwt;
+
+/// Maximum length of the user name in a token.
+const MAX_USER_BYTES: usize = 256;
+
+/// The refusal reason when no key matches the token's algorithm and `kid`.
+const NO_KEY: &str = "no key matches its algorithm and kid";
+const BAD_SIGNATURE: &str = "its signature or format is invalid";
+
+/// Checks tokens.
+pub struct JwtVerifier {
+    settings: Jwt,
+    algorithms: Vec<Algorithm>,
+    keys: JwtKeys,
+}
+
+/// The result of checking a password as a JWT.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Token {
+    /// The password is not a JWT.
+    NotMine,
+    /// The token is invalid. Holds the reason, for the log.
+    Refused(&'static str),
+    /// The token refers to an unknown key. The keys at the JWKS URL may have changed.
+    UnknownKey,
+    Accepted(User),
+}
+
+/// A token's claims. Deserialization fails if a claim appears twice.
+struct Claims(BTreeMap<String, Value>);
+
+impl<'de> Deserialize<'de> for Claims {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct UniqueClaims;
+        impl<'de> Visitor<'de> for UniqueClaims {
+            type Value = BTreeMap<String, Value>;
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("an object with unique member names")
+            }
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+                let mut claims = BTreeMap::new();
+                while let Some((name, value)) = map.next_entry::<String, Value>()? {
+                    if claims.insert(name, value).is_some() {
+                        // Duplicates are ambiguous: with two tenant claims, either could be the intended one.
+                        return Err(A::Error::custom("duplicate claim"));
+                    }
+                }
+                Ok(claims)
+            }
+        }
+        deserializer.deserialize_map(UniqueClaims).map(Claims)
+    }
+}
+
+impl JwtVerifier {
+    /// Reads the keys.
+    pub fn new(settings: &Jwt) -> Result<Self, JwtKeysError> {
+        let keys = JwtKeys::read(settings)?;
+        Ok(Self { settings: settings.clone(), algorithms: settings.algorithms(), keys })
+    }
+
+    /// A verifier with these keys, in place of those that `settings` name.
+    pub(super) fn with_keys(settings: &Jwt, keys: Vec<Key>) -> Self {
+        Self { settings: settings.clone(), algorithms: settings.algorithms(), keys: JwtKeys::fixed(keys) }
+    }
+
+    /// The required `iss` claim.
+    #[doc(hidden)]
+    pub fn issuer(&self) -> Option<&str> {
+        self.settings.issuer.as_deref()
+    }
+
+    /// Checks a password that may be a token.
+    pub fn verify(&self, password: &[u8], now: Wall) -> Token {
+        let Some(header) = header(password) else { return Token::NotMine };
+        match self.signed_claims(&header, password).and_then(|claims| self.user(&claims.0, now)) {
+            Ok(user) => Token::Accepted(user),
+            Err(NO_KEY) => Token::UnknownKey,
+            Err(why) => Token::Refused(why),
+        }
+    }
+
+    /// Like [`JwtVerifier::verify`], but fetches the JWKS URL and retries if the key is unknown.
+    pub async fn verify_fetching(&self, password: &[u8], now: Wall) -> Token {
+        match (self.verify(password, now), self.keys.url()) {
+            (Token::UnknownKey, Some(set)) => {
+                set.look_again().await;
+                self.verify(password, now)
+            }
+            (token, _) => token,
+        }
+    }
+
+    /// Whether a token may have been refused only because the JWKS endpoint is unavailable.
+    pub(super) fn lacks_keys_for(&self, token: &Token) -> bool {
+        self.keys.url().filter(|set| set.is_failing()).is_some_and(|set| match token {
+            Token::UnknownKey => true,
+            // Only keys from files were tried.
+            Token::Refused(why) => *why == BAD_SIGNATURE && set.current().is_empty(),
+            Token::NotMine | Token::Accepted(_) => false,
+        })
+    }
+
+    /// Fetches the keys from the JWKS URL if a refresh is due.
+    pub async fn keep_fresh(&self) {
+        if let Some(set) = self.keys.url() {
+            set.keep_fresh().await;
+        }
+    }
+
+    /// Copies the fetched keys of the verifier that this one replaces, if the JWKS URL is the same.
+    pub fn adopt(&self, previous: &JwtVerifier) {
+        if let (Some(set), Some(old)) = (self.keys.url(), previous.keys.url()) {
+            set.adopt(old);
+        }
+    }
+
+    /// The tenant that a correctly signed token names, even if it has expired.
+    pub(crate) fn owner(&self, token: &[u8]) -> Option<Owner> {
+        let claims = self.signed_claims(&header(token)?, token).ok()?;
+        if self.settings.tenant_claim.is_empty() {
+            return Some(Owner::Default);
+        }
+        Some(Owner::Tenant(claims.0.get(&self.settings.tenant_claim)?.as_str()?.to_owned()))
+    }
+
+    /// Warnings about the settings and key files.
+    #[doc(hidden)]
+    pub fn remarks(&self) -> Vec<String> {
+        let mut remarks = self.keys.remarks().to_vec();
+        if self.settings.audience.is_empty() {
+            remarks
+                .push("jwt.audience is not set, so tokens issued for other services are accepted too".into());
+        }
+        remarks
+    }
+
+    fn signed_claims(&self, header: &Value, token: &[u8]) -> Result<Claims, &'static str> {
+        let algorithm = header.get("alg").and_then(Value::as_str).and_then(|name| name.parse().ok());
+        let algorithm =
+            algorithm.filter(|a| self.algorithms.contains(a)).ok_or("its algorithm is not accepted")?;
+        if header.get("crit").is_some() {
+            return Err("it has unsupported critical extensions (crit)");
+        }
+        let kid = match header.get("kid") {
+            None => None,
+            Some(Value::String(kid)) => Some(kid.as_str()),
+            Some(_) => return Err("its kid is not a string"),
+        };
+        self.verify_signature(algorithm, kid, token)
+    }
+
+    /// Whether a key suits one of the accepted algorithms.
+    pub(super) fn has_usable_key(&self) -> bool {
+        self.algorithms.iter().any(|algorithm| !self.keys.candidates(*algorithm, None).is_empty())
+    }
+
+    /// Returns the claims if one of the keys verifies the signature.
+    fn verify_signature(
+        &self,
+        algorithm: Algorithm,
+        kid: Option<&str>,
+        token: &[u8],
+    ) -> Result<Claims, &'static str> {
+        let mut validation = Validation::new(algorithm);
+        validation.required_spec_claims.clear();
+        (validation.validate_exp, validation.validate_aud) = (false, false);
+        let keys = self.keys.candidates(algorithm, kid);
+        if keys.is_empty() {
+            return Err(NO_KEY);
+        }
+        let found = keys.iter().find_map(|key| decode::<Claims>(token, key, &validation).ok());
+        found.map(|data| data.claims).ok_or(BAD_SIGNATURE)
+    }
+
+    fn user(&self, claims: &BTreeMap<String, Value>, now: Wall) -> Result<User, &'static str> {
+        let settings = &self.settings;
+        let leeway = u64::try_from(settings.leeway.as_millis()).unwrap_or(u64::MAX);
+        let expires = claims.get("exp").and_then(millis).ok_or("it has no expiry")?.saturating_add(leeway);
+        if expires <= now.0 {
+            return Err("it has expired");
+        }
+        match claims.get("nbf").map(millis) {
+            None => {}
+            Some(None) => return Err("its nbf is not a timestamp"),
+            Some(Some(from)) if from > now.0.saturating_add(leeway) => return Err("it is not valid yet"),
+            Some(Some(_)) => {}
+        }
+        if let Some(issuer) = &settings.issuer
+            && claims.get("iss").and_then(Value::as_str) != Some(issuer)
+        {
+            return Err("it is from another issuer");
+        }
+        if !settings.audience.is_empty() && !self.accepts_audience(claims.get("aud")) {
+            return Err("it is for another audience");
+        }
+        let text = |claim: &str| claims.get(claim).and_then(Value::as_str);
+        let is_valid = |name: &&str| {
+            !name.is_empty() && name.len() <= MAX_USER_BYTES && !name.chars().any(char::is_control)
+        };
+        let name = text(&settings.user_claim).filter(is_valid).ok_or("its user is missing or malformed")?;
+        let tenant = text(&settings.tenant_claim).filter(|t| check_name(t).is_ok());
+        let tenant = if settings.tenant_claim.is_empty() {
+            None
+        } else {
+            Some(tenant.ok_or("its tenant is missing or malformed")?)
+        };
+        let claim = |name: &Option<String>| name.as_ref().and_then(|name| claims.get(name));
+        let superuser = match claim(&settings.superuser_claim) {
+            None => false,
+            Some(Value::Bool(yes)) => *yes,
+            Some(_) => return Err("its superuser claim is neither true nor false"),
+        };
+        let attributes = wire::attributes(claim(&settings.attributes_claim));
+        let rules =
+            super::credential_acl::parse(claim(&settings.acl_claim)).map_err(|_| "its ACL is malformed")?;
+        let groups = wire::groups(claim(&settings.groups_claim));
+        Ok(User {
+            name: name.to_owned(),
+            tenant: tenant.map(str::to_owned),
+            client_id: None,
+            expires: Some(Wall(expires)),
+            claims: handshake::Claims {
+                superuser,
+                attributes: attributes.map_err(|_| "its attributes are malformed")?,
+                groups: groups.map_err(|_| "its groups are malformed")?,
+                source: None,
+            }
+            .with_client_type(wire::client_type(claims.get(ClientType::ATTRIBUTE)))
+            .with_rules(&rules),
+        })
+    }
+
+    fn accepts_audience(&self, audience: Option<&Value>) -> bool {
+        let one =
+            |value: &Value| value.as_str().is_some_and(|a| self.settings.audience.iter().any(|w| w == a));
+        match audience {
+            Some(Value::Array(several)) => several.iter().any(one),
+            Some(value) => one(value),
+            None => false,
+        }
+    }
+}
+
+/// Returns the header if `password` looks like a signed JWT: three parts, the first a JSON object with `alg`.
+pub(super) fn header(password: &[u8]) -> Option<Value> {
+    let mut parts = password.split(|b| *b == b'.');
+    let (first, _, _, None) = (parts.next()?, parts.next()?, parts.next()?, parts.next()) else {
+        return None;
+    };
+    let header: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(first).ok()?).ok()?;
+    header.get("alg").is_some().then_some(header)
+}
+
+/// Converts a time claim (non-negative Unix seconds, possibly fractional) to milliseconds.
+fn millis(value: &Value) -> Option<u64> {
+    match value.as_u64() {
+        Some(seconds) => Some(seconds.saturating_mul(1000)),
+        None => value.as_f64().filter(|s| s.is_finite() && *s >= 0.0).map(|s| (s * 1000.0) as u64),
+    }
+}
+
+#[cfg(test)]
+#[path = "jwt_tests.rs"]
+mod tests;

@@ -1,0 +1,240 @@
+//! The identity that tenants bring themselves: a client CA, a token issuer, an HTTP authenticator and a host name. Each
+//! authenticates clients into its own tenant only. Every lookup and change is by key, whatever the number of tenants.
+
+mod issuer;
+mod login;
+mod outbound;
+mod tls_peer;
+
+pub(crate) use issuer::Issuer;
+pub use outbound::{Egress, Endpoint, RequestError, Resolver};
+pub use tls_peer::TlsPeer;
+
+use super::certificate::{self, CertificateNames};
+use super::chain::{Denial, User};
+use super::http::tenant::TenantHttp;
+use crate::listen::tenant_tls::{CertifiedConnections, ClientCa, HostCertificate};
+use mast_base::shares::{Pool, Shares};
+use mast_config::UsernameFrom;
+use mast_config::certificate_rule::CertificateRule;
+use mast_config::given::Settings;
+use mast_config::tenant_identity::{
+    CaSettings, HostSettings, HttpSettings, InvalidSetting, JwtSettings, Part,
+};
+use mast_core::time::Wall;
+use std::collections::HashMap;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+/// Concurrent requests to all tenants' authentication servers and key sets. Each holds one socket.
+const MAX_REQUESTS: u64 = 64;
+
+/// A tenant's client CA with its name mapping.
+pub struct TenantCa {
+    pub tls: Arc<ClientCa>,
+    rules: Vec<CertificateRule>,
+    username_from: UsernameFrom,
+}
+
+impl TenantCa {
+    /// The user of a verified certificate, still without a tenant. `None` if nothing maps it.
+    fn user(&self, names: &CertificateNames) -> Result<Option<User>, Denial> {
+        if let Some(user) = certificate::map(&self.rules, names)? {
+            return Ok(Some(user));
+        }
+        let name = names.user_name(self.username_from).map_err(|_| Denial::NotAuthorized)?;
+        Ok(name.map(|name| User { name, ..User::default() }))
+    }
+}
+
+/// A tenant's host name.
+pub struct Host {
+    pub name: String,
+    /// `None`: the listener's certificate is served.
+    pub certificate: Option<Arc<HostCertificate>>,
+}
+
+/// One validated part of a tenant's identity settings.
+#[derive(Clone)]
+pub enum Prepared {
+    Ca(Arc<TenantCa>),
+    Host(Arc<Host>),
+    Http(Arc<TenantHttp>),
+    Jwt(Arc<Issuer>),
+}
+
+impl Prepared {
+    /// Parses certificates and keys, so call it where it may block.
+    pub fn new(
+        part: Part,
+        settings: &Settings,
+        egress: Egress,
+        now: Wall,
+    ) -> Result<Prepared, InvalidSetting> {
+        Ok(match part {
+            Part::Ca => {
+                let CaSettings { ca, crl, rules, username_from } = CaSettings::parse(settings)?;
+                let tls = Arc::new(ClientCa::load(ca, crl, now)?);
+                Prepared::Ca(Arc::new(TenantCa { tls, rules, username_from }))
+            }
+            Part::Host => {
+                let HostSettings { name, pair } = HostSettings::parse(settings)?;
+                let certificate =
+                    pair.map(|(cert, key)| HostCertificate::load(&name, cert, key)).transpose()?;
+                Prepared::Host(Arc::new(Host { name, certificate: certificate.map(Arc::new) }))
+            }
+            Part::Http => Prepared::Http(Arc::new(TenantHttp::new(&HttpSettings::parse(settings)?, egress)?)),
+            Part::Jwt => Prepared::Jwt(Arc::new(Issuer::new(JwtSettings::parse(settings)?, egress)?)),
+        })
+    }
+
+    /// When its certificate expires.
+    pub fn expires(&self) -> Option<Wall> {
+        match self {
+            Prepared::Ca(ca) => Some(ca.tls.expires()),
+            Prepared::Host(host) => host.certificate.as_ref().map(|certificate| certificate.expires()),
+            Prepared::Http(_) | Prepared::Jwt(_) => None,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Tenant {
+    ca: Option<Arc<TenantCa>>,
+    host: Option<Arc<Host>>,
+    http: Option<Arc<TenantHttp>>,
+    issuer: Option<Arc<Issuer>>,
+    /// Outlives a CA, because a later CRL must still reach the connections that it accepted.
+    connections: CertifiedConnections,
+}
+
+#[derive(Default)]
+struct Directory {
+    tenants: HashMap<String, Tenant>,
+    /// The tenant of each approved host name.
+    hosts: HashMap<String, String>,
+    /// The tenant of each issuer.
+    issuers: HashMap<String, String>,
+}
+
+/// Moves a tenant's entry in `index`. Another tenant may already have taken over the old key.
+fn reindex(index: &mut HashMap<String, String>, tenant: &str, old: Option<&str>, new: Option<&str>) {
+    if let Some(old) = old.filter(|old| index.get(*old).is_some_and(|owner| owner == tenant)) {
+        index.remove(old);
+    }
+    index.extend(new.map(|new| (new.to_owned(), tenant.to_owned())));
+}
+
+/// The active identity settings of all tenants.
+pub struct TenantIdentities {
+    directory: RwLock<Directory>,
+    requests: Arc<Pool>,
+}
+
+impl TenantIdentities {
+    pub(super) fn new(shares: &Arc<Shares>) -> TenantIdentities {
+        TenantIdentities {
+            directory: RwLock::default(),
+            requests: shares.pool("identity_requests", MAX_REQUESTS),
+        }
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Directory> {
+        self.directory.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Directory> {
+        self.directory.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The way out for a tenant's requests. `resolver` decides which addresses they may reach.
+    pub fn egress(&self, tenant: &str, resolver: Resolver) -> Egress {
+        Egress::new(tenant, Arc::clone(&self.requests), resolver)
+    }
+
+    /// Activates one part, or removes it with `None`. A CA's CRLs close the connections that they revoke, so call it
+    /// where it may block.
+    pub fn set(&self, name: &str, part: Part, prepared: Option<Prepared>) {
+        let mut directory = self.write();
+        let Directory { tenants, hosts, issuers } = &mut *directory;
+        let tenant = tenants.entry(name.to_owned()).or_default();
+        let (old_host, old_issuer) = (tenant.host.clone(), tenant.issuer.clone());
+        match (prepared, part) {
+            (Some(Prepared::Ca(ca)), _) => tenant.ca = Some(ca),
+            (Some(Prepared::Host(host)), _) => tenant.host = Some(host),
+            (Some(Prepared::Http(http)), _) => tenant.http = Some(http),
+            (Some(Prepared::Jwt(issuer)), _) => {
+                old_issuer.iter().for_each(|old| issuer.adopt(old));
+                tenant.issuer = Some(issuer);
+            }
+            (None, Part::Ca) => tenant.ca = None,
+            (None, Part::Host) => tenant.host = None,
+            (None, Part::Http) => tenant.http = None,
+            (None, Part::Jwt) => tenant.issuer = None,
+        }
+        let Tenant { ca, host, http, issuer, connections } = &*tenant;
+        reindex(
+            hosts,
+            name,
+            old_host.as_ref().map(|host| &*host.name),
+            host.as_ref().map(|host| &*host.name),
+        );
+        reindex(issuers, name, old_issuer.as_deref().map(Issuer::name), issuer.as_deref().map(Issuer::name));
+        let revoking = ca.clone().filter(|_| part == Part::Ca).map(|ca| (ca, connections.clone()));
+        if ca.is_none() && host.is_none() && http.is_none() && issuer.is_none() && connections.is_empty() {
+            tenants.remove(name);
+        }
+        drop(directory);
+        if let Some((ca, connections)) = revoking {
+            connections.close_revoked(&ca.tls);
+        }
+    }
+
+    /// An active part.
+    pub fn get(&self, tenant: &str, part: Part) -> Option<Prepared> {
+        let directory = self.read();
+        let tenant = directory.tenants.get(tenant)?;
+        match part {
+            Part::Ca => tenant.ca.clone().map(Prepared::Ca),
+            Part::Host => tenant.host.clone().map(Prepared::Host),
+            Part::Http => tenant.http.clone().map(Prepared::Http),
+            Part::Jwt => tenant.issuer.clone().map(Prepared::Jwt),
+        }
+    }
+
+    /// The issuer that a token names, and its tenant. The token is not verified.
+    fn issuer_of(&self, token: &[u8]) -> Option<(String, Arc<Issuer>)> {
+        if self.read().issuers.is_empty() {
+            return None;
+        }
+        let name = issuer::claimed(token)?;
+        let directory = self.read();
+        let tenant = directory.issuers.get(&name)?;
+        Some((tenant.clone(), directory.tenants.get(tenant)?.issuer.clone()?))
+    }
+
+    /// The tenant whose issuer a token names.
+    pub fn issuing_tenant(&self, token: &[u8]) -> Option<String> {
+        self.issuer_of(token).map(|(tenant, _)| tenant)
+    }
+
+    pub fn http(&self, tenant: &str) -> Option<Arc<TenantHttp>> {
+        self.read().tenants.get(tenant)?.http.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_name_that_moves_belongs_to_its_new_tenant_in_either_order_of_the_changes() {
+        let host = || Some(Prepared::Host(Arc::new(Host { name: "a.test".into(), certificate: None })));
+        for changes in [[("old", None), ("new", host())], [("new", host()), ("old", None)]] {
+            let identities = TenantIdentities::new(&Arc::default());
+            identities.set("old", Part::Host, host());
+            changes.into_iter().for_each(|(tenant, host)| identities.set(tenant, Part::Host, host));
+            let directory = identities.read();
+            assert_eq!((directory.hosts["a.test"].as_str(), directory.tenants.len()), ("new", 1));
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! HTTP requests to a server that a tenant chose. Each request has its own connection, so a tenant holds no socket that is
+//! not charged to it. Redirects are not followed.
+
+use crate::listen::outbound::{self, HostCheck, Io};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper::header::{HOST, HeaderValue, USER_AGENT};
+use hyper::{Request, StatusCode, Uri};
+use hyper_util::rt::TokioIo;
+use mast_base::shares::{Charge, Pool};
+use mast_base::user_file::pki::Pem;
+use mast_config::tenant_identity::InvalidSetting;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, RootCertStore};
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+const MAX_REQUESTS_PER_ENDPOINT: usize = 16;
+const MAX_HEAD_BYTES: usize = 16 << 10;
+const MAX_BODY_BYTES: usize = 64 << 10;
+
+/// Returns the addresses of a host and port that may be reached, or why there are none.
+pub type Resolver =
+    Arc<dyn Fn(String, u16) -> BoxFuture<'static, Result<Vec<SocketAddr>, String>> + Send + Sync>;
+
+/// Why a request failed. The tenant sees the message, so it never contains a response.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    #[error("the tenant is using its fair share of identity_requests")]
+    Busy,
+    #[error("{0}")]
+    Destination(String),
+    #[error("timed out")]
+    TimedOut,
+    #[error("the response exceeds {} KiB", MAX_BODY_BYTES >> 10)]
+    TooLarge,
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl RequestError {
+    pub(in crate::auth) fn failed(error: impl ToString) -> RequestError {
+        RequestError::Failed(error.to_string())
+    }
+
+    /// The cause for the list of refused logins.
+    pub(super) fn cause(&self) -> &'static str {
+        match self {
+            RequestError::Busy => "the tenant is using its fair share of identity_requests",
+            RequestError::Destination(_) => "the tenant's server is unknown or not in connectors.allow",
+            RequestError::TimedOut => "the tenant's server timed out",
+            RequestError::TooLarge => "the response of the tenant's server exceeds 64 KiB",
+            RequestError::Failed(_) => "the tenant's server is unreachable, or its response is invalid",
+        }
+    }
+}
+
+/// Whom requests are charged to, and where they may go.
+pub struct Egress {
+    tenant: String,
+    pool: Arc<Pool>,
+    resolver: Resolver,
+}
+
+impl Egress {
+    pub(super) fn new(tenant: &str, pool: Arc<Pool>, resolver: Resolver) -> Egress {
+        Egress { tenant: tenant.to_owned(), pool, resolver }
+    }
+}
+
+/// The right to send one request.
+pub(in crate::auth) struct Slot {
+    _own: OwnedSemaphorePermit,
+    _shared: Charge,
+}
+
+/// One server.
+pub struct Endpoint {
+    egress: Egress,
+    host: String,
+    port: u16,
+    tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
+    timeout: Duration,
+    slots: Arc<Semaphore>,
+}
+
+/// Shared by all tenants, because the system's CAs take hundreds of kilobytes.
+static SYSTEM_TLS: LazyLock<Option<Arc<ClientConfig>>> = LazyLock::new(|| {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    outbound::tls_config(roots, HostCheck::Dialled, None).ok().map(Arc::new)
+});
+
+fn tls_config(ca: Option<&str>) -> Result<Arc<ClientConfig>, InvalidSetting> {
+    let invalid = |error: &dyn std::fmt::Display| InvalidSetting::new("ca", error);
+    let Some(ca) = ca else {
+        return SYSTEM_TLS.clone().ok_or_else(|| invalid(&"it is required, because the system has no CAs"));
+    };
+    let mut roots = RootCertStore::empty();
+    for certificate in Pem::decode(ca.as_bytes()).and_then(Pem::certificates).map_err(|e| invalid(&e))? {
+        roots.add(certificate).map_err(|e| invalid(&e))?;
+    }
+    outbound::tls_config(roots, HostCheck::Dialled, None).map(Arc::new).map_err(|e| invalid(&e))
+}
+
+impl Endpoint {
+    /// `url` is the value of the setting `key`. `ca` replaces the system's CAs.
+    pub(in crate::auth) fn new(
+        (key, url): (&'static str, &str),
+        ca: Option<&str>,
+        timeout: Duration,
+        egress: Egress,
+    ) -> Result<Endpoint, InvalidSetting> {
+        let uri: Uri = url.parse().map_err(|error| InvalidSetting::new(key, error))?;
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_ascii_lowercase();
+        let tls = if uri.scheme_str() == Some("https") {
+            let name = ServerName::try_from(host.clone()).map_err(|error| InvalidSetting::new(key, error))?;
+            Some((tls_config(ca)?, name))
+        } else if ca.is_some() {
+            return Err(InvalidSetting::new("ca", "it has no effect because the URL does not use TLS"));
+        } else {
+            None
+        };
+        let port = uri.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 });
+        let slots = Arc::new(Semaphore::new(MAX_REQUESTS_PER_ENDPOINT));
+        Ok(Endpoint { egress, host, port, tls, timeout, slots })
+    }
+
+    /// Checks that the server may be reached, without contacting it.
+    pub async fn check(&self) -> Result<(), RequestError> {
+        let resolved = self.resolve(self.slot().await?);
+        tokio::time::timeout(self.timeout, resolved).await.map_err(|_| RequestError::TimedOut)?.map(drop)
+    }
+
+    /// Waits for a slot, at most for the timeout.
+    pub(in crate::auth) async fn slot(&self) -> Result<Slot, RequestError> {
+        let Egress { tenant, pool, .. } = &self.egress;
+        let deadline = tokio::time::Instant::now() + self.timeout;
+        let own = tokio::time::timeout_at(deadline, Arc::clone(&self.slots).acquire_owned()).await;
+        let own = own.ok().and_then(Result::ok).ok_or(RequestError::Busy)?;
+        let shared = match tokio::time::timeout_at(deadline, pool.charge(tenant, 1)).await {
+            Ok(charge) => charge,
+            // The last attempt counts the refusal.
+            Err(_) => pool.try_charge(tenant, 1).map_err(|_| RequestError::Busy)?,
+        };
+        Ok(Slot { _own: own, _shared: shared })
+    }
+
+    /// A name lookup occupies a thread and cannot be cancelled, so it keeps the slot even after a timeout.
+    async fn resolve(&self, slot: Slot) -> Result<(Vec<SocketAddr>, Slot), RequestError> {
+        let lookup = (self.egress.resolver)(self.host.clone(), self.port);
+        let task = tokio::spawn(async move { lookup.await.map(|addresses| (addresses, slot)) });
+        task.await.map_err(RequestError::failed)?.map_err(RequestError::Destination)
+    }
+
+    /// Sends a request to this server, whatever host its URI names, and reads the whole response.
+    pub(in crate::auth) async fn send(
+        &self,
+        slot: Slot,
+        request: Request<Full<Bytes>>,
+    ) -> Result<(StatusCode, Bytes), RequestError> {
+        let exchange = async {
+            let (addresses, _slot) = self.resolve(slot).await?;
+            exchange(self.connect(&addresses).await.map_err(RequestError::failed)?, request).await
+        };
+        tokio::time::timeout(self.timeout, exchange).await.map_err(|_| RequestError::TimedOut)?
+    }
+
+    async fn connect(&self, addresses: &[SocketAddr]) -> std::io::Result<Box<dyn Io>> {
+        let stream = TcpStream::connect(addresses).await?;
+        stream.set_nodelay(true)?;
+        let Some((config, name)) = self.tls.clone() else { return Ok(Box::new(stream)) };
+        Ok(Box::new(tokio_rustls::TlsConnector::from(config).connect(name, stream).await?))
+    }
+}
+
+async fn exchange(
+    io: Box<dyn Io>,
+    mut request: Request<Full<Bytes>>,
+) -> Result<(StatusCode, Bytes), RequestError> {
+    let uri = request.uri().clone();
+    let authority = uri.authority().map_or("", |authority| authority.as_str());
+    request.headers_mut().insert(HOST, authority.parse().map_err(RequestError::failed)?);
+    let agent = HeaderValue::from_static(concat!("mast/", env!("CARGO_PKG_VERSION")));
+    request.headers_mut().entry(USER_AGENT).or_insert(agent);
+    let target = uri.query().map_or_else(|| uri.path().to_owned(), |query| format!("{}?{query}", uri.path()));
+    *request.uri_mut() = target.parse().map_err(RequestError::failed)?;
+    let mut builder = hyper::client::conn::http1::Builder::new();
+    let handshake = builder.max_buf_size(MAX_HEAD_BYTES).handshake(TokioIo::new(io));
+    let (mut sender, connection) = handshake.await.map_err(RequestError::failed)?;
+    let response = async {
+        let (head, body) = sender.send_request(request).await.map_err(RequestError::failed)?.into_parts();
+        match Limited::new(body, MAX_BODY_BYTES).collect().await {
+            Ok(body) => Ok((head.status, body.to_bytes())),
+            Err(error) if error.is::<LengthLimitError>() => Err(RequestError::TooLarge),
+            Err(error) => Err(RequestError::failed(error)),
+        }
+    };
+    let mut response = std::pin::pin!(response);
+    tokio::select! {
+        result = &mut response => return result,
+        // Its failure also ends the response.
+        _ = connection => {}
+    }
+    response.await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mast_base::shares::Shares;
+
+    #[tokio::test(start_paused = true)]
+    async fn lookups_that_never_end_use_up_only_their_tenants_slots() {
+        let pool = Arc::new(Shares::default()).pool("requests", 64);
+        let endpoint = |tenant| {
+            let egress =
+                Egress::new(tenant, Arc::clone(&pool), Arc::new(|_, _| Box::pin(std::future::pending())));
+            Endpoint::new(("url", "http://a.test/"), None, Duration::from_secs(1), egress).expect("valid")
+        };
+        let noisy = endpoint("noisy");
+        for _ in 0..MAX_REQUESTS_PER_ENDPOINT {
+            assert!(matches!(noisy.check().await, Err(RequestError::TimedOut)));
+        }
+        assert!(matches!(noisy.check().await, Err(RequestError::Busy)));
+        // New settings do not escape the tenant's share of the pool.
+        for _ in 0..64 {
+            assert!(endpoint("noisy").check().await.is_err());
+        }
+        assert!(matches!(endpoint("noisy").slot().await, Err(RequestError::Busy)));
+        assert!(endpoint("quiet").slot().await.is_ok());
+    }
+}

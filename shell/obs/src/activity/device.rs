@@ -1,0 +1,111 @@
+//! The recent events and the traffic of one client ID.
+
+use super::Recent;
+use super::table::Entry;
+use mast_core::activity::Counts;
+use mast_core::ask::Disconnected;
+use mast_core::codec::Version;
+use mast_core::time::Wall;
+use std::net::IpAddr;
+
+const MAX_EVENTS: usize = 20;
+/// Refusals leave room for the connections before them.
+const MAX_REFUSALS: usize = 10;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Happening {
+    Connected { user: Option<Box<str>>, address: Option<IpAddr>, version: Version, is_resumed: bool },
+    Disconnected(Disconnected),
+    Refused { user: Option<Box<str>>, address: Option<IpAddr>, reason: Box<str> },
+}
+
+#[derive(Clone, Debug)]
+pub struct Event {
+    /// The time of its last occurrence.
+    pub at: Wall,
+    /// Equal refusals in a row are one event.
+    pub count: u32,
+    pub what: Happening,
+}
+
+impl Event {
+    const fn is_refusal(&self) -> bool {
+        matches!(self.what, Happening::Refused { .. })
+    }
+
+    /// The user name that the client logged in with, or tried to.
+    pub fn user(&self) -> Option<&str> {
+        match &self.what {
+            Happening::Connected { user, .. } | Happening::Refused { user, .. } => user.as_deref(),
+            Happening::Disconnected(_) => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Device {
+    /// In the order of arrival.
+    events: Vec<Event>,
+    counts: Counts,
+    recent: Recent,
+}
+
+impl Device {
+    pub fn events(&self) -> &[Event] {
+        &self.events
+    }
+
+    /// Since the device entered the table.
+    pub const fn counts(&self) -> Counts {
+        self.counts
+    }
+
+    /// Both directions together.
+    pub const fn recent(&self) -> Recent {
+        self.recent
+    }
+
+    pub(super) fn add(&mut self, at: Wall, what: Happening) {
+        if let Some(last) = self.events.last_mut().filter(|last| last.is_refusal() && last.what == what) {
+            (last.at, last.count) = (at, last.count.saturating_add(1));
+            return;
+        }
+        let event = Event { at, count: 1, what };
+        let has_many = event.is_refusal()
+            && self.events.iter().filter(|event| event.is_refusal()).count() >= MAX_REFUSALS;
+        if has_many || self.events.len() >= MAX_EVENTS {
+            self.events
+                .remove(self.events.iter().position(|event| !has_many || event.is_refusal()).unwrap_or(0));
+        }
+        self.events.reserve_exact(1);
+        self.events.push(event);
+    }
+
+    pub(super) fn count(&mut self, at: Wall, more: Counts) {
+        self.counts.messages_in += more.messages_in;
+        self.counts.messages_out += more.messages_out;
+        self.counts.bytes_in += more.bytes_in;
+        self.counts.bytes_out += more.bytes_out;
+        self.recent.add(at, more.messages_in + more.messages_out, more.bytes_in + more.bytes_out);
+    }
+}
+
+impl Entry for Device {
+    fn heap_bytes(&self) -> usize {
+        let text = |event: &Event| match &event.what {
+            Happening::Refused { reason, .. } => reason.len(),
+            _ => 0,
+        };
+        self.events
+            .iter()
+            .map(|event| size_of::<Event>() + text(event) + event.user().map_or(0, |user| user.len() + 16))
+            .sum()
+    }
+
+    /// Anyone can try client IDs, so those that were only ever refused go first.
+    fn worth(&self) -> u64 {
+        let last = self.events.last().map_or(Wall(0), |event| event.at).max(self.recent.last());
+        let is_real = self.counts != Counts::default() || !self.events.iter().all(Event::is_refusal);
+        last.0 | u64::from(is_real) << 63
+    }
+}

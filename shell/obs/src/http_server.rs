@@ -1,0 +1,214 @@
+//! The HTTP server of the admin endpoint. It limits the number of connections, and the time for a request's headers, an
+//! idle connection and a response. When it is full, a new connection replaces one that has no authenticated request in
+//! progress, so holding connections open cannot block a health check.
+
+use std::{
+    io,
+    net::{SocketAddr, TcpListener},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use axum::Router;
+use axum::extract::ConnectInfo;
+use hyper::{Request, body::Incoming, server::conn::http1, service::Service};
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+
+use super::Metrics;
+use super::http_slots::{Slot, Slots};
+use mast_config::Limits;
+
+/// The longest time from a request's headers to the start of its response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this time a connection closes once its current response is complete. A client that reads that response too slowly
+/// is disconnected.
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(300);
+/// The pause after a failed accept, for example when file descriptors have run out.
+const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// The size of a connection's read buffer, which bounds a request's headers.
+const MAX_BUFFER_BYTES: usize = 128 << 10;
+
+/// A connection, with or without TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
+/// Runs the TLS handshake of a connection.
+pub type Secure = Box<
+    dyn Fn(TcpStream) -> futures_util::future::BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync,
+>;
+
+/// Marks a response whose body may take longer than a connection's lifetime, for as long as its producer is alive.
+#[derive(Clone, Default)]
+pub struct Streaming(pub std::sync::Weak<()>);
+
+/// The server's limits and its open connections.
+pub struct HttpServer {
+    head_timeout: Duration,
+    slots: Arc<Slots>,
+    secure: Option<Secure>,
+    closed_timeout: AtomicU64,
+    closed_full: AtomicU64,
+}
+
+// The TLS acceptor is only read.
+impl std::panic::UnwindSafe for HttpServer {}
+impl std::panic::RefUnwindSafe for HttpServer {}
+
+impl HttpServer {
+    /// A server without TLS.
+    pub fn new(limits: &Limits) -> Arc<HttpServer> {
+        HttpServer::with_tls(limits, None)
+    }
+
+    #[doc(hidden)]
+    pub fn with_tls(limits: &Limits, secure: Option<Secure>) -> Arc<HttpServer> {
+        Arc::new(HttpServer {
+            head_timeout: limits.admin_timeout,
+            slots: Slots::new(limits.max_admin_connections),
+            secure,
+            closed_timeout: AtomicU64::new(0),
+            closed_full: AtomicU64::new(0),
+        })
+    }
+
+    /// Registers the count of connections that the server closed.
+    pub fn register(self: &Arc<Self>, metrics: &Metrics) {
+        let server = Arc::clone(self);
+        metrics.register(move |out| {
+            let help = "Connections to the administration endpoint closed by the broker, by reason.";
+            for (reason, count) in [("timeout", &server.closed_timeout), ("full", &server.closed_full)] {
+                let count = count.load(Ordering::Relaxed);
+                out.counter("mast_admin_connections_cut_total", help, &[("reason", reason)], count);
+            }
+        });
+    }
+
+    /// Serves one socket until the task is dropped. Needs a tokio runtime.
+    ///
+    /// # Errors
+    /// The runtime cannot register the socket.
+    pub async fn serve(self: Arc<Self>, socket: TcpListener, router: Router) -> io::Result<()> {
+        let socket = tokio::net::TcpListener::from_std(socket)?;
+        loop {
+            match socket.accept().await {
+                Ok((stream, peer)) => {
+                    self.admit(stream, peer, router.clone());
+                    // Lets the connection read its request before a burst of newer ones can replace it.
+                    tokio::task::yield_now().await;
+                }
+                Err(error) => {
+                    mast_base::warn!(%error, "failed to accept a connection at the administration endpoint");
+                    tokio::time::sleep(ACCEPT_ERROR_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Starts serving a connection. If the server is full, this replaces another one.
+    fn admit(self: &Arc<Self>, stream: TcpStream, peer: SocketAddr, router: Router) {
+        if self.slots.admit(peer.ip(), |slot| Arc::clone(self).run(stream, peer, router, slot)) {
+            self.closed_full.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    async fn run(self: Arc<Self>, stream: TcpStream, peer: SocketAddr, router: Router, slot: Slot) {
+        let Ok(()) = stream.set_nodelay(true) else { return };
+        let stream: Box<dyn Stream> = match &self.secure {
+            None => Box::new(stream),
+            Some(secure) => match tokio::time::timeout(self.head_timeout, secure(stream))
+                .await
+                .unwrap_or_else(|late| Err(late.into()))
+            {
+                Ok(stream) => stream,
+                Err(error) => {
+                    return mast_base::debug!(%error, %peer, "TLS handshake failed at the admin endpoint");
+                }
+            },
+        };
+        let streaming = Arc::new(Mutex::new(Streaming::default()));
+        let service = TimedRouter {
+            inner: TowerToHyperService::new(router),
+            slot,
+            peer,
+            streaming: Arc::clone(&streaming),
+        };
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .max_buf_size(MAX_BUFFER_BYTES)
+            .header_read_timeout(self.head_timeout)
+            .serve_connection(TokioIo::new(stream), service)
+            .with_upgrades();
+        tokio::pin!(connection);
+        let ended = tokio::select! {
+            ended = connection.as_mut() => ended,
+            () = tokio::time::sleep(CONNECTION_LIFETIME) => {
+                connection.as_mut().graceful_shutdown();
+                loop {
+                    let producing = streaming.lock().unwrap_or_else(PoisonError::into_inner).0.strong_count() > 0;
+                    match tokio::time::timeout(RESPONSE_TIMEOUT, connection.as_mut()).await {
+                        Ok(ended) => break ended,
+                        Err(_) if producing => {}
+                        Err(_) => {
+                            self.closed_timeout.fetch_add(1, Ordering::Relaxed);
+                            return;
+                        }
+                    }
+                }
+            }
+        };
+        match ended {
+            Ok(()) => {}
+            Err(error) if error.is_timeout() => {
+                self.closed_timeout.fetch_add(1, Ordering::Relaxed);
+            }
+            // The client disconnected, or did not speak HTTP.
+            Err(error) => mast_base::debug!(%error, "a connection to the administration endpoint ended"),
+        }
+    }
+}
+
+/// The router, with a deadline for each request.
+struct TimedRouter {
+    inner: TowerToHyperService<Router>,
+    peer: SocketAddr,
+    slot: Slot,
+    streaming: Arc<Mutex<Streaming>>,
+}
+
+impl Service<Request<Incoming>> for TimedRouter {
+    type Response = axum::response::Response;
+    type Error = std::convert::Infallible;
+    type Future = std::pin::Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
+
+    fn call(&self, mut request: Request<Incoming>) -> Self::Future {
+        use axum::{
+            http::{StatusCode, header::CONNECTION},
+            response::IntoResponse,
+        };
+        request.extensions_mut().insert(ConnectInfo(self.peer));
+        request.extensions_mut().insert(self.slot.clone());
+        self.slot.start_request();
+        let (response, slot) = (self.inner.call(request), self.slot.clone());
+        let streaming = Arc::clone(&self.streaming);
+        Box::pin(async move {
+            let response = tokio::time::timeout(RESPONSE_TIMEOUT, response).await;
+            match response.iter().flatten().find_map(|response| response.extensions().get::<Streaming>()) {
+                Some(body) => streaming.lock().unwrap_or_else(PoisonError::into_inner).clone_from(body),
+                None => slot.end_request(),
+            }
+            response.unwrap_or_else(|_| {
+                let close = [(CONNECTION, "close")];
+                Ok((StatusCode::REQUEST_TIMEOUT, close, "the request timed out\n").into_response())
+            })
+        })
+    }
+}

@@ -1,0 +1,24 @@
+//! Returns memory to the operating system. This is the only module of the shipped crates with unsafe code.
+#![expect(unsafe_code, reason = "neither mi_collect nor madvise has a safe interface")]
+
+// Linked even if the program uses another allocator; mimalloc then has nothing to release.
+use mimalloc as _;
+use rustix::mm::{Advice, madvise};
+
+/// Returns the memory that this thread has freed to the operating system.
+pub fn release_free_memory() {
+    unsafe extern "C" {
+        fn mi_collect(force: bool);
+    }
+    // SAFETY: it takes no pointer and may be called at any time, on any thread.
+    unsafe { mi_collect(true) }
+}
+
+/// Unmaps the pages of the program's code. Most were needed only at startup; the rest return from the page cache when they run.
+pub fn release_code() {
+    let Some(code) = super::process::mapping_of(release_code as *const () as usize) else { return };
+    // SAFETY: the mapping is read-only and comes from a file, so every page returns with the same content.
+    let released = unsafe { madvise(code.start as *mut _, code.len(), Advice::LinuxDontNeed) };
+    // It fails for locked memory, which is meant to stay.
+    released.unwrap_or_default();
+}

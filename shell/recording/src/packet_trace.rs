@@ -1,0 +1,85 @@
+//! The packet trace of one client: its newest packets, kept in memory for a limited time.
+
+use mast_core::ids::TenantId;
+use serde::Serialize;
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
+use utoipa::ToSchema;
+
+/// A trace keeps this many of the newest packets.
+const MAX_PACKETS: usize = 1000;
+
+/// A packet. Passwords and authentication data are omitted.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct TracedPacket {
+    /// Counts from 1 on each node.
+    number: u64,
+    node: Option<String>,
+    /// Milliseconds since the epoch.
+    at: u64,
+    /// `in` from the client, or `out`.
+    direction: &'static str,
+    /// The packet type, or `CLOSED` for the end of the connection.
+    packet: &'static str,
+    size: usize,
+    detail: String,
+}
+
+/// The packets of a client, shared by its shard and the admin API.
+#[derive(Debug)]
+pub struct Trace {
+    #[doc(hidden)]
+    pub tenant: TenantId,
+    #[doc(hidden)]
+    pub client: String,
+    node: Option<String>,
+    until_ms: AtomicU64,
+    packets: Mutex<VecDeque<TracedPacket>>,
+}
+
+impl Trace {
+    #[doc(hidden)]
+    pub fn new(tenant: TenantId, client: &str, node: Option<String>, until_ms: u64) -> Trace {
+        Trace {
+            tenant,
+            client: client.to_owned(),
+            node,
+            until_ms: until_ms.into(),
+            packets: Mutex::default(),
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn until_ms(&self) -> u64 {
+        self.until_ms.load(Relaxed)
+    }
+
+    #[doc(hidden)]
+    pub fn stop(&self, now_ms: u64) {
+        self.until_ms.fetch_min(now_ms, Relaxed);
+    }
+
+    #[doc(hidden)]
+    pub fn packets(&self) -> Vec<TracedPacket> {
+        self.packets.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+    }
+
+    #[doc(hidden)]
+    pub fn push(&self, at: u64, inbound: bool, size: usize, (packet, detail): (&'static str, String)) {
+        let mut packets = self.packets.lock().unwrap_or_else(PoisonError::into_inner);
+        let number = packets.back().map_or(1, |last| last.number + 1);
+        if packets.len() == MAX_PACKETS {
+            packets.pop_front();
+        }
+        packets.push_back(TracedPacket {
+            number,
+            node: self.node.clone(),
+            at,
+            direction: if inbound { "in" } else { "out" },
+            packet,
+            size,
+            detail,
+        });
+    }
+}

@@ -1,0 +1,487 @@
+//! Answers the authentication requests of the MQTT handshake. The authenticator chain determines the user. The tenant comes
+//! from the verified credential, the listener or the configuration, and never from an unverified claim of the client.
+
+use super::scram::{Renewals, ScramStep};
+use super::tenant_login::Origin;
+use arc_swap::ArcSwap;
+use mast_config::bans::{Ban, Banned};
+use mast_config::{Authenticator as Link, Config, Listener};
+use mast_core::codec::Reason;
+use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Claims, Identity};
+use mast_core::identity::CONNECTOR_PREFIX;
+use mast_core::ids::TenantId;
+use mast_core::tenant::registry::Registry;
+use mast_core::time::{Now, Wall};
+use mast_net::auth::certificate::{self, CertificateNames};
+use mast_net::auth::refused::RefusalReason;
+use mast_net::auth::scram::{self, Exchange};
+use mast_net::auth::tenant_identity::TlsPeer;
+use mast_net::auth::{
+    Attempt, AuthState, BanCandidate, ConnectionDetails, Credentials, Denial, Identity as Name,
+    LoginDiagnostics, LoginGate, Owner, User,
+};
+use mast_obs::log::{ClientText, RateLimited};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The method of enhanced authentication (MQTT 5, 4.12) whose data is a JSON web token.
+const JWT: &str = "JWT";
+
+/// The names in a verified client certificate.
+#[derive(Clone, Debug, Default)]
+pub struct ClientCertificate {
+    /// The user name from the field that the listener's `username_from` selects; `None` if it selects none.
+    pub user: Option<String>,
+    /// All names, for the certificate rules.
+    pub names: CertificateNames,
+}
+
+/// Authenticates clients and assigns their tenant.
+pub struct Authenticator {
+    #[doc(hidden)]
+    pub state: Arc<AuthState>,
+    /// The tenants that accept clients. A new tenant is added only after the store and the shards know it.
+    pub(super) registry: ArcSwap<Registry>,
+    default_tenant: Option<String>,
+    pub(super) gate: LoginGate,
+    pub(super) renewals: Renewals,
+}
+
+impl Authenticator {
+    /// `state` holds the credentials, `registry` the node's tenants, and `log_limit` rate limits log lines about clients.
+    #[must_use]
+    pub fn new(
+        state: Arc<AuthState>,
+        registry: Registry,
+        config: &Config,
+        log_limit: Arc<RateLimited<&'static str>>,
+    ) -> Authenticator {
+        let default_tenant = config.default_tenant.clone();
+        let gate = LoginGate::new(&config.limits, log_limit);
+        gate.set_tenants(registry.clone());
+        let registry = ArcSwap::from_pointee(registry);
+        Authenticator { state, registry, default_tenant, gate, renewals: Renewals::default() }
+    }
+
+    /// Whether a tenant's clients are spread over all shards.
+    pub fn is_spread(&self, tenant: TenantId) -> bool {
+        self.registry.load().is_spread(tenant)
+    }
+
+    /// The tenants that accept clients.
+    pub(super) fn tenants(&self) -> arc_swap::Guard<Arc<Registry>> {
+        self.registry.load()
+    }
+
+    /// Replaces the tenants that accept clients.
+    pub fn set_tenants(&self, registry: Registry) {
+        self.gate.set_tenants(registry.clone());
+        self.registry.store(Arc::new(registry));
+    }
+
+    /// Authenticates a client. `ip` is `None` for Unix sockets.
+    pub async fn answer(
+        &self,
+        question: AuthQuestion,
+        config: &Config,
+        listener: &Listener,
+        certificate: Option<&ClientCertificate>,
+        ip: Option<IpAddr>,
+        now: Now,
+    ) -> AuthAnswer {
+        self.answer_step((question, &mut None), config, listener, (certificate, None), ip, now).await
+    }
+
+    /// Like [`Authenticator::answer`]. `exchange` holds the connection's state between the steps of SCRAM.
+    pub(crate) async fn answer_step(
+        &self,
+        (question, exchange): (AuthQuestion, &mut Option<Box<Exchange>>),
+        config: &Config,
+        listener: &Listener,
+        (certificate, tls): (Option<&ClientCertificate>, Option<&TlsPeer>),
+        ip: Option<IpAddr>,
+        now: Now,
+    ) -> AuthAnswer {
+        let origin = Origin { listener, tls };
+        let (mut trail, chain) = (LoginDiagnostics::default(), self.state.chain(listener));
+        let (client_id, user, mut answer) = match question {
+            AuthQuestion::Password { client_id, .. } | AuthQuestion::Step { client_id, .. }
+                if client_id.starts_with(CONNECTOR_PREFIX) =>
+            {
+                trail.say("client_id", "it is reserved for connectors");
+                (client_id, None, refuse(Reason::CLIENT_IDENTIFIER_NOT_VALID))
+            }
+            AuthQuestion::Step { client_id, method, data } if &*method == scram::METHOD => {
+                let login = exchange.as_ref().map(|exchange| exchange.login.as_str().into());
+                let logins = self.state.logins_at(&listener.name).filter(|_| chain.contains(&Link::Password));
+                let step =
+                    ScramStep { logins, tenant: listener.tenant.as_deref(), client_id: &client_id, data, ip };
+                let answer = self.scram_step(step, exchange, now, &mut trail);
+                (client_id, login, answer)
+            }
+            AuthQuestion::Password { client_id, username, password, version, clean_start } => {
+                let given = Credentials {
+                    user: username.as_deref(),
+                    password: password.as_deref(),
+                    certificate: None,
+                    source: ip,
+                    chain: &chain,
+                    tenant: listener.tenant.as_deref(),
+                    allow_anonymous: listener.allow_anonymous,
+                    circumstances: ConnectionDetails {
+                        client_id: &client_id,
+                        version,
+                        clean_start,
+                        listener: &listener.name,
+                        certificate_cn: certificate.and_then(|c| c.names.cn().ok()),
+                    },
+                };
+                let certified = || certificate_user(config, &chain, certificate, tls);
+                let answer = self.login(given, origin, certified, now, &mut trail).await;
+                (client_id, username, answer)
+            }
+            AuthQuestion::Step { client_id, method, data } => {
+                let token = data.as_deref();
+                let answer =
+                    self.token_step(listener, &client_id, (&method, token), ip, now, &mut trail).await;
+                (client_id, None, answer)
+            }
+        };
+        if let AuthAnswer::Accept { identity, .. } = &mut answer {
+            let own_list = listener.acl_file.is_some().then_some(&*listener.name);
+            identity.claims = std::mem::take(&mut identity.claims).with_listener(own_list);
+            let attributes =
+                config.listener_clients(&listener.name).into_iter().flat_map(|clients| &clients.attributes);
+            for (name, value) in attributes.filter_map(|text| text.split_once('=')) {
+                Arc::make_mut(identity.claims.attributes.get_or_insert_default())
+                    .insert(name.into(), value.into());
+            }
+        }
+        let answer = self.confine(answer, origin, &mut trail);
+        let answer = self.ban_if_flapping(config, &client_id, answer, now, &mut trail);
+        if matches!(answer, AuthAnswer::Refuse { .. }) {
+            self.record_for_tenant(
+                origin,
+                Attempt::new(&client_id, user.as_deref(), ip, trail.said),
+                trail.owner,
+                now,
+            );
+        }
+        answer
+    }
+
+    /// Determines the tenant of a refused login and records it for that tenant's admins. Recording runs in a separate task,
+    /// because its duration depends on the tenant, which the response time must not reveal.
+    fn record_for_tenant(&self, origin: Origin<'_>, attempt: Attempt, owner: Option<Owner>, now: Now) {
+        let tenant = match (owner, &origin.listener.tenant) {
+            (Some(Owner::Tenant(name)), _) => Some(name),
+            (Some(Owner::Default) | None, Some(name)) => Some(name.clone()),
+            (Some(Owner::Default), None) => self.default_tenant.clone(),
+            // The user is unknown, but the host name or the start of the user name may be its tenant's.
+            (None, None) => origin
+                .host_tenant()
+                .or_else(|| Some(attempt.user.as_deref()?.split_once(':')?.0))
+                .map(str::to_owned),
+        };
+        self.record_refusal(tenant, attempt, now);
+    }
+
+    /// Lists a client whose certificate was refused during the TLS handshake, which has logged it. Its ID is unknown.
+    pub(super) fn record_certificate(
+        &self,
+        tenant: Option<&str>,
+        ip: Option<IpAddr>,
+        why: &'static str,
+        now: Now,
+    ) {
+        let attempt = Attempt::new("", None, ip, vec![RefusalReason { by: Link::Certificate.as_str(), why }]);
+        self.state.refused.add(tenant, attempt, now.wall);
+    }
+
+    /// Records an authenticated client that the node's `limit` refused.
+    pub(super) fn record_overload(
+        &self,
+        identity: &Identity,
+        client_id: &str,
+        limit: &'static str,
+        now: Now,
+    ) {
+        let said = vec![RefusalReason { by: "limit", why: limit }];
+        let attempt = Attempt::new(client_id, identity.principal.as_deref(), identity.claims.source, said);
+        self.record_refusal(self.registry.load().name(identity.tenant).map(str::to_owned), attempt, now);
+    }
+
+    /// Logs a refused login, and lists it for its tenant if that exists.
+    #[doc(hidden)]
+    pub fn record_refusal(&self, tenant: Option<String>, attempt: Attempt, now: Now) {
+        let (id, tenant) = tenant.and_then(|name| Some((self.registry.load().id(&name)?, name))).unzip();
+        let cause = attempt.said.last().map_or("no authenticator accepted it", |said| said.why);
+        let (state, held_back) = (Arc::clone(&self.state), self.gate.may_log(cause, now));
+        tokio::spawn(async move {
+            if let Some(held_back) = held_back {
+                let client = ClientText::new(&attempt.client_id, usize::MAX);
+                let user = ClientText::new(attempt.user.as_deref().unwrap_or_default(), usize::MAX);
+                let address = attempt.address.map(tracing::field::display);
+                mast_base::warn!(tenant, %client, %user, address, cause = attempt.cause(), held_back, "login refused");
+            }
+            if let Some(id) = id.filter(|_| !attempt.client_id.is_empty()) {
+                state.activity().add_refusal(id, &attempt.client_id, now.wall, attempt.as_happening());
+            }
+            state.refused.add(tenant.as_deref(), attempt, now.wall);
+        });
+    }
+
+    /// Identifies a client with the listener's authenticator chain, unless it is banned.
+    async fn login(
+        &self,
+        given: Credentials<'_>,
+        origin: Origin<'_>,
+        certified: impl FnOnce() -> Result<Option<User>, Denial>,
+        now: Now,
+        trail: &mut LoginDiagnostics,
+    ) -> AuthAnswer {
+        let (client_id, ip) = (given.circumstances.client_id, given.source);
+        // Check bans first, so that a banned client costs no password hash. The claimed user name counts only if every
+        // authenticator in the chain would verify that same name.
+        let own_name = |link: &Link| match link {
+            Link::Certificate | Link::Jwt => false,
+            Link::Http | Link::Password => true,
+        };
+        let claimed = given.user.filter(|_| given.chain.iter().all(own_name));
+        if self.is_banned(given.tenant, client_id, claimed, ip, now) {
+            return banned(trail);
+        }
+        let certified = match certified() {
+            Ok(user) => user,
+            Err(denial) => {
+                trail.say(Link::Certificate.as_str(), "the certificate lacks a name that its rule requires");
+                return refuse(reason(denial));
+            }
+        };
+        let given = Credentials { certificate: certified.as_ref(), ..given };
+        match self.decide(given, origin, now, trail).await {
+            Ok(Name::Anonymous) => self.identify(given.tenant, None, client_id, ip, now, trail),
+            Ok(Name::User(user)) => self.identify(given.tenant, Some(user), client_id, ip, now, trail),
+            Err(denial) => refuse(reason(denial)),
+        }
+    }
+
+    /// The supported methods of enhanced authentication. Whether a listener accepts tokens can change while it is open, so
+    /// that is checked for each client.
+    pub fn methods() -> Arc<[Box<str>]> {
+        Arc::from([Box::from(JWT), Box::from(scram::METHOD)])
+    }
+
+    /// Handles the method `JWT` in CONNECT, whose authentication data is the token.
+    async fn token_step(
+        &self,
+        listener: &Listener,
+        client_id: &str,
+        (method, token): (&str, Option<&[u8]>),
+        ip: Option<IpAddr>,
+        now: Now,
+        trail: &mut LoginDiagnostics,
+    ) -> AuthAnswer {
+        let by_tenant = self.issuing_tenant(listener, token.unwrap_or_default()).is_some();
+        if method != JWT || !(by_tenant || self.state.chain(listener).contains(&Link::Jwt)) {
+            trail.say("method", "not supported by this listener");
+            return refuse(Reason::BAD_AUTHENTICATION_METHOD);
+        }
+        if self.is_banned(listener.tenant.as_deref(), client_id, None, ip, now) {
+            return banned(trail);
+        }
+        match self.verify_token(by_tenant, token.unwrap_or_default(), ip, now, trail).await {
+            Some(Ok(user)) => {
+                self.identify(listener.tenant.as_deref(), Some(user), client_id, ip, now, trail)
+            }
+            Some(Err(Denial::BadUserNameOrPassword)) | None => refuse(Reason::NOT_AUTHORIZED),
+            Some(Err(denial)) => refuse(reason(denial)),
+        }
+    }
+
+    /// Re-authenticates a connected client. The shard checks that its identity has not changed.
+    pub async fn answer_again(&self, question: AuthQuestion, now: Now) -> AuthAnswer {
+        self.reauthenticate(None, question, now).await
+    }
+
+    /// Like [`Authenticator::answer_again`]. A token without a tenant claim stays in the connection's `tenant`.
+    #[doc(hidden)]
+    pub async fn reauthenticate(
+        &self,
+        tenant: Option<TenantId>,
+        question: AuthQuestion,
+        now: Now,
+    ) -> AuthAnswer {
+        let registry = self.registry.load_full();
+        let tenant = tenant.and_then(|id| registry.name(id));
+        let AuthQuestion::Step { client_id, method, data } = question else {
+            return refuse(Reason::BAD_AUTHENTICATION_METHOD);
+        };
+        if &*method == scram::METHOD {
+            return self.renew_scram(tenant, client_id, data, now);
+        }
+        if &*method != JWT {
+            return refuse(Reason::BAD_AUTHENTICATION_METHOD);
+        }
+        // An invalid token closes the connection, so no rate limit is needed here.
+        let trail = &mut LoginDiagnostics::default();
+        match self.verify_token(true, data.as_deref().unwrap_or_default(), None, now, trail).await {
+            Some(Ok(user)) => self.identify(tenant, Some(user), &client_id, None, now, trail),
+            Some(Err(_)) | None => refuse(Reason::NOT_AUTHORIZED),
+        }
+    }
+
+    /// Whether an authenticated client may still connect, that is, it has not been banned since its login.
+    pub fn may_stay(&self, admission: &Admission, now: Now) -> bool {
+        if self.state.bans.is_empty() {
+            return true;
+        }
+        let Identity { tenant, principal, claims, .. } = &admission.identity;
+        let registry = self.registry.load();
+        !self.is_banned(
+            registry.name(*tenant),
+            &admission.client_id,
+            principal.as_deref(),
+            claims.source,
+            now,
+        )
+    }
+
+    fn is_banned(
+        &self,
+        tenant: Option<&str>,
+        client_id: &str,
+        user: Option<&str>,
+        address: Option<IpAddr>,
+        now: Now,
+    ) -> bool {
+        let suspect = BanCandidate { tenant, client_id, user, address };
+        let Some(ban) = self.state.bans.refuses(&suspect, now.wall) else { return false };
+        let kind = ban.kind().as_str();
+        mast_base::debug!(kind, reason = ban.reason, "a banned client was refused");
+        true
+    }
+
+    /// Counts a successful login, and bans the client if it connects too often.
+    fn ban_if_flapping(
+        &self,
+        config: &Config,
+        client_id: &str,
+        answer: AuthAnswer,
+        now: Now,
+        trail: &mut LoginDiagnostics,
+    ) -> AuthAnswer {
+        let AuthAnswer::Accept { identity, .. } = &answer else { return answer };
+        let registry = self.registry.load();
+        let Some(tenant) = registry.name(identity.tenant).filter(|_| !client_id.is_empty()) else {
+            return answer;
+        };
+        let at = Duration::from_micros(now.mono.0);
+        if !self.state.flapping.connected(&config.flapping, tenant, client_id, at) {
+            return answer;
+        }
+        let length = u64::try_from(config.flapping.ban.as_millis()).unwrap_or(u64::MAX);
+        let ban = Ban {
+            id: String::new(),
+            tenant: Some(tenant.to_owned()),
+            who: Banned::Client(client_id.to_owned()),
+            until: Some(Wall(now.wall.0.saturating_add(length))),
+            reason: format!(
+                "more than {} connections within {:?}",
+                config.flapping.max_connects, config.flapping.window
+            ),
+        };
+        let client = ClientText::new(client_id, config.limits.max_log_text);
+        mast_base::warn!(tenant, %client, length = ?config.flapping.ban, "client banned for connecting too often");
+        self.state.bans.flapping(ban, now.wall);
+        // Called for its side effect: it counts the refusal in the ban metrics.
+        self.is_banned(Some(tenant), client_id, None, None, now);
+        trail.owner = Some(Owner::Tenant(tenant.to_owned()));
+        banned(trail)
+    }
+
+    /// Assigns the tenant of an authenticated or anonymous client, and checks its bans and client ID. `listener_tenant` is
+    /// set if the listener belongs to one tenant.
+    pub(super) fn identify(
+        &self,
+        listener_tenant: Option<&str>,
+        user: Option<User>,
+        client_id: &str,
+        ip: Option<IpAddr>,
+        now: Now,
+        trail: &mut LoginDiagnostics,
+    ) -> AuthAnswer {
+        let proven = user.as_ref().and_then(|u| u.tenant.as_deref());
+        let name = match (proven, listener_tenant) {
+            // A tenant's listener refuses the users of other tenants, even with valid credentials.
+            (Some(proven), Some(listener_tenant)) if proven != listener_tenant => {
+                // Report the refusal to the credential's tenant, not to the listener's.
+                trail.owner = Some(Owner::Tenant(proven.to_owned()));
+                trail.say("listener", "the credential belongs to another tenant");
+                return refuse(Reason::NOT_AUTHORIZED);
+            }
+            (Some(name), _) | (None, Some(name)) => Some(name),
+            (None, None) => self.default_tenant.as_deref(),
+        };
+        let Some(tenant) = name.and_then(|name| self.registry.load().id(name)) else {
+            trail.say("tenant", if name.is_some() { "no such tenant" } else { "no tenant was specified" });
+            return refuse(Reason::NOT_AUTHORIZED);
+        };
+        trail.owner = name.map(|name| Owner::Tenant(name.to_owned()));
+        if self.is_banned(name, client_id, user.as_ref().map(|u| u.name.as_str()), ip, now) {
+            return banned(trail);
+        }
+        let mut identity = Identity::new(tenant, None);
+        identity.claims.source = ip;
+        let Some(user) = user else { return AuthAnswer::Accept { identity, data: None } };
+        if user.client_id.as_ref().is_some_and(|pattern| !mast_core::authz::glob_matches(pattern, client_id))
+        {
+            trail.say("client_id", "it does not match the pattern of the user");
+            return refuse(reason(Denial::ClientId));
+        }
+        identity.principal = Some(user.name.into_boxed_str());
+        identity.expires = user.expires;
+        identity.claims = Claims { source: ip, ..user.claims };
+        AuthAnswer::Accept { identity, data: None }
+    }
+}
+
+/// The user for a client certificate: from the certificate rules, or else from the listener's `username_from`.
+fn certificate_user(
+    config: &Config,
+    chain: &[Link],
+    certificate: Option<&ClientCertificate>,
+    tls: Option<&TlsPeer>,
+) -> Result<Option<User>, Denial> {
+    let Some(certificate) = certificate.filter(|_| chain.contains(&Link::Certificate)) else {
+        return Ok(None);
+    };
+    let issuers = tls.map_or(&[][..], TlsPeer::issuers);
+    let by_rule = certificate::map_issued(&config.certificate_rules, &certificate.names, issuers)?;
+    let by_name = || certificate.user.clone().map(|name| User { name, ..User::default() });
+    Ok(by_rule.or_else(by_name))
+}
+
+/// The reason code of a denial.
+pub(super) const fn reason(denial: Denial) -> Reason {
+    match denial {
+        Denial::BadUserNameOrPassword => Reason::BAD_USER_NAME_OR_PASSWORD,
+        Denial::NotAuthorized => Reason::NOT_AUTHORIZED,
+        Denial::ClientId => Reason::CLIENT_IDENTIFIER_NOT_VALID,
+        Denial::Busy => Reason::QUOTA_EXCEEDED,
+        Denial::Unavailable => Reason::SERVER_UNAVAILABLE,
+        Denial::Banned => Reason::BANNED,
+        Denial::TooManyAttempts => Reason::CONNECTION_RATE_EXCEEDED,
+    }
+}
+
+fn banned(trail: &mut LoginDiagnostics) -> AuthAnswer {
+    trail.say("ban", "the client is banned");
+    refuse(reason(Denial::Banned))
+}
+
+/// A refusal with this reason.
+pub(super) const fn refuse(reason: Reason) -> AuthAnswer {
+    AuthAnswer::Refuse { reason }
+}

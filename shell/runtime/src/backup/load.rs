@@ -1,0 +1,270 @@
+//! Commits the contents of a backup to a store on which no broker runs.
+
+use crate::store_handle::StoreHandle;
+use bytes::Bytes;
+use mast_base::model::usage::{self, Decoder, RecordId};
+use mast_core::cluster::{node_key, records::owner};
+use mast_core::ids::{NodeId, OpId, SessionUid, ShardIx, TenantId};
+use mast_core::message::{Message, MessageParts};
+use mast_core::store::key::{Key, Space};
+use mast_core::store::partitioned::owner_key;
+use mast_core::store::port::{Append, CommitResult, Durability, Expect, Refusal, Write};
+use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::transfer::{Dependents, Planned, Transfer};
+use mast_store::export::Logged;
+use mast_store::{Event, Sink};
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+
+/// Limits on the commits in progress.
+const WINDOW: usize = 2048;
+const WINDOW_BYTES: usize = 1 << 20;
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(120);
+/// A message with more readers is stored again for the others, because a cluster lists them in a header.
+const MAX_READERS: usize = 512;
+
+type Done = (OpId, CommitResult);
+
+struct Results(Sender<Done>);
+
+impl Sink for Results {
+    fn deliver(&mut self, events: Vec<Event>) {
+        for event in events {
+            if let Event::CommitDone { op, result } = event {
+                // The receiver is gone only after a failure.
+                self.0.send((op, result)).unwrap_or_default();
+            }
+        }
+    }
+}
+
+/// The sinks with which to open the store, and the receiver of their commit results. The first sink counts as a shard.
+/// It never reports which log entries it needs, so a single node's log is not trimmed.
+pub fn sinks() -> (Vec<Box<dyn Sink>>, Receiver<Done>) {
+    let (sender, results) = channel();
+    (vec![Box::new(Results(sender.clone())), Box::new(Results(sender))], results)
+}
+
+struct Pending {
+    bytes: usize,
+    /// Set for a message.
+    dependents: Option<Dependents>,
+    last: Option<Seq>,
+}
+
+pub struct Loader {
+    store: StoreHandle,
+    /// In a cluster: the owner of the restored sessions.
+    node: Option<NodeId>,
+    results: Receiver<Done>,
+    /// Commits in the order of their numbers, which start at `first`.
+    pending: VecDeque<Pending>,
+    first: u32,
+    bytes: usize,
+    /// Covers every commit before `first`.
+    head: Position,
+    /// The sessions of the tenant that is being loaded.
+    sessions: Option<Transfer>,
+}
+
+fn failure(result: &CommitResult) -> io::Error {
+    io::Error::other(match result {
+        CommitResult::Refused(Refusal::Full) => "the store is full".to_owned(),
+        CommitResult::Refused(Refusal::TooLarge) => {
+            "a message or record is too large for this store; raise mqtt.max_packet_size".to_owned()
+        }
+        other => format!("a write to the store failed: {other:?}"),
+    })
+}
+
+pub fn put((key, value): (Key, Bytes)) -> Write {
+    Write::Put { key, value, expect: Expect::Any }
+}
+
+pub fn delete(key: Key) -> Write {
+    Write::Delete { key, expect: Expect::Any }
+}
+
+impl Loader {
+    pub fn new(store: StoreHandle, results: Receiver<Done>, head: Position, node: Option<NodeId>) -> Loader {
+        Loader { store, node, results, pending: VecDeque::new(), first: 0, bytes: 0, head, sessions: None }
+    }
+
+    fn submit(&mut self, write: Write, dependents: Option<Dependents>, class: Durability) -> io::Result<()> {
+        while self.pending.len() >= WINDOW
+            || self.bytes >= WINDOW_BYTES
+            || self.store.is_congested() && !self.pending.is_empty()
+        {
+            self.receive()?;
+        }
+        let writes = vec![write];
+        let (idx, bytes) =
+            (self.first.wrapping_add(self.pending.len() as u32), mast_store::client::bytes_of(&writes));
+        let queued = self.store.commit(ShardIx(0), OpId { idx, generation: 0 }, writes, class);
+        queued.map_err(|refusal| failure(&CommitResult::Refused(refusal)))?;
+        self.bytes += bytes;
+        self.pending.push_back(Pending { bytes, dependents, last: None });
+        Ok(())
+    }
+
+    /// Waits for one result. Results of different partitions come in any order.
+    fn receive(&mut self) -> io::Result<()> {
+        let (op, result) =
+            self.results.recv_timeout(COMMIT_TIMEOUT).map_err(|_| failure(&CommitResult::Unknown))?;
+        let CommitResult::Done { last } = result else { return Err(failure(&result)) };
+        if let Some(pending) = self.pending.get_mut(op.idx.wrapping_sub(self.first) as usize) {
+            pending.last = Some(last);
+        }
+        while let Some(Pending { bytes, dependents, last: Some(last) }) =
+            self.pending.pop_front_if(|p| p.last.is_some())
+        {
+            if let Some((sessions, dependents)) = self.sessions.as_mut().zip(dependents) {
+                sessions.stored(dependents, &self.head, last);
+            }
+            self.head.raise(last.partition(), last);
+            (self.first, self.bytes) = (self.first.wrapping_add(1), self.bytes - bytes);
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        while !self.pending.is_empty() {
+            self.receive()?;
+        }
+        Ok(())
+    }
+
+    pub fn write(&mut self, write: Write) -> io::Result<()> {
+        self.submit(write, None, Durability::Stored)
+    }
+
+    /// Stores a write on stable storage, after all earlier ones.
+    pub fn write_durably(&mut self, write: Write) -> io::Result<()> {
+        self.flush()?;
+        self.submit(write, None, Durability::Synced)?;
+        self.flush()
+    }
+
+    /// Stores a usage record, unless the store has that version or a later one. Other usage records stay.
+    pub fn usage(&mut self, id: RecordId, value: Bytes) -> io::Result<()> {
+        let (key, groups) = (id.key(), [usage::group_name(id.hour, id.bucket)]);
+        let samples = |record: &[u8]| Decoder::new(record).ok().map(|decoder| decoder.samples());
+        let existing = self.store.export().usage(&groups, Seq(0))?;
+        if existing.iter().any(|(other, stored)| *other == key && samples(stored) >= samples(&value)) {
+            return Ok(());
+        }
+        self.write(put((key, value)))
+    }
+
+    fn append_retained(&mut self, message: Arc<Message>, dependents: Option<Dependents>) -> io::Result<()> {
+        let append = Append { message, partition: Partition(0), log: false, retain: true, spill: None };
+        self.submit(Write::Append(append), dependents, Durability::Stored)
+    }
+
+    /// Deletes a tenant's sessions and retained messages. Its log is trimmed once nothing refers to it.
+    pub fn clear(&mut self, tenant: TenantId) -> io::Result<()> {
+        let store = self.store.clone();
+        for (key, value) in store.export().sessions(tenant)?.0 {
+            if let (Some((Space::Session, name, client)), Some(_)) = (key.split(), self.node)
+                && let Some((node, _)) = owner(&value)
+            {
+                self.write(delete(owner_key(name, node, client)))?;
+            }
+            self.write(delete(key))?;
+        }
+        store.export().retained(tenant, &mut |(_, message)| {
+            let (qos, topic, publisher) = (message.qos, message.topic(), SessionUid(0));
+            let parts = MessageParts {
+                tenant,
+                qos,
+                retain: true,
+                expires: None,
+                publisher,
+                topic,
+                props: &[],
+                payload: &[],
+            };
+            if message.payload().is_empty() {
+                Ok(())
+            } else {
+                self.append_retained(Message::new(&parts), None)
+            }
+        })?;
+        self.flush()
+    }
+
+    fn write_sessions(&mut self, sessions: &Transfer) -> io::Result<()> {
+        let (head, node) = (self.head.clone(), self.node);
+        sessions.records(&head, node).try_for_each(|record| self.write(put(record)))?;
+        self.flush()
+    }
+
+    /// Starts a tenant. Its messages follow.
+    pub fn begin_tenant(&mut self, sessions: Transfer) -> io::Result<()> {
+        self.end_tenant()?;
+        if self.node.is_some() {
+            // A cluster trims its log during the restore, and keeps only the messages that stored sessions still need.
+            self.write_sessions(&sessions)?;
+        }
+        self.sessions = Some(sessions);
+        Ok(())
+    }
+
+    /// Covers everything that has been written.
+    pub fn position(&mut self) -> io::Result<Position> {
+        self.flush().map(|()| self.head.clone())
+    }
+
+    pub fn history(&mut self, message: Arc<Message>) -> io::Result<()> {
+        let append = Append { message, partition: Partition(0), log: true, retain: false, spill: None };
+        self.submit(Write::Append(append), None, Durability::Stored)
+    }
+
+    pub fn logged(&mut self, logged: Logged) -> io::Result<()> {
+        let (Logged::Message(seq, message, only), Some(sessions)) = (logged, &mut self.sessions) else {
+            return Ok(());
+        };
+        let Some(Planned { only, dependents }) = sessions.plan(seq, &message, only.as_deref()) else {
+            return Ok(());
+        };
+        let copies: Vec<Option<Arc<[SessionUid]>>> = match only {
+            None => vec![None],
+            Some(readers) if readers.is_empty() => vec![Some([SessionUid(0)].into())],
+            Some(readers) => readers.chunks(MAX_READERS).map(|readers| Some(readers.into())).collect(),
+        };
+        let mut dependents = Some(dependents);
+        for spill in copies {
+            // A single node treats a logged message with a list of readers as a spill, which does not survive a
+            // restart.
+            let log = spill.is_none() || self.node.is_some();
+            let append =
+                Append { message: Arc::clone(&message), partition: Partition(0), log, retain: false, spill };
+            self.submit(Write::Append(append), dependents.take(), Durability::Stored)?;
+        }
+        Ok(())
+    }
+
+    pub fn retained(&mut self, seq: Seq, message: Arc<Message>) -> io::Result<()> {
+        let dependents = self.sessions.as_ref().map(|sessions| sessions.plan_retained(seq));
+        self.append_retained(message, dependents)
+    }
+
+    fn end_tenant(&mut self) -> io::Result<()> {
+        self.flush()?;
+        self.sessions.take().map_or(Ok(()), |sessions| self.write_sessions(&sessions))
+    }
+
+    /// Stores the last tenant's sessions.
+    pub fn finish(&mut self) -> io::Result<()> {
+        self.end_tenant()?;
+        if let Some(node) = self.node {
+            // Edges take over the sessions of a node whose lease was deleted.
+            self.write_durably(put((node_key(node), Bytes::new())))?;
+            self.write_durably(delete(node_key(node)))?;
+        }
+        self.store.export().begin()
+    }
+}

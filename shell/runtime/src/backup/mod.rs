@@ -1,0 +1,86 @@
+//! Backups: one file format for a single node and a cluster. See docs/backup.md.
+//!
+//! [`write`] reads a running store, [`file`] frames what it finds, and [`load`] commits it to another store.
+
+pub mod file;
+pub mod load;
+
+use crate::store_handle::StoreHandle;
+use bytes::Bytes;
+use file::{Frame, Manifest, Writer};
+use mast_base::clock::Clock;
+use mast_base::model::declared::StreamObject;
+use mast_core::ids::TenantId;
+use mast_core::store::key::Key;
+use mast_core::time::Wall;
+use mast_core::transfer::{Transfer, Unreadable};
+use mast_store::export::Logged;
+use std::io;
+
+/// What to back up.
+pub struct Contents {
+    /// Set for the backup of one tenant.
+    pub only: Option<String>,
+    /// Users, rules, tokens and the other admin objects.
+    pub objects: Vec<(Key, Bytes)>,
+    pub tenants: Vec<(TenantId, String)>,
+    /// The streams of those tenants, and possibly others.
+    pub streams: Vec<StreamObject>,
+}
+
+pub fn read_sessions(tenant: &str, records: &[(Key, Bytes)]) -> io::Result<Transfer> {
+    Transfer::new(tenant, records, mast_base::entropy::entropy()?).map_err(|Unreadable(key)| {
+        io::Error::other(format!(
+            "tenant {tenant} has an unreadable record: {}",
+            key.as_bytes().escape_ascii()
+        ))
+    })
+}
+
+/// Writes a backup. A failure is also written, so that a reader at the other end of a connection can report it.
+pub fn write(store: &StoreHandle, contents: Contents, out: impl io::Write) -> io::Result<()> {
+    let mut out = Writer::new(out)?;
+    match write_frames(store, contents, &mut out) {
+        Ok(()) => out.finish(),
+        Err(error) => out.fail(&error).and(Err(error)),
+    }
+}
+
+fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl io::Write>) -> io::Result<()> {
+    let (store, now) = (store.export(), Clock::wall());
+    let version = env!("CARGO_PKG_VERSION").to_owned();
+    let is_full = contents.only.is_none();
+    out.write(&Frame::Manifest(Manifest { created_ms: now.0, version, tenant: contents.only }))?;
+    store.begin().map_err(|error| match error.kind() {
+        io::ErrorKind::WriteZero => io::Error::other(format!(
+            "{error}; make room on the data disk, or stop the broker and run `mast backup --data-dir DIR`"
+        )),
+        _ => error,
+    })?;
+    contents.objects.into_iter().try_for_each(|(key, value)| out.write(&Frame::Object(key, value)))?;
+    if is_full {
+        store.all_usage(&mut |key, value| out.write(&Frame::Object(key, value)).map(|()| true))?;
+    }
+    for (tenant, name) in contents.tenants {
+        let (records, head) = store.sessions(tenant)?;
+        let sessions = read_sessions(&name, &records)?;
+        out.write(&Frame::Tenant(name.clone()))?;
+        records.into_iter().try_for_each(|(key, value)| out.write(&Frame::Record(key, value)))?;
+        for stream in contents.streams.iter().filter(|stream| stream.tenant == name) {
+            let since = stream.policy(Wall(0)).start(now);
+            store.history(tenant, (&stream.filter, since), &head, &mut |message| {
+                if message.is_expired(now) { Ok(()) } else { out.write(&Frame::History(message)) }
+            })?;
+        }
+        // The log is copied first: there can be many retained messages, and queued messages leave the log as they are
+        // delivered.
+        store.logged(tenant, &sessions, &head, &mut |logged| match &logged {
+            Logged::Message(seq, message, only) if !sessions.needs(*seq, message, only.as_deref()) => Ok(()),
+            _ => out.write(&Frame::Logged(logged)),
+        })?;
+        store.retained(tenant, &mut |(seq, message)| {
+            if message.is_expired(now) { Ok(()) } else { out.write(&Frame::Retained(seq, message)) }
+        })?;
+    }
+    Ok(())
+}

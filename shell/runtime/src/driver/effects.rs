@@ -1,0 +1,224 @@
+//! Executes the shard's effects. All decisions are made in `mast-core`.
+
+use crate::driver::Driver;
+use mast_core::ask::{Answer, SessionInfo};
+use mast_core::cluster::wire;
+use mast_core::ids::OpId;
+use mast_core::shard::input::{Effect, Input, LogEvent};
+use mast_core::store::port::{CommitResult, Read, ReadResult};
+use mast_mailbox::ShardMessage;
+use mast_net::auth::refused::{Attempt, RefusalReason};
+
+impl Driver {
+    /// Executes one poll's output.
+    pub(super) fn execute(&mut self) {
+        while let Some(id) = self.outbox.dirty.pop() {
+            self.mark_dirty(id);
+        }
+        while let Some((tenant, shapes)) = self.outbox.interest.pop() {
+            self.store.set_interest(self.setup.shard, tenant, shapes);
+        }
+        if self.outbox.effects.is_empty() {
+            return;
+        }
+        let mut effects = std::mem::take(&mut self.outbox.effects);
+        for effect in effects.drain(..) {
+            self.effect(effect);
+        }
+        self.outbox.effects = effects;
+        // `outgoing` holds the messages for other shards, which the flusher task sends.
+        if self.outgoing.iter().any(|mail| !mail.is_empty()) {
+            self.wake_flusher();
+        }
+    }
+
+    /// Sends this turn's messages to the other shards, with one lock and at most one wakeup for each.
+    pub(super) fn send_to_shards(&mut self) {
+        for (to, mail) in self.outgoing.iter_mut().enumerate() {
+            if mail.is_empty() {
+                continue;
+            }
+            if let Some(mailbox) = self.setup.mailboxes.get(to) {
+                mailbox.push_all(mail.drain(..));
+            }
+        }
+    }
+
+    fn effect(&mut self, effect: Effect) {
+        match effect {
+            Effect::Close { conn, flush } => self.close(conn, flush),
+            Effect::Pause { conn } => {
+                if let Some(io) = self.slot(conn)
+                    && !std::mem::replace(&mut io.paused, true)
+                {
+                    self.paused += 1;
+                }
+            }
+            Effect::Resume { conn } => {
+                if let Some(io) = self.slot(conn)
+                    && std::mem::take(&mut io.paused)
+                {
+                    if let Some(waker) = &io.waker {
+                        waker.wake_by_ref();
+                    }
+                    self.paused -= 1;
+                }
+            }
+            Effect::Peer { to, msg } => {
+                if let Some(mail) = self.outgoing.get_mut(to.0 as usize) {
+                    mail.push(ShardMessage::Peer(self.setup.shard, msg));
+                }
+            }
+            // A cast is a broadcast to the shards of all other nodes.
+            Effect::Cast(cast) => {
+                if let Some(bus) = &self.setup.bus {
+                    bus.send(None, &wire::Mail::Cast(cast));
+                }
+            }
+            Effect::Letter { to, shard, letter } => {
+                if let Some(bus) = &self.setup.bus {
+                    bus.send(Some(to), &wire::Mail::Letter { from: self.setup.shard, to: shard, letter });
+                }
+            }
+            Effect::Commit { op, writes, class } => {
+                // Earlier messages to other shards must arrive before the store announces this commit.
+                self.send_to_shards();
+                if let Err(refusal) = self.store.commit(self.setup.shard, op, writes, class) {
+                    let refused = CommitResult::Refused(refusal);
+                    let now = self.now();
+                    self.shard.handle(now, Input::CommitDone { op, result: refused });
+                    self.poll_again = true;
+                }
+            }
+            Effect::Read { op, read: Read::Log(read) } => {
+                let was_waiting = self.page_reads.is_waiting();
+                self.page_reads.push(op, read);
+                self.start_page_reads();
+                if self.page_reads.is_waiting() && !was_waiting {
+                    self.wake_timer();
+                }
+            }
+            Effect::Read { op, read } => self.read(op, read),
+            Effect::Auth { op, conn, question } => {
+                let tenant = self.slot(conn).map(|io| io.tenant);
+                match &self.setup.logins {
+                    Some(logins) => logins.reauthenticate(op, tenant, question),
+                    None => (self.setup.auth)(op, question),
+                }
+            }
+            // The floor is the position up to which this shard no longer needs the tenant's log.
+            Effect::Floor { tenant, floor } => self.store.set_floor(self.setup.shard, tenant, Some(floor)),
+            Effect::Answer { token, answer } => {
+                // The requester may read the activity next.
+                self.report_activity(0);
+                let peers = self.peers_of(&answer);
+                (self.setup.answer)(token, answer, peers);
+            }
+            Effect::Log(event) => {
+                let is_quota = matches!(
+                    event,
+                    LogEvent::Refused { reason: mast_core::codec::Reason::QUOTA_EXCEEDED, .. }
+                );
+                let limit = is_quota.then(|| self.shard.activity().take_refusal()).flatten();
+                self.log(&event, limit);
+            }
+        }
+    }
+
+    /// Passes the shard's activity on, if it has more than `min_entries`.
+    pub(super) fn report_activity(&mut self, min_entries: usize) {
+        if let Some(logins) =
+            self.setup.logins.as_ref().filter(|_| self.shard.activity().pending() > min_entries)
+        {
+            logins.observed(self.shard.activity().take());
+        }
+    }
+
+    fn read(&mut self, op: OpId, read: Read) {
+        if let Err(refusal) = self.store.read(self.setup.shard, op, read) {
+            let failed = ReadResult::Failed(refusal);
+            let now = self.now();
+            self.page_reads.finished(op);
+            self.shard.handle(now, Input::ReadDone { op, result: failed });
+            self.poll_again = true;
+        }
+    }
+
+    pub(super) fn start_page_reads(&mut self) {
+        while let Some((op, read)) = self.page_reads.start(self.now.mono, self.setup.pressure.pauses()) {
+            self.read(op, Read::Log(read));
+        }
+    }
+
+    /// The client addresses of the sessions in an admin response, in order.
+    fn peers_of(&mut self, answer: &Answer) -> Vec<Box<str>> {
+        let mut peer = |session: &SessionInfo| {
+            let conn = session.connection.as_ref().map(|c| c.id);
+            conn.and_then(|id| self.slot(id)).map(|io| io.peer.clone()).unwrap_or_default()
+        };
+        match answer {
+            Answer::Sessions { sessions, .. } => sessions.iter().map(peer).collect(),
+            Answer::Session(session) => vec![peer(session)],
+            Answer::Done
+            | Answer::Missing
+            | Answer::Connections(_)
+            | Answer::Nodes { .. }
+            | Answer::Busy
+            | Answer::Failed(_)
+            | Answer::Subscriptions { .. }
+            | Answer::Retained { .. }
+            | Answer::Usage(_)
+            | Answer::Limits(_)
+            | Answer::Denials(_)
+            | Answer::Inspected(_)
+            | Answer::Drops(_)
+            | Answer::DropSums(_)
+            | Answer::Left { .. } => Vec::new(),
+        }
+    }
+
+    fn log(&mut self, event: &LogEvent, limit: Option<mast_core::tenant::limits::Row>) {
+        let mut peer_of = |conn| self.slot(conn).map(|io| io.peer.clone()).unwrap_or_default();
+        match event {
+            LogEvent::Violation { conn, reason, why, statement } => {
+                let peer = peer_of(*conn);
+                (self.setup.log)("violation", &|| {
+                    mast_base::warn!(%peer, reason = format_args!("{reason:#04x}"), statement, "disconnected: {why}");
+                });
+            }
+            LogEvent::Refused { tenant, client_id, user, source, reason } => {
+                let attempt = Attempt::new(
+                    client_id,
+                    user.as_deref(),
+                    *source,
+                    vec![RefusalReason::by_shard(*reason, limit)],
+                );
+                if let Some(logins) = &self.setup.logins {
+                    logins.refused(tenant, attempt);
+                }
+            }
+            LogEvent::TakenOver { conn } => {
+                let peer = peer_of(*conn);
+                (self.setup.log)("taken over", &|| {
+                    mast_base::info!(%peer, "session taken over by another connection");
+                });
+            }
+            LogEvent::StoreTrouble { what, outcome: "full" } => (self.setup.log)("store full", &|| {
+                mast_base::warn!(
+                    what,
+                    outcome = "full",
+                    "not stored: no room; `mast status` names the refused tenants"
+                );
+            }),
+            LogEvent::StoreTrouble { what, outcome } => (self.setup.log)("store trouble", &|| {
+                mast_base::error!(what, outcome, "not stored");
+            }),
+            LogEvent::BadRecord { space } => (self.setup.log)("bad record", &|| {
+                mast_base::error!(space, "this version cannot decode a stored record; leaving it unchanged");
+            }),
+            LogEvent::Invariant { what } => (self.setup.log)("invariant", &|| {
+                mast_base::error!(what, "internal invariant violated; please report this");
+            }),
+        }
+    }
+}

@@ -1,0 +1,435 @@
+//! Starts a shard and its background tasks: flusher, worker, timer, counter publisher and mailbox reader.
+
+use crate::driver::rounds::Rounds;
+use crate::driver::tasks::{Place, Tasks};
+use crate::driver::{Driver, Shared, Threads};
+use crate::platform::Platform;
+use crate::store_handle::StoreHandle;
+use mast_base::clock::Clock;
+use mast_base::shares::Shares;
+use mast_core::ask::Answer;
+use mast_core::conn::handshake::AuthQuestion;
+use mast_core::ids::{ConnId, OpId, ShardIx, TenantId};
+use mast_core::recording::Recorded;
+use mast_core::shard::ShardConfig;
+use mast_core::shard::input::{Input, Outbox};
+use mast_core::store::port::Restored;
+use mast_core::sys::drops::DropTotals;
+use mast_core::sys::{Counters, TenantCounters, TenantUsage};
+use mast_core::time::Now;
+use mast_mailbox::{Mailbox, ShardMessage};
+use mast_nats::bus::Bus;
+use mast_obs::memory::Pressure;
+use mast_obs::reclaim::release_free_memory;
+use mast_recording::writer::RecordingWriter;
+use mast_store::Event;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Mailbox messages that the shard handles before its effects are executed. This bounds the memory of one turn.
+const MESSAGES_PER_TURN: usize = 256;
+
+/// Starts the re-authentication of a connected client.
+pub type Reauthenticate = Box<dyn Fn(OpId, AuthQuestion) + Send + Sync>;
+/// Receives the response to an admin request: its token, the response and the client addresses in it.
+pub type AdminResponder = Box<dyn Fn(u64, Answer, Vec<Box<str>>) + Send + Sync>;
+/// Calls the given logging function, unless log lines with this cause are being rate limited.
+pub type RateLimitedLog = Box<dyn Fn(&'static str, &dyn Fn()) + Send + Sync>;
+
+/// Authentication services for connections whose tenant is known.
+pub trait TenantLogins: Send + Sync {
+    /// Starts a re-authentication. The response arrives in the shard's mailbox.
+    fn reauthenticate(&self, op: OpId, tenant: Option<TenantId>, question: AuthQuestion);
+    /// Records a login that the shard refused.
+    fn refused(&self, tenant: &str, attempt: mast_net::auth::Attempt);
+    /// Records what the shard's clients have done.
+    #[doc(hidden)]
+    fn observed(&self, _activity: Vec<mast_core::activity::Activity>) {}
+}
+
+/// What a shard thread shares with the rest of the process.
+pub struct ShardSetup {
+    /// The shard's index.
+    pub shard: ShardIx,
+    /// The mailboxes of all shards, including this one.
+    pub mailboxes: Vec<Arc<Mailbox>>,
+    /// The link to other nodes, in a cluster.
+    pub bus: Option<Arc<Bus>>,
+    /// Re-authentication.
+    pub auth: Reauthenticate,
+    /// Tenant-aware authentication. Without it, `auth` is used and refusals are not recorded.
+    pub logins: Option<Box<dyn TenantLogins>>,
+    /// Memory pressure of the process.
+    pub pressure: Arc<Pressure>,
+    /// The process's clock.
+    pub clock: Clock,
+    /// Receives the responses to admin requests.
+    pub answer: AdminResponder,
+    /// The shard's heartbeat: when its periodic task last ran, in microseconds of `clock`.
+    pub beat: AtomicU64,
+    /// Rate-limited logging.
+    pub log: RateLimitedLog,
+    /// The counters for metrics, updated every second.
+    pub published: Mutex<Published>,
+}
+
+/// A shard's counters as last published.
+#[derive(Clone, Debug, Default)]
+pub struct Published {
+    /// The shard's totals.
+    pub counters: Counters,
+    /// The counters of each tenant.
+    pub tenants: Vec<(String, TenantCounters)>,
+    /// The usage of tenants that have limits, or once had.
+    pub usage: Vec<(String, TenantUsage)>,
+    /// The dropped messages of tenants that have any.
+    pub dropped: Vec<(String, DropTotals)>,
+}
+
+/// A running shard thread.
+pub struct ShardHandle {
+    /// The state that the shard shares with the rest of the process.
+    pub setup: Arc<ShardSetup>,
+    /// Resolves when a drain is complete.
+    pub drained: oneshot::Receiver<()>,
+    /// Resolves when restoring is complete.
+    pub restored: oneshot::Receiver<()>,
+    /// The thread; `None` if the platform has no threads.
+    pub thread: Option<JoinHandle<()>>,
+}
+
+/// Starts a shard.
+///
+/// # Errors
+/// The operating system refuses the thread.
+pub fn spawn(
+    platform: &dyn Platform,
+    config: ShardConfig,
+    setup: Arc<ShardSetup>,
+    store: StoreHandle,
+    restored: Arc<Vec<Restored>>,
+    recording: Option<RecordingWriter>,
+) -> std::io::Result<ShardHandle> {
+    spawn_among((platform, None, Arc::default()), config, setup, store, restored, recording)
+}
+
+/// Like [`spawn`]. With `threads`, the shard shares a thread with others while the load is low.
+pub fn spawn_among(
+    (platform, threads, shares): (&dyn Platform, Option<Arc<Threads>>, Arc<Shares>),
+    config: ShardConfig,
+    setup: Arc<ShardSetup>,
+    store: StoreHandle,
+    restored: Arc<Vec<Restored>>,
+    recording: Option<RecordingWriter>,
+) -> std::io::Result<ShardHandle> {
+    let (drained_tx, drained) = oneshot::channel();
+    let (restored_tx, restored_rx) = oneshot::channel();
+    let shard_setup = Arc::clone(&setup);
+    let name = format!("mast-shard-{}", config.shard.0);
+    let main = move || {
+        run_shard(
+            config,
+            shard_setup,
+            store,
+            restored,
+            recording,
+            (threads, shares),
+            (restored_tx, drained_tx),
+        )
+    };
+    let thread = platform.run_shard(name, Box::new(move || Box::pin(main())))?;
+    Ok(ShardHandle { setup, drained, restored: restored_rx, thread })
+}
+
+async fn run_shard(
+    config: ShardConfig,
+    setup: Arc<ShardSetup>,
+    store: StoreHandle,
+    restored: Arc<Vec<Restored>>,
+    recording: Option<RecordingWriter>,
+    (threads, shares): (Option<Arc<Threads>>, Arc<Shares>),
+    (restored_tx, drained_tx): (oneshot::Sender<()>, oneshot::Sender<()>),
+) {
+    let clock = setup.clock;
+    let peers = setup
+        .mailboxes
+        .iter()
+        .enumerate()
+        .filter(|(i, _)| *i != setup.shard.0 as usize)
+        .map(|(_, m)| Arc::clone(m))
+        .collect();
+    let large_sessions = super::large_sessions::LargeSessions::new(Arc::clone(&shares));
+    let rounds = Rounds::new(shares, &config.tenancy.registry);
+    let mut driver = Driver {
+        shard: Recorded::new(config, clock.now(), recording.as_ref().map(|recording| recording.payloads)),
+        recording,
+        clock,
+        now: clock.now(),
+        slots: Vec::new(),
+        free: Vec::new(),
+        block: Vec::new(),
+        outbox: Outbox::default(),
+        dirty: Vec::new(),
+        flush_check_index: 0,
+        flusher: None,
+        flush_due: true,
+        worker: None,
+        rounds,
+        large_sessions,
+        input_meter: mast_obs::input_quota::InputMeter::default(),
+        output_meter: mast_obs::output_quota::OutputMeter::default(),
+        has_deferred_work: false,
+        is_lagging: false,
+        timer: None,
+        wake_at: None,
+        parked: VecDeque::new(),
+        paused: 0,
+        intake: super::intake::Applied::default(),
+        closing: VecDeque::new(),
+        traces: super::trace::Traces::default(),
+        page_reads: super::reads::PageReads::default(),
+        peers,
+        outgoing: setup.mailboxes.iter().map(|_| Vec::new()).collect(),
+        store,
+        setup: Arc::clone(&setup),
+        poll_again: false,
+        drained: Some(drained_tx),
+    };
+    driver.apply_intake();
+    if setup.logins.is_some() {
+        driver.shard.activity().enable();
+    }
+    for record in restored.iter() {
+        driver.feed(Input::Restore(record.clone()));
+    }
+    drop(restored);
+    // Nobody is waiting if the start was cancelled.
+    restored_tx.send(()).unwrap_or_default();
+    let driver = Shared(Arc::new(Mutex::new(driver)));
+    let tasks = Tasks::new(usize::from(setup.shard.0), threads);
+    spawn_flusher(&tasks, driver.clone());
+    spawn_worker(&tasks, driver.clone());
+    tasks.spawn_future(timer_task(driver.clone()));
+    spawn_publisher(&tasks, driver.clone(), Arc::clone(&setup));
+    tasks.spawn_future(super::memory::account(driver.clone(), Arc::clone(&setup)));
+    spawn_mailbox_reader(&tasks, driver.clone(), Arc::clone(&setup.mailboxes[usize::from(setup.shard.0)]));
+    let panic = tokio::select! {
+        panic = tasks.panicked() => panic,
+        never = release_memory_under_pressure(&setup.pressure) => match never {},
+    };
+    driver.lock().finish_recording(None);
+    std::panic::resume_unwind(panic);
+}
+
+/// Memory that a thread has allocated returns to the system only through that thread, even while its shard runs on another.
+async fn release_memory_under_pressure(pressure: &Pressure) -> std::convert::Infallible {
+    loop {
+        pressure.tight().await;
+        release_free_memory();
+    }
+}
+
+fn spawn_flusher(tasks: &Arc<Tasks>, driver: Shared) {
+    let own = Arc::clone(tasks);
+    tasks.spawn(tasks.home(), move |cx, place| {
+        let mut driver = driver.lock();
+        let polled = driver.poll_flush(cx);
+        own.measure(place, driver.now.mono);
+        polled
+    });
+}
+
+/// Begins a new round when reads or pending work did not fit into the last.
+fn spawn_worker(tasks: &Arc<Tasks>, shared: Shared) {
+    let own = Arc::clone(tasks);
+    tasks.spawn(tasks.home(), move |cx, place| {
+        let mut driver = shared.lock();
+        if driver.worker.as_ref().is_none_or(|w| !w.will_wake(cx.waker())) {
+            driver.worker = Some(cx.waker().clone());
+        }
+        if driver.rounds.must_poll_events() {
+            // A task that wakes itself would run many times before the runtime looks at the sockets. One that yields does not.
+            if pin!(tokio::task::yield_now()).poll(cx).is_pending() {
+                return Poll::Pending;
+            }
+        }
+        driver.begin_round();
+        spawn_connections(&own, place, &shared, driver.admit_held());
+        own.measure(place, driver.now().mono);
+        Poll::Pending
+    });
+}
+
+/// Fires the shard's timers, ends closing connections at their deadline, and retries parked connections, held CONNECTs and
+/// waiting page reads.
+async fn timer_task(driver: Shared) {
+    loop {
+        let (due, retry_soon) = {
+            let driver = driver.lock();
+            let close_by = driver.closing.front().map(|(by, _)| *by);
+            let due = [driver.wake_at, close_by].into_iter().flatten().min();
+            (
+                due.map(|at| driver.clock.instant(at)),
+                !driver.parked.is_empty()
+                    || driver.page_reads.is_waiting()
+                    || driver.large_sessions.has_waiting(),
+            )
+        };
+        let sleep = async {
+            match due {
+                Some(at) => tokio::time::sleep_until(at).await,
+                None => std::future::pending().await,
+            }
+        };
+        let park = async {
+            if retry_soon {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            } else {
+                std::future::pending::<()>().await;
+            }
+        };
+        let mut first = true;
+        let moved = poll_fn(|cx| {
+            let mut driver = driver.lock();
+            driver.timer = Some(cx.waker().clone());
+            // A second poll means that the task was woken because a deadline changed.
+            if std::mem::take(&mut first) { Poll::Pending } else { Poll::Ready(()) }
+        });
+        tokio::select! {
+            () = sleep => {}
+            () = park => {}
+            () = moved => {}
+        }
+        let mut driver = driver.lock();
+        driver.end_expired_closes();
+        driver.unpark();
+        if driver.large_sessions.has_waiting() {
+            driver.request_round();
+        }
+        let now = driver.now();
+        driver.start_page_reads();
+        if driver.wake_at.is_some_and(|at| at <= now.mono) {
+            driver.wake_at = None;
+            driver.feed(Input::Tick);
+        }
+    }
+}
+
+/// The periodic task also measures an idle thread, so that it can be released.
+fn spawn_publisher(tasks: &Arc<Tasks>, driver: Shared, setup: Arc<ShardSetup>) {
+    let (own, clock, mut task) = (Arc::clone(tasks), setup.clock, Box::pin(publish_task(driver, setup)));
+    tasks.spawn(tasks.home(), move |cx, place| {
+        own.measure(place, clock.mono());
+        task.as_mut().poll(cx)
+    });
+}
+
+/// Once a second: updates the heartbeat, closes reset connections, writes out the recording and publishes the counters.
+async fn publish_task(driver: Shared, setup: Arc<ShardSetup>) {
+    loop {
+        setup.beat.store(setup.clock.mono().0, Ordering::Relaxed);
+        {
+            let mut driver = driver.lock();
+            driver.close_reset_connections();
+            driver.flush_recording();
+            let tenants = driver.shard.tenant_counters().map(|(n, c)| (n.to_owned(), c.clone())).collect();
+            let limited = driver.shard.tenant_usage().filter(|(_, u)| u.is_limited());
+            let usage = limited.map(|(n, u)| (n.to_owned(), u)).collect();
+            let dropped = driver.shard.dropped().map(|(n, d)| (n.to_owned(), *d.totals())).collect();
+            let counters = driver.shard.counters().clone();
+            *setup.published.lock().unwrap_or_else(PoisonError::into_inner) =
+                Published { counters, tenants, usage, dropped };
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// Handles the shard's mailbox, and starts a task for each connection that arrives.
+fn spawn_mailbox_reader(tasks: &Arc<Tasks>, driver: Shared, mailbox: Arc<Mailbox>) {
+    let (own, mut mail) = (Arc::clone(tasks), Vec::new());
+    tasks.spawn(tasks.home(), move |cx, place| {
+        let mut locked = driver.lock();
+        if locked.leaves_mailbox() {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        mailbox.take_and_listen(&mut mail, cx.waker());
+        spawn_connections(&own, place, &driver, handle_messages(&mut locked, &mut mail));
+        if !locked.dirty.is_empty() {
+            locked.wake_flusher();
+        }
+        own.measure(place, locked.now.mono);
+        Poll::Pending
+    });
+}
+
+fn spawn_connections(tasks: &Arc<Tasks>, place: Place, driver: &Shared, connections: Vec<ConnId>) {
+    for id in connections {
+        let driver = driver.clone();
+        tasks.spawn(place, move |cx, place| driver.lock().poll_conn(id, cx, place.moved));
+    }
+}
+
+/// Handles the messages in bounded batches. Returns the new connections.
+fn handle_messages(driver: &mut Driver, mail: &mut Vec<ShardMessage>) -> Vec<ConnId> {
+    let mut arrived = Vec::new();
+    let mut left = MESSAGES_PER_TURN;
+    let mut now = driver.now();
+    for message in mail.drain(..) {
+        arrived.extend(handle_message(driver, now, message));
+        left -= 1;
+        if left == 0 {
+            driver.run(now);
+            left = MESSAGES_PER_TURN;
+            now = driver.now();
+        }
+    }
+    driver.run(now);
+    arrived
+}
+
+fn handle_message(driver: &mut Driver, now: Now, mail: ShardMessage) -> Option<ConnId> {
+    match mail {
+        ShardMessage::Arrival(arrival) => return driver.admit_or_hold(*arrival),
+        ShardMessage::Store(Event::Committed(batch)) => driver.feed_batched(now, Input::Committed(batch)),
+        ShardMessage::Store(Event::CommitDone { op, result }) => {
+            driver.feed_batched(now, Input::CommitDone { op, result })
+        }
+        ShardMessage::Store(Event::ReadDone { op, result }) => {
+            driver.page_reads.finished(op);
+            driver.start_page_reads();
+            driver.feed_batched(now, Input::ReadDone { op, result });
+        }
+        ShardMessage::Peer(from, msg) => driver.feed_batched(now, Input::Peer { from, msg }),
+        ShardMessage::Cast(from, cast) => driver.feed_batched(now, Input::Cast { from, cast }),
+        ShardMessage::Letter(from, shard, letter) => {
+            driver.feed_batched(now, Input::Letter { from, shard, letter })
+        }
+        ShardMessage::Auth(op, answer) => driver.feed_batched(now, Input::AuthDone { op, answer }),
+        ShardMessage::Reconfigure(settings, tenancy) => {
+            driver.rounds.set_tenants(&tenancy.registry);
+            driver.apply_intake();
+            driver.feed_batched(now, Input::Reconfigure { settings, tenancy })
+        }
+        ShardMessage::Ask(token, ask) => driver.feed_batched(now, Input::Ask { token, ask }),
+        ShardMessage::Relieve { cut } => {
+            if cut {
+                driver.apply_restrictions();
+                driver.feed_batched(now, Input::Relieve);
+            }
+            release_free_memory();
+        }
+        ShardMessage::Trace(trace) => driver.start_trace(trace),
+        ShardMessage::Move(order) => driver.feed_batched(now, Input::Move(order)),
+        ShardMessage::Record(recording) => driver.record(recording.map(|recording| *recording)),
+        ShardMessage::Drain(reason) => driver.feed_batched(now, Input::Drain { reason }),
+    }
+    None
+}

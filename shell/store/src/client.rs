@@ -1,0 +1,216 @@
+//! The shards' handle to the store.
+
+use super::index::tenants::Floor;
+use super::shared::{CommitRequest, ReadRequest, Request, Shared, StoreHealth};
+use super::stats::StoreStats;
+use mast_base::model::declared::{HistoryUse, StreamObject};
+use mast_core::ids::{OpId, ShardIx, TenantId};
+use mast_core::store::key::Key;
+use mast_core::store::port::{Durability, Read, Refusal, Write};
+use mast_core::store::position::{Partition, Position};
+use mast_core::tenant::limits::Limits;
+use mast_core::tenant::registry::Registry;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Approximate memory of a request in bytes, excluding its messages, keys and values.
+const REQUEST_OVERHEAD: usize = 128;
+
+/// A tenant's log usage.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LogUse {
+    /// Total size of the tenant's messages.
+    pub bytes: u64,
+    /// How often the tenant's oldest messages were deleted to enforce its limit.
+    pub enforced: u64,
+    /// How often the tenant exceeded a limit that is only observed.
+    pub observed: u64,
+}
+
+impl LogUse {
+    const fn of(tenant: &super::index::tenants::Tenant) -> LogUse {
+        LogUse { bytes: tenant.bytes, enforced: tenant.hits.0, observed: tenant.hits.1 }
+    }
+}
+
+/// The shards' handle to a store. No call blocks on the disk.
+#[derive(Clone)]
+pub struct StoreClient {
+    pub(super) shared: Arc<Shared>,
+}
+
+pub fn bytes_of(writes: &[Write]) -> usize {
+    let each = writes.iter().map(|write| match write {
+        Write::Append(append) => append.message.stored_size(),
+        Write::Put { key, value, .. } => key.as_bytes().len() + value.len(),
+        Write::Delete { key, .. } | Write::Check { key, .. } => key.as_bytes().len(),
+    });
+    each.sum::<usize>() + REQUEST_OVERHEAD
+}
+
+impl StoreClient {
+    pub(super) fn new(shared: Arc<Shared>) -> StoreClient {
+        StoreClient { shared }
+    }
+
+    /// Queues a commit. The result is delivered to the sink of `shard`, tagged with `op`.
+    ///
+    /// # Errors
+    /// The queue is full or the store is shut down. The commit is then refused and no event follows. Callers avoid a
+    /// full queue by checking [`StoreClient::is_congested`].
+    pub fn commit(
+        &self,
+        shard: ShardIx,
+        op: OpId,
+        writes: Vec<Write>,
+        class: Durability,
+    ) -> Result<(), Refusal> {
+        let bytes = bytes_of(&writes);
+        self.shared.queue.push(CommitRequest { shard, op, writes, class, bytes })
+    }
+
+    /// Queues a read. The result is delivered to the sink of `shard`, tagged with `op`.
+    ///
+    /// # Errors
+    /// The store is shut down: no event will come.
+    pub fn read(&self, shard: ShardIx, op: OpId, read: Read) -> Result<(), Refusal> {
+        let queued = self.shared.reads.push(ReadRequest { shard, op, read });
+        if queued { Ok(()) } else { Err(Refusal::Unavailable) }
+    }
+
+    /// Sets a shard's low-water mark for a tenant's log: the lowest cursor among its sessions that read the log,
+    /// including those with spilled messages, or `None` if there are none. Until every shard has reported once, the
+    /// tenant's log is trimmed only by age and size limits.
+    pub fn set_floor(&self, shard: ShardIx, tenant: TenantId, floor: Option<Position>) {
+        let mut index = self.shared.index();
+        let Some(slot) = index.tenants.slot_of(tenant) else { return };
+        if let Some(entry) = index.tenants.get_mut(slot).floors.get_mut(shard.0 as usize) {
+            *entry = match floor {
+                Some(position) => Floor::Above(position.get(Partition(0)).0),
+                None => Floor::Nothing,
+            };
+        }
+    }
+
+    /// Replaces the set of tenants. Call this before notifying the shards of new tenants, and after notifying them of
+    /// removed ones. A commit with a message for an unregistered tenant is refused.
+    pub fn set_tenants(&self, registry: &Registry) {
+        self.shared.index().tenants.register(registry);
+        self.shared.registry.store(Arc::new(registry.clone()));
+    }
+
+    /// All keys that are stored under a tenant's name.
+    ///
+    /// # Errors
+    /// The store is shut down.
+    pub async fn keys_of(&self, tenant: &str) -> Result<Vec<Key>, Refusal> {
+        let (reply, keys) = tokio::sync::oneshot::channel();
+        let queued = self.shared.queue.push_own(Request::KeysOf { tenant: tenant.to_owned(), reply });
+        if !queued {
+            return Err(Refusal::Unavailable);
+        }
+        keys.await.map_err(|_| Refusal::Unavailable)
+    }
+
+    /// Marks a deleted tenant's log for removal. Its messages are never read again, even if a new tenant reuses the
+    /// name.
+    pub fn end_log(&self, tenant: &str) {
+        let mut index = self.shared.index();
+        let slot = index.tenants.slot(tenant);
+        index.tenants.get_mut(slot).ended = true;
+        drop(index);
+        self.shared.maintenance_signal.ring();
+    }
+
+    /// Returns the bytes and the number of a tenant's messages in the log.
+    #[must_use]
+    pub fn log_of(&self, tenant: TenantId) -> (u64, u64) {
+        let index = self.shared.index();
+        let slot = index.tenants.slot_of(tenant);
+        slot.map_or((0, 0), |slot| (index.tenants.get(slot).bytes, index.tenants.get(slot).count))
+    }
+
+    /// Applies the tenants' log size limits, starting with the next trim.
+    pub fn set_log_limits(&self, registry: &Registry, limits: &Limits) {
+        self.shared.index().tenants.set_limits(registry, limits);
+    }
+
+    /// Replaces the streams of all tenants.
+    #[doc(hidden)]
+    pub fn set_streams(&self, streams: &[StreamObject]) {
+        self.shared.index().set_streams(streams);
+    }
+
+    /// What is stored of each stream, by ID.
+    #[doc(hidden)]
+    pub fn history_use(&self) -> BTreeMap<String, HistoryUse> {
+        self.shared.index().history_use()
+    }
+
+    /// Replaces what the division of space needs to know about the tenants.
+    #[doc(hidden)]
+    pub fn set_claims(&self, claims: super::admission::Claims) {
+        self.shared.space.set_claims(claims);
+    }
+
+    #[doc(hidden)]
+    pub fn refusals(&self) -> &mast_base::shares::RecentRefusals {
+        self.shared.space.refusals()
+    }
+
+    /// The estimated memory of each tenant's topics in the index, if it has any.
+    #[doc(hidden)]
+    pub fn topic_memory(&self) -> BTreeMap<TenantId, u64> {
+        let index = self.shared.index();
+        let with_topics = index.tenants.iter().filter(|tenant| tenant.topic_memory() > 0);
+        with_topics.filter_map(|tenant| Some((tenant.id?, tenant.topic_memory()))).collect()
+    }
+
+    /// Log usage by tenant name, for each tenant that has logged messages or a limit.
+    #[must_use]
+    pub fn log_use(&self) -> BTreeMap<String, LogUse> {
+        let index = self.shared.index();
+        let used = index.tenants.iter().filter(|t| t.bytes > 0 || t.limit.is_some());
+        used.map(|t| (t.name.to_string(), LogUse::of(t))).collect()
+    }
+
+    /// One tenant's entry of [`StoreClient::log_use`].
+    #[doc(hidden)]
+    pub fn log_use_of(&self, tenant: TenantId) -> LogUse {
+        let tenants = &self.shared.index().tenants;
+        tenants.slot_of(tenant).map(|slot| LogUse::of(tenants.get(slot))).unwrap_or_default()
+    }
+
+    /// Whether to pause reading from publishers: the queue is more than half full, or too many changes await a
+    /// checkpoint.
+    #[must_use]
+    pub fn is_congested(&self) -> bool {
+        self.shared.queue.is_congested() || self.shared.checkpoint_overdue.load(Ordering::Relaxed)
+    }
+
+    /// Whether to pause reading from all clients: the queue is more than three quarters full, or too many changes await
+    /// a checkpoint.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.shared.queue.is_crowded() || self.shared.checkpoint_far_behind.load(Ordering::Relaxed)
+    }
+
+    /// Wakes the maintenance thread, so that it runs due work now instead of at its next interval.
+    pub fn wake_keeper(&self) {
+        self.shared.maintenance_signal.ring();
+    }
+
+    /// The store's current health.
+    #[must_use]
+    pub fn health(&self) -> StoreHealth {
+        self.shared.health().clone()
+    }
+
+    /// Counters, for metrics.
+    #[must_use]
+    pub fn stats(&self) -> StoreStats {
+        self.shared.update_gauges();
+        self.shared.counters.read()
+    }
+}

@@ -1,0 +1,150 @@
+//! Streams in the index. A stream's topics are trimmed up to its own *mark* instead of their tenant's, and the mark never
+//! passes a message that a session still needs. A topic belongs to one stream at most.
+
+use super::Index;
+use super::tenants::{Floor, Tenant};
+use mast_base::model::declared::{HistoryUse, StreamObject};
+use mast_core::store::position::Partition;
+use mast_core::time::Wall;
+use mast_core::topic;
+use std::collections::BTreeMap;
+
+/// Separates the tenant, ID and filter in the name of a stream's row among the checkpoint's trim marks.
+pub(crate) const SEPARATOR: char = '\0';
+/// A message can be received this long after the time at which the store notes an earlier one, if the clocks differ.
+const CLOCK_MARGIN_MS: u64 = 1000;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Stream {
+    id: Box<str>,
+    pub filter: Box<str>,
+    pub keep_ms: u64,
+    pub max_bytes: u64,
+    /// Its messages up to this sequence count as deleted.
+    pub mark: u64,
+    /// None of those was received later.
+    pub evicted: Wall,
+    /// Each shard's low-water mark for its topics.
+    floors: Vec<Floor>,
+    pub bytes: u64,
+    pub count: u64,
+}
+
+impl Stream {
+    /// A stream without limits.
+    fn new(id: &str, filter: &str, mark: u64, shards: usize) -> Stream {
+        let (keep_ms, max_bytes, floors) = (u64::MAX, u64::MAX, vec![Floor::Unknown; shards]);
+        let (id, filter) = (id.into(), filter.into());
+        Stream { id, filter, keep_ms, max_bytes, mark, evicted: Wall(0), floors, bytes: 0, count: 0 }
+    }
+
+    /// Whether both are copies of one stream.
+    pub fn is(&self, other: &Stream) -> bool {
+        self.id == other.id
+    }
+
+    /// The sequence up to which no session needs its messages.
+    pub fn unneeded_upto(&self) -> u64 {
+        self.floors
+            .iter()
+            .map(|floor| if let Floor::Above(seq) = floor { *seq } else { 0 })
+            .min()
+            .unwrap_or(0)
+    }
+}
+
+impl Tenant {
+    /// The number of the stream that holds all messages of a filter or topic.
+    #[doc(hidden)]
+    pub fn stream_of(&self, filter: &str) -> Option<usize> {
+        self.streams.iter().position(|stream| topic::covers(&stream.filter, filter))
+    }
+}
+
+impl Index {
+    /// Replaces all streams. One whose ID is known keeps its history.
+    #[doc(hidden)]
+    pub fn set_streams(&mut self, streams: &[StreamObject]) {
+        let mut wanted = BTreeMap::<u32, Vec<&StreamObject>>::new();
+        streams
+            .iter()
+            .for_each(|stream| wanted.entry(self.tenants.slot(&stream.tenant)).or_default().push(stream));
+        for slot in 0..self.tenants.len() as u32 {
+            let (objects, tenant) = (wanted.remove(&slot).unwrap_or_default(), self.tenants.get_mut(slot));
+            let former = std::mem::take(&mut tenant.streams);
+            for object in objects {
+                let mark = tenant.trimmed.max(object.start_position().get(Partition(0)).0);
+                let known = former.iter().find(|stream| *stream.id == *object.id).cloned();
+                let stream = known
+                    .unwrap_or_else(|| Stream::new(&object.id, &object.filter, mark, tenant.floors.len()));
+                tenant.streams.push(Stream {
+                    keep_ms: object.keep_ms,
+                    max_bytes: object.max_bytes,
+                    ..stream
+                });
+            }
+            if !tenant.streams.iter().map(|stream| &stream.id).eq(former.iter().map(|stream| &stream.id)) {
+                self.tenants.assign_streams(slot);
+                self.needs_sweep = true;
+            }
+        }
+    }
+
+    /// Sets a shard's low-water mark for the stream with this filter.
+    pub(crate) fn set_stream_floor(&mut self, slot: u32, filter: &str, shard: usize, seq: u64) {
+        let stream = self.tenants.get_mut(slot).streams.iter_mut().find(|stream| *stream.filter == *filter);
+        if let Some(floor) = stream.and_then(|stream| stream.floors.get_mut(shard)) {
+            *floor = Floor::Above(seq);
+        }
+    }
+
+    /// What is stored of each stream, by ID.
+    #[doc(hidden)]
+    pub fn history_use(&self) -> BTreeMap<String, HistoryUse> {
+        let streams = self.tenants.iter().flat_map(|tenant| &tenant.streams);
+        streams
+            .map(|s| (s.id.to_string(), HistoryUse { messages: s.count, bytes: s.bytes, evicted: s.evicted }))
+            .collect()
+    }
+
+    /// A sequence up to which every message was received before `time`.
+    pub(crate) fn seq_before(&self, time: Wall) -> u64 {
+        let time = Wall(time.0.saturating_sub(CLOCK_MARGIN_MS));
+        // The samples thin out with age, but each segment keeps its time.
+        let earlier = self.segments.values().take_while(|segment| segment.sealed && segment.wall <= time);
+        self.seq_at(time).max(earlier.last().map_or(0, |segment| segment.next.saturating_sub(1)))
+    }
+
+    /// The trim marks that a checkpoint stores. A stream has two rows: its mark, and under an empty filter its `evicted`.
+    pub(crate) fn marks(&self) -> Vec<(Box<str>, u64)> {
+        let mut rows = Vec::new();
+        for tenant in self.tenants.iter() {
+            rows.push((tenant.name.clone(), tenant.trimmed));
+            for Stream { id, filter, mark, evicted, .. } in &tenant.streams {
+                let name = |filter: &str| format!("{}{SEPARATOR}{id}{SEPARATOR}{filter}", tenant.name).into();
+                rows.extend([(name(""), evicted.0), (name(filter), *mark)]);
+            }
+        }
+        rows
+    }
+
+    /// The inverse of [`Index::marks`], for an empty index.
+    pub(crate) fn restore_marks(&mut self, rows: &[(Box<str>, u64)]) {
+        let values = BTreeMap::from_iter(rows.iter().map(|(name, value)| (&**name, *value)));
+        for (name, value) in rows {
+            let mut parts = name.splitn(3, SEPARATOR);
+            let slot = self.tenants.slot(parts.next().unwrap_or_default());
+            let tenant = self.tenants.get_mut(slot);
+            match parts.next().zip(parts.next()) {
+                None => tenant.trimmed = *value,
+                Some((_, "")) => {}
+                Some((id, filter)) => {
+                    let evicted = Wall(values.get(&name[..name.len() - filter.len()]).copied().unwrap_or(0));
+                    tenant
+                        .streams
+                        .push(Stream { evicted, ..Stream::new(id, filter, *value, tenant.floors.len()) });
+                }
+            }
+        }
+    }
+}

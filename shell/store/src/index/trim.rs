@@ -1,0 +1,182 @@
+//! Trims the log: removes messages that no session needs, or that exceed a limit, from the index. The work is done in
+//! small steps, so that the lock is held only briefly.
+//!
+//! Each tenant has a *trim mark*, the sequence up to which its messages count as deleted. `raise_marks` advances it as
+//! far as the shards' low-water marks (`floors`) and the minimum retention allow, or further to enforce an age or size
+//! limit. `sweep` then removes the messages up to the marks.
+
+use super::Index;
+use super::tenants::Floor;
+use mast_core::time::Wall;
+use std::time::Duration;
+
+/// New history can be evicted only after the shards' next low-water marks, which they report every 5 s.
+const FLOOR_WAIT_MS: u64 = 12_000;
+
+/// The retention rules of the log.
+#[derive(Clone, Debug)]
+pub struct TrimRules {
+    /// Messages stay at least this long.
+    pub min_retention: Duration,
+    /// `min_retention` applies only while the journal is smaller than this.
+    pub retention_bytes: u64,
+    /// Messages older than this are deleted, even if a session still needs them.
+    pub max_age: Duration,
+    /// The default limit on a tenant's logged bytes. Beyond it, the oldest messages are deleted.
+    pub tenant_bytes: u64,
+}
+
+/// The time `age` before `now`; `None` if that is before the Unix epoch.
+fn before(now: Wall, age: Duration) -> Option<Wall> {
+    now.0.checked_sub(age.as_millis() as u64).map(Wall)
+}
+
+impl super::tenants::Tenant {
+    /// The size above which its oldest messages are deleted.
+    pub(crate) fn enforced_limit(&self, rules: &TrimRules) -> u64 {
+        self.limit.filter(|limit| !limit.observe).map_or(rules.tenant_bytes, |limit| limit.value)
+    }
+
+    /// Whether only deleting backlog can bring it below its limit.
+    fn is_history_spent(&self, now: Wall) -> bool {
+        self.streams.iter().all(|stream| stream.bytes == 0)
+            || self.history_stuck.is_some_and(|since| now.millis_since(since) >= FLOOR_WAIT_MS)
+    }
+
+    /// Updates the counters of how often the tenant exceeded its own limit.
+    fn count_limit(&mut self) {
+        let Some(limit) = self.limit else { return };
+        let over = self.bytes > limit.value;
+        if limit.observe {
+            // An observed limit deletes nothing, so count only the moment at which it is crossed.
+            self.hits.1 += u64::from(over && !self.over);
+        } else {
+            self.hits.0 += u64::from(over);
+        }
+        self.over = over;
+    }
+}
+
+impl Index {
+    /// The sequence up to which the log of the tenant in `slot` may be trimmed now. `hurry` ignores the minimum
+    /// retention.
+    #[must_use]
+    pub fn trim_target(&self, slot: u32, rules: &TrimRules, now: Wall, head: u64, hurry: bool) -> u64 {
+        let tenant = self.tenants.get(slot);
+        if tenant.ended {
+            return head;
+        }
+        let mut unneeded_upto = head;
+        for floor in &tenant.floors {
+            match floor {
+                Floor::Unknown => unneeded_upto = 0,
+                Floor::Nothing => {}
+                Floor::Above(seq) => unneeded_upto = unneeded_upto.min(*seq),
+            }
+        }
+        if !hurry {
+            unneeded_upto = unneeded_upto.min(self.older_than(now, rules.min_retention));
+        }
+        let mut target = unneeded_upto.max(self.older_than(now, rules.max_age)).max(tenant.trimmed);
+        let enforced = tenant.enforced_limit(rules);
+        if tenant.bytes > enforced && tenant.is_history_spent(now) {
+            target = target.max(self.over_limit(slot, enforced));
+        }
+        target.min(head)
+    }
+
+    /// The last sequence that is known to be older than `age`.
+    fn older_than(&self, now: Wall, age: Duration) -> u64 {
+        before(now, age).map_or(0, |wall| self.seq_at(wall))
+    }
+
+    /// The sequence up to which a tenant's log must be trimmed to be 5% below `limit`.
+    fn over_limit(&self, slot: u32, limit: u64) -> u64 {
+        let tenant = self.tenants.get(slot);
+        let mut excess = tenant.bytes - (limit - limit / 20);
+        let mut at = tenant.trimmed;
+        let mut budget = u32::MAX;
+        while let Ok(Some((seq, place))) = self.blocks.next(at, u64::MAX, &mut budget) {
+            at = seq;
+            let owner = if place.spilled {
+                tenant.spilled.binary_search(&seq).ok().map(|_| slot)
+            } else {
+                self.tenants.topic_at(place.topic).map(|t| t.tenant)
+            };
+            if owner == Some(slot) {
+                excess = excess.saturating_sub(u64::from(place.size));
+                if excess == 0 {
+                    break;
+                }
+            }
+        }
+        at
+    }
+
+    /// Advances every tenant's trim mark. Returns true if there may be messages to sweep.
+    pub fn raise_marks(&mut self, rules: &TrimRules, now: Wall, head: u64, hurry: bool) -> bool {
+        let mut rose = false;
+        for slot in 0..self.tenants.len() as u32 {
+            let target = self.trim_target(slot, rules, now, head, hurry);
+            let tenant = self.tenants.get_mut(slot);
+            tenant.count_limit();
+            if target > tenant.trimmed {
+                tenant.trimmed = target;
+                rose |= tenant.count > 0;
+            }
+        }
+        rose
+    }
+
+    /// Removes the messages up to the trim marks, starting at topic number `from`, for about `budget` steps. Returns
+    /// the topic to resume at, or `None` when done.
+    pub fn sweep(&mut self, from: u32, budget: u32) -> Option<u32> {
+        let mut left = budget;
+        let mut ix = from;
+        while ix < self.tenants.topic_slots() {
+            let Some(topic) = self.tenants.topic_at(ix) else { break };
+            let tenant = topic.tenant;
+            let floor = self.tenants.mark_of(topic);
+            let mut popped = false;
+            while let Some(seq) = self.tenants.pop(ix, floor) {
+                self.forget(tenant, seq);
+                popped = true;
+                left = left.saturating_sub(1);
+                if left == 0 {
+                    return Some(ix);
+                }
+            }
+            if popped {
+                self.tenants.release_if_empty(ix);
+            }
+            left = left.saturating_sub(1);
+            ix += 1;
+            if left == 0 {
+                return Some(ix);
+            }
+        }
+        self.sweep_spills();
+        None
+    }
+
+    /// Removes the spilled messages up to the trim marks. This needs no budget, because only slow sessions spill.
+    fn sweep_spills(&mut self) {
+        for slot in 0..self.tenants.len() as u32 {
+            let floor = self.tenants.trimmed(slot);
+            let tenant = self.tenants.get_mut(slot);
+            let cut = tenant.spilled.partition_point(|&s| s <= floor);
+            if cut == 0 {
+                continue;
+            }
+            let gone: Vec<u64> = tenant.spilled.drain(..cut).collect();
+            tenant.spills.retain(|_, list| {
+                let cut = list.partition_point(|&s| s <= floor);
+                list.drain(..cut);
+                !list.is_empty()
+            });
+            for seq in gone {
+                self.forget(slot, seq);
+            }
+        }
+    }
+}
