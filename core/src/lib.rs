@@ -27,8 +27,9 @@ pub mod declared;
 pub mod history;
 pub mod identity;
 pub mod ids;
-pub mod intake;
 pub mod message;
+#[doc(hidden)]
+pub mod options;
 pub mod origin;
 pub mod planted;
 pub mod quota;
@@ -58,6 +59,7 @@ mod rate;
 mod raw;
 mod recent_events;
 mod redaction;
+mod released;
 mod report;
 mod retained;
 mod route_cache;
@@ -67,3 +69,5 @@ mod tenant_state;
 
 #[doc(hidden)]
 pub use session::{import, retained_summary, transfer};
+
+pub use released::intake;

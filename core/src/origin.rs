@@ -33,7 +33,7 @@ pub struct Origin<'a> {
     /// Counts a connection's messages from a random start. With the publisher's session, it identifies the message
     /// wherever it is stored.
     pub serial: u64,
-    /// The message has QoS 0, and a [filter](crate::intake::Intake) asked for it to be stored.
+    /// The message has QoS 0, and a [filter](crate::options::ShardOptions) asked for it to be stored.
     pub is_stored_qos0: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Deliberate bugs that test the simulator: with one of them enabled, it must report a failure (docs/simulation.md). In the names
 //! here, to *plant* or *inject* a bug is to enable it, and a `fault` argument is such a bug.
 //!
-//! [`Planted`] lists twelve mistakes that brokers have made; they are compiled out without the feature `planted`. `ClusterBug`
-//! lists mistakes in how a cluster uses its store.
+//! [`Planted`] lists twelve mistakes that brokers have made, and `ClusterBug` mistakes in how a cluster uses its store. Only
+//! debug builds and builds with the feature `planted` contain them.
 
 /// A bug that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl Planted {
     ];
 }
 
-#[cfg(feature = "planted")]
+#[cfg(any(debug_assertions, feature = "planted"))]
 impl core::str::FromStr for Planted {
     type Err = alloc::string::String;
 
@@ -63,23 +63,23 @@ impl core::str::FromStr for Planted {
     }
 }
 
-#[cfg(feature = "planted")]
+#[cfg(any(debug_assertions, feature = "planted"))]
 static ON: core::sync::atomic::AtomicU8 = core::sync::atomic::AtomicU8::new(0);
 
 /// Enables one bug for the whole process. Call it before any shard runs.
-#[cfg(feature = "planted")]
+#[cfg(any(debug_assertions, feature = "planted"))]
 pub fn plant(fault: Option<Planted>) {
     ON.store(fault.map_or(0, |f| f as u8), core::sync::atomic::Ordering::Relaxed);
 }
 
 /// Whether this bug is enabled.
-#[cfg(feature = "planted")]
+#[cfg(any(debug_assertions, feature = "planted"))]
 pub(crate) fn is_planted(fault: Planted) -> bool {
     ON.load(core::sync::atomic::Ordering::Relaxed) == fault as u8
 }
 
-/// Always false without the feature `planted`.
-#[cfg(not(feature = "planted"))]
+/// Always false in a build without the bugs.
+#[cfg(not(any(debug_assertions, feature = "planted")))]
 #[inline(always)]
 pub(crate) const fn is_planted(_: Planted) -> bool {
     false

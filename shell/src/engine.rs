@@ -209,8 +209,8 @@ impl AllInOne {
         let recorders = open_recordings(&config, &recordings, shards)?;
         // Once the shards run, the store trims and groups deliver.
         client.set_streams(&declared::all_streams(&records));
-        let intake = Arc::new(mast_admin::intake::initial(&config, &registry, &records));
-        mailboxes.iter().for_each(|mailbox| mailbox.set_intake(Arc::clone(&intake)));
+        let shard_options = Arc::new(mast_admin::shard_options::initial(&config, &registry, &records));
+        mailboxes.iter().for_each(|mailbox| mailbox.set_shard_options(Arc::clone(&shard_options)));
         let handles =
             start_shards(&config, platform, &common, &registry, &auth, (&client, restored), recorders)?;
         let open_files = process::open_file_limit().unwrap_or(1024);

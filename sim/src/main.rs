@@ -76,7 +76,7 @@ struct Options {
     #[arg(long)]
     all_marks: bool,
     /// Inject one of the bugs in core/src/planted.rs.
-    #[cfg(feature = "planted")]
+    #[cfg(any(debug_assertions, feature = "planted"))]
     #[arg(long, value_name = "NAME")]
     plant: Option<mast_core::planted::Planted>,
 }
@@ -98,12 +98,12 @@ fn print_failure(options: &Options, name: &str, failure: &Failure) {
 }
 
 /// The arguments that reproduce an injected bug: those for cargo, and those for this program.
-#[cfg(feature = "planted")]
+#[cfg(any(debug_assertions, feature = "planted"))]
 fn planted_args(options: &Options) -> (&'static str, String) {
     options.plant.map(|fault| ("--features planted ", format!(" --plant {fault:?}"))).unwrap_or_default()
 }
 
-#[cfg(not(feature = "planted"))]
+#[cfg(not(any(debug_assertions, feature = "planted")))]
 fn planted_args(_: &Options) -> (&'static str, String) {
     ("", String::new())
 }
@@ -287,7 +287,7 @@ fn run_seed(options: &Options, seed: u64, totals: &mut Totals) {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    #[cfg(feature = "planted")]
+    #[cfg(any(debug_assertions, feature = "planted"))]
     mast_core::planted::plant(options.plant);
     if options.inject.is_some_and(|bug| !bug.inject()) {
         eprintln!("--inject needs a debug build or the feature `planted`");

@@ -1,7 +1,7 @@
 //! Gives [origins](crate::origin) to the subscribers that ask for them.
 
 use crate::codec::{Connect, Place, Property, Props, PropsBuf};
-use crate::intake::Intake;
+use crate::options::ShardOptions;
 use crate::origin::{self, Origin};
 use alloc::string::ToString;
 
@@ -17,9 +17,9 @@ pub(crate) struct ConnOrigin {
 crate::field::fields! { ConnOrigin { is_wanted, hides_username } }
 
 impl ConnOrigin {
-    pub fn of(connect: &Connect<'_>, intake: &Intake) -> ConnOrigin {
+    pub fn of(connect: &Connect<'_>, options: &ShardOptions) -> ConnOrigin {
         let is_wanted = connect.props.user_properties().any(|property| property == (PROPERTY, "true"));
-        ConnOrigin { is_wanted, hides_username: is_wanted && intake.hides_usernames() }
+        ConnOrigin { is_wanted, hides_username: is_wanted && options.hides_usernames() }
     }
 
     /// Whether the client receives origins as User Properties.

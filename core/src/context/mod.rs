@@ -18,8 +18,8 @@ use crate::context::meter::Meter;
 use crate::effect::{Effect, LogEvent};
 use crate::field::{Added, put_skipped, take_default};
 use crate::ids::{ConnId, NodeId, SessionId, ShardIx, TenantId};
-use crate::intake::Intake;
 use crate::invariant::DebugExpect;
+use crate::options::ShardOptions;
 use crate::origin::{Origin, PropsScratch};
 use crate::peer::PeerMsg;
 use crate::peer::batch::{BATCHED_MAX, RouteBatch};
@@ -90,7 +90,7 @@ pub(crate) struct Context {
     pub restoring_shards: BTreeSet<ShardIx>,
     pub draining: bool,
     pub restrictions: Added<Restrictions>,
-    pub intake: Added<Intake, 3>,
+    pub options: Added<ShardOptions, 3>,
     /// How often [`Context::first_serial`] was called.
     serials: Added<u64, 4>,
     /// Set while declared groups shorten the lease: the configured period in ms, and when the next renewal is due.
@@ -121,7 +121,7 @@ pub(crate) struct Context {
 crate::field::fields! {
     Context {
         me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, meter, membership, links, demand,
-        restoring, restoring_shards, restrictions, intake, serials, short_lease, drain_ends, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
+        restoring, restoring_shards, restrictions, options, serials, short_lease, drain_ends, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
         activity(put_skipped, take_default), effects(put_skipped, take_default), lists(put_skipped, take_default), props(put_skipped, take_default)
     }
 }
@@ -163,7 +163,7 @@ impl Context {
             restoring_shards: (0..config.shards).map(ShardIx).filter(|s| *s != config.shard).collect(),
             draining: false,
             restrictions: Added::default(),
-            intake: Added::default(),
+            options: Added::default(),
             activity: Recorder::default(),
             short_lease: Added::default(),
             drain_ends: Added::default(),
@@ -206,7 +206,7 @@ impl Context {
     /// The encoded origin of a message that the broker publishes for a client now. Empty if messages get none.
     pub(crate) fn origin_on_behalf_of(&mut self, client_id: &str, username: Option<&str>) -> Vec<u8> {
         let mut encoded = Vec::new();
-        if self.intake.adds_origin() {
+        if self.options.adds_origin() {
             let serial = self.first_serial();
             Origin { serial, ..Origin::new(self.clients.now.wall, client_id, username) }.encode(&mut encoded);
         }

@@ -245,7 +245,7 @@ impl Groups {
             start,
             managed: Default::default(),
         };
-        group.follow(&cx.intake, cx.hash_seed);
+        group.follow(&cx.options, cx.hash_seed);
         if group.managed.is_some() {
             managed::arm_check(cx);
         }

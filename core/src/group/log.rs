@@ -52,7 +52,7 @@ impl Group {
     pub(super) fn next_page(&self, cx: &Context) -> Read {
         let reader = self.reader(&cx.clients);
         match self.managed.as_ref().map(|managed| managed.since) {
-            Some(since) if since.is_some() || cx.intake.is_in_stream(self.tenant, &self.filter) => {
+            Some(since) if since.is_some() || cx.options.is_in_stream(self.tenant, &self.filter) => {
                 reader.history(since, false)
             }
             _ => reader.page(),

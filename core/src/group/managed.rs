@@ -8,8 +8,8 @@ use crate::group::order::{Keys, Next};
 use crate::group::{Group, Groups};
 use crate::history::{self, Replay};
 use crate::ids::SessionUid;
-use crate::intake::Intake;
 use crate::message::{Message, QoS};
+use crate::options::ShardOptions;
 use crate::peer::{MemberRef, PeerMsg};
 use crate::pending::timer::Timer;
 use crate::session::feed::Queued;
@@ -118,9 +118,9 @@ impl Group {
     }
 
     /// Adopts the current declaration of this group, or its absence.
-    pub(super) fn follow(&mut self, intake: &Intake, seed: u64) {
+    pub(super) fn follow(&mut self, options: &ShardOptions, seed: u64) {
         let since = Replay::of_group(&self.name).map(|replay| replay.since);
-        let declared = intake.declared(self.tenant).and_then(|declared| declared.groups.get(&self.name));
+        let declared = options.declared(self.tenant).and_then(|declared| declared.groups.get(&self.name));
         let policy = match since {
             Some(_) => Some(GroupPolicy { single_active: true, ..GroupPolicy::new(&self.filter) }),
             None => declared.filter(|policy| policy.filter == self.filter).cloned(),
@@ -206,9 +206,9 @@ impl Groups {
 
     /// Applies changed declarations.
     pub(crate) fn follow_declarations(&mut self, cx: &mut Context) {
-        for id in self.ids(|group| group.managed.is_some() || cx.intake.declared(group.tenant).is_some()) {
+        for id in self.ids(|group| group.managed.is_some() || cx.options.declared(group.tenant).is_some()) {
             let Some(group) = self.live(id) else { continue };
-            group.follow(&cx.intake, cx.hash_seed);
+            group.follow(&cx.options, cx.hash_seed);
             arm_check(cx);
             self.assign(cx, id);
         }

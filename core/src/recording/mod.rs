@@ -19,13 +19,12 @@ use crate::conn::outbuf::OutBuf;
 use crate::context::ShardConfig;
 use crate::field::{Field, Sink, Source, variants};
 use crate::ids::ConnId;
-use crate::intake::Intake;
 use crate::recording::checksum::OutputChecksum;
 use crate::recording::steps::{kind, kind_of, put_input, put_kind};
 use crate::redaction::parser::{Stream, Streams};
 use crate::shard::Shard;
+use crate::shard::event::Event;
 use crate::shard::input::{Input, Outbox, Step};
-use crate::tenant::memory::Restrictions;
 use crate::time::Now;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -172,10 +171,23 @@ impl Recorder {
         self.out.bytes.extend_from_slice(&sum.to_le_bytes());
     }
 
-    fn unread(&mut self, now: Now, conn: ConnId, unread: bool) {
-        self.step(kind::UNREAD, now);
-        conn.put(&mut self.out);
-        unread.put(&mut self.out);
+    fn event(&mut self, now: Now, event: &Event<'_>) {
+        match event {
+            Event::Input(input) => self.input(now, input),
+            Event::Options(options) => {
+                self.step(kind::OPTIONS, now);
+                options.put(&mut self.out);
+            }
+            Event::Restrict(restrictions) => {
+                self.step(kind::RESTRICT, now);
+                restrictions.put(&mut self.out);
+            }
+            Event::Unread { conn, unread } => {
+                self.step(kind::UNREAD, now);
+                conn.put(&mut self.out);
+                unread.put(&mut self.out);
+            }
+        }
     }
 }
 
@@ -192,6 +204,15 @@ impl Recorded {
     pub fn new(config: ShardConfig, now: Now, payloads: Option<Payloads>) -> Recorded {
         let recorder = payloads.map(|payloads| Box::new(Recorder::new(&config, now, payloads)));
         Recorded { shard: Shard::new(config, now), recorder }
+    }
+
+    /// See [`Shard::apply`].
+    #[doc(hidden)]
+    pub fn apply(&mut self, now: Now, event: Event<'_>) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.event(now, &event);
+        }
+        self.shard.apply(now, event);
     }
 
     /// See [`Shard::handle`].
@@ -230,32 +251,6 @@ impl Recorded {
             recorder.wrote(now, conn, self.shard.output(conn).map(|out| &*out), n);
         }
         self.shard.wrote(now, conn, n);
-    }
-
-    /// See [`Shard::set_unread`].
-    pub fn set_unread(&mut self, now: Now, conn: ConnId, unread: bool) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.unread(now, conn, unread);
-        }
-        self.shard.set_unread(now, conn, unread);
-    }
-
-    /// See [`Shard::set_intake`].
-    pub fn set_intake(&mut self, now: Now, intake: Intake) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.step(kind::INTAKE, now);
-            intake.put(&mut recorder.out);
-        }
-        self.shard.set_intake(intake);
-    }
-
-    /// See [`Shard::restrict`].
-    pub fn restrict(&mut self, now: Now, restrictions: Restrictions) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.step(kind::RESTRICT, now);
-            restrictions.put(&mut recorder.out);
-        }
-        self.shard.restrict(restrictions);
     }
 
     /// See [`Shard::output`].

@@ -8,8 +8,9 @@ use crate::field::{Field, Source};
 use crate::ids::ConnId;
 use crate::recording::End;
 use crate::recording::checksum::OutputChecksum;
-use crate::recording::steps::{kind, take_conn, take_input, take_kind};
+use crate::recording::steps::{kind, take_conn, take_event, take_kind};
 use crate::shard::Shard;
+use crate::shard::event::Event;
 use crate::shard::input::{Input, Outbox};
 use crate::time::{Mono, Now};
 use alloc::vec::Vec;
@@ -191,13 +192,6 @@ impl Player {
                 self.shard.wrote(now, conn, n);
                 self.compare(sum == recorded_sum);
             }
-            kind::UNREAD => {
-                let (conn, unread) = (take_conn(&mut from)?, Field::take(&mut from)?);
-                see(now, Seen::Unread { conn, unread });
-                self.shard.set_unread(now, conn, unread);
-            }
-            kind::INTAKE => self.shard.set_intake(Field::take(&mut from)?),
-            kind::RESTRICT => self.shard.restrict(Field::take(&mut from)?),
             kind::END => {
                 let (why, steps) = <(End, u64)>::take(&mut from)?;
                 let sum = u64::take(&mut from)?;
@@ -207,10 +201,16 @@ impl Player {
             }
             _ => {
                 let mut block = core::mem::take(&mut self.block);
-                let input = take_input(kind, &mut from, &mut block)?;
-                see(now, Seen::Input(&input));
-                self.checksum.observe_input(&input);
-                self.shard.handle(now, input);
+                let event = take_event(kind, &mut from, &mut block)?;
+                match &event {
+                    Event::Input(input) => {
+                        see(now, Seen::Input(input));
+                        self.checksum.observe_input(input);
+                    }
+                    &Event::Unread { conn, unread } => see(now, Seen::Unread { conn, unread }),
+                    Event::Options(_) | Event::Restrict(_) => {}
+                }
+                self.shard.apply(now, event);
                 self.block = block;
             }
         }

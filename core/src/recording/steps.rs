@@ -6,6 +6,7 @@ use crate::field::{BLANK, Field, Sink, Source};
 use crate::ids::ConnId;
 use crate::redaction::parser::Stream;
 use crate::redaction::{put_stream, take_stream};
+use crate::shard::event::Event;
 use crate::shard::input::Input;
 use crate::time::{Mono, Now, Wall};
 use alloc::boxed::Box;
@@ -25,7 +26,7 @@ pub(super) mod kind {
     pub const SNAPSHOT: u8 = 6;
     /// A poll that left the pending work for later.
     pub const POLL_EFFECTS: u8 = 7;
-    pub const INTAKE: u8 = 14;
+    pub const OPTIONS: u8 = 14;
     pub const RESTRICT: u8 = 15;
     pub const ADMIT: u8 = 16;
     pub const RECEIVED: u8 = 17;
@@ -145,8 +146,17 @@ pub(super) fn put_input(input: &Input<'_>, stream: Option<&mut Stream>, out: &mu
     }
 }
 
-/// Reads an input of this kind; received bytes are put into `block`.
-pub(super) fn take_input<'b>(kind: u8, from: &mut Source<'_>, block: &'b mut Vec<u8>) -> Option<Input<'b>> {
+/// Reads an event of this kind; received bytes are put into `block`.
+pub(super) fn take_event<'b>(kind: u8, from: &mut Source<'_>, block: &'b mut Vec<u8>) -> Option<Event<'b>> {
+    Some(match kind {
+        kind::OPTIONS => Event::Options(Field::take(from)?),
+        kind::RESTRICT => Event::Restrict(Field::take(from)?),
+        kind::UNREAD => Event::Unread { conn: take_conn(from)?, unread: Field::take(from)? },
+        _ => Event::Input(take_input(kind, from, block)?),
+    })
+}
+
+fn take_input<'b>(kind: u8, from: &mut Source<'_>, block: &'b mut Vec<u8>) -> Option<Input<'b>> {
     Some(match kind {
         kind::ADMIT => {
             Input::Admit { conn: take_conn(from)?, admission: Box::new(take_admission(from, block)?) }

@@ -3,6 +3,8 @@
 //! Driver contract: one [`Shard::handle`], then [`Shard::poll`] until [`Step::Idle`], executing the
 //! effects and writing the dirty sockets in between; then wait for the wake-up time or an input.
 
+#[doc(hidden)]
+pub mod event;
 pub mod input;
 
 mod admin;
@@ -46,7 +48,6 @@ use crate::field::Added;
 use crate::field::{put_skipped, take_default};
 use crate::group::Groups;
 use crate::ids::ConnId;
-use crate::intake::Intake;
 use crate::pending::timer::Timer;
 use crate::persistence::Persistence;
 use crate::quota::Quotas;
@@ -57,6 +58,7 @@ use crate::session::deadlines::Deadlines;
 use crate::settings::Settings;
 use crate::shard::cluster::Cluster;
 use crate::shard::cluster::claims::ClaimSweep;
+use crate::shard::event::Event;
 use crate::shard::fence::Commits;
 use crate::shard::input::{Input, Outbox, Step};
 use crate::shard::parts::Parts;
@@ -64,7 +66,6 @@ use crate::shard::restore::Restoring;
 use crate::shard::schedule::{FanoutLoad, Kind, Schedule};
 use crate::shard::suback::PendingSubAck;
 use crate::slab::Slab;
-use crate::tenant::memory::Restrictions;
 use crate::time::{Mono, Now};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -167,6 +168,26 @@ impl Shard {
             && let Some(membership) = &mut self.cx.membership
         {
             membership.resume(now.mono);
+        }
+    }
+
+    /// Processes one event. [`Shard::poll`] returns the resulting effects.
+    #[doc(hidden)]
+    pub fn apply(&mut self, now: Now, event: Event<'_>) {
+        match event {
+            Event::Input(input) => self.handle(now, input),
+            Event::Options(options) => {
+                let former = core::mem::replace(&mut *self.cx.options, options);
+                self.follow_presence(&former);
+                self.adapt_lease();
+                self.groups.follow_declarations(&mut self.cx);
+            }
+            Event::Restrict(restrictions) => *self.cx.restrictions = restrictions,
+            Event::Unread { conn, unread } => {
+                if let Some(conn) = self.cx.clients.conn(conn) {
+                    conn.set_unread(unread, now.mono);
+                }
+            }
         }
     }
 
@@ -401,31 +422,10 @@ impl Shard {
             && !self.groups.is_handing_over(&self.cx)
     }
 
-    /// Reports that the driver has stopped or resumed reading a connection. Keep alive is suspended
-    /// meanwhile.
-    pub fn set_unread(&mut self, now: Now, id: ConnId, unread: bool) {
-        let Some(conn) = self.cx.clients.conn(id) else { return };
-        conn.set_unread(unread, now.mono);
-    }
-
-    /// Replaces the settings for messages that are accepted from now on, and the declared groups and streams. Poll
-    /// afterwards.
-    pub fn set_intake(&mut self, intake: Intake) {
-        let former = core::mem::replace(&mut *self.cx.intake, intake);
-        self.follow_presence(&former);
-        self.adapt_lease();
-        self.groups.follow_declarations(&mut self.cx);
-    }
-
     /// What clients have done. It is collected only on request, and has no influence on any output.
     #[doc(hidden)]
     pub const fn activity(&mut self) -> &mut crate::activity::Recorder {
         &mut self.cx.activity
-    }
-
-    /// Replaces the restrictions of the tenants that hold too much memory.
-    pub fn restrict(&mut self, restrictions: Restrictions) {
-        *self.cx.restrictions = restrictions;
     }
 
     /// Whether a connection has published, so that reading it may increase memory use.

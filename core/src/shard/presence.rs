@@ -10,8 +10,8 @@ use crate::conn::disconnected::Disconnected;
 use crate::context::Context;
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{SessionId, TenantId};
-use crate::intake::Intake;
 use crate::message::QoS;
+use crate::options::ShardOptions;
 use crate::pending::ops::Op;
 use crate::persistence;
 use crate::planted::ClusterBug;
@@ -33,7 +33,7 @@ const OFFLINE_EXPIRY_SECS: u64 = 30 * 24 * 3600;
 
 /// Whether a client gets presence messages.
 pub(super) fn is_shown(cx: &Context, tenant: TenantId, client_id: &str) -> bool {
-    cx.intake.shows_presence(tenant)
+    cx.options.shows_presence(tenant)
         && !client_id.starts_with(CONNECTOR_PREFIX)
         && !presence::is_generated(client_id)
 }
@@ -50,17 +50,17 @@ pub(super) fn mark_if_connected(
 }
 
 /// Denies a client's publish to a presence topic.
-pub(super) fn protect(intake: &Intake, tenant: TenantId, topic: &str) -> Option<Verdict> {
-    (topic.starts_with(presence::PREFIX) && intake.shows_presence(tenant)).then_some(Verdict::RESERVED)
+pub(super) fn protect(options: &ShardOptions, tenant: TenantId, topic: &str) -> Option<Verdict> {
+    (topic.starts_with(presence::PREFIX) && options.shows_presence(tenant)).then_some(Verdict::RESERVED)
 }
 
 impl Shard {
     /// Updates the messages of the connected clients whose tenants have turned presence on or off.
-    pub(super) fn follow_presence(&mut self, former: &Intake) {
-        if self.cx.intake.has_same_presence(former) {
+    pub(super) fn follow_presence(&mut self, former: &ShardOptions) {
+        if self.cx.options.has_same_presence(former) {
             return;
         }
-        let is_changed = |tenant| self.cx.intake.shows_presence(tenant) != former.shows_presence(tenant);
+        let is_changed = |tenant| self.cx.options.shows_presence(tenant) != former.shows_presence(tenant);
         let sessions = self.cx.clients.sessions.iter();
         let connected =
             sessions.filter(|(_, _, session)| session.conn().is_some() && is_changed(session.tenant()));
@@ -148,7 +148,7 @@ impl Shard {
                 (session.away().map_or(now, |away| away.since), reason)
             }
         };
-        let payload = match self.cx.intake.shows_presence(session.tenant()) {
+        let payload = match self.cx.options.shows_presence(session.tenant()) {
             true => format!(r#"{{"online":{is_online},"since":{},"reason":"{reason}"}}"#, since.0),
             false => String::new(),
         };

@@ -185,7 +185,7 @@ impl Shard {
                 !((topic.starts_with("$SYS/broker/connection/") || topic.starts_with(RESERVED_PREFIX))
                     && session.client_id().starts_with(CONNECTOR_PREFIX))
             });
-            let reserved = reserved.or(super::presence::protect(&self.cx.intake, mount.tenant(), topic));
+            let reserved = reserved.or(super::presence::protect(&self.cx.options, mount.tenant(), topic));
             let (denied, per_publish) = match (reserved, session.permissions()) {
                 (None, Some(permissions)) => {
                     let verdict = permissions.check(&request);
@@ -248,9 +248,9 @@ impl Shard {
             return Ok(());
         }
         let mut scratch = self.cx.props.take().unwrap_or_default();
-        let props = if self.cx.intake.adds_origin() {
+        let props = if self.cx.options.adds_origin() {
             let is_stored_qos0 =
-                publish.qos == QoS::AtMostOnce && self.cx.intake.stores_qos0(mount.tenant(), topic);
+                publish.qos == QoS::AtMostOnce && self.cx.options.stores_qos0(mount.tenant(), topic);
             let serial = self.publisher_cache.get_or_insert_default().next_serial(|| self.cx.first_serial());
             let Some(session) = self.cx.clients.live_session(session_id) else { return Ok(()) };
             let origin = Origin::new(wall, session.client_id(), session.principal());
@@ -578,7 +578,7 @@ impl Shard {
     fn may_log(&self, topic: TenantTopic<'_>, qos: QoS) -> bool {
         qos > QoS::AtMostOnce
             || self.cx.clients.settings.keep_qos0
-            || self.cx.intake.stores_qos0(topic.tenant(), topic.local())
+            || self.cx.options.stores_qos0(topic.tenant(), topic.local())
     }
 
     /// Whether a persistent session or a durable group on any shard may need this topic logged.
@@ -588,7 +588,7 @@ impl Shard {
             // The subscriptions on other nodes are unknown.
             return true;
         }
-        if self.cx.intake.is_in_stream(crate::ids::TenantId(tenant as u32), topic) {
+        if self.cx.options.is_in_stream(crate::ids::TenantId(tenant as u32), topic) {
             return true;
         }
         if !self.cx.restoring_shards.is_empty() || self.groups.is_rejoining() {

@@ -32,7 +32,7 @@ pub(super) enum Resolved {
 impl Shard {
     /// Splits `$since/START/FILTER`. In a tenant without a stream, that is an ordinary filter.
     pub(super) fn split_since<'a>(&self, tenant: TenantId, raw: &'a str) -> Option<Request<'a>> {
-        self.cx.intake.declared(tenant).filter(|declared| !declared.streams.is_empty())?;
+        self.cx.options.declared(tenant).filter(|declared| !declared.streams.is_empty())?;
         Request::from_filter(raw)
     }
 
@@ -68,7 +68,7 @@ impl Shard {
         let (tenant, owner) = (session.tenant(), session.uid());
         let property = property.filter(|_| !session.subscriptions().contains_key(raw));
         let request = self.split_since(tenant, raw).or_else(|| Some(Request::from_property(property?, raw)));
-        let declared = self.cx.intake.declared(tenant).filter(|declared| !declared.streams.is_empty());
+        let declared = self.cx.options.declared(tenant).filter(|declared| !declared.streams.is_empty());
         let Some((declared, request)) = declared.zip(request) else { return Resolved::Ordinary };
         let (text, filter) = (request.start, &*request.filter);
         let now = self.cx.clients.now.wall;
@@ -122,7 +122,7 @@ impl Shard {
         }
         let head = &self.cx.clients.head;
         let mut floors = BTreeMap::<TenantId, Vec<(&str, Position)>>::new();
-        for (tenant, stream) in self.cx.intake.streams() {
+        for (tenant, stream) in self.cx.options.streams() {
             floors.entry(tenant).or_default().push((&stream.filter, head.clone()));
         }
         if floors.is_empty() {

@@ -180,7 +180,7 @@ impl Shard {
             {
                 // Otherwise a declared group's anchor, which is always offline, would keep the whole log.
                 let only_shares =
-                    self.cx.intake.declared(session.tenant()).is_some() && session.only_shares();
+                    self.cx.options.declared(session.tenant()).is_some() && session.only_shares();
                 floor.lower_to(&if only_shares {
                     session.inflight_floor(&head)
                 } else {

@@ -41,7 +41,7 @@ impl Shard {
         // The permission may have been revoked since CONNECT.
         let request = Request::publish(message.topic(), message.qos, message.retain);
         let verdict = Verdict::before_rules(&request)
-            .or(super::presence::protect(&self.cx.intake, message.tenant, message.topic()))
+            .or(super::presence::protect(&self.cx.options, message.tenant, message.topic()))
             .or_else(|| session.permissions().map(|permissions| permissions.check(&request)))
             .unwrap_or(Verdict::OPEN);
         if !verdict.allowed {

@@ -8,13 +8,14 @@ use arc_swap::ArcSwap;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, UserObject};
 use mast_config::Config;
+use mast_config::limit_table::LimitId;
 use mast_core::authz::{Request, RuleList, Verdict, Who};
 use mast_core::ids::TenantId;
-use mast_core::intake::Intake;
+use mast_core::options::ShardOptions;
 use mast_core::store::key::Key;
 use mast_core::store::port::CommitResult;
 use mast_core::tenant::Tenancy;
-use mast_core::tenant::limits::{Row, TenantLimits};
+use mast_core::tenant::limits::TenantLimits;
 use mast_core::tenant::registry::{NameError, Registry};
 use mast_mailbox::{Mailbox, ShardMessage};
 use mast_nats::NatsClient;
@@ -172,13 +173,13 @@ impl Control {
         }
     }
 
-    /// Sends new intake settings to the shards. Returns false if they had them already.
+    /// Sends new options to the shards. Returns false if they had them already.
     #[doc(hidden)]
-    pub fn set_intake(&self, intake: Intake) -> bool {
-        let is_new = self.mailboxes.first().is_some_and(|mailbox| *mailbox.intake() != intake);
+    pub fn set_shard_options(&self, shard_options: ShardOptions) -> bool {
+        let is_new = self.mailboxes.first().is_some_and(|mailbox| *mailbox.shard_options() != shard_options);
         if is_new {
-            let intake = Arc::new(intake);
-            self.mailboxes.iter().for_each(|mailbox| mailbox.set_intake(Arc::clone(&intake)));
+            let shard_options = Arc::new(shard_options);
+            self.mailboxes.iter().for_each(|mailbox| mailbox.set_shard_options(Arc::clone(&shard_options)));
         }
         is_new
     }
@@ -241,10 +242,11 @@ impl Control {
     ///
     /// # Errors
     /// The configuration sets the limit for this tenant. The error names the file and the key.
-    pub fn limit_owned_by_file(&self, tenant: &str, row: Row) -> Result<(), Problem> {
+    #[doc(hidden)]
+    pub fn check_limit_owner(&self, tenant: &str, id: LimitId) -> Result<(), Problem> {
         let config = self.config.load();
-        if config.own_limits.get(tenant).is_some_and(|own| own.rows[row as usize].is_some()) {
-            let key = format!("tenant.{tenant}.limits.{}", row.name());
+        if config.own_limit(tenant, id).is_some() {
+            let key = format!("tenant.{tenant}.limits.{}", id.name());
             return Err(Problem::of_file("this limit", &key, config.file.as_deref()));
         }
         Ok(())

@@ -74,7 +74,7 @@ impl Declaration for GroupObject {
     }
 
     fn of_file(config: &Config) -> &[Self] {
-        &config.additions().declared.groups
+        &config.settings().declared.groups
     }
 
     fn complete(self, _: &Admin, _: Option<&Self>) -> Result<Self, Problem> {
@@ -120,7 +120,7 @@ impl Declaration for StreamObject {
     }
 
     fn of_file(config: &Config) -> &[Self] {
-        &config.additions().declared.streams
+        &config.settings().declared.streams
     }
 
     fn complete(mut self, admin: &Admin, former: Option<&Self>) -> Result<Self, Problem> {
@@ -150,13 +150,13 @@ impl Declaration for StreamObject {
 
 impl Resource for GroupObject {
     async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
-        admin.apply_intake().await
+        admin.apply_shard_options().await
     }
 }
 
 impl Resource for PresenceObject {
     async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
-        admin.apply_intake().await
+        admin.apply_shard_options().await
     }
 }
 
@@ -165,9 +165,9 @@ impl Resource for StreamObject {
         if cause.changes_state() {
             let streams = all_streams(&admin.state());
             admin.control.store().set_streams(&streams);
-            admin.intake.note_streams_changed();
+            admin.shard_options.note_streams_changed();
         }
-        admin.apply_intake().await
+        admin.apply_shard_options().await
     }
 }
 
@@ -309,7 +309,7 @@ pub async fn maintain(admin: Arc<Admin>) {
             );
         }
     }
-    let mut changes = admin.intake.watch_streams();
+    let mut changes = admin.shard_options.watch_streams();
     loop {
         if admin.state().streams.is_empty() && changes.changed().await.is_err() {
             return;

@@ -26,8 +26,8 @@ pub mod handover;
 mod hashing;
 pub mod history;
 pub mod identity;
-pub mod intake;
 pub mod internal_client;
+mod limits;
 pub mod listener_tls;
 pub mod listeners;
 pub mod oidc;
@@ -41,8 +41,8 @@ pub mod remote_changes;
 pub mod request_pools;
 pub mod rules;
 pub mod scheduling;
+pub mod shard_options;
 pub mod shard_rpc;
-mod share_limits;
 pub mod state;
 mod stored_size;
 pub mod tenant_deletion;
@@ -115,7 +115,7 @@ pub struct Admin {
     #[doc(hidden)]
     pub history: history::History,
     #[doc(hidden)]
-    pub intake: intake::Sources,
+    pub shard_options: shard_options::Sources,
     activity: activity::Collection,
     #[doc(hidden)]
     pub past_alarms: alarm_history::AlarmHistory,
@@ -318,7 +318,7 @@ impl Admin {
             backlogs: backlogs::Backlogs::default(),
             connectors: connectors::Connectors::default(),
             history: history::History::default(),
-            intake: intake::Sources::default(),
+            shard_options: shard_options::Sources::default(),
             activity: activity::Collection::default(),
             login_throttle: identity::Throttle::new(),
             traces: traces::Traces::default(),

@@ -3,6 +3,8 @@
 use super::rules::NODE;
 use mast_base::model::records::LimitObject;
 use mast_config::Config;
+use mast_config::limit_table::LimitValues;
+use mast_config::tenant_limits;
 use mast_core::authz::RuleList;
 use mast_core::ids::TenantId;
 use mast_core::tenant::Tenancy;
@@ -25,14 +27,14 @@ pub(super) struct Policies {
 
 /// Collects the stored limits of one tenant.
 pub(super) fn limits_from<'a>(stored: impl Iterator<Item = &'a LimitObject>) -> TenantLimits {
-    let mut limits = TenantLimits::default();
-    let rows = stored.filter(|limit| mast_config::share_limits::ShareLimit::named(&limit.name).is_none());
-    for LimitObject { tenant, name, value, observe } in rows {
-        if let Err(bad) = limits.set(name, Some(Limit { value: *value, observe: *observe })) {
-            mast_base::error!(tenant, limit = name, "failed to apply limit: {}", bad.0);
+    let mut limits = LimitValues::default();
+    for LimitObject { tenant, name, value, observe } in stored {
+        let limit = Limit { value: *value, observe: *observe };
+        if let Err(problem) = tenant_limits::named(name).and_then(|id| limits.set(id, limit)) {
+            mast_base::error!(tenant, limit = name, "failed to apply limit: {problem}");
         }
     }
-    limits
+    limits.take_rows()
 }
 
 impl Policies {

@@ -9,7 +9,7 @@ use mast_base::model::problem::Problem;
 use mast_base::model::records::{
     AuditObject, LimitObject, MarkObject, Object, TenantObject, TokenObject, kind_of, parts_of,
 };
-use mast_config::share_limits::ShareLimit;
+use mast_config::limit_table::LimitId;
 use mast_core::store::key::Key;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -85,7 +85,9 @@ read_on_demand!(OperatorObject, LoginObject, BrandingObject, super::alarm_histor
 
 impl Resource for LimitObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
-        let is_share = |name: &Vec<String>| name.last().is_some_and(|name| ShareLimit::named(name).is_some());
+        let is_share = |name: &Vec<String>| {
+            name.last().and_then(|name| LimitId::named(name)).is_some_and(LimitId::is_share)
+        };
         if cause.keys().is_none() || cause.changed::<Self>().iter().any(is_share) {
             admin.apply_share_limits();
         }

@@ -4,9 +4,16 @@ use super::Admin;
 use super::control::Control;
 use super::listeners::ListenerObject;
 use mast_base::model::problem::Problem;
+use mast_config::limit_table::LimitId;
+use mast_core::tenant::limits::Row;
 use mast_net::listen::OpenListener;
 
 impl Control {
+    /// The released form of [`Control::check_limit_owner`].
+    pub fn limit_owned_by_file(&self, tenant: &str, row: Row) -> Result<(), Problem> {
+        self.check_limit_owner(tenant, LimitId::Row(row))
+    }
+
     /// The released name of [`Control::reconfigure_shards`].
     pub fn tell_shards(&self) {
         self.reconfigure_shards();

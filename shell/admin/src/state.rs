@@ -12,6 +12,7 @@ use super::rules::RulesObject;
 use super::tenant_identity::{ClaimObject, IdentityObject};
 use super::{Admin, Batch};
 use mast_base::model::declared::{GroupObject, PresenceObject, StreamObject};
+use mast_base::model::kinds::ResourceKind;
 use mast_base::model::operators::{BrandingObject, LoginObject, OperatorObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{
@@ -60,22 +61,11 @@ pub(super) trait Visitor {
 
 /// Whether the names of this kind start with their tenant's, which makes a tenant's objects adjacent in the table.
 pub fn is_named_by_tenant(kind: &str) -> bool {
-    [
-        UserObject::KIND,
-        TenantObject::KIND,
-        RulesObject::KIND,
-        LimitObject::KIND,
-        ConnectorObject::KIND,
-        DropsObject::KIND,
-        GroupObject::KIND,
-        StreamObject::KIND,
-        PresenceObject::KIND,
-    ]
-    .contains(&kind)
+    ResourceKind::named(kind).is_some_and(|kind| kind.is_named_by_tenant)
 }
 
 macro_rules! kinds {
-    ($($kind:ty => $table:ident),* $(,)?) => {
+    ($($kind:ident in $table:ident $properties:tt)*) => {
         /// The stored objects, one table per kind.
         #[derive(Debug, Default)]
         pub struct State {
@@ -165,32 +155,7 @@ macro_rules! kinds {
     };
 }
 
-// In reconcile order. Access control precedes listeners. Users precede tenants, or a failed login could be recorded for
-// a tenant that was already cleared.
-kinds! {
-    BanObject => bans,
-    UserObject => users,
-    TenantObject => tenants,
-    RulesObject => rules,
-    LimitObject => limits,
-    AuthenticatorObject => authenticators,
-    IdentityObject => identities,
-    ClaimObject => claims,
-    StreamObject => streams,
-    GroupObject => groups,
-    PresenceObject => presence,
-    ListenerObject => listeners,
-    ChainObject => chains,
-    ConnectorObject => connectors,
-    TokenObject => tokens,
-    OperatorObject => operators,
-    LoginObject => logins,
-    BrandingObject => branding,
-    MarkObject => marks,
-    AuditObject => audit,
-    DropsObject => drops,
-    AlarmsObject => alarms,
-}
+mast_base::with_resource_kinds!(kinds);
 
 impl State {
     /// Builds the state from the store's admin records.
@@ -234,5 +199,15 @@ impl State {
     /// The number of the next change.
     pub fn next_change(&self) -> u64 {
         self.audit.values().next_back().map_or(1, |last| last.value.number + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mast_base::model::kinds::RESOURCE_KINDS;
+
+    #[test]
+    fn each_kind_is_listed_under_the_name_that_its_type_is_stored_with() {
+        assert_eq!(Vec::from_iter(RESOURCE_KINDS.iter().map(|kind| kind.name)), super::KINDS);
     }
 }

@@ -10,7 +10,7 @@ use mast_admin::alarm_history::{self, Alarm, PastAlarm};
 use mast_admin::{Admin, history, usage};
 use mast_base::model::problem::Problem;
 use mast_base::shares::RecentRefusals;
-use mast_config::share_limits::ShareLimit;
+use mast_config::limit_table::LimitId;
 use mast_core::tenant::limits::Row;
 use serde::Serialize;
 use serde_json::Value;
@@ -184,7 +184,7 @@ async fn limit_alarms(caller: &Caller, mut tenants: Vec<String>) -> Vec<Alarm> {
             if let (Some(name), Some(used @ 1..), Some(value)) =
                 (limit["name"].as_str(), limit["used"].as_u64(), limit["value"].as_u64())
                 && used as f64 >= NEARLY_FULL * value as f64
-                && ShareLimit::named(name).is_none()
+                && !LimitId::named(name).is_some_and(LimitId::is_share)
             {
                 let message = format!("tenant {tenant} uses {used} of its {name} limit of {value}");
                 let critical = used >= value && limit["observe"] == false;

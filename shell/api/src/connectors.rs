@@ -346,7 +346,7 @@ pub(super) fn prepare(
         }
         if caller.tenant.is_some()
             && admin.state().of_tenant::<ConnectorObject>(&tenant).count()
-                >= config.connector_limits.max_per_tenant
+                >= config.settings().connectors.max_per_tenant
         {
             return Err(Problem::invalid(
                 "this tenant has reached connectors.max_per_tenant",

@@ -176,7 +176,7 @@ pub(super) fn no_stream(tenant: &str, filter: &str) -> Problem {
 
 /// The time from which a stream's history is complete.
 pub(super) fn oldest(admin: &Admin, stream: &StreamObject) -> Wall {
-    admin.intake.policy_of(stream).start(Wall(admin.now()))
+    admin.shard_options.policy_of(stream).start(Wall(admin.now()))
 }
 
 fn invalid_start(field: &'static str, text: &str, error: StartError) -> Problem {

@@ -50,7 +50,6 @@ mod reload;
 pub mod retained;
 pub mod rules;
 pub mod sessions;
-mod share_limits;
 mod streams;
 mod subscribers;
 mod tenant_identity;

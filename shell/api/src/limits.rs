@@ -1,22 +1,22 @@
 //! Routes for a tenant's limits. docs/limits.md lists their names.
 
 use super::Routes;
+use super::nodes;
 use super::wire::AdminHandle;
 use super::wire::{Body, Caller, Names, Page, answer, answer_of, present};
-use super::{nodes, share_limits};
 use axum::extract::{Request, State};
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::LimitObject;
-use mast_config::share_limits::ShareLimit;
+use mast_config::limit_table::LimitId;
 use mast_config::tenant_limits::node_default;
 use mast_core::ask::{Answer, Ask};
 use mast_core::ids::TenantId;
 use mast_core::sys::TenantUsage;
-use mast_core::tenant::limits::{LIMITS, Limit, Row, TenantLimits};
-use mast_store::client::LogUse;
+use mast_core::tenant::limits::{Limit, Row};
+use mast_core::tenant::memory::Footprint;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa_axum::router::UtoipaMethodRouterExt;
@@ -135,8 +135,8 @@ impl LimitChange {
     }
 }
 
-/// A tenant's usage and limit hits, summed over this node's shards, and its use of the log.
-async fn usage(admin: &Admin, id: TenantId) -> Result<(TenantUsage, LogUse), Problem> {
+/// A tenant's usage and limit hits, summed over this node's shards.
+async fn shard_usage(admin: &Admin, id: TenantId) -> Result<TenantUsage, Problem> {
     let answers =
         admin.shard_rpc().ask_all(&Ask::Limits { tenant: id }).await.map_err(|_| Problem::slow())?;
     let mut sum = TenantUsage::default();
@@ -144,111 +144,92 @@ async fn usage(admin: &Admin, id: TenantId) -> Result<(TenantUsage, LogUse), Pro
         let Answer::Limits(part) = reply else { return Err(Problem::missing("tenant")) };
         sum.add(&part);
     }
-    Ok((sum, admin.control.store().log_use_of(id)))
+    Ok(sum)
 }
 
 /// All limits of a tenant, in the order of the table.
 async fn all(admin: &Admin, tenant: &str, id: TenantId) -> Result<Vec<LimitView>, Problem> {
-    let (usage, log) = usage(admin, id).await?;
-    let limits = admin.control.limits_of(tenant);
-    let rows = Row::all().map(|row| view(admin, &limits, (&usage, &log), tenant, row));
-    Ok(rows.chain(ShareLimit::ALL.map(|limit| share_limits::view(admin, tenant, id, limit))).collect())
+    let usage = shard_usage(admin, id).await?;
+    Ok(LimitId::ALL.into_iter().map(|key| view(admin, &usage, tenant, id, key)).collect())
 }
 
 /// One limit of a tenant.
-async fn one(admin: &Admin, tenant: &str, id: TenantId, key: LimitKey) -> Result<LimitView, Problem> {
-    let row = match key {
-        LimitKey::Row(row) => row,
-        LimitKey::Share(limit) => return Ok(share_limits::view(admin, tenant, id, limit)),
+async fn one(admin: &Admin, tenant: &str, id: TenantId, key: LimitId) -> Result<LimitView, Problem> {
+    let usage = match key {
+        LimitId::Row(_) => shard_usage(admin, id).await?,
+        _ => TenantUsage::default(),
     };
-    let (usage, log) = usage(admin, id).await?;
-    Ok(view(admin, &admin.control.limits_of(tenant), (&usage, &log), tenant, row))
+    Ok(view(admin, &usage, tenant, id, key))
 }
 
-fn view(
-    admin: &Admin,
-    limits: &TenantLimits,
-    (usage, log): (&TenantUsage, &LogUse),
-    tenant: &str,
-    row: Row,
-) -> LimitView {
-    let stored = admin.state().get::<LimitObject>(&[tenant, row.name()]).cloned();
-    let limit = limits.get(row);
-    let source = match (limit, &stored) {
-        _ if admin.control.limit_owned_by_file(tenant, row).is_err() => Source::File,
+fn view(admin: &Admin, usage: &TenantUsage, tenant: &str, id: TenantId, key: LimitId) -> LimitView {
+    let revision = admin.state().get::<LimitObject>(&[tenant, key.name()]).map(|stored| stored.revision);
+    let limit = admin.limit(tenant, key);
+    let source = match (limit, revision) {
+        _ if admin.control.config().own_limit(tenant, key).is_some() => Source::File,
         (_, Some(_)) => Source::Api,
         (None, None) => Source::None,
         (Some(_), None) => Source::AllTenants,
     };
-    // The store, not the shards, accounts for the log.
-    let (used, enforced, observed) = if row == Row::LogBytes {
-        (Some(log.bytes), log.enforced, log.observed)
-    } else {
-        (usage.usage.of(row), usage.hits.enforced[row as usize], usage.hits.observed[row as usize])
-    };
+    let (used, hits) = usage_and_hits(admin, usage, id, key);
     LimitView {
-        name: row.name().to_owned(),
-        unit: LIMITS[row as usize].unit.name(),
+        name: key.name().to_owned(),
+        unit: key.definition().unit.name(),
         value: limit.map(|limit| limit.value),
         observe: limit.is_some_and(|limit| limit.observe),
         used,
-        hits: Hits { enforced, observed },
+        hits,
         source,
-        revision: stored.map_or(0, |stored| stored.revision),
+        revision: revision.unwrap_or(0),
     }
 }
 
-/// A limit that the shards enforce, or a weight or reservation.
-#[derive(Clone, Copy)]
-enum LimitKey {
-    Row(Row),
-    Share(ShareLimit),
+fn usage_and_hits(admin: &Admin, shards: &TenantUsage, id: TenantId, key: LimitId) -> (Option<u64>, Hits) {
+    let no_hits = Hits { enforced: 0, observed: 0 };
+    match key {
+        // The store, not the shards, accounts for the log.
+        LimitId::Row(Row::LogBytes) => {
+            let log = admin.control.store().log_use_of(id);
+            (Some(log.bytes), Hits { enforced: log.enforced, observed: log.observed })
+        }
+        LimitId::Row(row) => {
+            let enforced = shards.hits.enforced[row as usize];
+            let observed = shards.hits.observed[row as usize];
+            (shards.usage.of(row), Hits { enforced, observed })
+        }
+        LimitId::ReservedMemory => {
+            let bytes = admin.control.memory().tenants().footprints().get(&id).map_or(0, Footprint::total);
+            (Some(bytes), no_hits)
+        }
+        _ => (None, no_hits),
+    }
 }
 
-impl LimitKey {
-    fn named(name: &str) -> Result<LimitKey, Problem> {
-        let key = Row::named(name).map(LimitKey::Row).or(ShareLimit::named(name).map(LimitKey::Share));
-        key.ok_or_else(|| Problem::missing("limit"))
-    }
+fn named(name: &str) -> Result<LimitId, Problem> {
+    LimitId::named(name).ok_or_else(|| Problem::missing("limit"))
+}
 
-    /// Checks that the configuration does not set the limit.
-    fn check_owner(self, admin: &Admin, tenant: &str) -> Result<(), Problem> {
-        match self {
-            LimitKey::Row(row) => admin.control.limit_owned_by_file(tenant, row),
-            LimitKey::Share(limit) => share_limits::check_owner(admin, tenant, limit),
-        }
+/// Checks that the API may set a tenant's limit, and to this value.
+fn check(
+    admin: &Admin,
+    tenant: &str,
+    key: LimitId,
+    value: Option<u64>,
+    observe: bool,
+) -> Result<(), Problem> {
+    admin.control.check_limit_owner(tenant, key)?;
+    if observe && key.is_share() {
+        let what = format!("{} cannot be observed", key.name());
+        return Err(Problem::invalid(what, "set it without observe").at("observe"));
     }
-
-    fn check(self, change: &LimitChange) -> Result<(), Problem> {
-        let checked = match (self, change.value.flatten()) {
-            (LimitKey::Share(limit), _) if change.observe == Some(true) => {
-                let what = format!("{} cannot be observed", limit.name());
-                return Err(Problem::invalid(what, "set it without observe").at("observe"));
-            }
-            (LimitKey::Row(row), Some(value)) => row.check(value).map_err(|bad| bad.0),
-            (LimitKey::Share(limit), Some(value)) => limit.check(value),
-            (_, None) => Ok(()),
-        };
-        checked.map_err(|what| {
-            Problem::invalid(what, "send a value in this range, or delete the limit").at("value")
-        })
-    }
-
-    /// The value for tenants that do not set their own.
-    fn inherited(self, admin: &Admin) -> Option<Limit> {
-        match self {
-            LimitKey::Row(row) => admin.control.config().tenant_limits.get(row),
-            LimitKey::Share(_) => None,
-        }
-    }
+    let Some(value) = value else { return Ok(()) };
+    key.check(value)
+        .map_err(|what| Problem::invalid(what, "send a value in this range, or delete the limit").at("value"))
 }
 
 /// Checks a limit as setting it would.
 pub(super) fn check_stored(admin: &Admin, limit: &LimitObject) -> Result<(), Problem> {
-    let (key, value) =
-        (LimitKey::named(&limit.name)?, Some(limit.value).filter(|value| *value != Limit::NONE));
-    key.check_owner(admin, &limit.tenant)?;
-    key.check(&LimitChange { value: Some(value), observe: Some(limit.observe), source: None })
+    check(admin, &limit.tenant, named(&limit.name)?, Some(limit.value), limit.observe)
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
@@ -326,7 +307,7 @@ pub async fn read(
     Names((tenant, name)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
-    let view = one(&caller.admin, &tenant, id, LimitKey::named(&name)?).await?;
+    let view = one(&caller.admin, &tenant, id, named(&name)?).await?;
     Ok(answer_of(200, view.revision, &LimitDetails::of(&caller.admin, view)))
 }
 
@@ -374,9 +355,8 @@ async fn update(
     caller.tenant(&tenant)?;
     caller.is_global()?;
     caller.may_write()?;
-    let key = LimitKey::named(&name)?;
-    key.check_owner(&caller.admin, &tenant)?;
-    key.check(&change)?;
+    let key = named(&name)?;
+    check(&caller.admin, &tenant, key, change.value.flatten(), change.observe == Some(true))?;
     let view = caller
         .requester()
         .change(|admin| async move {
@@ -385,7 +365,7 @@ async fn update(
             caller.check_match(stored.as_ref().map_or(0, |stored| stored.revision))?;
             let own = stored.as_ref().map(|own| Limit { value: own.value.value, observe: own.value.observe });
             let mut batch = admin.batch(&caller.who);
-            match change.apply(own, key.inherited(&admin), merge)? {
+            match change.apply(own, admin.control.config().default_limit(key), merge)? {
                 Some(Limit { value, observe }) => {
                     batch
                         .put(&admin.state(), LimitObject { tenant: tenant.clone(), name, value, observe })?;
@@ -410,8 +390,8 @@ pub async fn delete(
     caller.tenant(&tenant)?;
     caller.is_global()?;
     caller.may_write()?;
-    let key = LimitKey::named(&name)?;
+    let key = named(&name)?;
     let of = tenant.clone();
-    let check = move |admin: &Admin, _: Option<&LimitObject>| key.check_owner(admin, &of);
+    let check = move |admin: &Admin, _: Option<&LimitObject>| admin.control.check_limit_owner(&of, key);
     caller.remove("limit", &[&tenant, &name], check).await
 }

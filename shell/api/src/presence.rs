@@ -29,7 +29,7 @@ pub(super) fn routes() -> Routes {
 }
 
 pub(super) fn is_of_file(admin: &Admin, tenant: &str) -> bool {
-    admin.control.config().additions().declared.presence.iter().any(|own| own == tenant)
+    admin.control.config().settings().declared.presence.iter().any(|own| own == tenant)
 }
 
 pub(super) fn check_change(caller: &Caller, tenant: &str, enabled: bool) -> Result<(), Problem> {

@@ -4,34 +4,17 @@
 
 use super::DOCUMENT;
 use axum::extract::{MatchedPath, Request};
+use mast_base::model::kinds::RESOURCE_KINDS;
 use mast_base::model::problem::Problem;
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
-/// The routes whose requests describe the same object as their responses.
-const ROUTES: [&str; 15] = [
-    "/api/v1/authenticators/{name}",
-    "/api/v1/bans",
-    CHAIN,
-    OPERATOR,
-    "/api/v1/rules",
-    "/api/v1/tenants",
-    "/api/v1/tenants/{tenant}",
-    "/api/v1/tenants/{tenant}/connectors/{name}",
-    "/api/v1/tenants/{tenant}/groups/{name}",
-    "/api/v1/tenants/{tenant}/identity/{name}",
-    "/api/v1/tenants/{tenant}/limits/{name}",
-    "/api/v1/tenants/{tenant}/rules",
-    "/api/v1/tenants/{tenant}/streams/{name}",
-    "/api/v1/tenants/{tenant}/users",
-    "/api/v1/tenants/{tenant}/users/{user}",
-];
 /// PUT on this route returns the whole listener but changes only the chain, so its fields are taken from GET.
 const CHAIN: &str = "/api/v1/listeners/{name}/authenticators";
 const OPERATOR: &str = "/api/v1/operators/{id}";
 
-/// A request to one of [`ROUTES`].
+/// A request to a route whose requests describe the same object as its responses.
 pub(super) struct WriteBack {
     route: &'static str,
     method: String,
@@ -42,7 +25,7 @@ impl WriteBack {
     pub fn of(request: &Request) -> Option<WriteBack> {
         let matched = request.extensions().get::<MatchedPath>()?.as_str();
         Some(WriteBack {
-            route: ROUTES.into_iter().find(|route| *route == matched)?,
+            route: RESOURCE_KINDS.iter().flat_map(|kind| kind.routes).find(|route| **route == matched)?,
             method: request.method().as_str().to_ascii_lowercase(),
             path: request.uri().path().to_owned(),
         })
@@ -104,4 +87,16 @@ fn fields_of(body: &'static Value) -> Vec<&'static str> {
         fields.extend(schema["properties"].as_object().into_iter().flat_map(Map::keys).map(String::as_str));
     }
     fields
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_listed_route_exists() {
+        for route in RESOURCE_KINDS.iter().flat_map(|kind| kind.routes) {
+            assert!(DOCUMENT["paths"][*route].is_object(), "{route}");
+        }
+    }
 }

@@ -40,7 +40,7 @@ impl Banned {
     }
 }
 
-/// One ban. [`mast_net::auth::bans`] enforces it.
+/// One ban. `mast-net` enforces it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ban {
     /// Unique among the active bans.

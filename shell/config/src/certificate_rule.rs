@@ -1,7 +1,7 @@
-//! Validates a `[[certificate]]` rule, which maps client certificates to a user. [`mast_net::auth::certificate`] applies it.
+//! Validates a `[[certificate]]` rule, which maps client certificates to a user. `mast-net` applies it.
 
 use super::CertificateKeys;
-use super::{kind::Kind, table::Key};
+use super::{kind::Kind, table::section};
 use mast_core::identity::ClientType;
 
 /// The subject attributes that a rule may name, with their object identifiers.
@@ -21,21 +21,15 @@ pub const SUBJECT_ATTRIBUTES: [(&str, &str); 10] = [
 /// The SHA-256 digest of a CA's certificate.
 pub type Fingerprint = [u8; 32];
 
-const ISSUER: Key = Key {
-    name: "issuer",
-    kind: Kind::Text,
-    default: "",
-    doc: " SHA-256 fingerprint of a CA in `client_ca`, as `openssl x509 -noout -fingerprint -sha256` prints it. The rule \
-          then matches only that CA's certificates, and they are refused unless such a rule matches. Empty: any CA that no \
-          rule names.",
-};
-
-/// The keys of a rule. `issuer` is not a field of the released [`CertificateKeys`].
-pub(super) const KEYS: [Key; CertificateKeys::KEYS.len() + 1] = {
-    let mut keys = [ISSUER; CertificateKeys::KEYS.len() + 1];
-    keys.split_at_mut(1).1.copy_from_slice(CertificateKeys::KEYS);
-    keys
-};
+section! {
+    /// Restricts a rule to one CA.
+    CertificateIssuer {
+        /// SHA-256 fingerprint of a CA in `client_ca`, as `openssl x509 -noout -fingerprint -sha256` prints it. The rule
+        /// then matches only that CA's certificates, and they are refused unless such a rule matches. Empty: any CA that no
+        /// rule names.
+        issuer: Option<String> = "", Kind::Text;
+    }
+}
 
 fn fingerprint(text: &str) -> Option<Fingerprint> {
     let digits = text.rsplit('=').next()?.chars().filter(|c| *c != ':').map(|c| c.to_digit(16));

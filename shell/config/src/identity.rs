@@ -1,5 +1,6 @@
 //! Settings that determine a client's identity: tenants, authenticator chains, client certificate rules and JWTs.
 
+use crate::settings::Settings;
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use jsonwebtoken::Algorithm;
@@ -12,7 +13,7 @@ use super::{
     kind::{Kind, Switch},
     layers::Layers,
     nearest::nearest,
-    table::{Field, choice, section},
+    table::{choice, section},
 };
 
 choice! {
@@ -173,7 +174,11 @@ fn name_problem(name: &str, error: NameError) -> String {
 }
 
 /// Builds the client certificate rules, in evaluation order.
-pub(super) fn certificate_rules(layers: &mut Layers, tenants: &[String]) -> Vec<CertificateRule> {
+pub(super) fn certificate_rules(
+    layers: &mut Layers,
+    tenants: &[String],
+    settings: &Settings,
+) -> Vec<CertificateRule> {
     let mut numbers = Vec::new();
     for name in layers.names("certificate") {
         match name.parse::<u32>() {
@@ -189,8 +194,8 @@ pub(super) fn certificate_rules(layers: &mut Layers, tenants: &[String]) -> Vec<
     let mut rules: Vec<CertificateRule> = Vec::new();
     for (_, name) in numbers {
         let at = |key| ["certificate", name.as_str(), key];
-        let values = layers.section(&["certificate", &name], &certificate_rule::KEYS);
-        let issuer = values.get("issuer").and_then(<Option<String> as Field>::from_value).flatten();
+        let values = layers.section(&["certificate", &name], CertificateKeys::KEYS);
+        let issuer = &settings.certificate_issuers[&name].issuer;
         let keys = match CertificateKeys::build(&values) {
             Ok(keys) => keys,
             Err(key) => {

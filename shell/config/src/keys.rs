@@ -16,7 +16,8 @@ use super::{
     listener_clients::ListenerClients,
     messages::Messages,
     rules::{DefaultAccess, RuleKeys},
-    table::{SectionDef, choice, section},
+    settings,
+    table::{Key, SectionDef, choice, section},
     tenant_limits,
     usage::Usage,
 };
@@ -339,57 +340,53 @@ section! {
 const TENANT_RULES_DOC: &str = "Rules of a tenant (`[[tenant.<name>.rule]]`); they are evaluated after those of \
  the node (`[[rule]]`) and before its access control list.";
 
+/// Defines a table. It has the keys that `settings.rs` lists for its path, and any that are given here.
+macro_rules! table {
+    ($path:expr, $doc:expr) => {
+        table!($path, $doc, &[])
+    };
+    ($path:expr, $doc:expr, $keys:expr) => {{
+        const GIVEN: &[Key] = $keys;
+        const ALL: [Key; settings::key_count(&$path) + GIVEN.len()] = settings::all_keys(&$path, GIVEN);
+        SectionDef { path: &$path, doc: $doc, keys: &ALL }
+    }};
+}
+
 /// All sections, in the order of the reference.
 pub const SECTIONS: &[SectionDef] = &[
-    SectionDef { path: &["node"], doc: Node::DOC, keys: Node::KEYS },
-    SectionDef { path: &["listener", "*"], doc: ListenerKeys::DOC, keys: ListenerKeys::KEYS },
-    SectionDef { path: &["listener", "*", "tls"], doc: Tls::DOC, keys: Tls::KEYS },
-    SectionDef { path: &["listener", "*", "proxy"], doc: Proxy::DOC, keys: Proxy::KEYS },
-    SectionDef {
-        path: &["listener", "*", "clients"],
-        doc: ListenerClients::DOC,
-        keys: ListenerClients::KEYS,
-    },
-    SectionDef { path: &["tls"], doc: Tls::DOC, keys: Tls::KEYS },
-    SectionDef { path: &["auth"], doc: Auth::DOC, keys: Auth::KEYS },
-    SectionDef { path: &["mqtt"], doc: Mqtt::DOC, keys: Mqtt::KEYS },
-    SectionDef { path: &["limits"], doc: Limits::DOC, keys: Limits::KEYS },
-    SectionDef { path: &["offline"], doc: Offline::DOC, keys: Offline::KEYS },
-    SectionDef { path: &["store"], doc: Store::DOC, keys: Store::KEYS },
-    SectionDef { path: &["admin"], doc: Admin::DOC, keys: Admin::KEYS },
-    SectionDef { path: &["oidc"], doc: Oidc::DOC, keys: Oidc::KEYS },
-    SectionDef { path: &["record"], doc: Record::DOC, keys: Record::KEYS },
-    SectionDef { path: &["messages"], doc: Messages::DOC, keys: Messages::KEYS },
-    SectionDef { path: &["usage"], doc: Usage::DOC, keys: Usage::KEYS },
-    SectionDef { path: &["tenants"], doc: Tenants::DOC, keys: Tenants::KEYS },
-    SectionDef { path: &["tenant_limits"], doc: tenant_limits::DOC_ALL, keys: &tenant_limits::KEYS },
-    SectionDef { path: &["tenant", "*"], doc: Tenant::DOC, keys: Tenant::KEYS },
-    SectionDef {
-        path: &["tenant", "*", "limits"],
-        doc: tenant_limits::DOC_OWN,
-        keys: &tenant_limits::OWN_KEYS,
-    },
-    SectionDef { path: &["tenant", "*", "rule", "*"], doc: TENANT_RULES_DOC, keys: RuleKeys::KEYS },
-    SectionDef {
-        path: &["tenant", "*", "connector", "*"],
-        doc: ConnectorKeys::DOC,
-        keys: ConnectorKeys::KEYS,
-    },
-    SectionDef { path: &["tenant", "*", "group", "*"], doc: GroupKeys::DOC, keys: GroupKeys::KEYS },
-    SectionDef { path: &["tenant", "*", "stream", "*"], doc: StreamKeys::DOC, keys: StreamKeys::KEYS },
-    SectionDef { path: &["tenant", "*", "presence"], doc: PresenceKeys::DOC, keys: PresenceKeys::KEYS },
-    SectionDef { path: &["connectors"], doc: Connectors::DOC, keys: Connectors::KEYS },
-    SectionDef { path: &["rule", "*"], doc: RuleKeys::DOC, keys: RuleKeys::KEYS },
-    SectionDef {
-        path: &["certificate", "*"],
-        doc: CertificateKeys::DOC,
-        keys: &super::certificate_rule::KEYS,
-    },
-    SectionDef { path: &["jwt"], doc: Jwt::DOC, keys: Jwt::KEYS },
-    SectionDef { path: &["http_auth"], doc: HttpAuth::DOC, keys: HttpAuth::KEYS },
-    SectionDef { path: &["ban", "*"], doc: BanKeys::DOC, keys: BanKeys::KEYS },
-    SectionDef { path: &["flapping"], doc: Flapping::DOC, keys: Flapping::KEYS },
-    SectionDef { path: &["cluster"], doc: Cluster::DOC, keys: Cluster::KEYS },
+    table!(["node"], Node::DOC, Node::KEYS),
+    table!(["listener", "*"], ListenerKeys::DOC, ListenerKeys::KEYS),
+    table!(["listener", "*", "tls"], Tls::DOC, Tls::KEYS),
+    table!(["listener", "*", "proxy"], Proxy::DOC, Proxy::KEYS),
+    table!(["listener", "*", "clients"], ListenerClients::DOC),
+    table!(["tls"], Tls::DOC, Tls::KEYS),
+    table!(["auth"], Auth::DOC, Auth::KEYS),
+    table!(["mqtt"], Mqtt::DOC, Mqtt::KEYS),
+    table!(["limits"], Limits::DOC, Limits::KEYS),
+    table!(["offline"], Offline::DOC, Offline::KEYS),
+    table!(["store"], Store::DOC, Store::KEYS),
+    table!(["admin"], Admin::DOC, Admin::KEYS),
+    table!(["oidc"], Oidc::DOC, Oidc::KEYS),
+    table!(["record"], Record::DOC, Record::KEYS),
+    table!(["messages"], Messages::DOC),
+    table!(["usage"], Usage::DOC),
+    table!(["tenants"], Tenants::DOC, Tenants::KEYS),
+    table!(["tenant_limits"], tenant_limits::DOC_ALL, &tenant_limits::DEFAULT_KEYS),
+    table!(["tenant", "*"], Tenant::DOC, Tenant::KEYS),
+    table!(["tenant", "*", "limits"], tenant_limits::DOC_OWN, &tenant_limits::OWN_KEYS),
+    table!(["tenant", "*", "rule", "*"], TENANT_RULES_DOC, RuleKeys::KEYS),
+    table!(["tenant", "*", "connector", "*"], ConnectorKeys::DOC, ConnectorKeys::KEYS),
+    table!(["tenant", "*", "group", "*"], GroupKeys::DOC, GroupKeys::KEYS),
+    table!(["tenant", "*", "stream", "*"], StreamKeys::DOC, StreamKeys::KEYS),
+    table!(["tenant", "*", "presence"], PresenceKeys::DOC, PresenceKeys::KEYS),
+    table!(["connectors"], Connectors::DOC),
+    table!(["rule", "*"], RuleKeys::DOC, RuleKeys::KEYS),
+    table!(["certificate", "*"], CertificateKeys::DOC, CertificateKeys::KEYS),
+    table!(["jwt"], Jwt::DOC, Jwt::KEYS),
+    table!(["http_auth"], HttpAuth::DOC, HttpAuth::KEYS),
+    table!(["ban", "*"], BanKeys::DOC, BanKeys::KEYS),
+    table!(["flapping"], Flapping::DOC, Flapping::KEYS),
+    table!(["cluster"], Cluster::DOC, Cluster::KEYS),
 ];
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 //!
 //! This crate reads files and the environment. It starts nothing, and holds no state of a running broker.
 
-mod additions;
 pub mod ban_match;
 pub mod bans;
 pub mod certificate_rule;
@@ -22,6 +21,7 @@ pub mod identity;
 pub mod keys;
 pub mod kind;
 mod layers;
+pub mod limit_table;
 pub mod limits;
 mod listener_clients;
 pub mod listeners;
@@ -30,8 +30,9 @@ pub(crate) mod messages;
 pub mod nearest;
 pub mod place;
 pub mod reference;
+mod released;
 pub mod rules;
-pub mod share_limits;
+pub mod settings;
 pub mod table;
 pub mod tenant_identity;
 pub mod tenant_limits;
@@ -104,7 +105,7 @@ pub struct Config {
     pub bans: Vec<Ban>,
     pub flapping: Flapping,
     pub cluster: Cluster,
-    pub connector_limits: additions::ConnectorsAndAdditions,
+    pub connector_limits: released::ConnectorLimits,
     pub connectors: Vec<connector::Connector>,
     pub default_tenant: Option<String>,
     /// The file it was read from, for a reload.
@@ -197,13 +198,7 @@ impl Sources {
     fn build(&self, layers: &mut Layers) -> Option<Config> {
         macro_rules! section {
             ($ty:ty, $name:literal) => {
-                match <$ty>::build(&layers.section(&[$name], <$ty>::KEYS)) {
-                    Ok(section) => section,
-                    Err(key) => {
-                        invalid(layers, &[$name, key], "invalid value for this key".into());
-                        return None;
-                    }
-                }
+                settings::read_table(layers, &[$name], <$ty>::KEYS, <$ty>::build)?
             };
         }
         let node = section!(Node, "node");
@@ -217,46 +212,43 @@ impl Sources {
         let oidc = section!(console::Oidc, "oidc");
         console::check(layers, &admin, &oidc);
         let record = section!(Record, "record");
-        let messages = section!(messages::Messages, "messages");
-        messages::check(layers, &messages);
-        let usage = section!(usage::Usage, "usage");
+        let mut settings = settings::Settings::read(layers)?;
+        messages::check(layers, &settings.messages);
         let tenants = section!(Tenants, "tenants");
         let jwt = section!(Jwt, "jwt");
         let http_auth = section!(HttpAuth, "http_auth");
         let flapping = section!(Flapping, "flapping");
         let mut cluster = section!(Cluster, "cluster");
         let joins_local_core = cluster::join_local_core(layers, &mut cluster, &mut admin);
-        let connector_limits = section!(connector::Connectors, "connectors");
         let (names, tenant_sections) = identity::tenants(layers, &tenants);
-        let mut tenant_limits = tenant_limits::build(layers, &["tenant_limits"], &tenant_limits::KEYS).0;
+        settings.default_limits =
+            tenant_limits::build(layers, &["tenant_limits"], &tenant_limits::DEFAULT_KEYS);
+        let mut tenant_limits = settings.default_limits.take_rows();
         if limits.max_connections_per_tenant > 0 {
             // `limits.max_connections_per_tenant` is the older name of `tenant_limits.connections`.
             let limit = Limit::enforced(limits.max_connections_per_tenant as u64);
             tenant_limits.rows[Row::Connections as usize].get_or_insert(limit);
         }
-        let (mut own_limits, mut additions) = (
-            BTreeMap::new(),
-            additions::Additions {
-                share_limits: BTreeMap::new(),
-                messages,
-                usage,
-                listener_clients: listener_clients::all(layers),
-                rule_keys: rules::as_written(layers, &names),
-                declared: declared::all(layers, &names),
-            },
-        );
+        listener_clients::check(layers, &settings.listener_clients);
+        settings.rule_keys = rules::as_written(layers, &names);
+        settings.declared = declared::all(layers, &names);
+        let mut own_limits = BTreeMap::new();
         for name in tenant_sections.keys() {
-            let (own, shares) =
-                tenant_limits::build(layers, &["tenant", name, "limits"], &tenant_limits::OWN_KEYS);
-            own_limits.extend((own != TenantLimits::default()).then(|| (name.clone(), own)));
-            additions.share_limits.extend((shares != Default::default()).then(|| (name.clone(), shares)));
+            let mut own = tenant_limits::build(layers, &["tenant", name, "limits"], &tenant_limits::OWN_KEYS);
+            let rows = own.take_rows();
+            if rows != TenantLimits::default() {
+                own_limits.insert(name.clone(), rows);
+            }
+            if !own.is_empty() {
+                settings.limits_by_tenant.insert(name.clone(), own);
+            }
         }
-        let certificate_rules = identity::certificate_rules(layers, &names);
+        let certificate_rules = identity::certificate_rules(layers, &names, &settings);
         let rules = rules::rules(layers, &names);
         identity::check_jwt(layers, &jwt);
         http_auth::check(layers, &http_auth);
         let bans = bans::bans(layers, &names);
-        let connectors = connector::all(layers, &names, &connector_limits);
+        let connectors = connector::all(layers, &names, &settings.connectors);
         check_memory(layers, &limits);
         check_store(layers, &store);
         if !mqtt.accept_v3 && !mqtt.accept_v5 {
@@ -317,7 +309,7 @@ impl Sources {
             bans,
             flapping,
             cluster,
-            connector_limits: additions::ConnectorsAndAdditions(connector_limits, additions),
+            connector_limits: released::ConnectorLimits(settings),
             connectors,
             default_tenant: tenants.default,
             file: self.file.clone(),

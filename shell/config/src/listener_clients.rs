@@ -15,41 +15,24 @@ section! {
     }
 }
 
-/// The sections that differ from the default, by listener. Errors are added to `layers`.
-pub(super) fn all(layers: &mut Layers) -> BTreeMap<String, ListenerClients> {
-    let mut all = BTreeMap::new();
-    for name in layers.children(&["listener"]) {
-        let Ok(keys) =
-            ListenerClients::build(&layers.section(&["listener", &name, "clients"], ListenerClients::KEYS))
-        else {
-            continue;
-        };
+/// Adds the errors in the sections, by listener, to `layers`.
+pub(super) fn check(layers: &mut Layers, sections: &BTreeMap<String, ListenerClients>) {
+    for (name, keys) in sections {
         let is_prefix = |prefix: &String| {
             prefix.len() <= 1024 && !prefix.contains(['+', '#']) && !prefix.contains(char::is_control)
         };
         if !keys.mount_point.as_ref().is_none_or(is_prefix) {
             let problem = "must be at most 1024 bytes without wildcards or control characters";
-            super::invalid(layers, &["listener", &name, "clients", "mount_point"], problem.into());
+            super::invalid(layers, &["listener", name, "clients", "mount_point"], problem.into());
         }
         let is_attribute =
             |text: &String| !text.contains(char::is_control) && text.find('=').is_some_and(|at| at > 0);
         if !keys.attributes.iter().all(is_attribute) {
             super::invalid(
                 layers,
-                &["listener", &name, "clients", "attributes"],
+                &["listener", name, "clients", "attributes"],
                 "each must have the form \"name=value\"".into(),
             );
         }
-        if keys.mount_point.is_some() || !keys.attributes.is_empty() {
-            all.insert(name, keys);
-        }
-    }
-    all
-}
-
-impl super::Config {
-    #[doc(hidden)]
-    pub fn listener_clients(&self, listener: &str) -> Option<&ListenerClients> {
-        self.additions().listener_clients.get(listener)
     }
 }

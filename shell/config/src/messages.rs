@@ -24,10 +24,3 @@ pub(super) fn check(layers: &mut Layers, messages: &Messages) {
         }
     }
 }
-
-impl super::Config {
-    #[doc(hidden)]
-    pub const fn messages(&self) -> &Messages {
-        &self.additions().messages
-    }
-}

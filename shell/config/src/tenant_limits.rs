@@ -1,14 +1,14 @@
-//! The sections `[tenant_limits]` and `[tenant.<name>.limits]`. They have one key for each row of the limits table in
-//! `mast-core`, plus `observe`, which lists the limits that are counted but not enforced.
+//! The sections `[tenant_limits]` and `[tenant.<name>.limits]`. They have one key for each [`LimitId`],
+//! plus `observe`, which lists the limits that are counted but not enforced.
 
-use mast_core::tenant::limits::{LIMITS, Limit, Row, TenantLimits};
+use mast_core::tenant::limits::{LIMITS, Limit, Row};
 
 use super::{
     invalid,
     kind::{Kind, Raw, Value},
     layers::Layers,
+    limit_table::{LimitId, LimitValues},
     nearest::nearest,
-    share_limits::{ShareLimit, ShareLimits},
     table::Key,
 };
 
@@ -25,77 +25,83 @@ pub const DOC_OWN: &str = "Limits of one tenant; unset keys are inherited from `
 const OBSERVE_DOC: &str = "Limits to observe without enforcing: nothing is refused or throttled, and \
      `mast_tenant_limit_hits_total{mode=\"observed\"}` counts the violations.";
 
-const KEY_COUNT: usize = LIMITS.len() + 1;
+/// The keys of the released limits, and `observe`.
+pub const KEYS: [Key; LIMITS.len() + 1] = keys(false);
 
-/// The keys that both sections have.
-pub const KEYS: [Key; KEY_COUNT] = {
-    let mut keys = [Key { name: "observe", kind: Kind::List, default: "", doc: OBSERVE_DOC }; KEY_COUNT];
-    let mut row = 0;
-    while row < LIMITS.len() {
-        let def = &LIMITS[row];
-        keys[row] = Key { name: def.name, kind: Kind::Limit(def.unit), default: "", doc: def.meaning };
-        row += 1;
+/// The keys of the section for all tenants. A share that all tenants have would mean nothing.
+pub(super) const DEFAULT_KEYS: [Key; OWN_KEYS.len() - share_count()] = keys(false);
+
+/// The keys of a tenant's own section.
+pub(super) const OWN_KEYS: [Key; LimitId::ALL.len() + 1] = keys(true);
+
+const fn share_count() -> usize {
+    let mut count = 0;
+    let mut ids: &[LimitId] = &LimitId::ALL;
+    while let [id, later @ ..] = ids {
+        if id.is_share() {
+            count += 1;
+        }
+        ids = later;
+    }
+    count
+}
+
+/// The keys of the first limits, followed by `observe`.
+const fn keys<const COUNT: usize>(with_shares: bool) -> [Key; COUNT] {
+    let mut keys = [Key { name: "observe", kind: Kind::List, default: "", doc: OBSERVE_DOC }; COUNT];
+    let mut filled = 0;
+    let mut next = 0;
+    while filled < COUNT - 1 {
+        let limit = LimitId::ALL[next].definition();
+        if with_shares || !limit.is_share {
+            keys[filled] =
+                Key { name: limit.name, kind: Kind::Limit(limit.unit), default: "", doc: limit.meaning };
+            filled += 1;
+        }
+        next += 1;
     }
     keys
-};
-
-/// The keys of a tenant's own section. A weight or reservation that all tenants have would mean nothing.
-pub(super) const OWN_KEYS: [Key; KEY_COUNT + ShareLimit::ALL.len()] = {
-    let mut keys = [KEYS[0]; KEY_COUNT + ShareLimit::ALL.len()];
-    let mut at = 0;
-    while at < keys.len() {
-        keys[at] = if at < KEY_COUNT {
-            KEYS[at]
-        } else {
-            let limit = ShareLimit::ALL[at - KEY_COUNT];
-            Key { name: limit.name(), kind: Kind::Limit(limit.unit()), default: "", doc: limit.meaning() }
-        };
-        at += 1;
-    }
-    keys
-};
+}
 
 /// The limits that a section with these keys sets.
-pub(super) fn build(layers: &mut Layers, path: &[&str], keys: &'static [Key]) -> (TenantLimits, ShareLimits) {
+pub(super) fn build(layers: &mut Layers, path: &[&str], keys: &'static [Key]) -> LimitValues {
     let values = layers.section(path, keys);
-    let mut shares = ShareLimits::default();
-    for limit in ShareLimit::ALL {
-        let Some(Value::Limit(_, Some(value))) = values.get(limit.name()) else { continue };
-        match limit.check(*value) {
-            Ok(()) => shares.set(limit, *value),
-            Err(what) => invalid(layers, &[path, &[limit.name()]].concat(), what),
-        }
-    }
-    let mut limits = TenantLimits::default();
     let observed = match values.get("observe") {
-        Some(Value::List(names)) => names.clone(),
-        Some(_) | None => Vec::new(),
+        Some(Value::List(names)) => names.as_slice(),
+        Some(_) | None => &[],
     };
-    for row in Row::all() {
-        if let Some(Value::Limit(_, Some(value))) = values.get(row.name()) {
-            let observe = observed.iter().any(|name| name == row.name());
-            limits.rows[row as usize] = Some(Limit { value: *value, observe });
+    let mut limits = LimitValues::default();
+    for id in LimitId::ALL {
+        let Some(Value::Limit(_, Some(value))) = values.get(id.name()) else { continue };
+        let observe = observed.iter().any(|name| name == id.name());
+        if let Err(problem) = limits.set(id, Limit { value: *value, observe }) {
+            invalid(layers, &[path, &[id.name()]].concat(), problem);
         }
     }
-    let at: Vec<&str> = path.iter().copied().chain(["observe"]).collect();
-    for name in &observed {
-        match Row::named(name) {
-            None => {
-                let names = LIMITS.iter().map(|l| l.name);
-                let suggestion = nearest(name, names).map_or_else(
-                    || "`mast limits reference` lists them".to_owned(),
-                    |near| format!("did you mean \"{near}\"?"),
-                );
-                invalid(layers, &at, format!("\"{}\" is not a limit; {suggestion}", name.escape_debug()));
+    for name in observed {
+        let problem = match named(name) {
+            Err(problem) => problem,
+            Ok(id) if id.is_share() => format!("{name} cannot be observed"),
+            Ok(id) if limits.get(id).is_none() => {
+                format!("{name} is listed in observe, but this section sets no value for it")
             }
-            Some(row) if limits.rows[row as usize].is_none() => {
-                let what = format!("{name} is listed in observe, but this section sets no value for it");
-                invalid(layers, &at, what);
-            }
-            Some(_) => {}
-        }
+            Ok(_) => continue,
+        };
+        invalid(layers, &[path, &["observe"]].concat(), problem);
     }
-    (limits, shares)
+    limits
+}
+
+/// # Errors
+/// No limit has this name. The message suggests one.
+pub fn named(name: &str) -> Result<LimitId, String> {
+    LimitId::named(name).ok_or_else(|| {
+        let suggestion = match nearest(name, LimitId::ALL.into_iter().map(LimitId::name)) {
+            Some(near) => format!("did you mean \"{near}\"?"),
+            None => "`mast limits reference` lists them".to_owned(),
+        };
+        format!("\"{}\" is not a limit; {suggestion}", name.escape_debug())
+    })
 }
 
 /// Parses a value of the limit `name` in configuration syntax, such as "64KiB" or "none".
@@ -103,14 +109,7 @@ pub(super) fn build(layers: &mut Layers, path: &[&str], keys: &'static [Key]) ->
 /// # Errors
 /// The limit does not exist, or the value is invalid for it.
 pub fn value_of(name: &str, text: &str) -> Result<u64, String> {
-    let unit = Row::named(name).map(|row| LIMITS[row as usize].unit);
-    let Some(unit) = unit.or(ShareLimit::named(name).map(ShareLimit::unit)) else {
-        let suggestion =
-            nearest(name, LIMITS.iter().map(|l| l.name).chain(ShareLimit::ALL.map(ShareLimit::name)));
-        let suggestion = suggestion.map(|near| format!("; did you mean \"{near}\"?")).unwrap_or_default();
-        return Err(format!("\"{}\" is not a limit{suggestion}", name.escape_debug()));
-    };
-    let kind = Kind::Limit(unit);
+    let kind = Kind::Limit(named(name)?.definition().unit);
     match kind.parse(&Raw::Untyped(text.to_owned())) {
         Some(Value::Limit(_, Some(value))) => Ok(value),
         Some(_) | None => Err(format!("{name} takes {}, not \"{}\"", kind.accepts(), text.escape_debug())),
@@ -157,11 +156,20 @@ pub fn reference() -> String {
             def.v3,
         ));
     }
+    for id in LimitId::ALL.into_iter().skip(LIMITS.len()).filter(|id| !id.is_share()) {
+        let limit = id.definition();
+        out.push_str(&format!(
+            "| `{}` | none | {} | {} | | | |\n",
+            limit.name,
+            limit.unit.name(),
+            limit.meaning
+        ));
+    }
     out.push_str(
         "\nThese set one tenant's [fair share](tenants.md#fair-shares), and cannot be observed:\n\n",
     );
-    for limit in ShareLimit::ALL {
-        out.push_str(&format!("- `{}`: {}\n", limit.name(), limit.meaning()));
+    for id in LimitId::ALL.into_iter().filter(|id| id.is_share()) {
+        out.push_str(&format!("- `{}`: {}\n", id.name(), id.definition().meaning));
     }
     out
 }

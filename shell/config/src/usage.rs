@@ -15,10 +15,3 @@ section! {
         save_interval: Duration = "1m", Kind::Time { min_ms: 1_000, max_ms: 900_000 };
     }
 }
-
-impl super::Config {
-    #[doc(hidden)]
-    pub const fn usage(&self) -> &Usage {
-        &self.additions().usage
-    }
-}

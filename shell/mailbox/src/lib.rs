@@ -11,7 +11,7 @@ use mast_core::cluster::moving::MoveOrder;
 use mast_core::codec::Reason;
 use mast_core::conn::handshake::{Admission, AuthAnswer};
 use mast_core::ids::{NodeId, OpId, ShardIx};
-use mast_core::intake::Intake;
+use mast_core::options::ShardOptions;
 use mast_core::settings::Settings;
 use mast_core::shard::peer::PeerMsg;
 use mast_core::tenant::Tenancy;
@@ -143,7 +143,7 @@ pub struct Mailbox {
     emptied: Notify,
     lagging: AtomicBool,
     /// Settings that accompany [`ShardMessage::Reconfigure`], which cannot gain a field.
-    intake: Mutex<Arc<Intake>>,
+    shard_options: Mutex<Arc<ShardOptions>>,
 }
 
 // `AtomicWaker` stays usable after a panic, but does not declare it.
@@ -151,13 +151,13 @@ impl std::panic::RefUnwindSafe for Mailbox {}
 
 impl Mailbox {
     #[doc(hidden)]
-    pub fn intake(&self) -> Arc<Intake> {
-        Arc::clone(&self.intake.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
+    pub fn shard_options(&self) -> Arc<ShardOptions> {
+        Arc::clone(&self.shard_options.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 
     #[doc(hidden)]
-    pub fn set_intake(&self, intake: Arc<Intake>) {
-        *self.intake.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = intake;
+    pub fn set_shard_options(&self, shard_options: Arc<ShardOptions>) {
+        *self.shard_options.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = shard_options;
     }
 
     /// A mailbox that is also congested once its messages take about `bytes`.

@@ -10,7 +10,7 @@ use super::{
 use crate::draw::Draw;
 use mast_core::declared::{GroupPolicy, OrderKey, StreamPolicy, anchor_id, is_anchor};
 use mast_core::ids::TenantId;
-use mast_core::intake::Intake;
+use mast_core::options::ShardOptions;
 
 /// The filter of every group and of the stream.
 pub(crate) const FILTER: &str = "k/#";
@@ -43,14 +43,14 @@ impl Scenario {
     }
 
     /// Adds the groups and the stream of tenant 0.
-    pub(crate) fn declare(&self, intake: &mut Intake) {
+    pub(crate) fn declare(&self, options: &mut ShardOptions) {
         for name in
             GROUPS.iter().filter(|name| self.topology.clients.iter().any(|spec| spec.name == anchor_id(name)))
         {
-            policy_of(name).into_iter().for_each(|policy| intake.declare_group(TenantId(0), name, policy));
+            policy_of(name).into_iter().for_each(|policy| options.declare_group(TenantId(0), name, policy));
         }
         if self.has_stream() {
-            intake.declare_stream(TenantId(0), StreamPolicy::new(FILTER, KEEP_MS));
+            options.declare_stream(TenantId(0), StreamPolicy::new(FILTER, KEEP_MS));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{ClientSpec, Op, Role, Scenario, TimedOp};
 use mast_core::ids::TenantId;
-use mast_core::intake::Intake;
+use mast_core::options::ShardOptions;
 
 const MARKER: &str = "shows-presence";
 
@@ -31,9 +31,9 @@ impl Scenario {
         self.topology.clients.iter().any(|spec| spec.name == MARKER)
     }
 
-    pub(crate) fn declare_presence(&self, intake: &mut Intake) {
+    pub(crate) fn declare_presence(&self, options: &mut ShardOptions) {
         if self.shows_presence() {
-            intake.show_presence(TenantId(0));
+            options.show_presence(TenantId(0));
         }
     }
 }

@@ -133,12 +133,12 @@ impl World {
                 cluster,
             };
             let record = self.probe.record.filter(|_| self.probe.segment == 0);
-            let (mut shard, mut intake) =
-                (Recorded::new(config, now, record), mast_core::intake::Intake::default());
-            intake.set_origin(true);
-            self.scenario.declare(&mut intake);
-            self.scenario.declare_presence(&mut intake);
-            shard.set_intake(now, intake);
+            let (mut shard, mut options) =
+                (Recorded::new(config, now, record), mast_core::options::ShardOptions::default());
+            options.set_origin(true);
+            self.scenario.declare(&mut options);
+            self.scenario.declare_presence(&mut options);
+            shard.apply(now, mast_core::shard::event::Event::Options(options));
             shards.push(shard);
         }
         self.lives[node] += 1;

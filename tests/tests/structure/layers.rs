@@ -64,7 +64,7 @@ fn check(directory: &str, heading: &str) {
         let path = file.strip_prefix(&root).expect("below the root").with_extension("");
         let modules: Vec<&str> =
             path.iter().filter_map(|part| part.to_str()).filter(|part| *part != "mod").collect();
-        if matches!(modules[0], "lib" | "main") {
+        if matches!(modules[0], "lib" | "main" | "released") {
             continue;
         }
         let rank = order.iter().position(|name| name == modules[0]);
@@ -84,8 +84,38 @@ fn core_modules_import_only_lower_layers() {
 }
 
 #[test]
-fn shell_modules_import_only_lower_layers() {
-    check("shell/src", "### Shell layers");
+fn modules_of_the_binary_import_only_lower_layers() {
+    check("shell/src", "### Layers of the binary");
+}
+
+/// Cargo rejects only cycles.
+#[test]
+fn shell_crates_depend_only_on_lower_crates() {
+    let order = documented_order("### Shell crates");
+    let mut found = 0;
+    for entry in Path::new(ROOT).join("shell").read_dir().expect("the shell") {
+        let entry = entry.expect("an entry");
+        let Ok(manifest) = std::fs::read_to_string(entry.path().join("Cargo.toml")) else { continue };
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let rank = order.iter().position(|listed| *listed == name);
+        for higher in &order[..rank.unwrap_or_else(|| panic!("add {name} to docs/architecture.md"))] {
+            assert!(!manifest.contains(&format!("\nmast-{higher}")), "{name} depends on {higher}");
+        }
+        found += 1;
+    }
+    assert_eq!(found, order.len(), "docs/architecture.md lists a crate that does not exist");
+}
+
+#[test]
+fn shell_crates_log_with_the_macros_that_keep_the_released_targets() {
+    for name in documented_order("### Shell crates") {
+        for file in sources(Path::new(ROOT).join("shell").join(name).join("src")) {
+            let code = code_of(&std::fs::read_to_string(&file).expect("a source file"));
+            for level in ["error", "warn", "info", "debug", "trace"] {
+                assert!(!code.contains(&format!("tracing::{level}")), "{file:?}: use mast_base::{level}");
+            }
+        }
+    }
 }
 
 #[test]
@@ -136,20 +166,20 @@ fn the_core_reads_the_log_through_one_interface() {
 /// The binary never opens format 1, so the running cluster store must not come to depend on it.
 #[test]
 fn only_startup_migration_and_released_api_use_the_code_of_the_old_cluster_format() {
-    const MIGRATION: &str = "nats/log/migrate.rs";
-    /// The file and text of each use outside the re-exports of released paths.
+    const MIGRATION: &str = "log/migrate.rs";
+    /// The file and text of each use.
     const ALLOWED: [(&str, &str); 4] = [
-        ("nats/mod.rs", "mod format1;"),
+        ("lib.rs", "mod format1;"),
         // Opening without log settings.
-        ("nats/startup.rs", "super::format1::start("),
+        ("startup.rs", "super::format1::start("),
         // The types of two released fields.
-        ("nats/shared.rs", "use super::format1::shelf::ScanCache;"),
-        ("nats/shared.rs", "use super::format1::usage::Usage;"),
+        ("shared.rs", "use super::format1::shelf::ScanCache;"),
+        ("shared.rs", "use super::format1::usage::Usage;"),
     ];
-    let root = Path::new(ROOT).join("shell/src");
+    let root = Path::new(ROOT).join("shell/nats/src");
     for file in sources(root.clone()) {
         let path = file.strip_prefix(&root).expect("below the root");
-        if path.starts_with("nats/format1") || path == Path::new(MIGRATION) {
+        if path.starts_with("format1") || path == Path::new(MIGRATION) {
             continue;
         }
         let mut code = code_of(&std::fs::read_to_string(&file).expect("a source file"));
@@ -157,11 +187,6 @@ fn only_startup_migration_and_released_api_use_the_code_of_the_old_cluster_forma
             assert!(code.contains(text), "remove the exception for `{text}`");
             code = code.replacen(text, "", 1);
         }
-        // The released paths are another way to name its modules.
-        let released = ["bound", "reader", "scan", "shelf", "stream", "usage"]
-            .map(|name| format!("crate::nats::{name}::"));
-        for name in released.iter().map(String::as_str).chain(["format1"]) {
-            assert!(!code.contains(name), "{path:?} uses format 1 through `{name}`");
-        }
+        assert!(!code.contains("format1"), "{path:?} uses format 1");
     }
 }

@@ -99,7 +99,7 @@ impl Shard {
 
     /// Shortens the lease while a group is declared, and restores it afterwards.
     pub(crate) fn adapt_lease(&mut self) {
-        let (now, is_wanted) = (self.cx.clients.now.mono, self.cx.intake.has_groups());
+        let (now, is_wanted) = (self.cx.clients.now.mono, self.cx.options.has_groups());
         let Some(membership) = &mut self.cx.membership else { return };
         let lease_ms = membership.config().lease_ms;
         if let Some((configured_ms, _)) = self.cx.short_lease.take_if(|_| !is_wanted) {

@@ -64,7 +64,7 @@ impl ConnectorObject {
     #[doc(hidden)]
     pub fn target(&self, config: &Config) -> Result<Target, ConfigErrors> {
         let connector = given::connector(&self.tenant, &self.name, &self.settings)?;
-        let allowed = config.connector_limits.allow.iter().filter_map(|text| Destination::parse(text));
+        let allowed = config.settings().connectors.allow.iter().filter_map(|text| Destination::parse(text));
         Ok(target(
             config,
             connector,
@@ -114,10 +114,10 @@ impl Resource for ConnectorObject {
         admin.control.set_client_events(events);
         let storing =
             wanted.values().map(|target| &target.connector).filter(|connector| connector.keys.keep_qos0);
-        admin.intake.set_connector_filters(storing.flat_map(|connector| {
+        admin.shard_options.set_connector_filters(storing.flat_map(|connector| {
             connector.routes.local_filters().map(|filter| (connector.tenant.clone(), filter.to_owned()))
         }));
-        admin.apply_intake().await?;
+        admin.apply_shard_options().await?;
         // The edge that took the request starts a new connector, so that the request can wait for its subscriptions.
         admin.connectors.apply(admin, wanted, !matches!(cause, Cause::Remote(_))).await;
         Ok(())

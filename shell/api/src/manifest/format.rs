@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
+use utoipa::openapi::{ObjectBuilder, RefOr, Schema, Type};
+use utoipa::{PartialSchema, ToSchema};
 
 /// The most resources in one request. Their changes and audit records fit into one commit.
 pub const MAX_RESOURCES: usize = 100;
@@ -11,27 +13,72 @@ pub const MAX_RESOURCES: usize = 100;
 /// The keys of a resource and their values.
 pub type Spec = BTreeMap<String, Value>;
 
-/// The kinds, in the order in which they are applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-#[schema(as = ResourceKind)]
-pub enum Kind {
+macro_rules! kinds {
+    ($($object:ident in $table:ident {
+        stored: $stored:expr,
+        $(apply: $kind:ident { order: $order:literal, layout: $layout:ident, owner: $owner:ident, is_slow: $is_slow:literal },)?
+    })*) => {
+        /// The kinds of resource.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[serde(rename_all = "lowercase")]
+        pub enum Kind {
+            $($($kind = $order,)?)*
+        }
+
+        impl Kind {
+            /// The kinds, in the order in which they are applied.
+            pub const ALL: [Kind; [$($($order,)?)*].len()] = {
+                let mut all = [Kind::Tenant; _];
+                $($(all[$order] = Kind::$kind;)?)*
+                all
+            };
+
+            pub const fn layout(self) -> Layout {
+                match self {
+                    $($(Kind::$kind => Layout::$layout,)?)*
+                }
+            }
+
+            const fn owner(self) -> Owner {
+                match self {
+                    $($(Kind::$kind => Owner::$owner,)?)*
+                }
+            }
+
+            /// Whether storing one may wait for a network or a session.
+            pub const fn is_slow(self) -> bool {
+                match self {
+                    $($(Kind::$kind => $is_slow,)?)*
+                }
+            }
+        }
+    };
+}
+
+mast_base::with_resource_kinds!(kinds);
+
+// The document lists the kinds in the order in which they are applied, which a derived schema would not.
+impl PartialSchema for Kind {
+    fn schema() -> RefOr<Schema> {
+        ObjectBuilder::new()
+            .schema_type(Type::String)
+            .description(Some("The kinds, in the order in which they are applied."))
+            .enum_values(Some(Kind::ALL.map(Kind::name)))
+            .into()
+    }
+}
+
+impl ToSchema for Kind {
+    fn name() -> Cow<'static, str> {
+        "ResourceKind".into()
+    }
+}
+
+/// Whose file can hold a resource.
+enum Owner {
     Tenant,
-    Limit,
-    Presence,
-    Branding,
-    Rule,
-    Ban,
-    User,
-    Operator,
-    Token,
-    Authenticator,
-    Identity,
-    Stream,
-    Group,
-    Listener,
-    Chain,
-    Connector,
+    Broker,
+    Either,
 }
 
 /// How a kind is written in a file.
@@ -57,28 +104,6 @@ pub const NOTHING_TO_KEEP: &str = "the broker has no stored value to keep";
 pub const RULES: &str = "rules";
 
 impl Kind {
-    pub const ALL: [Kind; 16] = {
-        use Kind::*;
-        [
-            Tenant,
-            Limit,
-            Presence,
-            Branding,
-            Rule,
-            Ban,
-            User,
-            Operator,
-            Token,
-            Authenticator,
-            Identity,
-            Stream,
-            Group,
-            Listener,
-            Chain,
-            Connector,
-        ]
-    };
-
     pub fn name(self) -> String {
         format!("{self:?}").to_lowercase()
     }
@@ -88,29 +113,13 @@ impl Kind {
         if self == Kind::Limit { "limits".to_owned() } else { self.name() }
     }
 
-    pub const fn layout(self) -> Layout {
-        match self {
-            Kind::Tenant => Layout::Root,
-            Kind::Presence | Kind::Branding => Layout::Table,
-            Kind::Limit => Layout::Limit,
-            Kind::Rule => Layout::Rules,
-            Kind::Ban => Layout::Ban,
-            _ => Layout::Named,
-        }
-    }
-
     /// Whether it can belong to a tenant, or else to the broker.
     pub const fn exists_in(self, tenant: bool) -> bool {
-        match self {
-            Kind::Rule | Kind::Ban | Kind::Operator | Kind::Token => true,
-            Kind::Branding | Kind::Authenticator | Kind::Listener | Kind::Chain => !tenant,
-            _ => tenant,
+        match self.owner() {
+            Owner::Tenant => tenant,
+            Owner::Broker => !tenant,
+            Owner::Either => true,
         }
-    }
-
-    /// Whether storing one may wait for a network or a session.
-    pub const fn is_slow(self) -> bool {
-        matches!(self, Kind::Connector | Kind::Identity | Kind::Authenticator | Kind::Listener | Kind::Group)
     }
 
     /// Whether the value must not be written into a file or shown.

@@ -35,29 +35,20 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(export)).routes(routes!(apply))
 }
 
-/// Calls a generic function for the objects of a kind.
-macro_rules! of_kind {
-    ($kind:expr, $function:ident $arguments:tt) => {
-        match $kind {
-            Kind::Tenant => $function::<TenantObject> $arguments,
-            Kind::Limit => $function::<LimitObject> $arguments,
-            Kind::Presence => $function::<PresenceObject> $arguments,
-            Kind::Branding => $function::<BrandingObject> $arguments,
-            Kind::Rule => $function::<RulesObject> $arguments,
-            Kind::Ban => $function::<BanObject> $arguments,
-            Kind::User => $function::<UserObject> $arguments,
-            Kind::Operator => $function::<OperatorObject> $arguments,
-            Kind::Token => $function::<TokenObject> $arguments,
-            Kind::Authenticator => $function::<AuthenticatorObject> $arguments,
-            Kind::Identity => $function::<IdentityObject> $arguments,
-            Kind::Stream => $function::<StreamObject> $arguments,
-            Kind::Group => $function::<GroupObject> $arguments,
-            Kind::Listener => $function::<ListenerObject> $arguments,
-            Kind::Chain => $function::<ChainObject> $arguments,
-            Kind::Connector => $function::<ConnectorObject> $arguments,
+macro_rules! define_of_kind {
+    ($($object:ident in $table:ident { stored: $stored:expr, $(apply: $variant:ident $properties:tt,)? })*) => {
+        /// Calls a generic function for the objects of a kind.
+        macro_rules! of_kind {
+            ($kind:expr, $function:ident $arguments:tt) => {
+                match $kind {
+                    $($(Kind::$variant => $function::<$object> $arguments,)?)*
+                }
+            };
         }
     };
 }
+
+mast_base::with_resource_kinds!(define_of_kind);
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]

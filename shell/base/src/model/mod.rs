@@ -3,6 +3,7 @@
 pub mod client_type;
 pub mod declared;
 pub mod excerpt;
+pub mod kinds;
 pub mod operators;
 pub mod problem;
 pub mod records;

@@ -151,8 +151,12 @@ impl Authenticator {
         if let AuthAnswer::Accept { identity, .. } = &mut answer {
             let own_list = listener.acl_file.is_some().then_some(&*listener.name);
             identity.claims = std::mem::take(&mut identity.claims).with_listener(own_list);
-            let attributes =
-                config.listener_clients(&listener.name).into_iter().flat_map(|clients| &clients.attributes);
+            let attributes = config
+                .settings()
+                .listener_clients
+                .get(&listener.name)
+                .into_iter()
+                .flat_map(|clients| &clients.attributes);
             for (name, value) in attributes.filter_map(|text| text.split_once('=')) {
                 Arc::make_mut(identity.claims.attributes.get_or_insert_default())
                     .insert(name.into(), value.into());

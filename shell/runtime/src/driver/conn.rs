@@ -7,6 +7,7 @@ use crate::driver::rounds::Ticket;
 use crate::driver::{Driver, EARLY_FLUSH_BYTES, READ_BUFFER_BYTES};
 use mast_core::codec::Reason;
 use mast_core::ids::{ConnId, TenantId};
+use mast_core::shard::event::Event;
 use mast_core::shard::input::Input;
 use mast_mailbox::{Arrival, Permit};
 use mast_net::listen::socket::{ReadOutcome, Registered};
@@ -370,14 +371,14 @@ impl Driver {
     fn suspend_keep_alive(&mut self, id: ConnId) {
         if self.slot(id).is_some_and(|io| !std::mem::replace(&mut io.unread, true)) {
             let now = self.now();
-            self.shard.set_unread(now, id, true);
+            self.shard.apply(now, Event::Unread { conn: id, unread: true });
         }
     }
 
     fn resume_reading(&mut self, id: ConnId) {
         if self.slot(id).is_some_and(|io| std::mem::take(&mut io.unread)) {
             let now = self.now();
-            self.shard.set_unread(now, id, false);
+            self.shard.apply(now, Event::Unread { conn: id, unread: false });
         }
     }
 

@@ -3,6 +3,7 @@
 use crate::driver::{Driver, READ_BUFFER_BYTES, ShardSetup, Shared};
 use mast_core::ids::ConnId;
 use mast_core::shard::MemorySweep;
+use mast_core::shard::event::Event;
 use mast_core::time::Now;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub(super) async fn account(driver: Shared, setup: Arc<ShardSetup>) {
     loop {
         let is_tight = tokio::time::timeout(POLL_INTERVAL, setup.pressure.tight()).await.is_ok();
         driver.lock().apply_restrictions();
-        driver.lock().apply_intake();
+        driver.lock().apply_shard_options();
         driver.lock().report_activity(0);
         if measured.elapsed() < if is_tight { pause.min(MAX_TIGHT_PAUSE) } else { pause * RELAXED_FACTOR } {
             continue;
@@ -77,7 +78,7 @@ impl Driver {
         let mut restrictions = Arc::unwrap_or_clone(self.setup.pressure.tenants().restrictions());
         self.output_meter.add_restrictions(&mut restrictions, now.mono);
         if restrictions != *self.shard.restrictions() {
-            self.shard.restrict(now, restrictions);
+            self.shard.apply(now, Event::Restrict(restrictions));
         }
     }
 }

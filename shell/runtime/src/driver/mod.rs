@@ -10,12 +10,12 @@ pub mod metrics;
 mod conn;
 mod effects;
 mod flush;
-mod intake;
 mod large_sessions;
 mod memory;
 mod reads;
 mod revocation;
 mod rounds;
+mod shard_options;
 mod tasks;
 mod thread;
 mod threads;
@@ -86,7 +86,7 @@ pub(crate) struct Driver {
     large_sessions: large_sessions::LargeSessions,
     input_meter: InputMeter,
     output_meter: OutputMeter,
-    intake: intake::Applied,
+    shard_options: shard_options::Applied,
     /// The shard has more to do than its slice allowed. That work waits for the next round, while inputs are still handled.
     has_deferred_work: bool,
     /// Other shards have been told that this one has too many deliveries waiting.

@@ -191,7 +191,7 @@ async fn run_shard(
         wake_at: None,
         parked: VecDeque::new(),
         paused: 0,
-        intake: super::intake::Applied::default(),
+        shard_options: super::shard_options::Applied::default(),
         closing: VecDeque::new(),
         traces: super::trace::Traces::default(),
         page_reads: super::reads::PageReads::default(),
@@ -202,7 +202,7 @@ async fn run_shard(
         poll_again: false,
         drained: Some(drained_tx),
     };
-    driver.apply_intake();
+    driver.apply_shard_options();
     if setup.logins.is_some() {
         driver.shard.activity().enable();
     }
@@ -415,7 +415,7 @@ fn handle_message(driver: &mut Driver, now: Now, mail: ShardMessage) -> Option<C
         ShardMessage::Auth(op, answer) => driver.feed_batched(now, Input::AuthDone { op, answer }),
         ShardMessage::Reconfigure(settings, tenancy) => {
             driver.rounds.set_tenants(&tenancy.registry);
-            driver.apply_intake();
+            driver.apply_shard_options();
             driver.feed_batched(now, Input::Reconfigure { settings, tenancy })
         }
         ShardMessage::Ask(token, ask) => driver.feed_batched(now, Input::Ask { token, ask }),

@@ -11,6 +11,7 @@ use super::checkpoint::Keys;
 use super::losses::{Findings, LostKeys, Range};
 use crate::error::StoreError;
 use bytes::Bytes;
+use mast_base::model::kinds::{RESOURCE_KINDS, ResourceKind};
 use mast_base::model::records::{self, AuditObject, Object, TenantObject, UserObject, key_of, parts_of};
 use mast_core::store::key::{Key, Space};
 use mast_core::tenant::registry::check_name;
@@ -21,10 +22,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Well-formed, but no password has a digest of zeros.
 const UNUSABLE_HASH: &str =
     "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
-/// Kinds whose absence can let a client do more.
-const RESTRICTING: [&str; 6] = ["authenticator", "ban", "chain", "rules", "tenant", "user"];
-/// Kinds that give access to the admin API, which a ban does not close.
-const CREDENTIALS: [&str; 3] = ["login", "operator", "token"];
+
+fn is_restricting(kind: &str) -> bool {
+    ResourceKind::named(kind).is_some_and(|kind| kind.is_restricting)
+}
 
 /// The stored form of a ban of every client ID.
 #[derive(Clone, Serialize, Deserialize)]
@@ -90,7 +91,7 @@ pub(super) fn close(
         closing.replace(key, value)?;
     }
     for range in &lost.ranges {
-        for kind in range.kinds().into_iter().filter(|kind| RESTRICTING.contains(kind)) {
+        for kind in range.kinds().into_iter().filter(|kind| is_restricting(kind)) {
             closing.ban(tenant_of_users(range), kind);
         }
     }
@@ -163,7 +164,7 @@ impl Closing<'_> {
             }
             ("rules", [tenant]) => self.ban(Some(tenant.clone()), &kind),
             ("ban", [id]) => self.ban(self.tenant_of_ban(id), &kind),
-            (kind, _) if RESTRICTING.contains(&kind) => self.ban(None, kind),
+            (kind, _) if is_restricting(kind) => self.ban(None, kind),
             ("connector" | "listener" | "login" | "operator" | "token", _) => {
                 let removed = self.keys.remove(key.as_bytes());
                 let finding =
@@ -177,7 +178,9 @@ impl Closing<'_> {
 
     /// Removes the credentials that a lost commit may have revoked.
     fn revoke_credentials(&mut self, before: u64) {
-        let (count, prefixes) = (self.keys.len(), CREDENTIALS.map(|kind| key_of(kind, &[])));
+        let count = self.keys.len();
+        let credentials = RESOURCE_KINDS.iter().filter(|kind| kind.is_admin_credential);
+        let prefixes = Vec::from_iter(credentials.map(|kind| key_of(kind.name, &[])));
         let is_credential = |key: &Bytes| prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
         self.keys.retain(|key, (_, revision)| *revision >= before || !is_credential(key));
         if self.keys.len() < count {

@@ -2,6 +2,7 @@
 
 use super::SalvageReport;
 use bytes::Bytes;
+use mast_base::model::kinds::{RESOURCE_KINDS, ResourceKind};
 use mast_base::model::records::{key_of, parts_of};
 use mast_core::store::key::{Key, Space};
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,32 +10,6 @@ use std::fmt;
 
 pub(super) const RETAINED: &str = "retained message";
 pub(super) const QUEUED: &str = "queued message";
-
-/// The kinds of admin object that the report names.
-pub(super) const ADMIN_KINDS: [&str; 22] = [
-    "alarms",
-    "audit",
-    "authenticator",
-    "ban",
-    "branding",
-    "chain",
-    "claim",
-    "connector",
-    "drops",
-    "group",
-    "identity",
-    "limit",
-    "listener",
-    "login",
-    "mark",
-    "operator",
-    "presence",
-    "rules",
-    "stream",
-    "tenant",
-    "token",
-    "user",
-];
 
 /// The name that the report uses for the records of each key space.
 const SPACES: [(Space, &str); 7] = [
@@ -68,9 +43,8 @@ impl Range {
     /// The kinds of record that a range of the key table can hold.
     pub fn kinds(&self) -> BTreeSet<&'static str> {
         let spaces = SPACES.iter().filter(|(space, _)| self.overlaps(&[*space as u8])).map(|(_, kind)| *kind);
-        spaces
-            .chain(ADMIN_KINDS.into_iter().filter(|kind| self.overlaps(key_of(kind, &[]).as_bytes())))
-            .collect()
+        let admin = RESOURCE_KINDS.iter().map(|kind| kind.name);
+        spaces.chain(admin.filter(|kind| self.overlaps(key_of(kind, &[]).as_bytes()))).collect()
     }
 
     pub fn describe(&self, name: impl Fn(&[u8]) -> String) -> String {
@@ -100,10 +74,7 @@ pub(super) fn identify(key: &[u8]) -> Option<(&'static str, String)> {
     let (space, tenant, rest) = key.split()?;
     if space == Space::Admin {
         let (kind, name) = parts_of(&key).filter(|(kind, name)| key_of(kind, name) == key)?;
-        return Some((
-            ADMIN_KINDS.into_iter().find(|known| *known == kind)?,
-            format!("{:?}", name.join("/")),
-        ));
+        return Some((ResourceKind::named(kind)?.name, format!("{:?}", name.join("/"))));
     }
     let kind = SPACES.iter().find(|(known, _)| *known == space)?.1;
     // The number of zero-separated parts of the key that name the record.

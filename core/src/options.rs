@@ -1,4 +1,5 @@
-//! What a shard adds to the messages that it accepts, and which messages it stores for whom.
+//! The settings of a shard that can grow: origins, stored QoS 0, declared groups and streams, and presence. Every new
+//! setting goes here, because programs can construct the released [`Settings`](crate::settings::Settings).
 
 use crate::declared::{Declared, GroupPolicy, StreamPolicy};
 use crate::ids::TenantId;
@@ -12,7 +13,7 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// By default, messages have no [origin](crate::origin), and only [`Settings::keep_qos0`](crate::settings::Settings)
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Intake {
+pub struct ShardOptions {
     adds_origin: bool,
     hides_usernames: bool,
     /// The filters of each tenant, and under `None` those of all tenants. The values are unused.
@@ -22,15 +23,15 @@ pub struct Intake {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { Intake { adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
-impl Intake {
+impl ShardOptions {
     /// Whether new messages get an origin. Every node that may read them must understand it.
     pub const fn set_origin(&mut self, on: bool) {
         self.adds_origin = on;
     }
 
-    /// See [`Intake::set_origin`].
+    /// See [`ShardOptions::set_origin`].
     #[inline]
     #[must_use]
     pub const fn adds_origin(&self) -> bool {
@@ -61,7 +62,7 @@ impl Intake {
         self.presence.contains_key(&tenant)
     }
 
-    pub(crate) fn has_same_presence(&self, other: &Intake) -> bool {
+    pub(crate) fn has_same_presence(&self, other: &ShardOptions) -> bool {
         self.presence == other.presence
     }
 

@@ -1,4 +1,4 @@
-//! Builds the shards' [`Intake`] from the configuration, the connectors, and the tenants' groups, streams and presence.
+//! Builds the shards' [`ShardOptions`] from the configuration, the connectors, and the tenants' groups, streams and presence.
 
 use super::Admin;
 use super::state::State;
@@ -6,7 +6,7 @@ use mast_base::model::declared::{HistoryUse, StreamObject};
 use mast_base::model::problem::Problem;
 use mast_config::Config;
 use mast_core::declared::StreamPolicy;
-use mast_core::intake::Intake;
+use mast_core::options::ShardOptions;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
 use std::collections::BTreeMap;
@@ -56,46 +56,51 @@ impl Inputs {
         stream.policy(self.evicted.get(&stream.id).copied().unwrap_or_default())
     }
 
-    fn build(&self, config: &Config, registry: &Registry, state: &State) -> Intake {
-        let mut intake = Intake::default();
-        intake.hide_usernames(!config.messages().show_usernames);
-        config.messages().keep_qos0_topics.iter().for_each(|filter| intake.store_qos0(None, filter));
+    fn build(&self, config: &Config, registry: &Registry, state: &State) -> ShardOptions {
+        let mut options = ShardOptions::default();
+        options.hide_usernames(!config.settings().messages.show_usernames);
+        config
+            .settings()
+            .messages
+            .keep_qos0_topics
+            .iter()
+            .for_each(|filter| options.store_qos0(None, filter));
         for (tenant, filter) in &self.connector_filters {
-            registry.id(tenant).into_iter().for_each(|tenant| intake.store_qos0(Some(tenant), filter));
+            registry.id(tenant).into_iter().for_each(|tenant| options.store_qos0(Some(tenant), filter));
         }
         for stream in state.streams.values().map(|stored| &stored.value) {
             let Some(tenant) = registry.id(&stream.tenant) else { continue };
-            intake.declare_stream(tenant, self.policy_of(stream));
+            options.declare_stream(tenant, self.policy_of(stream));
             if stream.keep_qos0 {
-                intake.store_qos0(Some(tenant), &stream.filter);
+                options.store_qos0(Some(tenant), &stream.filter);
             }
         }
         for group in state.groups.values().map(|stored| &stored.value) {
             let Some(tenant) = registry.id(&group.tenant) else { continue };
-            intake.declare_group(tenant, &group.name, group.policy());
+            options.declare_group(tenant, &group.name, group.policy());
         }
-        let presence = config.additions().declared.presence.iter().chain(state.presence.keys().flatten());
-        presence.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| intake.show_presence(tenant));
-        intake
+        let presence = config.settings().declared.presence.iter().chain(state.presence.keys().flatten());
+        presence.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| options.show_presence(tenant));
+        options
     }
 }
 
 /// What the shards start with. In a cluster, they can lead a group before the node is ready.
-pub fn initial(config: &Config, registry: &Registry, state: &State) -> Intake {
+pub fn initial(config: &Config, registry: &Registry, state: &State) -> ShardOptions {
     Inputs::default().build(config, registry, state)
 }
 
 impl Admin {
     /// Returns whether the result is new to the shards.
-    fn send_intake(&self, inputs: &Inputs) -> bool {
+    fn send_shard_options(&self, inputs: &Inputs) -> bool {
         let (config, registry) = (self.control.config(), self.control.registry());
-        let intake = inputs.build(&config, &registry, &self.state());
-        self.control.set_intake(intake)
+        let options = inputs.build(&config, &registry, &self.state());
+        self.control.set_shard_options(options)
     }
 
     /// Once this returns, all shards use the current settings.
-    pub(super) async fn apply_intake(&self) -> Result<(), Problem> {
-        if !self.send_intake(&self.intake.inputs()) {
+    pub(super) async fn apply_shard_options(&self) -> Result<(), Problem> {
+        if !self.send_shard_options(&self.shard_options.inputs()) {
             return Ok(());
         }
         self.control.update_shards();
@@ -110,10 +115,10 @@ impl Admin {
             (evicted.0 > now.saturating_sub(stream.keep_ms)).then(|| (stream.id.clone(), evicted))
         };
         let evicted = self.state().streams.values().filter_map(|stored| early(&stored.value)).collect();
-        let mut inputs = self.intake.inputs();
+        let mut inputs = self.shard_options.inputs();
         if inputs.evicted != evicted {
             inputs.evicted = evicted;
-            self.send_intake(&inputs);
+            self.send_shard_options(&inputs);
         }
     }
 }

@@ -1,0 +1,26 @@
+//! Everything that a driver can tell a shard. Every new input is a variant of [`Event`], because programs can match the
+//! released [`Input`] exhaustively.
+
+use crate::ids::ConnId;
+use crate::options::ShardOptions;
+use crate::shard::input::Input;
+use crate::tenant::memory::Restrictions;
+
+/// The argument of [`Shard::apply`](super::Shard::apply).
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Event<'a> {
+    /// One of the released inputs.
+    Input(Input<'a>),
+    /// Replaces the options. They apply to the messages that are accepted from now on.
+    Options(ShardOptions),
+    /// Replaces the restrictions of the tenants that hold too much memory.
+    Restrict(Restrictions),
+    /// The driver has stopped or resumed reading a connection. Keep alive is suspended meanwhile.
+    Unread {
+        /// The affected connection.
+        conn: ConnId,
+        /// True if reading stopped.
+        unread: bool,
+    },
+}

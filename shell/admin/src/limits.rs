@@ -1,0 +1,50 @@
+//! Resolves the tenants' limits. A tenant's value in the configuration takes precedence over its stored one, and both over
+//! the default for all tenants.
+
+use crate::Admin;
+use mast_base::model::records::LimitObject;
+use mast_base::shares::Entitlement;
+use mast_config::limit_table::{LimitId, MAX_WEIGHT};
+use mast_core::tenant::limits::Limit;
+use std::collections::BTreeSet;
+
+impl Admin {
+    /// A tenant's active limit, if it has one.
+    #[doc(hidden)]
+    pub fn limit(&self, tenant: &str, id: LimitId) -> Option<Limit> {
+        let config = self.control.config();
+        let own = config.own_limit(tenant, id).or_else(|| self.stored_limit(tenant, id));
+        own.or(config.default_limit(id)).filter(|limit| limit.value != Limit::NONE)
+    }
+
+    fn stored_limit(&self, tenant: &str, id: LimitId) -> Option<Limit> {
+        let state = self.state();
+        let stored = &state.get::<LimitObject>(&[tenant, id.name()])?.value;
+        Some(Limit { value: stored.value, observe: stored.observe })
+    }
+
+    /// Applies the weights and reservations of all tenants.
+    pub(super) fn apply_share_limits(&self) {
+        let config = self.control.config();
+        let mut tenants = BTreeSet::new();
+        for id in LimitId::ALL.into_iter().filter(|id| id.is_share()) {
+            let configured =
+                config.tenant_sections.keys().filter(|tenant| config.own_limit(tenant, id).is_some());
+            tenants.extend(configured.cloned());
+            let state = self.state();
+            let stored = state.limits.values().filter(|stored| stored.value.name == id.name());
+            tenants.extend(stored.map(|stored| stored.value.tenant.clone()));
+        }
+        let entitlements = tenants.iter().map(|tenant| (tenant.clone(), self.entitlement(tenant)));
+        self.control.auth.shares().set_entitlements(entitlements.collect());
+    }
+
+    fn entitlement(&self, tenant: &str) -> Entitlement {
+        let value = |id| self.limit(tenant, id).map(|limit| limit.value);
+        Entitlement {
+            weight: value(LimitId::Weight).unwrap_or(1).clamp(1, MAX_WEIGHT) as u32,
+            reserved_memory: value(LimitId::ReservedMemory).unwrap_or(0),
+            reserved_storage: value(LimitId::ReservedStorage).unwrap_or(0),
+        }
+    }
+}

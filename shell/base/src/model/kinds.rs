@@ -1,0 +1,172 @@
+//! The list of all kinds of admin resource. The admin state, the API, `mast apply` and the store's salvage derive from it.
+
+/// Passes the list to another macro, in whose module the names of the types must resolve.
+///
+/// An entry names the stored type and its table in the admin state. With `apply`, it can be written in the files of
+/// `mast apply`, which `manifest/format.rs` in `mast-api` describes.
+///
+/// The entries are in reconcile order. Access control precedes listeners. Users precede tenants, or a failed login could
+/// be recorded for a tenant that was already cleared.
+#[macro_export]
+macro_rules! with_resource_kinds {
+    ($consumer:ident) => {
+        $consumer! {
+            BanObject in bans {
+                stored: ResourceKind::new("ban").restricting().routes(&["/api/v1/bans"]),
+                apply: Ban { order: 5, layout: Ban, owner: Either, is_slow: false },
+            }
+            UserObject in users {
+                stored: ResourceKind::new("user")
+                    .named_by_tenant()
+                    .restricting()
+                    .routes(&["/api/v1/tenants/{tenant}/users", "/api/v1/tenants/{tenant}/users/{user}"]),
+                apply: User { order: 6, layout: Named, owner: Tenant, is_slow: false },
+            }
+            TenantObject in tenants {
+                stored: ResourceKind::new("tenant")
+                    .named_by_tenant()
+                    .restricting()
+                    .routes(&["/api/v1/tenants", "/api/v1/tenants/{tenant}"]),
+                apply: Tenant { order: 0, layout: Root, owner: Tenant, is_slow: false },
+            }
+            RulesObject in rules {
+                stored: ResourceKind::new("rules")
+                    .named_by_tenant()
+                    .restricting()
+                    .routes(&["/api/v1/rules", "/api/v1/tenants/{tenant}/rules"]),
+                apply: Rule { order: 4, layout: Rules, owner: Either, is_slow: false },
+            }
+            LimitObject in limits {
+                stored: ResourceKind::new("limit")
+                    .named_by_tenant()
+                    .routes(&["/api/v1/tenants/{tenant}/limits/{name}"]),
+                apply: Limit { order: 1, layout: Limit, owner: Tenant, is_slow: false },
+            }
+            AuthenticatorObject in authenticators {
+                stored: ResourceKind::new("authenticator").restricting().routes(&["/api/v1/authenticators/{name}"]),
+                apply: Authenticator { order: 9, layout: Named, owner: Broker, is_slow: true },
+            }
+            IdentityObject in identities {
+                stored: ResourceKind::new("identity").routes(&["/api/v1/tenants/{tenant}/identity/{name}"]),
+                apply: Identity { order: 10, layout: Named, owner: Tenant, is_slow: true },
+            }
+            ClaimObject in claims {
+                stored: ResourceKind::new("claim"),
+            }
+            StreamObject in streams {
+                stored: ResourceKind::new("stream")
+                    .named_by_tenant()
+                    .routes(&["/api/v1/tenants/{tenant}/streams/{name}"]),
+                apply: Stream { order: 11, layout: Named, owner: Tenant, is_slow: false },
+            }
+            GroupObject in groups {
+                stored: ResourceKind::new("group")
+                    .named_by_tenant()
+                    .routes(&["/api/v1/tenants/{tenant}/groups/{name}"]),
+                apply: Group { order: 12, layout: Named, owner: Tenant, is_slow: true },
+            }
+            PresenceObject in presence {
+                stored: ResourceKind::new("presence").named_by_tenant(),
+                apply: Presence { order: 2, layout: Table, owner: Tenant, is_slow: false },
+            }
+            ListenerObject in listeners {
+                stored: ResourceKind::new("listener"),
+                apply: Listener { order: 13, layout: Named, owner: Broker, is_slow: true },
+            }
+            ChainObject in chains {
+                stored: ResourceKind::new("chain")
+                    .restricting()
+                    .routes(&["/api/v1/listeners/{name}/authenticators"]),
+                apply: Chain { order: 14, layout: Named, owner: Broker, is_slow: false },
+            }
+            ConnectorObject in connectors {
+                stored: ResourceKind::new("connector")
+                    .named_by_tenant()
+                    .routes(&["/api/v1/tenants/{tenant}/connectors/{name}"]),
+                apply: Connector { order: 15, layout: Named, owner: Tenant, is_slow: true },
+            }
+            TokenObject in tokens {
+                stored: ResourceKind::new("token").admin_credential(),
+                apply: Token { order: 8, layout: Named, owner: Either, is_slow: false },
+            }
+            OperatorObject in operators {
+                stored: ResourceKind::new("operator").admin_credential().routes(&["/api/v1/operators/{id}"]),
+                apply: Operator { order: 7, layout: Named, owner: Either, is_slow: false },
+            }
+            LoginObject in logins {
+                stored: ResourceKind::new("login").admin_credential(),
+            }
+            BrandingObject in branding {
+                stored: ResourceKind::new("branding"),
+                apply: Branding { order: 3, layout: Table, owner: Broker, is_slow: false },
+            }
+            MarkObject in marks {
+                stored: ResourceKind::new("mark"),
+            }
+            AuditObject in audit {
+                stored: ResourceKind::new("audit"),
+            }
+            DropsObject in drops {
+                stored: ResourceKind::new("drops").named_by_tenant(),
+            }
+            AlarmsObject in alarms {
+                stored: ResourceKind::new("alarms"),
+            }
+        }
+    };
+}
+
+macro_rules! all_kinds {
+    ($($object:ident in $table:ident { stored: $stored:expr, $($apply:tt)* })*) => {
+        pub static RESOURCE_KINDS: &[ResourceKind] = &[$($stored),*];
+    };
+}
+
+with_resource_kinds!(all_kinds);
+
+/// What code without the stored type knows about a kind.
+#[derive(Clone, Copy, Debug)]
+pub struct ResourceKind {
+    /// The type's [`Object::KIND`](super::records::Object::KIND).
+    pub name: &'static str,
+    /// Names start with their tenant's, which makes a tenant's objects adjacent in the table.
+    pub is_named_by_tenant: bool,
+    /// The absence of an object can let a client do more.
+    pub is_restricting: bool,
+    /// An object gives access to the admin API, which a ban does not close.
+    pub is_admin_credential: bool,
+    /// The routes that accept an object as a response describes it.
+    pub routes: &'static [&'static str],
+}
+
+impl ResourceKind {
+    pub fn named(name: &str) -> Option<&'static ResourceKind> {
+        RESOURCE_KINDS.iter().find(|kind| kind.name == name)
+    }
+
+    const fn new(name: &'static str) -> ResourceKind {
+        ResourceKind {
+            name,
+            is_named_by_tenant: false,
+            is_restricting: false,
+            is_admin_credential: false,
+            routes: &[],
+        }
+    }
+
+    const fn named_by_tenant(self) -> ResourceKind {
+        ResourceKind { is_named_by_tenant: true, ..self }
+    }
+
+    const fn restricting(self) -> ResourceKind {
+        ResourceKind { is_restricting: true, ..self }
+    }
+
+    const fn admin_credential(self) -> ResourceKind {
+        ResourceKind { is_admin_credential: true, ..self }
+    }
+
+    const fn routes(self, routes: &'static [&'static str]) -> ResourceKind {
+        ResourceKind { routes, ..self }
+    }
+}

@@ -1,0 +1,31 @@
+//! Tells a shard whether to add origins, and which QoS 0 messages to store.
+
+use crate::driver::Driver;
+use mast_core::options::ShardOptions;
+use mast_core::shard::event::Event;
+use std::sync::Arc;
+
+/// What the shard was last told.
+#[derive(Default)]
+pub(super) struct Applied {
+    settings: Arc<ShardOptions>,
+    adds_origin: bool,
+}
+
+impl Driver {
+    /// Follows the admin layer's settings and the cluster's format level, which never falls once all edges support it.
+    pub(super) fn apply_shard_options(&mut self) {
+        let settings = self.setup.mailboxes[usize::from(self.setup.shard.0)].shard_options();
+        let adds_origin = self.shard_options.adds_origin || self.store.accepts_origin();
+        if Arc::ptr_eq(&settings, &self.shard_options.settings)
+            && adds_origin == self.shard_options.adds_origin
+        {
+            return;
+        }
+        let now = self.now();
+        let mut options = ShardOptions::clone(&settings);
+        options.set_origin(adds_origin);
+        self.shard.apply(now, Event::Options(options));
+        self.shard_options = Applied { settings, adds_origin };
+    }
+}
