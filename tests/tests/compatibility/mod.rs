@@ -1,4 +1,7 @@
 //! Data, names and cluster formats of earlier releases.
 
+mod contents;
+mod fixture;
 mod format_levels;
+mod migration;
 mod releases;

@@ -1,0 +1,81 @@
+//! Rules, bans, limits, console accounts and tenants' own identity.
+
+use super::{connect, get};
+use crate::compatibility::fixture::{Fixture, TLS_PORT};
+use crate::support::{Browser, assert_contains, jwt, login};
+use mast_tests::broker::DEADLINE;
+use mast_tests::certs::{self, Pair, TlsStream};
+use mast_tests::client::Event;
+use mast_tests::http::{Response, Server};
+use mast_tests::{Api, Client, Connect, Version, ws};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConnection, StreamOwned};
+use serde_json::json;
+use std::io::Write;
+
+pub fn check_restrictions(fixture: &Fixture, tenant: &str) {
+    let mut client = connect(tenant, "restricted").open(&fixture.broker);
+    assert_eq!(client.subscribe("denied", 1), 0x87);
+    connect(tenant, "banned").expect_refusal(&fixture.broker, 0x8A);
+    assert_contains(&get(fixture, tenant, "limits").to_string(), &[":50"]);
+}
+
+pub fn check_console(fixture: &Fixture) {
+    let broker = &fixture.broker;
+    assert_eq!(Api::bootstrap(broker).get("/api/v1/console").ok()["branding"]["name"], "Fixture IoT");
+    let log_in = |name: &str| Browser::log_in(broker, &json!({ "name": name, "password": "console-secret" }));
+    assert_eq!(log_in("root").send("GET", "/operators", "").items("id").len(), 3);
+    for (tenant, other) in [("acme", "globex"), ("globex", "acme")] {
+        let viewer = log_in(&format!("{tenant}:viewer"));
+        assert_eq!(viewer.send("GET", &format!("/tenants/{tenant}/users"), "").status, 200);
+        assert_eq!(viewer.send("GET", &format!("/tenants/{other}/users"), "").status, 404);
+    }
+}
+
+/// Identifies a client's tenant by its retained message.
+#[track_caller]
+fn assert_tenant(mut client: Client, tenant: &str) {
+    assert_eq!(client.subscribe("state", 1), 1);
+    assert_eq!(client.message().text(), format!("{tenant} state 2"));
+}
+
+/// Connects to the tenant's host name, which only its stored server certificate covers.
+fn tls(fixture: &Fixture, tenant: &str, certificate: &str) -> TlsStream {
+    let pair = Pair {
+        cert: fixture.read(&format!("pki/{tenant}-{certificate}.pem")),
+        key: fixture.read(&format!("pki/{tenant}-{certificate}.key")),
+    };
+    let config = certs::client_config(&fixture.read("pki/ca.pem"), Some(&pair));
+    let host = ServerName::try_from(format!("{tenant}.test")).expect("a host name");
+    let session = ClientConnection::new(config, host).expect("a TLS client");
+    StreamOwned::new(session, ws::tcp(fixture.broker.at(TLS_PORT)))
+}
+
+pub fn check_host_and_ca(fixture: &Fixture, tenant: &str) {
+    assert_tenant(Connect::v5("").open_on(tls(fixture, tenant, "valid")), tenant);
+
+    // The failed handshake shows either when writing or when reading.
+    let mut revoked = tls(fixture, tenant, "revoked");
+    if revoked.write_all(&Connect::v5("").bytes()).is_ok() {
+        let response = Client::on(revoked, Version::V5).read(DEADLINE);
+        assert!(matches!(response, Event::Closed), "a revoked certificate passed the handshake");
+    }
+}
+
+pub fn check_issuer(fixture: &Fixture, tenant: &str) {
+    let claims = json!({ "iss": format!("https://{tenant}.test") });
+    let token = |signer: &str| jwt(format!("{signer}-0123456789abcdef0123456789abcdef").as_bytes(), &claims);
+    assert_tenant(Connect::v5("").login("ann", &token(tenant)).open(&fixture.broker), tenant);
+    assert_eq!(login(&fixture.broker, "ann", &token("forged")), 0x86);
+}
+
+pub fn check_http_authenticator(fixture: &Fixture, tenant: &str) {
+    let stored = get(fixture, tenant, "identity/http");
+    assert_eq!(stored["settings"]["url"], format!("http://127.0.0.1:9/{tenant}"));
+
+    let service = Server::start(|_| Response::ok(""));
+    let url = format!("url={}", service.url("/"));
+    Api::bootstrap(&fixture.broker).run(&["identity", "set", "-t", tenant, "http", &url]);
+    assert_tenant(Connect::v5("").login(&format!("{tenant}:guest"), "word").open(&fixture.broker), tenant);
+    assert_eq!(service.seen()[0].body, format!("{tenant}=word"));
+}

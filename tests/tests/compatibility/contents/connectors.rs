@@ -1,0 +1,70 @@
+//! Connectors' backlogs and dead letters.
+
+use super::get;
+use crate::compatibility::fixture::Fixture;
+use crate::support::assert_contains;
+use mast_tests::Api;
+use mast_tests::http::{Response, Server};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Points a connector at a new webhook target, and applies further `settings`.
+fn redirect(fixture: &Fixture, tenant: &str, connector: &str, settings: &[&str]) -> Server {
+    let target = Server::start(|_| Response::ok(""));
+    let url = format!("url={}", target.url("/"));
+    let mut command = vec!["connector", "set", "-t", tenant, connector, url.as_str()];
+    command.extend_from_slice(settings);
+    Api::bootstrap(&fixture.broker).run(&command);
+    target
+}
+
+/// Waits for the payloads `PREFIX 1` and `PREFIX 2`, and returns their envelopes.
+fn expect_envelopes(fixture: &Fixture, target: &Server, prefix: &str) -> Vec<Value> {
+    let mut by_payload: BTreeMap<String, Value> = BTreeMap::new();
+    fixture.broker.until("the connector's messages", || {
+        for request in target.seen() {
+            for envelope in serde_json::from_str::<Vec<Value>>(&request.body).expect("an array") {
+                let payload = envelope["payload"].as_str().expect("text").to_owned();
+                by_payload.insert(payload, envelope);
+            }
+        }
+        by_payload.len() >= 2
+    });
+    let payloads: Vec<String> = by_payload.keys().cloned().collect();
+    assert_eq!(payloads, [format!("{prefix} 1"), format!("{prefix} 2")]);
+    by_payload.into_values().collect()
+}
+
+#[track_caller]
+fn assert_origin(fixture: &Fixture, tenant: &str, origin: &Value) {
+    assert_eq!(origin["client_id"], "publisher");
+    assert_eq!(origin["username"], format!("{tenant}-user"));
+    fixture.assert_original_time(origin["time"].as_u64().expect("a time"));
+}
+
+pub fn check_backlog(fixture: &Fixture, tenant: &str) {
+    let target = redirect(fixture, tenant, "hook", &["password=hook-secret"]);
+    expect_envelopes(fixture, &target, tenant);
+}
+
+pub fn check_dead_letters(fixture: &Fixture, tenant: &str) {
+    let list = get(fixture, tenant, "connectors/strict/dead-letters");
+    assert_eq!(list["total"], 2);
+    // The list omits a dead letter that was stored as in flight, as the cluster's first one is.
+    let newest = list["items"].as_array().expect("a list").last().expect("a dead letter");
+    assert_eq!(newest["topic"], "alerts");
+    assert_contains(newest["reason"].as_str().expect("a reason"), &["not JSON"]);
+    fixture.assert_original_time(newest["time"].as_u64().expect("a time"));
+    assert_origin(fixture, tenant, &newest["origin"]);
+
+    let connector = get(fixture, tenant, "connectors/strict");
+    assert_eq!(connector["settings"]["enabled"], false);
+    assert_eq!(connector["settings"]["where"], "payload.level > 0");
+
+    let target = redirect(fixture, tenant, "strict", &["where=qos==1", "enabled=true"]);
+    Api::bootstrap(&fixture.broker).run(&["connector", "resend", "-t", tenant, "strict"]);
+    for envelope in expect_envelopes(fixture, &target, &format!("{tenant} alert")) {
+        assert_eq!(envelope["topic"], "alerts");
+        assert_origin(fixture, tenant, &envelope);
+    }
+}

@@ -1,0 +1,46 @@
+//! Checks of everything that `tests/fixtures/create.sh` stores.
+
+mod access;
+mod connectors;
+mod messages;
+
+use super::fixture::{Fixture, Release, TENANTS};
+use mast_tests::{Api, Connect};
+use serde_json::Value;
+
+pub use messages::check_stream_position;
+
+/// Checks all data of the fixture's release. This consumes the backlogs.
+pub fn check(fixture: &Fixture) {
+    for tenant in TENANTS {
+        messages::check_sessions(fixture, tenant);
+        access::check_restrictions(fixture, tenant);
+        if fixture.release >= Release::V0_1_1 {
+            connectors::check_backlog(fixture, tenant);
+        }
+        if fixture.release >= Release::V0_1_2 {
+            messages::check_origins(fixture, tenant);
+            messages::check_stream(fixture, tenant);
+            messages::check_declared_groups(fixture, tenant);
+            messages::check_presence(fixture, tenant);
+            connectors::check_dead_letters(fixture, tenant);
+            access::check_host_and_ca(fixture, tenant);
+            access::check_issuer(fixture, tenant);
+            access::check_http_authenticator(fixture, tenant);
+        }
+    }
+    if fixture.release >= Release::V0_1_1 {
+        access::check_console(fixture);
+    }
+}
+
+/// A persistent session of the tenant's user.
+fn connect(tenant: &str, client_id: &str) -> Connect {
+    Connect::v5(client_id).persistent().login(&format!("{tenant}-user"), "secret")
+}
+
+/// Reads a tenant's resource from the admin API.
+#[track_caller]
+fn get(fixture: &Fixture, tenant: &str, path: &str) -> Value {
+    Api::bootstrap(&fixture.broker).get(&format!("/api/v1/tenants/{tenant}/{path}")).ok()
+}
