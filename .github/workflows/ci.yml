@@ -25,8 +25,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # Earlier releases are read from the history.
-          fetch-depth: 0
           persist-credentials: false
       - name: Trust the checkout, which belongs to the runner's user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"

@@ -27,8 +27,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # Earlier releases are read from the history.
-          fetch-depth: 0
           persist-credentials: false
       - name: Trust the checkout, which belongs to the runner's user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -44,7 +42,7 @@ jobs:
           DEBIAN_FRONTEND: noninteractive
         run: |
           apt-get -qq update
-          apt-get -qq install --no-install-recommends binutils buildah ca-certificates curl jq python3-venv rpm
+          apt-get -qq install --no-install-recommends binutils buildah ca-certificates curl python3-venv rpm
           rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl
           python3 -m venv /opt/zig
           /opt/zig/bin/pip install --quiet ziglang==0.14.1 'cargo-zigbuild==0.*'
