@@ -175,6 +175,7 @@ fn fill(template: &str, values: &[(&str, Option<&str>)]) -> Option<String> {
 mod tests {
     use super::*;
     use mast_config::CertificateKeys;
+    use mast_config::certificate_rule::rule;
 
     fn keys(cn: &str, subject: &[&str], user: &str, client_id: &str) -> CertificateKeys {
         let some = |t: &str| (!t.is_empty()).then(|| t.to_owned());

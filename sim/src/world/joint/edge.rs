@@ -41,7 +41,7 @@ pub(super) struct Edge {
 }
 
 impl Edge {
-    pub fn mast_store(&self) -> Option<&NatsClient> {
+    pub fn store(&self) -> Option<&NatsClient> {
         self.running.as_ref().map(|(store, _)| store)
     }
 
