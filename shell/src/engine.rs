@@ -16,6 +16,7 @@ use mast_admin::write::{CommitSink, PendingCommits, Writer};
 use mast_api::wire::AdminHandle;
 use mast_base::clock::Clock;
 pub use mast_base::entropy::entropy;
+use mast_base::task;
 use mast_config::Config;
 pub use mast_config::core_settings::{limits_of, settings_of};
 use mast_core::cluster::ClusterConfig;
@@ -491,9 +492,9 @@ impl Engine for AllInOne {
             mast_api::membership::join(admin, admin_handle, health, store).await?;
         }
         declared::apply_configured(&self.context.admin).await;
-        self.loops.push(tokio::spawn(declared::maintain(Arc::clone(&self.context.admin))));
+        self.loops.push(task::spawn(declared::maintain(Arc::clone(&self.context.admin))));
         self.context.admin.connectors.start(&self.context.admin).await;
-        self.loops.push(tokio::spawn(connectors::supervise(Arc::clone(&self.context.admin))));
+        self.loops.push(task::spawn(connectors::supervise(Arc::clone(&self.context.admin))));
         for listener in self.bound_listeners.drain(..) {
             self.loops.extend(self.acceptor.listen(listener).map_err(|e| e.to_string())?);
         }
@@ -502,11 +503,11 @@ impl Engine for AllInOne {
         let limits = move || acceptor.in_force.load().config.limits.clone();
         let shards = self.mailboxes.clone();
         let shed_load = move |cut| shards.iter().for_each(|shard| shard.push(ShardMessage::Relieve { cut }));
-        self.loops.push(tokio::spawn(drops::save_periodically(Arc::clone(&self.context.admin))));
+        self.loops.push(task::spawn(drops::save_periodically(Arc::clone(&self.context.admin))));
         let pressure = Arc::clone(&self.context.pressure);
         self.loops
-            .push(tokio::spawn(accounting::exchange(Arc::clone(&self.context.admin), Arc::clone(&pressure))));
-        self.loops.push(tokio::spawn(memory::watch_process(
+            .push(task::spawn(accounting::exchange(Arc::clone(&self.context.admin), Arc::clone(&pressure))));
+        self.loops.push(task::spawn(memory::watch_process(
             pressure,
             limits,
             shed_load,
@@ -531,7 +532,7 @@ impl Engine for AllInOne {
         self.context.admin.control.reload(config, active_config(config));
         self.context.admin.reload_certificates();
         let admin = Arc::clone(&self.context.admin);
-        tokio::spawn(async move {
+        task::spawn(async move {
             if let Err(problem) = admin.reconcile(Cause::Reload).await {
                 tracing::error!(
                     problem = problem.what,
@@ -570,7 +571,7 @@ impl Engine for AllInOne {
         }
         if let Some(store) = self.store.take() {
             // Closing the store blocks on the disk.
-            tokio::task::spawn_blocking(move || store.shutdown()).await.unwrap_or_default();
+            task::spawn_blocking(move || store.shutdown()).await.unwrap_or_default();
         }
     }
 

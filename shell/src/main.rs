@@ -1,31 +1,11 @@
 //! The `mast` binary.
 
-use mast::cli::{self, Failure};
-use mast::cluster::{Core, Edge};
-use mast::engine::AllInOne;
-use mast::serve::{ServeError, run};
-use mast_cluster::credentials::Credentials;
-use mast_config::{EXIT_CONFIG, Role, Sources};
+use mast::cli;
 use std::process::ExitCode;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    cli::main(serve)
-}
-
-fn serve(sources: &Sources) -> Result<(), Failure> {
-    let failed = |e: ServeError| Failure { code: e.exit_code(), message: e.to_string() };
-    let config = sources.load().map_err(|e| failed(e.into()))?;
-    if config.cluster.role != Role::AllInOne {
-        // The secret may be in a file, which is part of the configuration.
-        Credentials::of(&config.cluster).map_err(|message| Failure { code: EXIT_CONFIG, message })?;
-    }
-    let served = match config.cluster.role {
-        Role::AllInOne => run(sources, config, AllInOne::start),
-        Role::Core => run(sources, config, Core::start),
-        Role::Edge | Role::CoreEdge => run(sources, config, Edge::start),
-    };
-    served.map_err(failed)
+    cli::main(cli::run_broker)
 }

@@ -7,6 +7,7 @@ mod reload;
 
 pub use crate::released::serve::*;
 
+use mast_base::task;
 pub use mast_net::listen::OpenListener;
 use std::{collections::BTreeMap, future::Future, path::PathBuf, sync::Arc};
 
@@ -136,7 +137,7 @@ impl Host for ProcessHost<'_> {
 
     fn started(&mut self, _: Addresses, pulse: LivenessCheck) {
         notify::send(Phase::Ready);
-        tokio::spawn(notify::watchdog(pulse));
+        task::spawn(notify::watchdog(pulse));
     }
 
     fn report(&self, phase: Phase) {

@@ -7,6 +7,7 @@ use super::reconcile::{Cause, Resource};
 use super::state::Stored;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
+use mast_base::task;
 use mast_config::given::{self, Settings};
 use mast_config::{Authenticator, ConfigErrors};
 use mast_net::auth::http::HttpAuthenticator;
@@ -207,7 +208,7 @@ impl Admin {
                 turn_off(self, &name);
                 continue;
             }
-            let cause = match tokio::task::spawn_blocking(move || object.prepare()).await {
+            let cause = match task::spawn_blocking(move || object.prepare()).await {
                 Ok(Ok(prepared)) => {
                     self.use_authenticator(prepared);
                     continue;

@@ -7,6 +7,7 @@ use crate::Admin;
 use futures_util::StreamExt;
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
+use mast_base::task;
 use mast_core::ask::{Answer, Ask, SessionFilter, SessionInfo};
 use mast_core::ids::{ShardIx, TenantId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -101,7 +102,7 @@ pub async fn of(admin: &Arc<Admin>, name: &str, tenant: TenantId) -> (HashMap<Bo
     if count.send_if_modified(|count| {
         count.valid_until <= Some(Instant::now()) && !std::mem::replace(&mut count.running, true)
     }) {
-        tokio::spawn(recount(Arc::clone(admin), tenant, count.clone()));
+        task::spawn(recount(Arc::clone(admin), tenant, count.clone()));
         drop(timeout(COUNT_TIMEOUT, count.subscribe().wait_for(|count| !count.running)).await);
     }
     let count = count.borrow();

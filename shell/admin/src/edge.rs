@@ -2,6 +2,7 @@
 //! when each client is redirected and what happens to its will.
 
 use super::shard_rpc::ShardRpc;
+use mast_base::task;
 use mast_cluster::members::{Members, Part, Question, Recipients};
 use mast_cluster::status::{NodeState, NodeView};
 use mast_config::Config;
@@ -99,7 +100,7 @@ impl Edge {
         let clients = self.redirect_clients(rate, at_most, &references).await;
         mast_base::info!(clients, rate, ?references, "redirecting clients to other edges");
         let edge = Arc::clone(self);
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             loop {
                 tokio::time::sleep(ADDRESS_REFRESH_INTERVAL).await;
                 let now = edge.references().await;

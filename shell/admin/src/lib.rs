@@ -47,6 +47,7 @@ pub mod state;
 mod stored_size;
 pub mod tenant_deletion;
 pub mod tenant_identity;
+mod thread_safety;
 pub mod tokens;
 mod traces;
 pub mod usage;
@@ -73,6 +74,7 @@ use mast_base::model::records;
 use mast_base::model::records::{
     AuditObject, LimitObject, MarkObject, Object, TokenObject, UserObject, encode, key, key_of,
 };
+use mast_base::task;
 use mast_core::ask::Ask;
 use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
@@ -457,7 +459,7 @@ impl Admin {
     pub async fn apply_users(self: &Arc<Admin>) -> Result<(), Problem> {
         let users: Vec<UserObject> = self.state().users.values().map(|stored| stored.value.clone()).collect();
         let admin = Arc::clone(self);
-        let set = tokio::task::spawn_blocking(move || admin.control.set_users(&users)).await;
+        let set = task::spawn_blocking(move || admin.control.set_users(&users)).await;
         match set {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(Problem::slow()),
@@ -484,10 +486,10 @@ impl Admin {
     /// bootstrap token and resumes interrupted tenant deletions.
     pub async fn begin(self: &Arc<Admin>) -> Result<(), Problem> {
         self.reconcile(Cause::Startup).await?;
-        tokio::spawn(bans::remove_expired(Arc::clone(self)));
+        task::spawn(bans::remove_expired(Arc::clone(self)));
         if self.is_shared() {
-            tokio::spawn(remote_changes::receive_changes(Arc::clone(self)));
-            tokio::spawn(remote_changes::apply_changes(Arc::clone(self)));
+            task::spawn(remote_changes::receive_changes(Arc::clone(self)));
+            task::spawn(remote_changes::apply_changes(Arc::clone(self)));
         }
         self.bootstrap().await?;
         let ending: Vec<String> = {

@@ -7,6 +7,7 @@ pub use super::listener_tls::{ListenerTls, Secret};
 use super::reconcile::{Cause, Resource};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
+use mast_base::task;
 use mast_config::{Authenticator, Endpoint, Listener, TlsFiles, WsSettings};
 use mast_net::listen::OpenListener;
 use mast_net::listen::bind;
@@ -250,7 +251,7 @@ impl Resource for ListenerObject {
         match cause {
             Cause::Ready => {
                 admin.open_listeners();
-                tokio::spawn(closed_listeners::retry(Arc::downgrade(admin)));
+                task::spawn(closed_listeners::retry(Arc::downgrade(admin)));
             }
             // A local request opens the sockets that it bound before the commit.
             Cause::Local(_) => {

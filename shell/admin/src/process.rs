@@ -2,6 +2,7 @@
 
 use crate::Admin;
 use mast_base::model::records::Object;
+use mast_base::task;
 use mast_config::console::parse_mapping;
 use mast_net::listen::tls::TlsListener;
 use mast_obs::health::Health;
@@ -40,8 +41,8 @@ impl Process {
         admin.process.get_or_init(|| self);
         super::usage::start(admin);
         let admin = Arc::downgrade(admin);
-        tokio::spawn(super::history::record(admin.clone()));
-        tokio::spawn(super::activity::follow(admin.clone()));
+        task::spawn(super::history::record(admin.clone()));
+        task::spawn(super::activity::follow(admin.clone()));
         metrics.register(move |out| {
             let Some(admin) = admin.upgrade() else { return };
             let registry = admin.control.registry();

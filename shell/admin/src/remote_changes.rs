@@ -10,6 +10,7 @@ use super::tenant_deletion::{self, cluster::finish_late};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{TenantObject, tenant_of};
 use mast_base::sync::lock;
+use mast_base::task;
 use mast_core::ids::TenantId;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{Committed, CommittedRecord};
@@ -127,7 +128,7 @@ pub async fn receive_changes(admin: Arc<Admin>) {
         let received = admin.pending.received.load(Ordering::Relaxed);
         admin.process_announced(None);
         for id in std::mem::take(&mut *lock(&admin.pending.unfinished_deletions)) {
-            tokio::spawn(finish_late(Arc::clone(&admin), id));
+            task::spawn(finish_late(Arc::clone(&admin), id));
         }
         let names = std::mem::take(&mut *lock(&admin.pending.tenants));
         let (ending, new): (Vec<TenantObject>, Vec<TenantObject>) = {

@@ -4,6 +4,7 @@ use super::Admin;
 use super::reconcile::{Cause, Resource};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
+use mast_base::task;
 use mast_core::authz::{Action, Conditions, Effect, Network, OrderedRule, QosSet, RuleList, Template};
 use mast_core::message::QoS;
 use mast_core::topic::{Limits, check_filter};
@@ -128,7 +129,7 @@ impl Resource for RulesObject {
             return Ok(());
         }
         let shared = Arc::clone(admin);
-        let compiled = tokio::task::spawn_blocking(move || {
+        let compiled = task::spawn_blocking(move || {
             let apply = |of: &String| {
                 let stored = shared.state().get::<RulesObject>(&[of]).cloned();
                 let list = stored.map(|stored| compile(of, &stored.value.rules)).transpose()?;

@@ -2,9 +2,12 @@
 
 use super::Admin;
 use super::propagation;
+use futures_util::future::BoxFuture;
 use mast_base::model::problem::Problem;
 use mast_base::shares::{Charge, Pool, ShareExceeded, Shares, Turn, Turns};
+use mast_base::task;
 use mast_core::tenant::registry::OWN;
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -79,12 +82,17 @@ impl Requester {
         F: Future<Output = Result<R, Problem>> + Send + 'static,
         R: Send + 'static,
     {
-        let (Requester { admin, account }, deadline) = (self, Instant::now() + super::CHANGE_TIMEOUT);
-        admin.this.get_or_init(|| Arc::downgrade(&admin));
-        let work = what(Arc::clone(&admin));
+        self.admin.this.get_or_init(|| Arc::downgrade(&self.admin));
+        let work = what(Arc::clone(&self.admin));
+        downcast(self.run_change(Box::pin(async move { erase(work.await) })).await)
+    }
+
+    async fn run_change(self, work: BoxFuture<'static, AnyResult>) -> AnyResult {
+        let Requester { admin, account } = self;
+        let deadline = Instant::now() + super::CHANGE_TIMEOUT;
         let turn = timeout_at(deadline, admin.scheduler.changes.wait(&account)).await;
         let turn = turn.map_err(|_| Problem::slow())?.map_err(throttled)?;
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             let _change_lock = turn;
             admin.next.store(admin.state().next_change(), Ordering::Relaxed);
             (work.await, admin.progress.take_stored())
@@ -99,8 +107,23 @@ impl Requester {
         self,
         work: impl FnOnce() -> Result<R, Problem> + Send + 'static,
     ) -> Result<R, Problem> {
+        downcast(self.run_computation(Box::new(|| erase(work()))).await)
+    }
+
+    async fn run_computation(self, work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
         let turn = self.admin.scheduler.computations.wait(&self.account).await.map_err(throttled)?;
         // The turn goes with the work, which continues if the request is cancelled.
-        tokio::task::spawn_blocking(move || (work(), turn).0).await.map_err(|_| Problem::slow())?
+        task::spawn_blocking(move || (work(), turn).0).await.map_err(|_| Problem::slow())?
     }
+}
+
+/// The scheduling code is compiled once for this type, rather than for the result of each route.
+type AnyResult = Result<Box<dyn Any + Send>, Problem>;
+
+fn erase<R: Send + 'static>(result: Result<R, Problem>) -> AnyResult {
+    Ok(Box::new(result?))
+}
+
+fn downcast<R: 'static>(result: AnyResult) -> Result<R, Problem> {
+    Ok(*result?.downcast().expect("the result has the type that was erased"))
 }

@@ -11,6 +11,7 @@ use super::reconcile::{Cause, Resource};
 use super::rules::RulesObject;
 use super::tenant_identity::{ClaimObject, IdentityObject};
 use super::{Admin, Batch};
+use futures_util::future::BoxFuture;
 use mast_base::model::declared::{GroupObject, PresenceObject, StreamObject};
 use mast_base::model::kinds::ResourceKind;
 use mast_base::model::operators::{BrandingObject, LoginObject, OperatorObject};
@@ -77,12 +78,15 @@ macro_rules! kinds {
 
         impl Admin {
             /// Reconciles every affected kind, even after one fails, and returns the first error.
-            pub async fn reconcile(self: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
-                let mut result = Ok(());
-                $(if cause.affects::<$kind>() {
-                    result = result.and(<$kind>::reconcile(self, cause).await);
-                })*
-                result
+            #[doc(hidden)]
+            pub fn reconcile<'a>(self: &'a Arc<Admin>, cause: Cause<'a>) -> BoxFuture<'a, Result<(), Problem>> {
+                Box::pin(async move {
+                    let mut result = Ok(());
+                    $(if cause.affects::<$kind>() {
+                        result = result.and(<$kind>::reconcile(self, cause).await);
+                    })*
+                    result
+                })
             }
         }
 
@@ -124,6 +128,7 @@ macro_rules! kinds {
 
         impl State {
             /// Every object as it is stored.
+            #[doc(hidden)]
             pub fn stored(&self) -> Result<Vec<StoredObject>, serde_json::Error> {
                 let mut all = Vec::new();
                 $(for Stored { value, .. } in self.$table.values() {

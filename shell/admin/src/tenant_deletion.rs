@@ -8,6 +8,7 @@ use super::reconcile::Cause;
 use super::{Admin, SELF};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::TenantObject;
+use mast_base::task;
 use mast_core::ask::{Answer, Ask};
 use mast_core::ids::{ShardIx, TenantId};
 use mast_core::store::port::{Expect, Write};
@@ -30,7 +31,7 @@ pub fn start(admin: &Arc<Admin>, name: String) {
         return;
     }
     let admin = Arc::clone(admin);
-    tokio::spawn(async move {
+    task::spawn(async move {
         while let Err(problem) = delete_tenant(&admin, &name).await {
             mast_base::warn!(tenant = name, problem = problem.what, "tenant deletion delayed");
             tokio::time::sleep(RETRY_PAUSE).await;

@@ -5,6 +5,7 @@ use super::reconcile::{Cause, Resource};
 use aws_lc_rs::digest::{SHA256, digest};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
+use mast_base::task;
 use mast_config::connector::HIDDEN;
 use mast_config::destinations::Destination;
 use mast_config::given::Settings;
@@ -195,7 +196,7 @@ impl Resource for IdentityObject {
                 }
             }
         };
-        tokio::task::spawn_blocking(apply).await.map_err(|_| Problem::slow())
+        task::spawn_blocking(apply).await.map_err(|_| Problem::slow())
     }
 }
 

@@ -5,6 +5,7 @@ use super::reconcile::{Cause, Resource};
 use mast_base::model::client_type::ClientType;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::UserObject;
+use mast_base::task;
 use mast_net::auth::StoredUser;
 use mast_net::auth::hash::StoredHash;
 use std::sync::Arc;
@@ -49,7 +50,7 @@ impl Resource for UserObject {
             return Ok(());
         }
         let admin = Arc::clone(admin);
-        tokio::task::spawn_blocking(move || admin.apply_named_users(names)).await.map_err(|_| Problem::slow())
+        task::spawn_blocking(move || admin.apply_named_users(names)).await.map_err(|_| Problem::slow())
     }
 }
 

@@ -9,6 +9,7 @@ use mast_admin::Admin;
 use mast_admin::authenticators::{AuthenticatorObject, ChainObject};
 use mast_admin::listeners::{ListenerObject, chain_of};
 use mast_base::model::problem::Problem;
+use mast_base::task;
 use mast_config::given::Settings;
 use mast_config::{Authenticator, Listener};
 use serde::{Deserialize, Serialize};
@@ -216,7 +217,7 @@ async fn update(
             let mut object = AuthenticatorObject { name, enabled, settings };
             object.restore_headers(&previous)?;
             let wanted = object.clone();
-            let prepared = tokio::task::spawn_blocking(move || wanted.prepare()).await;
+            let prepared = task::spawn_blocking(move || wanted.prepare()).await;
             let prepared = prepared.map_err(|_| Problem::slow())??;
             caller.store(&admin, object.clone()).await?;
             admin.use_authenticator(prepared);

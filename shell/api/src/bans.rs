@@ -10,6 +10,7 @@ use mast_admin::bans::BanObject;
 use mast_admin::eviction::evict;
 use mast_admin::{Admin, tokens};
 use mast_base::model::problem::Problem;
+use mast_base::task;
 use mast_config::bans::{Ban, Banned};
 use mast_core::time::Wall;
 use mast_net::auth::{BanSource, Bans};
@@ -195,7 +196,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
         })
         .await?;
     // A separate task, so that the eviction completes even if the request is cancelled.
-    let evicted = tokio::spawn(async move {
+    let evicted = task::spawn(async move {
         let new_ban_only = Bans::default();
         let tenant = ban.tenant.clone();
         new_ban_only.replace(BanSource::Administration, vec![ban]);

@@ -7,6 +7,7 @@ use mast_admin::Admin;
 use mast_admin::listener_tls::{TlsView, invalid_body, warning};
 use mast_admin::listeners::{ListenerObject, ListenerTls};
 use mast_base::model::problem::Problem;
+use mast_base::task;
 use mast_config::{Endpoint, Listener, TlsFiles};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -195,7 +196,7 @@ pub async fn create(caller: Caller, Body(listener): Body<ListenerObject>) -> Res
             let name = listener.name.clone();
             // Files are read and sockets bound before the commit, so that a failure stores nothing.
             let (worker, wanted) = (admin.clone(), listener.clone());
-            let prepared = tokio::task::spawn_blocking(move || worker.prepare_listener(&wanted)).await;
+            let prepared = task::spawn_blocking(move || worker.prepare_listener(&wanted)).await;
             let open = prepared.map_err(|_| Problem::slow())??;
             let mut batch = admin.batch(&caller.who);
             batch.put(&admin.state(), listener)?;
@@ -306,7 +307,7 @@ async fn change(caller: Caller, name: String, fields: Map<String, Value>) -> Res
             if let Some(tls) = &stored.value.tls {
                 let listener = ListenerObject { tls: Some(tls.updated(changes)?), ..stored.value.clone() };
                 let (worker, wanted) = (admin.clone(), listener.clone());
-                let prepared = tokio::task::spawn_blocking(move || worker.prepare_update(&wanted)).await;
+                let prepared = task::spawn_blocking(move || worker.prepare_update(&wanted)).await;
                 let prepared = prepared.map_err(|_| Problem::slow())??;
                 if listener != stored.value {
                     caller.store(&admin, listener.clone()).await?;

@@ -13,6 +13,7 @@ use mast_admin::identity::Principal;
 use mast_admin::request_pools::MAX_OPEN;
 use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
+use mast_base::task;
 use mast_core::codec::{self, ConnAck, Disconnect};
 use mast_core::codec::{Packet, Props, Reason, Version};
 use mast_net::listen::ws_codec::{self, WsCodec, WsState};
@@ -173,7 +174,7 @@ async fn mqtt_websocket(
         caller.tenant.as_deref().map(|own| caller.admin.request_pools.charge_websocket(own)).transpose()?;
     // The request ends with the upgrade.
     caller.charges = None;
-    tokio::spawn(async move {
+    task::spawn(async move {
         let _held = (open, charge);
         let Ok(stream) = upgrade.await.map(TokioIo::new) else { return };
         let mut browser = Browser {

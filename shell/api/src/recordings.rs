@@ -4,6 +4,7 @@ use super::Routes;
 use super::wire::{Body, Caller, answer, done};
 use axum::response::Response;
 use mast_base::model::problem::Problem;
+use mast_base::task;
 use mast_core::conn::handshake::shard_of;
 use mast_core::ids::ShardIx;
 use mast_core::recording::Payloads;
@@ -136,7 +137,7 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
         (None, _) => "all".to_owned(),
     };
     let admin = Arc::clone(&caller.admin);
-    let opened = tokio::task::spawn_blocking(move || admin.recordings.open(&shards, wanted)).await;
+    let opened = task::spawn_blocking(move || admin.recordings.open(&shards, wanted)).await;
     let writers = match opened {
         Ok(Ok(writers)) => writers,
         Ok(Err(StartError::Runs)) => {

@@ -8,6 +8,7 @@ use mast_admin::Admin;
 use mast_admin::state::Stored;
 use mast_admin::tenant_identity::{ClaimObject, IdentityObject, claims_of};
 use mast_base::model::problem::Problem;
+use mast_base::task;
 use mast_config::connector::HIDDEN;
 use mast_config::given::Settings;
 use mast_config::tenant_identity::{InvalidSetting, Part, is_secret};
@@ -299,7 +300,7 @@ pub(super) async fn prepare(
     };
     let (draft, admin) =
         (IdentityObject { tenant, part, settings, approved, claims: Vec::new() }, Arc::clone(&caller.admin));
-    let parsed = tokio::task::spawn_blocking(move || (draft.prepare(&admin), draft));
+    let parsed = task::spawn_blocking(move || (draft.prepare(&admin), draft));
     let (prepared, mut object) = parsed.await.map_err(|_| Problem::slow())?;
     let prepared = prepared?;
     check_changes(&caller.admin, &prepared, &object.settings, &before).await?;

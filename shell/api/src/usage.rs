@@ -8,6 +8,7 @@ use mast_admin::usage::report::{RowId, Selection};
 use mast_admin::usage::{self, created_at};
 use mast_base::model::problem::Problem;
 use mast_base::model::usage::HOUR_MS;
+use mast_base::task;
 use mast_base::timestamp::rfc3339;
 use mast_obs::http_server::Streaming;
 use serde::{Deserialize, Serialize};
@@ -200,7 +201,7 @@ async fn download_usage(caller: Caller, Params(query): Params<UsageQuery>) -> Re
     let (running, (pages, mut receiver)) = (Arc::new(()), tokio::sync::mpsc::channel(1));
     let streaming = Streaming(Arc::downgrade(&running));
     // `None` marks the end, so that an abandoned download cannot pass for a complete one.
-    tokio::spawn(async move {
+    task::spawn(async move {
         let _running = running;
         while let Ok(Ok(room)) = tokio::time::timeout(STALL_TIMEOUT, pages.reserve()).await {
             if report.selection.after.is_none() {

@@ -11,6 +11,7 @@ use mast_admin::Admin;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::UserObject;
 use mast_base::sync::lock;
+use mast_base::task;
 use mast_base::user_file::Limit;
 use mast_net::auth::hash::StoredHash;
 use mast_obs::{budget, process};
@@ -303,10 +304,10 @@ async fn import_users(
     let (bytes, permit) = received?;
     let (passwords, mut generated) = tokio::sync::oneshot::channel();
     // A task of its own, so that the import completes even if the caller leaves.
-    let task = tokio::spawn(async move {
+    let task = task::spawn(async move {
         let _permit = permit;
         let (admin, name) = (Arc::clone(&caller.admin), tenant.clone());
-        let checked = tokio::task::spawn_blocking(move || check(&admin, &name, bytes)).await;
+        let checked = task::spawn_blocking(move || check(&admin, &name, bytes)).await;
         let (mut rows, skipped) = checked.map_err(|_| Problem::slow())??;
         if let Some(credentials) = generate_passwords(&caller, &mut rows).await? {
             // If the caller has left, nobody would ever know them.

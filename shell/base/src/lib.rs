@@ -11,5 +11,6 @@ pub mod model;
 pub mod rate;
 pub mod shares;
 pub mod sync;
+pub mod task;
 pub mod timestamp;
 pub mod user_file;

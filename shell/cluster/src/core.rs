@@ -10,6 +10,7 @@ use super::status::{NodeState, NodeView};
 use super::{Login, REQUEST_TIMEOUT, binary, connect};
 use async_nats::Client;
 use mast_base::clock::Clock;
+use mast_base::task;
 use mast_config::Config;
 use mast_nats::api::{Api, Backoff};
 use mast_nats::log::core_janitor;
@@ -162,9 +163,9 @@ impl CoreServer {
         // Its own connection keeps bulk data apart from this node's heartbeats.
         let relay = connect_when_ready(&server, url(), &credentials.login(User::Client)).await?;
         tasks.extend([
-            tokio::spawn(mast_nats::serve_relay(relay, cluster.name.clone())),
-            tokio::spawn(Arc::clone(&monitor).run(Arc::clone(&server), component)),
-            tokio::spawn(async {
+            task::spawn(mast_nats::serve_relay(relay, cluster.name.clone())),
+            task::spawn(Arc::clone(&monitor).run(Arc::clone(&server), component)),
+            task::spawn(async {
                 if let Err(error) = answers.await {
                     mast_base::error!(error, "this core cannot respond to joining edges");
                 }
@@ -177,9 +178,9 @@ impl CoreServer {
             max_subject: conf::max_subject(config),
             ..NatsOptions::new(&[&url()], &monitor.name, Arc::new(Clock::wall))
         };
-        tasks.push(tokio::spawn(core_janitor::serve(account.clone(), janitor)));
+        tasks.push(task::spawn(core_janitor::serve(account.clone(), janitor)));
         tasks.extend(growth.map(|growth| {
-            tokio::spawn(growth.run(
+            task::spawn(growth.run(
                 account.clone(),
                 monitor.name.clone(),
                 monitor.replicas(),

@@ -7,6 +7,7 @@ use futures_util::StreamExt;
 use futures_util::stream::select_all;
 use mast_base::clock::Clock;
 use mast_base::entropy::entropy;
+use mast_base::task;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -243,8 +244,8 @@ impl Members {
         members.client.flush().await.map_err(|e| e.to_string())?;
         let answerer = Arc::new(answerer(&members));
         let tasks = vec![
-            tokio::spawn(Arc::clone(&members).receive(subscriptions, answerer)),
-            tokio::spawn(Arc::clone(&members).send_heartbeats()),
+            task::spawn(Arc::clone(&members).receive(subscriptions, answerer)),
+            task::spawn(Arc::clone(&members).send_heartbeats()),
         ];
         Ok((members, tasks))
     }
@@ -315,7 +316,7 @@ impl Members {
                 continue;
             }
             let (members, answerer) = (Arc::clone(&self), Arc::clone(&answerer));
-            tokio::spawn(async move { members.answer(reply, answerer(content).await).await });
+            task::spawn(async move { members.answer(reply, answerer(content).await).await });
         }
     }
 

@@ -3,6 +3,7 @@
 use super::oauth::Token;
 use super::requests::{self, Records};
 use super::{Failure, Link, State, Target, http, mqtt, nats};
+use futures_util::future::BoxFuture;
 use mast_config::connector::{Address, Connector, ConnectorType};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -71,61 +72,64 @@ async fn first_is_back(link: &Link, target: &Arc<Target>, interval: Duration) {
 }
 
 /// Moves messages until it is cancelled. It tries the addresses in order, and pauses after the last one.
-pub async fn deliver(link: &Link, target: &Arc<Target>) -> Infallible {
-    let Connector { keys, addresses, kind, .. } = &target.connector;
-    link.start();
-    if !keys.enabled {
-        link.set_state(State::Disabled);
-        return std::future::pending().await;
-    }
-    link.set_state(State::Connecting);
-    let prefers_first = matches!(kind, ConnectorType::Mqtt | ConnectorType::Http | ConnectorType::Postgres)
-        && !keys.round_robin;
-    let (mut progress, mut backoff, mut return_interval) =
-        (Progress::default(), keys.retry_min, RETURN_INTERVALS.0);
-    'round: loop {
-        // The dispatcher's pause applies if a request has failed, and the backoff if only connections have.
-        let mut pause = None;
-        for (index, address) in addresses.iter().enumerate() {
-            let (started, finished_count) = (Instant::now(), link.finished_count());
-            let ended = tokio::select! {
-                ended = attempt(link, target, address, &mut progress) => ended,
-                failure = link.revoked() => Err(failure),
-                () = first_is_back(link, target, return_interval), if prefers_first && index > 0 => {
-                    return_interval = RETURN_INTERVALS.1.min(2 * return_interval);
-                    Ok(())
+pub fn deliver<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, Infallible> {
+    Box::pin(async move {
+        let Connector { keys, addresses, kind, .. } = &target.connector;
+        link.start();
+        if !keys.enabled {
+            link.set_state(State::Disabled);
+            return std::future::pending().await;
+        }
+        link.set_state(State::Connecting);
+        let prefers_first =
+            matches!(kind, ConnectorType::Mqtt | ConnectorType::Http | ConnectorType::Postgres)
+                && !keys.round_robin;
+        let (mut progress, mut backoff, mut return_interval) =
+            (Progress::default(), keys.retry_min, RETURN_INTERVALS.0);
+        'round: loop {
+            // The dispatcher's pause applies if a request has failed, and the backoff if only connections have.
+            let mut pause = None;
+            for (index, address) in addresses.iter().enumerate() {
+                let (started, finished_count) = (Instant::now(), link.finished_count());
+                let ended = tokio::select! {
+                    ended = attempt(link, target, address, &mut progress) => ended,
+                    failure = link.revoked() => Err(failure),
+                    () = first_is_back(link, target, return_interval), if prefers_first && index > 0 => {
+                        return_interval = RETURN_INTERVALS.1.min(2 * return_interval);
+                        Ok(())
+                    }
+                };
+                pause = pause.max(link.update(|session| {
+                    session.dispatcher().disconnected();
+                    session.dispatcher().take_failure();
+                    session.settle();
+                    session.dispatcher().take_pause(link.now()).map(Duration::from_millis)
+                }));
+                let Err(failure) = ended else { continue 'round };
+                link.release_memory();
+                link.update(|session| progress.records.follow(session));
+                let was_healthy = link.is_connected()
+                    && (link.finished_count() != finished_count || started.elapsed() > keys.retry_max);
+                link.fail(format!("{}: {failure}", address.authority()));
+                if was_healthy {
+                    backoff = keys.retry_min;
+                    return_interval = if index == 0 { RETURN_INTERVALS.0 } else { return_interval };
+                    break;
                 }
-            };
-            pause = pause.max(link.update(|session| {
-                session.dispatcher().disconnected();
-                session.dispatcher().take_failure();
-                session.settle();
-                session.dispatcher().take_pause(link.now()).map(Duration::from_millis)
-            }));
-            let Err(failure) = ended else { continue 'round };
-            link.release_memory();
-            link.update(|session| progress.records.follow(session));
-            let was_healthy = link.is_connected()
-                && (link.finished_count() != finished_count || started.elapsed() > keys.retry_max);
-            link.fail(format!("{}: {failure}", address.authority()));
-            if was_healthy {
-                backoff = keys.retry_min;
-                return_interval = if index == 0 { RETURN_INTERVALS.0 } else { return_interval };
-                break;
             }
+            // Jitter keeps many brokers from reconnecting at the same moment.
+            let jitter = mast_base::entropy::entropy().unwrap_or_default() as u32 % 250;
+            let jittered = backoff - backoff * jitter / 1000;
+            // The first message does not wait for a pause that has grown while there was nothing to send.
+            let first_message = async {
+                tokio::time::sleep(keys.retry_min).await;
+                link.watch(|session| !session.pending().is_empty()).await;
+            };
+            tokio::select! {
+                () = tokio::time::sleep(pause.map_or(jittered, |pause| pause + pause * jitter / 2000)) => {}
+                () = first_message, if pause.is_none() && !link.has_backlog() => {}
+            }
+            backoff = keys.retry_max.min(2 * backoff);
         }
-        // Jitter keeps many brokers from reconnecting at the same moment.
-        let jitter = mast_base::entropy::entropy().unwrap_or_default() as u32 % 250;
-        let jittered = backoff - backoff * jitter / 1000;
-        // The first message does not wait for a pause that has grown while there was nothing to send.
-        let first_message = async {
-            tokio::time::sleep(keys.retry_min).await;
-            link.watch(|session| !session.pending().is_empty()).await;
-        };
-        tokio::select! {
-            () = tokio::time::sleep(pause.map_or(jittered, |pause| pause + pause * jitter / 2000)) => {}
-            () = first_message, if pause.is_none() && !link.has_backlog() => {}
-        }
-        backoff = keys.retry_max.min(2 * backoff);
-    }
+    })
 }

@@ -40,6 +40,7 @@ pub use status::{Snapshot, State, Status};
 pub use table::ddl;
 pub use threads::Threads;
 
+use futures_util::future::BoxFuture;
 use mast_config::connector::{Address, Connector, ConnectorType};
 use mast_core::connector::dispatch::Policy;
 use std::fmt::Display;
@@ -113,12 +114,17 @@ impl Target {
     }
 
     /// Connects to each address and logs in, without sending a message. Returns each one's outcome.
-    pub async fn test(self: Arc<Self>, account: Arc<Account>) -> Vec<(String, Result<(), Failure>)> {
-        let mut outcomes = Vec::new();
-        for address in &self.connector.addresses {
-            outcomes.push((address.authority(), self.test_address(&account, address).await));
-        }
-        outcomes
+    pub fn test(
+        self: Arc<Self>,
+        account: Arc<Account>,
+    ) -> BoxFuture<'static, Vec<(String, Result<(), Failure>)>> {
+        Box::pin(async move {
+            let mut outcomes = Vec::new();
+            for address in &self.connector.addresses {
+                outcomes.push((address.authority(), self.test_address(&account, address).await));
+            }
+            outcomes
+        })
     }
 
     async fn test_address(

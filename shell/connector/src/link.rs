@@ -209,62 +209,65 @@ impl Link {
     }
 
     /// Moves bytes between the session and the broker's socket until the connection ends.
-    pub async fn pump(&self, mut stream: UnixStream) -> LinkError {
-        let (mut reader, mut writer) = stream.split();
-        let (mut input, mut output, mut pacer) = (Input::default(), Bytes::new(), Pacer::default());
-        let [mut busy_tick, mut idle_tick] = [BUSY_TICK, IDLE_TICK].map(|period| {
-            let mut tick = tokio::time::interval(period);
-            tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-            tick
-        });
-        let mut has_changed = false;
-        loop {
-            let step = self.with_read_ahead(|session, read_ahead| {
-                let (now, unparsed) = (self.now(), input.bytes.len());
-                read_ahead.step(session, &mut input.bytes, now)?;
-                session.settle();
-                has_changed |= input.bytes.len() != unparsed;
-                if output.is_empty() {
-                    output = session.take_output(now).into();
-                }
-                session.set_unwritten(output.len());
-                self.report(session, read_ahead);
-                Ok((input.prepare_read(session), read_ahead.is_busy(session, &input.bytes)))
+    pub fn pump(&self, mut stream: UnixStream) -> BoxFuture<'_, LinkError> {
+        Box::pin(async move {
+            let (mut reader, mut writer) = stream.split();
+            let (mut input, mut output, mut pacer) = (Input::default(), Bytes::new(), Pacer::default());
+            let [mut busy_tick, mut idle_tick] = [BUSY_TICK, IDLE_TICK].map(|period| {
+                let mut tick = tokio::time::interval(period);
+                tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+                tick
             });
-            let (readable, is_busy) = match step {
-                Ok(step) => step,
-                Err(error) => return LinkError::Session(error),
-            };
-            if std::mem::take(&mut has_changed) {
-                self.changed.send_replace(());
-            }
-            let granted =
-                std::future::poll_fn(|cx| self.with_read_ahead(|_, read_ahead| read_ahead.poll_slots(cx)));
-            let mut buffer = (&mut input.bytes).limit(readable);
-            let moved = tokio::select! {
-                read = reader.read_buf(&mut buffer), if readable > 0 => match read {
-                    Ok(0) => return LinkError::Io(std::io::ErrorKind::UnexpectedEof.into()),
-                    Ok(count) => count,
-                    Err(error) => return error.into(),
-                },
-                written = writer.write(&output), if !output.is_empty() => match written {
-                    Ok(count) => {
-                        output.advance(count);
-                        count
+            let mut has_changed = false;
+            loop {
+                let step = self.with_read_ahead(|session, read_ahead| {
+                    let (now, unparsed) = (self.now(), input.bytes.len());
+                    read_ahead.step(session, &mut input.bytes, now)?;
+                    session.settle();
+                    has_changed |= input.bytes.len() != unparsed;
+                    if output.is_empty() {
+                        output = session.take_output(now).into();
                     }
-                    Err(error) => return self.reason_for(error, &mut reader, input.bytes.split()).await,
-                },
-                () = self.updated.notified() => continue,
-                () = granted => continue,
-                _ = busy_tick.tick(), if is_busy => continue,
-                _ = idle_tick.tick() => {
-                    self.with_read_ahead(|session, read_ahead| read_ahead.shrink(session, &input.bytes));
-                    0
+                    session.set_unwritten(output.len());
+                    self.report(session, read_ahead);
+                    Ok((input.prepare_read(session), read_ahead.is_busy(session, &input.bytes)))
+                });
+                let (readable, is_busy) = match step {
+                    Ok(step) => step,
+                    Err(error) => return LinkError::Session(error),
+                };
+                if std::mem::take(&mut has_changed) {
+                    self.changed.send_replace(());
                 }
-            };
-            has_changed = true;
-            pacer.spend(moved).await;
-        }
+                let granted = std::future::poll_fn(|cx| {
+                    self.with_read_ahead(|_, read_ahead| read_ahead.poll_slots(cx))
+                });
+                let mut buffer = (&mut input.bytes).limit(readable);
+                let moved = tokio::select! {
+                    read = reader.read_buf(&mut buffer), if readable > 0 => match read {
+                        Ok(0) => return LinkError::Io(std::io::ErrorKind::UnexpectedEof.into()),
+                        Ok(count) => count,
+                        Err(error) => return error.into(),
+                    },
+                    written = writer.write(&output), if !output.is_empty() => match written {
+                        Ok(count) => {
+                            output.advance(count);
+                            count
+                        }
+                        Err(error) => return self.reason_for(error, &mut reader, input.bytes.split()).await,
+                    },
+                    () = self.updated.notified() => continue,
+                    () = granted => continue,
+                    _ = busy_tick.tick(), if is_busy => continue,
+                    _ = idle_tick.tick() => {
+                        self.with_read_ahead(|session, read_ahead| read_ahead.shrink(session, &input.bytes));
+                        0
+                    }
+                };
+                has_changed = true;
+                pacer.spend(moved).await;
+            }
+        })
     }
 
     /// Finds the cause of a failed write. The broker may have closed the connection after a DISCONNECT that is still

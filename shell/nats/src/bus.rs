@@ -20,6 +20,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use mast_base::fair::Flow;
 use mast_base::sync::lock;
+use mast_base::task;
 use mast_core::cluster::cast::Cast;
 use mast_core::cluster::wire::{self, decode, encode};
 use mast_core::ids::{NodeId, SessionUid, TenantId};
@@ -117,7 +118,7 @@ impl Bus {
             let subscribed = connection.subscribe(subject).await;
             let subscription =
                 subscribed.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
-            tokio::spawn(receive_all(Arc::clone(&bus), Arc::clone(&client.shared), subscription));
+            task::spawn(receive_all(Arc::clone(&bus), Arc::clone(&client.shared), subscription));
         }
         let notices = connection.subscribe(notice_subject(&bus.root, node)).await;
         let notices = notices.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
@@ -125,9 +126,9 @@ impl Bus {
         connection.flush().await.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
         lock(&client.shared.peers).start(node);
         client.shared.notices_due.notify_one();
-        tokio::spawn(exchange_interest(Arc::clone(&client.shared), notices));
-        tokio::spawn(run_channels(Arc::clone(&bus), Arc::clone(&client.shared)));
-        tokio::spawn(send_all(Arc::clone(&bus), client, queue));
+        task::spawn(exchange_interest(Arc::clone(&client.shared), notices));
+        task::spawn(run_channels(Arc::clone(&bus), Arc::clone(&client.shared)));
+        task::spawn(send_all(Arc::clone(&bus), client, queue));
         Ok(bus)
     }
 

@@ -9,6 +9,7 @@ use super::api::ApiError;
 use super::backend::Backend;
 use super::records;
 use super::shared::{CommitOrigin, Shared};
+use mast_base::task;
 use mast_core::ids::{OpId, SessionUid, ShardIx, TenantId};
 use mast_core::store::key::Key;
 use mast_core::store::port::{Durability, Read, Refusal, Write};
@@ -198,7 +199,7 @@ impl NatsClient {
     /// The stream cannot be read now.
     pub async fn keys_of(&self, tenant: &str) -> Result<Vec<Key>, Refusal> {
         let (shared, tenant) = (self.shared.clone(), tenant.to_owned());
-        let read = self.runtime.spawn(async move { records::of_tenant(&shared, &tenant).await });
+        let read = task::spawn_on(&self.runtime, async move { records::of_tenant(&shared, &tenant).await });
         read.await.unwrap_or(None).ok_or(Refusal::Unavailable)
     }
 

@@ -71,6 +71,7 @@ pub use options::NatsOptions;
 pub use startup::{open_in_memory, open_on_current_runtime};
 
 use futures_util::future::join_all;
+use mast_base::task;
 use mast_core::store::port::Restored;
 use mast_store::{Sink, TenantsOf};
 use startup::{Started, Startup};
@@ -96,7 +97,7 @@ fn wait<T: Send + 'static>(
 ) -> Result<T, NatsError> {
     let (sender, done) = std::sync::mpsc::sync_channel(1);
     // Sending fails only if the caller no longer waits.
-    runtime.spawn(async move { drop(sender.send(work.await)) });
+    task::spawn_on(runtime, async move { drop(sender.send(work.await)) });
     done.recv().map_err(|_| NatsError::Thread(io::Error::other("a task of the store panicked")))
 }
 

@@ -18,6 +18,7 @@ use super::wire::{Entry, Stored, read};
 use crate::timeout::AdaptiveTimeout;
 use async_nats::{Client, Event};
 use bytes::Bytes;
+use mast_base::task;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::Restored;
 use mast_core::store::position::{Partition, Position, Seq};
@@ -87,7 +88,7 @@ async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) 
         match connect.clone().connect(options.servers.clone()).await {
             Ok(client) => {
                 if options.external.is_some() {
-                    tokio::spawn(leave_lame_ducks(client.clone(), lame_duck));
+                    task::spawn(leave_lame_ducks(client.clone(), lame_duck));
                 }
                 return Ok(client);
             }

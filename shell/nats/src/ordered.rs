@@ -10,6 +10,7 @@ use async_nats::jetstream::consumer::{AckPolicy, Config, DeliverPolicy};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use mast_base::task;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -304,7 +305,7 @@ impl Ordered {
     pub fn end(&mut self) {
         let Some(Running { name, .. }) = self.running.take() else { return };
         let api = self.api.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let verb = format!("CONSUMER.DELETE.{}.{name}", api.stream());
             if let Err(error) = api.request(&verb, &Value::Null).await {
                 mast_base::debug!(%error, "store: failed to delete a consumer; it will expire");

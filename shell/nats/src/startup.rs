@@ -17,6 +17,7 @@ use super::wire::Stored;
 use super::{NatsClient, NatsError, NatsOptions};
 use crate::timeout::AdaptiveTimeout;
 use mast_base::sync::lock;
+use mast_base::task;
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
 use mast_store::{AdminRecord, Sink, TenantsOf};
@@ -78,7 +79,7 @@ impl Startup {
             })?;
         let creation_times = TenantCreationTimes::read(&restored);
         // Consumes the state bucket and delivers changes of the shared keys to the shards.
-        tokio::spawn(feed::follow_state(
+        task::spawn(feed::follow_state(
             Arc::clone(&shared),
             Arc::clone(&log),
             found.head + 1,
@@ -109,7 +110,7 @@ impl Started {
     ) -> Started {
         let spawn_lane = |(ix, last)| {
             let shared = Arc::clone(&shared);
-            tokio::spawn(async move {
+            task::spawn(async move {
                 match Lane::open(Arc::clone(&shared), ix, last).await {
                     Ok(lane) => lane.run().await,
                     Err(error) => shared.set_fault(&format!("lane {ix}"), Some(error.to_string())),
@@ -117,7 +118,7 @@ impl Started {
             })
         };
         let lanes = markers.into_iter().enumerate().map(spawn_lane).collect();
-        tokio::spawn(feed::fences(Arc::clone(&shared)));
+        task::spawn(feed::fences(Arc::clone(&shared)));
         Started { client: NatsClient { shared, runtime: Handle::current(), backend }, lanes, restored }
     }
 }

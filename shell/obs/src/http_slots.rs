@@ -1,5 +1,6 @@
 //! The open connections of the admin endpoint, and which of them gives way to a new one.
 
+use mast_base::task;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -59,7 +60,7 @@ impl Slots {
         let slot = Slot { slots: Arc::clone(self), number };
         let serving = serve(slot.clone());
         // The guard is created inside the task: a stopping runtime drops the future at once, while the lock is held.
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             let _free = FreeOnDrop(slot);
             serving.await;
         });

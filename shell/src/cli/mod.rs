@@ -3,6 +3,7 @@
 mod admin;
 mod authz;
 mod backup;
+mod broker;
 mod client;
 mod config;
 mod doctor;
@@ -16,6 +17,9 @@ mod passwd;
 mod replay;
 mod salvage;
 mod shared_flags;
+
+#[doc(hidden)]
+pub use broker::run_broker;
 
 use std::{ffi::OsString, io::Write, path::PathBuf, process::ExitCode, sync::Arc};
 

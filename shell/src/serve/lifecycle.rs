@@ -8,6 +8,7 @@ use super::{Context, Engine, LivenessCheck, ServeError, TlsByName, load_tls};
 use crate::banner;
 use mast_admin::process::{ADMIN_LISTENER, Process, Reloads};
 use mast_api::wire::AdminHandle;
+use mast_base::task;
 use mast_config::{Config, ConfigErrors, Listener, LogLevel};
 use mast_net::auth::{AuthState, Checked};
 use mast_net::listen::OpenListener;
@@ -106,9 +107,9 @@ impl Prepared {
         };
         // Health checks are answered while the engine starts.
         spawn_admin_endpoint(&context, tls, admin_sockets);
-        tokio::spawn(Arc::clone(auth).keep_keys_fresh());
+        task::spawn(Arc::clone(auth).keep_keys_fresh());
         let starting = async {
-            let started = tokio::task::spawn_blocking(move || start(context)).await;
+            let started = task::spawn_blocking(move || start(context)).await;
             // The outer error means that `start` panicked.
             let mut engine = started.map_err(|e| e.to_string()).and_then(|done| done)?;
             engine.ready().await?;
@@ -123,7 +124,7 @@ impl Prepared {
         let (handle, mut reloads) = Process::new(health, tls.clone(), config.admin.token.is_none());
         if let Some(admin) = api.load_full() {
             handle.attach(&admin, &metrics);
-            tokio::spawn(mast_api::alarms::watch(Arc::downgrade(&admin)));
+            task::spawn(mast_api::alarms::watch(Arc::downgrade(&admin)));
         }
         banner::log_advice(config, auth);
         announcements.iter().for_each(banner::ListenerAddress::log);
@@ -150,7 +151,7 @@ fn spawn_admin_endpoint(context: &Context, tls: &TlsByName, sockets: Vec<TcpList
     server.register(metrics);
     for socket in sockets {
         let serving = Arc::clone(&server).serve(socket, router.clone());
-        tokio::spawn(async move {
+        task::spawn(async move {
             if let Err(error) = serving.await {
                 tracing::error!(%error, "the metrics and health endpoint ended");
             }

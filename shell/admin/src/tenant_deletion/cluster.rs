@@ -12,6 +12,7 @@ use crate::Admin;
 use crate::shard_rpc::TimedOut;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::TenantObject;
+use mast_base::task;
 use mast_cluster::members::{DeletionStep, Question, Recipients, Reply};
 use mast_core::ask::{Answer, Ask};
 use mast_core::ids::{NodeId, ShardIx, TenantId};
@@ -70,7 +71,7 @@ pub fn start(admin: &Arc<Admin>, name: String) {
     // Close the tenant first, so that disconnected clients cannot reconnect.
     let id = admin.control.close_tenant(&name);
     let admin = Arc::clone(admin);
-    tokio::spawn(async move {
+    task::spawn(async move {
         if let Some(id) = id {
             end_local_sessions(&admin, id).await;
         }

@@ -22,6 +22,7 @@ use mast_base::model::records::TenantObject;
 use mast_base::model::usage::HOUR_MS;
 use mast_base::shares::Turns;
 use mast_base::sync::lock;
+use mast_base::task;
 use mast_core::store::port::{Expect, Write};
 use mast_core::store::position::Seq;
 use mast_core::tenant::registry::OWN;
@@ -82,7 +83,7 @@ fn unavailable(cause: impl std::fmt::Display) -> Problem {
 async fn blocking<T: Send + 'static>(
     read: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Problem> {
-    tokio::task::spawn_blocking(read).await.map_err(unavailable)?.map_err(unavailable)
+    task::spawn_blocking(read).await.map_err(unavailable)?.map_err(unavailable)
 }
 
 /// Starts measuring usage.
@@ -100,8 +101,8 @@ pub(super) fn start(admin: &Arc<Admin>) {
         checkpointed: AtomicU64::new(0),
         reports: Turns::new(admin.control.auth.shares(), "usage_reports", REPORT_WORKERS, MAX_QUEUED_REPORTS),
     });
-    tokio::spawn(sample_periodically(Arc::downgrade(admin)));
-    tokio::spawn(sweep_periodically(Arc::downgrade(admin)));
+    task::spawn(sample_periodically(Arc::downgrade(admin)));
+    task::spawn(sweep_periodically(Arc::downgrade(admin)));
 }
 
 /// Stores the remaining usage at shutdown, after the shards have closed their connections.
@@ -162,7 +163,7 @@ async fn sample_periodically(handle: Weak<Admin>) {
         if last_save.elapsed() >= Duration::from_millis(interval - interval % step - step / 2) {
             last_save = Instant::now();
             // Sampling continues while a save waits for the store.
-            tokio::spawn(save_unless_busy(admin));
+            task::spawn(save_unless_busy(admin));
         }
     }
 }

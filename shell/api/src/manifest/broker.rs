@@ -10,6 +10,7 @@ use mast_admin::authenticators::{AuthenticatorObject, ChainObject};
 use mast_admin::listeners::{ListenerObject, chain_of};
 use mast_base::model::operators::BrandingObject;
 use mast_base::model::problem::Problem;
+use mast_base::task;
 use mast_config::given;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -20,7 +21,7 @@ use utoipa::ToSchema;
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Problem> + Send + 'static,
 ) -> Result<T, Problem> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| Problem::slow())?
+    task::spawn_blocking(work).await.map_err(|_| Problem::slow())?
 }
 
 /// Whether it can take the place of an open listener without closing its sockets.

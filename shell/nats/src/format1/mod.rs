@@ -15,6 +15,7 @@ use super::{NatsError, NatsOptions, NatsStore};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mast_base::sync::lock;
+use mast_base::task;
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::port::{Read, Refusal, Restored, Write};
 use mast_core::store::position::Seq;
@@ -58,11 +59,11 @@ pub(super) async fn start(startup: Startup, sinks: Vec<Box<dyn Sink>>) -> Result
     super::startup::note_restored(&shared, &restored);
     stream::measure(&shared).await;
     // Monitors the stream's free space.
-    tokio::spawn(stream::watch(Arc::clone(&shared)));
+    task::spawn(stream::watch(Arc::clone(&shared)));
     // Tells the other edges how much this one has written for each tenant.
-    tokio::spawn(usage::report(Arc::clone(&shared)));
+    task::spawn(usage::report(Arc::clone(&shared)));
     // Consumes the stream and delivers its messages and shared keys to the shards.
-    tokio::spawn(feed::run(Arc::clone(&shared), found.head + 1, TenantCreationTimes::read(&restored)));
+    task::spawn(feed::run(Arc::clone(&shared), found.head + 1, TenantCreationTimes::read(&restored)));
     Ok(Started::new(Arc::clone(&shared), Arc::new(SingleStream(shared)), found.markers, restored))
 }
 
@@ -118,7 +119,7 @@ impl Backend for SingleStream {
     }
 
     fn start_read(self: Arc<Self>, runtime: &Handle, shard: ShardIx, op: OpId, read: Read) {
-        runtime.spawn(reader::serve(Arc::clone(&self.0), shard, op, read));
+        task::spawn_on(runtime, reader::serve(Arc::clone(&self.0), shard, op, read));
     }
 
     /// Every edge receives every message.

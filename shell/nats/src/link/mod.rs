@@ -19,6 +19,7 @@ pub(super) mod window;
 use super::NatsOptions;
 use super::api::{Api, ApiError};
 use mast_base::sync::lock;
+use mast_base::task;
 use mast_core::ids::TenantId;
 use monitor::{Measurements, PROBE_TIMEOUT};
 use session::Session;
@@ -124,7 +125,7 @@ impl Link {
             relayed_bytes: AtomicU64::new(0),
         });
         link.measure_at_start().await;
-        tokio::spawn(monitor::run(Arc::clone(&link)));
+        task::spawn(monitor::run(Arc::clone(&link)));
         link
     }
 

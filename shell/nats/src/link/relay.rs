@@ -13,6 +13,7 @@ use crate::timeout::AdaptiveTimeout;
 use async_nats::{Client, HeaderMap, Message};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, poll_fn};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -221,8 +222,10 @@ pub(super) async fn run(api: Api, root: &str, own: Option<&str>) {
 }
 
 /// Runs a core node's relay.
-pub async fn serve_relay(client: Client, root: String) {
-    run(Api::new(client, None, "", AdaptiveTimeout::fixed(Duration::ZERO)), &root, None).await;
+pub fn serve_relay(client: Client, root: String) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        run(Api::new(client, None, "", AdaptiveTimeout::fixed(Duration::ZERO)), &root, None).await;
+    })
 }
 
 /// Runs a relay over a transport. For the simulator.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use mast_base::fair::Flow;
 use mast_base::sync::lock;
+use mast_base::task;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -94,7 +95,7 @@ impl Session {
         let session = Arc::new(Session { tunnel, taps: Mutex::default(), last_tap: AtomicU64::new(PUBLISH) });
         let mut dispatcher =
             Dispatcher { session: Arc::clone(&session), link: Arc::clone(&link), unused_secs: 0 };
-        tokio::spawn(async move {
+        task::spawn(async move {
             let (connection, inbox) = (link.api.connection(), link.api.connection().new_inbox());
             let packets = futures_util::stream::iter(connection.subscribe(inbox.clone()).await);
             let tunnel = Arc::clone(&dispatcher.session.tunnel);

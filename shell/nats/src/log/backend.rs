@@ -7,6 +7,7 @@ use crate::backend::Backend;
 use crate::shared::CommitOrigin;
 use futures_util::future::BoxFuture;
 use mast_base::sync::lock;
+use mast_base::task;
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::port::{Read, Refusal, Write};
 use mast_core::store::position::Seq;
@@ -24,7 +25,7 @@ impl Backend for Log {
     }
 
     fn start_read(self: Arc<Self>, runtime: &Handle, shard: ShardIx, op: OpId, read: Read) {
-        runtime.spawn(self.read(shard, op, read));
+        task::spawn_on(runtime, self.read(shard, op, read));
     }
 
     fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {

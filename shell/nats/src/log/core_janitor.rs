@@ -14,6 +14,8 @@ use crate::startup::Startup;
 use crate::timeout::AdaptiveTimeout;
 use crate::{NatsOptions, open};
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use mast_base::task;
 use mast_core::tenant::registry::Registry;
 use serde_json::json;
 use std::sync::{Arc, OnceLock};
@@ -48,8 +50,8 @@ async fn open_log((api, feed): (Api, Api), options: NatsOptions) -> Result<Arc<L
     let generation = generations::join(&log).await?;
     log.spawn_common_tasks(generation).await?;
     let creation_times = TenantCreationTimes::read(&startup.restored);
-    tokio::spawn(feed::follow_state(Arc::clone(&state), Arc::clone(&log), next, creation_times));
-    tokio::spawn(feed::fences(state));
+    task::spawn(feed::follow_state(Arc::clone(&state), Arc::clone(&log), next, creation_times));
+    task::spawn(feed::fences(state));
     Ok(log)
 }
 
@@ -184,7 +186,7 @@ fn spawn_thread(name: &str, task: impl Future<Output = ()> + Send + 'static) -> 
     let runtime = runtime
         .inspect_err(|error| mast_base::warn!(%error, "store: cannot start a thread to trim the log"))
         .ok()?;
-    runtime.spawn(task);
+    task::spawn_on(runtime.handle(), task);
     Some(Threads(Some(runtime)))
 }
 
@@ -207,16 +209,18 @@ async fn run_worker(options: NatsOptions) {
 }
 
 /// Serves as the janitor on request. `options` connect to the core's own server, whose name is `options.node`.
-pub async fn serve(api: Api, options: NatsOptions) {
-    let _worker = spawn_thread("mast-copy", run_worker(options.clone()));
-    let launch = |slot| {
-        let options = options.clone();
-        spawn_thread("mast-janitor", async move {
-            let apis = open::connect_both(&options).await.map_err(ApiError::local);
-            open_into(slot, apis, options).await;
-        })
-    };
-    serve_with(&api, &options, launch).await;
+pub fn serve(api: Api, options: NatsOptions) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let _worker = spawn_thread("mast-copy", run_worker(options.clone()));
+        let launch = |slot| {
+            let options = options.clone();
+            spawn_thread("mast-janitor", async move {
+                let apis = open::connect_both(&options).await.map_err(ApiError::local);
+                open_into(slot, apis, options).await;
+            })
+        };
+        serve_with(&api, &options, launch).await;
+    })
 }
 
 /// Serves as a core's janitor on the current runtime, for the simulator. `connect` returns a janitor's two connections, and
@@ -230,7 +234,7 @@ pub async fn serve_janitor_in_memory<G>(
     let api = |transport| Api::in_memory(transport, "", AdaptiveTimeout::new(options.request_timeout()));
     let launch = |slot| {
         let (transports, guard) = connect();
-        tokio::spawn(open_into(slot, Ok(transports.map(api).into()), options.clone()));
+        task::spawn(open_into(slot, Ok(transports.map(api).into()), options.clone()));
         Some(guard)
     };
     let requests = api(requests);

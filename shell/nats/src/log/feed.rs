@@ -21,6 +21,7 @@ use crate::ordered::Ordered;
 use crate::ring::{CachedMessage, Ring};
 use crate::wire::Stored;
 use mast_base::sync::lock;
+use mast_base::task;
 use mast_core::ids::{ShardIx, TenantId};
 use mast_core::store::partitioned::Notice;
 use mast_core::store::port::{Committed, LogEntry, LogRead};
@@ -180,7 +181,7 @@ impl Log {
             return;
         }
         let log = Arc::clone(self);
-        tokio::spawn(async move {
+        task::spawn(async move {
             drop(timeout(MAX_FEED_WAIT, log.feeds.reach(&Position::from_iter([last]))).await);
             log.complete(completions);
         });

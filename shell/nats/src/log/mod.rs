@@ -28,6 +28,7 @@ use crate::shared::Shared;
 use crate::subjects::Named;
 use crate::wire::Stored;
 use mast_base::sync::lock;
+use mast_base::task;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::port::Restored;
@@ -240,17 +241,17 @@ impl Log {
         restored.push(Restored::End { head: log.head() });
         log.spawn_common_tasks(generation).await?;
         // Admits held commits, and tells the shards while slow operations are making progress.
-        tokio::spawn(intake::run(Arc::clone(&log)));
-        tokio::spawn(progress::run(Arc::clone(&log)));
+        task::spawn(intake::run(Arc::clone(&log)));
+        task::spawn(progress::run(Arc::clone(&log)));
         // Renews this edge's registration as a reader, like a lease.
-        tokio::spawn(readers::renew(Arc::clone(&log), revision));
+        task::spawn(readers::renew(Arc::clone(&log), revision));
         // Responds to each step of a trim with what this edge still needs.
-        tokio::spawn(readers::acknowledge(Arc::clone(&log)));
+        task::spawn(readers::acknowledge(Arc::clone(&log)));
         // Copies partitions for a janitor on an edge.
         let subject = copy_job::edge_subject(&log.state.options.root, &log.state.life);
-        tokio::spawn(copy_job::serve(log.writes.clone(), log.reads.clone(), subject));
+        task::spawn(copy_job::serve(log.writes.clone(), log.reads.clone(), subject));
         // Asks a core to be the janitor.
-        tokio::spawn(duty::delegate(Arc::clone(&log)));
+        task::spawn(duty::delegate(Arc::clone(&log)));
         Ok(log)
     }
 
@@ -258,19 +259,19 @@ impl Log {
     async fn spawn_common_tasks(self: &Arc<Log>, generation: Generation) -> Result<(), ApiError> {
         scan::retry(|| space::measure(self)).await?;
         // Consumes and writes the open partitions, and moves on to each new generation.
-        tokio::spawn(generations::run(Arc::clone(self), generation));
+        task::spawn(generations::run(Arc::clone(self), generation));
         // Completes the requests in `barriers`.
-        tokio::spawn(barriers::serve(Arc::clone(self)));
+        task::spawn(barriers::serve(Arc::clone(self)));
         // Deletes outbox entries whose messages have reached the log.
-        tokio::spawn(outbox::clean(Arc::clone(self)));
+        task::spawn(outbox::clean(Arc::clone(self)));
         // Copies new retained messages to the retained bucket.
-        tokio::spawn(copier::run(Arc::clone(self)));
+        task::spawn(copier::run(Arc::clone(self)));
         // Counts each tenant's retained messages.
-        tokio::spawn(retained_usage::run(Arc::clone(self)));
+        task::spawn(retained_usage::run(Arc::clone(self)));
         // Measures the streams periodically.
-        tokio::spawn(space::watch(Arc::clone(self)));
+        task::spawn(space::watch(Arc::clone(self)));
         // On one node at a time: trims the log, forwards abandoned outbox entries and spreads the partitions' leaders.
-        tokio::spawn(janitor::run(Arc::clone(self)));
+        task::spawn(janitor::run(Arc::clone(self)));
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 use super::hash::{HashCost, MAX_TENANT_MEMORY_BYTES};
 use super::verifier::VerifierLimits;
 use mast_base::shares::{self, Charge, Pool, ShareExceeded, Shares, Turn, Turns};
+use mast_base::task;
 use mast_obs::reclaim::release_free_memory;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -99,7 +100,7 @@ impl Reservation {
             }
             (result, self)
         };
-        tokio::task::spawn_blocking(work).await.ok().map(|(result, _)| result)
+        task::spawn_blocking(work).await.ok().map(|(result, _)| result)
     }
 }
 

@@ -5,6 +5,7 @@ use super::revocation::{
 };
 use super::tenant_tls::TenantTls;
 use super::{client_hello, rotation::Rotation, x509_v1};
+use mast_base::task;
 use mast_base::user_file::pki::Pem;
 use std::{
     fmt, io,
@@ -224,7 +225,7 @@ impl TlsListener {
         while Arc::strong_count(&self) > 1 || !self.connections.is_empty() {
             let reloaded = tokio::time::timeout(WATCH_INTERVAL, self.reloaded.notified()).await.is_ok();
             let listener = Arc::clone(&self);
-            let step = tokio::task::spawn_blocking(move || {
+            let step = task::spawn_blocking(move || {
                 if !reloaded {
                     listener.reload_if(Rotation::changed_now);
                 } else if let Some(crls) = listener.crls() {

@@ -4,6 +4,7 @@
 use super::scram::{Renewals, ScramStep};
 use super::tenant_login::Origin;
 use arc_swap::ArcSwap;
+use mast_base::task;
 use mast_config::bans::{Ban, Banned};
 use mast_config::{Authenticator as Link, Config, Listener};
 use mast_core::codec::Reason;
@@ -222,7 +223,7 @@ impl Authenticator {
         let (id, tenant) = tenant.and_then(|name| Some((self.registry.load().id(&name)?, name))).unzip();
         let cause = attempt.said.last().map_or("no authenticator accepted it", |said| said.why);
         let (state, held_back) = (Arc::clone(&self.state), self.gate.may_log(cause, now));
-        tokio::spawn(async move {
+        task::spawn(async move {
             if let Some(held_back) = held_back {
                 let client = ClientText::new(&attempt.client_id, usize::MAX);
                 let user = ClientText::new(attempt.user.as_deref().unwrap_or_default(), usize::MAX);

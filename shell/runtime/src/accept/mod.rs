@@ -16,6 +16,7 @@ use crate::accept::failures::Failures;
 use crate::accept::handshake::Handshaker;
 use arc_swap::ArcSwap;
 use mast_base::clock::Clock;
+use mast_base::task;
 use mast_config::{Config, Endpoint, Listener};
 use mast_core::conn::handshake::HandshakeConfig;
 use mast_mailbox::Mailbox;
@@ -83,7 +84,7 @@ impl Acceptor {
         let backlog = self.in_force.load().config.limits.backlog;
         bind::listen(&settings, &sockets, backlog).map_err(io::Error::other)?;
         if let Some(tls) = &tls {
-            tokio::spawn(Arc::clone(tls).watch());
+            task::spawn(Arc::clone(tls).watch());
         }
         let name = Arc::from(settings.name.as_str());
         let handshaker =
@@ -93,7 +94,7 @@ impl Acceptor {
             Bound::Tcp(sockets) => {
                 for socket in sockets {
                     let socket = AcceptSocket::register(socket)?;
-                    loops.push(tokio::spawn(Acceptor::tcp_loop(
+                    loops.push(task::spawn(Acceptor::tcp_loop(
                         Arc::clone(self),
                         Arc::clone(&handshaker),
                         socket,
@@ -103,7 +104,7 @@ impl Acceptor {
             Bound::Unix(unix) => {
                 let socket = UnixListener::from_std(unix.socket.try_clone()?)?;
                 let (acceptor, handshaker) = (Arc::clone(self), Arc::clone(&handshaker));
-                loops.push(tokio::spawn(async move {
+                loops.push(task::spawn(async move {
                     // The socket file is removed when this guard is dropped.
                     let _file = unix;
                     Acceptor::unix_loop(acceptor, handshaker, socket).await;
@@ -111,7 +112,7 @@ impl Acceptor {
             }
             Bound::Other(mut accepted) => {
                 let (acceptor, handshaker) = (Arc::clone(self), Arc::clone(&handshaker));
-                loops.push(tokio::spawn(async move {
+                loops.push(task::spawn(async move {
                     while let Some((stream, address)) = accepted.recv().await {
                         let (ip, peer) = (Some(canonical(address.ip())), address.to_string());
                         acceptor.admit(&handshaker, Accepted { socket: Socket::Other(stream), ip, peer });
@@ -166,7 +167,7 @@ impl Acceptor {
         let source = accepted.ip.filter(|ip| !behind_proxy(ip));
         match self.admission.admit(&handshaker.name, listener.max_connections, source, now) {
             Ok(admitted) => {
-                tokio::spawn(Arc::clone(handshaker).run(accepted, admitted, listener, in_force));
+                task::spawn(Arc::clone(handshaker).run(accepted, admitted, listener, in_force));
             }
             Err(refusal) => self.log_refusal(&accepted.peer, refusal),
         }

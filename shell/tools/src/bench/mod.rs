@@ -11,6 +11,7 @@ mod report;
 mod subscriber;
 mod tracker;
 
+use mast_base::task;
 use std::{
     sync::{
         Arc, Mutex,
@@ -266,7 +267,7 @@ async fn connect_all(run: &Arc<Run>, role: &'static str, count: usize) -> Result
         let mut opening = Vec::new();
         for number in from..count.min(from + CONCURRENT_CONNECTS) {
             let run = Arc::clone(run);
-            opening.push(tokio::spawn(async move { run.connect(role, number).await }));
+            opening.push(task::spawn(async move { run.connect(role, number).await }));
         }
         from += opening.len();
         for opened in opening {

@@ -1,5 +1,5 @@
 //! Deletes a tenant and creates another with the same name, in the steps of the broker's administration
-//! (`shell/src/admin/tenant_deletion`). The steps on the store and on the shards are the real ones; only the requests between
+//! (`shell/admin/src/tenant_deletion`). The steps on the store and on the shards are the real ones; only the requests between
 //! edges are direct calls.
 //!
 //! To the clients and oracles, the second tenant has the next number, so anything that it inherits is another tenant's data.

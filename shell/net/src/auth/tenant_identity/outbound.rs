@@ -9,6 +9,7 @@ use hyper::header::{HOST, HeaderValue, USER_AGENT};
 use hyper::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use mast_base::shares::{Charge, Pool};
+use mast_base::task;
 use mast_base::user_file::pki::Pem;
 use mast_config::tenant_identity::InvalidSetting;
 use rustls::pki_types::ServerName;
@@ -153,7 +154,7 @@ impl Endpoint {
     /// A name lookup occupies a thread and cannot be cancelled, so it keeps the slot even after a timeout.
     async fn resolve(&self, slot: Slot) -> Result<(Vec<SocketAddr>, Slot), RequestError> {
         let lookup = (self.egress.resolver)(self.host.clone(), self.port);
-        let task = tokio::spawn(async move { lookup.await.map(|addresses| (addresses, slot)) });
+        let task = task::spawn(async move { lookup.await.map(|addresses| (addresses, slot)) });
         task.await.map_err(RequestError::failed)?.map_err(RequestError::Destination)
     }
 

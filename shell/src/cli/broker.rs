@@ -1,0 +1,24 @@
+//! `mast` without a command: runs the broker in its configured role.
+
+use super::Failure;
+use crate::engine::AllInOne;
+use crate::engine::core_role::Core;
+use crate::engine::edge_role::Edge;
+use crate::serve::{ServeError, run};
+use mast_cluster::credentials::Credentials;
+use mast_config::{EXIT_CONFIG, Role, Sources};
+
+pub fn run_broker(sources: &Sources) -> Result<(), Failure> {
+    let failed = |e: ServeError| Failure { code: e.exit_code(), message: e.to_string() };
+    let config = sources.load().map_err(|e| failed(e.into()))?;
+    if config.cluster.role != Role::AllInOne {
+        // The secret may be in a file, which is part of the configuration.
+        Credentials::of(&config.cluster).map_err(|message| Failure { code: EXIT_CONFIG, message })?;
+    }
+    let served = match config.cluster.role {
+        Role::AllInOne => run(sources, config, AllInOne::start),
+        Role::Core => run(sources, config, Core::start),
+        Role::Edge | Role::CoreEdge => run(sources, config, Edge::start),
+    };
+    served.map_err(failed)
+}
