@@ -13,10 +13,16 @@ git clone -q . "$work/clone"
   cd "$work"
   cargo install --locked --git "file://$repo" --root git "$@" mast
   cargo package --locked --no-verify --manifest-path clone/Cargo.toml
-  for crate in target/package/*.crate; do tar -xf "$crate"; done
-  cargo install --path mast-[0-9]* --root crates "$@" \
-    --config "patch.crates-io.mast-core.path='$(realpath mast-core-*)'"
+  # The packaged crates name each other by version, as they would on a registry.
+  patches=()
+  for crate in target/package/*.crate; do
+    tar -xf "$crate"
+    directory="$(basename "$crate" .crate)"
+    name="${directory%-*}"
+    [[ $name == mast ]] || patches+=(--config "patch.crates-io.$name.path='$work/$directory'")
+  done
+  cargo install --path mast-[0-9]* --root crates "$@" "${patches[@]}"
 )
 for origin in git crates; do
-  MAST_BIN="$work/$origin/bin/mast" cargo test --workspace --locked --test guarantees --test mqtt -- paho readme
+  MAST_BIN="$work/$origin/bin/mast" bash tests/run.sh paho readme
 done

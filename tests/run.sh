@@ -41,7 +41,7 @@ built="$(cargo test --workspace --locked --no-run --message-format json-render-d
 echo "build: $SECONDS s"
 wait "$setup"
 
-export MAST_BIN="$target/debug/mast"
+export MAST_BIN="${MAST_BIN:-$target/debug/mast}"
 # Brokers get more shards than this machine may have CPUs, unless a test sets node.shards.
 export MAST_SHARDS="${MAST_SHARDS:-8}"
 export INSTA_UPDATE="${INSTA_UPDATE:-no}"

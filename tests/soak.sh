@@ -7,6 +7,7 @@ cd "$(dirname "$0")/.."
 : "${MAST_SEEDS:=10000}" "${MAST_NATS_SEEDS:=0..100}" "${MAST_FUZZ_SECONDS:=600}" "${MAST_FUZZ_SEED:=0}"
 : "${MAST_KILL_ROUNDS:=50}" "${MAST_CLUSTER_ROUNDS:=3}" "${MAST_EVERY_BYTE:=1}" "${MAST_FRESH_EDGES:=10}"
 : "${MAST_RETAINED_ROUNDS:=5000}" "${MAST_IMPORT_SEEDS:=30}"
+: "${MAST_TEST_HANG_SECONDS:=14400}"
 export "${!MAST_@}"
-export NEXTEST_PROFILE=soak
-exec bash .ci/run
+bash .ci/run
+cargo run --locked --release -p mast-sim --features planted --bin planted
