@@ -25,11 +25,19 @@ CPU_BOUND_MODULES = (
 )
 # These start several servers, and take two slots.
 CLUSTER_MODULES = ("broker::cluster::", "broker::cluster_store::")
+# These exceed a timeout of the unoptimised broker, or lose a race in it, when other tests take the CPUs. Each takes all slots.
+EXCLUSIVE_TESTS = (
+    "::a_group_collects_without_members_through_a_crash_and_after_its_last_member",
+    "::a_replaced_core_is_ready_only_once_it_has_the_data",
+    "::cluster_each_message_becomes_one_row_although_the_owning_edge_and_the_database_are_killed",
+)
 # The tests of each of these modules share NATS servers, which needs one process.
 SHARED_MODULES = ("broker::cluster_store::contract::one_server::", "broker::cluster_store::contract::three_servers::")
 SHARED_THREADS = 3
 # Parts of names, from the longest kind of job to the shortest.
 LONGEST_FIRST = (
+    # Later, each of these would have to wait until all slots are free.
+    *EXCLUSIVE_TESTS,
     "browser_tests",
     "reach_all_coverage_points",
     "nodes_cause_no_loss_duplication_or_reordering",
@@ -57,8 +65,13 @@ class Test:
             self.package,
             {"CARGO_MANIFEST_DIR": str(self.package)},
             cpu_bound=self.package.resolve() in CPU_BOUND_PACKAGES or self.name.startswith(CPU_BOUND_MODULES),
-            slots=2 if self.name.startswith(CLUSTER_MODULES) else 1,
+            slots=self.slots(),
         )
+
+    def slots(self) -> int:
+        if self.name.endswith(EXCLUSIVE_TESTS):
+            return sys.maxsize
+        return 2 if self.name.startswith(CLUSTER_MODULES) or "::cluster_" in self.name else 1
 
 
 def listed(executable: str, *options: str) -> set[str]:

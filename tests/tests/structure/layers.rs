@@ -168,9 +168,10 @@ fn the_core_reads_the_log_through_one_interface() {
 fn only_startup_migration_and_released_api_use_the_code_of_the_old_cluster_format() {
     const MIGRATION: &str = "log/migrate.rs";
     /// The file and text of each use.
-    const ALLOWED: [(&str, &str); 4] = [
+    const ALLOWED: [(&str, &str); 5] = [
         ("lib.rs", "mod format1;"),
         // Opening without log settings.
+        ("startup.rs", "crate::format1::open("),
         ("startup.rs", "super::format1::start("),
         // The types of two released fields.
         ("shared.rs", "use super::format1::shelf::ScanCache;"),

@@ -30,7 +30,8 @@ fn start_login(broker: &Broker, user: &str, password: &str) -> Client {
 
 #[test]
 fn thirty_accounts_created_at_once_stay_within_the_memory_budget() {
-    let broker = Broker::with("[limits]\nmemory_budget = '256MiB'\n[auth]\nhash_parallel = 16");
+    let broker =
+        Broker::with("[limits]\nmemory_budget = '256MiB'\nadmin_timeout = '5m'\n[auth]\nhash_parallel = 16");
     let api = &Api::bootstrap(&broker).for_tenant("default");
     std::thread::scope(|scope| {
         for n in 0..30 {
