@@ -16,7 +16,7 @@ level=$((seconds < 60 ? 1 : 3))
 # shellcheck disable=SC2046,SC2086
 RUSTC_WORKSPACE_WRAPPER=$PWD/fuzz/instrumented.sh \
     cargo build --workspace --locked $(printf -- '--bin %s ' $targets) \
-    --config "profile.dev.package.mast-core.opt-level=$level" --config "profile.dev.package.mast-sim.opt-level=$level"
+    --config "profile.dev.package.mast-core.opt-level=$level" --config "profile.dev.package.mast-sim.opt-level=$((level - 1))"
 export target_dir seconds
 # shellcheck disable=SC2016
 echo "$targets" | xargs -n 1 -P "$(nproc)" sh -c '
