@@ -1,0 +1,192 @@
+"""What MQTT clients do."""
+
+import itertools
+import time
+
+import mqtt
+from model import DEVICES, GROUP_FILTERS, READER, RETAINED_TOPICS, TOPICS, WORKERS, Session, matches
+from steps import only_if, step
+from waiting import instant, require, wait_while
+from world import TENANT, UNLIMITED
+
+CLIENTS = [*DEVICES, READER, *WORKERS]
+FILTERS = ["m/#", "m/+/v", "m/1/#"]
+CREDITS = ["all", "all", 0, 5, 70]
+# With the longest topic and an expiry, this payload makes a packet just below the `packet_size` of the limit step.
+LARGE = 2020
+PIPELINED = 64
+
+
+def send(connection, messages, retain=False):
+    for start in range(0, len(messages), PIPELINED):
+        packets = [
+            mqtt.publish_packet(message.topic, message.payload, message.qos, packet_id, retain, int(message.expires))
+            for packet_id, message in enumerate(messages[start : start + PIPELINED], 1)
+        ]
+        reason = max(connection.publish(packets, messages[0].qos), default=0)
+        require(reason < 0x80, "refused", f"a publish got {reason:#x}")
+
+
+@step(
+    weight=16,
+    by=["p", "q", READER],
+    count=[6, 1, 30, 100, 300],
+    qos=[1, 1, 1, 2, 2, 0],
+    to=["m/#", "m/#", "m/1/#", "m/4/#"],
+    size=[0, 0, 0, LARGE],
+    expires=[0, 0, 0, 0, 0, 1],
+)
+def publish(world, by="p", count=6, qos=1, to="m/#", size=0, expires=0):
+    own = world.clients[READER].connection if by == READER else None
+    by = "p" if by == READER and not own else by
+    connection = own or world.connect(by, edge=by == "q")
+    topics = itertools.islice(itertools.cycle(topic for topic in TOPICS if matches(to, topic)), count)
+    send(connection, world.new_messages(by, topics, qos, size, bool(expires)))
+    if not own:
+        connection.close()
+
+
+@step(weight=6, client=CLIENTS, session=["resume", "resume", "resume", "new", "clean"], edge=[0, 1], take=CREDITS)
+def connect(world, client, session="resume", edge=0, take="all"):
+    """Takes the session over if the client is connected."""
+    tenant = world.tenant
+    state = world.clients[client]
+    former = state.detach(is_abrupt=True)
+    with world:
+        is_resumed = session == "resume" and client in tenant.sessions
+        if not is_resumed:
+            tenant.end_session(client)
+            tenant.sessions[client] = Session(is_persistent=session != "clean")
+            state.unreleased.clear()
+        elif world.deployment.partitions and state.edge != edge:
+            account = tenant.account_of(client)
+            account.allow_repeats(1)
+            if client in WORKERS:
+                # Its unacknowledged messages also go to another member.
+                account.allow(account.owed)
+        if tenant.shown is not None:
+            tenant.shown.add(client)
+        state.edge = edge
+        state.connected_at = instant()
+        state.credit = UNLIMITED if take == "all" else take
+        connection = state.connection = mqtt.Connection((world.deployment.edge(edge).ip, 1883), state)
+    packet = mqtt.connect_packet(client, "user", not is_resumed, 0 if session == "clean" else 3600)
+    require(connection.connect(packet) == is_resumed, "session", f"Session Present of {client} is not {is_resumed}")
+    if former:
+        former.wait_closed()
+
+
+def online(world, client):
+    if not world.clients[client].connection:
+        connect(world, client)
+    return world.clients[client].connection
+
+
+@step(weight=6, client=CLIENTS, orderly=[1, 0])
+def disconnect(world, client, orderly=1):
+    connection = world.clients[client].detach()
+    only_if(connection)
+    connection.close(orderly)
+
+
+@step(weight=5, client=CLIENTS, take=["all", 0, 0, 5, 70])
+def acknowledge(world, client, take="all"):
+    state = world.clients[client]
+    only_if(state.connection)
+    with world:
+        state.credit = UNLIMITED if take == "all" else take
+        state.acknowledge()
+
+
+@step("devices", weight=3, client=DEVICES, to=FILTERS, qos=[1, 2])
+def subscribe(world, client, to, qos):
+    connection = online(world, client)
+    with world:
+        world.tenant.sessions[client].filters[to] = qos
+        world.tenant.sessions[client].has_used_qos2 |= qos == 2
+    reason = connection.subscribe(to, qos)
+    require(reason == qos, "refused", f"SUBACK {reason:#x} for {to}")
+
+
+@step("groups", weight=5, client=list(WORKERS), qos=[1, 2])
+def join(world, client, qos=1):
+    subscribe(world, client, f"$share/{WORKERS[client]}/{GROUP_FILTERS[WORKERS[client]]}", qos)
+
+
+@step(weight=4, client=CLIENTS)
+def unsubscribe(world, client):
+    state = world.clients[client]
+    connection = state.connection
+    session = world.tenant.sessions.get(client)
+    only_if(connection and session.filters)
+    topic_filter = next(iter(session.filters))
+    require(connection.unsubscribe(topic_filter) == 0, "refused", f"UNSUBACK for {topic_filter}")
+    with world:
+        del session.filters[topic_filter]
+        # Started deliveries are completed [MQTT-3.10.4-3].
+        started = {message for message, _ in state.held}
+        for message, filters in list(session.matched.items()):
+            filters.discard(topic_filter)
+            if not filters:
+                del session.matched[message]
+                world.tenant.account_of(client).ordered.discard(message)
+                world.tenant.account_of(client).release({message} - started)
+
+
+@step("retained", weight=4, topic=RETAINED_TOPICS, edge=[0, 1])
+def retain(world, topic, edge):
+    connection = world.connect("setter", edge)
+    messages = world.new_messages("setter", [topic], 1)
+    send(connection, messages, retain=True)
+    connection.close()
+    world.tenant.retained[topic] = messages[0]
+
+
+@step("retained", edge=[0, 1])
+def read_retained(world, edge=0):
+    expected = world.tenant.retained
+    connection = world.connect("getter", edge)
+    for topic in RETAINED_TOPICS:
+        connection.subscribe(topic, 1, retained=True)
+        if topic not in expected:
+            status, _ = world.deployment.call("GET", f"{TENANT}/retained/message", edge=edge, topic=topic)
+            require(status == 404, "deleted", f"the retained message of {topic} has status {status}")
+
+    def missing():
+        found = {world.identify(each.topic, each.payload) for each in list(connection.deliveries)}
+        return set(expected.values()) - found
+
+    wait_while("retained", missing)
+    connection.close()
+
+
+@step("wills", edge=[0, 1])
+def will(world, edge):
+    observer = world.connect("observer", edge)
+    observer.subscribe("m/1/event", 1)
+    [message] = world.new_messages("dying", ["m/1/event"], 1)
+    world.connect("dying", edge, will=message).close(is_orderly=False)
+    wait_while("will", lambda: all(each.payload != message.payload for each in observer.deliveries) and message)
+    observer.close()
+
+
+@step("pauses", seconds=[2, 7])
+def wait(world, seconds):
+    """Lets the broker's periodic work happen: trims, limits, expiry and timeouts."""
+    time.sleep(seconds)
+
+
+@step(weight=0, client=CLIENTS)
+def use_credit(world, client):
+    wait_while("stalled", lambda: world.clients[client].credit)
+
+
+@step(weight=0, client=CLIENTS)
+def await_eviction(world, client):
+    wait_while("stalled", lambda: world.clients[client].connection and f"{client} stays connected")
+
+
+@step(weight=0, group=list(GROUP_FILTERS))
+def drain(world, group):
+    """Requires a group to deliver everything, even if one of its workers is offline."""
+    wait_while("lost", lambda: world.tenant.accounts[group].owed.total())

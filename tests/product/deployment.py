@@ -1,0 +1,134 @@
+"""The processes under test: a single node, or a core node with two edges."""
+
+import contextlib
+import http.client
+import json
+import os
+import random
+import signal
+import subprocess
+import tempfile
+from pathlib import Path
+from urllib.parse import urlencode
+
+from counterparts import slow_link
+from waiting import TIMEOUT, require, wait_while
+
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).resolve().parents[2] / "target"))
+MAST = os.environ.get("MAST_BIN", TARGET / "debug/mast")
+NATS_SERVER = os.environ.get("MAST_NATS_SERVER", TARGET / "real-clients/nats/bin/nats-server")
+PARTITIONS = {"node": 0, "p1": 1, "p4": 4}
+ADMIN_PORT = 18083
+
+
+class Process:
+    """One mast process, on a loopback address of its own."""
+
+    def __init__(self, directory, name, settings):
+        self.ip = "127." + ".".join(str(random.SystemRandom().randrange(2, 255)) for _ in range(3))
+        self.directory = directory / name
+        self.directory.mkdir()
+        self.child = None
+        common = {"node.name": name, "node.log_format": "text", "admin.bind": f"{{ip}}:{ADMIN_PORT}"}
+        lines = [f"{key} = {json.dumps(value)}\n" for key, value in (common | settings).items()]
+        (self.directory / "mast.toml").write_text("".join(lines).replace("{ip}", self.ip))
+        self.options = ["-c", self.directory / "mast.toml", "--data-dir", self.directory / "data"]
+
+    def spawn(self):
+        with open(self.directory / "log", "ab") as log:
+            self.child = subprocess.Popen([MAST, *self.options], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def check_running(self):
+        if self.child.poll() is not None:
+            require(False, "exited", (self.directory / "log").read_text()[-1500:])
+
+    def why_not_ready(self):
+        self.check_running()
+        try:
+            status, body = self.request("GET", "/readyz")
+        except OSError as error:
+            return str(error)
+        return status != 200 and body.decode()
+
+    def request(self, method, path, body=None, token=""):
+        with contextlib.closing(http.client.HTTPConnection(self.ip, ADMIN_PORT, timeout=TIMEOUT)) as connection:
+            connection.request(method, path, body, {"authorization": f"Bearer {token}"})
+            response = connection.getresponse()
+            return response.status, response.read()
+
+    def stop(self, how):
+        if self.child:
+            self.child.send_signal(how)
+            status = self.child.wait(TIMEOUT)
+            self.child = None
+            require(how == signal.SIGKILL or status == 0, "exited", f"status {status} after SIGTERM")
+
+
+class Deployment:
+    def __init__(self, root, topology, features):
+        directory = Path(tempfile.mkdtemp(prefix=f"{topology}-", dir=root))
+        self.partitions = PARTITIONS[topology]
+        self.core = None
+        self.link = None
+        self.token = None
+        settings = {"node.shards": 8, "listener.main.bind": ["{ip}"], "listener.main.port": 1883}
+        if "trimming" in features:
+            settings["store.min_age"] = "0s"
+        if "max_age" in features:
+            settings["offline.max_age"] = "2s"
+        if not self.partitions:
+            self.edges = [Process(directory, "node", settings)]
+            return
+        cluster = {"cluster.server": str(NATS_SERVER), "cluster.client_bind": "{ip}"}
+        self.core = Process(directory, "core", cluster | {"cluster.role": "core", "cluster.bind": "{ip}"})
+        if "slow_link" in features:
+            self.link = slow_link((self.core.ip, 7422), 0.03)
+        settings |= cluster | {
+            "cluster.role": "edge",
+            "cluster.join": [self.link.address if self.link else self.core.ip],
+            "cluster.partitions": self.partitions,
+            "cluster.grace": "2s",
+        }
+        if "trimming" in features:
+            settings["cluster.trim_interval"] = "1s"
+        if "telemetry" in features:
+            settings["cluster.telemetry"] = ["m/+/v"]
+        self.edges = [Process(directory, name, settings) for name in ("one", "two")]
+
+    def start(self, processes=None):
+        for group in [[self.core] if self.core else [], self.edges if processes is None else processes]:
+            for process in group:
+                if not process.child:
+                    process.spawn()
+            for process in group:
+                wait_while("not ready", process.why_not_ready)
+        for edge in self.edges:
+            file = edge.directory / "data/bootstrap-token"
+            if not self.token and file.exists():
+                self.token = file.read_text().strip()
+
+    def restore(self, file, token):
+        self.token = token
+        self.start([])
+        (self.edges[0].directory / "data").mkdir()
+        command = [MAST, "restore", file, *self.edges[0].options]
+        result = subprocess.run(command, capture_output=True, text=True, timeout=3 * TIMEOUT, check=False)
+        require(result.returncode == 0, "restore", result.stderr)
+
+    def edge(self, number):
+        return self.edges[number % len(self.edges)]
+
+    def call(self, method, path, body=None, edge=0, **query):
+        """Returns the status and the JSON of an API response."""
+        target = f"/api/v1{path}?{urlencode(query)}".removesuffix("?")
+        text = None if body is None else json.dumps(body)
+        status, response = self.edge(edge).request(method, target, text, self.token)
+        return status, json.loads(response or "{}")
+
+    def close(self):
+        for process in [*self.edges, self.core]:
+            if process:
+                process.stop(signal.SIGKILL)
+        if self.link:
+            self.link.close()
+            self.link = None

@@ -1,0 +1,168 @@
+"""Streams, and everything that reads them again."""
+
+import base64
+from dataclasses import dataclass
+
+from client_steps import FILTERS, online, publish
+from model import CONNECTOR, GROUP_FILTERS, READER, WORKERS, Account, Stream, matches
+from steps import only_if, step
+from waiting import instant, require, wait_while
+from world import TENANT
+
+STREAM = f"{TENANT}/streams/s"
+# A number is the time before that many bursts.
+STARTS = ["earliest", 1, 2, 4, "created", "position", "@0"]
+
+
+@dataclass
+class Position:
+    text: str
+    time: int
+    # A position is valid only for these.
+    stream: Stream
+    deployment: object
+
+
+@step("stream", routes=["PUT streams/{name}", "PATCH streams/{name}"], size=["1GiB", "1GiB", "100KiB"])
+def stream(world, size):
+    tenant = world.tenant
+    instant()
+    world.api("PATCH" if tenant.stream else "PUT", STREAM, {"settings": {"filter": "m/#", "max_size": size}})
+    tenant.stream = tenant.stream or Stream(instant())
+    if size != "1GiB":
+        tenant.stream.may_evict = True
+
+
+@step("stream", weight=1, routes=["DELETE streams/{name}"], again=[0, 1, 1])
+def delete_stream(world, again):
+    only_if(world.tenant.stream)
+    world.api("DELETE", STREAM)
+    with world:
+        world.tenant.stream = None
+        world.tenant.release_history()
+    if again:
+        stream(world, "1GiB")
+
+
+def start_of(world, since):
+    """The text of a start, and its time. The time is None if the broker must refuse the text."""
+    only_if(world.tenant.stream)
+    if since == "position":
+        position = world.position
+        only_if(position and position.text != "@0")
+        is_valid = position.stream is world.tenant.stream and position.deployment is world.deployment
+        return position.text, position.time if is_valid else None
+    if since in ("earliest", "@0"):
+        return since, 0
+    time = world.tenant.stream.created if since == "created" else world.mark(since)
+    return str(time), time
+
+
+def history(world, topic_filter, since):
+    return [each for each in world.tenant.stream.history if each.sent > since and matches(topic_filter, each.topic)]
+
+
+@step("stream", weight=5, since=STARTS, until=[0, 0, 1, 2], of=FILTERS, page=[1000, 25], busy=[0, 1], edge=[0, 1])
+def read_history(world, since="earliest", until=0, of="m/#", page=1000, busy=0, edge=0):
+    text, start = start_of(world, since)
+    end = world.mark(until) if until else instant()
+    query = {"filter": of, "limit": page, "edge": edge, "since": text} | ({"until": end} if until else {})
+    if start is None:
+        status, _ = world.deployment.call("GET", f"{TENANT}/history", **query)
+        require(400 <= status < 500, "stale position", f"{text} has status {status}")
+        return
+    only_if(start <= end)
+    pages = [world.api("GET", f"{TENANT}/history", **query)]
+    while "next" in pages[-1]:
+        require(len(pages) < 1000, "stalled", "a read of the history does not end")
+        if busy and len(pages) < 6:
+            publish(world)
+        pages.append(world.api("GET", f"{TENANT}/history", after=pages[-1]["next"], **query))
+
+    account = Account("the history")
+    # A read from the earliest message promises only what follows `begins`.
+    begins = pages[0]["begins"] if since == "earliest" and world.tenant.stream.may_evict else 0
+    for message in history(world, of, start):
+        if begins < message.sent < end and not message.expires:
+            account.owe(message)
+        elif message.sent < end or not until:
+            account.allow([message])
+    for item in (item for each in pages for item in each["items"] if item["payload"]):
+        message = world.identify(item["topic"], base64.b64decode(item["payload"]).decode())
+        account.arrived(message)
+        account.acknowledged(message, 1)
+    says_so = world.tenant.stream.may_evict and any(each["incomplete"] for each in pages)
+    require(says_so or not account.owed, "incomplete read", account.unexplained())
+    if not until and not busy:
+        world.position = Position(pages[-1]["position"], end, world.tenant.stream, world.deployment)
+
+
+@step("stream", weight=4, since=STARTS, of=FILTERS, qos=[1, 2], no_local=[0, 0, 0, 1])
+def replay(world, since, of, qos, no_local):
+    text, start = start_of(world, since)
+    connection = online(world, READER)
+    session = world.tenant.sessions[READER]
+    only_if(not session.filters)
+    topic_filter = f"$since/{text}/{of}"
+    if start is None:
+        require(connection.subscribe(topic_filter, qos) == 0x8F, "stale position", f"{text} starts a replay")
+        return
+    with world:
+        session.filters[topic_filter] = qos
+        session.no_local = no_local
+        messages = [each for each in history(world, of, start) if not (no_local and each.publisher == READER)]
+        account = world.tenant.accounts[READER]
+        account.set_order("topic")
+        # An earlier replay may still complete its deliveries.
+        account.ordered.update(set(messages) - set(account.owed) - set(account.optional))
+        account.ordered -= {message for message in messages if message.qos == 0}
+        session.matched.update((message, {topic_filter}) for message in messages)
+        world.tenant.owe_history(READER, messages)
+    require(connection.subscribe(topic_filter, qos, no_local) == qos, "refused", topic_filter)
+
+
+def rewind_start(world, since):
+    text, start = start_of(world, since)
+    stream = world.tenant.stream
+    return ("earliest", 0) if stream.may_evict or start < stream.created else (text, start)
+
+
+def wait_for_group(world, group):
+    """Waits until the group has a leader, which knows of all acknowledgements if its members hold nothing."""
+
+    def problem():
+        status, found = world.deployment.call("GET", f"{TENANT}/groups/{group}")
+        return (status != 200 or found["backlog"] is None or (world.must_drain(group) and found["inflight"])) and found
+
+    wait_while("stalled", problem)
+
+
+@step("groups", weight=3, routes=["POST groups/{name}/rewind"], group=list(GROUP_FILTERS), since=STARTS[:4])
+def rewind_group(world, group, since):
+    only_if(group in world.tenant.declared)
+    text, start = rewind_start(world, since)
+    wait_for_group(world, group)
+    with world:
+        account = world.tenant.accounts[group]
+        account.set_order(account.order)
+        messages = history(world, GROUP_FILTERS[group], start)
+        has_workers = any(WORKERS.get(name) == group for name in world.tenant.sessions)
+        if has_workers and not world.must_drain(group):
+            # A message that is in flight during the rewind is not repeated, and any of these may be.
+            account.allow(messages)
+        else:
+            # A waiting message is delivered once. One that was dropped returns.
+            account.allow(each for each in messages if each in account.owed and account.causes.get(each))
+            world.tenant.owe_history(group, [each for each in messages if each not in account.owed])
+    world.api("POST", f"{TENANT}/groups/{group}/rewind", to=text)
+
+
+@step("connector", weight=3, routes=["POST connectors/{name}/rewind"], since=STARTS[:4])
+def rewind_connector(world, since):
+    only_if(world.tenant.route)
+    text, start = rewind_start(world, since)
+    with world:
+        world.tenant.owe_history(CONNECTOR, history(world, world.tenant.route, start))
+    response = world.api("POST", f"{TENANT}/connectors/hook/rewind", to=text)
+    while "next" in response:
+        response = world.api("POST", f"{TENANT}/connectors/hook/rewind", to=text, after=response["next"])

@@ -1,0 +1,83 @@
+"""What happens to the processes and their data."""
+
+import signal
+
+from deployment import Deployment
+from model import CONNECTOR, GROUP_FILTERS, WORKERS
+from operator_steps import interrupt_connector
+from steps import only_if, step
+from waiting import require, wait_while
+from world import TENANT
+
+
+def interrupt(world, edges, is_abrupt):
+    """Prepares the model and the clients for the end of some processes."""
+    world.check_drops()
+    interrupt_connector(world)
+    for client in world.clients.values():
+        if client.connection and world.deployment.edge(client.edge) in edges:
+            connection = client.detach(is_abrupt)
+            if connection and not is_abrupt:
+                connection.close()
+    with world:
+        for name, account in world.tenant.accounts.items():
+            if name in GROUP_FILTERS:
+                account.release(world.tenant.volatile[name])
+                # The group and the member each send a message that was in flight.
+                account.first_deliveries.clear()
+                if any(WORKERS.get(client) == name for client in world.tenant.sessions):
+                    account.allow([*account.owed, *account.optional])
+            if is_abrupt:
+                account.allow_repeats(2 if name in GROUP_FILTERS else 1)
+
+
+def resume(world, has_statistics):
+    world.deployment.start()
+    world.forget_drops([CONNECTOR] if has_statistics else world.tenant.accounts)
+    if world.tenant.route:
+        path = f"{TENANT}/connectors/hook"
+        wait_while("stalled", lambda: world.api("GET", path)["state"] == "standby" and "no edge runs the connector")
+
+
+@step("restarts")
+def restart(world):
+    interrupt(world, world.deployment.edges, is_abrupt=False)
+    for edge in world.deployment.edges:
+        edge.stop(signal.SIGTERM)
+    resume(world, has_statistics=not world.deployment.partitions)
+
+
+@step("crashes", weight=3, edge=["all", 0, 1])
+def crash(world, edge):
+    edges = world.deployment.edges if edge == "all" else [world.deployment.edge(edge)]
+    interrupt(world, edges, is_abrupt=True)
+    for process in edges:
+        process.stop(signal.SIGKILL)
+    resume(world, has_statistics=False)
+
+
+@step("restores", weight=3, routes=["POST /backup"], into=["same", "node"], live=[0, 1])
+def restore(world, into, live):
+    """Moves to a new deployment: one of the run's topology, or a single node. A `live` backup acts like a crash."""
+    was_up = world.is_target_up
+    world.is_target_up = False
+    if live:
+        interrupt(world, world.deployment.edges, is_abrupt=True)
+    else:
+        restart(world)
+    source = world.deployment
+    status, backup = source.edge(0).request("POST", "/api/v1/backup", token=source.token)
+    require(status == 200, "API", f"the backup has status {status}")
+    source.close()
+    (world.root / "backup").write_bytes(backup)
+    world.deployment = Deployment(world.root, world.topology if into == "same" else into, world.features)
+    world.deployment.restore(world.root / "backup", source.token)
+    resume(world, has_statistics=False)
+    world.is_target_up = was_up
+
+
+@step("partitions", weight=1, routes=["PUT /cluster/partitions"])
+def add_partition(world):
+    only_if(world.deployment.partitions)
+    world.deployment.partitions += 1
+    world.api("PUT", "/cluster/partitions", {"count": world.deployment.partitions})

@@ -1,0 +1,100 @@
+"""The whole-product test. See docs/whole-product-test.md."""
+
+import argparse
+import itertools
+import sys
+import tempfile
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+
+from deployment import PARTITIONS, Deployment
+from scripts import FEATURES, generate, run, shrink
+from steps import STEPS
+
+
+def read_lines(path):
+    return [line for line in path.read_text().splitlines() if line.strip() and not line.startswith("#")]
+
+
+def check_routes():
+    """Each API operation that changes state must be generated, or be listed with a reason."""
+    with tempfile.TemporaryDirectory() as root:
+        node = Deployment(root, "node", [])
+        try:
+            node.start()
+            _, api = node.call("GET", "/openapi.json")
+        finally:
+            node.close()
+    served = {
+        f"{method.upper()} {path.removeprefix('/api/v1').removeprefix('/tenants/{tenant}/')}"
+        for path, methods in api["paths"].items()
+        for method in methods
+        if method != "get"
+    }
+    generated = {route for step in STEPS.values() for route in step.routes}
+    reasons = dict(line.split("\t") for line in read_lines(Path(__file__).with_name("not-generated.tsv")))
+    problems = [f"neither generated nor listed: {route}" for route in served - generated - set(reasons)]
+    problems += [f"not in the API: {route}" for route in (generated | set(reasons)) - served]
+    problems += [f"both generated and listed: {route}" for route in generated & set(reasons)]
+    return "\n".join(sorted(problems)) or None
+
+
+def report_pairs(pairs, path):
+    """Writes how often each step applied in a run with each feature."""
+    names = [name for name, step in STEPS.items() if step.weight]
+    rows = [["step", *FEATURES], *([name, *(str(pairs[feature, name]) for feature in FEATURES)] for name in names)]
+    path.write_text("".join("\t".join(row) + "\n" for row in rows))
+    missed = [pair for pair in itertools.product(FEATURES, names) if not pairs[pair]]
+    print(f"{len(missed)} of {len(FEATURES) * len(names)} pairs of feature and step were not reached; see {path}")
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("scripts", nargs="*", type=Path, help="script files to run instead of seeds")
+    parser.add_argument(
+        "--on", action="append", choices=list(PARTITIONS), help="a topology; repeatable (default: node)"
+    )
+    parser.add_argument("--start", type=int, default=0, help="the first seed")
+    parser.add_argument("--seeds", type=int, default=1, help="the number of seeds")
+    parser.add_argument("--jobs", type=int, default=4, help="the number of parallel runs")
+    parser.add_argument("--shrink", action="store_true", help="minimize the script of each failure")
+    parser.add_argument("--keep", action="store_true", help="keep the data and logs of each failure")
+    parser.add_argument("--report", type=Path, help="a file for the table of the pairs of feature and step")
+    parser.add_argument("--routes", action="store_true", help="only check that the steps cover the admin API")
+    return parser.parse_args()
+
+
+def main():
+    options = parse_arguments()
+    if options.routes:
+        return check_routes()
+    scripts = {path.name: read_lines(path) for path in options.scripts}
+    seeds = range(options.start, options.start + options.seeds)
+    scripts = scripts or {f"seed {seed}": generate(seed) for seed in seeds}
+    pairs = Counter()
+    failures = 0
+    with ProcessPoolExecutor(options.jobs) as pool:
+        runs = {
+            (name, topology): pool.submit(run, script, topology, options.keep)
+            for name, script in scripts.items()
+            for topology in options.on or ["node"]
+        }
+        for (name, topology), future in runs.items():
+            result = future.result()
+            features, *steps = (line.split() for line in result.script)
+            pairs.update((feature, step[0]) for feature in features[1:] for step in steps)
+            if not result.kind:
+                continue
+            failures += 1
+            if options.shrink:
+                result = shrink(result, lambda smaller, on=topology: pool.map(run, smaller, itertools.repeat(on)))
+            print(f"FAILED {name} on {topology}: {result.details}", *result.script, sep="\n    ", flush=True)
+    if options.report:
+        report_pairs(pairs, options.report)
+    print(f"{len(runs) - failures} of {len(runs)} runs passed")
+    return 1 if failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

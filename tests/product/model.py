@@ -1,0 +1,281 @@
+"""The reference model: who is owed which message, and why it may be dropped or repeated. It is written from docs/."""
+
+from collections import Counter, defaultdict
+from dataclasses import dataclass, field
+
+from waiting import require
+
+TOPICS = ["m/1/v", "m/1/event", "m/2/v", "m/3/v", "m/4/v", "m/4/event"]
+RETAINED_TOPICS = ["m/1/v", "m/3/v", "$app/config"]
+GROUP_FILTERS = {"g": "m/#", "h": "m/+/v"}
+WORKERS = {"g1": "g", "g2": "g", "h1": "h", "h2": "h"}
+DEVICES = ["d1", "d2"]
+READER = "r"
+CONNECTOR = "$connector/hook"
+RESTRICTED = ["g2", "h2", "d2"]
+RULES = {
+    "secret": [{"effect": "deny", "action": "receive", "topics": ["m/2/#"]}],
+    "own": [
+        {"effect": "allow", "action": "subscribe", "topics": ["m/1/#"], "client_ids": RESTRICTED},
+        {"effect": "deny", "action": "receive", "client_ids": RESTRICTED},
+    ],
+}
+
+
+def matches(topic_filter, topic):
+    levels = topic.split("/")
+    wanted = topic_filter.split("/")
+    if wanted[-1] == "#":
+        wanted.pop()
+        levels = levels[: len(wanted)]
+    return len(wanted) == len(levels) and all(own in ("+", level) for own, level in zip(wanted, levels, strict=True))
+
+
+@dataclass(eq=False, repr=False)
+class Message:
+    number: int
+    topic: str
+    payload: str
+    qos: int
+    publisher: str
+    expires: bool
+    sent: int
+
+    def __repr__(self):
+        return f"#{self.number}({self.topic}, QoS {self.qos})"
+
+
+class Account:
+    """One consumer's balance: acknowledged = delivered + waiting + counted as dropped."""
+
+    def __init__(self, name):
+        self.name = name
+        # Deliveries that must happen, or be counted as dropped.
+        self.owed = Counter()
+        # Deliveries that may happen: documented duplicates, and messages that the consumer has given up.
+        self.optional = Counter()
+        # The QoS at which each message was delivered.
+        self.delivered = {}
+        self.causes = defaultdict(set)
+        self.reasons = set()
+        # How many drops may be counted for messages that are not owed.
+        self.slack = 0
+        self.counted_before = Counter()
+        self.order = "topic"
+        self.ordered = set()
+        self.first_deliveries = set()
+        self.newest = {}
+
+    def owe(self, message):
+        if message.qos:
+            self.owed[message] += 1
+            self.ordered.add(message)
+        else:
+            self.allow([message])
+
+    def allow(self, messages):
+        for message in messages:
+            self.optional[message] += 1
+            self.slack += 1
+
+    def allow_repeats(self, max_qos):
+        self.allow([message for message, qos in self.delivered.items() if qos <= max_qos])
+
+    def release(self, messages):
+        for message in list(messages):
+            self.allow([message] * self.owed.pop(message, 0))
+
+    def end(self):
+        """The consumer has ceased to exist. Its successor inherits nothing."""
+        self.release(self.owed)
+        for table in (self.optional, self.delivered, self.causes, self.newest):
+            table.clear()
+
+    def may_drop(self, reason, messages):
+        self.reasons.add(reason)
+        for message in messages:
+            self.causes[message].add(reason)
+
+    def set_order(self, order):
+        self.order = order
+        self.ordered.clear()
+        self.first_deliveries.clear()
+        self.newest.clear()
+
+    def is_ordered(self, message):
+        return self.order != "none" and message in self.ordered
+
+    def arrived(self, message):
+        """Checks the order of first deliveries."""
+        if not self.is_ordered(message):
+            return
+        self.ordered.remove(message)
+        key = (message.publisher, message.qos, message.topic if self.order == "topic" else message.topic.split("/")[1])
+        newest = self.newest.get(key, message)
+        require(newest.number <= message.number, "order", f"{self.name} got {message} after {newest}")
+        self.newest[key] = message
+
+    def acknowledged(self, message, qos):
+        # Nothing says when a QoS 0 message takes effect.
+        if message.qos == 0:
+            return
+        table = self.owed if message in self.owed else self.optional
+        require(message in table, "repeated" if message in self.delivered else "not owed", f"{self.name} got {message}")
+        table[message] -= 1
+        if not table[message]:
+            del table[message]
+        self.delivered[message] = qos
+
+    def unexplained(self):
+        missing = [message for message in self.owed if not self.causes.get(message)]
+        return missing and f"{self.name} lacks {len(missing)} without a cause, first {missing[:3]}"
+
+    def uncounted(self, counted):
+        drops = counted - self.counted_before
+        if drops.total() >= self.owed.total():
+            return None
+        causes = set().union(*(self.causes[message] for message in self.owed))
+        return f"{self.name} lacks {self.owed.total()} ({causes}, first {next(iter(self.owed))}); drops: {dict(drops)}"
+
+    def check_drops(self, counted, are_exact):
+        drops = counted - self.counted_before
+        require(set(drops) <= self.reasons, "dropped without a cause", f"{self.name}: {dict(drops)}")
+        is_plausible = not are_exact or drops.total() <= self.owed.total() + self.slack
+        require(is_plausible, "counted too many", f"{self.name} lacks {self.owed.total()}; drops: {dict(drops)}")
+
+
+@dataclass
+class Session:
+    is_persistent: bool
+    # The QoS of each subscription.
+    filters: dict = field(default_factory=dict)
+    # The filters through which each message is owed.
+    matched: dict = field(default_factory=dict)
+    no_local: bool = False
+    has_used_qos2: bool = False
+
+
+@dataclass
+class Stream:
+    created: int
+    may_evict: bool = False
+    history: list = field(default_factory=list)
+
+
+class Tenant:
+    """All that the manual promises to the clients of one tenant."""
+
+    def __init__(self, has_max_age):
+        self.has_max_age = has_max_age
+        self.messages = {}
+        self.accounts = {name: Account(name) for name in [*DEVICES, READER, *GROUP_FILTERS, CONNECTOR]}
+        self.sessions = {}
+        self.declared = {}
+        self.stream = None
+        self.route = None
+        self.former_routes = set()
+        self.rule = None
+        self.limits = {}
+        self.retained = {}
+        # With presence on, the clients that must have a message.
+        self.shown = None
+        # Per group, the messages that were published while nothing made it durable.
+        self.volatile = {group: [] for group in GROUP_FILTERS}
+        # Per account, the messages that it is owed from the history.
+        self.replayed = defaultdict(list)
+        for group in GROUP_FILTERS:
+            self.accounts[group].set_order("none")
+
+    def account_of(self, client):
+        return self.accounts[WORKERS.get(client, client)]
+
+    def members(self, group):
+        return [name for name, session in self.sessions.items() if WORKERS.get(name) == group and session.filters]
+
+    def may_receive(self, client, topic):
+        if self.rule == "own":
+            return client not in RESTRICTED or topic.startswith("m/1/")
+        return self.rule != "secret" or not topic.startswith("m/2/")
+
+    def publish(self, message):
+        self.messages[message.number] = message
+        if self.stream and matches("m/#", message.topic):
+            self.stream.history.append(message)
+        for name, session in self.sessions.items():
+            if name in WORKERS or (session.no_local and message.publisher == name):
+                continue
+            if matched := {own for own in session.filters if matches(own[own.index("m/") :], message.topic)}:
+                session.matched[message] = matched
+                self.accounts[name].owe(message)
+        for group, topic_filter in GROUP_FILTERS.items():
+            if matches(topic_filter, message.topic):
+                self.publish_to_group(group, message)
+        if self.route and matches(self.route, message.topic):
+            self.accounts[CONNECTOR].owe(message)
+        elif any(matches(route, message.topic) for route in self.former_routes):
+            self.accounts[CONNECTOR].allow([message])
+
+    def publish_to_group(self, group, message):
+        members = self.members(group)
+        if not members and group not in self.declared:
+            # No packet confirms that a group has ended.
+            self.accounts[group].allow([message])
+            return
+        self.accounts[group].owe(message)
+        if group not in self.declared and not any(self.sessions[name].is_persistent for name in members):
+            self.volatile[group].append(message)
+
+    def owe_history(self, name, messages):
+        account = self.accounts[name]
+        for message in messages:
+            if message.qos == 0 or message.expires:
+                account.allow([message])
+            else:
+                account.owed[message] += 1
+                self.replayed[name].append(message)
+
+    def release_history(self):
+        """Deleted or evicted history is a gap, whose size is not reported."""
+        for name, messages in self.replayed.items():
+            self.accounts[name].release(messages)
+            self.accounts[name].may_drop("log_trimmed", [])
+        self.replayed.clear()
+
+    def end_session(self, name):
+        session = self.sessions.pop(name, None)
+        account = self.account_of(name)
+        if name == READER:
+            account.may_drop("connection_closed", [])
+        if name not in WORKERS:
+            account.end()
+        elif session and session.has_used_qos2:
+            # A started QoS 2 delivery must not go to another member [MQTT-4.8.2-5].
+            account.may_drop("connection_closed", [message for message in account.owed if message.qos == 2])
+
+    def review(self):
+        """Notes what the current settings may do to the waiting messages."""
+        if self.stream:
+            self.stream.may_evict |= "log_bytes" in self.limits
+            if self.stream.may_evict:
+                self.release_history()
+        # A replay skips the expired messages that it reads from the log.
+        self.accounts[READER].release(message for message in self.accounts[READER].owed if message.expires)
+        for name, account in self.accounts.items():
+            waiting = [*account.owed, *account.optional]
+            if name == READER and any(message.expires for message in self.messages.values()):
+                account.may_drop("expired", [])
+            if expiring := [message for message in waiting if message.expires]:
+                account.may_drop("expired", expiring)
+            if self.has_max_age or "log_bytes" in self.limits:
+                account.may_drop("log_trimmed", waiting)
+            limit = self.limits.get("offline_messages") if name in DEVICES else self.declared.get(name)
+            if limit and len(waiting) > limit:
+                account.may_drop("offline_limit", waiting)
+            if self.rule and name != CONNECTOR:
+                account.may_drop("not_authorized", [each for each in waiting if self.is_denied(name, each.topic)])
+            if name in GROUP_FILTERS and name not in self.declared and not self.members(name):
+                account.release(account.owed)
+
+    def is_denied(self, name, topic):
+        is_undeclared = name in GROUP_FILTERS and name not in self.declared
+        return not any(self.may_receive(client, topic) for client in (self.members(name) if is_undeclared else [name]))

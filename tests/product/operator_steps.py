@@ -1,0 +1,192 @@
+"""What operators do to a tenant, through the admin API."""
+
+from client_steps import CLIENTS, FILTERS
+from model import CONNECTOR, DEVICES, GROUP_FILTERS, RETAINED_TOPICS, RULES, matches
+from steps import only_if, step
+from waiting import instant, wait_while
+from world import TENANT
+
+GROUPS = list(GROUP_FILTERS)
+LIMITS = {
+    "offline_messages": 20,
+    "log_bytes": 100_000,
+    "packet_size": 2048,
+    "retained_messages": len(RETAINED_TOPICS),
+    "retained_bytes": 200,
+}
+
+
+@step(
+    "groups",
+    weight=3,
+    routes=["PUT groups/{name}", "PATCH groups/{name}"],
+    group=GROUPS,
+    order=["none", "topic", "level:2"],
+    single=[0, 0, 0, 1],
+    keep=[1_000_000, 1_000_000, 50],
+    ack_timeout=["1h"],
+)
+def declare(world, group, order, single, keep, ack_timeout):
+    tenant = world.tenant
+    settings = {"filter": GROUP_FILTERS[group], "order": order, "single_active": bool(single)}
+    settings |= {"max_messages": keep, "ack_timeout": ack_timeout}
+    with world:
+        tenant.accounts[group].set_order(order)
+        world.evicts_members |= ack_timeout != "1h"
+    world.api("PATCH" if group in tenant.declared else "PUT", f"{TENANT}/groups/{group}", {"settings": settings})
+    tenant.declared[group] = keep
+
+
+@step("groups", weight=1, routes=["DELETE groups/{name}"], group=GROUPS)
+def delete_group(world, group):
+    only_if(group in world.tenant.declared)
+    with world:
+        world.tenant.accounts[group].set_order("none")
+        world.tenant.accounts[group].release(world.tenant.replayed[group])
+        world.tenant.accounts[group].may_drop("log_trimmed", [])
+        del world.tenant.declared[group]
+    world.api("DELETE", f"{TENANT}/groups/{group}")
+
+
+@step("purges", weight=3, routes=["DELETE groups/{name}/queue", "DELETE sessions/{client}/queue"], of=DEVICES + GROUPS)
+def purge(world, of):
+    only_if(of in world.tenant.declared or of in world.tenant.sessions)
+    with world:
+        account = world.tenant.accounts[of]
+        account.may_drop("purged", account.owed)
+        # A purge also cancels a rewind.
+        account.release(world.tenant.replayed[of])
+    world.insist("DELETE", f"{TENANT}/{'groups' if of in GROUPS else 'sessions'}/{of}/queue")
+
+
+@step("purges", routes=["POST sessions/{client}/disconnect"], client=DEVICES)
+def kick(world, client):
+    connection = world.clients[client].detach(is_abrupt=True)
+    only_if(connection)
+    world.api("POST", f"{TENANT}/sessions/{client}/disconnect")
+    connection.wait_closed()
+
+
+@step("purges", routes=["DELETE sessions/{client}"], client=CLIENTS)
+def delete_session(world, client):
+    only_if(client in world.tenant.sessions and not world.clients[client].connection)
+    with world:
+        world.tenant.end_session(client)
+    world.insist("DELETE", f"{TENANT}/sessions/{client}")
+
+
+@step("rules", weight=3, routes=["PUT rules", "DELETE rules"], to=["none", *RULES])
+def rules(world, to="none"):
+    tenant = world.tenant
+    only_if(to in RULES or tenant.rule)
+    with world:
+        world.rule_since = float("inf")
+        tenant.rule = to if to in RULES else None
+        for group in GROUPS:
+            # A started QoS 2 delivery cannot go to another member.
+            account = tenant.accounts[group]
+            account.may_drop("not_authorized", [message for message in account.owed if message.qos == 2])
+    if tenant.rule:
+        listed = enumerate([*RULES[to], {"effect": "allow", "action": "all"}])
+        world.api("PUT", f"{TENANT}/rules", {"rules": [rule | {"name": f"r{number}"} for number, rule in listed]})
+    else:
+        world.api("DELETE", f"{TENANT}/rules")
+    world.rule_since = instant()
+
+
+@step("limits", weight=4, routes=["PUT limits/{name}", "PATCH limits/{name}"], on=list(LIMITS))
+def limit(world, on):
+    world.api("PATCH" if on in world.tenant.limits else "PUT", f"{TENANT}/limits/{on}", {"value": LIMITS[on]})
+    world.tenant.limits[on] = LIMITS[on]
+
+
+@step("limits", weight=1, routes=["DELETE limits/{name}"])
+def delete_limit(world):
+    only_if(world.tenant.limits)
+    name, _ = world.tenant.limits.popitem()
+    world.api("DELETE", f"{TENANT}/limits/{name}")
+
+
+@step("presence", weight=1, routes=["PUT presence"], on=[1, 1, 0])
+def presence(world, on):
+    world.api("PUT", f"{TENANT}/presence", {"enabled": bool(on)})
+    world.tenant.shown = {name for name, client in world.clients.items() if client.connection} if on else None
+
+
+@step("presence")
+def read_presence(world):
+    wait_while("presence", world.wrong_presence)
+
+
+@step("retained", weight=1, routes=["DELETE retained/message"])
+def delete_retained(world):
+    only_if(world.tenant.retained)
+    topic, _ = world.tenant.retained.popitem()
+    with world:
+        # Subscribers get an empty message, which can be dropped too.
+        for account in world.tenant.accounts.values():
+            account.slack += 1
+    world.api("DELETE", f"{TENANT}/retained/message", topic=topic)
+
+
+@step(weight=1, routes=["POST publish"], edge=[0, 1])
+def publish_over_http(world, edge):
+    [message] = world.new_messages("http", ["m/3/v"], 1)
+    world.api("POST", f"{TENANT}/publish", {"topic": message.topic, "payload": message.payload, "qos": 1}, edge=edge)
+
+
+def interrupt_connector(world):
+    """A connector repeats the messages whose response it has not seen."""
+    with world:
+        account = world.tenant.accounts[CONNECTOR]
+        account.allow([*account.delivered, *account.owed.elements(), *account.optional])
+
+
+@step("connector", weight=4, routes=["PUT connectors/{name}", "PATCH connectors/{name}"], route=FILTERS)
+def connector(world, route):
+    tenant = world.tenant
+    account = tenant.accounts[CONNECTOR]
+    former = tenant.route
+    if former:
+        interrupt_connector(world)
+        world.forget_drops([CONNECTOR])
+        tenant.former_routes.add(former)
+    else:
+        world.target_path = f"/{instant()}"
+    with world:
+        account.may_drop("by the connector", [each for each in account.owed if not matches(route, each.topic)])
+    url = f"http://{world.target.address}{world.target_path}"
+    settings = {"url": [url], "topics": [route], "batch": 100, "retry_min": "100ms", "retry_max": "500ms"}
+    world.api("PATCH" if former else "PUT", f"{TENANT}/connectors/hook", {"settings": settings})
+    tenant.route = route
+
+
+@step("connector", weight=1, routes=["DELETE connectors/{name}"])
+def delete_connector(world):
+    only_if(world.tenant.route)
+    with world:
+        world.target_path = None
+        world.tenant.route = None
+        world.tenant.former_routes.clear()
+        world.tenant.accounts[CONNECTOR].end()
+    world.api("DELETE", f"{TENANT}/connectors/hook")
+
+
+@step("connector", weight=3, up=[1, 0, 0])
+def target(world, up=1):
+    only_if(world.is_target_up != bool(up))
+    interrupt_connector(world)
+    world.is_target_up = bool(up)
+
+
+@step("tenants", weight=1, routes=["DELETE /tenants/{tenant}", "POST /tenants", "POST users"])
+def recreate_tenant(world):
+    world.check_drops()
+    with world:
+        world.target_path = None
+        connections = [client.detach() for client in world.clients.values()]
+    world.api("DELETE", TENANT)
+    wait_while("stalled", lambda: world.deployment.call("GET", TENANT)[0] != 404 and "the tenant is not deleted")
+    for connection in filter(None, connections):
+        connection.wait_closed()
+    world.create_tenant()

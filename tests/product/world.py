@@ -1,0 +1,295 @@
+"""One run: the deployment, the model and the clients, and the checks that compare them after each step."""
+
+import base64
+import hashlib
+import itertools
+import json
+import threading
+from collections import Counter
+
+import mqtt
+from counterparts import webhook
+from deployment import Deployment
+from model import CONNECTOR, DEVICES, GROUP_FILTERS, READER, RESTRICTED, WORKERS, Message, Tenant
+from waiting import Violation, instant, require, wait_while
+
+TENANT = "/tenants/acme"
+UNLIMITED = 1_000_000_000
+ADMINISTRATIVE_ACTION = 0x98
+
+
+def password_hash():
+    """Mosquitto's scheme, which is quick to verify."""
+    salt = b"twelve bytes"
+    digest = hashlib.pbkdf2_hmac("sha512", b"secret", salt, 101)
+    return f"$7$101${base64.b64encode(salt).decode()}${base64.b64encode(digest).decode()}"
+
+
+class Client:
+    """A subscriber. It acknowledges `credit` more messages, and holds those that follow."""
+
+    def __init__(self, world, name):
+        self.world = world
+        self.name = name
+        self.connection = None
+        self.edge = None
+        self.connected_at = 0
+        self.credit = 0
+        self.held = []
+        self.unreleased = set()
+
+    def is_consuming(self):
+        return self.connection is not None and self.credit > UNLIMITED // 2
+
+    def keeps(self, message):
+        """Whether it holds the first delivery of an earlier message on this topic."""
+        first = self.world.tenant.account_of(self.name).first_deliveries
+        return any(own.topic == message.topic and delivery in first for own, delivery in self.held)
+
+    def on_publish(self, connection, delivery):
+        with self.world:
+            if connection is not self.connection:
+                return
+            if delivery.qos == 2 and delivery.packet_id in self.unreleased:
+                connection.acknowledge(mqtt.PUBREC, delivery.packet_id)
+                return
+            # The deletion of a retained message.
+            if not delivery.payload:
+                if delivery.qos:
+                    connection.acknowledge(mqtt.PUBACK, delivery.packet_id)
+                return
+            tenant = self.world.tenant
+            message = self.world.identify(delivery.topic, delivery.payload)
+            if max(message.sent, self.connected_at) > self.world.rule_since:
+                require(tenant.may_receive(self.name, message.topic), "denied", f"{self.name} got {message}")
+            account = tenant.account_of(self.name)
+            if self.name in WORKERS and account.is_ordered(message) and not self.world.evicts_members:
+                others = (each for each in self.world.clients.values() if each is not self and each.keeps(message))
+                require(
+                    not any(tenant.account_of(each.name) is account for each in others),
+                    "order",
+                    f"{message} shares its key",
+                )
+                account.first_deliveries.add(delivery)
+            account.arrived(message)
+            if delivery.qos:
+                self.held.append((message, delivery))
+                self.acknowledge()
+
+    def acknowledge(self):
+        while self.held and self.credit:
+            self.credit -= 1
+            message, delivery = self.held.pop(0)
+            if delivery.qos == 2:
+                self.unreleased.add(delivery.packet_id)
+            self.world.tenant.account_of(self.name).acknowledged(message, delivery.qos)
+            self.connection.acknowledge(mqtt.PUBACK if delivery.qos == 1 else mqtt.PUBREC, delivery.packet_id)
+
+    def on_release(self, connection, packet_id):
+        with self.world:
+            if connection is self.connection:
+                self.unreleased.discard(packet_id)
+                connection.acknowledge(mqtt.PUBCOMP, packet_id)
+
+    def on_close(self, connection):
+        with self.world:
+            if connection is self.connection:
+                is_evicted = connection.reason == ADMINISTRATIVE_ACTION and self.world.evicts_members
+                self.detach(is_abrupt=True)
+                require(is_evicted, "disconnected", f"{self.name}, with reason {connection.reason}")
+
+    def detach(self, is_abrupt=False):
+        """Ignores the connection from now on, and returns it. After an abrupt end, acknowledgements may be unread."""
+        tenant = self.world.tenant
+        with self.world:
+            connection = self.connection
+            self.connection = None
+            self.held.clear()
+            if connection and is_abrupt:
+                tenant.account_of(self.name).allow_repeats(1)
+                tenant.account_of(self.name).slack += len(self.unreleased)
+            if connection and not tenant.sessions[self.name].is_persistent:
+                tenant.end_session(self.name)
+        return connection
+
+
+class World:
+    """`with world:` locks the model, and passes a violation that any thread finds on to `settle`."""
+
+    def __init__(self, root, topology, features):
+        self.root = root
+        self.topology = topology
+        self.features = features
+        self.lock = threading.RLock()
+        self.violation = None
+        self.deployment = Deployment(root, topology, features)
+        self.numbers = itertools.count()
+        self.tenant = None
+        self.clients = {name: Client(self, name) for name in [*DEVICES, READER, *WORKERS]}
+        self.rule_since = 0
+        # An evicted member learns of that only after its messages have moved.
+        self.evicts_members = False
+        # The time before each burst.
+        self.marks = []
+        self.position = None
+        self.target = webhook(self.on_request)
+        self.target_path = None
+        self.is_target_up = True
+        self.are_drops_exact = topology == "node"
+
+    def __enter__(self):
+        self.lock.acquire()
+
+    def __exit__(self, kind, error, traceback):
+        self.lock.release()
+        self.violation = self.violation or error
+        return kind is Violation
+
+    def start(self):
+        self.deployment.start()
+        self.api("POST", "/tenants/default/users", {"name": "neighbour", "hash": password_hash()})
+        neighbour = self.connect_neighbour()
+        neighbour.subscribe("#", 1)
+        neighbour.close()
+        self.create_tenant()
+
+    def connect_neighbour(self):
+        """A client of another tenant, under the ID of a device."""
+        connection = mqtt.Connection((self.deployment.edge(0).ip, 1883))
+        connection.connect(mqtt.connect_packet(DEVICES[0], "neighbour", clean_start=False, expiry=3600))
+        return connection
+
+    def check_neighbour(self):
+        neighbour = self.connect_neighbour()
+        neighbour.publish([mqtt.publish_packet("m/1/v", "own", 1, 1)], 1)
+        wait_while("neighbour", lambda: not neighbour.deliveries and "its subscription is gone")
+        neighbour.close()
+        require([each.payload for each in neighbour.deliveries] == ["own"], "neighbour", neighbour.deliveries[:3])
+
+    def create_tenant(self):
+        self.api("POST", "/tenants", {"name": "acme"})
+        self.api("POST", f"{TENANT}/users", {"name": "user", "hash": password_hash()})
+        self.tenant = Tenant("max_age" in self.features)
+
+    def close(self):
+        self.deployment.close()
+        self.target.close()
+
+    def api(self, method, path, body=None, **query):
+        status, response = self.deployment.call(method, path, body, **query)
+        require(status < 300, "API", f"{method} {path}: {status} {response}")
+        return response
+
+    def insist(self, method, path):
+        """Repeats a request that is refused while its subject is busy."""
+
+        def refusal():
+            status, response = self.deployment.call(method, path)
+            return status >= 300 and response
+
+        wait_while("API", refusal)
+
+    def connect(self, client_id, edge=0, will=None):
+        """A connection with a clean session, which has no account."""
+        connection = mqtt.Connection((self.deployment.edge(edge).ip, 1883))
+        connection.connect(mqtt.connect_packet(client_id, "user", will=will))
+        return connection
+
+    def new_messages(self, publisher, topics, qos, size=0, expires=False):
+        self.marks.append(instant())
+        messages = [
+            Message(number, topic, f"#{number}".ljust(size, "."), qos, publisher, expires, self.marks[-1] + 1)
+            for topic, number in zip(topics, self.numbers, strict=False)
+        ]
+        with self:
+            for message in messages:
+                self.tenant.publish(message)
+        return messages
+
+    def identify(self, topic, payload):
+        message = self.tenant.messages.get(int(payload.strip("#.")))
+        require(message, "deleted", f"{payload[:8]} on {topic} belongs to a deleted tenant")
+        require((message.topic, message.payload) == (topic, payload), "altered", f"{message}: {topic} {payload[:20]}")
+        return message
+
+    def mark(self, bursts_ago):
+        return self.marks[-min(bursts_ago, len(self.marks))] if self.marks else instant()
+
+    def on_request(self, path, envelopes):
+        with self:
+            if not self.is_target_up or path != self.target_path:
+                return 503
+            for envelope in filter(lambda each: each["payload"], envelopes):
+                message = self.identify(envelope["topic"], envelope["payload"])
+                self.tenant.accounts[CONNECTOR].acknowledged(message, 1)
+        return 200
+
+    def drops(self):
+        """What the broker has counted for each account."""
+        counted = {name: Counter() for name in self.tenant.accounts}
+        for edge in range(len(self.deployment.edges)):
+            for item in self.api("GET", f"{TENANT}/drops", edge=edge, limit=1000)["items"]:
+                name = READER if item["client"].startswith("$since") else WORKERS.get(item["client"], item["client"])
+                if name in counted and item.get("qos") != 0:
+                    counted[name][item["reason"]] += item["count"]
+        if self.tenant.route:
+            # The connector's figure includes the drops of its session.
+            own = self.api("GET", f"{TENANT}/connectors/hook")["dropped"] - counted[CONNECTOR].total()
+            counted[CONNECTOR]["by the connector"] = max(own, 0)
+        return counted
+
+    def forget_drops(self, names):
+        """Starts to count anew, after an event that the statistics do not survive."""
+        counted = self.drops()
+        with self:
+            for name in names:
+                account = self.tenant.accounts[name]
+                account.release(message for message in account.owed if account.causes.get(message))
+                account.counted_before = counted[name]
+                account.counted_before.pop("by the connector", None)
+
+    def must_drain(self, name):
+        """Whether nothing allows an account's messages to wait."""
+        if name == CONNECTOR:
+            return self.is_target_up
+        if name not in GROUP_FILTERS:
+            return self.clients[name].is_consuming()
+        workers = [worker for worker in self.tenant.sessions if WORKERS.get(worker) == name]
+        members = set(self.tenant.members(name)) - set(RESTRICTED if self.tenant.rule == "own" else [])
+        return members and all(self.clients[worker].is_consuming() for worker in workers)
+
+    def first_problem(self, describe):
+        for edge in self.deployment.edges:
+            edge.check_running()
+        with self.lock:
+            if self.violation:
+                raise self.violation
+            draining = (account for name, account in self.tenant.accounts.items() if self.must_drain(name))
+            return next(filter(None, map(describe, draining)), None)
+
+    def uncounted(self):
+        if not self.first_problem(lambda account: account.owed):
+            return None
+        counted = self.drops()
+        return self.first_problem(lambda account: account.uncounted(counted[account.name]))
+
+    def settle(self):
+        """Waits until each consumer that takes messages has received them all, apart from counted drops."""
+        with self:
+            self.tenant.review()
+        wait_while("lost", lambda: self.first_problem(lambda account: account.unexplained()))
+        wait_while("not counted", self.uncounted)
+
+    def check_drops(self):
+        counted = self.drops()
+        with self.lock:
+            for name, account in self.tenant.accounts.items():
+                account.check_drops(counted[name], self.are_drops_exact)
+
+    def wrong_presence(self):
+        for name in self.tenant.shown or []:
+            status, found = self.deployment.call("GET", f"{TENANT}/retained/message", topic=f"$presence/{name}")
+            shown = json.loads(base64.b64decode(found["payload"])) if status == 200 else {}
+            if shown.get("online") != (self.clients[name].connection is not None):
+                return f"{name} is shown as {shown}"
+        return None
