@@ -1,7 +1,7 @@
 //! Where a read of a stream's history starts, and how a replay is named. This is an interface between mast's own crates.
 //!
 //! A *replay* is a subscription that starts in the past. It is stored as a shared subscription with one member, whose group
-//! name holds its start. It therefore has its own cursor, and survives whatever a group does.
+//! name holds its start. That group reads the log, and the session stores how far it has received.
 
 use crate::ids::SessionUid;
 use crate::message::Message;
@@ -25,6 +25,10 @@ pub(crate) const STORED_PREFIX: &str = "$share/$since:";
 const FROM_PROPERTY: char = '=';
 /// Follows the length of a listener's mount point, and precedes the start.
 const AFTER_MOUNT: char = '>';
+/// Separates a position from the tag of the stream that it was read from.
+const BEFORE_TAG: char = '~';
+/// The length of a tag.
+const TAG_DIGITS: usize = 8;
 /// A start this far in the future is put down to the client's clock.
 const CLOCK_TOLERANCE_MS: u64 = 60_000;
 /// A smaller number is more likely a duration without a unit, or seconds.
@@ -64,7 +68,7 @@ impl fmt::Display for StartError {
                  position or earliest"
             }
             StartError::Future => "it is in the future",
-            StartError::Position => "it is not a position in this broker's log",
+            StartError::Position => "it is not a position in this broker's log; a restore or the deletion of its stream invalidates a position",
         })
     }
 }
@@ -113,7 +117,61 @@ pub fn format_position(position: &Position) -> String {
 }
 
 fn parse_position(text: &str) -> Option<Position> {
-    text.strip_prefix('@')?.split('.').map(|seq| u64::from_str_radix(seq, 16).ok().map(Seq)).collect()
+    text.strip_prefix('@')?
+        .split(BEFORE_TAG)
+        .next()?
+        .split('.')
+        .map(|seq| u64::from_str_radix(seq, 16).ok().map(Seq))
+        .collect()
+}
+
+/// Tells one history from another with the same filter: a deleted stream's, or that of before a restore.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamIdentity {
+    tag: String,
+    created: Wall,
+    is_restored: bool,
+}
+
+crate::field::fields! { StreamIdentity { tag, created, is_restored } }
+
+impl StreamIdentity {
+    /// `id` is random, and a restore replaces it.
+    #[must_use]
+    pub fn new(id: &str, created: Wall, is_restored: bool) -> StreamIdentity {
+        StreamIdentity { tag: id.chars().take(TAG_DIGITS).collect(), created, is_restored }
+    }
+
+    pub(crate) const fn created(&self) -> Wall {
+        self.created
+    }
+
+    /// A position in this history, as users get it.
+    #[must_use]
+    pub fn format(&self, position: &Position) -> String {
+        format!("{}{BEFORE_TAG}{}", format_position(position), self.tag)
+    }
+
+    /// Whether a position is valid here. It may come from any of the tenant's `streams`, which share one log. The positions of
+    /// earlier releases have no tag.
+    pub fn accepts<'a>(&self, position: &str, mut streams: impl Iterator<Item = &'a StreamIdentity>) -> bool {
+        match position.split_once(BEFORE_TAG) {
+            Some((_, tag)) => streams.any(|stream| stream.tag == tag),
+            None => !self.is_restored || is_log_start(position),
+        }
+    }
+}
+
+pub(crate) fn has_tag(position: &str) -> bool {
+    position.contains(BEFORE_TAG)
+}
+
+/// Whether a text is the position before all messages of any log.
+#[doc(hidden)]
+#[must_use]
+pub fn is_log_start(text: &str) -> bool {
+    text == "@0"
 }
 
 /// Whether a message was received at or after `since`. One without an origin is older than any time.

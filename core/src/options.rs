@@ -2,6 +2,8 @@
 //! setting goes here, because programs can construct the released [`Settings`](crate::settings::Settings).
 
 use crate::declared::{Declared, GroupPolicy, StreamPolicy};
+use crate::field::Added;
+use crate::history::StreamIdentity;
 use crate::ids::TenantId;
 use crate::topic;
 use alloc::boxed::Box;
@@ -14,6 +16,8 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    /// By tenant and filter.
+    identities: Added<BTreeMap<TenantId, BTreeMap<Box<str>, StreamIdentity>>>,
     adds_origin: bool,
     hides_usernames: bool,
     /// The filters of each tenant, and under `None` those of all tenants. The values are unused.
@@ -23,7 +27,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Whether new messages get an origin. Every node that may read them must understand it.
@@ -79,6 +83,23 @@ impl ShardOptions {
     }
 
     #[inline]
+    /// Identifies the history of the stream with this filter.
+    #[doc(hidden)]
+    pub fn identify_stream(&mut self, tenant: TenantId, filter: &str, identity: StreamIdentity) {
+        self.identities.entry(tenant).or_default().insert(filter.into(), identity);
+    }
+
+    /// When the stream with this filter was created. `None` if `position` is not valid for it.
+    pub(crate) fn check_position(
+        &self,
+        tenant: TenantId,
+        filter: &str,
+        position: &str,
+    ) -> Option<crate::time::Wall> {
+        let Some(streams) = self.identities.get(&tenant) else { return Some(Default::default()) };
+        streams.get(filter).filter(|own| own.accepts(position, streams.values())).map(StreamIdentity::created)
+    }
+
     pub(crate) fn declared(&self, tenant: TenantId) -> Option<&Declared> {
         self.declared.get(&tenant)
     }

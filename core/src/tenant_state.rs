@@ -7,6 +7,7 @@ use crate::ids::{SessionId, SessionUid, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::peer::{InterestChange, InterestKind};
+use crate::session::presence::PREFIX as PRESENCE_PREFIX;
 use crate::session::{ClientKey, Sub, SubKey};
 use crate::store::key::{Key, Space};
 use crate::store::position::{Partition, Seq};
@@ -103,12 +104,14 @@ pub(crate) struct TenantState {
     pub retained_totals: Option<(u64, u64)>,
     /// `retained` holds all of them, so `usage` is more current than `retained_totals`.
     pub has_all_retained: bool,
+    /// The number and size of the retained messages under `$presence/`, which `usage` leaves out.
+    pub presence_usage: (u64, u64),
 }
 
 crate::field::fields! {
     TenantState {
         name, index, durable, away, full, own_live, own_durable, remote, clients, retained, counters, denials, sys,
-        spread, usage, retained_totals, has_all_retained, retained_resident; remote_version(put_skipped, take_default),
+        spread, usage, retained_totals, has_all_retained, retained_resident, presence_usage; remote_version(put_skipped, take_default),
         connections(put_skipped, take_default),
     }
 }
@@ -153,13 +156,14 @@ impl TenantState {
             usage: Usage::default(),
             retained_totals: None,
             has_all_retained: false,
+            presence_usage: (0, 0),
         }
     }
 }
 
-/// Whether a topic counts towards the limits. The broker's own `$SYS` topics do not.
-fn counts(topic: &str) -> bool {
-    !topic.starts_with("$SYS")
+/// Whether a topic counts towards the limits. The broker's own `$SYS` and presence topics do not.
+pub(crate) fn counts(topic: &str) -> bool {
+    !topic.starts_with("$SYS") && !topic.starts_with(PRESENCE_PREFIX)
 }
 
 impl TenantState {
@@ -184,6 +188,10 @@ impl TenantState {
             self.usage.retained_messages += u64::from(old.is_none());
             self.usage.retained_bytes += size;
             self.usage.retained_bytes -= old.map_or(0, |o| u64::from(o.size));
+        } else if topic.starts_with(PRESENCE_PREFIX) {
+            self.presence_usage.0 += u64::from(old.is_none());
+            self.presence_usage.1 += size;
+            self.presence_usage.1 -= old.map_or(0, |o| u64::from(o.size));
         }
         self.recount_retained();
     }
@@ -192,9 +200,16 @@ impl TenantState {
     pub(crate) fn remove_retained(&mut self, topic: &str) {
         let old = self.retained.remove(topic);
         self.retained_resident -= old.as_ref().map_or(0, Retained::resident_bytes);
-        if let Some(old) = old.filter(|_| counts(topic)) {
-            self.usage.retained_messages -= 1;
-            self.usage.retained_bytes -= u64::from(old.size);
+        match old {
+            Some(old) if counts(topic) => {
+                self.usage.retained_messages -= 1;
+                self.usage.retained_bytes -= u64::from(old.size);
+            }
+            Some(old) if topic.starts_with(PRESENCE_PREFIX) => {
+                self.presence_usage.0 -= 1;
+                self.presence_usage.1 -= u64::from(old.size);
+            }
+            _ => {}
         }
         self.recount_retained();
     }

@@ -44,6 +44,7 @@ LONGEST_FIRST = (
     "simulation::joint::",
     "simulation::",
     "broker::cluster",
+    "product::",
     "doc_tests",
     "broker::admin::schema::",
     "broker::mqtt::bug_cases",
@@ -109,8 +110,18 @@ def single_pass(tests: list[Test]) -> list[Job]:
     return [
         Job("browser_tests", ["npm", "test"], ROOT / "shell/console", slots=2),
         Job("doc_tests", doc_tests, ROOT),
+        *product_tests(),
         *(test.job() for test in tests),
     ]
+
+
+def product_tests() -> list[Job]:
+    """The scripts of the whole-product test. CI adds generated ones."""
+    command = [sys.executable, "-B", "tests/product/main.py"]
+    jobs = [Job("product::every_operation_is_generated_or_listed", [*command, "--routes"], ROOT)]
+    for script in sorted((ROOT / "tests/product/regressions").iterdir()):
+        jobs.append(Job(f"product::{script.stem}", [*command, "--jobs=2", "--on=node", "--on=p4", str(script)], ROOT))
+    return jobs
 
 
 def repeated_passes(tests: list[Test]) -> list[Job]:

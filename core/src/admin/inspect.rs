@@ -150,7 +150,10 @@ pub(crate) fn run(
         Inspection::History { tenant, filter, after, since, max } => {
             let read = LogRead {
                 tenant,
-                filters: [LogFilter { filter, start: Position::start() }].into(),
+                filters: (max > 0)
+                    .then(|| LogFilter { filter, start: Position::start() })
+                    .into_iter()
+                    .collect(),
                 // No session has this ID, so messages that were stored for particular sessions are left out.
                 spill_of: Some(SessionUid(u64::MAX - 1)),
                 partition: EMBEDDED,

@@ -32,7 +32,8 @@ pub enum Inspection {
     Group { tenant: TenantId, name: Box<str>, filter: Box<str>, action: GroupAction },
     /// The sessions from slot `from` on that subscribe to this filter, which includes its `$share` prefix.
     Members { tenant: TenantId, filter: Box<str>, from: u32 },
-    /// At most `max` messages of a filter that follow `after` and were received at or after `since`.
+    /// At most `max` messages of a filter that follow `after` and were received at or after `since`. With a `max` of 0, the
+    /// page is empty and covers everything that has been acknowledged.
     History { tenant: TenantId, filter: Box<str>, after: Position, since: Wall, max: u32 },
     /// The sessions from slot `from` on whose client ID or user name contains `text`, in one tenant or in all. ASCII case is
     /// ignored.

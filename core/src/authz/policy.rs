@@ -67,6 +67,29 @@ impl Policy<'_> {
         Principal::new(rules, shared, otherwise)
     }
 
+    /// Whether the rule behind a denied delivery applies to every client, and no earlier rule can allow the topic.
+    pub(crate) fn denies_everyone(&self, verdict: Verdict, topic: &str) -> bool {
+        let node = self.node.map_or(&[][..], RuleList::rules);
+        let (outer, list) = match verdict.layer {
+            Layer::Node => (&[][..], node),
+            Layer::Tenant => (node, self.tenant.map_or(&[][..], RuleList::rules)),
+            _ => return false,
+        };
+        let Some((rule, earlier)) = verdict.rule.and_then(|at| list.get(..=at as usize)?.split_last()) else {
+            return false;
+        };
+        let may_allow = |rule: &super::ordered::OrderedRule| {
+            rule.effect == super::ordered::Effect::Allow
+                && rule.action.includes(super::principal::Access::Receive)
+                && rule
+                    .filters()
+                    .any(|filter| filter.is_none_or(|filter| crate::topic::matches(&filter.widest(), topic)))
+        };
+        rule.is_unconditional()
+            && rule.topics.iter().all(|filter| filter.plain().is_some())
+            && !outer.iter().chain(earlier).any(may_allow)
+    }
+
     /// Describes what decided a verdict, for the client.
     #[must_use]
     pub fn reason(&self, verdict: Verdict) -> String {

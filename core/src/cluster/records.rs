@@ -79,7 +79,11 @@ impl StoredSubscription<'_> {
             // Written by a later release, so everything is kept.
             return Some(Owed::default());
         };
-        if !session.persistent || filter.owner != session.uid || filter.options.qos == QoS::AtMostOnce {
+        let is_removed = filter.is_removed_by(session.uid);
+        if !session.persistent
+            || filter.owner != session.uid && !is_removed
+            || filter.options.qos == QoS::AtMostOnce
+        {
             return None;
         }
         let own = self
@@ -93,6 +97,11 @@ impl StoredSubscription<'_> {
             .group
             .map(|group| GroupRecord::decode(group).filter(|group| group.cursor != CursorRecord::default()))
         {
+            // The cursor of an offline session lists all that is in flight. That of a connected one may not yet.
+            _ if is_removed && session.away_since.is_some() => {
+                floor = own.base.iter().chain(floor.iter()).map(|(partition, _)| partition.end()).collect()
+            }
+            _ if is_removed => floor.raise_to(&own.base),
             None => floor.raise_to(&own.base),
             Some(None) => {}
             Some(Some(group)) => {

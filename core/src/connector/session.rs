@@ -3,6 +3,7 @@
 mod dead_letters;
 mod delivery;
 mod flow;
+mod routes;
 
 pub use dead_letters::DeadLetter;
 pub use delivery::{Delivery, Prepared};
@@ -174,6 +175,7 @@ pub struct Session {
     dispatcher: Dispatcher,
     retained: Retained,
     dead_letters: dead_letters::DeadLetters,
+    unrouted_until: crate::time::Wall,
 }
 
 impl Session {
@@ -202,6 +204,7 @@ impl Session {
             dispatcher: Dispatcher::default(),
             retained: Retained::Sent,
             dead_letters: dead_letters::DeadLetters::default(),
+            unrouted_until: Default::default(),
         }
     }
 
@@ -454,7 +457,7 @@ impl Session {
                     self.reject(&why);
                 }
                 Outcome::Expired => self.expire(),
-                Outcome::Skipped => self.skip(),
+                Outcome::Skipped => self.skip_unrouted(),
                 Outcome::Filtered => {
                     self.filtered += 1;
                     self.skip();

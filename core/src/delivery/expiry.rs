@@ -150,9 +150,13 @@ impl ExpirySweep {
         let Some(after) = cx.clients.live_session(id).map(|s| s.feed().read_pos().get(EMBEDDED)) else {
             return false;
         };
-        // Do not skip over a gap: messages that were trimmed from the log or are damaged are counted when the client returns.
-        if page.trimmed > 0 || !page.lost.is_empty() || !clustered && page.first.0 > after.0 + 1 {
+        // Do not skip over damaged messages, or a gap that the store remembers. They are counted when the client returns.
+        let has_gap = if clustered { page.trimmed > 0 } else { page.first.0 > after.0 + 1 };
+        if has_gap || !page.lost.is_empty() || cx.clients.session(id).is_some_and(|s| s.feed().is_reading()) {
             return false;
+        }
+        if page.upto.get(EMBEDDED) > after {
+            cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(page.trimmed, None));
         }
         let expired = page.entries.iter().take_while(|entry| entry.message.is_expired(now)).count();
         for entry in &page.entries[..expired] {
@@ -184,6 +188,6 @@ impl ExpirySweep {
             session.stored_mut().mark_swept();
             persistence.store_swept(cx, id);
         }
-        expired > 0 && front.is_none()
+        (expired > 0 || page.trimmed > 0) && front.is_none()
     }
 }

@@ -73,7 +73,8 @@ pub(crate) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
         else {
             return;
         };
-        let read = reader.at(seqs, session.subscriptions().keys().map(|filter| &**filter));
+        let filters = session.subscriptions().keys().chain(session.stored().removed_filters());
+        let read = reader.at(seqs, filters.map(|filter| &**filter));
         let op = cx.read(Op::Reload { session: id }, read);
         if let Some(session) = cx.clients.session(id) {
             session.feed_mut().begin_read(op);
@@ -110,6 +111,8 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
         // A QoS 1 delivery ends here. QoS 2 ends with PUBREL, as for a trimmed body.
         let is_lost = |e: &Inflight| e.pos == Some((EMBEDDED, lost)) && e.stage == Stage::Sent;
         session.window_mut().retain(|e| !(is_lost(e) && e.qos == QoS::AtLeastOnce));
+        // It is counted here, and not again as trimmed.
+        session.window_mut().unacknowledged_mut().filter(|e| is_lost(e)).for_each(|e| e.pos = None);
     }
     for entry in page.entries {
         for inflight in session.window_mut().unacknowledged_mut() {

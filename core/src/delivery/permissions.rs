@@ -69,11 +69,11 @@ pub(crate) fn apply(cx: &mut Context, id: SessionId, permissions: Option<Box<Pri
         // The cached verdict is based on the old permissions.
         drop(conn.take_route_cache());
     }
+    if online && shares {
+        sharing::permissions_changed(cx, id);
+    }
     if online {
         withhold(&mut cx.clients, id);
-    }
-    if online && shares {
-        sharing::report_presence(cx, id);
     }
 }
 

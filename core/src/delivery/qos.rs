@@ -181,10 +181,11 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 // client may have recorded the packet ID as received, so it cannot simply be reused.
                 entry.sent = true;
                 sent += 1;
+                let was_logged = entry.pos.is_some() && !matches!(entry.source, Source::Retained { .. });
                 if session.begin_release(index) {
                     cx.clients.followups.push(Followup::Store(id));
                 }
-                if !denied && cx.is_partitioned() {
+                if !denied && was_logged {
                     cx.clients.dropped_of(
                         id,
                         Role::Receiver,

@@ -8,18 +8,26 @@
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::delivery::permissions;
+use crate::history::STORED_PREFIX;
 use crate::ids::{SessionId, SessionUid};
 use crate::message::{Message, QoS};
-use crate::peer::{GroupRef, KEPT, MemberRef, ORDERED, PeerMsg, STARTS_RUN, Settled};
+use crate::peer::{
+    DENIED_TO_ALL, GroupRef, KEPT, MemberRef, ORDERED, PeerMsg, REFUSABLE, REFUSED, STARTS_RUN, Settled,
+};
 use crate::session::feed::{Queued, Source};
 use crate::session::window::{Inflight, Stage};
 use crate::settings::Settings;
 use crate::store::position::{Partition, Seq};
+use crate::sys::Drop;
+use crate::sys::drops::{Lost, Role};
 use crate::topic;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
 use smallvec::SmallVec;
+
+/// Replaces the number of a delivery that its session keeps. Leaders count from 1.
+const SETTLED: u64 = 0;
 
 /// Handles a delivery that a leader assigned to a local session.
 pub(crate) fn deliver(
@@ -42,21 +50,137 @@ pub(crate) fn deliver(
         // The leader takes a return to mean that the member is offline.
         return report_presence(cx, id);
     }
+    if delivery & REFUSABLE != 0
+        && let Some(flags) = refusal(cx, id, group, &message)
+    {
+        let delivery = delivery | flags;
+        return cx.send(
+            group.leader,
+            PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Returned },
+        );
+    }
     if !permissions::may_receive(&mut cx.clients, id, &message, qos) {
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Done });
         return;
     }
     let Some(session) = cx.clients.live_session(id) else { return };
-    let subscription = session.subscriptions().values().find(|s| s.group() == Some(group));
+    let found = session.subscriptions().iter().find(|(_, s)| s.group() == Some(group));
+    let is_replay = found.is_some_and(|(filter, _)| filter.starts_with(STORED_PREFIX));
+    let subscription = found.map(|(_, subscription)| subscription);
     let mut sub_ids = SmallVec::new();
     if let Some(sub_id) = subscription.map(|s| s.id()).filter(|i| *i != 0) {
         sub_ids.push(sub_id);
     }
     let retain = message.retain && subscription.is_some_and(|s| s.options().retain_as_published);
+    // A replay's messages in flight are stored with the session, like those of an ordinary subscription.
+    let delivery = if is_replay { delivery & !ORDERED } else { delivery };
+    if is_replay && let Some(at) = seq {
+        let is_own = subscription.is_some_and(|s| s.options().no_local)
+            && message.origin().is_some_and(|origin| origin.client_id == session.client_id());
+        if is_own || !session.accept_replayed(group, at) {
+            if is_own || !session.resume_replayed(group, delivery, at) {
+                cx.send(
+                    group.leader,
+                    PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Done },
+                );
+            }
+            return;
+        }
+    }
     let queued =
         Queued { message, pos: seq, source: Source::Group { group, delivery }, qos, retain, sub_ids };
     cx.clients.enqueue(id, queued);
     cx.clients.pump(id);
+}
+
+/// The flags with which a session returns a message that it may not receive; `None` if it may.
+fn refusal(cx: &mut Context, id: SessionId, group: GroupRef, message: &Message) -> Option<u64> {
+    let session = cx.clients.session(id)?;
+    let verdict = session.permissions()?.check(&crate::authz::Request::receive(message.topic()));
+    if verdict.allowed {
+        return None;
+    }
+    cx.meter.charge(session.rule_work());
+    session.member_mut(group).into_iter().for_each(|subscription| subscription.interrupt_order());
+    let is_denied_to_all = cx
+        .tenancy
+        .rules
+        .of(message.tenant)
+        .is_some_and(|policy| policy.denies_everyone(verdict, message.topic()));
+    Some(if is_denied_to_all { REFUSED | DENIED_TO_ALL } else { REFUSED })
+}
+
+/// Follows a change of a connected member's permissions. Its leaders forget what it has refused, and get the queued messages
+/// back if it may no longer receive one of them.
+pub(crate) fn permissions_changed(cx: &mut Context, id: SessionId) {
+    let Some(session) = cx.clients.session(id) else { return };
+    let member = MemberRef { shard: cx.me, session: id, uid: session.uid() };
+    let has_denied =
+        session.feed().pending().iter().any(|queued| !session.may_receive(queued.message.topic()));
+    for group in Vec::from_iter(session.subscriptions().values().filter_map(|s| s.group())) {
+        cx.send(group.leader, PeerMsg::GroupPresence { group, member, window: 0 });
+    }
+    if has_denied {
+        return_queued(cx, id);
+    }
+    report_presence(cx, id);
+}
+
+/// Returns the QoS 1 messages in flight that a reconnecting member may no longer receive.
+pub(crate) fn return_denied(cx: &mut Context, id: SessionId) {
+    let Some(session) = cx.clients.session(id) else { return };
+    let is_refusable = |entry: &Inflight| {
+        entry.qos == QoS::AtLeastOnce
+            && matches!(entry.source, Source::Group { delivery, .. } if delivery & REFUSABLE != 0)
+    };
+    let mut messages = session
+        .window()
+        .inflight()
+        .iter()
+        .filter(|entry| is_refusable(entry))
+        .flat_map(|entry| &entry.message);
+    if messages.any(|message| !session.may_receive(message.topic())) {
+        // The others would overtake it.
+        return_matching(cx, id, Settled::Returned, |entry, _| is_refusable(entry));
+    }
+}
+
+/// Leaves a group. The leader keeps tracking the messages in flight. Only an ordered group needs that at QoS 2, where no other
+/// member can get them.
+pub(crate) fn leave(cx: &mut Context, group: GroupRef, member: MemberRef) {
+    return_queued_of(cx, member.session, Some(group));
+    keep_matching(cx, member.session, |of, delivery| of == group && delivery & ORDERED == 0);
+    cx.send(group.leader, PeerMsg::GroupLeave { group, member });
+}
+
+/// Empties a replay's queue before its group changes to `next`, because that sends those messages again.
+pub(crate) fn before_rejoin(cx: &mut Context, id: SessionId, filter: &str, next: Option<GroupRef>) {
+    let group = cx.clients.session(id).and_then(|session| session.subscriptions().get(filter)?.group());
+    if filter.starts_with(STORED_PREFIX) && group.is_some() && group != next {
+        return_queued_of(cx, id, group);
+    }
+}
+
+/// Counts the QoS 2 messages of groups that end with a session before its client has confirmed them. They must not go to
+/// another member [MQTT-4.8.2-5].
+pub(crate) fn count_abandoned(cx: &mut Context, id: SessionId) {
+    let Some(session) = cx.clients.session(id) else { return };
+    // A persistent session without a record continues on another node.
+    if session.is_persistent() && !session.is_stored() {
+        return;
+    }
+    let is_abandoned = |entry: &&Inflight| {
+        let is_of_group = matches!(entry.source, Source::Group { .. })
+            || entry.source == Source::Live && entry.pos.is_some();
+        is_of_group && entry.qos == QoS::ExactlyOnce && matches!(entry.stage, Stage::Reserving | Stage::Sent)
+    };
+    let count = session.window().inflight().iter().filter(is_abandoned).count() as u64;
+    cx.clients.dropped_of(
+        id,
+        Role::Receiver,
+        Drop::ConnectionClosed,
+        &Lost::unseen(count, Some(QoS::ExactlyOnce)),
+    );
 }
 
 /// Whether a delivery of an ordered group overtakes none that the session has returned or missed.
@@ -79,14 +203,19 @@ pub(crate) fn return_queued_of(cx: &mut Context, id: SessionId, only: Option<Gro
     let mut returned = Vec::new();
     session.feed_mut().retain(|queued| match queued.source {
         Source::Group { group, delivery } if only.is_none_or(|o| o == group) => {
-            returned.push((group, delivery));
+            returned.push((group, delivery, queued.pos));
             false
         }
         Source::Group { .. } | Source::Log | Source::Live | Source::Retained { .. } => true,
     });
 
-    // Send now rather than as follow-ups: the leader ignores messages that arrive after the member has left.
-    for (group, delivery) in returned {
+    for run in returned.chunk_by(|one, next| one.0 == next.0) {
+        if let Some(subscription) = session.member_mut(run[0].0) {
+            run.iter().for_each(|(.., at)| subscription.give_back(*at));
+        }
+    }
+    // Send now rather than as follow-ups, which would arrive after the member's next report.
+    for (group, delivery, _) in returned {
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Returned });
     }
 }
@@ -117,7 +246,7 @@ fn return_matching(
     let member = MemberRef { shard: me, session: id, uid: session.uid() };
     let mut returned = Vec::new();
     session.window_mut().retain(|entry| match entry.source {
-        Source::Group { group, delivery } if which(entry, group) => {
+        Source::Group { group, delivery } if delivery != SETTLED && which(entry, group) => {
             returned.push((group, delivery));
             false
         }
@@ -153,22 +282,28 @@ pub(crate) fn started_group_deliveries(clients: &mut Clients, id: SessionId) -> 
     inflight.filter(|e| e.qos == QoS::ExactlyOnce).filter(of_group).filter_map(|e| e.pos).collect()
 }
 
-/// Settles in-flight deliveries with the leader, so that they stay with this session. A started QoS 2 delivery is never
-/// reassigned, even if the session ends. Any other delivery that the leader tracks for a departed member is in transit to
-/// this shard, which will return it.
-pub(crate) fn keep_inflight(cx: &mut Context, id: SessionId, only: Option<GroupRef>) {
+/// Settles the QoS 2 deliveries in flight with the leader, so that they stay with this session. They are never reassigned,
+/// even if the session ends.
+pub(crate) fn keep_inflight(cx: &mut Context, id: SessionId) {
+    keep_matching(cx, id, |_, _| true);
+}
+
+fn keep_matching(cx: &mut Context, id: SessionId, which: impl Fn(GroupRef, u64) -> bool) {
     let me = cx.me;
     let Some(session) = cx.clients.session(id) else { return };
     let member = MemberRef { shard: me, session: id, uid: session.uid() };
-    let kept: Vec<(GroupRef, u64)> = session
-        .window()
-        .inflight()
-        .iter()
-        .filter_map(|entry| match entry.source {
-            Source::Group { group, delivery } if only.is_none_or(|o| o == group) => Some((group, delivery)),
-            Source::Group { .. } | Source::Log | Source::Live | Source::Retained { .. } => None,
-        })
-        .collect();
+    let mut kept = Vec::new();
+    for index in 0..session.window().inflight().len() {
+        if let Some(entry) = session.window_mut().get_mut(index)
+            && let Source::Group { group, delivery } = entry.source
+            && entry.qos == QoS::ExactlyOnce
+            && delivery != SETTLED
+            && which(group, delivery)
+        {
+            entry.source = Source::Group { group, delivery: SETTLED };
+            kept.push((group, delivery));
+        }
+    }
     kept.into_iter().for_each(|(group, delivery)| settle_as_kept(cx, group, delivery, member));
 }
 
@@ -192,12 +327,20 @@ pub(crate) fn keep_started(cx: &mut Context) {
     started.into_iter().for_each(|(group, delivery, member)| settle_as_kept(cx, group, delivery, member));
 }
 
-/// Handles a leader's request to return an offline member's deliveries.
+/// Handles a leader's request to return the deliveries of an offline session, which may have left the group.
 pub(crate) fn recall(cx: &mut Context, group: GroupRef, member: MemberRef) {
-    let away =
-        cx.clients.session(member.session).is_some_and(|s| s.uid() == member.uid && s.conn().is_none());
-    if away {
-        return_inflight(cx, member.session, Some(group));
+    let offline = cx.clients.session(member.session).filter(|s| s.uid() == member.uid && s.conn().is_none());
+    let Some(session) = offline else { return };
+    let is_replay = session.member_mut(group).map(|subscription| subscription.received().is_some());
+    // A subscription that is rejoining does not know its group, and may be a replay.
+    let is_rejoining =
+        || session.subscriptions().values().any(|s| s.group().is_none() && s.received().is_some());
+    if is_replay.unwrap_or_else(is_rejoining) {
+        return;
+    }
+    return_inflight(cx, member.session, Some(group));
+    if is_replay.is_none() {
+        keep_matching(cx, member.session, |of, _| of == group);
     }
 }
 

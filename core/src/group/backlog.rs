@@ -1,7 +1,7 @@
 //! Applies a declared group's limits, and purges or rewinds its backlog.
 
 use crate::ask::Answer;
-use crate::ask::inspect::Inspected;
+
 use crate::context::Context;
 use crate::effect::Effect;
 use crate::group::{Finished, Group, Groups};
@@ -38,7 +38,7 @@ impl Estimate {
 impl Group {
     /// The number and size of the messages that wait in memory.
     pub(super) fn in_memory(&self) -> (u64, u64) {
-        let parked = self.keys().map_or((0, 0), |keys| keys.parked());
+        let parked = self.parked_size();
         ((self.feed.pending().len() + parked.0) as u64, (self.feed.pending_bytes() + parked.1) as u64)
     }
 
@@ -73,15 +73,18 @@ impl Group {
     pub(super) fn apply_limits(&mut self, cx: &mut Context, id: (u32, u32)) {
         let now = cx.clients.now.mono;
         let Some(managed) = self.managed.as_mut().filter(|managed| managed.since.is_none()) else { return };
+        if !self.rewinds.is_empty() && self.rewinds.is_repeating(&self.feed.floor(&cx.clients.head)) {
+            return;
+        }
         if !self.feed.is_behind() {
-            (managed.backlog.at_most, managed.rewound) = (Some((0, 0)), None);
+            managed.backlog.at_most = Some((0, 0));
             self.drop_oldest(cx, Drop::OfflineLimit, |group| group.is_over((0, 0)));
             return;
         }
-        managed.rewound.take_if(|(end, _)| self.feed.read_pos().covers_all(end));
+
         let (at_most, limits) =
             (managed.backlog.at_most, (managed.policy.max_messages, managed.policy.max_bytes));
-        let is_due = managed.rewound.is_none() && now >= managed.backlog.due;
+        let is_due = now >= managed.backlog.due;
         if is_due && at_most.is_none_or(|logged| self.is_over(logged)) {
             self.postpone_measurement(Mono(u64::MAX));
             self.measure(cx, id, limits, GroupRead::Limits);
@@ -101,36 +104,45 @@ impl Group {
         self.managed.iter_mut().for_each(|managed| managed.backlog.at_most = Some((*kept, *kept_bytes)));
     }
 
-    /// Drops all messages that no member has. `None` if the response follows a read.
-    pub(super) fn purge(&mut self, cx: &mut Context, id: (u32, u32), token: u64) -> Option<Answer> {
+    /// Drops all messages that no member has, and returns their number. `None` if a read has to count them first.
+    pub(super) fn purge(&mut self, cx: &mut Context, id: (u32, u32), token: u64) -> Option<u64> {
         if self.feed.is_behind() {
             self.measure(cx, id, (0, 0), GroupRead::Purge(token));
             return None;
         }
-        Some(Answer::Inspected(Inspected::Count(self.drop_oldest(cx, Drop::Purged, |_| true))))
+        Some(self.drop_oldest(cx, Drop::Purged, |_| true))
     }
 
-    fn purge_measured(&mut self, cx: &mut Context, measured: &Measured) -> Answer {
+    fn purge_measured(&mut self, cx: &mut Context, measured: &Measured) -> u64 {
         let logged = measured.dropped + measured.kept;
         cx.clients.dropped(Drop::Purged, &self.party(), &Lost::unseen(logged, None));
         self.feed.skip_to(&measured.upto);
-        Answer::Inspected(Inspected::Count(logged + self.drop_oldest(cx, Drop::Purged, |_| true)))
+        logged + self.drop_oldest(cx, Drop::Purged, |_| true)
     }
 
     /// Moves the read position back to where the store has found `since`.
-    fn rewind(&mut self, cx: &Context, found: &reads::Page, since: Wall) -> Answer {
+    fn rewind(&mut self, cx: &Context, found: &reads::Page, since: Wall) {
+        let head = &cx.clients.head;
         self.unpark();
-        let end = self.feed.floor(&cx.clients.head);
-        self.feed.rewind_to(&cx.clients.head, &found.upto);
+        self.rewinds.add(self.feed.floor(head), since, head);
+        self.feed.rewind_to(head, &found.upto);
         self.finished = Finished::default();
-        if let Some(managed) = self.managed.as_mut() {
-            managed.rewound = Some((end, since));
-        }
-        Answer::Done
+        self.assigned = Default::default();
     }
 }
 
 impl Groups {
+    /// Responds to a purge or rewind once it is stored.
+    pub(super) fn confirm(&mut self, cx: &mut Context, id: (u32, u32), token: u64, purged: Option<u64>) {
+        match self.get(id).filter(|group| group.stores_cursor) {
+            Some(group) => {
+                group.confirmations.wait(token, purged);
+                self.write_cursor(cx, id);
+            }
+            None => cx.effects.push(super::confirmations::response(token, purged)),
+        }
+    }
+
     /// Handles the result of an [`Op::GroupRead`].
     pub(crate) fn read_done(
         &mut self,
@@ -139,28 +151,42 @@ impl Groups {
         purpose: GroupRead,
         result: ReadResult,
     ) {
-        let answer = self.get(id).map_or(Some(Answer::Missing), |group| {
-            let answer = match purpose {
-                GroupRead::Limits => {
-                    group.postpone_measurement(Mono::default());
-                    let measured = reads::measured(result).filter(|_| group.feed.end_read(op));
-                    measured.map(|measured| group.limits_measured(cx, &measured)).map(|()| Answer::Done)
+        let unavailable = Answer::Failed(CommitResult::Refused(Refusal::Unavailable));
+        let Some(group) = self.get(id) else {
+            if let GroupRead::Purge(token) | GroupRead::Peek(token) | GroupRead::Rewind(token, _) = purpose {
+                cx.effects.push(Effect::Answer { token, answer: Answer::Missing });
+            }
+            return;
+        };
+        // A failed read has to make way for the next page too.
+        let is_current = group.feed.end_read(op);
+        match purpose {
+            GroupRead::Limits => {
+                group.postpone_measurement(Mono::default());
+                if is_current && let Some(measured) = reads::measured(result) {
+                    group.limits_measured(cx, &measured);
+                    group.moved = true;
+                    cx.arm_flush();
                 }
-                GroupRead::Purge(_) => reads::measured(result)
-                    .filter(|_| group.feed.end_read(op))
-                    .map(|measured| group.purge_measured(cx, &measured)),
-                GroupRead::Rewind(_, since) => reads::page(result).map(|page| group.rewind(cx, &page, since)),
-                GroupRead::Peek(_) => return reads::page(result).map(|page| group.oldest(&page.entries)),
-            };
-            // A failed read has to make way for the next page too.
-            group.feed.end_read(op);
-            group.moved = true;
-            cx.arm_flush();
-            answer
-        });
-        if let GroupRead::Purge(token) | GroupRead::Peek(token) | GroupRead::Rewind(token, _) = purpose {
-            let answer = answer.unwrap_or(Answer::Failed(CommitResult::Refused(Refusal::Unavailable)));
-            cx.effects.push(Effect::Answer { token, answer });
+            }
+            GroupRead::Purge(token) => match reads::measured(result) {
+                Some(measured) if is_current => {
+                    let purged = group.purge_measured(cx, &measured);
+                    self.confirm(cx, id, token, Some(purged));
+                }
+                _ => cx.effects.push(Effect::Answer { token, answer: unavailable }),
+            },
+            GroupRead::Rewind(token, since) => match reads::page(result) {
+                Some(page) => {
+                    group.rewind(cx, &page, since);
+                    self.confirm(cx, id, token, None);
+                }
+                None => cx.effects.push(Effect::Answer { token, answer: unavailable }),
+            },
+            GroupRead::Peek(token) => {
+                let answer = reads::page(result).map_or(unavailable, |page| group.oldest(&page.entries));
+                cx.effects.push(Effect::Answer { token, answer });
+            }
         }
         self.assign(cx, id);
         self.read_next(cx, id);

@@ -56,7 +56,7 @@ impl Group {
         let is_unread = |entry: &&LogEntry| {
             !self.feed.read_pos().covers(entry.seq.partition(), entry.seq)
                 && !self.finished.contains(entry.seq)
-                && !self.managed.as_ref().is_some_and(|managed| managed.precedes_rewind(entry))
+                && !self.is_outside_rewind(entry)
         };
         let sent = self.outstanding.values().map(|sent| (&sent.queued.message, true));
         let waiting = self.parked().chain(self.feed.pending()).map(|queued| &queued.message);
@@ -69,7 +69,7 @@ impl Group {
 }
 
 impl Groups {
-    /// `None` if the response follows a read from the store.
+    /// `None` if the response waits for the store.
     pub(crate) fn inspect(
         &mut self,
         cx: &mut Context,
@@ -83,7 +83,11 @@ impl Groups {
             GroupAction::Show => return Some(Answer::Inspected(Inspected::Group(group.state()))),
             GroupAction::Peek if !group.feed.is_behind() => return Some(group.oldest(&[])),
             GroupAction::Peek => (GroupRead::Peek(token), group.next_page(cx)),
-            GroupAction::Purge => return group.purge(cx, id, token),
+            GroupAction::Purge => {
+                let purged = group.purge(cx, id, token)?;
+                self.confirm(cx, id, token, Some(purged));
+                return None;
+            }
             GroupAction::Rewind(since) => {
                 (GroupRead::Rewind(token, since), group.reader(&cx.clients).seek(since))
             }

@@ -5,6 +5,7 @@
 //! enter the group's queue in `offer`. `assign` passes them to members that have room, and `settled` handles
 //! a member's report that it has delivered or returned one.
 
+use super::refusals::{self, Obstacle};
 use crate::codec::SubOptions;
 use crate::context::Context;
 use crate::group::deliveries::Deliveries;
@@ -14,11 +15,15 @@ use crate::history::Replay;
 use crate::ids::{SessionUid, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
-use crate::peer::{GroupJoin, GroupRef, KEPT, MemberRef, ORDERED, PeerMsg, STARTS_RUN, Settled};
+use crate::peer::{
+    DELIVERY_NUMBER, DENIED_TO_ALL, GroupJoin, GroupRef, KEPT, MemberRef, ORDERED, PeerMsg, REFUSABLE,
+    REFUSED, STARTS_RUN, Settled,
+};
 use crate::pending::timer::Timer;
 use crate::quota::Quotas;
 use crate::session::feed::{Feed, Queued, Source};
 use crate::session::outgoing::Outgoing;
+use crate::session::rewinds::Rewinds;
 use crate::session::{Sub, SubKey};
 use crate::store::key::Space;
 use crate::store::port::{Durability, Expect, Write};
@@ -157,6 +162,7 @@ impl Groups {
             since: join.since,
             holds: join.holds,
             progress: Default::default(),
+            refused: Default::default(),
         };
         let (has, stored) = (group.members.len(), join.start.is_some());
         // A member from before a restart is readmitted regardless of the limits.
@@ -171,12 +177,14 @@ impl Groups {
                 true
             }
             None if room => {
-                group.members.push(member);
+                let held = group.readmit(member.at.uid);
+                group.members.push(Member { held, ..member });
                 true
             }
             None => false,
         };
         group.resolve_unsure(join.member.uid);
+        group.retry_withheld();
         changes.extend(self.refresh_durable(cx, id));
         let group = group_ref(cx.me, id);
         let reply = PeerMsg::Joined { token: join.token, member: join.member.session, group, ok };
@@ -209,6 +217,7 @@ impl Groups {
         let start = FirstCursor::new(self.restored.contains_key(&key));
         let mut feed = Feed::default();
         let mut finished = Finished::default();
+        let mut rewinds = Rewinds::default();
         let mut uid = SessionUid(cx.rng.next_u64() | 1);
         if let Some(record) = self.restored.remove(&key) {
             uid = if record.owner.0 == 0 { uid } else { record.owner };
@@ -221,6 +230,7 @@ impl Groups {
             let mut unfinished =
                 Vec::from_iter(record.inflight.iter().filter(|e| !e.released).map(|e| e.pos.1));
             unfinished.sort_unstable();
+            rewinds = Rewinds::from_stored(&record.replays);
             finished = Finished { base: record.base, unfinished };
         } else if let Some(replay) = Replay::of_group(&join.group) {
             feed = Feed::reading_from(replay.position());
@@ -244,6 +254,11 @@ impl Groups {
             inherited: None,
             start,
             managed: Default::default(),
+            assigned: Default::default(),
+            withheld: Default::default(),
+            leavers: Default::default(),
+            rewinds,
+            confirmations: Default::default(),
         };
         group.follow(&cx.options, cx.hash_seed);
         if group.managed.is_some() {
@@ -308,8 +323,7 @@ impl Groups {
         self.remove_members(cx, quotas, id, |m| m.at.uid == uid);
     }
 
-    /// Removes members from a group. They have settled the deliveries that they received. Any others are still in transit,
-    /// and their shards will return them.
+    /// Removes members from a group. Their deliveries stay outstanding until their shards settle them.
     pub(super) fn remove_members(
         &mut self,
         cx: &mut Context,
@@ -318,7 +332,12 @@ impl Groups {
         leaves: impl Fn(&Member) -> bool,
     ) {
         let Some(group) = self.get(id) else { return };
+        for member in group.members.iter().filter(|member| member.held > 0 && leaves(member)) {
+            group.leavers.insert(member.at.uid, cx.clients.now.mono);
+            managed::arm_check(cx);
+        }
         group.remove_members(leaves);
+        group.retry_withheld();
         group.moved = true;
         let changes: Vec<_> = self.refresh_durable(cx, id).into_iter().collect();
         cx.announce(changes);
@@ -390,10 +409,16 @@ impl Groups {
         known.window = window;
         if window == 0 {
             known.away_since = Some(now);
+            known.refused = Default::default();
             let uid = member.uid.0;
             cx.set_timer(now.after_millis(absence), Timer::OfflineMember { group: id, member: uid });
         } else {
             known.away_since = None;
+            if known.refused.is_empty()
+                && let Some(group) = self.get(id)
+            {
+                group.retry_withheld();
+            }
         }
         self.assign(cx, id);
     }
@@ -517,7 +542,15 @@ impl Groups {
                 group.drop_front(cx, Drop::Expired);
                 continue;
             }
-            let Some(chosen) = group.choose(strategy, first, random) else { return };
+            let Some(chosen) = group.choose(strategy, first, random) else {
+                let may_withhold = cx.restrictions.of(group.tenant).is_none();
+                match refusals::obstacle(&group.members, &first.message, group.is_declared()) {
+                    Obstacle::Denied => group.drop_front(cx, Drop::NotAuthorized),
+                    Obstacle::Absent if may_withhold && group.withheld.take_front(&mut group.feed) => {}
+                    Obstacle::Absent | Obstacle::Busy => return,
+                }
+                continue;
+            };
             let Some(next) = group.feed.pop().debug_expect("the message was just seen") else { break };
             group.deliver(cx, id, chosen, next);
         }
@@ -534,7 +567,11 @@ impl Groups {
         outcome: Settled,
     ) {
         let is_kept = delivery & KEPT != 0;
-        let (id, by, delivery) = ((at.idx, at.generation), member, delivery & !(ORDERED | STARTS_RUN | KEPT));
+        let is_refused = delivery & REFUSED != 0;
+        let is_denied_to_all = delivery & DENIED_TO_ALL != 0;
+        let id = (at.idx, at.generation);
+        let by = member;
+        let delivery = delivery & DELIVERY_NUMBER;
         let Some(group) = self.get(id) else { return };
         // A reused link number can bring a settlement that was meant for another leader. An ended session reports uid 0.
         if by.uid != SessionUid(0)
@@ -568,11 +605,15 @@ impl Groups {
             }
             // Its session may have moved to another node since, and joined from there.
             let at_same_place = (member.at.shard, member.at.session) == (by.shard, by.session);
-            if outcome == Settled::Returned && at_same_place {
+            if is_refused {
+                member.refused.insert(&outstanding.message, is_denied_to_all);
+            } else if outcome == Settled::Returned && at_same_place {
                 // The member is offline or leaving, and will report when it can receive again. Offering it the same message
                 // now could loop forever.
                 member.window = 0;
             }
+        } else {
+            group.leavers.note_progress(by.uid, cx.clients.now.mono);
         }
         kept.into_iter().for_each(|at| group.inherit(at, &outstanding.message));
         group.end_delivery(delivery, outstanding, outcome == Settled::Returned);
@@ -597,6 +638,10 @@ impl Group {
     pub(super) fn deliver(&mut self, cx: &mut Context, id: (u32, u32), chosen: usize, queued: Queued) {
         let (number, is_ordered) = (self.next_delivery, self.keys().is_some());
         (self.turn, self.next_delivery) = (chosen, number + 1);
+        let has_others = self.members.len() > 1 || self.is_declared();
+        if let Some((partition, seq)) = queued.pos {
+            self.assigned.raise(partition, seq);
+        }
         let member = &mut self.members[chosen];
         let (qos, to, seq) = (queued.qos.min(member.qos), member.at, queued.pos);
         let mut delivery = if is_ordered { number | ORDERED } else { number };
@@ -607,6 +652,7 @@ impl Group {
         let message = Arc::clone(&queued.message);
         // A backlog would flood a member with QoS 0 unless its window applied.
         if qos > QoS::AtMostOnce || self.managed.is_some() {
+            delivery |= if has_others { REFUSABLE } else { 0 };
             member.held += 1;
             self.outstanding.push(number, Outstanding { queued, to, unsure: false });
         }

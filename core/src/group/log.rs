@@ -48,6 +48,20 @@ impl Group {
         Reader::new(read, feed.read_pos(), clients.head.is_partitioned(), false)
     }
 
+    pub(super) fn is_outside_rewind(&self, entry: &crate::store::port::LogEntry) -> bool {
+        self.rewinds.skip(entry.seq, &entry.message, entry.spilled)
+    }
+
+    /// The position up to which the cursor lists each unfinished message. A message that was returned or withheld therefore
+    /// does not make the later ones repeat after a restart.
+    fn cursor_base(&self, head: &Position) -> Position {
+        let mut base = self.assigned.clone();
+        base.lower_to(&self.feed.offered_up_to(head));
+        base.raise_to(&self.feed.floor(head));
+        base.raise_to(&self.finished.base);
+        base
+    }
+
     /// The read of the next page. A replay or a rewind can go back into the history of a stream.
     pub(super) fn next_page(&self, cx: &Context) -> Read {
         let reader = self.reader(&cx.clients);
@@ -73,6 +87,22 @@ impl Groups {
                 &Lost::unseen(u64::from(!group.durable), None),
             );
             self.read_next(cx, id);
+        }
+    }
+
+    /// Lets a tenant's groups count their messages up to `end`, which a limit has deleted, even if no member is receiving.
+    pub(crate) fn count_trimmed(&mut self, cx: &mut Context, tenant: crate::ids::TenantId, end: Seq) {
+        let is_overtaken = |group: &Group| {
+            let is_rereading = group.managed.is_some() && cx.options.is_in_stream(tenant, &group.filter);
+            group.tenant == tenant
+                && group.feed.is_behind()
+                && !group.feed.read_pos().covers(EMBEDDED, end)
+                && !is_rereading
+        };
+        for id in self.ids(is_overtaken) {
+            let Some(group) = self.live(id).filter(|group| !group.feed.is_reading()) else { continue };
+            let read = group.reader(&cx.clients).first();
+            group.feed.begin_read(cx.read(Op::GroupPage { idx: id.0, generation: id.1 }, read));
         }
     }
 
@@ -135,7 +165,7 @@ impl Groups {
         // Collect these once per page, because members may hold thousands of messages.
         let outstanding = group.outstanding.values().filter_map(|o| o.queued.pos);
         let held = group.members.iter().flat_map(|m| m.holds.iter().copied());
-        let is_rewound = group.managed.as_ref().is_some_and(|managed| managed.rewound.is_some());
+        let is_rewound = !group.rewinds.is_empty();
         let parked = is_rewound.then(|| group.parked().filter_map(|queued| queued.pos)).into_iter().flatten();
         let mut known: Vec<Seq> = outstanding.chain(held).chain(parked).map(|(_, seq)| seq).collect();
         known.sort_unstable();
@@ -143,9 +173,7 @@ impl Groups {
             |group: &Group, seq: Seq| group.finished.contains(seq) || known.binary_search(&seq).is_ok();
         let lost = page.lost.iter().filter(|seq| !is_known(group, **seq)).count();
         for entry in page.entries {
-            if is_known(group, entry.seq)
-                || group.managed.iter().any(|managed| managed.precedes_rewind(&entry))
-            {
+            if is_known(group, entry.seq) || group.is_outside_rewind(&entry) {
                 group.inherit((entry.seq.partition(), entry.seq), &entry.message);
                 continue;
             }
@@ -175,6 +203,10 @@ impl Groups {
             &Lost::unseen(page.trimmed + u64::from(has_gap), None),
         );
         group.feed.catch_up(&head);
+        if page.trimmed > 0 && group.stores_cursor {
+            group.moved = true;
+            cx.arm_flush();
+        }
         cx.clients.counters.replayed += replayed;
         cx.clients.dropped(Drop::StoreDamaged, &group.party(), &Lost::unseen(lost as u64, None));
         self.assign(cx, id);
@@ -232,18 +264,31 @@ impl Groups {
             sub_ids: Vec::new(),
             name: None,
         };
-        let unfinished = group.unfinished().filter_map(|o| Some(entry(o.pos?, o.qos, o.retain, false)));
+        let base = group.cursor_base(&cx.clients.head);
+        let is_passed =
+            |queued: &&Queued| queued.pos.is_some_and(|(partition, seq)| base.covers(partition, seq));
+        let in_memory = group.unfinished().chain(group.feed.pending().iter().filter(is_passed));
+        let in_memory =
+            in_memory.filter_map(|queued| Some(entry(queued.pos?, queued.qos, queued.retain, false)));
+        let offered = group.feed.offered_up_to(&cx.clients.head);
+        let unread = group.finished.unfinished.iter().filter(|seq| !offered.covers(seq.partition(), **seq));
+        let unread = unread.map(|seq| entry(seq.located(), QoS::AtLeastOnce, false, false));
         let inherited = group.inherited_messages().map(|pos| entry(pos, QoS::ExactlyOnce, false, true));
-        let inflight = unfinished.chain(inherited).collect();
-        let base = group.feed.floor(&cx.clients.head);
+        let inflight = in_memory.chain(unread).chain(inherited).collect();
+        if !group.rewinds.is_empty() {
+            let floor = group.floor(&cx.clients.head);
+            group.rewinds.advance(&floor);
+        }
+        let replays = group.rewinds.to_stored();
         // An even ID was assigned when a backup was restored. It has to be kept, because messages may be
         // stored under it.
         let owner = if group.uid.0.is_multiple_of(2) { group.uid } else { SessionUid(0) };
-        let record = CursorRecord { owner, base, inflight, ..CursorRecord::default() };
+        let record = CursorRecord { owner, base, inflight, replays, ..CursorRecord::default() };
         if cx.is_clustered() {
             self.write_cursor_as_leader(cx, id, record);
             return;
         }
+        group.confirmations.begin_write();
         let Some(key) = self.key(&cx.tenants, id).debug_expect("the group exists") else { return };
         let put = Write::Put { key, value: record.encode(), expect: Expect::Any };
         cx.commit(Op::GroupCursor { idx: id.0, generation: id.1 }, alloc::vec![put], Durability::Stored);
@@ -254,6 +299,7 @@ impl Groups {
         let name = (group.tenant, group.name.clone(), group.filter.clone());
         match self.leader_cursor_write(cx, &name, record) {
             Some(put) => {
+                self.get(id).into_iter().for_each(|group| group.confirmations.begin_write());
                 let op = Op::LeaderCursor { idx: id.0, generation: id.1, name };
                 cx.commit(op, alloc::vec![put], Durability::Stored);
             }
@@ -270,12 +316,16 @@ impl Groups {
     /// Handles the result of a cursor write. The next flush repeats a failed one.
     pub(crate) fn cursor_stored(&mut self, cx: &mut Context, id: (u32, u32), result: &CommitResult) {
         let Some(group) = self.get(id) else { return };
-        if !matches!(result, CommitResult::Done { .. }) {
+        let is_stored = matches!(result, CommitResult::Done { .. });
+        group.confirmations.end_write(is_stored, &mut cx.effects);
+        if !is_stored {
             group.moved = true;
             cx.arm_flush();
         } else if !group.start.is_stored() {
             self.release_joins(cx, id);
             self.assign(cx, id);
+        } else if !group.confirmations.is_empty() {
+            self.write_cursor(cx, id);
         }
     }
 

@@ -6,15 +6,15 @@ use crate::declared::GroupPolicy;
 use crate::group::leader::group_ref;
 use crate::group::order::{Keys, Next};
 use crate::group::{Group, Groups};
-use crate::history::{self, Replay};
+use crate::history::Replay;
 use crate::ids::SessionUid;
 use crate::message::{Message, QoS};
 use crate::options::ShardOptions;
 use crate::peer::{MemberRef, PeerMsg};
 use crate::pending::timer::Timer;
 use crate::session::feed::Queued;
-use crate::store::port::LogEntry;
-use crate::store::position::{Partition, Position, Seq};
+
+use crate::store::position::{Partition, Seq};
 use crate::sys::Drop;
 use crate::sys::drops::Lost;
 use crate::time::{Mono, Wall};
@@ -37,26 +37,16 @@ pub(crate) struct Managed {
     /// Set if the policy has an order.
     pub(super) keys: Option<Keys>,
     pub(super) backlog: super::backlog::Estimate,
-    /// After a rewind: the messages up to this position are delivered again if they are at least this recent.
-    pub(super) rewound: Option<(Position, Wall)>,
+
     refreshed: Mono,
 }
 
-crate::field::fields! { Managed { policy, since, keys, backlog, rewound, refreshed } }
+crate::field::fields! { Managed { policy, since, keys, backlog, refreshed } }
 
 /// Only whether a group has this state is ever compared.
 impl PartialEq for Managed {
     fn eq(&self, other: &Managed) -> bool {
         core::ptr::eq(self, other)
-    }
-}
-
-impl Managed {
-    /// Whether a rewind has gone back further than this message.
-    pub(super) fn precedes_rewind(&self, entry: &LogEntry) -> bool {
-        self.rewound.as_ref().is_some_and(|(end, since)| {
-            end.covers(entry.seq.partition(), entry.seq) && !history::is_since(&entry.message, *since)
-        })
     }
 }
 
@@ -82,9 +72,9 @@ impl Group {
         self.managed.as_ref()?.keys.as_ref()
     }
 
-    /// The messages that have left the feed and wait for their key's holder.
+    /// The messages that have left the feed and wait for their key's holder, or for a member that may receive them.
     pub(super) fn parked(&self) -> impl Iterator<Item = &Queued> {
-        self.keys().into_iter().flat_map(Keys::waiting).map(|(_, queued)| queued)
+        self.keys().into_iter().flat_map(Keys::waiting).map(|(_, queued)| queued).chain(self.withheld.iter())
     }
 
     /// The log positions of the messages that only hold their key. The next leader has to read them to learn those keys.
@@ -112,6 +102,7 @@ impl Group {
 
     /// Returns parked messages to the feed.
     pub(super) fn unpark(&mut self) {
+        self.withheld.return_to(&mut self.feed);
         if let Some(keys) = self.managed.as_mut().and_then(|managed| managed.keys.as_mut()) {
             keys.unpark(&mut self.feed, false);
         }
@@ -128,6 +119,7 @@ impl Group {
         if policy.as_ref() == self.managed.as_ref().map(|managed| &managed.policy) {
             return;
         }
+        self.withheld.return_to(&mut self.feed);
         let mut former = self.managed.take();
         if let Some(keys) = former.as_mut().and_then(|managed| managed.keys.as_mut()) {
             keys.unpark(&mut self.feed, true);
@@ -137,9 +129,8 @@ impl Group {
         if let Some(keys) = &mut keys {
             self.outstanding.values().for_each(|sent| keys.hold(&sent.queued.message, sent.to.uid));
         }
-        let (rewound, (backlog, refreshed)) =
-            (former.and_then(|managed| managed.rewound), Default::default());
-        *self.managed = Some(Box::new(Managed { policy, since, keys, backlog, rewound, refreshed }));
+        let (backlog, refreshed) = Default::default();
+        *self.managed = Some(Box::new(Managed { policy, since, keys, backlog, refreshed }));
     }
 
     /// Like the assignment in `leader.rs`, for an ordered group.
@@ -155,6 +146,7 @@ impl Group {
                     keys.hold(&queued.message, self.members[member].at.uid);
                     self.deliver(cx, id, member, queued);
                 }
+                Next::Denied(queued) => self.count_drop(cx, Drop::NotAuthorized, &queued),
                 Next::Again => {}
                 Next::Blocked => return,
             }
@@ -163,7 +155,12 @@ impl Group {
 
     /// Drops the oldest message of the feed.
     pub(super) fn drop_front(&mut self, cx: &mut Context, reason: Drop) {
-        let Some(queued) = self.feed.pop() else { return };
+        if let Some(queued) = self.feed.pop() {
+            self.count_drop(cx, reason, &queued);
+        }
+    }
+
+    fn count_drop(&mut self, cx: &mut Context, reason: Drop, queued: &Queued) {
         cx.clients.dropped(reason, &self.party(), &Lost::message(&queued.message, queued.qos));
         if self.stores_cursor {
             self.moved = true;
@@ -196,7 +193,7 @@ pub(super) fn arm_check(cx: &mut Context) {
 }
 
 impl Groups {
-    fn ids(&self, chosen: impl Fn(&Group) -> bool) -> Vec<(u32, u32)> {
+    pub(super) fn ids(&self, chosen: impl Fn(&Group) -> bool) -> Vec<(u32, u32)> {
         self.slab
             .iter()
             .filter(|(_, _, group)| chosen(group))
@@ -217,12 +214,16 @@ impl Groups {
     /// Handles [`Timer::GroupCheck`].
     pub(crate) fn check_managed(&mut self, cx: &mut Context) {
         let now = cx.clients.now.mono;
-        for id in self.ids(|group| group.managed.is_some()) {
+        for id in self.ids(|group| group.managed.is_some() || !group.leavers.is_empty()) {
             arm_check(cx);
             let Some(group) = self.live(id) else { continue };
+            group.recall_from_leavers(cx, id);
             group.recall_keys(cx, id);
             group.check_inherited(cx, id);
             group.apply_limits(cx, id);
+            if group.keys().is_some() {
+                group.retry_withheld();
+            }
             let Some(managed) = group.managed.as_mut() else { continue };
             if group.stores_cursor && now >= managed.refreshed.after_millis(CURSOR_REFRESH_MS) {
                 (managed.refreshed, group.moved) = (now, true);

@@ -9,16 +9,19 @@
 //! side is in `delivery/sharing.rs`.
 
 mod backlog;
+mod confirmations;
 mod deliveries;
 pub(crate) mod election;
 mod first_cursor;
 mod inspect;
 mod leader;
+mod leavers;
 mod log;
 mod managed;
 pub(crate) mod memberships;
 mod order;
 mod orphans;
+mod refusals;
 mod rejoin;
 
 use crate::context::Context;
@@ -59,9 +62,15 @@ pub(crate) struct Member {
     /// be assigned again.
     pub holds: Vec<(Partition, Seq)>,
     pub progress: Added<managed::Progress>,
+    /// Forgotten when it goes offline or its permissions change.
+    pub refused: refusals::RefusedTopics,
 }
 
 impl Member {
+    fn takes(&self, message: &crate::message::Message) -> bool {
+        self.is_free() && !self.refused.contains(message)
+    }
+
     fn is_free(&self) -> bool {
         self.held < u32::from(self.window) && !(self.progress.is_draining && self.held > 0)
     }
@@ -121,6 +130,12 @@ pub(crate) struct Group {
     pub start: first_cursor::FirstCursor,
     /// Set for a declared group or a replay.
     pub managed: Added<Option<Box<managed::Managed>>>,
+    /// Covers every message that was assigned to a member.
+    pub assigned: Position,
+    pub withheld: refusals::Withheld,
+    pub leavers: leavers::Leavers,
+    pub rewinds: crate::session::rewinds::Rewinds,
+    pub confirmations: confirmations::Confirmations,
 }
 
 impl Group {
@@ -168,7 +183,7 @@ impl Group {
         };
         // Starting at the strategy's choice, skip members that are full or offline.
         let first = first % n;
-        (first..n).chain(0..first).find(|i| self.members[*i].is_free())
+        (first..n).chain(0..first).find(|i| self.members[*i].takes(&queued.message))
     }
 
     /// Requeues the deliveries to members that can no longer be reached. A QoS 2 delivery to a persistent session is only
@@ -265,7 +280,7 @@ impl Groups {
     /// The index, tenant, filter, queue and parked bytes of each group, from the index `from` on.
     pub(crate) fn queues_from(&self, from: u32) -> impl Iterator<Item = (u32, TenantId, &str, &Feed, usize)> {
         self.slab.iter_from(from).map(|(index, _, group)| {
-            let (count, bytes) = group.keys().map_or((0, 0), order::Keys::parked);
+            let (count, bytes) = group.parked_size();
             (index, group.tenant, &*group.filter, &group.feed, bytes + 2 * count * size_of::<Queued>())
         })
     }

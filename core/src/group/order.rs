@@ -3,6 +3,7 @@
 //! A key without such messages goes to the member that holds the fewest. If a key's holder is full, its messages are *parked*,
 //! so that other keys can pass. They continue, with any member, once the holder has settled all that it has of that key.
 
+use super::refusals::{self, Obstacle};
 use crate::declared::{GroupPolicy, OrderKey};
 use crate::group::Member;
 use crate::ids::SessionUid;
@@ -17,7 +18,7 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
 /// The most messages and bytes that a group parks. Each is listed in the group's cursor.
-const MAX_PARKED: (usize, usize) = (8192, 8 << 20);
+pub(super) const MAX_PARKED: (usize, usize) = (8192, 8 << 20);
 /// The holder of a key that several members have, after a change of the order. No session has this ID.
 const SEVERAL: SessionUid = SessionUid(0);
 
@@ -57,6 +58,8 @@ pub(super) struct Keys {
     /// The number and size of the parked and returned messages.
     parked: (usize, usize),
     arrivals: u64,
+    /// A key is parked without a holder, because the members refuse its next message.
+    withholds: bool,
     /// The QoS 2 messages that members have started under an earlier leader, each with its key. They are never settled
     /// here; a later join shows that they are complete.
     inherited: BTreeMap<(Partition, Seq), u64>,
@@ -65,13 +68,22 @@ pub(super) struct Keys {
 crate::field::fields! {
     Hold { holder, count }
     Waiting { returned, parked }
-    Keys { order, single_active, seed, holds, waiting, ready, parked, arrivals, inherited }
+    Keys { order, single_active, seed, holds, waiting, ready, parked, arrivals, withholds, inherited }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Choice {
+    Member(usize),
+    AwaitHolder,
+    Refused(Obstacle),
 }
 
 /// The outcome of [`Keys::next`].
 pub(super) enum Next {
     /// Deliver this message to the member with this index.
     Deliver(usize, Queued),
+    /// Drop this message, which nobody may receive.
+    Denied(Queued),
     /// Nothing is to be delivered, but the next call may find something.
     Again,
     Blocked,
@@ -86,6 +98,10 @@ impl Keys {
     /// The number and size of the messages that wait here.
     pub const fn parked(&self) -> (usize, usize) {
         self.parked
+    }
+
+    pub const fn withholds(&self) -> bool {
+        self.withholds
     }
 
     /// The waiting messages, each with the member that holds it up, if any.
@@ -158,50 +174,78 @@ impl Keys {
     }
 
     /// The member that takes a key which nobody holds. `turn` received the last message.
-    fn least_loaded(&self, members: &[Member], turn: usize) -> Option<usize> {
+    fn least_loaded(&self, members: &[Member], turn: usize, message: Option<&Message>) -> Option<usize> {
+        let accepts = |member: &Member| message.is_none_or(|message| !member.refused.contains(message));
         if self.single_active {
             // Without an order, all messages have the key 0.
             let holder = self.holds.get(&0).map(|hold| hold.holder);
             let active = members.iter().position(|member| Some(member.at.uid) == holder);
-            let active = active.or_else(|| members.iter().position(|member| member.window > 0));
+            let active =
+                active.or_else(|| members.iter().position(|member| member.window > 0 && accepts(member)));
             return active.filter(|index| members[*index].is_free());
         }
         let first = turn.wrapping_add(1) % members.len().max(1);
-        let free = (first..members.len()).chain(0..first).filter(|index| members[*index].is_free());
+        let free = (first..members.len())
+            .chain(0..first)
+            .filter(|index| members[*index].is_free() && accepts(&members[*index]));
         free.min_by_key(|index| members[*index].held)
+    }
+
+    /// What to do with the first message of a key. `free` is the least loaded member.
+    fn choose(&self, hash: u64, message: &Message, members: &[Member], free: usize) -> Choice {
+        if let Some(hold) = self.holds.get(&hash)
+            && !ClusterBug::KeyHolderIgnored.is_injected()
+        {
+            let has_returns = self.waiting.get(&hash).is_some_and(|key| !key.returned.is_empty());
+            return match members.iter().position(|member| member.at.uid == hold.holder) {
+                Some(holder) if members[holder].takes(message) && !has_returns => Choice::Member(holder),
+                _ => Choice::AwaitHolder,
+            };
+        }
+        if !members[free].refused.contains(message) {
+            return Choice::Member(free);
+        }
+        match self.least_loaded(members, free, Some(message)) {
+            Some(member) => Choice::Member(member),
+            None => Choice::Refused(refusals::obstacle(members, message, true)),
+        }
     }
 
     /// Chooses the next delivery, from the parked messages or from the front of `feed`. The caller has to report it with
     /// [`Keys::hold`].
     pub fn next(&mut self, feed: &mut Feed, members: &[Member], turn: usize, may_park: bool) -> Next {
-        let Some(free) = self.least_loaded(members, turn) else { return Next::Blocked };
-        let receiver = |hash: u64, key: Option<&Waiting>| {
-            let Some(hold) = self.holds.get(&hash).filter(|_| !ClusterBug::KeyHolderIgnored.is_injected())
-            else {
-                return Some(free);
-            };
-            let holder = members.iter().position(|member| member.at.uid == hold.holder);
-            holder.filter(|index| members[*index].is_free() && key.is_none_or(|key| key.returned.is_empty()))
-        };
+        let Some(free) = self.least_loaded(members, turn, None) else { return Next::Blocked };
         if let Some(&hash) = self.ready.front() {
-            let key = self.waiting.get_mut(&hash);
-            let next = key
-                .and_then(|key| Some((receiver(hash, Some(key))?, key.parked.pop_front()?, key.is_empty())));
-            let Some((member, (_, queued), is_last)) = next else {
-                self.ready.pop_front();
-                return Next::Again;
+            let first = self.waiting.get(&hash).and_then(|key| key.parked.front());
+            let choice = first
+                .map_or(Choice::AwaitHolder, |(_, queued)| self.choose(hash, &queued.message, members, free));
+            return match choice {
+                Choice::Member(member) => {
+                    self.pop_parked(hash).map_or(Next::Blocked, |queued| Next::Deliver(member, queued))
+                }
+                Choice::Refused(Obstacle::Denied) => {
+                    self.pop_parked(hash).map_or(Next::Blocked, Next::Denied)
+                }
+                Choice::Refused(Obstacle::Busy) => Next::Blocked,
+                Choice::Refused(Obstacle::Absent) | Choice::AwaitHolder => {
+                    self.withholds |= choice != Choice::AwaitHolder;
+                    self.ready.pop_front();
+                    Next::Again
+                }
             };
-            if is_last {
-                self.waiting.remove(&hash);
-            }
-            self.parked = (self.parked.0 - 1, self.parked.1 - queued.message.size());
-            return Next::Deliver(member, queued);
         }
         let Some(front) = feed.pending().front() else { return Next::Blocked };
         let hash = self.order.of(&front.message, self.seed);
-        let key = self.waiting.get(&hash);
-        if let Some(member) = receiver(hash, key).filter(|_| key.is_none_or(|key| key.parked.is_empty())) {
-            return feed.pop().map_or(Next::Blocked, |queued| Next::Deliver(member, queued));
+        if self.waiting.get(&hash).is_none_or(|key| key.parked.is_empty()) {
+            match self.choose(hash, &front.message, members, free) {
+                Choice::Member(member) => {
+                    return feed.pop().map_or(Next::Blocked, |queued| Next::Deliver(member, queued));
+                }
+                Choice::Refused(Obstacle::Denied) => return feed.pop().map_or(Next::Blocked, Next::Denied),
+                Choice::Refused(Obstacle::Busy) => return Next::Blocked,
+                Choice::Refused(Obstacle::Absent) => self.withholds = true,
+                Choice::AwaitHolder => {}
+            }
         }
         let has_room = may_park && self.parked.0 < MAX_PARKED.0 && self.parked.1 < MAX_PARKED.1;
         let Some(queued) = has_room.then(|| feed.pop()).flatten() else { return Next::Blocked };
@@ -209,6 +253,16 @@ impl Keys {
         self.arrivals += 1;
         self.waiting.entry(hash).or_default().parked.push_back((self.arrivals, queued));
         Next::Again
+    }
+
+    fn pop_parked(&mut self, hash: u64) -> Option<Queued> {
+        let key = self.waiting.get_mut(&hash)?;
+        let (_, queued) = key.parked.pop_front()?;
+        if key.is_empty() {
+            self.waiting.remove(&hash);
+        }
+        self.parked = (self.parked.0 - 1, self.parked.1 - queued.message.size());
+        Some(queued)
     }
 
     /// Returns the parked messages to the front of `feed`, in their order of arrival. Returned messages of a key that is
@@ -223,6 +277,7 @@ impl Keys {
         }
         self.waiting.retain(|_, key| !key.is_empty());
         self.ready.clear();
+        self.withholds = false;
         all.sort_by_key(|(arrival, _)| *arrival);
         for (_, queued) in all.into_iter().rev() {
             self.parked = (self.parked.0 - 1, self.parked.1 - queued.message.size());

@@ -226,6 +226,7 @@ impl Groups {
         start: Position,
     ) {
         let Ok(Some(shared)) = topic::split_share(&filter) else { return };
+        sharing::before_rejoin(cx, id, &filter, None);
         if let Some(subscription) = cx.clients.session(id).and_then(|s| s.subscription_mut(&filter)) {
             subscription.forget_group();
         }

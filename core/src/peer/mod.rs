@@ -98,6 +98,14 @@ pub(crate) const ORDERED: u64 = 1 << 63;
 pub(crate) const STARTS_RUN: u64 = 1 << 62;
 /// Set by a member when it settles an ordered delivery that its session has yet to complete, possibly on another node.
 pub(crate) const KEPT: u64 = 1 << 61;
+/// Set by a leader that takes the message back if the rules deny it to the member. Earlier releases do not.
+pub(crate) const REFUSABLE: u64 = 1 << 60;
+/// Set by a member that returns such a message.
+pub(crate) const REFUSED: u64 = 1 << 59;
+/// Set with [`REFUSED`] if the rule applies to all clients.
+pub(crate) const DENIED_TO_ALL: u64 = 1 << 58;
+/// The bits that number a delivery.
+pub(crate) const DELIVERY_NUMBER: u64 = DENIED_TO_ALL - 1;
 
 /// How a delivery to a group member ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

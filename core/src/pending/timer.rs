@@ -47,6 +47,8 @@ pub(crate) enum Timer {
     Move,
     /// Repeats the next batch of client claims.
     Claims,
+    /// Repeats the claim of one client.
+    Claim { session: SessionId, repeats: u8 },
     /// Applies the limits and timeouts of declared groups.
     GroupCheck,
 }

@@ -7,9 +7,13 @@ use crate::ids::SessionId;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::persistence;
+use crate::session::Session;
+use crate::session::record::FilterRecord;
+use crate::session::window::Stage;
 use crate::store::key::Space;
 use crate::store::port::{CommitResult, Expect, Write};
 use crate::tenant_state::Tenants;
+use crate::topic;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -97,16 +101,64 @@ pub(crate) fn filter_put(
     Some(Write::Put { key, value: record.encode(), expect: Expect::Any })
 }
 
-/// The delete of a filter's record; `None` if the session is not stored.
+/// Whether a cluster may hold a message in flight in this filter's offline queue.
+fn has_in_flight(session: &Session, filter: &str) -> bool {
+    let filter = topic::split_share(filter).ok().flatten().map_or(filter, |shared| shared.filter);
+    session.window().inflight().iter().any(|entry| {
+        entry.pos.is_some_and(|(partition, _)| partition.0 > 0)
+            && matches!(entry.stage, Stage::Reserving | Stage::Sent)
+            && entry.message.as_ref().is_none_or(|message| topic::matches(filter, message.topic()))
+    })
+}
+
+/// Restores the record of a removed filter if a delivery began while it was being deleted.
+pub(crate) fn keep_if_in_flight(cx: &mut Context, id: SessionId, filter: Box<str>) {
+    let is_missing = |session: &mut Session| {
+        session.stored().has_room_for_removed()
+            && !session.stored().has_removed(&filter)
+            && has_in_flight(session, &filter)
+    };
+    if cx.clients.session(id).is_some_and(is_missing) {
+        mark_uncertain(cx, id, [filter].into());
+    }
+}
+
+/// Deletes the records of the removed filters whose deliveries are complete.
+pub(crate) fn release_removed(cx: &mut Context, id: SessionId) {
+    let Some(session) = cx.clients.session(id) else { return };
+    let mut complete = Vec::new();
+    for filter in session.stored_mut().take_removed() {
+        if has_in_flight(session, &filter) {
+            session.stored_mut().keep_removed(filter);
+        } else {
+            complete.push(filter);
+        }
+    }
+    mark_uncertain(cx, id, complete);
+}
+
+/// The delete of a filter's record; `None` if the session is not stored. While the filter has messages in flight, the record
+/// stays and is marked as removed, because a cluster keeps and finds messages by filter.
 pub(crate) fn filter_delete(
     clients: &mut Clients,
     tenants: &Tenants,
     id: SessionId,
     filter: &str,
 ) -> Option<Write> {
+    let head = clients.head.clone();
     let session = clients.session(id)?;
     session.stored().revision()?;
     let (tenant, client_id) = session.client_key();
     let key = tenants.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);
+    if session.is_persistent() && session.stored().has_room_for_removed() && has_in_flight(session, filter) {
+        session.stored_mut().keep_removed(filter.into());
+        let owner = session.uid();
+        let start = session.inflight_floor(&head);
+        return Some(Write::Put {
+            key,
+            value: FilterRecord::removed(owner, start).encode(),
+            expect: Expect::Any,
+        });
+    }
     Some(Write::Delete { key, expect: Expect::Any })
 }

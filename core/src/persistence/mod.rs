@@ -109,6 +109,7 @@ impl Persistence {
         session.stored_mut().end_cursor_write(version, matches!(result, CommitResult::Done { .. }));
         match result {
             CommitResult::Done { .. } => {
+                filters::release_removed(cx, id);
                 cursor_reached(cx, id, version);
                 // Retained messages may have been blocked by a reserved message.
                 cx.clients.pump(id);
@@ -325,7 +326,8 @@ fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
         })
         .collect();
     let live = if session.feed().is_idle() { run } else { 0 };
-    let (replays_upto, replays) = session.replays().to_stored();
+    let (replays_upto, mut replays) = session.replays().to_stored();
+    replays.extend(session.replay_progress());
     let base = session.feed().floor(&head);
     let record = CursorRecord { owner: session.uid(), base, live, inflight, replays_upto, replays };
     let (tenant, client_id) = session.client_key();

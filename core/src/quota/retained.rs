@@ -38,7 +38,13 @@ impl Quotas {
         let Some(state) = tenants.get_mut(tenant.0 as usize) else { return true };
         let (new, more) = state.adds(topic, size);
         let totals = state.retained_usage();
-        let used = (totals.0.max(state.usage.retained_messages), totals.1.max(state.usage.retained_bytes));
+        let mut used =
+            (totals.0.max(state.usage.retained_messages), totals.1.max(state.usage.retained_bytes));
+        // While presence is off, clients can publish to its topics.
+        if topic.starts_with(crate::session::presence::PREFIX) {
+            used.0 += state.presence_usage.0;
+            used.1 += state.presence_usage.1;
+        }
         let Some(quota) = self.quota(tenant) else { return true };
         let known = quota.retaining.get(topic).copied().unwrap_or_default();
         let (new, more) = (new.saturating_sub(known.new), more.saturating_sub(known.more));

@@ -7,12 +7,15 @@
 //! of the same length.
 
 mod checksum;
+mod listing;
 mod player;
 mod state;
 mod steps;
 mod types;
 
 pub use crate::field::Payloads;
+#[doc(hidden)]
+pub use listing::Listing;
 pub use player::{Difference, Played, Player, Present, Seen};
 
 use crate::conn::outbuf::OutBuf;

@@ -255,6 +255,6 @@ impl Player {
     }
 }
 
-fn take_sum(from: &mut Source<'_>) -> Option<u16> {
+pub(super) fn take_sum(from: &mut Source<'_>) -> Option<u16> {
     from.take(2).and_then(|raw| raw.try_into().ok()).map(u16::from_le_bytes)
 }

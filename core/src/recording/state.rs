@@ -62,12 +62,12 @@ fields! {
     StoredInflight { packet_id, pos, qos, retain, released, apart, sub_ids, name }
     StoredReplay { filter, number, fence, after }
     CursorRecord { owner, base, live, inflight, replays_upto, replays }
-    Member { at, qos, progress, persistent, window, held, away_since, since, holds }
+    Member { at, qos, progress, persistent, window, held, away_since, since, holds, refused }
     Outstanding { queued, to, unsure }
     Finished { base, unfinished }
     Group {
         tenant, name, filter, uid, members, feed, outstanding, next_delivery, turn, managed, durable, finished, moved, inherited,
-        start, stores_cursor,
+        start, stores_cursor, assigned, withheld, leavers, rewinds, confirmations,
     }
     Waiting { left, to, reply }
     RemoteSession { owner, uid, revision, offline, seen }
@@ -169,7 +169,7 @@ variants! {
         0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),
         8 EmptyGroup(group), 9 UsageReport, 10 LoadedSession(session), 11 Joins, 12 RewriteFilters(session), 13 Backlog(session),
         14 OfflineMember { group, member }, 15 Rates(tenant), 16 RetryFailed, 17 Lease, 18 Inherit, 19 Resign, 20 Retransmit, 21 Move,
-        22 Claims, 23 GroupCheck
+        22 Claims, 23 GroupCheck, 24 Claim { session, repeats }
     }
 }
 

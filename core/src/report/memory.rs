@@ -52,10 +52,10 @@ impl MemorySweep {
         let (from, to) = (self.next, self.next.saturating_add(rows));
         self.next = to;
         for (id, tenant) in (from..to).map_while(|id| Some((id, cx.tenants.get(id as usize)?))) {
-            if tenant.usage.retained_messages > 0 {
+            if tenant.usage.retained_messages + tenant.presence_usage.0 > 0 {
                 let footprint = self.of(TenantId(id));
                 footprint.retained += tenant.retained.heap_bytes() as u64 + tenant.retained_resident;
-                footprint.retained_in_store += tenant.usage.retained_bytes;
+                footprint.retained_in_store += tenant.usage.retained_bytes + tenant.presence_usage.1;
             }
         }
         for conn in cx.clients.conns.iter().take(to as usize).skip(from as usize).flatten() {

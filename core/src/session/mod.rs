@@ -15,7 +15,9 @@ pub(crate) mod feed;
 pub(crate) mod outgoing;
 pub(crate) mod presence;
 pub(crate) mod record;
+pub(crate) mod replay_progress;
 pub(crate) mod replays;
+pub(crate) mod rewinds;
 pub(crate) mod will;
 pub(crate) mod window;
 

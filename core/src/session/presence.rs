@@ -2,6 +2,7 @@
 
 use crate::codec::Reason;
 use crate::conn::disconnected::Disconnected;
+use crate::store::port::{CommitResult, Refusal};
 use alloc::format;
 use alloc::string::String;
 
@@ -9,7 +10,9 @@ use alloc::string::String;
 pub(crate) const PREFIX: &str = "$presence/";
 /// In a session record's `kind`: the client may be shown as online, so the record's owner has to correct that.
 pub(crate) const OWES_PRESENCE: u8 = 2;
-/// The failed writes after which an update is given up.
+/// After this many refusals for lack of space, the outdated message is deleted instead.
+const MAX_REFUSALS: u8 = 3;
+/// After this many, that is given up too. Other failures are retried for as long as the store is unavailable.
 const MAX_ATTEMPTS: u8 = 60;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +41,10 @@ impl Presence {
         self.failures > 0
     }
 
+    pub const fn is_refused(self) -> bool {
+        self.failures > MAX_REFUSALS
+    }
+
     /// Notes the start of a write. Returns false if none is needed.
     pub const fn begin(&mut self, is_online: bool) -> bool {
         let is_needed = self.is_owed && !(is_online && self.is_announced);
@@ -50,8 +57,12 @@ impl Presence {
     }
 
     /// Notes the end of a write. Returns whether it is to be repeated.
-    pub const fn end(&mut self, is_online: bool, is_stored: bool) -> bool {
-        self.failures = if is_stored { 0 } else { (self.failures + 1) % MAX_ATTEMPTS };
+    pub fn end(&mut self, is_online: bool, result: &CommitResult) -> bool {
+        self.failures = match result {
+            CommitResult::Done { .. } => 0,
+            CommitResult::Refused(Refusal::Unavailable) | CommitResult::Unknown => self.failures.max(1),
+            CommitResult::Refused(_) => (self.failures + 1) % MAX_ATTEMPTS,
+        };
         if self.failures > 0 && is_online {
             self.is_announced = false;
         } else if self.failures > 0 {

@@ -288,6 +288,25 @@ impl SessionRecord {
 }
 
 impl FilterRecord {
+    /// The record of a filter that `session` has removed while messages after `start` were in flight. It names the inverted ID, so
+    /// earlier releases take it for a leftover of another session.
+    pub fn removed(session: SessionUid, start: Position) -> FilterRecord {
+        let options = SubOptions::new(QoS::AtLeastOnce);
+        FilterRecord {
+            owner: SessionUid(!session.0),
+            options,
+            id: 0,
+            start,
+            replay: 0,
+            own_from: None,
+            written: None,
+        }
+    }
+
+    pub const fn is_removed_by(&self, session: SessionUid) -> bool {
+        self.owner.0 == !session.0
+    }
+
     pub fn encode(&self) -> Bytes {
         let mut out = Out::default();
         out.u8(if self.written.is_some() { FORMAT_PARTITIONS } else { FORMAT_REPLAYS });

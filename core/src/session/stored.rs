@@ -42,6 +42,16 @@ pub(crate) struct Stored {
     retry_at: Option<Mono>,
     /// Filters whose stored state is unknown and has to be rewritten.
     uncertain: Option<Box<UncertainFilters>>,
+    removed: Option<Box<RemovedFilters>>,
+}
+
+/// The most removed filters whose records stay.
+const MAX_REMOVED: usize = 256;
+
+/// Filters whose records stay after an UNSUBSCRIBE, until their messages in flight are acknowledged.
+#[derive(Debug, Default)]
+struct RemovedFilters {
+    filters: Vec<Box<str>>,
 }
 
 /// Filters whose records may differ from the session's subscriptions, because a write of them timed out.
@@ -54,7 +64,8 @@ struct UncertainFilters {
 }
 
 crate::field::fields! {
-    Stored { revision, since, unsure, version, reached, wanted, writing, moved, leaving, swept, retry_at, uncertain }
+    Stored { revision, since, unsure, version, reached, wanted, writing, moved, leaving, swept, retry_at, uncertain, removed }
+    RemovedFilters { filters }
     UncertainFilters { filters, writing }
 }
 
@@ -255,5 +266,30 @@ impl Stored {
     pub fn needs_rewrite(&mut self) -> bool {
         self.uncertain.take_if(|uncertain| uncertain.filters.is_empty() && !uncertain.writing);
         self.uncertain.is_some() && !self.is_rewriting()
+    }
+}
+
+/// Removed filters.
+impl Stored {
+    pub fn removed_filters(&self) -> &[Box<str>] {
+        self.removed.as_ref().map_or(&[], |removed| &removed.filters)
+    }
+
+    pub fn has_removed(&self, filter: &str) -> bool {
+        self.removed_filters().iter().any(|removed| **removed == *filter)
+    }
+
+    pub fn has_room_for_removed(&self) -> bool {
+        self.removed_filters().len() < MAX_REMOVED
+    }
+
+    pub fn keep_removed(&mut self, filter: Box<str>) {
+        if !self.has_removed(&filter) {
+            self.removed.get_or_insert_default().filters.push(filter);
+        }
+    }
+
+    pub fn take_removed(&mut self) -> Vec<Box<str>> {
+        self.removed.take().map(|removed| removed.filters).unwrap_or_default()
     }
 }

@@ -7,7 +7,7 @@ use crate::ids::SessionUid;
 use crate::message::QoS;
 use crate::peer::GroupRef;
 use crate::session::record::FilterRecord;
-use crate::store::position::Position;
+use crate::store::position::{Partition, Position, Seq};
 use alloc::boxed::Box;
 
 /// One subscription of a session. Its options and start are fixed; a SUBSCRIBE that changes them replaces it.
@@ -23,6 +23,8 @@ pub(crate) struct Subscription {
     own_from: Option<Box<Position>>,
     /// Set for a `$share` filter once the group's leader has responded.
     group: Option<GroupRef>,
+    /// For a replay of a stream: the session has accepted its messages up to here.
+    received: Option<Box<Position>>,
     /// Identifies the SUBSCRIBE that last changed it, so that a late failure of an earlier one is ignored.
     serial: u64,
     /// It has had every delivery of its ordered group since one that started a new run.
@@ -36,7 +38,7 @@ pub(crate) struct Subscription {
 }
 
 crate::field::fields! {
-    Subscription { options, id, start, own_from, group, serial, is_in_order, confirmed, leaving, doubtful }
+    Subscription { options, id, start, own_from, group, received, serial, is_in_order, confirmed, leaving, doubtful }
 }
 
 impl Subscription {
@@ -62,6 +64,7 @@ impl Subscription {
             start,
             own_from,
             group: existing.and_then(|e| e.group),
+            received: existing.and_then(|e| e.received.clone()),
             serial,
             is_in_order: existing.map(|e| e.is_in_order.clone()).unwrap_or_default(),
             confirmed: !stored || existing.is_some_and(|e| e.confirmed),
@@ -78,6 +81,7 @@ impl Subscription {
             start,
             own_from,
             group: None,
+            received: None,
             serial: 0,
             is_in_order: Added::default(),
             confirmed: true,
@@ -152,6 +156,26 @@ impl Subscription {
     pub fn join_group(&mut self, group: GroupRef) {
         self.group = Some(group);
         self.interrupt_order();
+    }
+
+    pub fn received(&self) -> Option<&Position> {
+        self.received.as_deref()
+    }
+
+    /// Advances a replay to a message. Returns false if it was there already.
+    pub fn receive(&mut self, (partition, seq): (Partition, Seq)) -> bool {
+        let received = self.received.get_or_insert_default();
+        let is_new = !received.covers(partition, seq);
+        received.raise(partition, seq);
+        is_new
+    }
+
+    /// Records that a queued message went back to the group.
+    pub fn give_back(&mut self, at: Option<(Partition, Seq)>) {
+        self.interrupt_order();
+        if let Some((received, (partition, seq))) = self.received.as_mut().zip(at) {
+            received.lower(partition, Seq(seq.0 - 1));
+        }
     }
 
     /// Records that deliveries may have been returned or lost, so that later ones would overtake them.

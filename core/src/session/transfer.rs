@@ -10,10 +10,18 @@
 //! Cursors over several partitions need not fit into one order: one session may have received the first
 //! message but not the second, and another the reverse. Such a message is appended for its receivers only.
 
+mod tally;
+
+#[doc(hidden)]
+pub use tally::Tally;
+
 use super::record::{
     CursorRecord, FilterRecord, GroupRecord, SessionRecord, StoredInflight, decode_watermark, inbound_tail,
     parse_inbound_tail,
 };
+use super::replay_progress;
+use super::rewinds::Rewinds;
+use crate::history;
 use crate::ids::{NodeId, SessionUid, ShardIx};
 use crate::message::{Message, QoS};
 use crate::store::key::{Key, Space};
@@ -42,6 +50,8 @@ struct Session {
     /// Its subscriptions, each with its index in `Transfer::feeds` if it can be owed messages.
     filters: Vec<(Box<str>, FilterRecord, Option<usize>)>,
     inbound: Vec<u16>,
+    /// The filters through which it has messages in flight, but no subscription.
+    removed: BTreeSet<Box<str>>,
     /// The new sequences of its in-flight messages, by packet ID.
     inflight: BTreeMap<u16, Seq>,
 }
@@ -65,6 +75,9 @@ struct Feed {
     /// The session's own messages up to here are not owed.
     own_from: Position,
     no_local: bool,
+    /// A replay is not owed earlier messages.
+    since: crate::time::Wall,
+    rewinds: Rewinds,
     /// Its first message has been planned.
     started: bool,
     /// The position in the new log just before that message, once it is stored.
@@ -78,6 +91,8 @@ impl Feed {
         (unread || self.unfinished.contains(&seq))
             && only.is_none_or(|readers| readers.contains(&self.reader))
             && !self.held.contains(&seq)
+            && history::is_since(message, self.since)
+            && !self.rewinds.skip(seq, message, only.is_some())
             && !(message.publisher == self.reader && covered(&self.own_from))
     }
 }
@@ -122,6 +137,11 @@ pub struct Transfer {
     inflight: BTreeMap<(Seq, bool), Vec<(usize, u16)>>,
     /// The filters of the tenant's streams.
     streams: Vec<Box<str>>,
+    tally: Tally,
+}
+
+fn unshared(filter: &str) -> &str {
+    topic::split_share(filter).ok().flatten().map_or(filter, |shared| shared.filter)
 }
 
 /// Splits the rest of a key at its first NUL, into the client ID or group name and what follows it.
@@ -201,6 +221,7 @@ impl Transfer {
             index: TopicIndex::new(seed),
             inflight: BTreeMap::new(),
             streams: Vec::new(),
+            tally: Tally::default(),
         };
         for (client, record) in core::mem::take(&mut records.sessions) {
             transfer.add_session(client, record, &mut records);
@@ -222,9 +243,14 @@ impl Transfer {
             holders.push((self.sessions.len(), entry.packet_id));
         }
         let mut filters = Vec::new();
-        for (filter, stored) in
-            records.filters.remove(client).into_iter().flatten().filter(|f| f.1.owner == uid)
-        {
+        let own = records.filters.remove(client).unwrap_or_default();
+        let removed = own
+            .iter()
+            .filter(|(_, stored)| stored.is_removed_by(uid))
+            .map(|(filter, _)| Box::from(*filter))
+            .collect();
+        let progress = BTreeMap::from_iter(replay_progress::stored_in(&cursor));
+        for (filter, stored) in own.into_iter().filter(|f| f.1.owner == uid) {
             let durable = record.persistent && stored.options.qos > QoS::AtMostOnce;
             let feed = durable.then(|| match topic::split_share(filter) {
                 Ok(Some(shared)) => self.join(shared, &stored.start, &cursor, records),
@@ -243,13 +269,27 @@ impl Transfer {
                     })
                 }
             });
+            if let Some((at, received)) = feed.zip(progress.get(filter)) {
+                let feed = &mut self.feeds[at];
+                feed.floor.raise_to(received);
+                feed.base.raise_to(received);
+                feed.unfinished.retain(|seq| !received.covers(seq.partition(), *seq));
+            }
             filters.push((filter.into(), stored, feed));
         }
         // A connected client releases its packet IDs after the backup. Restored, they would swallow its next messages.
         let inbound = records.inbound.remove(client).into_iter().flatten();
         let inbound = inbound.filter(|(_, owner)| !online && *owner == uid).map(|(id, _)| id).collect();
         let inflight = BTreeMap::new();
-        self.sessions.push(Session { client: client.into(), record, cursor, filters, inbound, inflight });
+        self.sessions.push(Session {
+            client: client.into(),
+            record,
+            cursor,
+            filters,
+            inbound,
+            removed,
+            inflight,
+        });
     }
 
     fn add_feed(&mut self, feed: Feed) -> usize {
@@ -276,6 +316,8 @@ impl Transfer {
             self.add_feed(Feed {
                 filter: shared.filter.into(),
                 reader: cursor.map(|cursor| cursor.owner).filter(|owner| owner.0 != 0).unwrap_or(unused),
+                since: history::Replay::of_group(shared.group).map(|replay| replay.since).unwrap_or_default(),
+                rewinds: cursor.map(|cursor| Rewinds::from_stored(&cursor.replays)).unwrap_or_default(),
                 floor: cursor.map_or(start, |cursor| &cursor.base).clone(),
                 unfinished: sequences(
                     cursor.iter().flat_map(|cursor| &cursor.inflight).filter(|e| !e.released),
@@ -300,6 +342,13 @@ impl Transfer {
         self.streams.push(filter.into());
     }
 
+    /// The deliveries that have been planned.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn tally(&self) -> Tally {
+        self.tally
+    }
+
     /// The number of sessions that outlive their connection.
     pub fn persistent_sessions(&self) -> usize {
         self.sessions.iter().filter(|session| session.record.persistent).count()
@@ -320,6 +369,8 @@ impl Transfer {
         for ((seq, _), holders) in self.inflight.iter().filter(|((_, retained), _)| !retained) {
             let filters = holders.iter().flat_map(|(session, _)| &self.sessions[*session].filters);
             all.entry(*seq).or_default().extend(filters.filter_map(|f| Some(&*self.feeds[f.2?].filter)));
+            let removed = holders.iter().flat_map(|(session, _)| &self.sessions[*session].removed);
+            all.entry(*seq).or_default().extend(removed.map(|filter| unshared(filter)));
         }
         for feed in &self.feeds {
             feed.unfinished.iter().for_each(|seq| _ = all.entry(*seq).or_default().insert(&feed.filter));
@@ -365,6 +416,13 @@ impl Transfer {
         if owed.is_empty() && dependents.inflight.is_empty() {
             return None;
         }
+        for (session, _) in &dependents.inflight {
+            let session = &mut self.sessions[*session];
+            if !session.filters.iter().any(|(filter, ..)| topic::matches(unshared(filter), message.topic())) {
+                session.removed.insert(message.topic().into());
+            }
+        }
+        self.tally.add(message, owed.iter().copied());
         // A subscription that has already started would read this message from the new log. If it is not owed
         // the message, the message must be restricted to the readers that are.
         let conflict =
@@ -438,7 +496,23 @@ impl Transfer {
             // The client may know the packet ID of a QoS 2 message whose body is gone.
             seq.is_some() || entry.qos == QoS::ExactlyOnce
         });
+        // A replay's progress has gone into its group's cursor. At QoS 0 there is none, and it continues with new messages.
+        cursor.replays.retain(|replay| replay.number != replay_progress::NUMBER);
         cursor.replays.iter_mut().for_each(|replay| replay.fence = Some(head.clone()));
+        let uncursored = session
+            .filters
+            .iter()
+            .filter(|(filter, _, feed)| feed.is_none() && filter.starts_with(history::STORED_PREFIX));
+        cursor.replays.extend(uncursored.map(|(filter, ..)| replay_progress::entry(filter, head.clone())));
+        if node.is_some() {
+            let value = FilterRecord::removed(uid, head.clone()).encode();
+            records.extend(
+                session
+                    .removed
+                    .iter()
+                    .map(|filter| (key(Space::Filter, &[client, filter.as_bytes()]), value.clone())),
+            );
+        }
         records.push((key(Space::Cursor, &[client]), cursor.encode()));
         let inbound =
             session.inbound.iter().map(|id| key(Space::Inbound, &[client, &inbound_tail(uid, *id)]));

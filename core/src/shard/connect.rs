@@ -82,7 +82,7 @@ impl Shard {
         let aliases_out = connect.props.topic_alias_maximum().unwrap_or(0).min(settings.topic_alias_out_max);
         let terms = Terms {
             receive_maximum: caps.receive_maximum,
-            max_packet: caps.max_packet,
+            max_packet: if is_returning_messages(&admission.client_id) { u32::MAX } else { caps.max_packet },
             keep_alive_secs: caps.keep_alive(connect.version, connect.keep_alive),
             aliases_in: AliasesIn::new(caps.aliases),
             aliases_out: AliasesOut::new(aliases_out, self.cx.hash_seed),
@@ -455,6 +455,7 @@ impl Shard {
             is_resumed: present,
         });
         self.claim_client(session);
+        super::cluster::claims::schedule_repeat(&mut self.cx, session, 0);
         self.attach(id, session);
         self.update_presence(session);
         self.cx.resume_input(id);
@@ -545,4 +546,10 @@ impl Shard {
             }
         }
     }
+}
+
+/// Whether a client rewinds a connector or resends its dead letters. Those messages were accepted once, and are wrapped in
+/// further properties, so the limit on a packet's size does not apply again.
+fn is_returning_messages(client_id: &str) -> bool {
+    client_id.strip_prefix(crate::identity::CONNECTOR_PREFIX).is_some_and(|name| name.contains('/'))
 }

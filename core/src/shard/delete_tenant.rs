@@ -87,7 +87,7 @@ impl Shard {
             state.retained.iter().take(TOPICS_PER_STEP).map(|(t, _)| Box::from(t)).collect();
         let mut writes = Vec::new();
         for topic in topics {
-            if topic.starts_with('$') {
+            if state.retained.get(&topic).is_some_and(|retained| retained.seq.0 == 0) {
                 // The broker's own topics are not stored.
                 state.retained.remove(&topic);
             } else {

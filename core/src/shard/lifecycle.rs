@@ -60,6 +60,7 @@ impl Shard {
         }
         debug_assert!(self.cx.clients.conn(conn).is_some_and(|c| c.is_online()));
         offline::unwatch_backlog(&mut self.cx, id);
+        sharing::return_denied(&mut self.cx, id);
         sharing::report_presence(&mut self.cx, id);
         persistence::store_pending(&mut self.cx, id);
         flow_control::start_closed(&mut self.cx.clients, id);
@@ -232,7 +233,8 @@ impl Shard {
         sharing::return_queued(&mut self.cx, id);
         sharing::return_inflight(&mut self.cx, id, None);
         sharing::return_unsent(&mut self.cx, id, Settled::Returned);
-        sharing::keep_inflight(&mut self.cx, id, None);
+        sharing::count_abandoned(&mut self.cx, id);
+        sharing::keep_inflight(&mut self.cx, id);
         let me = self.cx.me;
         // A clean session that is taken over by another node has already ended with its connection.
         let Some(mut session) = self.cx.clients.sessions.remove(id.idx, id.generation) else { return writes };
@@ -284,7 +286,9 @@ impl Shard {
             };
             delete(Space::Cursor, &[client]);
             let known = |filter: &str| session.subscriptions().contains_key(filter);
-            let doubtful = session.stored().uncertain_filters().filter(|f| !known(f));
+            let stored = session.stored();
+            let uncertain = stored.uncertain_filters().filter(|filter| !stored.has_removed(filter));
+            let doubtful = uncertain.chain(stored.removed_filters()).filter(|f| !known(f));
             for filter in session.subscriptions().keys().chain(doubtful) {
                 delete(Space::Filter, &[client, filter.as_bytes()]);
             }

@@ -30,6 +30,8 @@ use alloc::vec::Vec;
 const RETRY_MS: u64 = 1000;
 /// How long the message of an offline client is retained.
 const OFFLINE_EXPIRY_SECS: u64 = 30 * 24 * 3600;
+/// The same while the tenant is above its share of the memory. This bounds the messages of clients that never return.
+const CROWDED_EXPIRY_SECS: u64 = 60;
 
 /// Whether a client gets presence messages.
 pub(super) fn is_shown(cx: &Context, tenant: TenantId, client_id: &str) -> bool {
@@ -137,7 +139,8 @@ impl Shard {
         );
     }
 
-    /// The append of a session's presence message. If its tenant has turned presence off, that deletes the message.
+    /// The append of a session's presence message. It deletes the message if its tenant has turned presence off, or the
+    /// store has no room for it.
     pub(super) fn presence_append(&mut self, id: SessionId, is_online: bool) -> Option<Write> {
         let now = self.cx.clients.now.wall;
         let session = self.cx.clients.sessions.get(id.idx, id.generation)?;
@@ -148,16 +151,20 @@ impl Shard {
                 (session.away().map_or(now, |away| away.since), reason)
             }
         };
-        let payload = match self.cx.options.shows_presence(session.tenant()) {
-            true => format!(r#"{{"online":{is_online},"since":{},"reason":"{reason}"}}"#, since.0),
-            false => String::new(),
-        };
+        let is_crowded =
+            self.cx.restrictions.of(session.tenant()).is_some_and(|restriction| restriction.retained);
+        let expiry_secs = if is_crowded { CROWDED_EXPIRY_SECS } else { OFFLINE_EXPIRY_SECS };
+        let payload =
+            match self.cx.options.shows_presence(session.tenant()) && !session.presence().is_refused() {
+                true => format!(r#"{{"online":{is_online},"since":{},"reason":"{reason}"}}"#, since.0),
+                false => String::new(),
+            };
         let (client_id, principal) = (session.client_key().1, session.principal().map(String::from));
         let (mount, publisher, topic) = (session.mount(), session.uid(), presence::topic_of(&client_id));
         let content = Content {
             qos: QoS::AtLeastOnce,
             retain: true,
-            expires: (!is_online).then(|| now.after_secs(OFFLINE_EXPIRY_SECS)),
+            expires: (!is_online).then(|| now.after_secs(expiry_secs)),
             publisher,
             props: &self.cx.origin_on_behalf_of(&client_id, principal.as_deref()),
             payload: payload.as_bytes(),
@@ -165,7 +172,8 @@ impl Shard {
         // An escaped client ID can be too long for a topic.
         let message = (topic.len() <= u16::MAX.into())
             .then(|| MountedMessage::new(mount.mount(&topic), content).to_shared())?;
-        self.append_of(&message, true).map(Write::Append)
+        // The limits on retained messages do not apply.
+        self.append_retaining(&message, true, true).map(Write::Append)
     }
 
     pub(super) fn presence_stored(
@@ -174,13 +182,13 @@ impl Shard {
         (is_online, has_record): (bool, bool),
         result: &CommitResult,
     ) {
-        let is_stored = matches!(result, CommitResult::Done { .. });
         let Some(session) = self.cx.clients.session(id) else { return };
         // A message that is out of date by now needs no retry.
         let is_current = is_online == session.conn().is_some();
-        if is_current && session.presence_mut().end(is_online, is_stored) {
+        let was_refused = session.presence().is_refused();
+        if is_current && session.presence_mut().end(is_online, result) {
             self.deadlines.set(id, Due::Presence, self.cx.clients.now.mono.after_millis(RETRY_MS));
-        } else if is_current && !is_stored {
+        } else if is_current && was_refused {
             let topic = presence::topic_of(session.client_id());
             let lost = Lost::packet(&topic, QoS::AtLeastOnce, &[]);
             self.cx.clients.dropped_of(id, Role::Publisher, Drop::StoreRefused, &lost);

@@ -636,6 +636,15 @@ impl Shard {
     /// set.
     pub(crate) fn append_of(&mut self, message: &Arc<Message>, always: bool) -> Option<Append> {
         let retain = message.retain && self.quotas.may_retain_will(&mut self.cx, message);
+        self.append_retaining(message, retain, always)
+    }
+
+    pub(super) fn append_retaining(
+        &mut self,
+        message: &Arc<Message>,
+        retain: bool,
+        always: bool,
+    ) -> Option<Append> {
         let topic = MountedMessage::of(message).tenant_topic();
         let log = self.may_log(topic, message.qos)
             && (self.wants_log(topic) || (message.retain || always) && self.wants_live(topic));

@@ -65,24 +65,19 @@ impl Shard {
             return Resolved::Replay(stored, None);
         }
         let Some(session) = self.cx.clients.live_session(id) else { return Resolved::Ordinary };
-        let (tenant, owner) = (session.tenant(), session.uid());
+        let tenant = session.tenant();
         let property = property.filter(|_| !session.subscriptions().contains_key(raw));
         let request = self.split_since(tenant, raw).or_else(|| Some(Request::from_property(property?, raw)));
         let declared = self.cx.options.declared(tenant).filter(|declared| !declared.streams.is_empty());
         let Some((declared, request)) = declared.zip(request) else { return Resolved::Ordinary };
         let (text, filter) = (request.start, &*request.filter);
         let now = self.cx.clients.now.wall;
-        let start = Start::parse(text, now).and_then(|start| match start {
-            Start::After(position) if !self.cx.clients.head.covers_all(&position) => {
-                Err(StartError::Position)
-            }
-            start => Ok(start),
-        });
-        let start = match start {
+        let invalid = |error: StartError| {
+            refused(Reason::TOPIC_FILTER_INVALID, &format!("invalid start `{text}`: {error}"))
+        };
+        let start = match Start::parse(text, now) {
             Ok(start) => start,
-            Err(error) => {
-                return refused(Reason::TOPIC_FILTER_INVALID, &format!("invalid start `{text}`: {error}"));
-            }
+            Err(error) => return invalid(error),
         };
         if filter.starts_with("$share/")
             || topic::check_filter(filter, &self.cx.clients.settings.topic_limits).is_err()
@@ -92,17 +87,28 @@ impl Shard {
                 "a valid filter without $share must follow the start",
             );
         }
-        let Some(oldest) = declared.stream_of(filter).map(|stream| stream.start(now)) else {
+        let Some(stream) = declared.stream_of(filter) else {
             return refused(
                 Reason::IMPLEMENTATION_SPECIFIC_ERROR,
                 "no stream holds all topics of this filter",
             );
         };
+        let oldest = stream.start(now);
         let (since, is_too_old) = match start {
             Start::Time(time) => (time.max(oldest), time < oldest),
             Start::Earliest => (oldest, false),
-            // The store reports it if messages after the position are gone.
-            Start::After(_) => (Default::default(), false),
+            // A tag shows that the position is one of this log, even if this shard has not reached it yet.
+            Start::After(position)
+                if !history::has_tag(text) && !self.cx.clients.head.covers_all(&position) =>
+            {
+                return invalid(StartError::Position);
+            }
+            Start::After(_) => match self.cx.options.check_position(tenant, &stream.filter, text) {
+                Some(created) if history::is_log_start(text) => (oldest, created < oldest),
+                // The store reports it if messages after the position are gone.
+                Some(created) => (created, false),
+                None => return invalid(StartError::Position),
+            },
         };
         if is_too_old && self.cx.clients.conn(conn).is_some_and(|conn| conn.version() < Version::V5) {
             // It gets no Reason String.
@@ -112,6 +118,8 @@ impl Shard {
             let seconds = now.millis_since(oldest) / 1000;
             format!("{NOTE_PREFIX}{raw}: the history begins only {seconds} s ago, at {}", oldest.0)
         });
+        // A replay that starts over must not find the progress of its predecessor.
+        let owner = crate::ids::SessionUid(self.cx.rng.next_u64());
         Resolved::Replay(Replay::stored_filter(owner, since, &request).into(), warning)
     }
 

@@ -231,6 +231,9 @@ impl Shard {
         };
         // An earlier session of this client can leave records behind if its deletes failed.
         let uid = record.uid;
+        let has_inflight = parts.cursor.as_ref().is_some_and(|cursor| !cursor.inflight.is_empty());
+        let removed =
+            Vec::from_iter(parts.filters.extract_if(.., |(_, f, _)| has_inflight && f.is_removed_by(uid)));
         let client = client_id.clone();
         let mut stale = |space, parts: &[&[u8]]| {
             orphans.push(self.cx.tenants.key(tenant, space, parts));
@@ -254,6 +257,13 @@ impl Shard {
             self.restore_filter(id, filter.clone(), record, changes);
             self.restore_replay(id, &filter, number, &cursor, revision);
         }
+        let session = self.cx.clients.live_session(id)?;
+        for (filter, received) in crate::session::replay_progress::stored_in(&cursor) {
+            if let Some(subscription) = session.subscription_mut(filter) {
+                received.iter().for_each(|at| _ = subscription.receive(at));
+            }
+        }
+        removed.into_iter().for_each(|(filter, ..)| session.stored_mut().keep_removed(filter));
         Some(id)
     }
 

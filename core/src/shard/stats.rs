@@ -91,7 +91,7 @@ impl Shard {
             usage.subscriptions += session.subscriptions().len() as u64;
         }
         usage.shared_groups = self.groups.count(id) as u64;
-        for (_, retained) in tenant.retained.iter().filter(|(topic, _)| !topic.starts_with("$SYS")) {
+        for (_, retained) in tenant.retained.iter().filter(|(topic, _)| crate::tenant_state::counts(topic)) {
             usage.retained_messages += 1;
             usage.retained_bytes += u64::from(retained.size);
         }

@@ -143,7 +143,7 @@ impl Shard {
             return;
         };
         ack.pending -= 1;
-        let (session, kind) = (ack.session, ack.kind);
+        let PendingSubAck { session, kind, conn, .. } = *ack;
         let stored = core::mem::take(&mut ack.stored);
         let reason = reason_of(result);
         match (kind, reason.is_error()) {
@@ -173,6 +173,7 @@ impl Shard {
                 let mut removals = Removals::default();
                 for FilterWrite { filter, serial, .. } in stored {
                     self.finish_unsubscribe(session, &filter, serial, &mut removals);
+                    filters::keep_if_in_flight(&mut self.cx, session, filter);
                 }
                 self.finish_removals(session, removals);
                 // [MQTT-3.10.4-2], [MQTT-3.10.4-3] Unsent messages are dropped; started deliveries are completed.
@@ -186,6 +187,10 @@ impl Shard {
                 self.keep_filters(session, &stored, result);
                 self.refuse_unsubscribe(ack_id);
             }
+        }
+        if *result == CommitResult::Unknown {
+            // Whoever loads the session next may find the change, so the client must not be told that it was refused.
+            self.disconnect(conn, reason);
         }
         self.send_ack_if_ready(ack_id);
     }
@@ -298,6 +303,7 @@ impl Shard {
             sharing::joined_again(&mut self.cx, member, group);
         }
         if let Some(filter) = filter {
+            sharing::before_rejoin(&mut self.cx, member, &filter, Some(group));
             let uid = self.cx.clients.uid_of(member);
             let member_ref = crate::peer::MemberRef { shard: self.cx.me, session: member, uid };
             match self.cx.clients.session(member).and_then(|s| s.subscription_mut(&filter)) {

@@ -12,7 +12,7 @@ use crate::identity::{CONNECTOR_PREFIX, RESERVED_PREFIX};
 use crate::ids::{ConnId, SessionId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
-use crate::peer::{InterestChange, MemberRef, PeerMsg};
+use crate::peer::{InterestChange, MemberRef};
 use crate::pending::ops::Op;
 use crate::persistence::{self, filters};
 use crate::report::client_events::{self, ClientEvent};
@@ -114,7 +114,6 @@ impl Shard {
                         self.subscribe_one(id, session, filter, options, sub_id, &mut batch)
                     }
                     Resolved::Replay(stored, warning) => {
-                        let options = SubOptions { no_local: false, ..options };
                         let code = self.subscribe_one(id, session, &stored, options, sub_id, &mut batch);
                         warning.filter(|_| !code.is_error()).inspect(|warning| batch.ack.explain(warning));
                         code
@@ -460,9 +459,7 @@ impl Shard {
         }
         self.scans.cancel_filter(id, filter);
         if let Some(group) = subscription.group() {
-            sharing::return_queued_of(&mut self.cx, id, Some(group));
-            sharing::keep_inflight(&mut self.cx, id, Some(group));
-            self.cx.send(group.leader, PeerMsg::GroupLeave { group, member });
+            sharing::leave(&mut self.cx, group, member);
         }
     }
 

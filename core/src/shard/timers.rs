@@ -161,6 +161,7 @@ impl Shard {
                 }
             }
             Timer::GroupCheck => self.groups.check_managed(&mut self.cx),
+            Timer::Claim { session, repeats } => self.claims.repeat(&mut self.cx, session, repeats),
             Timer::Claims => self.claim_next_clients(),
             Timer::Move => self.redirect_due_clients(),
         }
@@ -175,13 +176,12 @@ impl Shard {
         let mut floors: Vec<Position> = self.cx.tenants.iter().map(|_| head.clone()).collect();
         for (_, _, session) in self.cx.clients.sessions.iter() {
             if session.needs_log()
-                && !session.subscriptions().is_empty()
                 && let Some(floor) = floors.get_mut(session.tenant().0 as usize)
             {
                 // Otherwise a declared group's anchor, which is always offline, would keep the whole log.
                 let only_shares =
                     self.cx.options.declared(session.tenant()).is_some() && session.only_shares();
-                floor.lower_to(&if only_shares {
+                floor.lower_to(&if only_shares || session.subscriptions().is_empty() {
                     session.inflight_floor(&head)
                 } else {
                     session.floor(&head)

@@ -167,6 +167,16 @@ impl Notice {
     }
 }
 
+/// The name in the key of [`trimmed_record`].
+pub(crate) const TRIMMED: &[u8] = b"trimmed";
+
+/// A record with which a single node's store reports that a limit has deleted a tenant's undelivered messages up to `end`.
+#[doc(hidden)]
+#[must_use]
+pub fn trimmed_record(tenant: &str, end: Seq) -> CommittedRecord {
+    CommittedRecord { seq: end, key: Key::new(Space::Watermark, tenant, &[TRIMMED]), value: None }
+}
+
 /// The name in the key of [`progress_record`].
 pub(crate) const PROGRESS: &[u8] = b"progress";
 

@@ -124,10 +124,12 @@ impl Declaration for StreamObject {
     }
 
     fn complete(mut self, admin: &Admin, former: Option<&Self>) -> Result<Self, Problem> {
-        if let Some(StreamObject { id, created, starts_after, .. }) = former.cloned() {
+        if let Some(StreamObject { id, created, starts_after, restored, evicted, .. }) = former.cloned() {
             self.id = id;
             self.created = created;
             self.starts_after = starts_after;
+            self.restored = restored;
+            self.evicted = evicted;
             return Ok(self);
         }
         let state = admin.state();
@@ -314,9 +316,7 @@ pub async fn maintain(admin: Arc<Admin>) {
         if admin.state().streams.is_empty() && changes.changed().await.is_err() {
             return;
         }
-        if let Some(usage) = admin.control.store().history_use().await {
-            admin.note_evictions(&usage);
-        }
+        admin.note_evictions().await;
         tokio::time::sleep(EVICTION_POLL_INTERVAL).await;
     }
 }

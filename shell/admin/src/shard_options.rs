@@ -2,7 +2,7 @@
 
 use super::Admin;
 use super::state::State;
-use mast_base::model::declared::{HistoryUse, StreamObject};
+use mast_base::model::declared::StreamObject;
 use mast_base::model::problem::Problem;
 use mast_config::Config;
 use mast_core::declared::StreamPolicy;
@@ -71,6 +71,7 @@ impl Inputs {
         for stream in state.streams.values().map(|stored| &stored.value) {
             let Some(tenant) = registry.id(&stream.tenant) else { continue };
             options.declare_stream(tenant, self.policy_of(stream));
+            options.identify_stream(tenant, &stream.filter, stream.identity());
             if stream.keep_qos0 {
                 options.store_qos0(Some(tenant), &stream.filter);
             }
@@ -108,7 +109,9 @@ impl Admin {
     }
 
     /// Tells the shards where limits have shortened a history.
-    pub(super) fn note_evictions(&self, usage: &BTreeMap<String, HistoryUse>) {
+    #[doc(hidden)]
+    pub async fn note_evictions(&self) {
+        let Some(usage) = self.control.store().history_use().await else { return };
         let now = self.now();
         let early = |stream: &StreamObject| {
             let evicted = usage.get(&stream.id)?.evicted;

@@ -2,8 +2,9 @@
 
 use super::Routes;
 use super::connectors::backlog_of;
-use super::history::{self, Cursor};
+use super::history;
 use super::wire::{Caller, Names, PAGE_MAX, Params, answer, bad_cursor};
+use crate::history_cursor::Cursor;
 use axum::response::Response;
 use mast_admin::connectors::rewind::Refill;
 use mast_admin::internal_client::ClientError;
@@ -95,12 +96,11 @@ async fn rewind_connector(
     let (mut index, mut cursor) = match query.after.as_deref() {
         Some(text) => {
             let (stream, cursor) = text.split_once(':').ok_or_else(bad_cursor)?;
-            (
-                sources.iter().position(|(own, _)| own.name == stream).ok_or_else(bad_cursor)?,
-                Cursor::parse(cursor)?,
-            )
+            let index = sources.iter().position(|(own, _)| own.name == stream).ok_or_else(bad_cursor)?;
+            (index, Cursor::parse(cursor, &sources[index].0)?)
         }
         None => {
+            admin.note_evictions().await;
             let starts = sources.iter().map(|(stream, _)| history::oldest(admin, stream));
             let oldest = if query.to == "earliest" { starts.min() } else { starts.max() };
             let since = history::rewind_time(admin, &query.to, oldest.unwrap_or_default())?;
@@ -116,8 +116,11 @@ async fn rewind_connector(
     }
     let mut refill = Refill::open(admin, id, &name).await.map_err(interrupted)?;
     let (mut count, mut incomplete) = (0, false);
-    while let Some((_, filter)) = sources.get(index).filter(|_| room > 0 && Instant::now() < deadline) {
-        let mut page = cursor.read(admin, id, filter, PAGE_MAX).await?;
+    while room > 0
+        && Instant::now() < deadline
+        && let Some((stream, filter)) = sources.get(index)
+    {
+        let mut page = cursor.read(admin, (id, stream), filter, PAGE_MAX).await?;
         page.messages.retain(|message| filters.iter().any(|own| topic::matches(own, message.topic())));
         count += refill.send(&page.messages, Wall(admin.now())).await.map_err(interrupted)?;
         let weight = page.messages.iter().map(|message| 1 + message.payload().len() / BYTES_PER_MESSAGE);
@@ -127,6 +130,6 @@ async fn rewind_connector(
             (index, cursor) = (index + 1, cursor.restarted());
         }
     }
-    let next = sources.get(index).map(|(stream, _)| format!("{}:{cursor}", stream.name));
+    let next = sources.get(index).map(|(stream, _)| format!("{}:{}", stream.name, cursor.format(stream)));
     Ok(answer(200, &Rewound { count, next, incomplete }))
 }

@@ -324,6 +324,7 @@ async fn rewind_group(
     Params(rewind): Params<Rewind>,
 ) -> Result<Response, Problem> {
     let group = Group::select(&caller, (&tenant, &name), None)?;
+    caller.admin.note_evictions().await;
     let oldest = history::oldest(&caller.admin, &history::stream_of(&caller.admin, &tenant, &group.filter)?);
     let since = history::rewind_time(&caller.admin, &rewind.to, oldest)?;
     group.change(&caller, &tenant, "rewind", GroupAction::Rewind(since)).await

@@ -2,9 +2,9 @@
 
 use super::Routes;
 use super::origin::OriginView;
-use super::queue::unreadable_log;
 use super::retained::PROTOCOL_LIMITS;
-use super::wire::{Caller, Names, Params, answer, bad_cursor, page_size};
+use super::wire::{Caller, Names, Params, answer, page_size};
+use crate::history_cursor::{Cursor, OPEN_END};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,26 +12,22 @@ use mast_admin::Admin;
 use mast_base::model::declared::StreamObject;
 use mast_base::model::problem::Problem;
 use mast_base::timestamp::rfc3339;
-use mast_core::ask::inspect::{HistoryPage, Inspected, Inspection};
-use mast_core::ask::{Answer, Ask};
 use mast_core::codec::{Place, Props};
-use mast_core::history::{Start, StartError, format_position, parse_time};
-use mast_core::ids::TenantId;
+use mast_core::history::is_log_start;
+use mast_core::history::{Start, StartError, parse_time};
 use mast_core::message::Message;
-use mast_core::store::position::Position;
 use mast_core::time::Wall;
 use mast_core::topic;
 use serde::{Deserialize, Serialize};
-use std::fmt;
 use std::time::Duration;
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-/// How long a request looks for its first message before it returns an empty page.
+/// A request reads no further once its messages have this size.
+const ENOUGH_BYTES: usize = 256 << 10;
+/// How long a request looks for messages before it returns a short or empty page.
 const MAX_SEARCH_TIME: Duration = Duration::from_secs(2);
-/// The log is not quite in the order of receive times, because edges have different clocks and links.
-const DISORDER_MS: u64 = 60_000;
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -93,70 +89,6 @@ impl StoredMessage {
     }
 }
 
-/// A read of a range of time, which can continue in another request.
-pub(super) struct Cursor {
-    since: Wall,
-    until: Wall,
-    /// The read ends at the end of the log or with the first page that goes beyond this time.
-    stop: Wall,
-    after: Position,
-}
-
-impl fmt::Display for Cursor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}-{}", self.since.0, self.until.0, self.stop.0, format_position(&self.after))
-    }
-}
-
-impl Cursor {
-    /// From the start of the history.
-    pub fn new(since: Wall, until: Wall) -> Cursor {
-        Cursor { since, until, stop: Wall(until.0.saturating_add(DISORDER_MS)), after: Position::start() }
-    }
-
-    /// The same range of time, to be read from the start again.
-    pub fn restarted(&self) -> Cursor {
-        Cursor::new(self.since, self.until)
-    }
-
-    pub fn parse(text: &str) -> Result<Cursor, Problem> {
-        let mut parts = text.splitn(4, '-');
-        let mut time = || parts.next()?.parse().ok().map(Wall);
-        let times = time().zip(time()).zip(time());
-        match (times, Start::parse(parts.next().unwrap_or_default(), Wall(0))) {
-            (Some(((since, until), stop)), Ok(Start::After(after))) => {
-                Ok(Cursor { since, until, stop, after })
-            }
-            _ => Err(bad_cursor()),
-        }
-    }
-
-    /// Reads at most `max` messages. `is_last` is set at the end of the range.
-    pub async fn read(
-        &mut self,
-        admin: &Admin,
-        tenant: TenantId,
-        filter: &str,
-        max: usize,
-    ) -> Result<HistoryPage, Problem> {
-        let (filter, after, since, max) = (filter.into(), self.after.clone(), self.since, max as u32);
-        let request = Ask::Inspect(Inspection::History { tenant, filter, after, since, max });
-        let Answer::Inspected(Inspected::History(mut page)) =
-            admin.shard_rpc().ask_home(tenant, request).await.map_err(|_| Problem::slow())?.0
-        else {
-            return Err(unreadable_log());
-        };
-        let is_after =
-            |message: &Message, time: Wall| message.origin().is_some_and(|origin| origin.time > time);
-        page.is_last |= page.messages.first().is_some_and(|first| is_after(first, self.stop));
-        page.messages.retain(|message| !is_after(message, self.until));
-        // A read from the start expects that older messages are gone.
-        page.has_gap &= self.after != Position::start();
-        self.after = page.upto.clone();
-        Ok(page)
-    }
-}
-
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(read_history))
 }
@@ -179,7 +111,7 @@ pub(super) fn oldest(admin: &Admin, stream: &StreamObject) -> Wall {
     admin.shard_options.policy_of(stream).start(Wall(admin.now()))
 }
 
-fn invalid_start(field: &'static str, text: &str, error: StartError) -> Problem {
+pub(super) fn invalid_start(field: &'static str, text: &str, error: StartError) -> Problem {
     Problem::invalid(format!("invalid {field} `{}`: {error}", text.escape_debug()), "see docs/history.md")
         .at(field)
 }
@@ -202,26 +134,38 @@ pub(super) fn rewind_time(admin: &Admin, text: &str, oldest: Wall) -> Result<Wal
 }
 
 /// The cursor of a first page, and whether its start is older than the history.
-fn first_cursor(query: &HistoryQuery, oldest: Wall, now: Wall) -> Result<(Cursor, bool), Problem> {
-    let mut cursor = match query.until.as_deref() {
-        Some(text) => Cursor::new(
-            oldest,
-            parse_time(text, now).ok_or_else(|| invalid_start("until", text, StartError::Malformed))?,
-        ),
+fn first_cursor(
+    admin: &Admin,
+    query: &HistoryQuery,
+    stream: &StreamObject,
+    begins: Wall,
+) -> Result<(Cursor, bool), Problem> {
+    let now = Wall(admin.now());
+    let until = match query.until.as_deref() {
+        Some(text) => {
+            parse_time(text, now).ok_or_else(|| invalid_start("until", text, StartError::Malformed))?
+        }
         // Nothing that was read is left out, so that the final position has no gap.
-        None => Cursor { since: oldest, until: Wall(u64::MAX), stop: now, after: Position::start() },
+        None => OPEN_END,
     };
     let text = query.since.as_deref().unwrap_or("earliest");
     match Start::parse(text, now).map_err(|error| invalid_start("since", text, error))? {
-        Start::Time(time) if time > cursor.until => {
-            return Err(Problem::invalid("`since` is later than `until`", "swap the two times").at("since"));
+        Start::Time(time) if time > until => {
+            Err(Problem::invalid("`since` is later than `until`", "swap the two times").at("since"))
         }
-        Start::Time(time) if time < oldest => return Ok((cursor, true)),
-        Start::Time(time) => cursor.since = time,
-        Start::After(position) => (cursor.since, cursor.after) = (Wall(0), position),
-        _ => {}
+        Start::Time(time) => Ok((Cursor::new(time.max(begins), until), time < begins)),
+        Start::After(_) if is_log_start(text) => Ok((Cursor::new(begins, until), stream.created < begins.0)),
+        Start::After(position) => {
+            let streams = Vec::from_iter(
+                admin.state().of_tenant::<StreamObject>(&stream.tenant).map(|stored| stored.value.identity()),
+            );
+            if !stream.identity().accepts(text, streams.iter()) {
+                return Err(invalid_start("since", text, StartError::Position));
+            }
+            Ok((Cursor::new(Wall(stream.created), until).after(position), false))
+        }
+        _ => Ok((Cursor::new(begins, until), false)),
     }
-    Ok((cursor, false))
 }
 
 /// Reads the messages that a stream holds for a topic or filter. Expired messages are left out.
@@ -238,23 +182,31 @@ async fn read_history(
         return Err(Problem::invalid(format!("invalid filter: {}", error.why()), "use an MQTT topic filter")
             .at("filter"));
     }
-    let begins = oldest(admin, &stream_of(admin, &tenant, &query.filter)?);
+    let stream = stream_of(admin, &tenant, &query.filter)?;
+    if query.after.is_none() {
+        admin.note_evictions().await;
+    }
+    let begins = oldest(admin, &stream);
     let (mut cursor, mut incomplete) = match query.after.as_deref() {
-        Some(text) => (Cursor::parse(text)?, false),
-        None => first_cursor(&query, begins, Wall(admin.now()))?,
+        Some(text) => (Cursor::parse(text, &stream)?, false),
+        None => first_cursor(admin, &query, &stream, begins)?,
     };
     let deadline = Instant::now() + MAX_SEARCH_TIME;
-    let page = loop {
-        let page = cursor.read(admin, id, &query.filter, size).await?;
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    let last = loop {
+        let page = cursor.read(admin, (id, &stream), &query.filter, size - items.len()).await?;
         incomplete |= page.has_gap;
-        if page.is_last || !page.messages.is_empty() || Instant::now() >= deadline {
+        items.extend(page.messages.iter().map(|message| StoredMessage::of(message)));
+        bytes += page.messages.iter().map(|message| message.size()).sum::<usize>();
+        if page.is_last || items.len() >= size || bytes >= ENOUGH_BYTES || Instant::now() >= deadline {
             break page;
         }
     };
     let view = HistoryView {
-        items: page.messages.iter().map(|message| StoredMessage::of(message)).collect(),
-        next: (!page.is_last).then(|| cursor.to_string()),
-        position: (page.is_last && cursor.until == Wall(u64::MAX)).then(|| format_position(&page.upto)),
+        items,
+        next: (!last.is_last).then(|| cursor.format(&stream)),
+        position: (last.is_last && cursor.is_open_ended()).then(|| stream.identity().format(&last.upto)),
         begins: begins.0,
         incomplete,
     };

@@ -27,6 +27,7 @@ pub mod explain;
 pub(crate) mod fair_use;
 mod groups;
 mod history;
+mod history_cursor;
 mod hosts;
 pub mod limits;
 pub mod listeners;

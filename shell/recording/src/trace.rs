@@ -59,7 +59,11 @@ impl Trace {
                 packets(&mut out, time, &format!("{} >", name(*conn)), version, &mut state.received);
             }
             Seen::Input(Input::Received { conn, bytes }) => {
-                let Some(state) = self.conns.get_mut(conn) else { return out };
+                let Some(state) = self.conns.get_mut(conn) else {
+                    // Only the snapshot has its protocol version and its position in a packet.
+                    line(&mut out, time, &format!("{} > {} bytes", name(*conn), bytes.len()));
+                    return out;
+                };
                 state.received.extend_from_slice(bytes);
                 packets(&mut out, time, &format!("{} >", name(*conn)), state.version, &mut state.received);
             }

@@ -4,6 +4,7 @@ use mast_base::model::declared::{HistoryUse, StreamObject};
 use mast_base::shares::RecentRefusals;
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
+use mast_core::store::partitioned::Query;
 use mast_core::store::port::{Durability, Read, Refusal, Write};
 use mast_core::store::position::Position;
 use mast_core::tenant::limits::Limits;
@@ -66,7 +67,7 @@ impl StoreHandle {
     /// The store has shut down, and no event will follow.
     pub fn read(&self, shard: ShardIx, op: OpId, read: Read) -> Result<(), Refusal> {
         match self {
-            StoreHandle::Own(store) => store.read(shard, op, read),
+            StoreHandle::Own(store) => store.read(shard, op, with_gap_size(read)),
             StoreHandle::Shared(store) => store.read(shard, op, read),
         }
     }
@@ -207,5 +208,16 @@ impl StoreHandle {
             StoreHandle::Own(store) => Some(store.stats()),
             StoreHandle::Shared(_) => None,
         }
+    }
+}
+
+/// The responses to the released reads leave out the messages that are gone. Those to the equivalent queries count them.
+fn with_gap_size(read: Read) -> Read {
+    match read {
+        Read::Log(read) => Query::Log { read, from: Default::default(), stored: true }.into(),
+        Read::Bound { read, max_count, max_bytes } => {
+            Query::Bound { read, from: Default::default(), max_count, max_bytes }.into()
+        }
+        other => other,
     }
 }

@@ -2,9 +2,9 @@
 
 use super::Failure;
 use mast_base::user_file;
-use mast_core::recording::{Difference, End, FORMAT, Played, Player, Seen};
+use mast_core::recording::{Difference, End, FORMAT, Listing, Played, Player, Seen};
 use mast_core::shard::input::Input;
-use mast_core::time::Now;
+use mast_core::time::{Mono, Now};
 use mast_recording::file::{Blocks, Ends, Head};
 use mast_recording::trace::Trace;
 use std::collections::BTreeMap;
@@ -48,6 +48,50 @@ struct Report {
     inputs: BTreeMap<&'static str, u64>,
     difference: Option<Difference>,
     stop: Stop,
+    /// The inputs were only listed.
+    is_listed: bool,
+}
+
+/// Reads the steps of a recording.
+enum Steps {
+    Replayed(Box<Player>),
+    /// The recording begins with the snapshot of another build.
+    Listed(Listing),
+}
+
+impl Steps {
+    /// Consumes the start of the first block. A snapshot is a block of its own.
+    fn open(rest: &mut &[u8], head: &Head, is_same_build: bool) -> Option<Steps> {
+        let first = *rest;
+        let has_foreign_snapshot = Player::begins_later(first) && !is_same_build;
+        let may_decode = !has_foreign_snapshot || head.version == env!("CARGO_PKG_VERSION");
+        if may_decode
+            && let Ok(Some(player)) = catch_unwind(AssertUnwindSafe(|| Player::new(rest)))
+            && (!has_foreign_snapshot || rest.is_empty())
+        {
+            return Some(Steps::Replayed(Box::new(player)));
+        }
+        *rest = &[];
+        if has_foreign_snapshot { Listing::after(first).map(Steps::Listed) } else { None }
+    }
+
+    fn step(&mut self, rest: &mut &[u8], until: Mono, see: &mut dyn FnMut(Now, Seen<'_>)) -> Option<Played> {
+        match self {
+            Steps::Replayed(player) => {
+                player.set_until(until);
+                player.step(rest, see)
+            }
+            Steps::Listed(listing) => listing.step(rest, until, see),
+        }
+    }
+
+    /// The time and number of the last step, and the first difference.
+    fn progress(&self) -> (Now, u64, Option<Difference>) {
+        match self {
+            Steps::Replayed(player) => (player.now(), player.steps(), player.difference()),
+            Steps::Listed(listing) => (listing.now(), listing.steps(), None),
+        }
+    }
 }
 
 pub fn run(args: &ReplayArgs) -> Result<(), Failure> {
@@ -104,24 +148,22 @@ fn play(
         Ok(first) => first,
         Err(ends) => return Ok(Err(ends)),
     };
-    if Player::begins_later(&first) && head.version != env!("CARGO_PKG_VERSION") {
-        let version = &head.version;
-        let what = "it starts from a shard snapshot, which only the version that recorded it can read";
-        return Err(io::Error::other(format!("{what}: replay it with mast {version}")));
-    }
     let mut rest = first.as_slice();
-    let Ok(Some(mut player)) = catch_unwind(AssertUnwindSafe(|| Player::new(&mut rest))) else {
+    let Some(mut player) = Steps::open(&mut rest, head, is_same_build) else {
         let hint = if is_same_build { "" } else { "; replay it with the build that recorded it" };
         return Err(io::Error::other(format!("this version cannot decode the start of the recording{hint}")));
     };
-    let begin = player.begin();
-    if let Some(until) = args.until {
-        let until =
-            Duration::try_from_secs_f64(until).map_err(|e| io::Error::other(format!("--until: {e}")))?;
-        player.set_until(begin.mono.after(until));
-    }
+    let (begin, ..) = player.progress();
+    let until = args
+        .until
+        .map(Duration::try_from_secs_f64)
+        .transpose()
+        .map_err(|e| io::Error::other(format!("--until: {e}")))?;
+    let until = until.map_or(Mono::NEVER, |until| begin.mono.after(until));
     let mut trace = args.trace.then(Trace::default);
-    if let Some(trace) = &mut trace {
+    if let Some(trace) = &mut trace
+        && let Steps::Replayed(player) = &player
+    {
         for present in player.present() {
             out.write_all(trace.present(&since(begin, begin), &present).as_bytes())?;
         }
@@ -140,7 +182,7 @@ fn play(
                     lines.push_str(&trace.lines(&since(begin, time), seen));
                 }
             };
-            let step = catch_unwind(AssertUnwindSafe(|| player.step(&mut rest, &mut see)));
+            let step = catch_unwind(AssertUnwindSafe(|| player.step(&mut rest, until, &mut see)));
             out.write_all(lines.as_bytes())?;
             match step {
                 Ok(Some(Played::Step)) => {}
@@ -155,8 +197,16 @@ fn play(
             Err(ends) => break Stop::NoEndMarker(ends),
         }
     };
-    let (now, steps, difference) = (player.now(), player.steps(), player.difference());
-    Ok(Ok(Report { begin, now, steps, inputs, difference, stop }))
+    let (now, steps, difference) = player.progress();
+    Ok(Ok(Report {
+        is_listed: matches!(player, Steps::Listed(_)),
+        begin,
+        now,
+        steps,
+        inputs,
+        difference,
+        stop,
+    }))
 }
 
 /// Formats the seconds from `begin` to `now`.
@@ -203,7 +253,8 @@ impl Report {
             Stop::Panic => format!("end: the core panicked in step {} at {} s\n", self.steps, time(self.now)),
         });
         match self.difference {
-            None => text.push_str("identical: the core's output matches the recording\n"),
+            None if self.is_listed => text.push_str(&format!("not verified: it begins with a snapshot, so its inputs were only listed; replay it with mast {}, whose executable has the CRC-32 {:08x}\n", head.version, head.build)),
+None => text.push_str("identical: the core's output matches the recording\n"),
             Some(Difference { step, at }) => {
                 text.push_str(&format!("different: from step {step} on, at {} s\n", time(at)));
                 text.push_str(if is_same_build {

@@ -95,7 +95,11 @@ impl Offline {
         };
         let ((sinks, results), mut link, mut node) = (load::sinks(), None, None);
         let (open, mut restored) = if config.cluster.role == Role::AllInOne {
-            open_directory(config, platform, Clock::new(), &mut tenants, sinks)
+            // Only a running broker can count what these limits delete.
+            let mut unlimited = config.clone();
+            unlimited.limits.max_offline_bytes_per_tenant = u64::MAX;
+            unlimited.offline.max_age = Duration::from_secs(u32::MAX.into());
+            open_directory(&unlimited, platform, Clock::new(), &mut tenants, sinks)
                 .map_err(|error| if_in_use(error, config, "stop it"))?
         } else {
             // Use a unique name, in case the configured edge is running.

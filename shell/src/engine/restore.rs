@@ -286,6 +286,7 @@ impl Backup {
             let mut restored = stream.clone();
             restored.id = id;
             restored.starts_after = starts_after;
+            restored.restored = mast_base::clock::Clock::wall().0;
             objects.insert(key(stream), encode(&restored)?);
         }
         plan.evicted.iter().try_for_each(|key| target.loader.write(delete(key.clone())))?;
@@ -320,7 +321,11 @@ impl Backup {
                 let own =
                     plan.streams.iter().filter(|stream| target.registry.name(tenant) == Some(&stream.tenant));
                 own.for_each(|stream| sessions.add_stream(&stream.filter));
-                target.loader.begin_tenant(sessions)?;
+                target.loader.begin_tenant(
+                    tenant,
+                    target.registry.name(tenant).unwrap_or_default(),
+                    sessions,
+                )?;
             }
             match frame {
                 None => return Ok(target.loader.finish()?),

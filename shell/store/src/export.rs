@@ -67,6 +67,9 @@ pub trait Export {
         each: Each<'_, Arc<Message>>,
     ) -> io::Result<()>;
 
+    /// The receive time of the newest message that a limit has deleted from the stream with this ID.
+    fn evicted(&self, stream: &str) -> io::Result<Wall>;
+
     /// The usage records of the groups with these names (see [`usage::group_name`]), once each. In a cluster, they are
     /// at least as new as the state bucket's `revision`.
     fn usage(&self, groups: &[String], revision: Seq) -> io::Result<Vec<(Key, Bytes)>>;
@@ -102,6 +105,10 @@ impl StoreClient {
 }
 
 impl Export for StoreClient {
+    fn evicted(&self, stream: &str) -> io::Result<Wall> {
+        Ok(self.history_use().get(stream).map(|usage| usage.evicted).unwrap_or_default())
+    }
+
     fn usage(&self, groups: &[String], _: Seq) -> io::Result<Vec<(Key, Bytes)>> {
         let mut records = Vec::new();
         for group in groups {

@@ -30,7 +30,8 @@ pub(super) fn read_of(tenant: TenantId, filter: &str, after: u64) -> LogRead {
     }
 }
 
-/// The messages of one page, the sequence at which it ends, and how many were evicted or damaged. A gap counts as one.
+/// The messages of one page, the sequence at which it ends, and how many were evicted or damaged. A gap in what had been
+/// delivered counts as one.
 pub(super) fn page(
     shared: &Shared,
     read: &LogRead,
@@ -52,7 +53,14 @@ pub(super) fn page(
     entries.retain(|entry| is_since(&entry.message, since));
     // Afterwards, because an eviction may have overtaken the read.
     let has_gap = oldest().is_some_and(|(mark, evicted)| after < mark && since < evicted);
-    Ok((entries, end, lost.len() as u64 + u64::from(has_gap)))
+    // A group's backlog can be older than the stream.
+    let evicted = if after < floor {
+        super::gaps::evicted(shared, &LogRead { after: Seq(after), ..read.clone() }, end).0
+    } else {
+        0
+    };
+    let is_wanted = has_gap || since == Wall(0);
+    Ok((entries, end, lost.len() as u64 + if is_wanted { evicted.max(has_gap.into()) } else { 0 }))
 }
 
 /// Responds to `Query::History`.

@@ -37,6 +37,7 @@ pub mod engine;
 pub mod error;
 pub mod export;
 pub mod files;
+mod gaps;
 mod history;
 pub mod index;
 pub mod inline;

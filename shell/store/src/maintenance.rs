@@ -284,6 +284,7 @@ impl Maintenance {
         if std::mem::take(&mut self.shared.index().needs_sweep) {
             self.sweep();
         }
+        super::gaps::announce(&self.shared);
     }
 
     fn sweep(&self) {

@@ -37,15 +37,22 @@ impl State {
     }
 }
 
-const fn cost_of(read: &Read) -> usize {
-    if matches!(read, Read::Bound { .. }) { SCAN_COST } else { PAGE_COST }
+fn cost_of(read: &Read) -> usize {
+    match read {
+        Read::Bound { .. } => SCAN_COST,
+        Read::Partitioned(query) if matches!(**query, Query::Bound { .. }) => SCAN_COST,
+        _ => PAGE_COST,
+    }
 }
 
 fn flow_of(read: &Read) -> Flow {
     let tenant = match read {
         Read::Log(read) | Read::Bound { read, .. } => Some(read.tenant),
         Read::Partitioned(query) => match &**query {
-            Query::History { read, .. } | Query::Seek { read, .. } => Some(read.tenant),
+            Query::Log { read, .. }
+            | Query::Bound { read, .. }
+            | Query::History { read, .. }
+            | Query::Seek { read, .. } => Some(read.tenant),
             Query::Payloads { tenant, .. } => Some(*tenant),
             _ => None,
         },
@@ -53,7 +60,7 @@ fn flow_of(read: &Read) -> Flow {
     };
     Flow {
         group: tenant.map_or(NO_TENANT, |tenant| tenant.0.into()),
-        member: matches!(read, Read::Bound { .. }).into(),
+        member: (cost_of(read) == SCAN_COST).into(),
     }
 }
 

@@ -42,17 +42,24 @@ pub fn serve(shared: &Shared, request: ReadRequest) {
     let ReadRequest { shard, op, read } = request;
     // A read must not return messages that have not yet been announced to this shard.
     let announced = shared.sink(shard).map_or(0, |state| state.announced);
+    let measure = |read: &LogRead, max_count, max_bytes| {
+        (0..BOUND_ATTEMPTS)
+            .find_map(|_| bound_backlog(shared, read, announced, max_count, max_bytes).transpose())
+            .unwrap_or(Err(Refusal::Unavailable))
+    };
     let result = match read {
         Read::Log(read) => read_log(shared, &read, announced),
         Read::At { seqs, .. } => read_sequences(shared, &seqs),
-        Read::Bound { read, max_count, max_bytes } => (0..BOUND_ATTEMPTS)
-            .find_map(|_| bound_backlog(shared, &read, announced, max_count, max_bytes).transpose())
-            .unwrap_or(Err(Refusal::Unavailable)),
+        Read::Bound { read, max_count, max_bytes } => measure(&read, max_count, max_bytes),
         Read::Partitioned(query) => match &*query {
             Query::Payloads { tenant, wanted } => super::retained::read(shared, *tenant, wanted),
             Query::History { read, since, .. } if !shared.index().has_failed() => {
                 super::history::respond(shared, read, *since, announced).map(ReadResult::from)
             }
+            Query::Log { read, .. } => read_log(shared, read, announced)
+                .and_then(|page| super::gaps::add_gap(shared, read, announced, page)),
+            Query::Bound { read, max_count, max_bytes, .. } => measure(read, *max_count, *max_bytes)
+                .and_then(|result| super::gaps::add_skipped(shared, read, *max_count == 0, result)),
             Query::Seek { read, since } => Ok(super::history::seek(shared, read, *since).into()),
             Query::LowWater { floors, .. } => {
                 let mut index = shared.index();
@@ -122,6 +129,12 @@ pub(super) fn page(
     };
     let stopped = select(shared, read, upto, floor, &mut take)?;
     let (entries, lost) = fetch(shared, picks, Some(read.tenant))?;
+    debug_assert!(
+        entries.iter().all(|entry| read.after < entry.seq
+            && entry.seq.0 <= stopped.unwrap_or(upto)
+            && entry.message.tenant == read.tenant),
+        "a page holds only its range and tenant"
+    );
     // The caller can be ahead of the last announcement, because commits without messages are not announced.
     Ok((entries, lost, stopped.unwrap_or(upto).max(read.after.0)))
 }
@@ -218,6 +231,7 @@ fn bound_backlog(
             return Ok(None);
         }
     }
+
     let (kept, kept_bytes, upto) = (left, total, Seq(announced));
     Ok(Some(ReadResult::Bound { floor: Seq(floor), dropped, dropped_bytes, kept, kept_bytes, upto }))
 }

@@ -286,7 +286,10 @@ impl Node {
             }
         };
         let Measured { floor, dropped, kept, kept_bytes, upto } = measure(max_count, max_bytes)?;
-        let dropped_bytes = measure(u64::MAX, u64::MAX)?.kept_bytes - kept_bytes;
+        let whole = measure(u64::MAX, u64::MAX)?;
+        let dropped_bytes = whole.kept_bytes - kept_bytes;
+        // Unlike this read, the query also counts the expired messages before the cut.
+        let dropped = dropped.min(whole.kept - kept);
         let (floor, upto) = (floor.get(LOG_PARTITION), upto.get(LOG_PARTITION));
         Ok(ReadResult::Bound { floor, dropped, dropped_bytes, kept, kept_bytes, upto })
     }

@@ -14,6 +14,7 @@ mod members;
 mod pressure;
 mod recovery;
 mod roles;
+mod short_outages;
 mod store;
 mod tenants;
 mod trimming;

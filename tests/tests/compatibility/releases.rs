@@ -102,3 +102,13 @@ fn a_cluster_backup_of_0_1_2_restores_completely() {
 fn recordings_of_0_1_2_are_read_to_the_end() {
     check_recordings(Release::V0_1_2);
 }
+
+#[test]
+fn a_recording_that_begins_with_a_snapshot_of_0_1_2_lists_its_inputs() {
+    let file = mast_tests::broker::workspace().join("tests/fixtures/f6ab1fa/snapshot.mastrec");
+    let trace = sh(&mast_tests::Broker::prepared(), &format!("mast replay --trace {}", file.display()));
+    assert_contains(
+        &trace,
+        &["after/snapshot", "inputs: ", "end: the broker was stopped", "not verified", "mast 0.1.2"],
+    );
+}

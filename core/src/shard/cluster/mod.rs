@@ -141,6 +141,12 @@ impl Shard {
                     .ops
                     .extend_transfers(clients.now.mono.after_millis(clients.settings.gate_deadline_ms));
             }
+            Space::Watermark if rest == crate::store::partitioned::TRIMMED => {
+                if let Some(tenant) = self.cx.tenancy.registry.id(tenant) {
+                    self.expiry.schedule(tenant, self.cx.clients.now.wall);
+                    self.groups.count_trimmed(&mut self.cx, tenant, record.seq);
+                }
+            }
             Space::Watermark => {
                 if let Some(notice) = Notice::parse(record) {
                     self.handle_notice(notice);

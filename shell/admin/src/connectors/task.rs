@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 
 /// The pause before a session that failed is resumed.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
+const RETIRE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The client ID of a connector's session.
 pub fn client_id(name: &str) -> String {
@@ -108,11 +109,23 @@ async fn run(
             (subscriptions.iter().map(|subscription| &*subscription.filter), DeadLetter::retry_topic(name));
         let existing = Vec::from_iter(filters.filter(|filter| *filter != retry_topic));
         let wanted = Vec::from_iter(routes.local_filters().chain((*events != 0).then_some(EVENT_TOPIC)));
-        link.update(|session| session.subscribe(&wanted, &existing, *kind == ConnectorType::Mqtt));
+        let mut former = Vec::from_iter(existing.iter().copied().filter(|filter| !wanted.contains(filter)));
+        let is_new = existing.is_empty();
+        link.update(|session| {
+            session.count_unrouted_until(mast_core::time::Wall(admin.now()));
+            session.subscribe(&wanted, if is_new { &[] } else { &wanted }, *kind == ConnectorType::Mqtt);
+        });
         let report = async {
             link.wait(|session| session.is_ready().then_some(())).await;
+            if !former.is_empty() && backlog(admin, tenant, name).await == Some(0) {
+                link.update(|session| session.unsubscribe(&std::mem::take(&mut former)));
+                link.wait(|session| session.is_ready().then_some(())).await;
+            }
             start.send_replace(Start::Subscribed);
-            rewind::prepare(admin, &target.connector.tenant, &link).await;
+            tokio::join!(
+                rewind::prepare(admin, &target.connector.tenant, &link),
+                retire(admin, (tenant, &client), &link, &former)
+            );
         };
         match tokio::join!(report, mast_connector::deliver(&link, target)).1 {}
     };
@@ -120,6 +133,25 @@ async fn run(
         error = link.pump(stream) => error,
         error = work => error,
         never = dead_letters::provide_collector(admin, tenant, name, &link) => match never {},
+    }
+}
+
+/// Unsubscribes from the filters of former routes once the backlog that they have collected is sent.
+async fn retire(admin: &Admin, (tenant, client): (TenantId, &str), link: &Link, filters: &[&str]) {
+    if filters.is_empty() {
+        return;
+    }
+    let mut poll = tokio::time::interval(RETIRE_POLL_INTERVAL);
+    poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        poll.tick().await;
+        if let Ok((Answer::Session(info), _)) =
+            admin.ask_of(tenant, client, Ask::Session { tenant, client: client.into() }).await
+            && info.lag.is_none()
+            && info.queued == 0
+        {
+            return link.update(|session| session.unsubscribe(filters));
+        }
     }
 }
 

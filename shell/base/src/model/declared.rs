@@ -2,6 +2,7 @@
 
 use super::records::Object;
 use mast_core::declared::{GroupPolicy, StreamPolicy};
+use mast_core::history::StreamIdentity;
 use mast_core::store::position::{Position, Seq};
 use mast_core::time::Wall;
 use serde::{Deserialize, Serialize};
@@ -52,6 +53,12 @@ pub struct StreamObject {
     pub id: String,
     /// The log position before a restored history, with one sequence per partition.
     pub starts_after: Vec<u64>,
+    /// When it was last restored, in milliseconds since the epoch; 0 if that is unknown or never happened.
+    #[serde(default)]
+    pub restored: u64,
+    /// The receive time of the newest message that a limit had deleted before that backup.
+    #[serde(default)]
+    pub evicted: u64,
 }
 
 impl StreamObject {
@@ -59,11 +66,16 @@ impl StreamObject {
     #[doc(hidden)]
     pub fn policy(&self, evicted: Wall) -> StreamPolicy {
         let mut policy = StreamPolicy::new(&self.filter, self.keep_ms);
-        policy.complete_since = evicted.max(Wall(self.created));
+        policy.complete_since = evicted.max(Wall(self.created.max(self.evicted)));
         policy
     }
 
     #[doc(hidden)]
+    #[doc(hidden)]
+    pub fn identity(&self) -> StreamIdentity {
+        StreamIdentity::new(&self.id, Wall(self.created), self.restored > 0)
+    }
+
     pub fn start_position(&self) -> Position {
         self.starts_after.iter().copied().map(Seq).collect()
     }

@@ -231,6 +231,10 @@ impl Reader {
             if let Some(first) =
                 self.found.first_entry().filter(|first| *first.key() <= self.covered.min(upto))
             {
+                debug_assert!(
+                    *first.key() > self.position || first.get().entry.is_none(),
+                    "a reader returns each message once, in order"
+                );
                 self.position = *first.key();
                 return Ok(Some(first.remove()));
             }
@@ -374,6 +378,11 @@ pub(super) async fn page(
         }
         upto.raise(end.partition(), end);
     }
+    debug_assert!(
+        entries.iter().all(|entry| upto.covers(entry.seq.partition(), entry.seq)
+            && !from.covers(entry.seq.partition(), entry.seq)),
+        "a page holds only its range"
+    );
     Ok(Response::Log { entries, upto, trimmed })
 }
 

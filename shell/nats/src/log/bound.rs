@@ -47,13 +47,14 @@ struct Sizes {
     total: Amount,
     /// Runs of messages that were deleted or not read, each as a sequence at or after its end, and its message count.
     skipped: Vec<(Seq, u64)>,
-    /// The number of deleted messages after the last one that was read.
+    /// The number of deleted or expired messages after the last one that was read.
     trimmed: u64,
 }
 
 impl Sizes {
     fn add(&mut self, found: &Found, now: Wall) {
-        self.trimmed += found.trimmed;
+        self.trimmed += found.trimmed
+            + u64::from(found.entry.as_ref().is_some_and(|entry| entry.message.is_expired(now)));
         if let Some(LogEntry { seq, message, .. }) =
             found.entry.as_ref().filter(|entry| !entry.message.is_expired(now))
         {
@@ -239,8 +240,10 @@ fn cut(layout: &Layout, partitions: &[Sizes], limit: Amount) -> Measured {
         .iter()
         .flat_map(|sizes| &sizes.skipped)
         .filter(|(seq, _)| floor.covers(seq.partition(), *seq));
+    // A purge keeps nothing, and skips to the end.
+    let trailing: u64 = if limit.count == 0 { partitions.iter().map(|sizes| sizes.trimmed).sum() } else { 0 };
     Measured {
-        dropped: order.len() as u64 + skipped.map(|(_, count)| count).sum::<u64>(),
+        dropped: order.len() as u64 + trailing + skipped.map(|(_, count)| count).sum::<u64>(),
         floor,
         kept: kept.count,
         kept_bytes: kept.bytes,

@@ -202,6 +202,12 @@ impl NatsClient {
 }
 
 impl Export for NatsClient {
+    fn evicted(&self, stream: &str) -> io::Result<Wall> {
+        self.run(async |log| {
+            Ok(step(log.history_use()).await?.get(stream).map(|usage| usage.evicted).unwrap_or_default())
+        })
+    }
+
     fn usage(&self, groups: &[String], revision: Seq) -> io::Result<Vec<(Key, Bytes)>> {
         self.run(async |log| {
             let subjects = Vec::from_iter(groups.iter().map(|group| log.usage_subject(group)));

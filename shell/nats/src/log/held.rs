@@ -14,6 +14,8 @@ pub(super) enum OrderKey {
     RetainedTopic(u32),
     /// The stored keys of a client.
     Client(u32),
+    /// All messages of a restore.
+    Everything,
 }
 
 #[derive(Debug)]

@@ -79,6 +79,8 @@ pub(super) struct Intake {
     /// How often a message has been told to wait for a trim.
     waits: AtomicU64,
     added: Notify,
+    /// See [`Log::keep_commit_order`].
+    is_sequential: std::sync::atomic::AtomicBool,
 }
 
 fn message_in(writes: &[Write]) -> Option<&Append> {
@@ -173,6 +175,11 @@ enum Step {
 }
 
 impl Log {
+    /// Makes messages reach each partition in the order of their commits, instead of in turn by publisher.
+    pub fn keep_commit_order(&self) {
+        self.intake.is_sequential.store(true, Ordering::Relaxed);
+    }
+
     /// Accepts a commit with at most one message.
     pub(super) fn commit(&self, origin: CommitOrigin, writes: Vec<Write>) -> Result<(), Refusal> {
         let held = &mut *lock(&self.intake.held);
@@ -199,7 +206,12 @@ impl Log {
         {
             return Err(Refusal::Full);
         }
-        self.intake.hold(held, publisher, order_keys(&commit.writes), commit);
+        let keys = if self.intake.is_sequential.load(Ordering::Relaxed) {
+            vec![OrderKey::Everything]
+        } else {
+            order_keys(&commit.writes)
+        };
+        self.intake.hold(held, publisher, keys, commit);
         Ok(())
     }
 

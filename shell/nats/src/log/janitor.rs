@@ -198,6 +198,10 @@ async fn copy(
 
 /// Deletes the trimmed messages, including any that an earlier janitor left.
 async fn purge(log: &Log, trimmed: &Position, waited: &mut Waited) -> Result<(), ApiError> {
+    debug_assert!(
+        ClusterBug::PurgeBeforeCopy.is_injected() || log.trimmed().covers_all(trimmed),
+        "only what was copied and published is purged"
+    );
     // Receipts go too. Their outbox entries have to be gone, and a new epoch stops edges that still hold one.
     waited.during(outbox::sweep(log, 0, log.state_barrier().await?)).await?;
     for (after, upto) in backlog::ranges(&Position::at(Partition(0), Partition(0).end()), trimmed) {

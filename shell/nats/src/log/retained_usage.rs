@@ -80,8 +80,10 @@ impl Sum {
         let size = stored.subject.len() + stored.head.as_ref().map_or(0, String::len) + stored.body.len();
         self.entries += 1;
         self.totals.stored += (size + ENTRY_OVERHEAD) as u64;
-        self.totals.count += u64::from(live.is_some());
-        self.totals.bytes += live.as_ref().map_or(0, |message| message.size() as u64);
+        // Presence takes space, but does not count against the limits on retained messages.
+        let counted = live.as_ref().filter(|message| !message.topic().starts_with("$presence/"));
+        self.totals.count += u64::from(counted.is_some());
+        self.totals.bytes += counted.map_or(0, |message| message.size() as u64);
         let expires = live.as_ref().map_or(Some(Wall(now.0 + REMOVAL_MS)), |message| message.expires);
         self.expires = self.expires.into_iter().chain(expires).min();
         live.is_some()

@@ -166,6 +166,11 @@ enum Outcome {
     Failed(CommitResult),
 }
 
+fn order_key(message: &mast_core::message::Message) -> (u64, &str) {
+    let topic = message.topic();
+    (message.publisher.0, topic.match_indices('/').nth(1).map_or(topic, |(end, _)| &topic[..end]))
+}
+
 /// The telemetry filter that an item's topic matches.
 fn telemetry<'a>(settings: &'a LogSettings, item: &Item) -> Option<&'a String> {
     let filters = settings.telemetry.get(tenant_name(&item.token)).or_else(|| settings.telemetry.get(""))?;
@@ -223,6 +228,8 @@ impl Writer {
             (Batch { id: self.api.connection().unique_id(), ..Batch::default() }, Vec::new(), 0);
         // For each tenant token and telemetry filter, the index in `parts` of the pack that can take more messages.
         let mut open: BTreeMap<(&str, &str), usize> = BTreeMap::new();
+        // While a pack is open: the last part that holds a message of each publisher and first two topic levels.
+        let mut latest = std::collections::HashMap::new();
         // A conflict is resolved with one request that names all receipts, so they must fit: allow 128 bytes for each.
         let max_receipts = (max_pack / 128).min(400);
         for item @ Item { token, append, entry, .. } in items {
@@ -246,12 +253,23 @@ impl Writer {
             let key = telemetry(&settings, item)
                 .filter(|filter| is_packed(epoch, token, filter))
                 .map(|filter| (&**token, &**filter));
-            // A pack ends before a retained message, which is stored singly, so that the topic keeps its order.
-            let fits = |at: &usize| matches!(&parts[*at], Part::Pack { body, count, .. } if *count < Seq::PACK && body.len() + append.message.stored_size() < max_pack);
+            // A pack ends before a retained message, which is stored singly, so that the topic keeps its order. It also ends if this
+            // message would overtake one that an ordered group may have under the same key.
+            let mut unused = 0;
+            let previous = if key.is_some() || !open.is_empty() {
+                latest.entry(order_key(&append.message)).or_insert(0)
+            } else {
+                &mut unused
+            };
+            let fits = |at: &usize| {
+                *at >= *previous
+                    && matches!(&parts[*at], Part::Pack { body, count, .. } if *count < Seq::PACK && body.len() + append.message.stored_size() < max_pack)
+            };
             if let Some(key) = key.filter(|key| append.retain || !open.get(key).is_none_or(fits)) {
                 open.remove(&key);
             }
             let Some(key) = key.filter(|_| !append.retain) else {
+                *previous = parts.len();
                 batch.places.push((parts.len(), 0));
                 let subject =
                     names.messages(self.partition, Some(append.retain), token, append.message.topic());
@@ -266,6 +284,7 @@ impl Writer {
                 });
                 parts.len() - 1
             });
+            *previous = at;
             if let Part::Pack { body, count, .. } = &mut parts[at] {
                 pack::push(body, None, append);
                 batch.places.push((at, *count));

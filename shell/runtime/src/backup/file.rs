@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"MASTBACK";
 /// In format 2, messages can have an origin, and streams have a history.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 /// The first bytes of a compressed file, and the program that unpacks it.
 const COMPRESSED: [(&[u8], &str); 4] =
     [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"\xfd7zXZ", "xz"), (b"BZh", "bzip2")];
@@ -328,16 +328,17 @@ impl<R: Read> Reader<R> {
         let (kind, length) = (head.get_u8(), head.get_u32());
         let in_order = match kind {
             MANIFEST => self.previous == 0,
-            OBJECT => matches!(self.previous, MANIFEST | OBJECT),
+
             RECORD => matches!(self.previous, TENANT | RECORD),
             HISTORY | LOGGED | LOST | RETAINED => self.previous >= TENANT,
-            TENANT | END | FAILED => self.previous > 0,
+            OBJECT | TENANT | END | FAILED => self.previous > 0,
             _ => false,
         };
         if !in_order || length > MAX_FRAME {
             return Err(corrupt("an unexpected frame"));
         }
-        self.previous = kind;
+        // A stream's object can be repeated as the end of its history.
+        self.previous = if kind == OBJECT && self.previous >= TENANT { HISTORY } else { kind };
         let body = self.fill(length)?;
         let frame = match kind {
             FAILED => return Err(FileError::Failed(body.escape_ascii().to_string())),
@@ -349,7 +350,9 @@ impl<R: Read> Reader<R> {
         let totals = &mut self.totals;
         match &frame {
             Frame::Manifest(_) => {}
-            Frame::Object(key, _) => totals.objects += u64::from(key.space() == Some(Space::Admin)),
+            Frame::Object(key, _) => {
+                totals.objects += u64::from(self.previous == OBJECT && key.space() == Some(Space::Admin))
+            }
             Frame::Tenant(_) => totals.tenants += 1,
             Frame::Record(key, _) => totals.sessions += u64::from(key.space() == Some(Space::Session)),
             Frame::History(_) => totals.history_messages += 1,

@@ -10,7 +10,7 @@ use mast_core::store::key::{Key, Space};
 use mast_core::store::partitioned::owner_key;
 use mast_core::store::port::{Append, CommitResult, Durability, Expect, Refusal, Write};
 use mast_core::store::position::{Partition, Position, Seq};
-use mast_core::transfer::{Dependents, Planned, Transfer};
+use mast_core::transfer::{Dependents, Planned, Tally, Transfer};
 use mast_store::export::Logged;
 use mast_store::{Event, Sink};
 use std::collections::VecDeque;
@@ -67,7 +67,9 @@ pub struct Loader {
     /// Covers every commit before `first`.
     head: Position,
     /// The sessions of the tenant that is being loaded.
-    sessions: Option<Transfer>,
+    sessions: Option<(TenantId, String, Transfer)>,
+    /// What the sessions of each finished tenant are owed.
+    expected: Vec<(TenantId, String, Tally)>,
 }
 
 fn failure(result: &CommitResult) -> io::Error {
@@ -90,7 +92,22 @@ pub fn delete(key: Key) -> Write {
 
 impl Loader {
     pub fn new(store: StoreHandle, results: Receiver<Done>, head: Position, node: Option<NodeId>) -> Loader {
-        Loader { store, node, results, pending: VecDeque::new(), first: 0, bytes: 0, head, sessions: None }
+        if let StoreHandle::Shared(client) = &store
+            && let Some(log) = client.log()
+        {
+            log.keep_commit_order();
+        }
+        Loader {
+            expected: Vec::new(),
+            store,
+            node,
+            results,
+            pending: VecDeque::new(),
+            first: 0,
+            bytes: 0,
+            head,
+            sessions: None,
+        }
     }
 
     fn submit(&mut self, write: Write, dependents: Option<Dependents>, class: Durability) -> io::Result<()> {
@@ -121,7 +138,11 @@ impl Loader {
         while let Some(Pending { bytes, dependents, last: Some(last) }) =
             self.pending.pop_front_if(|p| p.last.is_some())
         {
-            if let Some((sessions, dependents)) = self.sessions.as_mut().zip(dependents) {
+            // A session's cursor is the position before its first message. Partition 0 of a cluster holds only keys.
+            if last.partition().0 > 0 && self.head.covers(last.partition(), last) {
+                return Err(io::Error::other("the store changed the order of the messages"));
+            }
+            if let Some(((.., sessions), dependents)) = self.sessions.as_mut().zip(dependents) {
                 sessions.stored(dependents, &self.head, last);
             }
             self.head.raise(last.partition(), last);
@@ -203,13 +224,13 @@ impl Loader {
     }
 
     /// Starts a tenant. Its messages follow.
-    pub fn begin_tenant(&mut self, sessions: Transfer) -> io::Result<()> {
+    pub fn begin_tenant(&mut self, tenant: TenantId, name: &str, sessions: Transfer) -> io::Result<()> {
         self.end_tenant()?;
         if self.node.is_some() {
             // A cluster trims its log during the restore, and keeps only the messages that stored sessions still need.
             self.write_sessions(&sessions)?;
         }
-        self.sessions = Some(sessions);
+        self.sessions = Some((tenant, name.to_owned(), sessions));
         Ok(())
     }
 
@@ -224,7 +245,7 @@ impl Loader {
     }
 
     pub fn logged(&mut self, logged: Logged) -> io::Result<()> {
-        let (Logged::Message(seq, message, only), Some(sessions)) = (logged, &mut self.sessions) else {
+        let (Logged::Message(seq, message, only), Some((.., sessions))) = (logged, &mut self.sessions) else {
             return Ok(());
         };
         let Some(Planned { only, dependents }) = sessions.plan(seq, &message, only.as_deref()) else {
@@ -248,16 +269,43 @@ impl Loader {
     }
 
     pub fn retained(&mut self, seq: Seq, message: Arc<Message>) -> io::Result<()> {
-        let dependents = self.sessions.as_ref().map(|sessions| sessions.plan_retained(seq));
+        let dependents = self.sessions.as_ref().map(|(.., sessions)| sessions.plan_retained(seq));
         self.append_retained(message, dependents)
     }
 
     fn end_tenant(&mut self) -> io::Result<()> {
         self.flush()?;
-        self.sessions.take().map_or(Ok(()), |sessions| self.write_sessions(&sessions))
+        let Some((tenant, name, sessions)) = self.sessions.take() else { return Ok(()) };
+        if sessions.persistent_sessions() > 0 {
+            self.expected.push((tenant, name, sessions.tally()));
+        }
+        self.write_sessions(&sessions)
     }
 
-    /// Stores the last tenant's sessions.
+    /// Reads a tenant's queues as a backup would, and compares them with what was restored.
+    fn verify(&self, tenant: TenantId, name: &str, expected: Tally) -> io::Result<()> {
+        let (records, head) = self.store.export().sessions(tenant)?;
+        let mut found = super::read_sessions(name, &records)?;
+        let mut has_hit_limit = false;
+        self.store.export().logged(tenant, &super::read_sessions(name, &records)?, &head, &mut |logged| {
+            match logged {
+                Logged::Message(seq, message, only) => drop(found.plan(seq, &message, only.as_deref())),
+                // A cluster applies its limits meanwhile, and the sessions count those drops.
+                Logged::Lost(_) => has_hit_limit = self.node.is_some(),
+            }
+            Ok(())
+        })?;
+        if found.tally() == expected || has_hit_limit {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "the queues of tenant {name} differ from the backup's: {} messages were read back, of {}",
+            found.tally().deliveries(),
+            expected.deliveries()
+        )))
+    }
+
+    /// Stores the last tenant's sessions, and verifies all queues.
     pub fn finish(&mut self) -> io::Result<()> {
         self.end_tenant()?;
         if let Some(node) = self.node {
@@ -265,6 +313,7 @@ impl Loader {
             self.write_durably(put((node_key(node), Bytes::new())))?;
             self.write_durably(delete(node_key(node)))?;
         }
-        self.store.export().begin()
+        self.store.export().begin()?;
+        self.expected.iter().try_for_each(|(tenant, name, tally)| self.verify(*tenant, name, *tally))
     }
 }

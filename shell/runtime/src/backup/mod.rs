@@ -10,6 +10,7 @@ use bytes::Bytes;
 use file::{Frame, Manifest, Writer};
 use mast_base::clock::Clock;
 use mast_base::model::declared::StreamObject;
+use mast_base::model::records::{encode, key};
 use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
 use mast_core::time::Wall;
@@ -71,6 +72,13 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
             store.history(tenant, (&stream.filter, since), &head, &mut |message| {
                 if message.is_expired(now) { Ok(()) } else { out.write(&Frame::History(message)) }
             })?;
+            // Afterwards, because an eviction may have overtaken the read.
+            let evicted = store.evicted(&stream.id)?;
+            if evicted > since {
+                let mut stream = stream.clone();
+                stream.evicted = evicted.0;
+                out.write(&Frame::Object(key(&stream), encode(&stream)?))?;
+            }
         }
         // The log is copied first: there can be many retained messages, and queued messages leave the log as they are
         // delivered.

@@ -7,6 +7,7 @@
 //! listed under those instead of its topic.
 
 pub mod blocks;
+mod evicted;
 mod pages;
 pub mod ring;
 pub mod select;

@@ -116,10 +116,17 @@ impl Index {
     }
 
     /// The trim marks that a checkpoint stores. A stream has two rows: its mark, and under an empty filter its `evicted`.
+    /// Deleted messages that a reader has yet to count have rows of the second form, which earlier releases ignore.
     pub(crate) fn marks(&self) -> Vec<(Box<str>, u64)> {
         let mut rows = Vec::new();
         for tenant in self.tenants.iter() {
             rows.push((tenant.name.clone(), tenant.trimmed));
+            if tenant.unneeded_upto() < tenant.trimmed {
+                let evicted = tenant.evicted.rows(tenant.trimmed).into_iter();
+                rows.extend(evicted.map(|(name, value)| {
+                    (format!("{}{SEPARATOR}{name}{SEPARATOR}", tenant.name).into(), value)
+                }));
+            }
             for Stream { id, filter, mark, evicted, .. } in &tenant.streams {
                 let name = |filter: &str| format!("{}{SEPARATOR}{id}{SEPARATOR}{filter}", tenant.name).into();
                 rows.extend([(name(""), evicted.0), (name(filter), *mark)]);
@@ -136,8 +143,11 @@ impl Index {
             let slot = self.tenants.slot(parts.next().unwrap_or_default());
             let tenant = self.tenants.get_mut(slot);
             match parts.next().zip(parts.next()) {
-                None => tenant.trimmed = *value,
-                Some((_, "")) => {}
+                None => {
+                    tenant.trimmed = *value;
+                    tenant.evicted = super::evicted::Evicted::opened_at(*value);
+                }
+                Some((name, "")) => tenant.evicted.restore_row(name, *value),
                 Some((id, filter)) => {
                     let evicted = Wall(values.get(&name[..name.len() - filter.len()]).copied().unwrap_or(0));
                     tenant

@@ -80,6 +80,7 @@ pub struct Tenant {
     /// The estimated memory of its topics.
     topic_memory: u64,
     pub(crate) streams: Vec<Stream>,
+    pub(crate) evicted: super::evicted::Evicted,
     /// Since when the tenant has been over its limit with no history that can be evicted.
     pub(crate) history_stuck: Option<mast_core::time::Wall>,
 }
@@ -87,7 +88,7 @@ pub struct Tenant {
 impl Tenant {
     #[doc(hidden)]
     pub const fn topic_memory(&self) -> u64 {
-        self.topic_memory
+        self.topic_memory + self.evicted.memory()
     }
 }
 
@@ -195,6 +196,7 @@ impl Tenants {
             topic_memory: 0,
             streams: Vec::new(),
             history_stuck: None,
+            evicted: Default::default(),
         });
         self.slots.insert(name.into(), slot);
         slot
@@ -325,6 +327,7 @@ impl Tenants {
     /// Adds a message whose sequence is the highest so far, and returns its topic's number.
     pub fn push(&mut self, slot: u32, name: &str, seq: u64) -> u32 {
         let ix = self.topic(slot, name);
+        debug_assert!(self.topics[ix as usize].seqs.back() < Some(&seq), "a topic's sequences ascend");
         self.push_to(ix, seq);
         ix
     }
@@ -414,6 +417,12 @@ impl Tenants {
             return popped;
         }
         if seqs.front().is_some_and(|&s| s <= floor) { seqs.pop_front() } else { None }
+    }
+
+    /// Notes that a limit has deleted a topic's message, which a reader may still need.
+    pub(super) fn note_evicted(&mut self, ix: u32, seq: u64) {
+        let topic = &self.topics[ix as usize];
+        self.tenants[topic.tenant as usize].evicted.insert(&topic.name, seq);
     }
 
     /// Frees a topic that has no messages, or releases the spare capacity of one that has shrunk.

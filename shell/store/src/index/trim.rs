@@ -37,6 +37,17 @@ impl super::tenants::Tenant {
         self.limit.filter(|limit| !limit.observe).map_or(rules.tenant_bytes, |limit| limit.value)
     }
 
+    /// The sequence up to which no reader needs its messages.
+    pub(super) fn unneeded_upto(&self) -> u64 {
+        let upto = |floor: &Floor| match floor {
+            _ if self.ended => u64::MAX,
+            Floor::Unknown => 0,
+            Floor::Nothing => u64::MAX,
+            Floor::Above(seq) => *seq,
+        };
+        self.floors.iter().map(upto).min().unwrap_or(u64::MAX)
+    }
+
     /// Whether only deleting backlog can bring it below its limit.
     fn is_history_spent(&self, now: Wall) -> bool {
         self.streams.iter().all(|stream| stream.bytes == 0)
@@ -66,14 +77,7 @@ impl Index {
         if tenant.ended {
             return head;
         }
-        let mut unneeded_upto = head;
-        for floor in &tenant.floors {
-            match floor {
-                Floor::Unknown => unneeded_upto = 0,
-                Floor::Nothing => {}
-                Floor::Above(seq) => unneeded_upto = unneeded_upto.min(*seq),
-            }
-        }
+        let mut unneeded_upto = tenant.unneeded_upto().min(head);
         if !hurry {
             unneeded_upto = unneeded_upto.min(self.older_than(now, rules.min_retention));
         }
@@ -120,6 +124,7 @@ impl Index {
             let target = self.trim_target(slot, rules, now, head, hurry);
             let tenant = self.tenants.get_mut(slot);
             tenant.count_limit();
+            tenant.evicted.prune(tenant.unneeded_upto());
             if target > tenant.trimmed {
                 tenant.trimmed = target;
                 rose |= tenant.count > 0;
@@ -139,6 +144,10 @@ impl Index {
             let floor = self.tenants.mark_of(topic);
             let mut popped = false;
             while let Some(seq) = self.tenants.pop(ix, floor) {
+                let owner = self.tenants.get(tenant);
+                if seq <= owner.trimmed && seq > owner.unneeded_upto() {
+                    self.tenants.note_evicted(ix, seq);
+                }
                 self.forget(tenant, seq);
                 popped = true;
                 left = left.saturating_sub(1);
@@ -169,9 +178,12 @@ impl Index {
                 continue;
             }
             let gone: Vec<u64> = tenant.spilled.drain(..cut).collect();
-            tenant.spills.retain(|_, list| {
+            let unneeded_upto = tenant.unneeded_upto();
+            tenant.spills.retain(|reader, list| {
                 let cut = list.partition_point(|&s| s <= floor);
-                list.drain(..cut);
+                for seq in list.drain(..cut).filter(|seq| *seq > unneeded_upto) {
+                    tenant.evicted.insert(&super::evicted::name_of_reader(*reader), seq);
+                }
                 !list.is_empty()
             });
             for seq in gone {

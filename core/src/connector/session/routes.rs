@@ -1,0 +1,42 @@
+//! Changes a connector's routes without losing its backlog.
+//!
+//! A backlog belongs to the subscription that collected it. The filters of former routes therefore stay subscribed until it
+//! is delivered. Its messages go through the current routes, and are dropped if there is none.
+
+use super::{Delivery, Session};
+use crate::time::Wall;
+use alloc::format;
+use alloc::string::ToString;
+
+impl Session {
+    /// Counts the messages without a route as dropped, if they were received up to this time.
+    #[doc(hidden)]
+    pub const fn count_unrouted_until(&mut self, time: Wall) {
+        self.unrouted_until = time;
+    }
+
+    /// Ends the subscriptions of former routes.
+    #[doc(hidden)]
+    pub fn unsubscribe(&mut self, filters: &[&str]) {
+        let was_idle = self.changes.is_empty();
+        self.changes.extend(filters.iter().map(|filter| (filter.to_string(), None)));
+        if was_idle {
+            self.send_change();
+        }
+    }
+
+    /// Finishes the oldest pending message, which no route takes.
+    pub(super) fn skip_unrouted(&mut self) {
+        let was_owed = |delivery: &&Delivery| {
+            delivery.publish().topic != super::super::EVENT_TOPIC
+                && delivery.origin().map_or(Wall(1), |origin| origin.time) <= self.unrouted_until
+        };
+        if let Some(delivery) = self.pending.front().filter(was_owed) {
+            self.count_drop(format!(
+                "a message on {} was dropped: no route matches it any more",
+                delivery.publish().topic
+            ));
+        }
+        self.skip();
+    }
+}

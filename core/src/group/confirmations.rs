@@ -1,0 +1,61 @@
+//! Delays the response to a rewind or purge until the group's cursor is stored, so that no crash or backup undoes it.
+
+use crate::ask::Answer;
+use crate::ask::inspect::Inspected;
+use crate::effect::Effect;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+/// Beyond this many, the oldest request gets no response and times out.
+const MAX_WAITING: usize = 64;
+
+#[derive(Debug)]
+struct Request {
+    token: u64,
+    /// The number of dropped messages, for a purge.
+    purged: Option<u64>,
+    /// The number of cursor writes that began before the change.
+    after: u64,
+}
+
+/// A group's cursor writes end in the order in which they begin.
+#[derive(Debug, Default)]
+pub(crate) struct Confirmations {
+    begun: u64,
+    ended: u64,
+    waiting: VecDeque<Request>,
+}
+
+crate::field::fields! { Request { token, purged, after } Confirmations { begun, ended, waiting } }
+
+impl Confirmations {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn wait(&mut self, token: u64, purged: Option<u64>) {
+        if self.waiting.len() >= MAX_WAITING {
+            self.waiting.pop_front();
+        }
+        self.waiting.push_back(Request { token, purged, after: self.begun });
+    }
+
+    pub(super) const fn begin_write(&mut self) {
+        self.begun += 1;
+    }
+
+    pub(super) fn end_write(&mut self, is_stored: bool, effects: &mut Vec<Effect>) {
+        self.ended += 1;
+        while is_stored && let Some(request) = self.waiting.pop_front_if(|request| request.after < self.ended)
+        {
+            effects.push(response(request.token, request.purged));
+        }
+    }
+}
+
+pub(super) fn response(token: u64, purged: Option<u64>) -> Effect {
+    Effect::Answer {
+        token,
+        answer: purged.map_or(Answer::Done, |count| Answer::Inspected(Inspected::Count(count))),
+    }
+}

@@ -1,0 +1,102 @@
+//! Tells readers how many of their messages an age or size limit has deleted. See `index/evicted.rs`.
+
+use crate::reader::select;
+use crate::shared::{Event, Shared};
+use mast_core::ids::ShardIx;
+use mast_core::store::partitioned::{Response, trimmed_record};
+use mast_core::store::port::{Committed, LogRead, ReadResult, Refusal};
+use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::time::Wall;
+use std::sync::Arc;
+
+/// How often a count is tried while a sweep removes its messages from the index.
+const ATTEMPTS: u32 = 3;
+
+/// The number of a read's messages up to `upto` that have left the index, and whether those are known to be all.
+pub(super) fn evicted(shared: &Shared, read: &LogRead, upto: u64) -> (u64, bool) {
+    let index = shared.index();
+    index
+        .tenants
+        .slot_of(read.tenant)
+        .map_or((0, true), |slot| index.tenants.get(slot).evicted.count(read, upto))
+}
+
+/// Like [`evicted`], but with the messages that are still in the index, even if they have expired.
+fn count_all(shared: &Shared, read: &LogRead, upto: u64) -> Result<(u64, bool), Refusal> {
+    let read = LogRead { now: Wall(0), ..read.clone() };
+    for _ in 0..ATTEMPTS {
+        let (gone, is_complete) = evicted(shared, &read, upto);
+        let mut indexed = 0;
+        select(shared, &read, upto, Some(0), &mut |_| {
+            indexed += 1;
+            true
+        })?;
+        if evicted(shared, &read, upto).0 == gone {
+            return Ok((gone + indexed, is_complete));
+        }
+    }
+    Err(Refusal::Unavailable)
+}
+
+/// Adds the size of the gap before a page. The page stays as it is if there is no gap, or nothing is known of it.
+pub(super) fn add_gap(
+    shared: &Shared,
+    read: &LogRead,
+    announced: u64,
+    result: ReadResult,
+) -> Result<ReadResult, Refusal> {
+    let ReadResult::Page(page) = &result else { return Ok(result) };
+    let end = page.first.0.saturating_sub(1).min(announced);
+    if page.first.0 <= read.after.0 + 1 {
+        return Ok(result);
+    }
+    Ok(match count_all(shared, read, end)? {
+        (0, false) => result,
+        (0, true) => ReadResult::Page(mast_core::store::port::LogPage { first: Seq(0), ..page.clone() }),
+        // The trim may have overtaken the read, so the page's messages are left to the next one.
+        (trimmed, _) => {
+            Response::Log { entries: Vec::new(), upto: Position::from_iter([Seq(end)]), trimmed }.into()
+        }
+    })
+}
+
+/// Adds the expired and trimmed messages before a measurement's cut to its drops, because the reader skips them too. A purge
+/// skips to the end.
+pub(super) fn add_skipped(
+    shared: &Shared,
+    read: &LogRead,
+    is_purge: bool,
+    mut result: ReadResult,
+) -> Result<ReadResult, Refusal> {
+    if let ReadResult::Bound { floor, upto, dropped, .. } = &mut result {
+        let cut = if is_purge { *upto } else { *floor };
+        if cut > read.after {
+            *dropped = count_all(shared, read, cut.0)?.0.max(*dropped);
+        }
+    }
+    Ok(result)
+}
+
+/// Makes the shards count what their offline sessions and groups have lost, so that the store can forget it.
+pub(super) fn announce(shared: &Shared) {
+    let mut records = Vec::new();
+    {
+        let tenants = &mut shared.index().tenants;
+        for slot in 0..tenants.len() as u32 {
+            let tenant = tenants.get_mut(slot);
+            if tenant.evicted.end_sweep(tenant.trimmed) {
+                records.push(trimmed_record(&tenant.name, Seq(tenant.trimmed)));
+            }
+        }
+    }
+    if records.is_empty() {
+        return;
+    }
+    records.sort_by_key(|record| record.seq);
+    for mut state in (0..).map_while(|shard| shared.sink(ShardIx(shard))) {
+        let upto = Seq(state.announced);
+        let batch =
+            Committed { partition: Partition(0), entries: Vec::new(), records: records.clone(), upto };
+        state.sink.deliver(vec![Event::Committed(Arc::new(batch))]);
+    }
+}

@@ -1,0 +1,211 @@
+//! Remembers the messages that a limit has deleted before their delivery, until their readers have counted them.
+//!
+//! The store knows no subscriptions, so it keeps the sequences by topic. A checkpoint stores a summary of them.
+
+use mast_core::ids::SessionUid;
+use mast_core::store::port::LogRead;
+use mast_core::store::position::Partition;
+use mast_core::topic::matches;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+/// Above this much memory, each topic's further messages share one run.
+const EXACT_BYTES: usize = 512 << 10;
+/// Above this much, further topics are not remembered.
+const MAX_BYTES: usize = 4 << 20;
+/// The estimated memory of a topic, apart from its name and runs.
+const TOPIC_BYTES: usize = 96;
+/// The most topics that one count visits, because it holds the index lock.
+const MAX_VISITS: usize = 65_536;
+
+/// The most rows of a tenant in a checkpoint.
+const MAX_ROWS: usize = 1024;
+/// Names the row that holds `Evicted::unknown_upto`.
+const UNKNOWN_ROW: &str = "unknown";
+
+/// Messages of one topic. A reader whose position is inside a run gets an estimate.
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    first: u64,
+    last: u64,
+    count: u64,
+}
+
+impl Run {
+    fn count_up_to(self, seq: u64) -> u64 {
+        let length = self.last - self.first + 1;
+        let covered = seq.saturating_sub(self.first - 1).min(length);
+        (u128::from(self.count) * u128::from(covered) / u128::from(length)) as u64
+    }
+}
+
+/// Stands for the messages that are stored for one reader. No topic contains a control character, and no wildcard matches `$`.
+pub(super) fn name_of_reader(reader: SessionUid) -> String {
+    format!("$\u{1}{}", reader.0)
+}
+
+/// One tenant's deleted messages.
+#[derive(Debug, Default)]
+pub(crate) struct Evicted {
+    topics: BTreeMap<Box<str>, Vec<Run>>,
+    bytes: usize,
+    /// Messages up to this sequence may be missing here.
+    unknown_upto: u64,
+    pruned_upto: u64,
+    has_news: bool,
+    /// The trim mark at the end of the last sweep.
+    swept_upto: u64,
+}
+
+impl Evicted {
+    pub const fn memory(&self) -> u64 {
+        self.bytes as u64
+    }
+
+    /// For a log that is opened with this trim mark.
+    pub(super) fn opened_at(trimmed: u64) -> Evicted {
+        Evicted { unknown_upto: trimmed, swept_upto: trimmed, ..Evicted::default() }
+    }
+
+    /// The rows for a checkpoint, one per topic. Without any, nothing is known up to the trim mark.
+    pub(super) fn rows(&self, trimmed: u64) -> Vec<(String, u64)> {
+        let row = |(topic, runs): (_, &Vec<Run>)| {
+            Some((
+                format!("{} {} {topic}", runs.first()?.first, runs.last()?.last),
+                runs.iter().map(|run| run.count).sum(),
+            ))
+        };
+        let mut rows = Vec::from_iter(self.topics.iter().take(MAX_ROWS).filter_map(row));
+        if self.topics.len() <= MAX_ROWS && self.swept_upto == trimmed {
+            rows.push((UNKNOWN_ROW.to_owned(), self.unknown_upto));
+        }
+        rows
+    }
+
+    /// Restores one of [`Evicted::rows`], and ignores any other.
+    pub(super) fn restore_row(&mut self, name: &str, value: u64) {
+        if name == UNKNOWN_ROW {
+            self.unknown_upto = value;
+        } else if let [first, last, topic] = Vec::from_iter(name.splitn(3, ' '))[..]
+            && let (Ok(first @ 1..), Ok(last)) = (first.parse(), last.parse())
+            && first <= last
+        {
+            self.add_topic(topic, Run { first, last, count: value });
+        }
+    }
+
+    fn add_topic(&mut self, topic: &str, run: Run) {
+        self.topics.insert(topic.into(), vec![run]);
+        self.bytes += topic.len() + TOPIC_BYTES + size_of::<Run>();
+    }
+
+    /// The messages of a topic must come in order.
+    pub(super) fn insert(&mut self, topic: &str, seq: u64) {
+        self.has_news = true;
+        let run = Run { first: seq, last: seq, count: 1 };
+        match self.topics.get_mut(topic) {
+            Some(runs) => match runs.last_mut() {
+                Some(last) if self.bytes >= EXACT_BYTES || last.first + last.count == seq => {
+                    last.last = seq;
+                    last.count += 1;
+                }
+                _ => {
+                    runs.push(run);
+                    self.bytes += size_of::<Run>();
+                }
+            },
+            None if self.bytes >= MAX_BYTES => self.unknown_upto = self.unknown_upto.max(seq),
+            None => self.add_topic(topic, run),
+        }
+    }
+
+    /// Returns whether the sweep has added messages.
+    pub fn end_sweep(&mut self, trimmed: u64) -> bool {
+        self.swept_upto = trimmed;
+        std::mem::take(&mut self.has_news)
+    }
+
+    /// Forgets the messages that every reader has passed.
+    pub(super) fn prune(&mut self, upto: u64) {
+        if std::mem::replace(&mut self.pruned_upto, upto) == upto {
+            return;
+        }
+        self.topics.retain(|_, runs| {
+            runs.retain(|run| run.last > upto);
+            runs.shrink_to_fit();
+            !runs.is_empty()
+        });
+        self.bytes =
+            self.topics.iter().map(|(topic, runs)| topic.len() + TOPIC_BYTES + size_of_val(&runs[..])).sum();
+    }
+
+    /// How many messages up to `upto` a read has lost, and whether those are known to be all.
+    pub fn count(&self, read: &LogRead, upto: u64) -> (u64, bool) {
+        let reader = read.spill_of.map(name_of_reader);
+        let mut starts = BTreeMap::from_iter(reader.as_deref().map(|name| (name, 0)));
+        let mut visits = read.filters.iter().flat_map(|own| {
+            let prefix = own.filter.split(['+', '#']).next().unwrap_or_default().trim_end_matches('/');
+            let topics = self.topics.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+            topics
+                .take_while(move |(topic, _)| topic.starts_with(prefix))
+                .map(move |(topic, _)| (own, &**topic))
+        });
+        for (own, topic) in
+            visits.by_ref().take(MAX_VISITS).filter(|(own, topic)| matches(&own.filter, topic))
+        {
+            let start = starts.entry(topic).or_insert(u64::MAX);
+            *start = own.start.get(Partition(0)).0.min(*start);
+        }
+        let mut count = 0;
+        for (topic, start) in starts {
+            for run in self.topics.get(topic).into_iter().flatten() {
+                count += run.count_up_to(upto).saturating_sub(run.count_up_to(start.max(read.after.0)));
+            }
+        }
+        (
+            count,
+            visits.next().is_none()
+                && read
+                    .filters
+                    .iter()
+                    .all(|own| own.start.get(Partition(0)).max(read.after).0 >= self.unknown_upto),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::read_of;
+    use mast_core::ids::TenantId;
+
+    #[test]
+    fn counts_stay_exact_for_an_earlier_reader_while_memory_is_bounded() {
+        let mut evicted = Evicted::default();
+        (1..=200_000).for_each(|seq| evicted.insert(["a/0", "a/1"][seq as usize % 2], seq));
+        assert!(evicted.bytes < 2 * EXACT_BYTES);
+        assert_eq!(evicted.count(&read_of(TenantId(0), "a/#", 0), u64::MAX), (200_000, true));
+        assert_eq!(evicted.count(&read_of(TenantId(0), "+/1", 10), u64::MAX), (99_995, true));
+        assert_eq!(evicted.count(&read_of(TenantId(0), "b", 0), u64::MAX), (0, true));
+        evicted.prune(200_000);
+        assert_eq!(evicted.bytes, 0);
+    }
+
+    #[test]
+    fn counts_survive_a_checkpoint() {
+        let mut evicted = Evicted::default();
+        (1..=10).for_each(|seq| evicted.insert("a b", 2 * seq));
+        evicted.end_sweep(30);
+        let mut opened = Evicted::opened_at(30);
+        assert_eq!(opened.count(&read_of(TenantId(0), "#", 0), 30), (0, false));
+        evicted.rows(30).iter().for_each(|(name, value)| opened.restore_row(name, *value));
+        assert_eq!(opened.count(&read_of(TenantId(0), "#", 0), 30), (10, true));
+    }
+
+    #[test]
+    fn a_count_says_when_topics_were_not_remembered() {
+        let mut evicted = Evicted::default();
+        (1..=50_000).for_each(|seq| evicted.insert(&format!("a/{seq}"), seq));
+        assert_eq!(evicted.count(&read_of(TenantId(0), "a/50000", 0), u64::MAX), (0, false));
+    }
+}
