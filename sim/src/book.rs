@@ -122,7 +122,16 @@ impl ClientHarness {
             .collect();
         let retained = retained.into_iter().map(|((tenant, topic), uid)| (tenant, topic, uid)).collect();
         let drops = DROPS.map(|(_, reason)| drops.get(reason).copied().unwrap_or(0));
-        FinalState { drops, retained, ..FinalState::default() }
+        // Metrics name no receiver, and a crash loses the count of expired messages.
+        let count = |reason| match reason {
+            mast_core::sys::Drop::Expired if self.ledger.crashes > 0 => u32::MAX.into(),
+            _ => drops[reason as usize],
+        };
+        let tenants = self.ledger.clients.iter().map(|client| client.tenant);
+        let gaps = tenants
+            .flat_map(|tenant| DROPS.map(|(reason, _)| ((reason, tenant, String::new()), count(reason))))
+            .collect();
+        FinalState { drops, gaps, retained }
     }
 
     /// The first violation: the name of the oracle and its message. A protocol violation that a client detected takes

@@ -343,10 +343,7 @@ impl DeliveryTracker {
         } else if expected != Known::Yes {
             session.begin(true, now);
         }
-        if self.clustered {
-            // The session may come from another node, which had no time to undo a refused subscription.
-            session.doubt_refusals();
-        }
+
         session.alive = Known::Yes;
         // In a cluster, the abandoned CONNECT may still be loading the session on another node.
         if session.abandoned_owner == AbandonedOwner::Before && !self.clustered {
@@ -438,7 +435,7 @@ impl DeliveryTracker {
         for client in 0..self.sessions.len() {
             let session = &mut self.sessions[client];
             session.was_offline = true;
-            session.doubt_refusals();
+
             if self.crash_may_lose_data {
                 session.alive = Known::Maybe;
                 session.subscriptions_unknown = true;
@@ -514,7 +511,6 @@ impl DeliveryTracker {
                         if let Some(sub) = session.subs.remove(filter).filter(|_| store_failed) {
                             // The subscription was active until the store failed, so messages may be queued for it.
                             session.changed_ids.push(sub.id);
-                            session.refused.push(SubFacts { unsure: true, ..sub });
                         }
                     }
                 }

@@ -77,9 +77,7 @@ pub struct SessionFacts {
     pub changed_ids: Vec<u32>,
     /// Filters unsubscribed in this incarnation. Messages already queued for them may still arrive.
     pub former: Vec<String>,
-    /// Subscriptions refused during a store fault. Their writes may still have been applied, and reappear after a
-    /// restart.
-    pub refused: Vec<SubFacts>,
+
     /// Highest QoS ever requested for each filter in this incarnation.
     pub ever_qos: BTreeMap<String, u8>,
     /// When this incarnation began, µs.
@@ -124,7 +122,7 @@ impl SessionFacts {
             expected_present: Known::Maybe,
             changed_ids: Vec::new(),
             former: Vec::new(),
-            refused: Vec::new(),
+
             ever_qos: BTreeMap::new(),
             began_at: 0,
             expiry: 0,
@@ -136,13 +134,6 @@ impl SessionFacts {
             discarded_state: false,
             pending: BTreeMap::new(),
             sent: 0,
-        }
-    }
-
-    /// Treats the subscriptions refused during a store fault as possibly active.
-    pub(crate) fn doubt_refusals(&mut self) {
-        for sub in std::mem::take(&mut self.refused) {
-            self.subs.entry(sub.spec.filter.clone()).or_insert(sub);
         }
     }
 

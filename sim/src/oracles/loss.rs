@@ -2,8 +2,8 @@
 //! acknowledged before it was sent, as long as the session exists.
 //!
 //! The broker may drop messages at a limit, but must count them by reason. Each missing message uses up one counted
-//! drop whose reason can apply to that session: log trimming, a full offline queue or a refusal by the store. A missing
-//! message for which no such drop is left is a violation.
+//! drop of that session whose reason can apply: expiry, log trimming, a full offline queue or a refusal by the store. A
+//! missing message for which no such drop is left is a violation.
 
 use super::{FinalState, Oracle};
 use crate::facts::{Fact, Publication};
@@ -28,15 +28,20 @@ impl Oracle for Loss {
     }
 
     fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
-        let (mut excused_by_limit, mut excused_by_store) = (0, 0);
         for (client, session) in ledger.sessions.iter().enumerate() {
             if session.alive != Known::Yes || !session.online || session.subscriptions_unknown {
                 continue;
             }
             let spec = &ledger.clients[client];
             let mut trimmed = rest.trimmed_for(spec.tenant, &spec.name, ledger);
+            let [mut expired, mut over_limit, mut refused] =
+                [Drop::Expired, Drop::OfflineLimit, Drop::StoreRefused]
+                    .map(|reason| rest.dropped_for(reason, spec.tenant, [&spec.name, ""]));
             for publication in &ledger.publications {
                 if !is_missing(client, session, publication, ledger) {
+                    continue;
+                }
+                if publication.expiry_secs > 0 && use_up(&mut expired) {
                     continue;
                 }
                 if trimmed > 0 {
@@ -45,17 +50,12 @@ impl Oracle for Loss {
                     trimmed -= u64::from(session.expiry > 0);
                     continue;
                 }
-                if session.was_offline && rest.dropped(Drop::OfflineLimit) > excused_by_limit {
-                    excused_by_limit += 1;
+                if session.was_offline && use_up(&mut over_limit) {
                     continue;
                 }
                 // A slow clean session's overflow is spilled to the store after the publisher's acknowledgement, so the
                 // store may refuse it.
-                if !session.was_offline
-                    && session.expiry == 0
-                    && rest.dropped(Drop::StoreRefused) > excused_by_store
-                {
-                    excused_by_store += 1;
+                if !session.was_offline && session.expiry == 0 && use_up(&mut refused) {
                     continue;
                 }
                 return Err(format!("client {client} never got {publication:?}"));
@@ -63,6 +63,11 @@ impl Oracle for Loss {
         }
         Ok(())
     }
+}
+
+/// Takes one of the counted drops, if any is left.
+pub(super) fn use_up(drops: &mut u64) -> bool {
+    std::mem::replace(drops, drops.saturating_sub(1)) > 0
 }
 
 /// Whether the client must receive this publication and has not.
@@ -108,14 +113,13 @@ fn is_missing(
     })
 }
 
-/// Whether a publication may be lost for any receiver: it was not acknowledged, can expire, or was followed by a crash
+/// Whether a publication may be lost for any receiver: it was not acknowledged, or was followed by a crash
 /// that may lose acknowledged data.
 #[must_use]
 pub fn is_excused(publication: &Publication, ledger: &DeliveryTracker) -> bool {
     let Some(acked) = publication.acked_at else { return true };
-    let can_expire = publication.expiry_secs > 0;
+
     // An acknowledgement promises nothing about crashes that the durability class does not cover.
-    let crashed = ledger.crash_may_lose_data
-        && ledger.crashed_at.iter().any(|at| *at >= publication.sent_at.unwrap_or(acked));
-    can_expire || crashed
+    ledger.crash_may_lose_data
+        && ledger.crashed_at.iter().any(|at| *at >= publication.sent_at.unwrap_or(acked))
 }

@@ -36,16 +36,16 @@ use crate::facts::Fact;
 use crate::ledger::DeliveryTracker;
 use mast_core::sys::Drop;
 
-/// The number of undelivered messages that the broker reports as trimmed from its log, by tenant and receiver (a client
-/// ID or a ShareName). Messages whose receiver was not recorded are counted under the empty name.
-pub type Gaps = std::collections::BTreeMap<(u8, String), u64>;
+/// The number of messages that the broker reports as dropped, by reason, tenant and receiver (a client ID or a ShareName).
+/// Messages whose receiver was not recorded are counted under the empty name.
+pub type Gaps = std::collections::BTreeMap<(Drop, u8, String), u64>;
 
 /// The broker's counters and stored data at rest, when faults and traffic have ended.
 #[derive(Clone, Debug, Default)]
 pub struct FinalState {
     /// Dropped messages by reason, summed over all shards and restarts.
     pub drops: [u64; mast_core::sys::DROPS.len()],
-    /// The drops caused by log trimming, by receiver.
+    /// The same by receiver.
     pub gaps: Gaps,
     /// The store's retained messages: tenant, topic and publication UID. The UID is `None` if no model client published it.
     pub retained: Vec<(u8, String, Option<u32>)>,
@@ -68,7 +68,13 @@ impl FinalState {
     /// Like [`FinalState::trimmed_for`], without the losses that the statistics list under no name.
     #[must_use]
     pub fn counted_for(&self, tenant: u8, name: &str, ledger: &DeliveryTracker) -> u64 {
-        self.gaps.get(&(tenant, name.to_owned())).copied().filter(|_| ledger.log_was_cut).unwrap_or(0)
+        if ledger.log_was_cut { self.dropped_for(Drop::LogTrimmed, tenant, [name]) } else { 0 }
+    }
+
+    /// The number of messages that were dropped for these receivers, for one reason.
+    #[must_use]
+    pub fn dropped_for<'a>(&self, reason: Drop, tenant: u8, names: impl IntoIterator<Item = &'a str>) -> u64 {
+        names.into_iter().filter_map(|name| self.gaps.get(&(reason, tenant, name.to_owned()))).sum()
     }
 }
 

@@ -119,6 +119,8 @@ impl Oracle for Replay {
                 publication.sent_at.is_some_and(|sent| sent > start)
                     && sub.matches(&publication.topic)
                     && !is_excused(publication, ledger)
+// A replay skips expired messages.
+&& publication.expiry_secs == 0
                     && !session.received.contains_key(&publication.uid)
             });
             if let Some(missing) = missing {

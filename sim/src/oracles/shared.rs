@@ -5,12 +5,13 @@
 //! `Worker`, which subscribe to nothing else. Each delivery is recorded under its group and checked for duplicates. At
 //! the end of the run, every message that the group had to deliver must have a recorded receiver.
 
-use super::loss::{OVERHEAD, is_excused};
+use super::loss::{OVERHEAD, is_excused, use_up};
 use super::{FinalState, Oracle};
 use crate::facts::{AuthVerdict, Delivery, Fact, Uid};
 use crate::ledger::{DeliveryTracker, Known, SessionFacts, SubFacts};
 use crate::scenario::Role;
 use mast_core::declared::{OrderKey, is_anchor};
+use mast_core::sys::Drop;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The deliveries of one message to one group.
@@ -188,12 +189,16 @@ impl SharedGroups {
         // ShareName.
         let mut trim_allowance =
             rest.trimmed_for(tenant, sub.spec.filter.split('/').nth(1).unwrap_or_default(), ledger);
+        let mut names = vec!["", sub.spec.filter.split('/').nth(1).unwrap_or_default()];
         // A limit can also delete a message that is in flight to a member. It is then counted for that member.
         for (member, spec) in ledger.clients.iter().enumerate() {
             if spec.tenant == tenant && ledger.worker_filters(member).contains(&sub.spec.filter) {
+                names.push(&spec.name);
                 trim_allowance += rest.counted_for(tenant, &spec.name, ledger);
             }
         }
+        let [mut expired, mut abandoned] = [Drop::Expired, Drop::ConnectionClosed]
+            .map(|reason| rest.dropped_for(reason, tenant, names.iter().copied()));
         for publication in &ledger.publications {
             let Some(sent) = publication.sent_at else { continue };
             // Skip messages that the group need not deliver or that cannot be traced: those of another tenant, at QoS
@@ -217,11 +222,14 @@ impl SharedGroups {
             let key = (tenant, sub.spec.filter.clone(), publication.uid);
             // A QoS 2 message may be lost if a member's session may have ended after its delivery had begun
             // (`may_hold_begun`), because it must not be sent to another member [MQTT-4.8.2-5].
-            if !self.receivers.contains_key(&key)
-                && !ledger.may_hold_begun(&sub.spec.filter, tenant, publication)
-            {
-                if trim_allowance > 0 {
-                    trim_allowance -= 1;
+            // It must then be counted, unless the node that knew of it has failed or lost the session.
+            if !self.receivers.contains_key(&key) {
+                let may_be_uncounted = ledger.crashes > 0 || ledger.clustered && ledger.store_failed;
+                if publication.expiry_secs > 0 && use_up(&mut expired)
+                    || ledger.may_hold_begun(&sub.spec.filter, tenant, publication)
+                        && (may_be_uncounted || use_up(&mut abandoned))
+                    || use_up(&mut trim_allowance)
+                {
                     continue;
                 }
                 return Err(format!(

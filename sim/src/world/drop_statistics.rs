@@ -2,8 +2,8 @@
 
 use super::World;
 use crate::oracles::Gaps;
+use mast_core::sys::DROPS;
 use mast_core::sys::drops::{DropTotals, Dropped, Role};
-use mast_core::sys::{DROPS, Drop};
 
 impl World {
     /// Every counted drop must appear in the statistics of one tenant, and those must not mention another tenant's clients
@@ -46,7 +46,7 @@ impl World {
             || self.scenario.joint.as_ref().is_some_and(|joint| joint.recreated_tenant.is_some())
     }
 
-    /// Adds the messages that a node's shards have counted as trimmed from the log, by tenant and client ID or ShareName.
+    /// Adds the messages that a node's shards have counted as dropped, by reason, tenant and client ID or ShareName.
     /// Drops that are missing from the bounded table of details are listed under the empty name.
     pub(super) fn add_gaps(&self, node: usize, gaps: &mut Gaps) {
         let recreated = self.scenario.joint.as_ref().and_then(|joint| joint.recreated_tenant);
@@ -57,12 +57,14 @@ impl World {
                 continue;
             };
             let tenant = tenant + u8::from(Some(tenant) == recreated);
-            let mut unlisted = drops.totals().of(Drop::LogTrimmed);
-            for entry in drops.iter().filter(|entry| entry.reason == Drop::LogTrimmed) {
-                *gaps.entry((tenant, entry.client.to_string())).or_default() += entry.count;
-                unlisted -= entry.count;
+            for (reason, _) in DROPS {
+                let mut unlisted = drops.totals().of(reason);
+                for entry in drops.iter().filter(|entry| entry.reason == reason) {
+                    *gaps.entry((reason, tenant, entry.client.to_string())).or_default() += entry.count;
+                    unlisted -= entry.count;
+                }
+                *gaps.entry((reason, tenant, String::new())).or_default() += unlisted;
             }
-            *gaps.entry((tenant, String::new())).or_default() += unlisted;
         }
     }
 

@@ -203,16 +203,6 @@ impl World {
             self.clients[client].gone = true;
             self.disconnect(client, false, true);
         }
-        if self.joint.as_ref().is_some_and(joint::Joint::may_have_lost_claims) {
-            // An abandoned connection can then outlive its takeover (docs/cluster-failures.md), so close those too.
-            // That includes the ones whose client has vanished, because it may have had no Keep Alive.
-            for link in 0..self.links.len() {
-                if !self.links[link].open {
-                    self.links[link].dead = false;
-                    self.send_fin(link, true);
-                }
-            }
-        }
         self.store_stream(false);
         self.record(Fact::AllGone);
         self.schedule(self.now + FINAL_STEP_US, Event::Final(3));

@@ -427,7 +427,9 @@ impl World {
 
     /// Executes a read on the model store and sends the result to the shard.
     fn execute_read(&mut self, shard: u16, op: mast_core::ids::OpId, read: &mast_core::store::port::Read) {
-        let result = self.read_partitioned(shard, read).unwrap_or_else(|| self.store.read(self.now, read));
+        let result = self
+            .read_partitioned(shard, read)
+            .unwrap_or_else(|| self.store.state.with_skipped(read, self.store.read(self.now, read)));
         if matches!(result, ReadResult::Failed(_)) {
             self.marks.hit("a read failed while the store was down");
         }

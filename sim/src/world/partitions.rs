@@ -264,11 +264,19 @@ impl World {
                     measured.kept += 1;
                     measured.kept_bytes += kept.message.size() as u64;
                 }
-                Response::Bound(Measured {
-                    dropped: entries.len() as u64,
-                    floor: entries.iter().map(|entry| entry.seq).collect(),
-                    ..measured
-                })
+                measured.floor = entries.iter().map(|entry| entry.seq).collect();
+                // The reader also skips the expired messages before the cut.
+                let with_expired = self.backlog(
+                    layout,
+                    &LogRead { now: Default::default(), ..read.clone() },
+                    from,
+                    &measured.upto,
+                );
+                measured.dropped = with_expired
+                    .iter()
+                    .filter(|entry| measured.floor.covers(entry.seq.partition(), entry.seq))
+                    .count() as u64;
+                Response::Bound(measured)
             }
             Query::At { seqs, .. } => {
                 let entries = seqs

@@ -225,6 +225,22 @@ impl State {
         }
     }
 
+    /// Adds the expired messages before a measurement's cut to its drops, as the store of a running broker does.
+    #[must_use]
+    pub fn with_skipped(&self, read: &mast_core::store::port::Read, mut result: ReadResult) -> ReadResult {
+        if let (mast_core::store::port::Read::Bound { read, .. }, ReadResult::Bound { floor, dropped, .. }) =
+            (read, &mut result)
+        {
+            let with_expired = LogRead { now: Default::default(), ..read.clone() };
+            let skipped =
+                self.log.range((Bound::Excluded(read.after.0.min(floor.0)), Bound::Included(floor.0)));
+            *dropped = skipped
+                .filter(|(seq, append)| match_entry(&with_expired, **seq, append).is_some())
+                .count() as u64;
+        }
+        result
+    }
+
     /// The records that a starting node restores, without the end marker.
     pub fn records(&self) -> Vec<Restored> {
         let keys = self.keys.iter().map(|(key, (value, revision))| Restored::Key {

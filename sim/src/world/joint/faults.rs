@@ -17,8 +17,7 @@ pub(super) struct Active {
     links: Vec<Option<(LinkFault, u64)>>,
     lossy_until: u64,
     slow_until: u64,
-    /// Messages between edges were lost, and no edge need have noticed.
-    pub unnoticed_loss: bool,
+
     /// When the last fault of the store or of a link ends.
     pub over_at: u64,
     /// The janitor dies after this many more of its writes, and stays down for this many ms.
@@ -33,7 +32,7 @@ impl Active {
             links: vec![None; nodes],
             lossy_until: 0,
             slow_until: 0,
-            unnoticed_loss: false,
+
             over_at: 0,
             janitor_crash: None,
             lives: vec![0; nodes],
@@ -101,7 +100,7 @@ impl World {
             }
             Fault::LoseMessages { ms } => {
                 self.joint().faults.lossy_until = now + ms * 1000;
-                self.joint().faults.unnoticed_loss = true;
+
                 self.disturb(ms);
             }
             Fault::ChangeLeaders { ms, server_fails } => {
@@ -158,12 +157,7 @@ impl World {
         if fault != LinkFault::Disconnect {
             self.ledger.links_delayed_until = self.ledger.links_delayed_until.max(until);
         }
-        let (now, faults_end) = (self.now, self.started + self.scenario.calm_at_ms * 1000);
-        let faults = &mut self.joint().faults;
-        let is_short = fault == LinkFault::Disconnect && until.min(faults_end) <= now + LEASE_MS * 1000;
-        let is_cut_short = matches!(faults.links[node], Some((LinkFault::Disconnect, end)) if now < end);
-        faults.unnoticed_loss |= is_short || is_cut_short;
-        faults.links[node] = Some((fault, until));
+        self.joint().faults.links[node] = Some((fault, until));
         self.disturb(ms);
     }
 

@@ -175,11 +175,6 @@ impl Joint {
         self.edges[node].as_ref().is_some_and(|edge| edge.admin.accepts(tenant))
     }
 
-    /// Whether an edge may have missed that a clean session connected elsewhere, without repeating its own claims.
-    pub(super) const fn may_have_lost_claims(&self) -> bool {
-        self.faults.unnoticed_loss
-    }
-
     pub(super) fn hash(&self) -> u64 {
         self.model.read().hash()
     }
