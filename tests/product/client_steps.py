@@ -186,7 +186,7 @@ def await_eviction(world, client):
     wait_while("stalled", lambda: world.clients[client].connection and f"{client} stays connected")
 
 
-@step(weight=0, group=list(GROUP_FILTERS))
-def drain(world, group):
-    """Requires a group to deliver everything, even if one of its workers is offline."""
-    wait_while("lost", lambda: world.tenant.accounts[group].owed.total())
+@step(weight=0, group=list(GROUP_FILTERS), held=[0])
+def drain(world, group, held):
+    """Requires a group to deliver all but `held` messages, even if one of its workers is offline."""
+    wait_while("lost", lambda: len(world.tenant.accounts[group].owed) > held)

@@ -266,6 +266,8 @@ class Tenant:
                 account.may_drop("expired", [])
             if expiring := [message for message in waiting if message.expires]:
                 account.may_drop("expired", expiring)
+                if name == CONNECTOR:
+                    account.may_drop("by the connector", expiring)
             if self.has_max_age or "log_bytes" in self.limits:
                 account.may_drop("log_trimmed", waiting)
             limit = self.limits.get("offline_messages") if name in DEVICES else self.declared.get(name)

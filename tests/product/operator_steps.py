@@ -154,7 +154,7 @@ def connector(world, route):
     else:
         world.target_path = f"/{instant()}"
     with world:
-        account.may_drop("by the connector", [each for each in account.owed if not matches(route, each.topic)])
+        account.may_drop("purged", [each for each in account.owed if not matches(route, each.topic)])
     url = f"http://{world.target.address}{world.target_path}"
     settings = {"url": [url], "topics": [route], "batch": 100, "retry_min": "100ms", "retry_max": "500ms"}
     world.api("PATCH" if former else "PUT", f"{TENANT}/connectors/hook", {"settings": settings})
@@ -190,3 +190,16 @@ def recreate_tenant(world):
     for connection in filter(None, connections):
         connection.wait_closed()
     world.create_tenant()
+
+
+@step(weight=0, group=GROUPS)
+def read_backlog(world, group):
+    """For a group without drops or rewinds, and with nothing in flight."""
+
+    def difference():
+        shown = [item["lag"] for item in world.api("GET", f"{TENANT}/groups")["items"] if item["name"] == group]
+        with world.lock:
+            waiting = world.tenant.accounts[group].owed.total()
+        return shown != [waiting] and f"{waiting} messages wait, but the list shows {shown}"
+
+    wait_while("backlog", difference)

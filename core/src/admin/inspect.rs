@@ -125,7 +125,7 @@ pub(crate) fn run(
                     filter: group.filter.clone(),
                     members: group.members.len().saturating_sub(group.is_declared().into()),
                     connected: group.members.iter().filter(|member| member.window > 0).count(),
-                    queued: group.feed.pending().len(),
+                    queued: group.waiting() as usize,
                     inflight: group.outstanding.len(),
                     behind: group.feed.is_behind(),
                 })
@@ -138,7 +138,7 @@ pub(crate) fn run(
             else {
                 return Some(Answer::Inspected(Inspected::Count(0)));
             };
-            let read = group.reader(&cx.clients).bound(queue::NO_LIMIT, u64::MAX);
+            let read = group.measurement(&cx.clients, queue::NO_LIMIT, u64::MAX);
             cx.read(Op::Inspect { token, purpose: AdminRead::Count }, read);
             return None;
         }

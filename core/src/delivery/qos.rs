@@ -42,6 +42,16 @@ pub(crate) fn puback(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<
     Ok(())
 }
 
+/// Counts a message in flight for which its connector has no route any more.
+pub(crate) fn count_unrouted(cx: &mut Context, id: SessionId, packet_id: u16) {
+    let window = cx.clients.session(id).map(|session| session.window());
+    if let Some(message) =
+        window.and_then(|window| window.inflight()[window.find(packet_id)?].message.clone())
+    {
+        cx.clients.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::message(&message, QoS::AtLeastOnce));
+    }
+}
+
 /// Handles a PUBREC. A persistent session stores the new stage before it sends PUBREL.
 pub(crate) fn pubrec(
     cx: &mut Context,

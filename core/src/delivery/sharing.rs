@@ -149,8 +149,9 @@ pub(crate) fn return_denied(cx: &mut Context, id: SessionId) {
 /// member can get them.
 pub(crate) fn leave(cx: &mut Context, group: GroupRef, member: MemberRef) {
     return_queued_of(cx, member.session, Some(group));
-    keep_matching(cx, member.session, |of, delivery| of == group && delivery & ORDERED == 0);
+    // First, or the leader would fill the room that the settled messages leave.
     cx.send(group.leader, PeerMsg::GroupLeave { group, member });
+    keep_matching(cx, member.session, |of, delivery| of == group && delivery & ORDERED == 0);
 }
 
 /// Empties a replay's queue before its group changes to `next`, because that sends those messages again.

@@ -65,7 +65,7 @@ impl Group {
 
     /// Measures the backlog in place of the next page. `limits` are the messages and bytes that may stay.
     fn measure(&mut self, cx: &mut Context, id: (u32, u32), limits: (u64, u64), purpose: GroupRead) {
-        let read = self.reader(&cx.clients).bound(limits.0, limits.1);
+        let read = self.measurement(&cx.clients, limits.0, limits.1);
         self.feed.begin_read(cx.read(Op::GroupRead { id, purpose }, read));
     }
 
@@ -95,11 +95,18 @@ impl Group {
         self.managed.iter_mut().for_each(|managed| managed.backlog.due = until);
     }
 
+    /// Returns how many of the skipped messages were [`Group::unread`].
+    fn skip_to(&mut self, position: &crate::store::position::Position) -> u64 {
+        let skipped = self.unread().filter(|seq| position.covers(seq.partition(), *seq)).count();
+        self.feed.skip_to(position);
+        skipped as u64
+    }
+
     fn limits_measured(&mut self, cx: &mut Context, measured: &Measured) {
         let Measured { floor, dropped, kept, kept_bytes, .. } = measured;
         self.drop_oldest(cx, Drop::OfflineLimit, |group| *dropped > 0 || group.is_over((*kept, *kept_bytes)));
-        self.feed.skip_to(floor);
-        cx.clients.dropped(Drop::OfflineLimit, &self.party(), &Lost::unseen(*dropped, None));
+        let dropped = dropped + self.skip_to(floor);
+        cx.clients.dropped(Drop::OfflineLimit, &self.party(), &Lost::unseen(dropped, None));
         self.postpone_measurement(cx.clients.now.mono.after_millis(kept / MEASURED_PER_MS));
         self.managed.iter_mut().for_each(|managed| managed.backlog.at_most = Some((*kept, *kept_bytes)));
     }
@@ -114,9 +121,9 @@ impl Group {
     }
 
     fn purge_measured(&mut self, cx: &mut Context, measured: &Measured) -> u64 {
-        let logged = measured.dropped + measured.kept;
+        let logged = measured.dropped + measured.kept + self.skip_to(&measured.upto);
         cx.clients.dropped(Drop::Purged, &self.party(), &Lost::unseen(logged, None));
-        self.feed.skip_to(&measured.upto);
+
         logged + self.drop_oldest(cx, Drop::Purged, |_| true)
     }
 

@@ -44,7 +44,7 @@ impl Group {
         let sent = self.outstanding.values().map(|sent| &sent.queued);
         GroupState {
             members: members.into_values().collect(),
-            waiting: self.in_memory().0,
+            waiting: self.waiting(),
             inflight: self.outstanding.len() as u64,
             oldest: sent.chain(self.parked()).chain(self.feed.pending().front()).filter_map(received).min(),
             is_behind: self.feed.is_behind(),

@@ -30,6 +30,32 @@ const PAGE_MESSAGES: usize = 256;
 
 impl Group {
     pub(crate) fn reader(&self, clients: &Clients) -> Reader {
+        self.reader_from(clients, self.feed.read_pos())
+    }
+
+    /// Measures the backlog in the log. Before the stored cursor, that is only [`Group::unread`].
+    pub(crate) fn measurement(&self, clients: &Clients, max_messages: u64, max_bytes: u64) -> Read {
+        let mut from = self.feed.read_pos().clone();
+        from.raise_to(&self.finished.base);
+        self.reader_from(clients, &from).bound(max_messages, max_bytes)
+    }
+
+    /// The unfinished messages of the stored cursor that have not been read again yet.
+    pub(super) fn unread(&self) -> impl Iterator<Item = Seq> {
+        let is_unread = |seq: &Seq| {
+            self.feed.is_behind()
+                && self.finished.base.covers(seq.partition(), *seq)
+                && !self.feed.read_pos().covers(seq.partition(), *seq)
+        };
+        self.finished.unfinished.iter().copied().filter(is_unread)
+    }
+
+    /// The messages that are with no member, apart from those of a [`Group::measurement`].
+    pub(crate) fn waiting(&self) -> u64 {
+        self.in_memory().0 + self.unread().count() as u64
+    }
+
+    fn reader_from(&self, clients: &Clients, from: &Position) -> Reader {
         let (feed, now) = (&self.feed, clients.now.wall);
         let (max_messages, max_bytes) =
             (clients.settings.queue_messages / 2, clients.settings.queue_bytes / 2);
@@ -40,12 +66,12 @@ impl Group {
             filters: Arc::from(filters),
             spill_of: Some(self.uid),
             partition: EMBEDDED,
-            after: feed.read_pos().get(EMBEDDED),
+            after: from.get(EMBEDDED),
             max_entries: (max_messages.saturating_sub(feed.pending().len())).clamp(1, PAGE_MESSAGES) as u32,
             max_bytes: (256 * 1024u32).min(max_bytes.max(1) as u32),
             now,
         };
-        Reader::new(read, feed.read_pos(), clients.head.is_partitioned(), false)
+        Reader::new(read, from, clients.head.is_partitioned(), false)
     }
 
     pub(super) fn is_outside_rewind(&self, entry: &crate::store::port::LogEntry) -> bool {

@@ -252,7 +252,14 @@ impl Shard {
     ) -> Result<(), Violation> {
         match packet {
             Packet::Publish(publish) => self.handle_publish(id, session, publish),
-            Packet::PubAck(ack) => qos::puback(&mut self.cx, session, ack.packet_id),
+            Packet::PubAck(ack) => {
+                if ack.reason == Reason::NO_MATCHING_SUBSCRIBERS
+                    && self.cx.clients.conn(id).is_some_and(|conn| conn.is_connector())
+                {
+                    qos::count_unrouted(&mut self.cx, session, ack.packet_id);
+                }
+                qos::puback(&mut self.cx, session, ack.packet_id)
+            }
             Packet::PubRec(ack) => qos::pubrec(&mut self.cx, id, session, ack.packet_id, ack.reason),
             Packet::PubRel(ack) => {
                 qos::pubrel(&mut self.cx, id, session, ack.packet_id);

@@ -3,9 +3,10 @@
 //! A backlog belongs to the subscription that collected it. The filters of former routes therefore stay subscribed until it
 //! is delivered. Its messages go through the current routes, and are dropped if there is none.
 
-use super::{Delivery, Session};
+use super::Session;
+use crate::codec::{self, AckKind, Reason, Version};
 use crate::time::Wall;
-use alloc::format;
+
 use alloc::string::ToString;
 
 impl Session {
@@ -25,18 +26,14 @@ impl Session {
         }
     }
 
-    /// Finishes the oldest pending message, which no route takes.
+    /// Finishes the oldest pending message, which no route takes. The reason code makes the broker count it as dropped.
     pub(super) fn skip_unrouted(&mut self) {
-        let was_owed = |delivery: &&Delivery| {
-            delivery.publish().topic != super::super::EVENT_TOPIC
-                && delivery.origin().map_or(Wall(1), |origin| origin.time) <= self.unrouted_until
-        };
-        if let Some(delivery) = self.pending.front().filter(was_owed) {
-            self.count_drop(format!(
-                "a message on {} was dropped: no route matches it any more",
-                delivery.publish().topic
-            ));
+        let Some(delivery) = self.pop() else { return };
+        let was_owed = delivery.publish().topic != super::super::EVENT_TOPIC
+            && delivery.origin().map_or(Wall(1), |origin| origin.time) <= self.unrouted_until;
+        let reason = if was_owed { Reason::NO_MATCHING_SUBSCRIBERS } else { Reason::SUCCESS };
+        if delivery.packet_id() != 0 {
+            codec::put_ack(AckKind::PubAck, delivery.packet_id(), reason, Version::V5, &mut self.output);
         }
-        self.skip();
     }
 }
