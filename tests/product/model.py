@@ -60,6 +60,8 @@ class Account:
         self.reasons = set()
         # How many drops may be counted for messages that are not owed.
         self.slack = 0
+        # A gap in the history counts as one drop, whatever it held.
+        self.has_gaps = False
         self.counted_before = Counter()
         self.order = "topic"
         self.ordered = set()
@@ -130,9 +132,9 @@ class Account:
         missing = [message for message in self.owed if not self.causes.get(message)]
         return missing and f"{self.name} lacks {len(missing)} without a cause, first {missing[:3]}"
 
-    def uncounted(self, counted):
+    def uncounted(self, counted, unlisted):
         drops = counted - self.counted_before
-        if drops.total() >= self.owed.total():
+        if drops.total() + sum(unlisted[reason] for reason in drops) >= self.owed.total():
             return None
         causes = set().union(*(self.causes[message] for message in self.owed))
         return f"{self.name} lacks {self.owed.total()} ({causes}, first {next(iter(self.owed))}); drops: {dict(drops)}"
@@ -140,6 +142,8 @@ class Account:
     def check_drops(self, counted, are_exact):
         drops = counted - self.counted_before
         require(set(drops) <= self.reasons, "dropped without a cause", f"{self.name}: {dict(drops)}")
+        if self.has_gaps:
+            del drops["log_trimmed"]
         is_plausible = not are_exact or drops.total() <= self.owed.total() + self.slack
         require(is_plausible, "counted too many", f"{self.name} lacks {self.owed.total()}; drops: {dict(drops)}")
 
@@ -227,18 +231,20 @@ class Tenant:
 
     def owe_history(self, name, messages):
         account = self.accounts[name]
+        replayed = self.replayed[name]
         for message in messages:
             if message.qos == 0 or message.expires:
                 account.allow([message])
             else:
                 account.owed[message] += 1
-                self.replayed[name].append(message)
+                replayed.append(message)
 
     def release_history(self):
         """Deleted or evicted history is a gap, whose size is not reported."""
         for name, messages in self.replayed.items():
             self.accounts[name].release(messages)
             self.accounts[name].may_drop("log_trimmed", [])
+            self.accounts[name].has_gaps = True
         self.replayed.clear()
 
     def end_session(self, name):

@@ -132,6 +132,8 @@ class World:
         # The time before each burst.
         self.marks = []
         self.position = None
+        # By reason, the drops that are only in the totals, because the list is sampled at high rates.
+        self.unlisted = Counter()
         self.target = webhook(self.on_request)
         self.target_path = None
         self.is_target_up = True
@@ -227,8 +229,12 @@ class World:
     def drops(self):
         """What the broker has counted for each account."""
         counted = {name: Counter() for name in self.tenant.accounts}
+        self.unlisted.clear()
         for edge in range(len(self.deployment.edges)):
-            for item in self.api("GET", f"{TENANT}/drops", edge=edge, limit=1000)["items"]:
+            response = self.api("GET", f"{TENANT}/drops", edge=edge, limit=1000)
+            self.unlisted.update(response["totals"])
+            for item in response["items"]:
+                self.unlisted[item["reason"]] -= item["count"]
                 name = READER if item["client"].startswith("$since") else WORKERS.get(item["client"], item["client"])
                 if name in counted and item.get("qos") != 0:
                     counted[name][item["reason"]] += item["count"]
@@ -271,7 +277,7 @@ class World:
         if not self.first_problem(lambda account: account.owed):
             return None
         counted = self.drops()
-        return self.first_problem(lambda account: account.uncounted(counted[account.name]))
+        return self.first_problem(lambda account: account.uncounted(counted[account.name], self.unlisted))
 
     def settle(self):
         """Waits until each consumer that takes messages has received them all, apart from counted drops."""
