@@ -1,3 +1,4 @@
+import { fileURLToPath } from "node:url";
 import { defineConfig } from "vite";
 import { licenseNotices } from "./scripts/license-notices.js";
 
@@ -5,9 +6,12 @@ import { licenseNotices } from "./scripts/license-notices.js";
 const CSP =
   "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
+const JSX_RUNTIME = fileURLToPath(new URL("src/ui/jsxRuntime.ts", import.meta.url));
+
 export default defineConfig({
   base: "./",
   plugins: [licenseNotices()],
+  resolve: { alias: { "react/jsx-runtime": JSX_RUNTIME, "react/jsx-dev-runtime": JSX_RUNTIME } },
   build: {
     emptyOutDir: true,
     cssCodeSplit: false,

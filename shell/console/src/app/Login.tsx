@@ -8,6 +8,7 @@ import { ErrorAlert, Warning } from "../ui/alerts";
 import type { FormValues } from "../ui/form";
 import { Form, FormError, TextInput } from "../ui/inputs";
 import { Note } from "../ui/Page";
+import { printable } from "../ui/printable";
 import { useBranding } from "./branding";
 import { Logo } from "./Logo";
 
@@ -89,7 +90,7 @@ export function Login({ failure }: { failure: Error | null }) {
   const settings = useConsoleSettings().data;
   const [byToken, setByToken] = useState(!settings?.accounts);
   const ssoError = useSsoError();
-  useDocumentTitle(`Log in · ${useBranding().name}`);
+  useDocumentTitle(printable(`Log in · ${useBranding().name}`));
   return (
     <Center component="main" mih="100vh" p="md">
       <Paper withBorder shadow="sm" p="xl" w="100%" maw={420}>

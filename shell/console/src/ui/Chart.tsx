@@ -4,6 +4,7 @@ import { useEffect, useRef } from "react";
 import uPlot from "uplot";
 import { formatBytes, formatCount } from "./format";
 import { Heading } from "./Page";
+import { printable } from "./printable";
 
 export interface Series<Sample> {
   label: string;
@@ -83,7 +84,7 @@ function options<Sample>(series: Series<Sample>[], width: number, dark: boolean,
     series: [
       { label: "Time", value: legendValue((seconds, plot) => formatTime(plot, seconds)) },
       ...series.map(({ label, color }) => ({
-        label,
+        label: printable(label),
         stroke: color,
         width: 2,
         ...(measured ? { spanGaps: true, points: { fill: color } } : { fill: `${color}18`, points: { show: false } }),

@@ -2,6 +2,7 @@ import { Box, Center, Group, Loader, Stack, Text, Title } from "@mantine/core";
 import { useDocumentTitle } from "@mantine/hooks";
 import type { ReactNode } from "react";
 import { useBranding } from "../app/branding";
+import { printable } from "./printable";
 
 interface Props {
   title: string;
@@ -11,13 +12,13 @@ interface Props {
 }
 
 export function Page({ title, summary, actions, children }: Props) {
-  useDocumentTitle(`${title} · ${useBranding().name}`);
+  useDocumentTitle(printable(`${title} · ${useBranding().name}`));
   return (
     <Stack>
       <Group mb={4}>
         <Box flex="1 1 280px">
           <Title order={1} size="h2" className="wrap">
-            {title}
+            {printable(title)}
           </Title>
           <Text component="div" size="sm" c="dimmed">
             {summary}

@@ -11,6 +11,9 @@ export const MAX_SHOWN_BYTES = 64 * 1024;
 const PREVIEW_BYTES = 70;
 const BYTES_PER_ROW = 16;
 
+/** Keeps a leading byte order mark, so that it is shown. */
+const newDecoder = () => new TextDecoder("utf-8", { ignoreBOM: true });
+
 function hexDump(bytes: Uint8Array) {
   const rows = [];
   for (let offset = 0; offset < bytes.length; offset += BYTES_PER_ROW) {
@@ -30,7 +33,7 @@ function exactNumber(_key: string, value: unknown, context?: { source: string })
 
 function indentJson(text: string) {
   try {
-    return JSON.stringify(JSON.parse(text, exactNumber), null, 2);
+    return JSON.stringify(JSON.parse(text.replace(/^\uFEFF/, ""), exactNumber), null, 2);
   } catch {
     return undefined;
   }
@@ -53,7 +56,7 @@ interface Props {
 }
 
 export function Payload({ bytes, size, origin }: Props) {
-  const text = new TextDecoder().decode(bytes);
+  const text = newDecoder().decode(bytes);
   return (
     <>
       <OriginFacts origin={origin} />
@@ -79,8 +82,8 @@ export function Payload({ bytes, size, origin }: Props) {
 
 export function PayloadPreview({ bytes }: Pick<Props, "bytes">) {
   const cut = bytes.length > PREVIEW_BYTES;
-  const text = new TextDecoder().decode(bytes.subarray(0, PREVIEW_BYTES), { stream: cut });
-  return <Literal>{text.replace(/\s+/g, " ") + (cut ? "…" : "")}</Literal>;
+  const text = newDecoder().decode(bytes.subarray(0, PREVIEW_BYTES), { stream: cut });
+  return <Literal>{text.replace(/[ \t\r\n]+/g, " ") + (cut ? "…" : "")}</Literal>;
 }
 
 export const PayloadButton = ({ topic, ...payload }: Props & { topic: string }) => (

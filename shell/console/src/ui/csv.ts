@@ -2,13 +2,16 @@ import { downloadBlob } from "./download";
 
 export type Cell = string | number | boolean | null | undefined;
 
+const PLAIN_NUMBER = /^[+-]?\d+(\.\d+)?$/;
+
 /**
  * An apostrophe keeps a spreadsheet from running text as a formula. It also goes after `;`, tabs and line breaks,
  * where a spreadsheet that expects another delimiter starts a new cell.
  */
 function escapeCell(cell: Cell) {
   if (typeof cell !== "string") return String(cell ?? "");
-  const text = cell.replace(/(^|[;\t\r\n])(?=[\s"]*[=+\-@＝＋－＠])/g, "$1'");
+  if (PLAIN_NUMBER.test(cell)) return `"${cell}"`;
+  const text = cell.replace(/(^|[;\t\r\n])(?=[\s"]*[=+\-@＝＋－＠])/g, "$1'").replace(/^[\t\r]/, "'$&");
   return `"${text.replaceAll('"', '""')}"`;
 }
 

@@ -5,6 +5,7 @@ import { cache } from "../api/cache";
 import { useHasRole, type Role } from "../app/scope";
 import type { FormValues } from "./form";
 import { Form, FormError } from "./inputs";
+import { printable } from "./printable";
 
 const ShowDialog = createContext<(dialog: ReactNode) => void>(() => undefined);
 
@@ -53,7 +54,7 @@ export function Dialog({ title, children }: { title: string; children: ReactNode
       opened
       size={680}
       padding="lg"
-      title={<b className="wrap">{title}</b>}
+      title={<b className="wrap">{printable(title)}</b>}
       lockScroll={false}
       returnFocus={false}
       closeOnClickOutside={false}

@@ -28,7 +28,7 @@ export const formatAge = (ms: number) => formatDuration(Date.now() - ms);
 export const yesNo = (value: boolean) => (value ? "Yes" : "No");
 
 /** Formats attributes as `name=value` lines. */
-export const formatPairs = (pairs: Record<string, string> = {}) =>
-  Object.entries(pairs)
-    .map(([name, value]) => `${name}=${value}`)
-    .join("\n");
+export const pairLines = (pairs: Record<string, string> = {}) =>
+  Object.entries(pairs).map(([name, value]) => `${name}=${value}`);
+
+export const formatPairs = (pairs?: Record<string, string>) => pairLines(pairs).join("\n");

@@ -12,6 +12,7 @@ import { createContext, useContext, useEffect, useState, type ReactNode } from "
 import { ApiError } from "../api/client";
 import { ErrorAlert } from "./alerts";
 import { submitHandler, type FormValues } from "./form";
+import { printable, printableLines } from "./printable";
 
 /** `field` is set only if the form has that input. */
 const Failure = createContext<{ error: Error | null; field?: string }>({ error: null });
@@ -59,6 +60,20 @@ function useErrorProps(name?: string) {
   };
 }
 
-export const TextInput = (props: TextInputProps) => <PlainInput {...props} {...useErrorProps(props.name)} />;
-export const Textarea = (props: TextareaProps) => <PlainTextarea {...props} {...useErrorProps(props.name)} />;
+/** An input must hold the real value, so its description reveals any hidden characters. */
+function describe({ defaultValue, description }: TextInputProps | TextareaProps) {
+  if (typeof defaultValue !== "string" || printableLines(defaultValue) === defaultValue) return description;
+  return (
+    <>
+      {description} The initial value has hidden characters: {printable(defaultValue)}
+    </>
+  );
+}
+
+export const TextInput = (props: TextInputProps) => (
+  <PlainInput {...props} description={describe(props)} {...useErrorProps(props.name)} />
+);
+export const Textarea = (props: TextareaProps) => (
+  <PlainTextarea {...props} description={describe(props)} {...useErrorProps(props.name)} />
+);
 export const NativeSelect = (props: NativeSelectProps) => <PlainSelect {...props} {...useErrorProps(props.name)} />;

@@ -3,10 +3,16 @@ import { Badge, Box, Code, Paper, Progress, Text } from "@mantine/core";
 import { Lock } from "lucide-react";
 import type { ReactNode } from "react";
 import { formatCount } from "./format";
+import { printable } from "./printable";
 
-/** An identifier or topic, with its whitespace intact. */
+/** An identifier or topic, with its spaces intact and its line breaks and tabs escaped. */
 export const Literal = ({ children }: { children?: string | null }) => (
-  <span className="literal">{children || "–"}</span>
+  <span className="literal">{printable(children || "–")}</span>
+);
+
+/** Like `Literal`, with one value per line. */
+export const Literals = ({ values }: { values: string[] }) => (
+  <span className="literal">{values.map(printable).join("\n") || "–"}</span>
 );
 
 /** The second line of a cell. */

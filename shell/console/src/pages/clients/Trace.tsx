@@ -8,6 +8,7 @@ import { DataTable } from "../../ui/DataTable";
 import { Choice } from "../../ui/fields";
 import { formatBytes, formatClock } from "../../ui/format";
 import { Loading, Note } from "../../ui/Page";
+import { printable } from "../../ui/printable";
 import { Status, Time } from "../../ui/values";
 
 const ROUTE = "/tenants/{tenant}/traces/{client}";
@@ -69,7 +70,7 @@ export function Trace({ client }: { client: string }) {
           ),
           Packet: ({ packet }) => packet,
           Size: ({ size }) => formatBytes(size),
-          Detail: ({ detail }) => <span className="literal wide">{detail}</span>,
+          Detail: ({ detail }) => <span className="literal wide">{printable(detail)}</span>,
         }}
       />
       {data.items.length > shown && (

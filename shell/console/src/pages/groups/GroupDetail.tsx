@@ -9,6 +9,7 @@ import { Dialog, DialogButton, FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { formatAge, formatCount, formatDuration } from "../../ui/format";
 import { Heading, Loading, Note, Page } from "../../ui/Page";
+import { printable } from "../../ui/printable";
 import { RefreshButton } from "../../ui/RefreshButton";
 import { ConnectionState, Facts, Literal, Locked } from "../../ui/values";
 import { ClientLink } from "../clients/ClientLink";
@@ -33,7 +34,7 @@ function GroupFacts({ group }: { group: Group }) {
         Backlog: group.backlog == null ? "Unknown" : formatCount(group.backlog),
         "In flight": formatCount(group.inflight),
         "Oldest message": group.oldest ? `${formatAge(group.oldest)} old` : "–",
-        Subscription: <span className="literal wide">{`$share/${group.name}/${group.filter}`}</span>,
+        Subscription: <span className="literal wide">{printable(`$share/${group.name}/${group.filter}`)}</span>,
         Order: describeOrder(declared),
         Declared: group.owner === "file" ? <Locked /> : declared ? "Yes" : "No",
         "Maximum backlog":

@@ -4,7 +4,7 @@ import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
 import { formatCount, formatDuration } from "../../ui/format";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { Detail, Literal, Locked, Status, Time } from "../../ui/values";
+import { Detail, Literal, Literals, Locked, Status, Time } from "../../ui/values";
 import { ListenerForm } from "./forms";
 import { ClientCertificates, TlsDetails, TlsForm } from "./tls";
 
@@ -78,7 +78,7 @@ export function Listeners() {
           ),
           Addresses: (listener) => (
             <>
-              <Literal>{listener.addresses.join("\n")}</Literal>
+              <Literals values={listener.addresses} />
               {listener.max_connections ? <Detail>Up to {formatCount(listener.max_connections)} clients</Detail> : null}
             </>
           ),

@@ -7,10 +7,10 @@ import { replaceParams, useRoute } from "../../app/route";
 import { useHasRole, useScope } from "../../app/scope";
 import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
 import { SearchField } from "../../ui/fields";
-import { formatPairs } from "../../ui/format";
+import { pairLines } from "../../ui/format";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { Literal, Locked, Status } from "../../ui/values";
+import { Literal, Literals, Locked, Status } from "../../ui/values";
 import { BulkActions } from "./BulkActions";
 import { FileUsers } from "./FileUsers";
 import { ImportForm } from "./ImportForm";
@@ -87,7 +87,7 @@ export function Users() {
           "Client type": (user) => user.client_type ?? "Default",
           Groups: (user) => <Literal>{user.groups.join(", ")}</Literal>,
           "Client ID pattern": (user) => <Literal>{user.client_id}</Literal>,
-          Attributes: (user) => <Literal>{formatPairs(user.attributes)}</Literal>,
+          Attributes: (user) => <Literals values={pairLines(user.attributes)} />,
         }}
         actions={(user) => (
           <>
