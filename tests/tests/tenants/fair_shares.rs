@@ -64,9 +64,11 @@ fn a_tenant_that_fills_the_memory_budget_with_retained_topics_is_refused_alone()
     // The usage now varies around the threshold. A lower one makes the pressure steady.
     broker.configure(&format!("{TENANTS}[limits]\nmemory_budget = '224MiB'\nmemory_refuse_percent = 10\n"));
     assert!(broker.reload());
-    broker.until("a is refused", || of_tenant("a", "more").attempt(&broker).1.reason() == SERVER_BUSY);
-    let refusal = of_tenant("a", "more").attempt(&broker).1;
-    assert_contains(refusal.props().reason_string().unwrap_or_default(), &["limits.memory_budget"]);
+    broker.until("a is refused, and told the setting", || {
+        let refusal = of_tenant("a", "more").attempt(&broker).1;
+        refusal.reason() == SERVER_BUSY
+            && refusal.props().reason_string().is_some_and(|why| why.contains("limits.memory_budget"))
+    });
 
     assert_b_is_served(&broker);
     assert_contains(&alarms(&api, "memory"), &["largest tenants: a (", "mostly retained messages"]);
