@@ -64,7 +64,7 @@ impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             StartError::Malformed => {
-                "expected an age such as 90s, 15m, 2h or 7d, a time such as 2026-12-01T08:00Z, epoch milliseconds, a \
+                "expected an age such as 90s, 15m, 2h or 7d, a date, a time such as 2026-12-01T08:00Z, epoch milliseconds, a \
                  position or earliest"
             }
             StartError::Future => "it is in the future",
@@ -95,18 +95,31 @@ impl Start {
     }
 }
 
-/// Parses an age, an ISO 8601 time with an offset, or epoch milliseconds.
-#[must_use]
+/// Parses an age, a date in UTC, an ISO 8601 time with an offset, or epoch milliseconds.
 pub fn parse_time(text: &str, now: Wall) -> Option<Wall> {
-    let (number, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
-    if unit.is_empty() {
-        return number.parse().ok().filter(|millis| *millis >= MIN_EPOCH_MS).map(Wall);
+    if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return text.parse().ok().filter(|millis| *millis >= MIN_EPOCH_MS).map(Wall);
     }
-    if let Some((_, millis)) = UNITS.iter().find(|(name, _)| *name == unit) {
-        return Some(Wall(now.0.saturating_sub(number.parse::<u64>().ok()?.saturating_mul(*millis))));
+    if let Some(age) = parse_age(text) {
+        return Some(Wall(now.0.saturating_sub(age)));
     }
-    let nanos = OffsetDateTime::parse(text, &Iso8601::PARSING).ok()?.unix_timestamp_nanos();
+    let midnight = if text.len() == "2026-12-01".len() { "T00:00Z" } else { "" };
+    let nanos =
+        OffsetDateTime::parse(&[text, midnight].concat(), &Iso8601::PARSING).ok()?.unix_timestamp_nanos();
     Some(Wall(u64::try_from(nanos / 1_000_000).unwrap_or(0)))
+}
+
+/// Parses a duration such as `2h` or `1h30m` into milliseconds.
+#[doc(hidden)]
+pub fn parse_age(mut text: &str) -> Option<u64> {
+    let mut total = None;
+    while !text.is_empty() {
+        let (number, rest) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+        let (unit, millis) = UNITS.iter().find(|(unit, _)| rest.starts_with(unit))?;
+        total = Some(number.parse::<u64>().ok()?.saturating_mul(*millis).saturating_add(total.unwrap_or(0)));
+        text = &rest[unit.len()..];
+    }
+    total
 }
 
 /// The text that [`Start::parse`] reads as [`Start::After`].

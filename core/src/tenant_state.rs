@@ -19,7 +19,6 @@ use crate::topic::{Interest, RetainedIndex, Subscriber, TopicIndex};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::ops::{Deref, DerefMut};
 
 use hashbrown::HashMap;
 
@@ -235,27 +234,56 @@ impl crate::topic::Subscriber for FullSession {
     }
 }
 
-/// The state of every tenant that this shard has known, indexed by tenant ID. It never shrinks.
+/// The state of the tenants, indexed by tenant ID. A deleted tenant leaves an empty slot.
 #[derive(Debug, Default)]
-pub(crate) struct Tenants(Vec<TenantState>);
+pub(crate) struct Tenants(Vec<Option<Box<TenantState>>>);
 
 crate::field::newtypes!(Tenants);
 
-impl Deref for Tenants {
-    type Target = [TenantState];
+#[cfg(test)]
+impl core::ops::Index<usize> for Tenants {
+    type Output = TenantState;
 
-    fn deref(&self) -> &[TenantState] {
-        &self.0
+    fn index(&self, number: usize) -> &TenantState {
+        self.get(number).expect("a tenant")
     }
 }
 
-impl DerefMut for Tenants {
-    fn deref_mut(&mut self) -> &mut [TenantState] {
-        &mut self.0
+#[cfg(test)]
+impl core::ops::IndexMut<usize> for Tenants {
+    fn index_mut(&mut self, number: usize) -> &mut TenantState {
+        self.get_mut(number).expect("a tenant")
     }
 }
 
 impl Tenants {
+    /// The number of IDs assigned so far.
+    pub const fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn get(&self, number: usize) -> Option<&TenantState> {
+        self.0.get(number)?.as_deref()
+    }
+
+    pub fn get_mut(&mut self, number: usize) -> Option<&mut TenantState> {
+        self.0.get_mut(number)?.as_deref_mut()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &TenantState> {
+        self.0.iter().filter_map(Option::as_deref)
+    }
+
+    pub fn with_ids_mut(&mut self) -> impl Iterator<Item = (TenantId, &mut TenantState)> {
+        (0..).zip(&mut self.0).filter_map(|(number, slot)| Some((TenantId(number), slot.as_deref_mut()?)))
+    }
+
+    pub fn remove(&mut self, id: TenantId) {
+        if let Some(slot) = self.0.get_mut(id.0 as usize) {
+            *slot = None;
+        }
+    }
+
     /// A filter's place in its tenant's indexes. This is the only way to change them.
     pub fn filter<'a>(&'a mut self, filter: TenantTopic<'a>) -> Option<FilterEntry<'a>> {
         Some(FilterEntry { state: self.state_mut(filter.tenant())?, filter })
@@ -263,12 +291,12 @@ impl Tenants {
 
     /// Adds the tenant with the next ID.
     pub fn push(&mut self, state: TenantState) {
-        self.0.push(state);
+        self.0.push(Some(Box::new(state)));
     }
 
     #[inline]
     pub(crate) fn state_mut(&mut self, id: TenantId) -> Option<&mut TenantState> {
-        self.0.get_mut(id.0 as usize)
+        self.get_mut(id.0 as usize)
     }
 
     /// The state of a tenant that must have one, because it has a session on this shard.
@@ -278,17 +306,17 @@ impl Tenants {
     }
 
     pub(crate) fn client(&self, tenant: TenantId, client: &str) -> Option<SessionId> {
-        self.0.get(tenant.0 as usize)?.clients.get(client).copied()
+        self.get(tenant.0 as usize)?.clients.get(client).copied()
     }
 
     /// The session of a client on this shard.
     pub(crate) fn session_of(&self, (tenant, client): &ClientKey) -> Option<SessionId> {
-        self.0.get(tenant.0 as usize)?.clients.get(client).copied()
+        self.get(tenant.0 as usize)?.clients.get(client).copied()
     }
 
     /// The tenant's usage on this shard.
     pub(crate) fn usage(&self, tenant: TenantId) -> Usage {
-        self.0.get(tenant.0 as usize).map_or_else(Usage::default, |t| {
+        self.get(tenant.0 as usize).map_or_else(Usage::default, |t| {
             let mut usage = t.usage.clone();
             usage.subscriptions = t.counters.subscriptions;
             (usage.retained_messages, usage.retained_bytes) = t.retained_usage();
@@ -298,7 +326,7 @@ impl Tenants {
 
     /// Builds a store key under a tenant's name.
     pub(crate) fn key(&self, tenant: TenantId, space: Space, parts: &[&[u8]]) -> Key {
-        let name = self.0.get(tenant.0 as usize).map_or("", |t| &*t.name);
+        let name = self.get(tenant.0 as usize).map_or("", |t| &*t.name);
         Key::new(space, name, parts)
     }
 }

@@ -230,6 +230,8 @@ class World:
         """What the broker has counted for each account."""
         counted = {name: Counter() for name in self.tenant.accounts}
         self.unlisted.clear()
+        # The connector's figure includes the drops of its session, at any QoS.
+        by_connector = self.api("GET", f"{TENANT}/connectors/hook")["dropped"] if self.tenant.route else 0
         for edge in range(len(self.deployment.edges)):
             response = self.api("GET", f"{TENANT}/drops", edge=edge, limit=1000)
             self.unlisted.update(response["totals"])
@@ -238,10 +240,10 @@ class World:
                 name = READER if item["client"].startswith("$since") else WORKERS.get(item["client"], item["client"])
                 if name in counted and item.get("qos") != 0:
                     counted[name][item["reason"]] += item["count"]
+                if name == CONNECTOR:
+                    by_connector -= item["count"]
         if self.tenant.route:
-            # The connector's figure includes the drops of its session.
-            own = self.api("GET", f"{TENANT}/connectors/hook")["dropped"] - counted[CONNECTOR].total()
-            counted[CONNECTOR]["by the connector"] = max(own, 0)
+            counted[CONNECTOR]["by the connector"] = max(by_connector, 0)
         return counted
 
     def forget_drops(self, names):

@@ -164,3 +164,11 @@ impl Browser {
         self.api.send(method, &format!("/api/v1{path}"), &self.headers(), body.as_bytes())
     }
 }
+
+/// Like [`try_sh`] for a script that must fail.
+#[track_caller]
+pub fn sh_fails(broker: &Broker, script: &str) -> String {
+    let (success, output) = try_sh(broker, script);
+    assert!(!success, "{script}: {output}");
+    output
+}

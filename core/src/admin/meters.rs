@@ -23,7 +23,7 @@ pub(super) fn collect_traffic(cx: &mut Context, from: u32) -> Inspected {
 pub(super) fn read(cx: &mut Context, from: u32) -> Inspected {
     let mut found = Vec::new();
     for id in (from..from.saturating_add(ITEMS_PER_STEP)).map(TenantId) {
-        let Some(tenant) = cx.tenants.state_mut(id) else { break };
+        let Some(tenant) = cx.tenants.state_mut(id) else { continue };
         let connections = tenant.connections.read(cx.clients.now.mono);
         let meters = Meters {
             connections: connections.open,

@@ -20,6 +20,8 @@ pub mod network;
 pub mod ordered;
 mod policy;
 mod principal;
+#[doc(hidden)]
+pub mod reading;
 mod shadowing;
 mod shared;
 pub mod template;

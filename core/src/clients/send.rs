@@ -60,7 +60,7 @@ impl Clients {
             return;
         }
         self.rule_work += session.rule_work();
-        if !session.may_receive(item.parts.topic) {
+        if !session.may_receive(item.parts.topic, item.parts.props) {
             let lost = Lost::parts(&item.parts, item.parts.qos.min(grant.qos));
             let counters = (&mut self.counters, self.now);
             self.drops.note(counters, Drop::NotAuthorized, &session.receiver(), &lost);

@@ -119,6 +119,11 @@ impl Membership {
         before.is_none()
     }
 
+    /// The time since a node's last renewal was seen.
+    pub fn silent_ms(&self, node: NodeId, now: Mono) -> Option<u64> {
+        Some(now.micros_since(self.leases.get(&node)?.seen) / 1000)
+    }
+
     /// Removes a lease and returns the revision of its last renewal.
     pub fn revoke(&mut self, node: NodeId) -> Option<Seq> {
         self.leases.remove(&node).map(|lease| lease.revision)

@@ -3,6 +3,7 @@
 use crate::codec::{Connect, Place, Property, Props, PropsBuf};
 use crate::options::ShardOptions;
 use crate::origin::{self, Origin};
+use crate::topic::escape::escape;
 use alloc::string::ToString;
 
 /// The User Property of a CONNECT that asks for origins, and the start of the names under which they arrive.
@@ -44,15 +45,11 @@ impl ConnOrigin {
         for (name, value) in [
             ("mast-origin-time", Some(&*time)),
             ("mast-origin-client-id", Some(origin.client_id)),
-            // A user name from a token may not be valid MQTT text.
-            (
-                "mast-origin-username",
-                origin.username.filter(|name| !self.hides_username && !name.contains('\0')),
-            ),
+            ("mast-origin-username", if self.hides_username { None } else { origin.username }),
         ] {
-            value
-                .into_iter()
-                .for_each(|value| out.push(&Property::UserProperty(name, value)).unwrap_or_default());
+            value.into_iter().for_each(|value| {
+                out.push(&Property::UserProperty(name, &escape(value, &[]))).unwrap_or_default()
+            });
         }
         out
     }

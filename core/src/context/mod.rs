@@ -357,7 +357,9 @@ impl Context {
 
     /// How long a drained client's will is held back: as long as after a node failure.
     pub(crate) fn will_hold_secs(&self) -> u32 {
-        let millis = self.membership.as_ref().map(Membership::config).map_or(0, |c| c.lease_ms + c.grace_ms);
+        let Some(config) = self.membership.as_ref().map(Membership::config) else { return 0 };
+        let millis =
+            self.short_lease.map_or(config.lease_ms, |(configured_ms, _)| configured_ms) + config.grace_ms;
         u32::try_from(millis.div_ceil(1000)).unwrap_or(u32::MAX)
     }
 

@@ -34,7 +34,7 @@ impl Context {
 
     /// Sets a retained message that a single node's store has. It stays in memory if the tenant's share has room.
     pub(crate) fn set_stored_retained(&mut self, partition: Partition, seq: Seq, message: &Arc<Message>) {
-        let share = self.clients.settings.retained_memory / self.tenants.len().max(1) as u64;
+        let share = self.clients.settings.retained_memory / self.tenancy.registry.count().max(1) as u64;
         let Some(tenant) = self.tenants.state_mut(message.tenant) else { return };
         let mut retained = Retained::new(partition, seq, message);
         if tenant.retained_resident + retained.resident_bytes() > share {

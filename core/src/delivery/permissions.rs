@@ -12,6 +12,7 @@ use crate::ids::{ConnId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
 use crate::session::feed::Source;
+use crate::session::presence;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use crate::tenant::Tenancy;
@@ -105,7 +106,8 @@ fn withhold(clients: &mut Clients, id: SessionId) {
 /// Whether a session may receive a message. If not, counts it as dropped at `qos`.
 pub(crate) fn may_receive(clients: &mut Clients, session: SessionId, message: &Message, qos: QoS) -> bool {
     clients.rule_work += clients.session(session).map_or(0, |s| s.rule_work());
-    let allowed = clients.session(session).is_none_or(|s| s.may_receive(message.topic()));
+    let allowed = !presence::is_unescaped(message.topic())
+        && clients.session(session).is_none_or(|s| s.may_receive(message.topic(), message.props()));
     if !allowed {
         let lost = Lost::message(message, qos);
         clients.dropped_of(session, Role::Receiver, Drop::NotAuthorized, &lost);

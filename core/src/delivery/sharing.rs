@@ -64,7 +64,7 @@ pub(crate) fn deliver(
         return;
     }
     let Some(session) = cx.clients.live_session(id) else { return };
-    let found = session.subscriptions().iter().find(|(_, s)| s.group() == Some(group));
+    let found = session.membership(group).map(|(filter, subscription)| (filter, &*subscription));
     let is_replay = found.is_some_and(|(filter, _)| filter.starts_with(STORED_PREFIX));
     let subscription = found.map(|(_, subscription)| subscription);
     let mut sub_ids = SmallVec::new();
@@ -96,7 +96,7 @@ pub(crate) fn deliver(
 /// The flags with which a session returns a message that it may not receive; `None` if it may.
 fn refusal(cx: &mut Context, id: SessionId, group: GroupRef, message: &Message) -> Option<u64> {
     let session = cx.clients.session(id)?;
-    let verdict = session.permissions()?.check(&crate::authz::Request::receive(message.topic()));
+    let verdict = session.permissions()?.check_read(message.topic(), message.props());
     if verdict.allowed {
         return None;
     }
@@ -115,8 +115,11 @@ fn refusal(cx: &mut Context, id: SessionId, group: GroupRef, message: &Message) 
 pub(crate) fn permissions_changed(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.clients.session(id) else { return };
     let member = MemberRef { shard: cx.me, session: id, uid: session.uid() };
-    let has_denied =
-        session.feed().pending().iter().any(|queued| !session.may_receive(queued.message.topic()));
+    let has_denied = session
+        .feed()
+        .pending()
+        .iter()
+        .any(|queued| !session.may_receive(queued.message.topic(), queued.message.props()));
     for group in Vec::from_iter(session.subscriptions().values().filter_map(|s| s.group())) {
         cx.send(group.leader, PeerMsg::GroupPresence { group, member, window: 0 });
     }
@@ -139,7 +142,7 @@ pub(crate) fn return_denied(cx: &mut Context, id: SessionId) {
         .iter()
         .filter(|entry| is_refusable(entry))
         .flat_map(|entry| &entry.message);
-    if messages.any(|message| !session.may_receive(message.topic())) {
+    if messages.any(|message| !session.may_receive(message.topic(), message.props())) {
         // The others would overtake it.
         return_matching(cx, id, Settled::Returned, |entry, _| is_refusable(entry));
     }
@@ -349,7 +352,7 @@ pub(crate) fn recall(cx: &mut Context, group: GroupRef, member: MemberRef) {
 /// leaves again. Otherwise it reports its presence, which the leader has just reset to the state in the join.
 pub(crate) fn joined_again(cx: &mut Context, id: SessionId, group: GroupRef) {
     let session = cx.clients.session(id);
-    if session.is_some_and(|s| s.subscriptions().values().any(|s| s.group() == Some(group))) {
+    if session.is_some_and(|s| s.member_mut(group).is_some()) {
         report_presence(cx, id);
     } else {
         let member = MemberRef { shard: cx.me, session: id, uid: SessionUid(0) };

@@ -131,9 +131,17 @@ impl Group {
     fn rewind(&mut self, cx: &Context, found: &reads::Page, since: Wall) {
         let head = &cx.clients.head;
         self.unpark();
+        // These are read again, and an earlier rewind would skip those that were in flight then.
+        let offered = self.feed.offered_up_to(head);
+        let mut unfinished = core::mem::take(&mut self.finished.unfinished);
+        unfinished.retain(|seq| !offered.covers(seq.partition(), *seq));
+        if !self.rewinds.is_empty() {
+            unfinished.extend(self.feed.pending().iter().filter_map(|queued| Some(queued.pos?.1)));
+        }
+        unfinished.sort_unstable();
         self.rewinds.add(self.feed.floor(head), since, head);
         self.feed.rewind_to(head, &found.upto);
-        self.finished = Finished::default();
+        self.finished = Finished { unfinished, ..Finished::default() };
         self.assigned = Default::default();
     }
 }

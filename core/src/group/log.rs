@@ -75,7 +75,8 @@ impl Group {
     }
 
     pub(super) fn is_outside_rewind(&self, entry: &crate::store::port::LogEntry) -> bool {
-        self.rewinds.skip(entry.seq, &entry.message, entry.spilled)
+        let is_unfinished = self.finished.unfinished.binary_search(&entry.seq).is_ok();
+        self.rewinds.skip(entry.seq, &entry.message, entry.spilled, is_unfinished)
     }
 
     /// The position up to which the cursor lists each unfinished message. A message that was returned or withheld therefore

@@ -131,11 +131,10 @@ impl Groups {
         let Some(session) = cx.clients.session(member.session).filter(|s| s.uid() == member.uid) else {
             return;
         };
-        let of_group = session.subscriptions().iter().filter(|(_, s)| s.group() == Some(group));
-        let found: Vec<(Box<str>, QoS)> = of_group.map(|(f, s)| (f.clone(), s.options().qos)).collect();
-        let start = cx.clients.head.clone();
-        for (filter, qos) in found {
-            self.rejoin_session(cx, member.session, filter, qos, start.clone());
+        if let Some((filter, subscription)) = session.membership(group) {
+            let filter = Box::from(filter);
+            let qos = subscription.options().qos;
+            self.rejoin_session(cx, member.session, filter, qos, cx.clients.head.clone());
         }
     }
 
@@ -227,8 +226,8 @@ impl Groups {
     ) {
         let Ok(Some(shared)) = topic::split_share(&filter) else { return };
         sharing::before_rejoin(cx, id, &filter, None);
-        if let Some(subscription) = cx.clients.session(id).and_then(|s| s.subscription_mut(&filter)) {
-            subscription.forget_group();
+        if let Some(session) = cx.clients.session(id) {
+            session.set_group(&filter, None);
         }
         let token = self.request_join(cx, id, shared, qos, Some(start));
         self.rejoining.insert(token, filter);

@@ -220,7 +220,8 @@ impl Quotas {
             let limits = cx.tenancy.limits.of(id);
             let leased = cx.is_spread(id);
             cx.clients.take_delivery_limits(id, &limits, leased);
-            let (tenant, quota) = (&cx.tenants[number as usize], &mut self.tenants[number as usize]);
+            let Some(tenant) = cx.tenants.get(number as usize) else { continue };
+            let quota = &mut self.tenants[number as usize];
             if quota.is_none() && (limits.is_empty() || tenant.name.is_empty()) {
                 continue;
             }

@@ -52,7 +52,7 @@ pub(crate) fn sys_report(
 
 /// Updates the tenants' counters that are not maintained per packet.
 fn gather_counters(clients: &mut Clients, tenants: &mut Tenants) {
-    for (id, tenant) in (0..).map(TenantId).zip(tenants.iter_mut()) {
+    for (id, tenant) in tenants.with_ids_mut() {
         (tenant.counters.stored, tenant.counters.stored_bytes) = tenant.retained_usage();
         let (counters, usage) = (&mut tenant.counters, &tenant.usage);
         counters.dropped = clients.drops.of(id).map_or(0, |drops| drops.totals().sum());

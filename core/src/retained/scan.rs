@@ -496,13 +496,11 @@ impl Scans {
         for _ in 0..tenants.len() {
             let (number, cursor) = core::mem::take(&mut self.sweep);
             let number = if (number as usize) < tenants.len() { number } else { 0 };
-            let Some(tenant) = tenants.get_mut(number as usize).debug_expect("the number is in range") else {
-                return;
-            };
-            if tenant.retained.is_empty() {
+            let Some(tenant) = tenants.get_mut(number as usize).filter(|tenant| !tenant.retained.is_empty())
+            else {
                 self.sweep = (number + 1, None);
                 continue;
-            }
+            };
             let mut cursor = cursor.unwrap_or_else(|| Box::new(RetainedCursor::new("#")));
             let mut expired: Vec<Box<str>> = Vec::new();
             let step = tenant.retained.scan_with(&mut cursor, &mut budget, |name, retained| {

@@ -22,6 +22,7 @@ pub(crate) mod will;
 pub(crate) mod window;
 
 mod inbound;
+mod shared_index;
 mod state;
 mod stored;
 mod subscription;

@@ -3,6 +3,7 @@
 use crate::codec::Reason;
 use crate::conn::disconnected::Disconnected;
 use crate::store::port::{CommitResult, Refusal};
+use crate::topic::escape::{escape, is_disallowed};
 use alloc::format;
 use alloc::string::String;
 
@@ -81,16 +82,14 @@ pub(crate) fn is_generated(client_id: &str) -> bool {
             && (client_id.strip_prefix("mast").is_some_and(is_random) || client_id.starts_with("console-"))
 }
 
-/// A client's presence topic. The client ID is one level, in which `%`, `/`, `+` and `#` are percent-encoded.
+/// A client's presence topic, in which the client ID is one level.
 pub(crate) fn topic_of(client_id: &str) -> String {
-    let mut topic = String::from(PREFIX);
-    for character in client_id.chars() {
-        match character {
-            '%' | '/' | '+' | '#' => topic.push_str(&format!("%{:02X}", u32::from(character))),
-            other => topic.push(other),
-        }
-    }
-    topic
+    format!("{PREFIX}{}", escape(client_id, &['%', '/', '+', '#']))
+}
+
+/// Whether it is a presence topic that an earlier release stored without escaping it. Subscribers would disconnect.
+pub(crate) fn is_unescaped(topic: &str) -> bool {
+    topic.starts_with(PREFIX) && topic.contains(is_disallowed)
 }
 
 /// The `reason` of an offline message. `None` means that the session comes from the store.

@@ -5,6 +5,7 @@
 //! *cursor* is the stored form of its progress in the message log. A *replay* is the delivery of retained
 //! messages after a SUBSCRIBE.
 
+use super::shared_index::SharedIndex;
 use crate::authz::{Principal, Request};
 use crate::conn::disconnected::Disconnected;
 use crate::conn::handshake::Admission;
@@ -72,6 +73,7 @@ pub(crate) struct Session {
     subscriptions: BTreeMap<Box<str>, Subscription>,
     /// Their estimated memory, or 0 after a snapshot, which omits it.
     subscription_bytes: u32,
+    shared_index: SharedIndex,
     /// The packet IDs of inbound QoS 2 messages that await PUBREL.
     inbound: InboundIds,
     will: Option<Box<Will>>,
@@ -91,7 +93,7 @@ pub(crate) struct Session {
     /// A write of the session record is in flight, so its revision is unknown.
     busy: bool,
     /// A connection that was admitted while the session was `busy`.
-    waiting: Option<(ConnId, Box<Admission>)>,
+    waiting: Option<Box<(ConnId, Box<Admission>)>>,
     /// Cached filters for log reads. Built on demand and cleared when the subscriptions change.
     log_filters: Option<Arc<[LogFilter]>>,
     /// Logged messages up to this position may predate one of the subscriptions.
@@ -105,7 +107,7 @@ crate::field::fields! {
         conn, mount, uid, feed, window, persistent, client_id, principal, claims, permissions, expiry_secs, epoch, stored,
         subscriptions, inbound, will, away, presence, redirected, backlog, reloading, scans, replays, busy, waiting, log_filters,
         newest_start, last_disconnect;
-        subscription_bytes(put_skipped, take_default)
+        subscription_bytes(put_skipped, take_default), shared_index(put_skipped, take_default)
     }
 }
 
@@ -272,6 +274,7 @@ impl Session {
             stored: Stored::default(),
             subscriptions: BTreeMap::new(),
             subscription_bytes: 0,
+            shared_index: SharedIndex::default(),
             inbound: InboundIds::default(),
             will: None,
             away: None,
@@ -351,24 +354,24 @@ impl Session {
 
     /// Returns the CONNECT that has waited for the write.
     #[must_use]
-    pub const fn end_record_write(&mut self) -> Option<(ConnId, Box<Admission>)> {
+    pub fn end_record_write(&mut self) -> Option<(ConnId, Box<Admission>)> {
         self.busy = false;
-        self.waiting.take()
+        self.waiting.take().map(|waiting| *waiting)
     }
 
     /// Makes a CONNECT wait for the write in flight. Only the latest waits, so this returns the one that it displaces.
     #[must_use]
     pub fn wait_for_record(&mut self, conn: ConnId, admission: Box<Admission>) -> Option<ConnId> {
         debug_assert!(self.busy);
-        self.waiting.replace((conn, admission)).map(|(displaced, _)| displaced)
+        self.waiting.replace(Box::new((conn, admission))).map(|displaced| displaced.0)
     }
 
     pub const fn has_waiting_connect(&self) -> bool {
         self.waiting.is_some()
     }
 
-    pub const fn take_waiting_connect(&mut self) -> Option<(ConnId, Box<Admission>)> {
-        self.waiting.take()
+    pub fn take_waiting_connect(&mut self) -> Option<(ConnId, Box<Admission>)> {
+        self.waiting.take().map(|waiting| *waiting)
     }
 
     /// Gives the session up to another node: it will end without a write or a will. A persistent session continues there
@@ -377,6 +380,7 @@ impl Session {
         (self.will, self.expiry_secs, self.busy) = (None, 0, false);
         self.stored.confirm_revision(None);
         *self.presence = Presence::default();
+        self.shared_index = SharedIndex::default();
         let kept = self.subscriptions.values_mut().filter(|_| self.persistent);
         kept.filter_map(Subscription::forget_group).collect()
     }
@@ -511,8 +515,8 @@ impl Session {
     }
 
     #[inline]
-    pub fn may_receive(&self, topic: &str) -> bool {
-        self.permissions().is_none_or(|p| p.check(&Request::receive(topic)).allowed)
+    pub fn may_receive(&self, topic: &str, props: &[u8]) -> bool {
+        self.permissions().is_none_or(|p| p.check_read(topic, props).allowed)
     }
 
     /// The work that one check of its permissions is charged. A few rules are free, so that ordinary traffic never ends a step.
@@ -530,7 +534,7 @@ impl Session {
         };
         let receiver = Party { tenant: self.tenant(), role: Role::Receiver, name: &self.client_id };
         let removed = self.feed.retain(|queued| {
-            let allowed = permissions.check(&Request::receive(queued.message.topic())).allowed;
+            let allowed = permissions.check_read(queued.message.topic(), queued.message.props()).allowed;
             if !allowed {
                 denied(&receiver, queued);
             }
@@ -565,6 +569,8 @@ impl Session {
             self.newest_start.raise_to(own_from);
         }
         let bytes = self.subscription_bytes() + u64::from(subscription_bytes(&filter));
+        self.shared_index.remove(&filter, self.subscriptions.get(&filter).and_then(Subscription::group));
+        self.shared_index.add(&filter, subscription.group());
         if self.subscriptions.insert(filter, subscription).is_none() {
             self.subscription_bytes = bytes.try_into().unwrap_or(u32::MAX);
         }
@@ -580,6 +586,7 @@ impl Session {
     /// Removes a subscription and ends its retained replays.
     pub fn unsubscribe(&mut self, filter: &str) -> Option<Subscription> {
         let subscription = self.subscriptions.remove(filter)?;
+        self.shared_index.remove(filter, subscription.group());
         self.subscription_bytes = self.subscription_bytes.saturating_sub(subscription_bytes(filter));
         self.log_filters = None;
         self.replays.end_of_filter(filter, u64::MAX);
@@ -595,7 +602,27 @@ impl Session {
 
     /// The subscription through which it is a member of `group`.
     pub fn member_mut(&mut self, group: crate::peer::GroupRef) -> Option<&mut Subscription> {
-        self.subscriptions.values_mut().find(|subscription| subscription.group() == Some(group))
+        self.membership(group).map(|(_, subscription)| subscription)
+    }
+
+    /// Like [`Session::member_mut`], with the subscription's filter.
+    pub fn membership(&mut self, group: GroupRef) -> Option<(&str, &mut Subscription)> {
+        self.shared_index.member(&mut self.subscriptions, group)
+    }
+
+    /// Records the group of a shared subscription. `None` while it rejoins.
+    pub fn set_group(&mut self, filter: &str, group: Option<GroupRef>) {
+        let Some(subscription) = self.subscriptions.get_mut(filter) else { return };
+        self.shared_index.remove(filter, subscription.forget_group());
+        self.shared_index.add(filter, group);
+        if let Some(group) = group {
+            subscription.join_group(group);
+        }
+    }
+
+    /// The stored filter of the replay that the client knows as `sent`.
+    pub fn stored_replay(&mut self, sent: &str) -> Option<Box<str>> {
+        self.shared_index.replay(&self.subscriptions, sent)
     }
 
     /// Whether it has shared subscriptions and no others, and so reads nothing from the log.

@@ -92,7 +92,7 @@ impl Feed {
             && only.is_none_or(|readers| readers.contains(&self.reader))
             && !self.held.contains(&seq)
             && history::is_since(message, self.since)
-            && !self.rewinds.skip(seq, message, only.is_some())
+            && !self.rewinds.skip(seq, message, only.is_some(), self.unfinished.contains(&seq))
             && !(message.publisher == self.reader && covered(&self.own_from))
     }
 }

@@ -12,7 +12,6 @@ use crate::store::key::{Key, Space};
 use crate::store::port::{Append, Expect, Write};
 use crate::store::position::EMBEDDED;
 use crate::tenant::mount::{Content, Mount, MountedMessage, TenantTopic};
-use crate::tenant_state::TenantState;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -119,9 +118,6 @@ impl Shard {
         if let Some(cluster) = &mut self.cluster {
             cluster.forget_tenant(tenant);
         }
-        let seeds = (self.cx.hash_seed, self.cx.interest_seed);
-        if let Some(state) = self.cx.tenants.state_mut(tenant) {
-            *state = TenantState::new("", seeds.0, seeds.1);
-        }
+        self.cx.tenants.remove(tenant);
     }
 }

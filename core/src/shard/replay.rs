@@ -1,7 +1,7 @@
 //! Recognizes the subscriptions that start in the past, and tells a single node's store which history it may delete.
 
 use crate::codec::{Reason, Version};
-use crate::history::{self, Replay, Request, STORED_PREFIX, Start, StartError};
+use crate::history::{self, Replay, Request, Start, StartError};
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::pending::ops::Op;
 use crate::shard::Shard;
@@ -15,7 +15,6 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::ops::Bound;
 
 /// Starts the Reason Strings about replays. Unlike those about rules, they are always sent.
 pub(super) const NOTE_PREFIX: &str = "history: ";
@@ -38,16 +37,7 @@ impl Shard {
 
     /// The stored filter of the session's replay that the client knows as `raw`.
     pub(super) fn stored_replay(&mut self, id: SessionId, raw: &str) -> Option<Box<str>> {
-        let filters = self.cx.clients.session(id)?.subscriptions();
-        let replays = filters.range::<str, _>((Bound::Included(STORED_PREFIX), Bound::Unbounded));
-        let mut replays =
-            replays.map(|(stored, _)| stored).take_while(|stored| stored.starts_with(STORED_PREFIX));
-        let meter = &mut self.cx.meter;
-        let found = replays.find(|stored| {
-            meter.charge(1);
-            history::filter_as_sent(stored).is_some_and(|sent| sent == raw)
-        });
-        found.cloned()
+        self.cx.clients.session(id)?.stored_replay(raw)
     }
 
     /// `property` is the start that the SUBSCRIBE gives all its filters. A replay that exists keeps its position.

@@ -21,6 +21,9 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+/// A Reason String of this size gets no further parts.
+const MAX_REASON_BYTES: usize = 8 << 10;
+
 /// The request that is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestKind {
@@ -65,7 +68,7 @@ impl PendingSubAck {
     /// Adds to the Reason String.
     pub fn explain(&mut self, why: &str) {
         // Each part of a large packet can name the same limit.
-        if self.why == why {
+        if self.why == why || self.why.len() > MAX_REASON_BYTES {
             return;
         }
         if !self.why.is_empty() && !why.is_empty() {
@@ -306,9 +309,9 @@ impl Shard {
             sharing::before_rejoin(&mut self.cx, member, &filter, Some(group));
             let uid = self.cx.clients.uid_of(member);
             let member_ref = crate::peer::MemberRef { shard: self.cx.me, session: member, uid };
-            match self.cx.clients.session(member).and_then(|s| s.subscription_mut(&filter)) {
-                Some(subscription) if ok => {
-                    subscription.join_group(group);
+            match self.cx.clients.session(member).filter(|s| s.subscriptions().contains_key(&filter)) {
+                Some(session) if ok => {
+                    session.set_group(&filter, Some(group));
                     // The session may have come online since it sent the join.
                     sharing::report_presence_for(&mut self.cx, member, &filter);
                 }

@@ -173,7 +173,7 @@ impl Shard {
         self.groups.delete_memberless(&mut self.cx);
         let head = self.cx.clients.head.clone();
         // Messages after the head may be needed by a session that does not exist yet.
-        let mut floors: Vec<Position> = self.cx.tenants.iter().map(|_| head.clone()).collect();
+        let mut floors: Vec<Position> = alloc::vec![head.clone(); self.cx.tenants.len()];
         for (_, _, session) in self.cx.clients.sessions.iter() {
             if session.needs_log()
                 && let Some(floor) = floors.get_mut(session.tenant().0 as usize)

@@ -173,6 +173,11 @@ impl Registry {
         changed
     }
 
+    /// The number of tenants that were not removed.
+    pub(crate) fn count(&self) -> usize {
+        self.inner.by_name.size()
+    }
+
     /// The number of IDs assigned so far. Every ID is below it.
     #[must_use]
     pub fn numbers(&self) -> u32 {

@@ -5,10 +5,12 @@ use super::Admin;
 use super::listeners::{ListenerObject, chain_of};
 use super::reconcile::{Cause, Resource};
 use super::state::Stored;
+use mast_base::masking::mask_field;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
 use mast_base::task;
 use mast_config::given::{self, Settings};
+use mast_config::secret;
 use mast_config::{Authenticator, ConfigErrors};
 use mast_net::auth::http::HttpAuthenticator;
 use mast_net::auth::jwt::JwtVerifier;
@@ -90,7 +92,9 @@ fn redacted(header: &str) -> String {
 impl AuthenticatorObject {
     /// The settings that are safe to show: header values are redacted.
     pub fn open_settings(&self) -> Settings {
-        let mut settings = self.settings.clone();
+        let mut settings = Settings::from_iter(
+            self.settings.iter().map(|(key, value)| (key.clone(), mask_field(key, value))),
+        );
         if let Some(headers) = settings.get_mut("headers") {
             *headers =
                 header_lines(headers).map_or(json!("..."), |lines| lines.into_iter().map(redacted).collect());
@@ -98,9 +102,13 @@ impl AuthenticatorObject {
         settings
     }
 
-    /// Replaces each header that is in the form of [`Self::open_settings`] with the one in `stored`.
+    /// Replaces each header or other value that is in the form of [`Self::open_settings`] with the one in `stored`.
     #[doc(hidden)]
     pub fn restore_headers(&mut self, stored: &Settings) -> Result<(), Problem> {
+        for (key, value) in &mut self.settings {
+            *value = secret::restored(key, value, stored)
+                .map_err(|what| Problem::invalid(what, "send the secret itself").at("settings"))?;
+        }
         let Some(headers) = self.settings.get_mut("headers") else { return Ok(()) };
         let Some(mut lines) = header_lines(headers) else { return Ok(()) };
         let mut unused = stored.get("headers").and_then(header_lines).unwrap_or_default();

@@ -9,7 +9,9 @@ use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, UserObject};
 use mast_config::Config;
 use mast_config::limit_table::LimitId;
+use mast_core::authz::Principal;
 use mast_core::authz::{Request, RuleList, Verdict, Who};
+use mast_core::conn::handshake::Identity;
 use mast_core::ids::TenantId;
 use mast_core::options::ShardOptions;
 use mast_core::store::key::Key;
@@ -196,6 +198,21 @@ impl Control {
     pub fn judge(&self, who: &Who<'_>, request: &Request<'_>, reader: Reader) -> Option<(Verdict, String)> {
         let Tenancy { registry, rules, .. } = self.policies().active().clone();
         self.auth.rights().judge_by(&rules, &registry, who, request, reader)
+    }
+
+    /// The permissions that a session would get. `None` if its tenant is not served.
+    #[doc(hidden)]
+    pub fn permissions_of(&self, identity: &Identity, client_id: &str) -> Option<Principal> {
+        let Tenancy { registry, rules, .. } = self.policies().active().clone();
+        let Identity { tenant, principal, claims, .. } = identity;
+        let who = Who { tenant: registry.name(*tenant)?, user: principal.as_deref(), client_id, claims };
+        Some(rules.of_client(*tenant, claims).resolve(&who))
+    }
+
+    /// The ID that the next new tenant gets. IDs are never reused.
+    #[doc(hidden)]
+    pub fn next_tenant(&self) -> TenantId {
+        TenantId(self.tenants().all.numbers())
     }
 
     /// Replaces the stored rule lists.

@@ -6,6 +6,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use mast_base::model::operators::LoginSource;
 use mast_config::Config;
 use mast_config::console::{Oidc, is_protected, parse_mapping};
+use mast_net::auth::claim;
 use mast_net::auth::http::client::{HttpClient, HttpError};
 use oauth2::basic::{
     BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse, BasicTokenType,
@@ -184,15 +185,12 @@ impl Provider<'_> {
 
         let claim = &self.settings.groups_claim;
         let groups_in = |claims: &Value| {
-            claims
-                .get(claim)
-                .unwrap_or_else(|| claim.split('.').fold(claims, |value, name| &value[name]))
-                .clone()
+            claims.as_object().and_then(|claims| claim::find(claims, claim)).cloned().unwrap_or_default()
         };
-        // Entra ID replaces a long list of groups with a reference to its Graph API, or with `hasgroups`.
-        let overage = (claims["_claim_names"].get(claim).is_some()
-            || claim == "groups" && claims.get("hasgroups").is_some())
-        .then(|| OidcError::GroupOverage(name_in(&claims)));
+        let overage = claims
+            .as_object()
+            .is_some_and(|claims| claim::is_overage(claims, claim))
+            .then(|| OidcError::GroupOverage(name_in(&claims)));
         if groups_in(&claims).is_null()
             && let Ok(url) = self.endpoint("userinfo_endpoint")
         {

@@ -9,6 +9,12 @@ use std::sync::{Arc, Mutex};
 
 /// Tenants' request bodies may use one of this many parts of the memory budget.
 const BUDGET_PARTS: u64 = 32;
+/// The same for the responses that their clients have not read yet.
+const RESPONSE_BUDGET_PARTS: u64 = 8;
+/// Reserved for a response with messages until its size is known.
+const RESERVED_RESPONSE_BYTES: u64 = 16 << 20;
+/// How long such a request waits for the caller's earlier responses to be read.
+const RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// However small the budget, this many bodies of the largest size fit.
 const MIN_BODIES: u64 = 4;
 /// However low `limits.max_admin_connections` is, tenants may open this many WebSockets.
@@ -21,6 +27,7 @@ pub const MAX_OPEN: usize = 32;
 pub struct RequestPools {
     requests: Arc<Pool>,
     body_bytes: Arc<Pool>,
+    response_bytes: Arc<Pool>,
     websockets: Arc<Pool>,
     max_body: u64,
 }
@@ -40,6 +47,8 @@ impl RequestPools {
             // The last quarter is for global callers, logins and health checks.
             requests: shares.pool("admin_requests", connections * 3 / 4),
             body_bytes: shares.pool("admin_body_bytes", body_bytes),
+            response_bytes: shares
+                .pool("admin_response_bytes", Budget::of(config).share(RESPONSE_BUDGET_PARTS) as u64),
             websockets: shares.pool("admin_websockets", connections.max(MIN_WEBSOCKETS)),
             max_body,
         }
@@ -58,6 +67,24 @@ impl RequestPools {
         let body = (bytes > 0).then(|| self.body_bytes.try_charge(tenant, bytes)).transpose();
         let body = body.map_err(|exceeded| throttled(exceeded, "limits.memory_budget"))?;
         Ok(RequestCharges { _request: request, _body: body })
+    }
+
+    /// Waits for room to build a response with messages.
+    pub async fn reserve_response(&self, tenant: &str) -> Result<Charge, Problem> {
+        let bytes = RESERVED_RESPONSE_BYTES.min(self.response_bytes.capacity() / 4);
+        let reserved =
+            tokio::time::timeout(RESPONSE_TIMEOUT, self.response_bytes.charge(tenant, bytes)).await;
+        reserved.or_else(|_| self.admit_response(tenant, bytes))
+    }
+
+    /// Checks that there is room for a response. However large it is, a quarter of the pool is enough.
+    pub fn admit_response(&self, tenant: &str, bytes: u64) -> Result<Charge, Problem> {
+        let charge = self.response_bytes.try_charge(tenant, bytes.min(self.response_bytes.capacity() / 4));
+        charge.map_err(|exceeded| throttled(exceeded, "limits.memory_budget"))
+    }
+
+    pub fn charge_response(&self, tenant: &str, bytes: u64) -> Charge {
+        self.response_bytes.force_charge(tenant, bytes)
     }
 
     pub fn charge_websocket(&self, tenant: &str) -> Result<Charge, Problem> {

@@ -5,6 +5,7 @@ use super::reconcile::{Cause, Resource};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
 use mast_base::task;
+use mast_config::rule_forms;
 use mast_core::authz::{Action, Conditions, Effect, Network, OrderedRule, QosSet, RuleList, Template};
 use mast_core::message::QoS;
 use mast_core::topic::{Limits, check_filter};
@@ -56,40 +57,61 @@ pub enum RuleAction {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RuleSpec {
-    /// The name under which the rule's decisions are reported.
+    /// The name under which the rule's decisions are reported. Default: its number.
+    #[serde(default)]
+    #[schema(required)]
     pub name: String,
+    #[serde(deserialize_with = "rule_forms::word")]
     pub effect: RuleEffect,
+    /// Default: `all`.
+    #[serde(default = "all_actions", deserialize_with = "rule_forms::word")]
+    #[schema(required)]
     pub action: RuleAction,
     /// Topic filters. Empty means every topic.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "rule_forms::list")]
     pub topics: Vec<String>,
     /// Tenant patterns. Only node rules can have them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "rule_forms::list")]
     pub tenants: Vec<String>,
     /// User name patterns. The empty pattern matches anonymous clients.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "rule_forms::list")]
     pub users: Vec<String>,
     /// Client ID patterns.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "rule_forms::list")]
     pub client_ids: Vec<String>,
     /// Group patterns.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "rule_forms::list")]
     pub groups: Vec<String>,
     /// Networks, such as 10.0.0.0/8.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "rule_forms::list")]
     pub sources: Vec<String>,
     /// Attribute names, each with a pattern for its value.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(
+        default,
+        skip_serializing_if = "BTreeMap::is_empty",
+        deserialize_with = "rule_forms::attributes"
+    )]
     pub attributes: BTreeMap<String, String>,
     /// The QoS of the publish or subscription. Empty means any.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "rule_forms::qos")]
     pub qos: Vec<u8>,
     /// The RETAIN flag of the publish. If absent, either value matches.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "rule_forms::retain")]
     pub retain: Option<bool>,
 }
 
+const fn all_actions() -> RuleAction {
+    RuleAction::All
+}
+
 impl RuleSpec {
+    /// Names a rule that has no name after its place in its list.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn numbered(self, index: usize) -> RuleSpec {
+        if self.name.is_empty() { RuleSpec { name: (index + 1).to_string(), ..self } } else { self }
+    }
+
     /// The name and length of each of its lists. All but the first two are conditions.
     fn lengths(&self) -> [(&'static str, usize); 8] {
         [

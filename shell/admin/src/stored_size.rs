@@ -108,6 +108,21 @@ impl Admin {
         })
     }
 
+    /// How many more bytes a tenant may store.
+    #[doc(hidden)]
+    pub fn free_bytes(&self, tenant: &str) -> u64 {
+        self.stored_size.pool.room(tenant)
+    }
+
+    /// The bytes that a change of an object is charged.
+    #[doc(hidden)]
+    pub fn growth<T: Kind>(before: Option<&T>, after: Option<&T>) -> i64 {
+        let bytes =
+            |object: Option<&T>| object.map_or(0, |object| footprint(&encode(object).unwrap_or_default()));
+        let growth = bytes(after) as i64 - bytes(before) as i64;
+        if growth.unsigned_abs() <= SLACK_BYTES { 0 } else { growth }
+    }
+
     /// Checks that a tenant has room for these new objects.
     #[doc(hidden)]
     pub fn check_room<T: Kind + 'static>(&self, tenant: &str, objects: &[T]) -> Result<(), Problem> {

@@ -6,10 +6,9 @@ use aws_lc_rs::digest::{SHA256, digest};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
 use mast_base::task;
-use mast_config::connector::HIDDEN;
 use mast_config::destinations::Destination;
-use mast_config::given::Settings;
-use mast_config::tenant_identity::{InvalidSetting, Part, is_secret};
+use mast_config::secret::SecretSettings;
+use mast_config::tenant_identity::{InvalidSetting, Part};
 use mast_connector::Reach;
 use mast_core::time::Wall;
 use mast_net::auth::tenant_identity::{Prepared, Resolver};
@@ -36,7 +35,8 @@ pub struct IdentityObject {
     #[doc(hidden)]
     pub part: Part,
     #[doc(hidden)]
-    pub settings: Settings,
+    #[serde(serialize_with = "SecretSettings::store")]
+    pub settings: SecretSettings,
     /// The global operator approved its host name, or chose its URL, so that `connectors.allow` does not apply.
     #[doc(hidden)]
     pub approved: bool,
@@ -57,7 +57,7 @@ impl Object for IdentityObject {
     }
 
     fn shown(&self) -> Value {
-        let mut settings = self.open_settings();
+        let mut settings = self.settings.masked();
         for value in settings.values_mut() {
             if let Some(text) = value.as_str().filter(|text| text.len() > MAX_AUDITED_BYTES) {
                 *value = json!(format!("sha256:{}", sha256(text.as_bytes())));
@@ -68,13 +68,6 @@ impl Object for IdentityObject {
 }
 
 impl IdentityObject {
-    /// The settings with their secrets hidden.
-    #[doc(hidden)]
-    pub fn open_settings(&self) -> Settings {
-        let open = |key: &str, value: &Value| if is_secret(key) { json!(HIDDEN) } else { value.clone() };
-        self.settings.iter().map(|(key, value)| (key.clone(), open(key, value))).collect()
-    }
-
     /// Whether it is a host name that awaits approval.
     #[doc(hidden)]
     pub fn is_pending(&self) -> bool {
@@ -85,7 +78,7 @@ impl IdentityObject {
     #[doc(hidden)]
     pub fn prepare(&self, admin: &Arc<Admin>) -> Result<Prepared, InvalidSetting> {
         let egress = admin.control.auth.identities().egress(&self.tenant, resolver(admin, self.approved));
-        Prepared::new(self.part, &self.settings, egress, Wall(admin.now()))
+        Prepared::new(self.part, self.settings.expose(), egress, Wall(admin.now()))
     }
 }
 

@@ -225,7 +225,10 @@ async fn update(
         })
         .await?;
     if object.enabled {
-        warnings.extend(object.unreachable().await);
+        warnings.extend(object.unreachable().await.iter().map(|text| mast_base::masking::mask_text(text)));
+        if object.name == "jwt" {
+            warnings.extend(admin.control.auth.tokens().iter().flat_map(|verifier| verifier.key_warnings()));
+        }
     }
     Ok(answer_of(200, about.revision, &SetAuthenticator { warnings, about }))
 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use utoipa_axum::routes;
 
 /// The most API bans per tenant. Global bans have the same limit.
-const BANS_MAX: usize = 10_000;
+pub(super) const BANS_MAX: usize = 10_000;
 
 /// A ban.
 #[derive(Debug, Serialize, utoipa::ToSchema)]

@@ -103,6 +103,11 @@ impl Caller {
                 let stored = T::table(&admin.state()).get(&name).cloned();
                 check(&admin, stored.as_ref().map(|stored| &stored.value))?;
                 let stored = stored.ok_or_else(|| Problem::missing(what))?;
+                if let Some(tenant) =
+                    stored.value.tenant().filter(|tenant| admin.control.tenant(tenant).is_some())
+                {
+                    self.tenant(tenant)?;
+                }
                 self.check_match(stored.revision)?;
                 let mut batch = admin.batch(&self.who);
                 batch.delete(&stored.value);

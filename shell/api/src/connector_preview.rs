@@ -84,7 +84,7 @@ fn connector(caller: &Caller, (tenant, name): (&str, &str), change: Settings) ->
         .admin
         .state()
         .get::<ConnectorObject>(&[tenant, name])
-        .map(|stored| stored.value.settings.clone());
+        .map(|stored| stored.value.settings.expose().clone());
     let settings = changed(&stored.unwrap_or_default(), change, true)?;
     given::connector(tenant, name, &settings).map_err(|errors| invalid_settings(&errors, tenant, name))
 }
@@ -100,7 +100,15 @@ async fn preview_connector(
     Body(sample): Body<ConnectorSample>,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
-    let connector = connector(&caller, (&tenant, &name), sample.settings)?;
+    caller.requester().compute(move || preview(&caller, (&tenant, &name), sample)).await
+}
+
+fn preview(
+    caller: &Caller,
+    (tenant, name): (&str, &str),
+    sample: ConnectorSample,
+) -> Result<Response, Problem> {
+    let connector = connector(caller, (tenant, name), sample.settings)?;
     topic::check_name(&sample.topic, &topic::Limits::default()).map_err(|error| {
         Problem::invalid(error.why(), "use an MQTT topic name, as in PUBLISH").at("topic")
     })?;
@@ -124,18 +132,17 @@ async fn preview_connector(
     let client_id = sample.client_id.as_deref().unwrap_or("sample");
     let origin = Some(Origin::new(Wall(caller.admin.now()), client_id, sample.username.as_deref()));
     let without_body = |outcome, error| ConnectorPreview { outcome, error, ..ConnectorPreview::default() };
-    let preview =
-        match mast_connector::preview(&connector, &Input { id: SAMPLE_ID, tenant: &tenant, publish, origin })
-        {
-            Ok(preview) => ConnectorPreview {
-                topic: Some(preview.topic),
-                body: Some(String::from_utf8_lossy(&preview.body).into_owned()),
-                ddl: preview.ddl,
-                ..ConnectorPreview::default()
-            },
-            Err(Outcome::Filtered) => without_body(PreviewOutcome::Filtered, None),
-            Err(Outcome::Rejected(reason)) => without_body(PreviewOutcome::Rejected, Some(reason)),
-            Err(_) => without_body(PreviewOutcome::NoRoute, None),
-        };
+    let preview = match mast_connector::preview(&connector, &Input { id: SAMPLE_ID, tenant, publish, origin })
+    {
+        Ok(preview) => ConnectorPreview {
+            topic: Some(preview.topic),
+            body: Some(String::from_utf8_lossy(&preview.body).into_owned()),
+            ddl: preview.ddl,
+            ..ConnectorPreview::default()
+        },
+        Err(Outcome::Filtered) => without_body(PreviewOutcome::Filtered, None),
+        Err(Outcome::Rejected(reason)) => without_body(PreviewOutcome::Rejected, Some(reason)),
+        Err(_) => without_body(PreviewOutcome::NoRoute, None),
+    };
     Ok(answer(200, &preview))
 }

@@ -5,6 +5,7 @@ use super::connectors::backlog_of;
 use super::history;
 use super::wire::{Caller, Names, PAGE_MAX, Params, answer, bad_cursor};
 use crate::history_cursor::Cursor;
+use crate::message_access::MessageAccess;
 use axum::response::Response;
 use mast_admin::connectors::rewind::Refill;
 use mast_admin::internal_client::ClientError;
@@ -45,6 +46,8 @@ struct Rewound {
     next: Option<String>,
     /// Messages were evicted before they could be sent.
     incomplete: bool,
+    /// The messages that were left out because a node rule denies them to the connector.
+    withheld: u64,
 }
 
 pub(super) fn routes() -> Routes {
@@ -115,13 +118,17 @@ async fn rewind_connector(
         tokio::time::sleep(FULL_BACKLOG_PAUSE).await;
     }
     let mut refill = Refill::open(admin, id, &name).await.map_err(interrupted)?;
-    let (mut count, mut incomplete) = (0, false);
+    let access = MessageAccess::of_connector(&caller, id, &name)?;
+    let mut count = 0;
+    let mut withheld = 0;
+    let mut incomplete = false;
     while room > 0
         && Instant::now() < deadline
         && let Some((stream, filter)) = sources.get(index)
     {
         let mut page = cursor.read(admin, (id, stream), filter, PAGE_MAX).await?;
         page.messages.retain(|message| filters.iter().any(|own| topic::matches(own, message.topic())));
+        withheld += access.withhold(&mut page.messages);
         count += refill.send(&page.messages, Wall(admin.now())).await.map_err(interrupted)?;
         let weight = page.messages.iter().map(|message| 1 + message.payload().len() / BYTES_PER_MESSAGE);
         room = room.saturating_sub(weight.sum::<usize>() as u64);
@@ -131,5 +138,5 @@ async fn rewind_connector(
         }
     }
     let next = sources.get(index).map(|(stream, _)| format!("{}:{}", stream.name, cursor.format(stream)));
-    Ok(answer(200, &Rewound { count, next, incomplete }))
+    Ok(answer(200, &Rewound { count, next, incomplete, withheld }))
 }

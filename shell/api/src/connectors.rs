@@ -9,10 +9,12 @@ use mast_admin::connectors::{
     ActivationError, ConnectorObject, activate, backlog, client_id, discard_session,
 };
 use mast_admin::{Admin, drops};
+use mast_base::masking::mask_text;
 use mast_base::model::problem::Problem;
-use mast_config::connector::{ConnectorKeys, ConnectorType, HIDDEN, is_secret, is_valid_name};
+use mast_config::connector::{ConnectorKeys, ConnectorType, is_secret, is_valid_name};
 use mast_config::given::Settings;
 use mast_config::kind::Value as Setting;
+use mast_config::secret::{self, SecretSettings};
 use mast_config::{Config, ConfigErrors};
 use mast_connector::{Snapshot, State, Target};
 use mast_core::ids::TenantId;
@@ -34,7 +36,8 @@ struct ConnectorView {
     /// `file`: the configuration sets it. `store`: this API does.
     owner: String,
     /// The keys that are set. Each secret is shown as `********`.
-    settings: BTreeMap<String, Value>,
+    #[schema(value_type = BTreeMap<String, Value>)]
+    settings: SecretSettings,
     /// 0 for a connector of the file.
     revision: u64,
     state: State,
@@ -137,7 +140,7 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
         name: connector.name.clone(),
         r#type: connector.kind.name().to_owned(),
         owner: if of_file { "file" } else { "store" }.to_owned(),
-        settings: shown.map(|(key, value)| ((*key).to_owned(), json_of(value))).collect(),
+        settings: Settings::from_iter(shown.map(|(key, value)| ((*key).to_owned(), json_of(value)))).into(),
         revision: stored.filter(|_| !of_file).unwrap_or(0),
         state: status.state,
         node: runs.then(|| admin.control.config().node_name.clone()),
@@ -150,7 +153,7 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
         filtered: status.filtered,
         dead_lettered: status.counts.dead_lettered,
         dropped: status.counts.dropped,
-        last_error,
+        last_error: last_error.as_deref().map(mask_text),
         last_error_at,
         waiting_for: status.waiting_for.map(str::to_owned),
         ddl: mast_connector::ddl(connector, None),
@@ -312,16 +315,22 @@ pub(super) fn changed(former: &Settings, change: Settings, merge: bool) -> Resul
     for (key, value) in change {
         match value {
             Value::Null => drop(settings.remove(&key)),
-            value if is_secret(&key) && (value == HIDDEN || value == json!([HIDDEN])) => {
-                if !former.contains_key(&key) {
-                    let what = format!("{HIDDEN} stands for a stored secret, but {key} has no stored value");
-                    return Err(invalid_key(&key, what, "send the secret itself, or leave the key out"));
-                }
+            value => {
+                let value = secret::restored(&key, &value, former).map_err(|what| {
+                    invalid_key(&key, what, "send the secret itself, or leave the key out")
+                })?;
+                settings.insert(key, value);
             }
-            value => drop(settings.insert(key, value)),
         }
     }
     Ok(settings)
+}
+
+/// How many more connectors the caller may create. `None` for a global caller, who has no limit.
+pub(super) fn room(caller: &Caller, tenant: &str) -> Option<usize> {
+    caller.tenant.as_ref()?;
+    let max = caller.admin.control.config().settings().connectors.max_per_tenant;
+    Some(max.saturating_sub(caller.admin.state().of_tenant::<ConnectorObject>(tenant).count()))
 }
 
 /// Checks the change and returns the object to store.
@@ -340,32 +349,25 @@ pub(super) fn prepare(
     // Before validation, which would judge a stale change against settings that its sender has not seen.
     caller.check_match(stored.as_ref().map_or(0, |(revision, _)| *revision))?;
     let former = stored.map(|(_, former)| former);
-    if former.is_none() {
-        if merge {
-            return Err(Problem::missing("connector"));
-        }
-        if caller.tenant.is_some()
-            && admin.state().of_tenant::<ConnectorObject>(&tenant).count()
-                >= config.settings().connectors.max_per_tenant
-        {
-            return Err(Problem::invalid(
-                "this tenant has reached connectors.max_per_tenant",
-                "delete a connector first",
-            ));
-        }
+    if former.is_none() && merge {
+        return Err(Problem::missing("connector"));
     }
     let sent: Vec<String> = change
         .iter()
-        .filter(|(_, value)| **value != HIDDEN && **value != json!([HIDDEN]))
+        .filter(|(key, value)| !secret::has_mask(key, value))
         .map(|(key, _)| key.clone())
         .collect();
     let settings =
-        changed(former.as_ref().map_or(&Settings::new(), |former| &former.settings), change, merge)?;
+        changed(former.as_ref().map_or(&Settings::new(), |former| former.settings.expose()), change, merge)?;
     if json!(settings).to_string().len() > MAX_SETTINGS_BYTES {
         return Err(Problem::invalid("the settings exceed 128 KiB", "use fewer routes or certificates"));
     }
-    let mut object =
-        ConnectorObject { tenant, name, settings, trusted: trusted.unwrap_or(caller.tenant.is_none()) };
+    let mut object = ConnectorObject {
+        tenant,
+        name,
+        settings: settings.into(),
+        trusted: trusted.unwrap_or(caller.tenant.is_none()),
+    };
     let target =
         object.target(&config).map_err(|errors| invalid_settings(&errors, &object.tenant, &object.name))?;
     target.check().map_err(|failure| {
@@ -389,7 +391,12 @@ pub(super) fn prepare(
     if destination(&before) == destination(&target) {
         // Pausing a tenant's connector must not lift its restrictions, nor must editing the operator's add them.
         object.trusted = trusted.unwrap_or(former.trusted);
-    } else if let Some(key) = object.settings.keys().find(|key| is_secret(key) && !sent.contains(key)) {
+    } else if let Some((key, _)) = object
+        .settings
+        .expose()
+        .iter()
+        .find(|(key, value)| secret::holds_secret(key, value) && !sent.contains(key))
+    {
         // Otherwise a secret could be read by pointing the connector at one's own server.
         return Err(invalid_key(
             key,
@@ -419,12 +426,19 @@ pub(super) async fn write(
         let former =
             admin.state().get::<ConnectorObject>(&[&names.0, &names.1]).map(|stored| stored.value.clone());
         let object = prepare(&caller, names, change, merge, trusted)?;
+        if former.is_none() && room(&caller, &object.tenant) == Some(0) {
+            return Err(Problem::invalid(
+                "this tenant has reached connectors.max_per_tenant",
+                "delete a connector first",
+            ));
+        }
         let revision = caller.store(&admin, object.clone()).await?;
         Ok((caller, Replaced { former, object, revision }))
     });
     let (caller, replaced) = stored.await?;
     let removed = replaced.former.iter().flat_map(|former| former.settings.keys());
-    let removed = removed.filter(|key| !replaced.object.settings.contains_key(*key) && !sent.contains(*key));
+    let removed =
+        removed.filter(|key| !replaced.object.settings.expose().contains_key(*key) && !sent.contains(*key));
     let warnings = Vec::from_iter(removed.map(|key| removed_by_put(key)));
     replaced.activate_or_undo(&caller).await?;
     let view = ConnectorView { warnings, ..one(&caller, &tenant, &name, false).await? };

@@ -3,6 +3,7 @@
 use super::origin::OriginView;
 use super::wire::{Caller, Names, Page, Params, answer, escape};
 use super::{Routes, nodes, sessions};
+use crate::message_access::MessageAccess;
 use axum::Extension;
 use axum::response::Response;
 use base64::Engine;
@@ -75,7 +76,8 @@ async fn local(
         Answer::Busy | Answer::Failed(_) => return Err(Problem::slow()),
         _ => return Ok(None),
     };
-    let views = messages.iter().filter_map(|(message, _)| {
+    let access = MessageAccess::of(caller, tenant)?;
+    let views = messages.iter().filter(|(message, _)| access.may_read(message)).filter_map(|(message, _)| {
         let (letter, size) = (DeadLetter::of(message)?, message.payload().len());
         Some(DeadLetterView {
             id: letter.id.map(|id| format!("{id:032x}")),

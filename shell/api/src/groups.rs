@@ -5,6 +5,7 @@ use super::queue::{self, Purged, QueuedMessage};
 use super::subscribers::inspect;
 use super::wire::{AdminHandle, Body, Caller, Names, Page, Params, Part, answer, answer_of, escape, page_of};
 use super::{Routes, history, nodes};
+use crate::message_access::MessageAccess;
 use axum::Extension;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
@@ -140,8 +141,12 @@ impl Group {
         Ok(None)
     }
 
-    async fn respond(&self, admin: &Admin, action: GroupAction) -> Result<Response, Problem> {
-        queue::response(self.ask(admin, action).await?.map_or(Answer::Missing, |(_, found)| found), "group")
+    async fn respond(&self, caller: &Caller, action: GroupAction) -> Result<Response, Problem> {
+        queue::response(
+            &MessageAccess::of(caller, self.tenant)?,
+            self.ask(&caller.admin, action).await?.map_or(Answer::Missing, |(_, found)| found),
+            "group",
+        )
     }
 
     /// Audits an action and runs it, if this node leads the group.
@@ -154,7 +159,7 @@ impl Group {
     ) -> Result<Response, Problem> {
         self.ask(&caller.admin, GroupAction::Show).await?.ok_or_else(|| Problem::missing("group"))?;
         caller.note_in(verb, "group", (tenant, &self.name)).await?;
-        self.respond(&caller.admin, action).await
+        self.respond(caller, action).await
     }
 
     async fn load(&self, admin: &Admin, shard: u16, state: GroupState) -> GroupLoad {
@@ -295,9 +300,7 @@ async fn peek_group(
     Names((tenant, name)): Names<(String, String)>,
     Params(selection): Params<Selection>,
 ) -> Result<Response, Problem> {
-    Group::select(&caller, (&tenant, &name), selection.filter)?
-        .respond(&caller.admin, GroupAction::Peek)
-        .await
+    Group::select(&caller, (&tenant, &name), selection.filter)?.respond(&caller, GroupAction::Peek).await
 }
 
 /// Drops the messages that no member has received, and counts them as `purged`.

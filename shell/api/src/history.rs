@@ -5,6 +5,7 @@ use super::origin::OriginView;
 use super::retained::PROTOCOL_LIMITS;
 use super::wire::{Caller, Names, Params, answer, page_size};
 use crate::history_cursor::{Cursor, OPEN_END};
+use crate::message_access::MessageAccess;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -58,6 +59,8 @@ struct HistoryView {
     begins: u64,
     /// Messages were asked for that are older than the history, or that were evicted during the read.
     incomplete: bool,
+    /// The messages that were left out because a node rule denies them to the caller.
+    withheld: u64,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -194,9 +197,12 @@ async fn read_history(
     let deadline = Instant::now() + MAX_SEARCH_TIME;
     let mut items = Vec::new();
     let mut bytes = 0;
+    let mut withheld = 0;
+    let access = MessageAccess::of(&caller, id)?;
     let last = loop {
-        let page = cursor.read(admin, (id, &stream), &query.filter, size - items.len()).await?;
+        let mut page = cursor.read(admin, (id, &stream), &query.filter, size - items.len()).await?;
         incomplete |= page.has_gap;
+        withheld += access.withhold(&mut page.messages);
         items.extend(page.messages.iter().map(|message| StoredMessage::of(message)));
         bytes += page.messages.iter().map(|message| message.size()).sum::<usize>();
         if page.is_last || items.len() >= size || bytes >= ENOUGH_BYTES || Instant::now() >= deadline {
@@ -209,6 +215,7 @@ async fn read_history(
         position: (last.is_last && cursor.is_open_ended()).then(|| stream.identity().format(&last.upto)),
         begins: begins.0,
         incomplete,
+        withheld,
     };
     Ok(answer(200, &view))
 }

@@ -88,7 +88,7 @@ async fn approve_host(
             let what = format!("this host name is approved for tenant {}", rival.tenant);
             return Err(Problem::new(409, "claimed", what, "delete it first"));
         }
-        let settings = former.as_ref().map_or(settings, |former| former.settings.clone());
+        let settings = former.as_ref().map_or(settings.into(), |former| former.settings.clone());
         let claims = vec![name.clone()];
         let object =
             IdentityObject { tenant: tenant.clone(), part: Part::Host, settings, approved: true, claims };

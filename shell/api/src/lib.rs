@@ -36,6 +36,7 @@ pub mod logins;
 pub mod manifest;
 pub mod membership;
 mod memory_alarm;
+mod message_access;
 pub(crate) mod mqtt;
 pub mod nodes;
 mod operators;

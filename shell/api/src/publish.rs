@@ -44,13 +44,16 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(publish))
 }
 
-/// Connects as a superuser of the tenant, so only the node's rules apply.
-pub(super) fn connect(caller: &Caller, tenant: TenantId, keep_alive: u16) -> io::Result<LocalClient> {
-    let identity = Identity {
+/// A superuser of the tenant, so only the node's rules apply.
+pub(super) fn identity(caller: &Caller, tenant: TenantId) -> Identity {
+    Identity {
         claims: Claims { superuser: true, ..Claims::default() },
         ..Identity::new(tenant, Some(format!("console:{}", caller.who).into()))
-    };
-    LocalClient::connect(caller.admin.control.acceptor(), identity, keep_alive)
+    }
+}
+
+pub(super) fn connect(caller: &Caller, tenant: TenantId, keep_alive: u16) -> io::Result<LocalClient> {
+    LocalClient::connect(caller.admin.control.acceptor(), identity(caller, tenant), keep_alive)
 }
 
 fn packet_of(message: &NewMessage, qos: QoS) -> Result<Vec<u8>, Problem> {

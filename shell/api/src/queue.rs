@@ -4,11 +4,11 @@ use super::origin::OriginView;
 use super::sessions;
 use super::wire::{AdminHandle, Caller, Names, Page, answer, done};
 use super::{Routes, nodes};
+use crate::message_access::MessageAccess;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use mast_admin::Admin;
 use mast_base::model::problem::Problem;
 use mast_core::ask::inspect::{Inspected, Inspection};
 use mast_core::ask::{Answer, Ask};
@@ -49,37 +49,43 @@ pub(super) fn routes(handle: &AdminHandle) -> Routes {
 }
 
 async fn respond(
-    admin: &Admin,
+    caller: &Caller,
     tenant: TenantId,
     client: &str,
     inspection: Inspection,
 ) -> Result<Response, Problem> {
     // `ask_of` sends the request to the shard that serves this client.
     response(
-        admin.ask_of(tenant, client, Ask::Inspect(inspection)).await.map_err(|_| Problem::slow())?.0,
+        &MessageAccess::of(caller, tenant)?,
+        caller.admin.ask_of(tenant, client, Ask::Inspect(inspection)).await.map_err(|_| Problem::slow())?.0,
         "session",
     )
 }
 
 /// The response for a shard's answer about the queue of a session or group, which `kind` names.
-pub(super) fn response(found: Answer, kind: &str) -> Result<Response, Problem> {
+pub(super) fn response(access: &MessageAccess, found: Answer, kind: &str) -> Result<Response, Problem> {
     match found {
         Answer::Done => Ok(done()),
         Answer::Inspected(Inspected::Count(purged)) => Ok(answer(200, &Purged { purged })),
         Answer::Inspected(Inspected::Queue(messages)) => {
-            let items = messages.into_iter().map(|(message, inflight)| {
-                let size = message.payload().len();
-                QueuedMessage {
-                    topic: message.topic().to_owned(),
-                    qos: message.qos as u8,
-                    inflight,
-                    origin: message.origin().map(OriginView::from),
-                    size,
-                    payload: STANDARD.encode(&message.payload()[..size.min(MAX_PAYLOAD)]),
-                    expires: message.expires.map(|at| at.0),
-                }
-            });
-            Ok(answer(200, &Page { items: items.collect(), next: None, total: None }))
+            let found = messages.len();
+            let items = messages.into_iter().filter(|(message, _)| access.may_read(message)).map(
+                |(message, inflight)| {
+                    let size = message.payload().len();
+                    QueuedMessage {
+                        topic: message.topic().to_owned(),
+                        qos: message.qos as u8,
+                        inflight,
+                        origin: message.origin().map(OriginView::from),
+                        size,
+                        payload: STANDARD.encode(&message.payload()[..size.min(MAX_PAYLOAD)]),
+                        expires: message.expires.map(|at| at.0),
+                    }
+                },
+            );
+            let items = Vec::from_iter(items);
+            let total = (items.len() < found).then_some(found);
+            Ok(answer(200, &Page { items, next: None, total }))
         }
         Answer::Busy if kind == "session" => {
             Err(Problem::new(409, "busy", "this client is connecting or disconnecting", "try again"))
@@ -94,7 +100,8 @@ pub(super) fn unreadable_log() -> Problem {
     Problem::new(503, "store_unavailable", "the log cannot be read", "check /readyz, and try again")
 }
 
-/// Shows up to 100 of a session's oldest queued messages, without removing them.
+/// Shows up to 100 of a session's oldest queued messages, without removing them. If node rules withhold some, `total`
+/// counts those too.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/sessions/{client}/queue", tag = "sessions",
     params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client id")),
     responses((status = 200, body = Page<QueuedMessage>), (status = "4XX", body = Problem)))]
@@ -103,8 +110,7 @@ async fn peek_queue(
     Names((tenant, client)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     let tenant = caller.tenant(&tenant)?;
-    respond(&caller.admin, tenant, &client, Inspection::Queue { tenant, client: client.as_str().into() })
-        .await
+    respond(&caller, tenant, &client, Inspection::Queue { tenant, client: client.as_str().into() }).await
 }
 
 /// Drops a session's unsent messages, and counts them as `purged`. Messages in flight and those of shared groups stay.
@@ -116,8 +122,8 @@ async fn purge_queue(
     Names((name, client)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     let tenant = caller.tenant(&name)?;
+    crate::message_access::check_queue_delete(&caller, &client)?;
     sessions::one(&caller.admin, tenant, &client).await?;
     sessions::note(&caller, "purge", &name, &client).await?;
-    respond(&caller.admin, tenant, &client, Inspection::Purge { tenant, client: client.as_str().into() })
-        .await
+    respond(&caller, tenant, &client, Inspection::Purge { tenant, client: client.as_str().into() }).await
 }

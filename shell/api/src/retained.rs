@@ -3,6 +3,7 @@
 use super::Routes;
 use super::origin::OriginView;
 use super::wire::{Caller, Names, Page, Params, answer, bad_cursor, done, page_size};
+use crate::message_access::MessageAccess;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -124,10 +125,11 @@ pub async fn list(
     }
     let mut cursor = Box::new(cursor);
     let mut items: Vec<RetainedView> = Vec::new();
+    let access = MessageAccess::of(&caller, id)?;
     for requests in 1.. {
         let max = (size - items.len()) as u32;
         let (messages, next) = scan(&caller.admin, id, cursor, max).await?;
-        items.extend(messages.iter().map(|message| view(message)));
+        items.extend(messages.iter().filter(|message| access.may_read(message)).map(|message| view(message)));
         match next {
             None => return Ok(answer(200, &Page { total: None, items, next: None })),
             Some(next) => cursor = next,
@@ -142,7 +144,9 @@ pub async fn list(
 }
 
 async fn find(admin: &Admin, tenant: TenantId, topic: &str) -> Result<Arc<Message>, Problem> {
-    if check_name(topic, &PROTOCOL_LIMITS).is_err() {
+    // Earlier releases stored presence topics with control characters.
+    let is_presence = topic.starts_with("$presence/") && !topic.contains(['+', '#', '\0']);
+    if !is_presence && check_name(topic, &PROTOCOL_LIMITS).is_err() {
         return Err(Problem::invalid(
             "topic is not a valid topic name",
             "use an MQTT topic name, as in PUBLISH",
@@ -162,6 +166,7 @@ pub async fn read(
     Params(query): Params<TopicQuery>,
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
+    MessageAccess::of(&caller, id)?.check_read(&query.topic)?;
     let message = find(&caller.admin, id, &query.topic).await?;
     let payload = STANDARD.encode(message.payload());
     let origin = message.origin().map(OriginView::from);
@@ -179,6 +184,7 @@ pub async fn delete(
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
     caller.may_write()?;
+    MessageAccess::of(&caller, id)?.check_retained_delete(&query.topic)?;
     find(&caller.admin, id, &query.topic).await?;
     if query.topic.starts_with("$SYS/") {
         return Err(Problem::invalid(

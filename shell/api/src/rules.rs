@@ -101,6 +101,7 @@ async fn apply(caller: Caller, of: String, new: Replacement) -> Result<Response,
 
 async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Response, Problem> {
     caller.may_write()?;
+    let rules = Vec::from_iter(rules.into_iter().enumerate().map(|(index, rule)| rule.numbered(index)));
     let is_large = rules.iter().map(RuleSpec::entries).sum::<usize>() > MAX_ORDINARY_ENTRIES;
     let _place = is_large.then(|| caller.requester().admit_large_request()).transpose()?;
     let check = move || build(&of, &rules).map(|_| (RulesObject { of, rules: rules.clone() }, rules));

@@ -365,6 +365,7 @@ pub async fn delete(
             "delete the group instead",
         ));
     }
+    crate::message_access::check_queue_delete(&caller, &client)?;
     one(&caller.admin, id, &client).await?;
     note(&caller, "delete", &tenant, &client).await?;
     let ask = Ask::EndSession { tenant: id, client: client.as_str().into() };

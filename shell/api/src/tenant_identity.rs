@@ -9,9 +9,9 @@ use mast_admin::state::Stored;
 use mast_admin::tenant_identity::{ClaimObject, IdentityObject, claims_of};
 use mast_base::model::problem::Problem;
 use mast_base::task;
-use mast_config::connector::HIDDEN;
 use mast_config::given::Settings;
-use mast_config::tenant_identity::{InvalidSetting, Part, is_secret};
+use mast_config::secret;
+use mast_config::tenant_identity::{InvalidSetting, Part};
 use mast_nats::cluster_record::TENANT_IDENTITY;
 use mast_net::auth::tenant_identity::{Prepared, RequestError};
 use serde::{Deserialize, Serialize};
@@ -85,15 +85,18 @@ fn view(admin: &Admin, Stored { value: object, revision }: &Stored<IdentityObjec
                 "without an approved host name, the CA applies only on this tenant's own listeners",
             ),
         ]),
-        Some(Prepared::Jwt(issuer)) => warnings.push((
-            issuer.accepts_any_audience(),
-            "audience is not set, so tokens issued for other services are accepted too",
-        )),
+        Some(Prepared::Jwt(issuer)) => {
+            warnings.push((
+                issuer.accepts_any_audience(),
+                "audience is not set, so tokens issued for other services are accepted too",
+            ));
+            warnings.extend(issuer.key_warnings().iter().map(|text| (true, text.as_str())));
+        }
         Some(Prepared::Host(_) | Prepared::Http(_)) | None => {}
     }
     IdentityView {
         name: object.part.name(),
-        settings: object.open_settings(),
+        settings: object.settings.masked(),
         revision: *revision,
         state: match active {
             Some(_) => "active",
@@ -198,23 +201,28 @@ fn changed(
     merge: bool,
 ) -> Result<Settings, InvalidSetting> {
     let mut settings = if merge { former.clone() } else { Settings::new() };
-    let is_hidden = |key: &str, value: &Value| is_secret(key) && (value == HIDDEN || value[0] == HIDDEN);
+
     for (key, value) in change {
         if value.is_null() && part.key(key).is_some() {
             settings.remove(key);
-        } else if let Some(key) = part.key(key).filter(|key| is_hidden(key, value)) {
-            let secret = former.get(key).filter(|_| value.as_array().is_none_or(|items| items.len() == 1));
-            let unknown =
-                || InvalidSetting::new(key, format!("{HIDDEN} can only stand for the whole stored value"));
-            settings.insert(key.to_owned(), secret.ok_or_else(unknown)?.clone());
+        } else if let Some(key) = part.key(key) {
+            let value =
+                secret::restored(key, value, former).map_err(|problem| InvalidSetting::new(key, problem))?;
+            settings.insert(key.to_owned(), value);
         } else {
             settings.insert(key.clone(), value.clone());
         }
     }
     // Otherwise a secret could be read by pointing the authenticator at one's own server.
-    let reuses_headers = change.get("headers").is_none_or(|value| is_hidden("headers", value));
-    if settings.contains_key("headers") && reuses_headers && destination(&settings) != destination(former) {
-        return Err(InvalidSetting::new("headers", "the server changes, so send them again or remove them"));
+    for key in ["headers", "body", "url", "jwks_url"] {
+        let is_reused = change.get(key).is_none_or(|value| secret::has_mask(key, value));
+        let is_secret = settings.get(key).is_some_and(|value| secret::holds_secret(key, value));
+        if is_secret && is_reused && destination(&settings) != destination(former) {
+            return Err(InvalidSetting::new(
+                key,
+                "the server changes, so send its secrets again or remove them",
+            ));
+        }
     }
     Ok(settings)
 }
@@ -290,7 +298,7 @@ pub(super) async fn prepare(
     approval: Option<bool>,
 ) -> Result<IdentityObject, Problem> {
     check_format_level(&caller.admin)?;
-    let before = former.map(|former| former.settings.clone()).unwrap_or_default();
+    let before = former.map(|former| former.settings.expose().clone()).unwrap_or_default();
     let settings = changed(part, &before, change, merge)?;
     let approved = match (part, approval, former) {
         (Part::Ca | Part::Host, ..) => false,
@@ -298,12 +306,14 @@ pub(super) async fn prepare(
         (_, None, Some(former)) if destination(&before) == destination(&settings) => former.approved,
         (Part::Http | Part::Jwt, None, _) => caller.tenant.is_none(),
     };
-    let (draft, admin) =
-        (IdentityObject { tenant, part, settings, approved, claims: Vec::new() }, Arc::clone(&caller.admin));
+    let (draft, admin) = (
+        IdentityObject { tenant, part, settings: settings.into(), approved, claims: Vec::new() },
+        Arc::clone(&caller.admin),
+    );
     let parsed = task::spawn_blocking(move || (draft.prepare(&admin), draft));
     let (prepared, mut object) = parsed.await.map_err(|_| Problem::slow())?;
     let prepared = prepared?;
-    check_changes(&caller.admin, &prepared, &object.settings, &before).await?;
+    check_changes(&caller.admin, &prepared, object.settings.expose(), &before).await?;
     object.claims = claims_of(&prepared);
     if part == Part::Host {
         object.approved = approval
@@ -329,7 +339,8 @@ pub(super) async fn write(
     let object =
         prepare(&caller, (tenant.clone(), part), former.as_ref(), (&change, merge), approval).await?;
     let before = former.iter().flat_map(|former| former.settings.keys());
-    let removed = before.filter(|key| !object.settings.contains_key(*key) && !change.contains_key(*key));
+    let removed =
+        before.filter(|key| !object.settings.expose().contains_key(*key) && !change.contains_key(*key));
     let removed = Vec::from_iter(removed.map(|key| removed_by_put(key)));
 
     let committed = admin.change(|admin| async move {

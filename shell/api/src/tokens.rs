@@ -9,6 +9,7 @@ use axum::http::{header::AUTHORIZATION, request::Parts};
 use axum::response::Response;
 use mast_admin::recovery;
 use mast_admin::tokens as secret;
+use mast_admin::{Admin, Batch};
 use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::TokenObject;
@@ -141,29 +142,38 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
             if let Some(tenant) = &object.tenant {
                 caller.tenant(tenant)?;
             }
-            let replaces = object.tenant.is_none()
-                && !object.read_only
-                && object.expires.is_none()
-                && admin.state().tokens.values().any(|stored| stored.value.bootstrap);
             let mut batch = admin.batch(&caller.who);
-            {
-                let state = admin.state();
-                batch.put(&state, object)?;
-                if replaces {
-                    for stored in state.tokens.values().filter(|stored| stored.value.bootstrap) {
-                        batch.delete(&stored.value);
-                    }
-                }
-            }
-            admin.commit(batch).await?;
-            if replaces {
-                secret::remove_bootstrap_file(&admin.control.config().data_dir);
-                mast_base::warn!("bootstrap token revoked: a permanent global token replaces it");
-            }
-            Ok(replaces)
+            let replaces = replaces_bootstrap(&object);
+            batch.put(&admin.state(), object)?;
+            commit(&admin, batch, replaces).await
         })
         .await?;
     Ok(answer(201, &MadeToken { token, about, bootstrap_revoked }))
+}
+
+pub(super) const fn replaces_bootstrap(token: &TokenObject) -> bool {
+    token.tenant.is_none() && !token.read_only && token.expires.is_none()
+}
+
+/// Commits new tokens. Returns whether that revoked the bootstrap token.
+pub(super) async fn commit(
+    admin: &Admin,
+    mut batch: Batch,
+    replaces_bootstrap: bool,
+) -> Result<bool, Problem> {
+    let mut is_revoked = false;
+    if replaces_bootstrap {
+        for stored in admin.state().tokens.values().filter(|stored| stored.value.bootstrap) {
+            batch.delete(&stored.value);
+            is_revoked = true;
+        }
+    }
+    admin.commit(batch).await?;
+    if is_revoked {
+        secret::remove_bootstrap_file(&admin.control.config().data_dir);
+        mast_base::warn!("bootstrap token revoked: a permanent global token replaces it");
+    }
+    Ok(is_revoked)
 }
 
 /// Revokes a token. It is invalid once the request returns.

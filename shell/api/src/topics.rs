@@ -3,6 +3,7 @@
 use super::Routes;
 use super::retained::{PROTOCOL_LIMITS, scan};
 use super::wire::{Caller, Names, Page, Params, Part, answer, page_of};
+use crate::message_access::MessageAccess;
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_core::topic::{RetainedCursor, check_name};
@@ -63,10 +64,11 @@ async fn list_topics(
     }
     let (mut next, mut children) =
         (Some(Box::new(RetainedCursor::new(&format!("{prefix}#")))), BTreeMap::<String, TopicView>::new());
+    let access = MessageAccess::of(&caller, id)?;
     while let Some(cursor) = next {
         let messages;
         (messages, next) = scan(&caller.admin, id, cursor, u32::MAX).await?;
-        for message in messages {
+        for message in messages.iter().filter(|message| access.may_read(message)) {
             match message.topic().strip_prefix(&prefix).map(|rest| rest.split_once('/').ok_or(rest)) {
                 Some(Ok((level, _))) => children.entry(level.to_owned()).or_default().descendants += 1,
                 Some(Err(level)) => {

@@ -2,13 +2,13 @@
 
 use super::wire::{AdminHandle, Caller, Names, Params, answer};
 use super::{Routes, nodes};
+use crate::message_access::MessageAccess;
 use axum::Extension;
 use axum::extract::Request;
 use axum::extract::State;
 use axum::middleware::Next;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
-use mast_admin::Admin;
 use mast_base::model::problem::Problem;
 use mast_mailbox::ShardMessage;
 use mast_recording::packet_trace::{Trace, TracedPacket};
@@ -57,16 +57,18 @@ async fn on_all_edges(State(handle): State<AdminHandle>, request: Request, next:
     nodes::gather_from_edges(&handle, request, next, add).await
 }
 
-fn view(admin: &Admin, trace: Option<Arc<Trace>>) -> Response {
+fn view(caller: &Caller, trace: Option<Arc<Trace>>) -> Result<Response, Problem> {
     let until = trace.as_ref().map(|trace| trace.until_ms());
-    answer(
-        200,
-        &TraceView {
-            running: until > Some(admin.now()),
-            until,
-            items: trace.map(|trace| trace.packets()).unwrap_or_default(),
-        },
-    )
+    let items = match trace {
+        Some(trace) => {
+            let access = MessageAccess::of(caller, trace.tenant)?;
+            trace.packets(|topic| {
+                topic.map_or(access.may_read_everything(), |topic| access.may_read_topic(topic))
+            })
+        }
+        None => Vec::new(),
+    };
+    Ok(answer(200, &TraceView { running: until > Some(caller.admin.now()), until, items }))
 }
 
 /// Returns a client's running or last trace.
@@ -78,7 +80,7 @@ async fn read_trace(
     Names((tenant, client)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
-    Ok(view(&caller.admin, caller.admin.traces.get(&tenant, &client)))
+    view(&caller, caller.admin.traces.get(&tenant, &client))
 }
 
 /// Starts a new trace of a client's packets. The client need not be connected.
@@ -106,7 +108,7 @@ async fn start_trace(
     admin.traces.insert(&tenant, &client, Arc::clone(&trace), admin.now())?;
     admin.shard_rpc().tell_all(|| ShardMessage::Trace(Arc::clone(&trace)));
     admin.settle().await?;
-    Ok(view(admin, Some(trace)))
+    view(&caller, Some(trace))
 }
 
 /// Stops a trace. Its packets stay readable.
@@ -118,8 +120,5 @@ async fn stop_trace(
     Names((tenant, client)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
-    Ok(view(
-        &caller.admin,
-        caller.admin.traces.get(&tenant, &client).inspect(|trace| trace.stop(caller.admin.now())),
-    ))
+    view(&caller, caller.admin.traces.get(&tenant, &client).inspect(|trace| trace.stop(caller.admin.now())))
 }

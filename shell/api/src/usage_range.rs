@@ -3,12 +3,15 @@
 use mast_base::model::problem::Problem;
 use mast_base::model::usage::HOUR_MS;
 use mast_base::timestamp::{rfc3339, utc};
+use mast_core::history;
+use mast_core::time::Wall;
 use std::ops::Range;
 use std::time::Duration;
 use time::{Date, Month};
 
 const MAX_DAYS: u32 = 366;
-const FORMS: &str = "use a UTC month, day or hour, such as 2026-03, 2026-03-01 or 2026-03-01T14:00:00Z";
+const FORMS: &str =
+    "use an age such as 7d, or a UTC month, day or hour, such as 2026-03, 2026-03-01 or 2026-03-01T14:00:00Z";
 
 /// The start of a month, day or whole hour, in hours since the epoch.
 fn parse_hour(text: &str) -> Option<u32> {
@@ -27,6 +30,17 @@ fn parse_hour(text: &str) -> Option<u32> {
     u32::try_from(start.as_utc().unix_timestamp() / 3600).ok()
 }
 
+/// The forms that other commands take. An age stands for the start of its hour.
+fn parse_other_forms(text: &str, now_ms: u64) -> Option<u32> {
+    let time = history::parse_time(text, Wall(now_ms))?;
+    let is_whole_hour = time.0 > 0 && time.0 % HOUR_MS == 0;
+    if is_whole_hour || history::parse_age(text).is_some() {
+        u32::try_from(time.0 / HOUR_MS).ok()
+    } else {
+        None
+    }
+}
+
 fn month_start(hour: u32) -> u32 {
     let time = utc(Duration::from_millis(u64::from(hour) * HOUR_MS));
     hour.saturating_sub(u32::from(time.day() - 1) * 24 + u32::from(time.hour()))
@@ -36,6 +50,7 @@ fn month_start(hour: u32) -> u32 {
 pub(super) fn hours(from: Option<&str>, to: Option<&str>, now_ms: u64) -> Result<Range<u32>, Problem> {
     let parse = |field: &'static str, text: &str| {
         parse_hour(text)
+            .or_else(|| parse_other_forms(text, now_ms))
             .ok_or_else(|| Problem::invalid(format!("{field} is not a whole hour in UTC"), FORMS).at(field))
     };
     let end = to.map_or(Ok((now_ms / HOUR_MS) as u32 + 1), |to| parse("to", to))?;
@@ -70,7 +85,7 @@ mod tests {
             "1970-01T05",
             "1970-01-01T24",
             "1970-01-01T05:30",
-            "1970-01-01T05:00+01:00",
+            "1970-01-01T05:00+01:30",
         ] {
             assert_eq!(range(Some(bad), None), Err("from is not a whole hour in UTC".to_owned()), "{bad}");
         }

@@ -11,6 +11,21 @@ const MAX_COLUMNS: usize = 256;
 const COLUMNS: [&str; 8] =
     ["name", "password", "hash", "client_type", "groups", "client_id", "superuser", "enabled"];
 const ATTRIBUTE: &str = "attribute.";
+/// The labels that spreadsheets give a row of totals.
+const TOTALS: [&str; 12] = [
+    "total",
+    "totals",
+    "subtotal",
+    "grand total",
+    "total users",
+    "sum",
+    "count",
+    "summe",
+    "gesamt",
+    "ergebnis",
+    "totale",
+    "totaal",
+];
 
 pub(super) fn rejected(message: impl Into<String>) -> Problem {
     Problem::invalid(message, "nothing was imported; correct the file and send it again").at("csv")
@@ -188,5 +203,16 @@ fn user_of(header: &[String], row: &csv::StringRecord) -> Result<NewUser, Proble
     if user.name.is_empty() {
         return Err(rejected("the name is empty"));
     }
+    if is_total(&user) {
+        return Err(rejected(
+            "this looks like a row of totals; remove it, or create this user with `mast user create`",
+        ));
+    }
     check_profile(&user).map(|()| user)
+}
+
+fn is_total(user: &NewUser) -> bool {
+    let label = user.name.split(':').next().unwrap_or_default().trim().to_lowercase();
+    let has_password = user.password.as_ref().is_some_and(|text| text.parse::<f64>().is_err());
+    TOTALS.contains(&&*label) && !has_password && user.hash.is_none()
 }

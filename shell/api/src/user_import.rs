@@ -65,7 +65,8 @@ struct Imported {
     /// Present with `skip_existing`.
     #[serde(skip_serializing_if = "Option::is_none")]
     skipped: Option<usize>,
-    /// The generated passwords, as CSV with `name` and `password`. They cannot be read again.
+    /// The generated passwords, as CSV with `name` and `password`. They cannot be read again. A name has the prefix `tenant:`
+    /// if its login needs that.
     #[serde(skip_serializing_if = "Option::is_none")]
     credentials: Option<String>,
     /// With status 202: why some of the users in `credentials` may not exist yet.
@@ -208,10 +209,13 @@ const fn needs_password(user: &NewUser) -> bool {
     user.password.is_none() && user.hash.is_none()
 }
 
-/// Gives a hash to the users that need a password. Returns their passwords as CSV, if there are any.
-async fn generate_passwords(caller: &Caller, users: &mut [NewUser]) -> Result<Option<String>, Problem> {
+/// Gives a hash to the users that need a password. Returns their names and passwords.
+async fn generate_passwords(
+    caller: &Caller,
+    users: &mut [NewUser],
+) -> Result<Vec<(String, String)>, Problem> {
     let mut users = Vec::from_iter(users.iter_mut().filter(|user| needs_password(user)));
-    let mut rows = vec![["name", "password"].map(str::to_owned)];
+    let mut rows = Vec::new();
     for part in users.chunks_mut(GENERATE_ROWS) {
         let count = part.len();
         let generate =
@@ -219,16 +223,27 @@ async fn generate_passwords(caller: &Caller, users: &mut [NewUser]) -> Result<Op
         let generated: Vec<_> = caller.requester().compute(generate).await?;
         for (user, (password, hash)) in part.iter_mut().zip(generated) {
             user.hash = Some(hash.to_string());
-            rows.push([user.name.clone(), password]);
+            rows.push((user.name.clone(), password));
         }
     }
+    Ok(rows)
+}
+
+/// The name with which a user logs in. It needs the `tenant:` prefix if the bare name means another user.
+fn login_name(admin: &Admin, tenant: &str, name: &str) -> String {
+    let is_held = admin.catalog().namesakes(name).next().is_some_and(|(_, holder)| holder != tenant);
+    let found = admin.control.auth.passwords().map(|verifier| verifier.logins().find(None, name));
+    let is_in_file = found.is_some_and(|found| found.known && found.owner.as_deref() != Some(tenant));
+    if is_held || is_in_file { format!("{tenant}:{name}") } else { name.to_owned() }
+}
+
+fn credentials_csv(admin: &Admin, tenant: &str, rows: Vec<(String, String)>) -> Option<String> {
     let mut csv = csv::Writer::from_writer(Vec::new());
-    let text = rows
-        .iter()
-        .try_for_each(|row| csv.write_record(row))
-        .ok()
-        .and_then(|()| String::from_utf8(csv.into_inner().ok()?).ok());
-    Ok(text.filter(|_| rows.len() > 1))
+    csv.write_record(["name", "password"]).ok()?;
+    for (name, password) in rows {
+        csv.write_record([login_name(admin, tenant, &name), password]).ok()?;
+    }
+    String::from_utf8(csv.into_inner().ok()?).ok()
 }
 
 /// Checked users on their way to the store.
@@ -302,6 +317,8 @@ async fn import_users(
     // A client that is still sending would see a reset connection in place of the error. The request's timeout bounds this.
     while received.is_err() && matches!(body.frame().await, Some(Ok(_))) {}
     let (bytes, permit) = received?;
+    let admin = Arc::clone(&caller.admin);
+    let owner = tenant.clone();
     let (passwords, mut generated) = tokio::sync::oneshot::channel();
     // A task of its own, so that the import completes even if the caller leaves.
     let task = task::spawn(async move {
@@ -309,7 +326,8 @@ async fn import_users(
         let (admin, name) = (Arc::clone(&caller.admin), tenant.clone());
         let checked = task::spawn_blocking(move || check(&admin, &name, bytes)).await;
         let (mut rows, skipped) = checked.map_err(|_| Problem::slow())??;
-        if let Some(credentials) = generate_passwords(&caller, &mut rows).await? {
+        let credentials = generate_passwords(&caller, &mut rows).await?;
+        if !credentials.is_empty() {
             // If the caller has left, nobody would ever know them.
             passwords.send(credentials).map_err(|_| Problem::slow())?;
         }
@@ -333,7 +351,9 @@ async fn import_users(
             Err(Problem::new(503, "import_incomplete", "the import is still running", hint))
         }
     };
-    match (result, generated.try_recv().ok()) {
+    let credentials =
+        task::spawn_blocking(move || credentials_csv(&admin, &owner, generated.try_recv().ok()?));
+    match (result, credentials.await.map_err(|_| Problem::slow())?) {
         (Ok(imported), credentials) => Ok(answer(201, &Imported { credentials, ..imported })),
         (Err(problem), credentials @ Some(_)) if problem.code == "import_incomplete" => {
             let incomplete = Some(format!("{}; {}", problem.what, problem.way_out));

@@ -46,6 +46,8 @@ pub struct Caller {
     pub(super) headers: HeaderMap,
     /// Keeps the request charged to its tenant for as long as the caller exists.
     pub(super) charges: Option<Arc<RequestCharges>>,
+    /// Tenants from this ID on were created after the request began. Its names cannot mean them.
+    next_tenant: TenantId,
 }
 
 fn unauthorized(code: &'static str, what: &str) -> Problem {
@@ -90,6 +92,7 @@ pub(super) fn with_credential(
     headers: &HeaderMap,
 ) -> Result<Caller, Problem> {
     let admin = admin_of(handle)?;
+    let next_tenant = admin.control.next_tenant();
     let Principal { who, tenant, role, credential } =
         Principal::find(&admin, credential).ok_or_else(unknown)?;
     Ok(Caller {
@@ -101,6 +104,7 @@ pub(super) fn with_credential(
         credential,
         headers: headers.clone(),
         charges: None,
+        next_tenant,
     })
 }
 
@@ -165,6 +169,7 @@ impl Caller {
     /// The holder of a valid recovery key.
     pub(super) fn recovery(admin: Arc<Admin>) -> Caller {
         Caller {
+            next_tenant: admin.control.next_tenant(),
             admin,
             who: "token-reset".into(),
             tenant: None,
@@ -215,7 +220,7 @@ impl Caller {
             return Err(Problem::missing("tenant"));
         }
         if let Some(id) = self.admin.control.tenant(name) {
-            return Ok(id);
+            return if id.0 < self.next_tenant.0 { Ok(id) } else { Err(Problem::missing("tenant")) };
         }
         if self.admin.state().get::<mast_base::model::records::TenantObject>(&[name]).is_some() {
             let hint = "wait for the deletion to finish; the name can then be reused";
@@ -425,6 +430,7 @@ pub fn page_of<T>(all: impl Iterator<Item = (String, T)>, part: &Part) -> Result
 pub fn answer<T: Serialize>(status: u16, value: &T) -> Response {
     let mut body = serde_json::to_vec(value).unwrap_or_default();
     body.push(b'\n');
+    body.shrink_to_fit();
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
     (status, [(header::CONTENT_TYPE, "application/json")], body).into_response()
 }

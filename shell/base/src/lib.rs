@@ -7,6 +7,7 @@ pub mod clock;
 pub mod entropy;
 pub mod fair;
 pub mod log;
+pub mod masking;
 pub mod model;
 pub mod rate;
 pub mod shares;

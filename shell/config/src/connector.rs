@@ -17,6 +17,8 @@ use super::{
     mapping::{self, Layout},
     table::{choice, section},
 };
+pub use crate::secret::is_secret;
+pub use mast_base::masking::HIDDEN;
 
 const HOUR: u64 = 3_600_000;
 
@@ -247,11 +249,6 @@ pub struct Connector {
     pub shown: Vec<(&'static str, super::kind::Value)>,
 }
 
-/// Whether the API must never return this key's value.
-pub fn is_secret(key: &str) -> bool {
-    key == "headers" || ConnectorKeys::KEYS.iter().any(|known| known.name == key && known.secret())
-}
-
 pub fn is_valid_name(name: &str) -> bool {
     (1..=64).contains(&name.len())
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-')
@@ -331,9 +328,6 @@ pub(super) fn build(layers: &mut Layers, tenant: &str, name: &str) -> Option<Con
     }
     built.filter(|_| valid)
 }
-
-/// Shown in place of a secret's value.
-pub const HIDDEN: &str = "********";
 
 #[derive(Default)]
 pub(super) struct Problems(Vec<(&'static str, String)>);

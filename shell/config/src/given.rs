@@ -84,7 +84,7 @@ pub(super) fn layers_at(section: &[&str], settings: &Settings) -> Layers {
     layers
 }
 
-fn raw(value: &Value) -> Raw {
+pub(super) fn raw(value: &Value) -> Raw {
     match value {
         Value::String(text) => Raw::Untyped(text.clone()),
         Value::Bool(on) => Raw::Bool(*on),

@@ -97,13 +97,13 @@ section! {
         superuser_claim: Option<String> = "", Kind::Text;
         /// Claim with an object of attributes for rules: strings, numbers or booleans. Empty: none.
         attributes_claim: Option<String> = "", Kind::Text;
-        /// Claim with a list of groups for rules. Empty: none.
+        /// Claim with a list of groups for rules. Any claim can be a path, such as `realm_access.roles`. Empty: none.
         groups_claim: Option<String> = "", Kind::Text;
         /// Claim with an ACL in EMQX's format, usually `acl`. Empty: none.
         acl_claim: Option<String> = "", Kind::Text;
         /// Required value of the `iss` claim. Empty: any.
         issuer: Option<String> = "", Kind::Text;
-        /// Accepted audiences; the `aud` claim must equal or contain one of them. Empty: any.
+        /// Accepted audiences; the `aud` claim must equal or contain one of them. Without `aud`, `client_id` counts. Empty: any.
         audience: Vec<String> = "", Kind::List;
         /// Allowed clock skew.
         leeway: Duration = "0s", Kind::Time { min_ms: 0, max_ms: 600_000 };

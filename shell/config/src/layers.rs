@@ -50,6 +50,7 @@ impl Layers {
     }
 
     fn add_table(&mut self, at: &mut Vec<String>, table: &DeTable<'_>, origin: &dyn Fn(usize) -> Origin) {
+        let mut observed = Vec::new();
         for (name, value) in table {
             at.push(name.get_ref().to_string());
             let place = origin(name.span().start);
@@ -67,7 +68,7 @@ impl Layers {
                 DeValue::Array(items) if is_numbered(at) => {
                     self.add_tables(at, items, origin);
                 }
-                DeValue::Table(_) => self.errors.push(unknown_key_error(at, place)),
+                DeValue::Table(inner) => observed.extend(self.add_inline(at, inner, place)),
                 DeValue::String(_)
                 | DeValue::Integer(_)
                 | DeValue::Float(_)
@@ -87,6 +88,44 @@ impl Layers {
             }
             at.pop();
         }
+        for (name, origin) in observed {
+            let path = [&at[..], &["observe".to_owned()]].concat();
+            if let Value::List(names) =
+                &mut self.set.entry(path).or_insert(Setting { value: Value::List(Vec::new()), origin }).value
+            {
+                names.push(name);
+            }
+        }
+    }
+
+    /// Adds attributes or a limit in the form of `mast apply`. Returns the name of a limit that is only observed.
+    fn add_inline(
+        &mut self,
+        path: &[String],
+        table: &DeTable<'_>,
+        origin: Origin,
+    ) -> Option<(String, Origin)> {
+        let mut keys =
+            BTreeMap::from_iter(table.iter().map(|(name, value)| (name.get_ref().to_string(), raw(value))));
+        match find_key(path) {
+            Some(key) if key.name == "attributes" => {
+                let pair = |(name, value)| {
+                    if let Raw::Str(text) = value { Raw::Str(format!("{name}={text}")) } else { value }
+                };
+                self.add(path.to_vec(), &Raw::List(keys.into_iter().map(pair).collect()), origin);
+            }
+            Some(key) if matches!(key.kind, crate::kind::Kind::Limit(_)) => {
+                let observe = keys.remove("observe").unwrap_or(Raw::Bool(false));
+                let value = match (keys.remove("value"), &observe) {
+                    (Some(value), Raw::Bool(_)) if keys.is_empty() => value,
+                    _ => Raw::Other("a table"),
+                };
+                self.add(path.to_vec(), &value, origin.clone());
+                return matches!(observe, Raw::Bool(true)).then(|| (key.name.to_owned(), origin));
+            }
+            Some(_) | None => self.errors.push(unknown_key_error(path, origin)),
+        }
+        None
     }
 
     /// Adds an array of tables, as if the tables were named "1", "2" and so on.

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// Maximum length of a rule's name.
-const MAX_NAME_BYTES: usize = 64;
+const MAX_NAME_BYTES: usize = 128;
 
 choice! {
     /// Whether a rule allows or denies.

@@ -1,6 +1,7 @@
 //! The identity settings that a tenant sends through the admin API, and their limits. They follow `[[certificate]]`,
 //! `[jwt]` and `[http_auth]`, but hold key material as text, and cannot name a file or a tenant.
 
+use crate::secret::is_secret;
 use mast_base::model::problem::Problem;
 use std::time::Duration;
 
@@ -128,11 +129,6 @@ impl Part {
         let key = path.rsplit('.').next().and_then(|name| self.key(name));
         InvalidSetting::new(key.unwrap_or("settings"), problem)
     }
-}
-
-/// Whether the value of a key must never be shown.
-pub fn is_secret(key: &str) -> bool {
-    matches!(key, "key" | "secret" | "headers")
 }
 
 /// Why settings are refused. It never quotes a secret.

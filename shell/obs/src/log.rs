@@ -48,11 +48,26 @@ pub fn start(level: LogLevel, format: LogFormat) -> Result<LogHandle, LogError> 
     Ok(LogHandle(handle))
 }
 
+/// Standard error. Each write is a whole event.
+struct MaskingWriter;
+
+impl std::io::Write for MaskingWriter {
+    fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
+        let masked =
+            mast_base::masking::mask_text(String::from_utf8_lossy(event).trim_end_matches('\n')) + "\n";
+        std::io::stderr().write_all(masked.as_bytes()).map(|()| event.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        std::io::stderr().flush()
+    }
+}
+
 fn output<S>(json: bool) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
-    let layer = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let layer = tracing_subscriber::fmt::layer().with_writer(|| MaskingWriter);
     if json {
         Box::new(layer.json().flatten_event(true).with_current_span(false).with_span_list(false))
     } else {

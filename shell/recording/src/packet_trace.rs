@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 
 /// A trace keeps this many of the newest packets.
 const MAX_PACKETS: usize = 1000;
+const MAX_TOPIC_BYTES: usize = 512;
 
 /// A packet. Passwords and authentication data are omitted.
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -24,6 +25,22 @@ pub struct TracedPacket {
     packet: &'static str,
     size: usize,
     detail: String,
+    #[serde(skip)]
+    payload: Option<TracedPayload>,
+}
+
+/// The start of a message's payload, which only some callers may see.
+#[derive(Clone, Debug)]
+pub struct TracedPayload {
+    /// `None` if the packet has a Topic Alias instead, or the topic is too long to keep.
+    topic: Option<String>,
+    text: String,
+}
+
+impl TracedPayload {
+    pub fn new(topic: &str, text: String) -> TracedPayload {
+        TracedPayload { topic: (1..=MAX_TOPIC_BYTES).contains(&topic.len()).then(|| topic.to_owned()), text }
+    }
 }
 
 /// The packets of a client, shared by its shard and the admin API.
@@ -60,13 +77,28 @@ impl Trace {
         self.until_ms.fetch_min(now_ms, Relaxed);
     }
 
-    #[doc(hidden)]
-    pub fn packets(&self) -> Vec<TracedPacket> {
-        self.packets.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+    /// `may_read` decides by a message's topic, if that is known, whether its payload is shown.
+    pub fn packets(&self, may_read: impl Fn(Option<&str>) -> bool) -> Vec<TracedPacket> {
+        let mut packets = Vec::from(self.packets.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        for packet in &mut packets {
+            if let Some(TracedPayload { topic, text }) = packet.payload.take() {
+                packet
+                    .detail
+                    .extend([" payload=", if may_read(topic.as_deref()) { &text } else { "(withheld)" }]);
+            }
+        }
+        packets
     }
 
     #[doc(hidden)]
-    pub fn push(&self, at: u64, inbound: bool, size: usize, (packet, detail): (&'static str, String)) {
+    pub fn push(
+        &self,
+        at: u64,
+        inbound: bool,
+        size: usize,
+        (packet, detail): (&'static str, String),
+        payload: Option<TracedPayload>,
+    ) {
         let mut packets = self.packets.lock().unwrap_or_else(PoisonError::into_inner);
         let number = packets.back().map_or(1, |last| last.number + 1);
         if packets.len() == MAX_PACKETS {
@@ -80,6 +112,7 @@ impl Trace {
             packet,
             size,
             detail,
+            payload,
         });
     }
 }

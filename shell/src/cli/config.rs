@@ -30,7 +30,7 @@ pub fn run(command: ConfigCommand, before: ConfigArgs) -> Result<(), Failure> {
         ConfigCommand::Check(args) => check(args.merged_with(before)),
         ConfigCommand::Show { config, origin } => {
             let (_, layers) = config.merged_with(before).sources().load_layers().map_err(config_failure)?;
-            print(reference::show(&layers, origin).as_bytes())
+            print(mast_base::masking::mask_text(&reference::show(&layers, origin)).as_bytes())
         }
         ConfigCommand::Reference => print(reference::reference().as_bytes()),
     }

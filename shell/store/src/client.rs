@@ -119,6 +119,8 @@ impl StoreClient {
         let mut index = self.shared.index();
         let slot = index.tenants.slot(tenant);
         index.tenants.get_mut(slot).ended = true;
+        // Its trim mark may be at the head already, while its streams still hold messages.
+        index.needs_sweep = true;
         drop(index);
         self.shared.maintenance_signal.ring();
     }

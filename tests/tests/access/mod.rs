@@ -12,5 +12,7 @@ mod mosquitto_files;
 pub mod pki;
 mod revocation;
 mod scram;
+mod stored_messages;
 mod tls;
+mod token_issuers;
 mod tokens;

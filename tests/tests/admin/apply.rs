@@ -35,7 +35,7 @@ enabled = false
 "#;
 
 /// Writes a file below the broker's directory.
-fn put(broker: &Broker, path: &str, text: &str) {
+pub fn put(broker: &Broker, path: &str, text: &str) {
     let path = broker.dir().join(path);
     std::fs::create_dir_all(path.parent().expect("a directory")).expect("the directory");
     std::fs::write(path, text).expect("the file");
@@ -131,7 +131,7 @@ fn a_dry_run_shows_drift_and_only_prune_deletes() {
     let diff = dry_run(&broker, "");
     assert_contains(
         &diff,
-        &["- value: 5", "+ value: 100", "+ token: \"********\"", "? user acme/bob", "exit 3"],
+        &["- value: 5", "+ value: 100", r#"+ token: {"file":"token"}"#, "? user acme/bob", "exit 3"],
     );
     assert!(!diff.contains("secret") && !diff.contains("other"), "{diff}");
     assert_eq!(dry_run(&broker, ""), diff);

@@ -38,7 +38,7 @@ fn listed_rules_show_every_condition_and_can_be_set_again() {
 #[test]
 fn a_wrong_type_in_a_rule_file_names_the_file_and_line() {
     let broker = Broker::start();
-    broker.write("typo.json", "{\"rules\": [\n{\n\"qos\": [\"0\"]\n}]}");
+    broker.write("typo.json", "{\"rules\": [\n{\n\"qos\": [\"high\"]\n}]}");
     assert_contains(&sh(&broker, "! mast rule set typo.json 2>&1"), &["typo.json", "line 3"]);
 }
 

@@ -1,7 +1,9 @@
 //! The admin API and the commands that use it.
 
+mod ambiguous_input;
 mod api;
 mod apply;
+mod apply_safety;
 mod authenticators;
 mod bans;
 mod bounds;
@@ -14,5 +16,6 @@ mod resources;
 mod responses;
 mod round_trips;
 mod schema;
+mod secrets;
 mod updates;
 mod user_csv;

@@ -9,4 +9,5 @@ mod incidents;
 mod isolation;
 mod limits;
 mod shard_time;
+mod side_effects;
 mod usage;

@@ -4,12 +4,14 @@
 //! them. To send one again, that session publishes it to a second reserved topic, to which the connector subscribes.
 
 use super::{Awaited, Delivery, Session, SessionError, forwarded, subscription_options};
+use crate::authz::reading::{FIELDS, fields_of};
 use crate::codec::{Packet, Place, Property, Props, PropsBuf, Publish, Reason, Version};
 use crate::conn::message_id;
 use crate::identity::RESERVED_PREFIX;
 use crate::message::{Message, QoS};
 use crate::origin::Origin;
 use crate::time::{Mono, Now, Wall};
+use crate::topic::escape::{escape, is_disallowed};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -18,17 +20,6 @@ use alloc::vec::Vec;
 const CHECK_INTERVAL_MS: u64 = 3_600_000;
 /// The same after it was refused.
 const REFUSED_INTERVAL_MS: u64 = 60_000;
-/// The User Properties that follow a dead letter's own.
-const FIELDS: [&str; 8] = [
-    "mast-topic",
-    "mast-error",
-    "mast-id",
-    "mast-time",
-    "mast-retain",
-    "mast-received",
-    "mast-client-id",
-    "mast-username",
-];
 
 /// What a dead letter says about its message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,9 +73,7 @@ impl<'a> DeadLetter<'a> {
     }
 
     fn parse(props: Props<'a>) -> Option<DeadLetter<'a>> {
-        let all = Vec::from_iter(props.user_properties());
-        let fields = all.last_chunk::<8>().filter(|fields| fields.map(|(name, _)| name) == FIELDS)?;
-        let [topic, reason, id, time, retain, received, client_id, username] = fields.map(|(_, value)| value);
+        let [topic, reason, id, time, retain, received, client_id, username] = fields_of(props)?;
         let (id, time) = (u128::from_str_radix(id, 16).ok(), Wall(time.parse().ok()?));
         let origin = received.parse().ok().map(|received| Origin {
             serial: id.unwrap_or_default() as u64,
@@ -96,7 +85,7 @@ impl<'a> DeadLetter<'a> {
     fn append_to(&self, props: &mut PropsBuf) {
         let id = self.id.map(|id| format!("{id:032x}")).unwrap_or_default();
         // A reason can quote the target, and must be valid MQTT text.
-        let reason = String::from_iter(self.reason.chars().filter(|c| !c.is_control()).take(500));
+        let reason = String::from_iter(self.reason.chars().filter(|c| !is_disallowed(*c)).take(500));
         let received = self.origin.map(|origin| origin.time.0.to_string()).unwrap_or_default();
         let client_id = self.origin.map_or("", |origin| origin.client_id);
         let username = self.origin.and_then(|origin| origin.username).unwrap_or_default().replace('\0', "");
@@ -238,11 +227,13 @@ impl Session {
             // The broker acknowledges in order, so the last copy stands for both.
             let is_last = index + 1 == topics.len();
             let awaited = if is_last { Awaited::DeadLetter(delivery.packet_id()) } else { Awaited::Nothing };
-            // Ordinary subscribers may not be allowed to see user names.
-            let origin = origin.map(|origin| Origin {
-                username: origin.username.filter(|_| is_collected && index == 0),
-                ..origin
-            });
+            // Ordinary subscribers may not be allowed to see user names, and may refuse a client ID.
+            let client_id = escape(origin.map_or("", |origin| origin.client_id), &[]);
+            let origin = if is_collected && index == 0 {
+                origin
+            } else {
+                origin.map(|origin| Origin { client_id: &client_id, username: None, ..origin })
+            };
             let mut props = forwarded(original.props, None);
             DeadLetter { topic: original.topic, reason: why, id, time, retain, origin }.append_to(&mut props);
             let letter = Publish { topic, retain: false, props: props.as_props(), ..original };

@@ -78,7 +78,7 @@ impl Shard {
             .chain(cluster.owner_index.owners());
         let departed: BTreeSet<NodeId> = owners.filter(|node| !membership.is_live(*node)).collect();
         for node in departed {
-            self.depart(node);
+            self.depart(node, 0);
         }
         nodes::schedule_report(&mut self.cx);
         if self.renews_lease() {
@@ -86,13 +86,18 @@ impl Shard {
         }
     }
 
-    /// Starts the grace period of a node that has no lease, and the search for its sessions.
-    fn depart(&mut self, node: NodeId) {
+    /// Starts the search for the sessions of a node that has no lease, and after `delay_ms` its grace period.
+    fn depart(&mut self, node: NodeId, delay_ms: u64) {
         if let Some(cluster) = self.cluster.as_mut().filter(|_| self.cx.is_partitioned()) {
             cluster.owner_index.add(node);
         }
         let now = self.cx.clients.now.mono;
-        if self.cx.membership.as_mut().is_some_and(|membership| membership.depart(node, now)) {
+        if self
+            .cx
+            .membership
+            .as_mut()
+            .is_some_and(|membership| membership.depart(node, now.after_millis(delay_ms)))
+        {
             self.cx.set_timer(now, Timer::Inherit);
         }
     }
@@ -181,8 +186,17 @@ impl Shard {
         } else if own {
             // The next renewal restores the lease. Each session that another node takes meanwhile is noticed by its record.
             self.groups.lease_lost(&mut self.cx, &self.quotas);
-        } else if let Some(last_renewal) = membership.revoke(node) {
-            self.depart(node);
+        } else if let Some(silent_ms) = membership.silent_ms(node, self.cx.clients.now.mono)
+            && let Some(last_renewal) = membership.revoke(node)
+        {
+            // Connected clients keep the configured lease. A node that was not silent has given its lease up.
+            let delay_ms = match *self.cx.short_lease {
+                Some((configured_ms, _)) if silent_ms > GROUP_LEASE_MS / 2 => {
+                    configured_ms.saturating_sub(silent_ms)
+                }
+                Some(_) | None => 0,
+            };
+            self.depart(node, delay_ms);
             let head = self.cluster.as_mut().and_then(|cluster| cluster.heads.remove(&node));
             self.groups.forget_node(
                 &mut self.cx,

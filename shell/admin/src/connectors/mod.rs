@@ -16,11 +16,15 @@ use super::Admin;
 use super::reconcile::{Cause, Resource};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
-use mast_config::connector::{Connector, HIDDEN, is_secret};
+use mast_config::connector::Connector;
 use mast_config::destinations::Destination;
-use mast_config::given::{self, Settings};
+use mast_config::given::{self};
+use mast_config::secret::SecretSettings;
 use mast_config::{Config, ConfigErrors};
 use mast_connector::{Reach, Target};
+use mast_core::authz::Principal;
+use mast_core::identity::ClientType;
+use mast_core::ids::TenantId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -35,7 +39,8 @@ pub struct ConnectorObject {
     pub tenant: String,
     pub name: String,
     /// The keys of `[tenant.<name>.connector.<name>]`.
-    pub settings: Settings,
+    #[serde(serialize_with = "SecretSettings::store")]
+    pub settings: SecretSettings,
     /// The global operator chose its URLs, so `connectors.allow` does not apply.
     pub trusted: bool,
 }
@@ -52,18 +57,14 @@ impl Object for ConnectorObject {
     }
 
     fn shown(&self) -> Value {
-        let settings = self
-            .settings
-            .iter()
-            .map(|(key, value)| (key, if is_secret(key) { json!(HIDDEN) } else { value.clone() }));
-        json!({ "tenant": self.tenant, "name": self.name, "settings": BTreeMap::from_iter(settings) })
+        json!({ "tenant": self.tenant, "name": self.name, "settings": self.settings })
     }
 }
 
 impl ConnectorObject {
     #[doc(hidden)]
     pub fn target(&self, config: &Config) -> Result<Target, ConfigErrors> {
-        let connector = given::connector(&self.tenant, &self.name, &self.settings)?;
+        let connector = given::connector(&self.tenant, &self.name, self.settings.expose())?;
         let allowed = config.settings().connectors.allow.iter().filter_map(|text| Destination::parse(text));
         Ok(target(
             config,
@@ -122,4 +123,11 @@ impl Resource for ConnectorObject {
         admin.connectors.apply(admin, wanted, !matches!(cause, Cause::Remote(_))).await;
         Ok(())
     }
+}
+
+/// The permissions of a connector's session.
+pub fn permissions(admin: &Admin, tenant: TenantId, name: &str) -> Option<Principal> {
+    admin
+        .control
+        .permissions_of(&crate::internal_client::identity(tenant, ClientType::Application), &client_id(name))
 }

@@ -307,8 +307,9 @@ impl Declarable for TokenObject {
                 {
                     batch.delete(&login.value);
                 }
+                let replaces = routes::replaces_bootstrap(&object);
                 batch.put(&admin.state(), object)?;
-                admin.commit(batch).await
+                routes::commit(&admin, batch, replaces).await
             });
             stored.await?;
         }

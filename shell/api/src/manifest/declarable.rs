@@ -163,6 +163,11 @@ pub(super) trait Declarable: Kind + Clone + Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The limit on its owner's objects of this kind, and how many more it allows.
+    fn room(&self, _: &Caller) -> Option<(String, usize)> {
+        None
+    }
+
     /// Checks it against the objects of its kind that come before it in the request.
     fn check_beside(&self, _: &[&Self]) -> Result<(), Mistakes> {
         Ok(())

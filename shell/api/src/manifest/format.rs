@@ -1,5 +1,6 @@
 //! The resources of `mast export` and `mast apply`, as the API and the command line exchange them.
 
+use mast_config::secret;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::borrow::Cow;
@@ -122,14 +123,9 @@ impl Kind {
         }
     }
 
-    /// Whether the value must not be written into a file or shown.
-    pub fn is_secret(self, key: &str, value: &Value) -> bool {
-        value.as_str().is_some_and(|text| text.contains("PRIVATE KEY"))
-            || match self {
-                Kind::Connector => mast_config::connector::is_secret(key),
-                Kind::Identity => mast_config::tenant_identity::is_secret(key),
-                _ => matches!(key, "password" | "secret" | "headers" | "key_pem"),
-            }
+    /// Whether its keys can hold secrets that the broker stores.
+    pub const fn has_settings(self) -> bool {
+        matches!(self.layout(), Layout::Named) && self.hash_key().is_none()
     }
 
     /// The key of the hash that stands for a secret which the broker does not store.
@@ -213,10 +209,48 @@ pub struct Outcome {
     pub mistakes: Vec<Mistake>,
     /// What only one resource can have, such as a host name.
     pub claims: Vec<String>,
+    #[serde(default)]
+    pub limits: Vec<LimitUse>,
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct Applied {
     /// In the order of the request's resources. If any has a mistake, nothing was changed.
     pub items: Vec<Outcome>,
+}
+
+/// Whether a value must not be written into a file.
+pub fn needs_reference(key: &str, value: &Value) -> bool {
+    secret::is_secret(key) || value.as_str().is_some_and(|text| text.contains("PRIVATE KEY"))
+}
+
+/// What remains of a limit on a tenant's resources, and how much of it a change takes.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct LimitUse {
+    pub limit: String,
+    /// Before any change of the request.
+    pub free: u64,
+    /// Negative if the change frees some.
+    pub taken: i64,
+}
+
+/// Adds up what a series of changes takes of each limit.
+#[derive(Default)]
+pub struct LimitTotals(BTreeMap<(Option<String>, String), i64>);
+
+impl LimitTotals {
+    /// # Errors
+    /// This change is the first to exceed a limit.
+    pub fn add(&mut self, resource: &Resource, uses: &[LimitUse]) -> Result<(), String> {
+        let mut result = Ok(());
+        for LimitUse { limit, free, taken } in uses {
+            let total = self.0.entry((resource.tenant.clone(), limit.clone())).or_default();
+            let free = i64::try_from(*free).unwrap_or(i64::MAX);
+            if *total <= free && *total + taken > free {
+                result = Err(format!("it exceeds {limit}"));
+            }
+            *total += taken;
+        }
+        result
+    }
 }

@@ -13,6 +13,7 @@ use super::wire::{Body, Caller, PAGE_MAX, Page, Params, answer, bad_cursor};
 use axum::response::Response;
 use declarable::{Change, Declarable, Mistakes, Wanted};
 use format::{Action, Applied, ApplyRequest, KeyChange, Kind, MAX_RESOURCES, Outcome, Resource, Spec};
+use format::{LimitTotals, LimitUse};
 use mast_admin::authenticators::{AuthenticatorObject, ChainObject};
 use mast_admin::bans::BanObject;
 use mast_admin::connectors::ConnectorObject;
@@ -25,6 +26,7 @@ use mast_base::model::operators::{BrandingObject, OperatorObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, TenantObject, TokenObject, UserObject};
 use mast_config::connector::HIDDEN;
+use mast_config::secret;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -97,7 +99,7 @@ fn page<T: Declarable>(
     let resource = |object: &T| {
         let ((tenant, name), mut spec) = (object.id(), object.spec());
         spec.iter_mut()
-            .filter(|(key, value)| kind.is_secret(key, value))
+            .filter(|(key, value)| kind.has_settings() && secret::holds_secret(key, value))
             .for_each(|(_, value)| *value = json!(HIDDEN));
         Resource { tenant, name, spec: Some(spec), keep: Vec::new() }
     };
@@ -145,6 +147,18 @@ async fn apply_all<T: Declarable>(caller: &Caller, request: &ApplyRequest) -> Re
         steps.push(step);
         // Other tenants' requests need not wait for a hundred resources.
         tokio::task::yield_now().await;
+    }
+    if !request.dry_run {
+        // A dry run may be one of many, so its sender adds them up.
+        let mut totals = LimitTotals::default();
+        let mut ordered =
+            Vec::from_iter(request.resources.iter().zip(steps.iter_mut().map(|step| &mut step.outcome)));
+        ordered.sort_by_key(|(_, outcome)| outcome.action != Action::Delete);
+        for (resource, outcome) in ordered {
+            if let Err(message) = totals.add(resource, &outcome.limits) {
+                outcome.mistakes.extend(Mistakes::at("", message).0);
+            }
+        }
     }
     let (mut outcomes, mut changes, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
     for Step { outcome, former, object } in steps {
@@ -218,7 +232,27 @@ impl<T: Declarable> Step<T> {
             (Some(_), None) => return Ok(()),
         };
         self.outcome.changes = differences(kind, &before.unwrap_or_default(), &after.unwrap_or_default());
+        self.note_limits(caller, resource.tenant.as_deref());
         if T::GLOBAL_ONLY { Ok(caller.is_global()?) } else { Ok(()) }
+    }
+
+    fn note_limits(&mut self, caller: &Caller, tenant: Option<&str>) {
+        if let Some((limit, free)) =
+            self.object.as_ref().or(self.former.as_ref()).and_then(|object| object.room(caller))
+        {
+            let taken = i64::from(self.object.is_some()) - i64::from(self.former.is_some());
+            self.outcome.limits.push(LimitUse { limit, free: free as u64, taken });
+        }
+        if let Some(tenant) = tenant
+            && !T::GLOBAL_ONLY
+        {
+            self.outcome.limits.push(LimitUse {
+                limit: "the tenant's share of the memory for stored objects (limits.memory_budget)"
+                    .to_owned(),
+                free: caller.admin.free_bytes(tenant),
+                taken: mast_admin::Admin::growth(self.former.as_ref(), self.object.as_ref()),
+            });
+        }
     }
 }
 
@@ -244,12 +278,12 @@ fn complete(kind: Kind, spec: &Spec, keep: &[String], stored: Option<&Spec>) -> 
     let (mut known, mut mistakes) = (Spec::new(), Mistakes::default());
     for (key, value) in spec {
         if mistakes.check(key, schema::check_key(kind, key)).is_some() {
-            known.insert(key.clone(), value.clone());
+            known.insert(key.clone(), schema::as_list_if_needed(kind, key, value));
         }
     }
     for key in keep {
         let own = kind.hash_key().unwrap_or(key);
-        let is_kept = |value: &&Value| kind.hash_key().is_some() || kind.is_secret(own, value);
+        let is_kept = |value: &&Value| kind.hash_key().is_some() || secret::holds_secret(own, value);
         match stored.and_then(|stored| stored.get(own)).filter(is_kept) {
             Some(value) => drop(known.insert(own.to_owned(), value.clone())),
             None => mistakes.add(key, format::NOTHING_TO_KEEP),
@@ -260,8 +294,8 @@ fn complete(kind: Kind, spec: &Spec, keep: &[String], stored: Option<&Spec>) -> 
 
 fn differences(kind: Kind, before: &Spec, after: &Spec) -> Vec<KeyChange> {
     let shown = |spec: &Spec, key: &str| match spec.get(key) {
-        Some(value) if kind.is_secret(key, value) || kind.hash_key() == Some(key) => json!(HIDDEN),
-        value => json!(value),
+        Some(_) if kind.hash_key() == Some(key) => json!(HIDDEN),
+        value => json!(value.map(|value| secret::masked(key, value))),
     };
     let keys = BTreeSet::from_iter(before.keys().chain(after.keys()));
     let changed = keys.into_iter().filter(|key| before.get(*key) != after.get(*key));

@@ -172,9 +172,10 @@ impl Declarable for PresenceObject {
 
 fn check_rules(of: &str, tables: Vec<Spec>) -> Result<Vec<RuleSpec>, Mistakes> {
     let (mut list, mut mistakes) = (Vec::new(), Mistakes::default());
-    let sample = json!({ "name": "", "effect": "allow", "action": "all" });
+    let sample = json!({ "effect": "allow" });
     for (at, table) in tables.iter().enumerate() {
         let rule = typed::<RuleSpec>(table, &sample)
+            .map(|rule| rule.numbered(at))
             .and_then(|rule| Ok(rules::build(of, std::slice::from_ref(&rule)).map(|_| rule)?));
         match rule {
             Ok(rule) => list.push(rule),
@@ -278,6 +279,15 @@ impl Declarable for BanObject {
 
     fn is_void(&self, admin: &Admin) -> bool {
         self.until.is_some_and(|until| until <= admin.now())
+    }
+
+    fn room(&self, caller: &Caller) -> Option<(String, usize)> {
+        let (count, _) =
+            caller.admin.control.auth.bans.stored_like(&self.ban().ok()?, Wall(caller.admin.now()));
+        Some((
+            format!("the limit of {} bans per tenant", bans::BANS_MAX),
+            bans::BANS_MAX.saturating_sub(count),
+        ))
     }
 
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {

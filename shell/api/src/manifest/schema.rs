@@ -62,7 +62,15 @@ fn properties(kind: Kind) -> Properties {
         Kind::Limit => of_type::<LimitKeys>(),
         Kind::Presence => of_type::<PresenceKeys>(),
         Kind::Branding => of_type::<BrandingObject>(),
-        Kind::Rule => of_type::<RuleSpec>(),
+        Kind::Rule => {
+            let mut keys = of_type::<RuleSpec>();
+            for (name, as_in_configuration) in mast_config::rules::RuleKeys::KEYS.iter().map(of_key) {
+                if let Some(own) = keys.get_mut(&name).filter(|own| own["type"] != "string") {
+                    *own = json!({ "anyOf": [own, as_in_configuration] });
+                }
+            }
+            keys
+        }
         Kind::Ban => of_type::<BanKeys>(),
         Kind::User => of_type::<UserKeys>(),
         Kind::Operator => of_type::<OperatorKeys>(),
@@ -117,6 +125,12 @@ pub(super) fn check_key(kind: Kind, key: &str) -> Result<(), Mistakes> {
         .ok_or_else(|| Mistakes::at(key, unknown("key", key, known.keys().map(String::as_str))))
 }
 
+/// As in the configuration file, one text can stand for a list.
+pub(super) fn as_list_if_needed(kind: Kind, key: &str, value: &Value) -> Value {
+    let needs_list = PROPERTIES[&kind].get(key).is_some_and(|schema| schema["type"] == "array");
+    if needs_list && value.is_string() { json!([value]) } else { value.clone() }
+}
+
 fn table(properties: Properties) -> Value {
     json!({ "type": "object", "additionalProperties": false, "properties": properties })
 }
@@ -125,7 +139,7 @@ fn table(properties: Properties) -> Value {
 fn with_references(kind: Kind) -> Properties {
     let (mut properties, reference) = (PROPERTIES[&kind].clone(), json!({ "$ref": "#/$defs/reference" }));
     for (key, schema) in properties.iter_mut().filter(|_| kind != Kind::Rule) {
-        if kind.is_secret(key, &Value::Null) {
+        if mast_config::secret::is_secret(key) {
             *schema = reference.clone();
         } else if schema["type"].to_string().contains("string") {
             *schema = json!({ "anyOf": [schema, reference] });
@@ -143,7 +157,9 @@ pub fn document() -> String {
             Layout::Root => continue,
             Layout::Table => one,
             Layout::Named => json!({ "type": "object", "additionalProperties": one }),
-            Layout::Limit => table(own_keys().map(of_key).collect()),
+            Layout::Limit => {
+                table(own_keys().chain(mast_config::tenant_limits::KEYS.last()).map(of_key).collect())
+            }
             Layout::Rules | Layout::Ban => json!({ "type": "array", "items": one }),
         };
         schema["description"] = json!(match (kind.exists_in(true), kind.exists_in(false)) {

@@ -10,6 +10,7 @@ use mast_admin::declared::Declaration;
 use mast_admin::tenant_identity::IdentityObject;
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::problem::Problem;
+use mast_base::model::records::Object;
 use mast_config::connector::HIDDEN;
 use mast_config::given;
 use mast_config::tenant_identity::Part;
@@ -18,10 +19,10 @@ use serde_json::{Value, json};
 /// False if `connectors.allow` applies to the URLs, or the host name still needs approval.
 pub(super) const APPROVED: &str = "approved";
 
-/// Settings in normal form. A file holds one header per line, and any text may end with a line break.
+/// Settings in normal form. A file holds one item of a list per line, and any text may end with a line break.
 pub(super) fn normal(settings: &Spec) -> Spec {
     let value_of = |key: &str, value: &Value| match value.as_str() {
-        Some(text) if key == "headers" => {
+        Some(text) if key == "headers" || ["url", "body"].contains(&key) && text.trim().contains('\n') => {
             text.lines().map(str::trim).filter(|line| !line.is_empty()).collect()
         }
         Some(text) if text.trim_end().contains('\n') => {
@@ -59,7 +60,7 @@ fn replacing(mut settings: Spec, former: Option<&ConnectorObject>) -> Spec {
 
 impl Declarable for ConnectorObject {
     fn spec(&self) -> Spec {
-        with_approval(&self.settings, self.trusted)
+        with_approval(self.settings.expose(), self.trusted)
     }
 
     async fn build(wanted: &Wanted<'_>, former: Option<&Self>) -> Result<Self, Mistakes> {
@@ -82,13 +83,17 @@ impl Declarable for ConnectorObject {
         !connectors::is_of_file(admin, &self.tenant, &self.name)
     }
 
+    fn room(&self, caller: &Caller) -> Option<(String, usize)> {
+        Some(("connectors.max_per_tenant".to_owned(), connectors::room(caller, &self.tenant)?))
+    }
+
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
         for Change { former, object: ConnectorObject { tenant, name, settings, trusted } } in changes {
             let approved = caller.tenant.is_none().then_some(trusted);
             connectors::write(
                 caller.duplicate(),
                 (tenant, name),
-                replacing(settings, former.as_ref()),
+                replacing(settings.expose().clone(), former.as_ref()),
                 false,
                 approved,
             )
@@ -108,7 +113,7 @@ impl Declarable for ConnectorObject {
 
 impl Declarable for IdentityObject {
     fn spec(&self) -> Spec {
-        with_approval(&self.settings, self.approved || self.part == Part::Ca)
+        with_approval(self.settings.expose(), self.approved || self.part == Part::Ca)
     }
 
     async fn build(wanted: &Wanted<'_>, former: Option<&Self>) -> Result<Self, Mistakes> {
@@ -133,7 +138,14 @@ impl Declarable for IdentityObject {
                 (object.tenant, object.part.name().to_owned()),
                 caller.tenant.is_none().then_some(object.approved),
             );
-            tenant_identity::write(caller.duplicate(), names, object.settings, false, approved).await?;
+            tenant_identity::write(
+                caller.duplicate(),
+                names,
+                object.settings.expose().clone(),
+                false,
+                approved,
+            )
+            .await?;
         }
         Ok(())
     }
@@ -164,15 +176,6 @@ fn build_declaration<T: Declaration>(wanted: &Wanted<'_>, former: Option<&T>) ->
     Ok(object)
 }
 
-/// A tenant's other declarations of the same kind, unless there are too many.
-fn siblings<'a, T: Declaration>(object: &T, earlier: &[&'a T]) -> Result<Vec<&'a T>, Mistakes> {
-    let siblings = Vec::from_iter(earlier.iter().copied().filter(|other| other.tenant() == object.tenant()));
-    if siblings.len() >= T::MAX_PER_TENANT {
-        return Err(Mistakes::at("", format!("a tenant can have {} {}s", T::MAX_PER_TENANT, T::KIND)));
-    }
-    Ok(siblings)
-}
-
 macro_rules! declarable {
     ($object:ty, $delete:path, $check:expr) => {
         impl Declarable for $object {
@@ -189,7 +192,16 @@ macro_rules! declarable {
             }
 
             fn check_beside(&self, earlier: &[&Self]) -> Result<(), Mistakes> {
-                siblings(self, earlier)?.into_iter().try_for_each(|other| $check(self, other))
+                earlier
+                    .iter()
+                    .filter(|other| other.tenant == self.tenant)
+                    .try_for_each(|other| $check(self, other))
+            }
+
+            fn room(&self, caller: &Caller) -> Option<(String, usize)> {
+                let count = caller.admin.state().of_tenant::<Self>(&self.tenant).count();
+                let limit = format!("the limit: a tenant can have {} {}s", Self::MAX_PER_TENANT, Self::KIND);
+                Some((limit, Self::MAX_PER_TENANT.saturating_sub(count)))
             }
 
             async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {

@@ -1,5 +1,6 @@
 //! The size-limited copy of an object in an audit record.
 
+use crate::masking::mask_value;
 use serde::de::Deserialize;
 use serde::ser::{Error as _, Serialize};
 use serde_json::{Value, json};
@@ -17,7 +18,7 @@ impl Excerpt {
     /// Replaces a value above `TEXT_MAX` with its beginning and its original size.
     #[must_use]
     pub fn new(value: &Value) -> Excerpt {
-        let text = value.to_string();
+        let text = mask_value(value).to_string();
         if text.len() <= TEXT_MAX {
             return Excerpt(text.into());
         }
@@ -36,7 +37,8 @@ impl Serialize for Excerpt {
 
 impl<'de> Deserialize<'de> for Excerpt {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Excerpt, D::Error> {
-        Ok(Excerpt(Value::deserialize(deserializer)?.to_string().into()))
+        // Earlier releases stored secrets here.
+        Ok(Excerpt(mask_value(&Value::deserialize(deserializer)?).to_string().into()))
     }
 }
 

@@ -42,6 +42,7 @@ struct ProblemBody<'a> {
 impl Serialize for Problem {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Problem { code, what, way_out, .. } = self;
+        let what = &crate::masking::mask_text(what);
         ProblemBody { code, message: what, hint: way_out, field: self.field, what, way_out }
             .serialize(serializer)
     }

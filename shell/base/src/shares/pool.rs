@@ -81,6 +81,14 @@ impl Pool {
         }
     }
 
+    /// How much more a tenant can be charged within its fair share.
+    pub fn room(&self, tenant: &str) -> u64 {
+        let ratio = super::HELD_PER_FREE * u64::from(self.shares.entitlement(tenant).weight);
+        let state = self.state();
+        let held = state.accounts.get(tenant).map_or(0, |account| account.held);
+        state.capacity.saturating_sub(state.used).saturating_mul(ratio).saturating_sub(held) / (ratio + 1)
+    }
+
     /// The accounts of the tenants that hold something or were refused.
     pub fn accounts(&self) -> Vec<(Arc<str>, Account)> {
         self.state().accounts.iter().map(|(tenant, account)| (Arc::clone(tenant), *account)).collect()

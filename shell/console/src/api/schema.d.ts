@@ -1852,6 +1852,7 @@ export interface components {
             items: components["schemas"]["StoredMessage"][];
             next?: string | null;
             position?: string | null;
+            withheld: number;
         };
         Hits: {
             enforced: number;
@@ -1887,6 +1888,11 @@ export interface components {
             after: unknown;
             before: unknown;
             key: string;
+        };
+        LimitUse: {
+            free: number;
+            limit: string;
+            taken: number;
         };
         LimitView: {
             hits: components["schemas"]["Hits"];
@@ -2600,6 +2606,7 @@ export interface components {
             action: components["schemas"]["ResourceAction"];
             changes: components["schemas"]["KeyChange"][];
             claims: string[];
+            limits?: components["schemas"]["LimitUse"][];
             mistakes: components["schemas"]["Mistake"][];
             name: string;
         };
@@ -2619,6 +2626,7 @@ export interface components {
             count: number;
             incomplete: boolean;
             next?: string | null;
+            withheld: number;
         };
         Role: "viewer" | "operator" | "admin";
         RuleAction: "publish" | "subscribe" | "receive" | "all" | "subscribe-pattern" | "subscribe-literal";

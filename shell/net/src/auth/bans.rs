@@ -204,7 +204,18 @@ impl Bans {
 
     /// Returns an active ban that matches the client.
     pub fn find(&self, suspect: &BanCandidate<'_>, now: Wall) -> Option<Arc<Ban>> {
-        self.index.load().find(suspect, now).cloned().or_else(|| self.stored().find(suspect, now).cloned())
+        let find = |suspect: &BanCandidate<'_>| {
+            self.index
+                .load()
+                .find(suspect, now)
+                .cloned()
+                .or_else(|| self.stored().find(suspect, now).cloned())
+        };
+        find(suspect).or_else(|| {
+            // A ban may name the user as it logs in.
+            let login = format!("{}:{}", suspect.tenant?, suspect.user?);
+            find(&BanCandidate { user: Some(&login), ..*suspect })
+        })
     }
 
     /// Like [`Bans::find`], for a connecting client: a match is counted in `mast_banned_total`.

@@ -4,9 +4,11 @@
 //! that no library default can weaken the checks. An unlisted algorithm, a duplicate claim and a tenant claim that is
 //! not a single string are all refused.
 
+use super::claim;
 use super::refused::Owner;
 use mast_core::identity::ClientType;
-use std::{collections::BTreeMap, fmt};
+use serde_json::Map;
+use std::fmt;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, Validation, decode};
@@ -47,19 +49,26 @@ pub enum Token {
     Accepted(User),
 }
 
+impl Token {
+    /// An issuer may rotate a key that has no `kid`, or keep the `kid`.
+    pub(super) fn may_need_new_key(&self) -> bool {
+        matches!(self, Token::UnknownKey | Token::Refused(BAD_SIGNATURE))
+    }
+}
+
 /// A token's claims. Deserialization fails if a claim appears twice.
-struct Claims(BTreeMap<String, Value>);
+struct Claims(Map<String, Value>);
 
 impl<'de> Deserialize<'de> for Claims {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct UniqueClaims;
         impl<'de> Visitor<'de> for UniqueClaims {
-            type Value = BTreeMap<String, Value>;
+            type Value = Map<String, Value>;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("an object with unique member names")
             }
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-                let mut claims = BTreeMap::new();
+                let mut claims = Map::new();
                 while let Some((name, value)) = map.next_entry::<String, Value>()? {
                     if claims.insert(name, value).is_some() {
                         // Duplicates are ambiguous: with two tenant claims, either could be the intended one.
@@ -104,7 +113,7 @@ impl JwtVerifier {
     /// Like [`JwtVerifier::verify`], but fetches the JWKS URL and retries if the key is unknown.
     pub async fn verify_fetching(&self, password: &[u8], now: Wall) -> Token {
         match (self.verify(password, now), self.keys.url()) {
-            (Token::UnknownKey, Some(set)) => {
+            (token, Some(set)) if token.may_need_new_key() => {
                 set.look_again().await;
                 self.verify(password, now)
             }
@@ -142,7 +151,13 @@ impl JwtVerifier {
         if self.settings.tenant_claim.is_empty() {
             return Some(Owner::Default);
         }
-        Some(Owner::Tenant(claims.0.get(&self.settings.tenant_claim)?.as_str()?.to_owned()))
+        Some(Owner::Tenant(claim::find(&claims.0, &self.settings.tenant_claim)?.as_str()?.to_owned()))
+    }
+
+    /// Warnings about the key files.
+    #[doc(hidden)]
+    pub fn key_warnings(&self) -> Vec<String> {
+        self.keys.remarks().to_vec()
     }
 
     /// Warnings about the settings and key files.
@@ -194,7 +209,7 @@ impl JwtVerifier {
         found.map(|data| data.claims).ok_or(BAD_SIGNATURE)
     }
 
-    fn user(&self, claims: &BTreeMap<String, Value>, now: Wall) -> Result<User, &'static str> {
+    fn user(&self, claims: &Map<String, Value>, now: Wall) -> Result<User, &'static str> {
         let settings = &self.settings;
         let leeway = u64::try_from(settings.leeway.as_millis()).unwrap_or(u64::MAX);
         let expires = claims.get("exp").and_then(millis).ok_or("it has no expiry")?.saturating_add(leeway);
@@ -212,10 +227,12 @@ impl JwtVerifier {
         {
             return Err("it is from another issuer");
         }
-        if !settings.audience.is_empty() && !self.accepts_audience(claims.get("aud")) {
+        // Cognito's access tokens name their audience in `client_id`.
+        let audience = claims.get("aud").or_else(|| claims.get("client_id"));
+        if !settings.audience.is_empty() && !self.accepts_audience(audience) {
             return Err("it is for another audience");
         }
-        let text = |claim: &str| claims.get(claim).and_then(Value::as_str);
+        let text = |name: &str| claim::find(claims, name).and_then(Value::as_str);
         let is_valid = |name: &&str| {
             !name.is_empty() && name.len() <= MAX_USER_BYTES && !name.chars().any(char::is_control)
         };
@@ -226,7 +243,12 @@ impl JwtVerifier {
         } else {
             Some(tenant.ok_or("its tenant is missing or malformed")?)
         };
-        let claim = |name: &Option<String>| name.as_ref().and_then(|name| claims.get(name));
+        let mut for_rules =
+            [&settings.groups_claim, &settings.attributes_claim, &settings.acl_claim].into_iter().flatten();
+        if for_rules.any(|name| claim::is_overage(claims, name)) {
+            return Err("its issuer has left out its groups or another claim for their size (overage)");
+        }
+        let claim = |name: &Option<String>| name.as_ref().and_then(|name| claim::find(claims, name));
         let superuser = match claim(&settings.superuser_claim) {
             None => false,
             Some(Value::Bool(yes)) => *yes,

@@ -1,8 +1,11 @@
 //! The keys that verify JWTs: a shared secret, a public key, a JWKS file that is reloaded when it changes, and a JWKS
 //! URL.
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mast_base::user_file::pki::Pem;
 use mast_base::user_file::{self, Limit};
+use serde_json::Value;
 use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -21,6 +24,8 @@ use mast_config::Jwt;
 
 /// Minimum secret length: the output size of HS256 (RFC 7518, 3.2).
 pub(super) const MIN_SECRET_BYTES: usize = 32;
+/// The most unusable keys of one set that are reported.
+const MAX_WARNINGS: usize = 8;
 /// Maximum size of a key set.
 pub(super) const MAX_JWKS_BYTES: u64 = 1 << 20;
 
@@ -96,7 +101,10 @@ impl JwtKeys {
             None => None,
             Some(path) => {
                 let stamp = stamp(path)?;
-                let keys = ArcSwap::from_pointee(read_set(path)?);
+                let text = Limit::SMALL.read(path).map_err(|e| problem(path, e))?;
+                let (keys, warnings) = usable_keys(&text).map_err(|e| problem(path, e))?;
+                remarks.extend(warnings.iter().map(|warning| format!("{}: {warning}", path.display())));
+                let keys = ArcSwap::from_pointee(keys);
                 Some(JwksFile { path: path.clone(), stamp: Mutex::new(Some(stamp)), keys })
             }
         };
@@ -220,35 +228,74 @@ struct KeySet {
 
 /// Like [`usable_keys`], for a JWKS that replaces the active keys even if it has none.
 pub(super) fn parse_set(text: &[u8]) -> Result<Vec<Key>, String> {
-    let keys = usable_keys(text)?;
-    if keys.is_empty() {
-        mast_base::warn!("the JWKS has no usable key; tokens signed by its earlier keys are refused");
+    let (keys, warnings) = usable_keys(text)?;
+    for warning in warnings {
+        mast_base::warn!("{warning}");
     }
     Ok(keys)
 }
 
-/// Parses a JWKS and returns the keys that can verify signatures.
-pub(super) fn usable_keys(text: &[u8]) -> Result<Vec<Key>, String> {
+/// Parses a JWKS and returns the keys that can verify signatures, and warnings about the others.
+pub(super) fn usable_keys(text: &[u8]) -> Result<(Vec<Key>, Vec<String>), String> {
     let text = user_file::normalize(text).map_err(|e| e.to_string())?;
     let set: KeySet = serde_json::from_slice(&text)
         // Report only the line: the parser's message could quote key material.
         .map_err(|e| format!("line {}: invalid key set (JWKS)", e.line()))?;
-    Ok(set.keys.into_iter().filter_map(|key| key_from_jwk(&serde_json::from_value(key).ok()?)).collect())
+    let mut keys = Vec::new();
+    let mut warnings = Vec::new();
+    for (number, jwk) in (1..).zip(set.keys).filter(|(_, jwk)| jwk["use"] != "enc") {
+        let kid = jwk["kid"].to_string();
+        match key_from_jwk(jwk) {
+            Ok(key) => keys.push(key),
+            Err(cause) if warnings.len() < MAX_WARNINGS => {
+                warnings.push(format!("key {number} of the JWKS (kid {kid:.66}) is not used: {cause}"))
+            }
+            Err(_) => {}
+        }
+    }
+    if keys.is_empty() {
+        warnings.push("the JWKS has no usable key; tokens signed by its earlier keys are refused".to_owned());
+    }
+    Ok((keys, warnings))
 }
 
-/// Converts a JWK. Returns `None` if it is not for signatures, is of an unsupported type, or is too short a secret.
-fn key_from_jwk(jwk: &Jwk) -> Option<Key> {
+/// Rewrites a key's numbers as RFC 7518 requires. Some issuers use padding, standard Base64 or a leading zero for the sign.
+fn normalize(jwk: &mut Value) -> Result<(), &'static str> {
+    for name in ["n", "e", "x", "y", "k"] {
+        let Some(Value::String(text)) = jwk.get_mut(name) else { continue };
+        let url_safe = text.replace(['=', ' ', '\r', '\n'], "").replace('+', "-").replace('/', "_");
+        let bytes = URL_SAFE_NO_PAD.decode(url_safe).map_err(|_| "a parameter is not Base64")?;
+        let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
+        let skipped = match name {
+            "n" | "e" => zeros,
+            "x" | "y" if [33, 49].contains(&bytes.len()) => zeros.min(1),
+            _ => 0,
+        };
+        if name == "n" && bytes.len() - skipped < 256 {
+            return Err("an RSA key needs at least 2048 bits");
+        }
+        *text = URL_SAFE_NO_PAD.encode(&bytes[skipped..]);
+    }
+    Ok(())
+}
+
+fn key_from_jwk(mut jwk: Value) -> Result<Key, &'static str> {
+    const UNSUPPORTED: &str = "its kty, crv or alg is not supported, or it lacks a parameter such as n or e";
+    normalize(&mut jwk)?;
+    let jwk: Jwk = serde_json::from_value(jwk).map_err(|_| UNSUPPORTED)?;
     let common = &jwk.common;
     if matches!(common.public_key_use, Some(PublicKeyUse::Encryption | PublicKeyUse::Other(_))) {
-        return None;
+        return Err("its use is not sig");
     }
-    let algorithm = match common.key_algorithm {
-        Some(name) => Some(Algorithm::try_from(name).ok()?),
-        None => None,
-    };
-    let key = DecodingKey::from_jwk(jwk).ok()?;
-    if key.family() == AlgorithmFamily::Hmac && key.try_get_as_bytes().ok()?.len() < MIN_SECRET_BYTES {
-        return None;
+    let algorithm = common.key_algorithm.map(Algorithm::try_from).transpose().map_err(|_| UNSUPPORTED)?;
+    let key = DecodingKey::from_jwk(&jwk).map_err(|_| UNSUPPORTED)?;
+    if algorithm.is_some_and(|algorithm| algorithm.family() != key.family()) {
+        return Err("its alg does not suit its kty");
     }
-    Some(Key { kid: common.key_id.clone(), algorithm, key })
+    if key.family() == AlgorithmFamily::Hmac
+        && key.try_get_as_bytes().map_or(0, <[u8]>::len) < MIN_SECRET_BYTES
+    {
+        return Err("its secret is shorter than 32 bytes");
+    }
+    Ok(Key { kid: common.key_id.clone(), algorithm, key })
 }

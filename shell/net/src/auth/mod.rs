@@ -5,6 +5,7 @@ pub mod acl_file;
 pub mod bans;
 pub mod certificate;
 pub mod chain;
+pub mod claim;
 mod credential_acl;
 pub mod flapping;
 pub mod hash;

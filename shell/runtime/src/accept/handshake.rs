@@ -104,6 +104,8 @@ struct PendingConnection {
     mqtt: Vec<u8>,
     certificate: Option<Box<ClientCertificate>>,
     tls_peer: Option<Box<TlsPeer>>,
+    /// The number of tenant IDs when the connection was accepted.
+    known_tenants: u32,
     admitted: Admitted,
     listener: Arc<Listener>,
     in_force: Arc<ActiveConfig>,
@@ -210,6 +212,7 @@ impl Handshaker {
             mqtt: Vec::new(),
             certificate: None,
             tls_peer: None,
+            known_tenants: self.acceptor.authenticator.tenants().numbers(),
             admitted,
             listener,
             in_force,
@@ -287,6 +290,7 @@ impl Handshaker {
             listener,
             in_force,
             certificate: proxied,
+            known_tenants,
             ..
         } = pending;
         let Registered::Tcp(stream) = socket.into_registered()? else {
@@ -350,6 +354,7 @@ impl Handshaker {
             mqtt,
             certificate,
             tls_peer,
+            known_tenants,
             admitted,
             listener,
             in_force,
@@ -472,6 +477,10 @@ impl Handshaker {
     ) -> Option<(Reason, &'static str)> {
         let Acceptor { authenticator, clock, .. } = &*self.acceptor;
         match answer {
+            // Its listener, certificate or login may be of a deleted tenant with the same name.
+            AuthAnswer::Accept { identity, .. } if identity.tenant.0 >= pending.known_tenants => {
+                Some((Reason::NOT_AUTHORIZED, "the tenant was created after this connection"))
+            }
             AuthAnswer::Accept { identity, .. } => {
                 if let Err(refusal) = pending.admitted.check_memory_of(identity.tenant) {
                     self.acceptor.log_refusal(&pending.peer, refusal);

@@ -1,11 +1,13 @@
 //! Records the packets of one client for a limited time.
 
 use super::Driver;
+use mast_core::authz::reading::ruled_topic;
 use mast_core::codec;
 use mast_core::codec::{Packet, Version};
 use mast_core::conn::handshake::Admission;
 use mast_core::ids::ConnId;
 use mast_recording::packet_trace::Trace;
+use mast_recording::packet_trace::TracedPayload;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -46,13 +48,12 @@ fn describe(packet: &Packet<'_>) -> (&'static str, String) {
         Packet::Publish(p) => (
             "PUBLISH",
             format!(
-                "id={} qos={} retain={} dup={} topic={} payload={}",
+                "id={} qos={} retain={} dup={} topic={}",
                 p.packet_id,
                 p.qos as u8,
                 p.retain,
                 p.dup,
-                quoted(p.topic),
-                quoted(p.payload)
+                quoted(p.topic)
             ),
         ),
         Packet::PubAck(p) => ("PUBACK", ack(p)),
@@ -97,13 +98,17 @@ impl Tap {
         partial.extend_from_slice(&bytes[skipped..]);
         while let Some(frame) = codec::cut(&partial[used..], u32::MAX).transpose() {
             let size = frame.as_ref().map_or(partial.len() - used, |frame| frame.total);
-            let described = frame.and_then(|frame| Ok(describe(&codec::decode(&frame, self.version)?)));
-            self.trace.push(
-                at,
-                inbound,
-                size,
-                described.unwrap_or_else(|violation| ("MALFORMED", violation.why.to_owned())),
-            );
+            let packet = frame.and_then(|frame| codec::decode(&frame, self.version));
+            let payload = match &packet {
+                Ok(Packet::Publish(publish)) => Some(TracedPayload::new(
+                    ruled_topic(publish.topic, publish.props.raw()),
+                    quoted(publish.payload),
+                )),
+                _ => None,
+            };
+            let described = packet
+                .map_or_else(|violation| ("MALFORMED", violation.why.to_owned()), |packet| describe(&packet));
+            self.trace.push(at, inbound, size, described, payload);
             used += size;
         }
         partial.drain(..used);
@@ -161,7 +166,7 @@ impl Driver {
         if let (Some(at), Some(tap), Ok(connect)) =
             (self.traced(id), self.traces.taps.get_mut(&id.idx), admission.packet().map(Packet::Connect))
         {
-            tap.trace.push(at, true, connect.encoded_len(admission.version), describe(&connect));
+            tap.trace.push(at, true, connect.encoded_len(admission.version), describe(&connect), None);
             tap.record(at, true, &admission.leftover);
         }
     }
@@ -202,7 +207,7 @@ impl Driver {
         if let Some(at) = self.traced(id)
             && let Some(tap) = self.traces.taps.remove(&id.idx)
         {
-            tap.trace.push(at, true, 0, ("CLOSED", String::new()));
+            tap.trace.push(at, true, 0, ("CLOSED", String::new()), None);
         }
     }
 }

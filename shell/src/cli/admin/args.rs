@@ -227,15 +227,31 @@ pub enum TokenCommand {
         /// Lifetime, in seconds or with units, such as 1d or 1h30m.
         #[arg(long, value_name = "DURATION", value_parser = seconds)]
         expires_in: Option<u64>,
+        /// Expiry: a date, a time such as 2027-01-31T12:00Z, or a duration from now.
+        #[arg(long, value_name = "TIME", conflicts_with = "expires_in", value_parser = expiry)]
+        until: Option<u64>,
         /// Free-form description.
         #[arg(long, default_value = "")]
         description: String,
     },
+    /// Show a token, without its secret.
+    Show {
+        /// Token id.
+        #[arg(allow_hyphen_values = true)]
+        id: String,
+        /// Look only in this tenant.
+        #[arg(short, long)]
+        tenant: Option<String>,
+    },
     /// Revoke a token.
+    #[command(visible_alias = "delete")]
     Revoke {
         /// Token id.
         #[arg(allow_hyphen_values = true)]
         id: String,
+        /// Look only in this tenant.
+        #[arg(short, long)]
+        tenant: Option<String>,
     },
     /// Create a global token without having one. Needs the running broker's data directory or the cluster secret.
     Reset {
@@ -338,6 +354,7 @@ pub enum RetainedCommand {
         filter: String,
     },
     /// Print the payload of a retained message.
+    #[command(visible_alias = "show")]
     Get {
         /// Topic name.
         topic: String,
@@ -366,12 +383,14 @@ pub struct RuleArgs {
 #[derive(Debug, Subcommand)]
 pub enum RuleCommand {
     /// List rules in evaluation order.
+    #[command(visible_alias = "show")]
     List {
         /// List the rules of the configuration file and of ACL files instead.
         #[arg(long)]
         files: bool,
     },
     /// Replace all rules with those in a JSON file ({"rules": [...]}); `-` reads standard input.
+    #[command(visible_alias = "create")]
     Set {
         /// JSON file with the rules.
         file: PathBuf,
@@ -424,4 +443,16 @@ pub(super) fn seconds(text: &str) -> Result<u64, &'static str> {
         .ok()
         .or_else(|| Some(with_units()?.as_secs()))
         .ok_or("expected whole seconds, or a duration such as 1d or 1h30m")
+}
+
+/// Parses a future time into milliseconds since the epoch. A duration counts from now.
+pub(super) fn expiry(text: &str) -> Result<u64, &'static str> {
+    let now = mast_base::clock::Clock::wall();
+    let time =
+        || Some(mast_config::bans::wall(text).or_else(|| mast_core::history::parse_time(text, now))?.0);
+    let from_now = mast_core::history::parse_age(text).map(|millis| now.0.saturating_add(millis));
+    let time = from_now
+        .or_else(time)
+        .ok_or("expected a time such as 2027-01-31T12:00:00Z, a date, or a duration such as 2h")?;
+    if time > now.0 { Ok(time) } else { Err("it is in the past") }
 }

@@ -19,7 +19,13 @@ pub struct AuthenticatorArgs {
 enum AuthenticatorCommand {
     /// List authenticators and the listeners that use them.
     List,
+    /// Show an authenticator with its settings.
+    Show {
+        /// Authenticator name.
+        name: String,
+    },
     /// Configure `jwt` or `http`, unless the configuration file already does.
+    #[command(visible_alias = "create")]
     Set {
         /// Authenticator name.
         name: String,
@@ -34,16 +40,19 @@ enum AuthenticatorCommand {
         replace: bool,
     },
     /// Re-enable an authenticator.
+    #[command(visible_alias = "enable")]
     On {
         /// Authenticator name.
         name: String,
     },
     /// Disable an authenticator without removing its settings.
+    #[command(visible_alias = "disable")]
     Off {
         /// Authenticator name.
         name: String,
     },
     /// Remove an authenticator's settings.
+    #[command(visible_alias = "delete")]
     Remove {
         /// Authenticator name.
         name: String,
@@ -83,6 +92,10 @@ pub fn run(args: AuthenticatorArgs) -> Result<(), Failure> {
                 &at(&name),
                 Some(&json!({ "settings": Value::Object(values) })),
             )
+        }
+        AuthenticatorCommand::Show { name } => {
+            let items = job.client.send("GET", base, None)?["items"].as_array().cloned();
+            job.show(&super::pick(items.unwrap_or_default(), "name", &name)?)
         }
         AuthenticatorCommand::On { name } => turn(&name, true),
         AuthenticatorCommand::Off { name } => turn(&name, false),

@@ -4,7 +4,6 @@ use super::args::Access;
 use super::http::escape;
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
-use mast_config::bans::wall;
 use serde_json::json;
 
 #[derive(Debug, Args)]
@@ -24,12 +23,26 @@ enum BanCommand {
         tenant: Option<String>,
     },
     /// Ban a client and disconnect it.
+    #[command(visible_alias = "create")]
     Add(AddArgs),
+    /// Show a ban.
+    Show {
+        /// Ban id.
+        #[arg(allow_hyphen_values = true)]
+        id: String,
+        /// Look only in this tenant.
+        #[arg(short, long)]
+        tenant: Option<String>,
+    },
     /// Lift a ban.
+    #[command(visible_alias = "delete")]
     Remove {
         /// Ban id.
         #[arg(allow_hyphen_values = true)]
         id: String,
+        /// Look only in this tenant.
+        #[arg(short, long)]
+        tenant: Option<String>,
     },
 }
 
@@ -46,9 +59,9 @@ struct AddArgs {
     /// Ban duration, in seconds or with units, such as 1d or 1h30m.
     #[arg(long, value_name = "DURATION", conflicts_with = "until", value_parser = super::args::seconds)]
     expires_in: Option<u64>,
-    /// Expiry time, such as 2027-01-31T12:00:00Z.
-    #[arg(long, value_name = "TIME")]
-    until: Option<String>,
+    /// Expiry: a date, a time such as 2027-01-31T12:00Z, or a duration from now.
+    #[arg(long, value_name = "TIME", value_parser = super::args::expiry)]
+    until: Option<u64>,
 }
 
 #[derive(Debug, Args)]
@@ -73,19 +86,20 @@ pub fn run(args: BanArgs) -> Result<(), Failure> {
             job.list(&super::of_tenant("/api/v1/bans", tenant), &columns, u64::MAX)
         }
         BanCommand::Add(new) => {
-            let time = |text: &String| {
-                let bad = || {
-                    Failure::usage(format!("--until {text}: expected a time such as 2027-01-31T12:00:00Z"))
-                };
-                wall(text).map(|at| at.0).ok_or_else(bad)
-            };
-            let until = new.until.as_ref().map(time).transpose()?;
             let body = json!({
                 "tenant": super::named_tenant(new.tenant), "client_id": new.who.client_id, "user": new.who.user,
-                "address": new.who.source, "reason": new.reason, "expires_in": new.expires_in, "until": until,
+                "address": new.who.source, "reason": new.reason, "expires_in": new.expires_in, "until": new.until,
             });
             job.send("POST", "/api/v1/bans", Some(&body))
         }
-        BanCommand::Remove { id } => job.send("DELETE", &format!("/api/v1/bans/{}", escape(&id)), None),
+        BanCommand::Show { id, tenant } => {
+            job.show(&job.find(&super::of_tenant("/api/v1/bans", tenant), "id", &id)?)
+        }
+        BanCommand::Remove { id, tenant } => {
+            if tenant.is_some() {
+                job.find(&super::of_tenant("/api/v1/bans", tenant), "id", &id)?;
+            }
+            job.send("DELETE", &format!("/api/v1/bans/{}", escape(&id)), None)
+        }
     }
 }

@@ -102,7 +102,7 @@ enum ConnectorCommand {
     Rewind {
         /// Connector name.
         name: String,
-        /// An age such as 2h, a time such as 2026-12-01T08:00Z, or earliest.
+        /// An age such as 2h, a date, a time such as 2026-12-01T08:00Z, or earliest.
         #[arg(long, value_name = "TIME")]
         to: String,
     },
@@ -123,6 +123,11 @@ fn body(arguments: &[String]) -> Result<Value, Failure> {
             }
             rest => rest.unwrap_or(text).to_owned(),
         };
+        if ["topics", "url"].contains(&key) && text.contains(',') && !text.contains('?') {
+            eprintln!(
+                "mast: warning: {key} is one item with a comma in it; for several, repeat the key: {key}=A {key}=B"
+            );
+        }
         // Commas can be part of a topic or header, but not of a keyword.
         let items = text
             .split(|c| c == '\n' || c == ',' && ["events", "tls_allow"].contains(&key))
@@ -186,12 +191,14 @@ fn preview(job: &super::Job, path: &str, sample: &Sample) -> Result<(), Failure>
 /// Each request sends as much as the connector's backlog has room for.
 fn rewind(job: &super::Job, path: &str) -> Result<(), Failure> {
     let (mut after, mut total, mut progress) = (String::new(), 0, Progress::start());
+    let mut withheld = 0;
     loop {
         let step = job.client.send("POST", &format!("{path}{after}"), None)?;
         total += step["count"].as_u64().unwrap_or(0);
         if step["incomplete"] == true {
             eprintln!("mast: some messages were evicted from the stream before they could be sent");
         }
+        withheld += step["withheld"].as_u64().unwrap_or(0);
         let Some(next) = step["next"].as_str() else { break };
         let waiting =
             if step["count"] == 0 { "; waiting for the connector to deliver its backlog" } else { "" };
@@ -199,6 +206,7 @@ fn rewind(job: &super::Job, path: &str) -> Result<(), Failure> {
         after = format!("&after={}", escape(next));
     }
     drop(progress);
+    super::warn_withheld(withheld);
     job.show(&json!({ "rewound": total }))
 }
 

@@ -20,8 +20,13 @@ pub struct ContextArgs {
 enum ContextCommand {
     /// List the contexts.
     List,
+    /// Show a context.
+    Show {
+        /// The context's name.
+        name: String,
+    },
     /// Create or replace a context. The first one becomes the current one.
-    #[command(alias = "create")]
+    #[command(visible_alias = "create")]
     Set {
         /// The context's name.
         name: String,
@@ -144,6 +149,7 @@ pub fn run(args: ContextArgs) -> Result<(), Failure> {
             }
             all.contexts.insert(name, context);
         }
+        ContextCommand::Show { name } => return print(show::object(&json!(all.get(&name)?)).as_bytes()),
         ContextCommand::Use { name } => {
             all.get(&name)?;
             all.current = Some(name);

@@ -74,7 +74,7 @@ enum GroupCommand {
     Rewind {
         /// Group name.
         name: String,
-        /// An age such as 2h, a time such as 2026-12-01T08:00Z, or earliest.
+        /// An age such as 2h, a date, a time such as 2026-12-01T08:00Z, or earliest.
         #[arg(long, value_name = "TIME")]
         to: String,
     },

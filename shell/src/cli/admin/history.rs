@@ -21,7 +21,7 @@ pub struct HistoryArgs {
     scope: TenantArg,
     /// A topic or filter that a stream holds.
     filter: String,
-    /// An age such as 2h, a time such as 2026-12-01T08:00Z, a position, or earliest.
+    /// An age such as 2h, a date, a time such as 2026-12-01T08:00Z, a position, or earliest.
     #[arg(long, value_name = "START", default_value = "earliest")]
     since: String,
     /// Leave out the messages after this age or time.
@@ -33,6 +33,9 @@ pub struct HistoryArgs {
     /// Print CSV with a header. --json prints one object per line.
     #[arg(long, conflicts_with = "json")]
     csv: bool,
+    /// Print CSV cells exactly, even if a spreadsheet or a terminal would execute them.
+    #[arg(long, requires = "csv")]
+    raw: bool,
     /// At the end, print the position from which to continue, on standard error.
     #[arg(long, conflicts_with_all = ["until", "limit"])]
     show_position: bool,
@@ -54,6 +57,18 @@ fn flatten(mut item: Value) -> Value {
     flat
 }
 
+/// A CSV cell that neither a spreadsheet nor a terminal executes.
+fn inert(text: &str) -> String {
+    let is_formula =
+        text.trim_start().starts_with(['=', '+', '-', '@']) && !text.trim().parse().is_ok_and(f64::is_finite);
+    let mut cell = String::from(if is_formula { "'" } else { "" });
+    for part in text.split_inclusive(['\n', '\t']) {
+        let visible = part.strip_suffix("\r\n").unwrap_or_else(|| part.trim_end_matches(['\n', '\t']));
+        cell.extend([&show::printable(visible), &part[visible.len()..]]);
+    }
+    cell
+}
+
 fn write_page(args: &HistoryArgs, messages: impl Iterator<Item = Value>, is_first: bool) -> io::Result<()> {
     let mut out = io::BufWriter::new(io::stdout().lock());
     if args.csv {
@@ -61,7 +76,8 @@ fn write_page(args: &HistoryArgs, messages: impl Iterator<Item = Value>, is_firs
         is_first.then(|| text.write_record(CSV_COLUMNS)).transpose()?;
         for message in messages {
             text.write_record(CSV_COLUMNS.map(|column| match &message[column] {
-                Value::String(text) => text.clone(),
+                Value::String(text) if args.raw => text.clone(),
+                Value::String(text) => inert(text),
                 Value::Null => String::new(),
                 other => other.to_string(),
             }))?;
@@ -89,12 +105,14 @@ pub fn run(args: &HistoryArgs) -> Result<(), Failure> {
     let until = args.until.as_deref().map(|until| format!("&until={}", escape(until))).unwrap_or_default();
     let (mut range, mut left) =
         (format!("since={}{until}", escape(&args.since)), args.limit.unwrap_or(u64::MAX));
+    let mut withheld = 0;
     while left > 0 {
         let mut page = job.client.send("GET", &format!("{base}&{range}&limit={}", left.min(1000)), None)?;
         if page["incomplete"] == true {
             let begins = rfc3339(page["begins"].as_u64().unwrap_or(0));
             eprintln!("mast: the history begins only at {begins}; older messages are missing");
         }
+        withheld += page["withheld"].as_u64().unwrap_or(0);
         let items: Vec<Value> = serde_json::from_value(page["items"].take()).unwrap_or_default();
         left = left.saturating_sub(items.len() as u64);
         match write_page(args, items.into_iter().map(flatten), range.starts_with("since")) {
@@ -109,5 +127,6 @@ pub fn run(args: &HistoryArgs) -> Result<(), Failure> {
         };
         range = format!("after={}", escape(next));
     }
+    super::warn_withheld(withheld);
     Ok(())
 }

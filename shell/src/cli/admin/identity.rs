@@ -37,6 +37,7 @@ enum IdentityCommand {
     /// Show a part's settings, without secrets.
     Show(Named),
     /// Create a part or change some of its settings, such as: set ca ca=@ca.pem crl=@crl.pem
+    #[command(visible_alias = "create")]
     Set {
         #[command(flatten)]
         part: Named,
@@ -61,6 +62,11 @@ pub struct HostArgs {
 enum HostCommand {
     /// List the host names that tenants claim.
     List,
+    /// Show a host name.
+    Show {
+        /// Host name.
+        name: String,
+    },
     /// Serve a host name for a tenant. This deletes another tenant's unapproved claim.
     Approve {
         /// Host name.
@@ -97,6 +103,11 @@ fn body(arguments: &[String]) -> Result<Value, Failure> {
             Some(path) if !path.starts_with('@') => read(key, path)?,
             rest => rest.unwrap_or(text).to_owned(),
         };
+        if key == "secret"
+            && let Err(problem) = super::check_blanks(&text)
+        {
+            eprintln!("mast: warning: {problem}, which is part of the key");
+        }
         let items = text.lines().map(|item| json!(item.trim()));
         match settings.entry(key).or_insert(Value::Null) {
             value if text.is_empty() => *value = Value::Null,
@@ -137,6 +148,7 @@ pub fn host(args: HostArgs) -> Result<(), Failure> {
     let at = |name: &str| format!("/api/v1/hosts/{}", escape(name));
     match args.command {
         HostCommand::List => job.list("/api/v1/hosts", &["name", "tenant", "approved"], u64::MAX),
+        HostCommand::Show { name } => job.show(&job.find("/api/v1/hosts", "name", &name)?),
         HostCommand::Approve { name, tenant } => {
             job.send("POST", &format!("{}/approve", at(&name)), Some(&json!({ "tenant": tenant })))
         }

@@ -26,7 +26,13 @@ enum LimitCommand {
         #[arg(long)]
         all: bool,
     },
+    /// Show a limit.
+    Show {
+        /// Limit name.
+        name: String,
+    },
     /// Set a limit. An observed limit stays observed if its value changes; repeating its value enforces it.
+    #[command(visible_alias = "create")]
     Set {
         /// Limit name, as shown by `mast limit list --all`.
         name: String,
@@ -41,6 +47,7 @@ enum LimitCommand {
         enforce: bool,
     },
     /// Remove a limit, so that the default for all tenants applies again.
+    #[command(visible_alias = "delete")]
     Remove {
         /// Limit name.
         name: String,
@@ -82,6 +89,7 @@ pub fn limit(args: LimitArgs) -> Result<(), Failure> {
             }
             job.send("PATCH", &at(&name), Some(&change))
         }
+        LimitCommand::Show { name } => job.get(&at(&name)),
         LimitCommand::Remove { name } => job.send("DELETE", &at(&name), None),
     }
 }
@@ -97,6 +105,7 @@ pub struct LoginsArgs {
 #[derive(Debug, Subcommand)]
 enum LoginsCommand {
     /// List logins refused since startup, with each authenticator's result.
+    #[command(visible_alias = "list")]
     Refused {
         /// Show this tenant's logins. Default: logins with no known tenant.
         #[arg(short, long)]

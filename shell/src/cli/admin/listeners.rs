@@ -111,6 +111,7 @@ pub enum ListenerCommand {
         tls: TlsFields,
     },
     /// Change the given TLS settings of a listener, and keep the others.
+    #[command(visible_alias = "set")]
     Update(Update),
     /// Replace a listener's certificate; the same as `update`.
     Certificate(Update),

@@ -119,6 +119,11 @@ pub(super) fn download(access: &Access, path: &str, body: &Value) -> Result<impl
 impl TenantArg {
     fn base(&self, job: &Job) -> Result<String, Failure> {
         let tenant = job.tenant(self.tenant.clone())?;
+        if tenant.is_none()
+            && job.all("/api/v1/tenants", 2).is_ok_and(|all| all.iter().any(|one| one["name"] != "default"))
+        {
+            eprintln!("mast: this is the tenant `default`; choose another with -t");
+        }
         Ok(format!("/api/v1/tenants/{}", escape(tenant.as_deref().unwrap_or("default"))))
     }
 }
@@ -185,9 +190,21 @@ impl Job {
         self.show(&self.client.send(method, path, body)?)
     }
 
+    /// The item of a paged list whose `field` has this value.
+    fn find(&self, path: &str, field: &str, value: &str) -> Result<Value, Failure> {
+        pick(self.all(path, u64::MAX)?, field, value)
+    }
+
     /// Prints a list that has no pages.
     fn items(&self, path: &str, columns: &[&str]) -> Result<(), Failure> {
-        match self.client.send("GET", path, None)?["items"].take() {
+        let mut page = self.client.send("GET", path, None)?;
+        warn_withheld(
+            page["total"]
+                .as_u64()
+                .unwrap_or(0)
+                .saturating_sub(page["items"].as_array().map_or(0, Vec::len) as u64),
+        );
+        match page["items"].take() {
             Value::Array(items) if !self.json => print(show::table(&items, columns).as_bytes()),
             items => self.show(&items),
         }
@@ -239,10 +256,21 @@ impl Job {
     }
 }
 
+fn pick(items: Vec<Value>, field: &str, value: &str) -> Result<Value, Failure> {
+    let found = items.into_iter().find(|item| item[field] == value);
+    found.ok_or_else(|| Failure::new(format!("nothing has the {field} {value:?}; `list` shows what exists")))
+}
+
 /// A request body with the settings that were given.
 fn settings_body(mut settings: Value) -> Value {
     settings.as_object_mut().into_iter().for_each(|keys| keys.retain(|_, value| !value.is_null()));
     json!({ "settings": settings })
+}
+
+fn warn_withheld(count: u64) {
+    if count > 0 {
+        eprintln!("mast: {count} messages were left out, because a node rule denies them");
+    }
 }
 
 /// Warns about each edge that did not respond.
@@ -252,21 +280,33 @@ fn warn_missing(nodes: &BTreeSet<String>) {
     }
 }
 
+/// Blanks around a secret are part of it, and rarely meant.
+fn check_blanks(secret: &str) -> Result<(), &'static str> {
+    if secret.trim() == secret { Ok(()) } else { Err("the secret has a leading or trailing blank") }
+}
+
 /// Reads a password from standard input, without its line ending.
 fn read_password() -> Result<String, Failure> {
     if std::io::stdin().is_terminal() {
         eprint!("password (input is visible): ");
     }
     let mut text = String::new();
-    let mut line = std::io::stdin().take(Limit::SMALL.bytes() + 1);
+
     let read = if std::io::stdin().is_terminal() {
         std::io::stdin().read_line(&mut text).map(|_| ())
     } else {
-        line.read_to_string(&mut text).map(|_| ())
+        Limit::SMALL.read_from(std::io::stdin()).and_then(|bytes| {
+            text = mast_base::user_file::decode(&bytes)?;
+            Ok(())
+        })
     };
     read.and_then(|()| Limit::SMALL.check(text.len() as u64))
         .map_err(|e| Failure::new(format!("standard input: {e}")))?;
-    Ok(text.trim_start_matches('\u{FEFF}').trim_end_matches(['\r', '\n']).to_owned())
+    let password = text.trim_start_matches('\u{FEFF}').trim_end_matches(['\r', '\n']);
+    if let Err(problem) = check_blanks(password) {
+        eprintln!("mast: warning: {problem}, which clients must send too");
+    }
+    Ok(password.to_owned())
 }
 
 pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
@@ -317,7 +357,9 @@ pub fn token(args: TokenArgs) -> Result<(), Failure> {
             let columns = ["id", "tenant", "read_only", "expires", "description", "role"];
             job()?.list(&of_tenant("/api/v1/tokens", tenant), &columns, u64::MAX)
         }
-        TokenCommand::Create { tenant, read_only, role, expires_in, description } => {
+        TokenCommand::Create { tenant, read_only, role, expires_in, until, description } => {
+            let expires_in = expires_in
+                .or(until.map(|time| time.saturating_sub(mast_base::clock::Clock::wall().0).div_ceil(1000)));
             let job = job()?;
             let body = json!({
                 "tenant": named_tenant(tenant), "read_only": read_only,
@@ -325,7 +367,14 @@ pub fn token(args: TokenArgs) -> Result<(), Failure> {
             });
             job.create_token("/api/v1/tokens", Some(&body))
         }
-        TokenCommand::Revoke { id } => {
+        TokenCommand::Show { id, tenant } => {
+            let job = job()?;
+            job.show(&job.find(&of_tenant("/api/v1/tokens", tenant), "id", &id)?)
+        }
+        TokenCommand::Revoke { id, tenant } => {
+            if tenant.is_some() {
+                job()?.find(&of_tenant("/api/v1/tokens", tenant), "id", &id)?;
+            }
             job()?.send("DELETE", &format!("/api/v1/tokens/{}", escape(&id)), None)
         }
     }
@@ -333,7 +382,12 @@ pub fn token(args: TokenArgs) -> Result<(), Failure> {
 
 pub fn session(args: SessionArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let base = args.scope.base(&job)?;
+    // `find` searches all tenants.
+    let base = if matches!(args.command, SessionCommand::Find { .. }) {
+        String::new()
+    } else {
+        args.scope.base(&job)?
+    };
     let sessions = format!("{base}/sessions");
     let at = |client: &str| format!("{sessions}/{}", escape(client));
     match args.command {

@@ -25,6 +25,8 @@ enum OperatorCommand {
         #[arg(short, long)]
         tenant: Option<String>,
     },
+    /// Show an account.
+    Show(Account),
     /// Create an account. The password is read from standard input.
     Create {
         /// The login name. A tenant's account logs in as TENANT:NAME.
@@ -38,8 +40,8 @@ enum OperatorCommand {
     },
     /// Change an account's role or password.
     Set {
-        /// NAME, or TENANT:NAME.
-        id: String,
+        #[command(flatten)]
+        account: Account,
         /// The new role.
         #[arg(long, required_unless_present = "password")]
         role: Option<Role>,
@@ -49,9 +51,27 @@ enum OperatorCommand {
     },
     /// Delete an account and end its logins.
     Delete {
-        /// NAME, or TENANT:NAME.
-        id: String,
+        #[command(flatten)]
+        account: Account,
     },
+}
+
+#[derive(Debug, Args)]
+struct Account {
+    /// NAME, or TENANT:NAME.
+    id: String,
+    /// Its tenant.
+    #[arg(short, long)]
+    tenant: Option<String>,
+}
+
+impl Account {
+    fn id(self) -> String {
+        match self.tenant {
+            Some(tenant) if !self.id.starts_with(&format!("{tenant}:")) => format!("{tenant}:{}", self.id),
+            Some(_) | None => self.id,
+        }
+    }
 }
 
 pub fn operator(args: OperatorArgs) -> Result<(), Failure> {
@@ -60,6 +80,7 @@ pub fn operator(args: OperatorArgs) -> Result<(), Failure> {
         OperatorCommand::List { tenant } => {
             job.list(&super::of_tenant(all, tenant), &["id", "tenant", "role", "created"], u64::MAX)
         }
+        OperatorCommand::Show(account) => job.show(&job.find(all, "id", &account.id())?),
         OperatorCommand::Create { name, role, tenant } => {
             let (tenant, password) = (named_tenant(tenant), read_password()?);
             job.send(
@@ -68,12 +89,14 @@ pub fn operator(args: OperatorArgs) -> Result<(), Failure> {
                 Some(&json!({ "name": name, "role": role, "tenant": tenant, "password": password })),
             )
         }
-        OperatorCommand::Set { id, role, password } => job.send(
+        OperatorCommand::Set { account, role, password } => job.send(
             "PATCH",
-            &format!("{all}/{}", escape(&id)),
+            &format!("{all}/{}", escape(&account.id())),
             Some(&json!({ "role": role, "password": password.then(read_password).transpose()? })),
         ),
-        OperatorCommand::Delete { id } => job.send("DELETE", &format!("{all}/{}", escape(&id)), None),
+        OperatorCommand::Delete { account } => {
+            job.send("DELETE", &format!("{all}/{}", escape(&account.id())), None)
+        }
     }
 }
 

@@ -58,6 +58,10 @@ fn lines(value: &Value, prefix: &str, out: &mut String) {
         match value {
             Value::Object(inner) if !inner.is_empty() => lines(value, &format!("{prefix}{name}."), out),
             Value::Null => {}
+            Value::String(pem) if pem.starts_with("-----BEGIN") => {
+                out.push_str(&format!("{}:\n", printable(&format!("{prefix}{name}"))));
+                out.extend(pem.lines().map(|line| format!("  {}\n", printable(line))));
+            }
             other => {
                 out.push_str(&format!("{}: {}\n", printable(&format!("{prefix}{name}")), field(name, other)))
             }
@@ -66,7 +70,7 @@ fn lines(value: &Value, prefix: &str, out: &mut String) {
 }
 
 /// Replaces control characters, and escapes invisible ones that could reorder or break the line.
-fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         match c {

@@ -30,11 +30,11 @@ pub struct UsageArgs {
     /// Only this tenant. Default: MAST_TENANT, then all that the token may see.
     #[arg(short, long)]
     tenant: Option<String>,
-    /// Start, in UTC: 2026-03, 2026-03-01 or 2026-03-01T14:00:00Z. Default: the start of the range's last month.
-    #[arg(long, value_name = "TIME")]
+    /// Start: an age such as 7d, or in UTC 2026-03, 2026-03-01 or 2026-03-01T14:00:00Z. Default: the start of the range's last month.
+    #[arg(long, visible_alias = "since", value_name = "TIME")]
     from: Option<String>,
     /// End, which is excluded. Default: the end of the current hour.
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, visible_alias = "until", value_name = "TIME")]
     to: Option<String>,
     /// Show one row per tenant for the whole range, instead of one per hour.
     #[arg(long)]

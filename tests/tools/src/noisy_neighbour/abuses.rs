@@ -22,7 +22,7 @@ const fn abuse(name: &'static str, run: fn(&Noisy<'_>)) -> Abuse {
 }
 
 /// All abuses.
-pub const ABUSES: [Abuse; 16] = [
+pub const ABUSES: [Abuse; 20] = [
     abuse("memory/retained-topics", retained_topics),
     abuse("memory/subscriptions", subscriptions),
     abuse("memory/slow-consumers", slow_consumers),
@@ -32,6 +32,10 @@ pub const ABUSES: [Abuse; 16] = [
     abuse("shard-time/publish-flood", publish_flood),
     abuse("shard-time/many-filters", |noisy| large_session(noisy, 100_000, 2)),
     abuse("shard-time/deep-filters", |noisy| large_session(noisy, 8000, 120)),
+    abuse("shard-time/replays", replays),
+    abuse("memory/unread-history", unread_history),
+    abuse("admin-time/history-reads", history_reads),
+    abuse("admin-time/previews", previews),
     abuse("admin-time/rules", rules),
     abuse("admin-time/change-flood", change_flood),
     abuse("hashing-time/logins", expensive_logins),
@@ -258,4 +262,50 @@ fn slow_requests(noisy: &Noisy<'_>) {
             std::io::copy(&mut stream, &mut std::io::sink()).ok().and(None)
         });
     });
+}
+
+/// Creates a stream with messages on `t/0` to `t/99`.
+fn fill_stream(noisy: &Noisy<'_>, count: usize, size: usize) {
+    noisy.api("PUT", "streams/s", &json!({ "settings": { "filter": "t/#" } })).expect("a stream");
+    noisy.send(count, |n, id| publish(QOS_1, &format!("t/{}", n % 100), id, &vec![b'x'; size]));
+}
+
+/// Starts 5,000 replays with each SUBSCRIBE.
+fn replays(noisy: &Noisy<'_>) {
+    fill_stream(noisy, 1000, 100);
+    let packet = subscribe((0..5000).map(|n| format!("$since/earliest/t/{n}")), 1, 1);
+    noisy.parallel(4, |_| {
+        noisy.repeat(|_| {
+            let mut stream = noisy.connect(Connect::v5(""))?;
+            let mut response = noisy.exchange(&mut stream, &packet)?;
+            while response.0 != 0x90 {
+                response = noisy.exchange(&mut stream, &[])?;
+            }
+            Some(())
+        })
+    });
+}
+
+/// Requests messages of 4 MB on 36 connections, and reads none.
+fn unread_history(noisy: &Noisy<'_>) {
+    fill_stream(noisy, 4, 4_000_000);
+    let _unread = Vec::from_iter((0..36).map(|_| noisy.get_unread("history?filter=t/%23")));
+    noisy.wait_until_end();
+}
+
+/// Reads full pages, and searches for a topic that has no message.
+fn history_reads(noisy: &Noisy<'_>) {
+    fill_stream(noisy, 20_000, 200);
+    noisy.parallel(32, |client| {
+        let path = format!("history?limit=1000&filter=t/{}", ["%23", "%2B/none"][client % 2]);
+        noisy.repeat(|_| noisy.api("GET", &path, &json!(null)));
+    });
+}
+
+/// Previews a connector with expensive expressions.
+fn previews(noisy: &Noisy<'_>) {
+    let fields = Vec::from_iter((0..30).map(|n| format!("f{n}=payload.map(a, payload.map(b, a * b))")));
+    let settings = json!({ "url": "http://127.0.0.1:1/", "topics": "t", "fields": fields });
+    let sample = json!({ "topic": "t", "payload": json!(vec![1; 20_000]).to_string(), "settings": settings });
+    noisy.parallel(32, |_| noisy.repeat(|_| noisy.api("POST", "connectors/c/preview", &sample)));
 }

@@ -82,6 +82,19 @@ impl Noisy<'_> {
         self.request(&format!("{method} /api/v1/tenants/noisy/{path}"), body)
     }
 
+    /// Sends a GET request below the tenant's path, and leaves the response in the connection.
+    pub fn get_unread(&self, path: &str) -> Option<TcpStream> {
+        let mut stream = self.open_http()?;
+        let token = &self.site.noisy_token;
+        write!(
+            stream,
+            "GET /api/v1/tenants/noisy/{path} HTTP/1.1\r\nHost: test\r\nAuthorization: Bearer {token}\r\n\r\n"
+        )
+        .ok()?;
+        self.count();
+        Some(stream)
+    }
+
     /// Creates a console account, whose password the broker has to hash.
     pub fn create_account(&self, name: &str) -> Option<()> {
         let account = json!({ "name": name, "role": "viewer", "tenant": "noisy", "password": "password" });

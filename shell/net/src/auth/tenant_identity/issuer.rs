@@ -39,7 +39,7 @@ fn check_count(keys: Vec<Key>) -> Result<Vec<Key>, String> {
 }
 
 /// A key set in the settings. They can be read, so it must hold nothing that signs tokens.
-fn public_key_set(text: &str) -> Result<Vec<Key>, String> {
+fn public_key_set(text: &str) -> Result<(Vec<Key>, Vec<String>), String> {
     let set: Value =
         serde_json::from_str(text).map_err(|e| format!("line {}: invalid key set (JWKS)", e.line()))?;
     let all = set["keys"].as_array().map_or(&[][..], Vec::as_slice);
@@ -47,7 +47,7 @@ fn public_key_set(text: &str) -> Result<Vec<Key>, String> {
         return Err("it contains a private or symmetric key; send public keys only, or use secret".to_owned());
     }
     match usable_keys(text.as_bytes())? {
-        keys if !keys.is_empty() => check_count(keys),
+        (keys, warnings) if !keys.is_empty() => Ok((check_count(keys)?, warnings)),
         _ if all.is_empty() => Err(format!("{NO_USABLE_KEY}: its list of keys is empty")),
         _ => Err(format!(
             "{NO_USABLE_KEY}: each is for encryption, has an unsupported kty or alg, or lacks a parameter such as n or e"
@@ -72,6 +72,7 @@ pub struct Issuer {
     settings: Jwt,
     /// The keys in the settings.
     fixed: Vec<Key>,
+    key_warnings: Vec<String>,
     endpoint: Option<Endpoint>,
     keys: ArcSwap<Keys>,
     /// Held during a fetch.
@@ -81,8 +82,9 @@ pub struct Issuer {
 impl Issuer {
     pub(super) fn new(settings: JwtSettings<'_>, egress: Egress) -> Result<Issuer, InvalidSetting> {
         let JwtSettings { issuer, jwt, secret, public_key, jwks, ca } = settings;
-        let mut fixed =
-            jwks.map_or(Ok(Vec::new()), public_key_set).map_err(|e| InvalidSetting::new("jwks", e))?;
+        let (mut fixed, key_warnings) = jwks
+            .map_or(Ok(Default::default()), public_key_set)
+            .map_err(|e| InvalidSetting::new("jwks", e))?;
         if let Some(secret) = secret {
             let too_short =
                 || InvalidSetting::new("secret", format!("it needs at least {MIN_SECRET_BYTES} bytes"));
@@ -112,6 +114,7 @@ impl Issuer {
             name: issuer.to_owned(),
             settings: jwt,
             fixed,
+            key_warnings,
             endpoint,
             keys,
             fetching: Mutex::default(),
@@ -121,6 +124,11 @@ impl Issuer {
     /// The `iss` claim of its tokens.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// The keys in the settings that cannot be used, each with its cause.
+    pub fn key_warnings(&self) -> &[String] {
+        &self.key_warnings
     }
 
     pub fn accepts_any_audience(&self) -> bool {
@@ -187,7 +195,7 @@ impl Issuer {
         let is_failing = self.keys.load().failure.is_some();
         self.refresh(endpoint, if is_failing { jwks_pause.min(jwks_refresh) } else { jwks_refresh }).await;
         let mut verdict = check();
-        if verdict == Token::UnknownKey {
+        if verdict.may_need_new_key() {
             self.refresh(endpoint, jwks_pause).await;
             verdict = check();
         }

@@ -1,21 +1,24 @@
 //! `mast apply`: checks all files against the broker, shows the differences, and then makes the changes.
 
+use super::change::Change;
 use super::read::{Declared, Report, label, read};
+use super::references::Resolver;
+use super::unread::{self, UnreadFile};
 use super::{BROKER_FILE, Failure, Job, Progress, escape, failed, file_of, stored, tenants_in, unexpected};
 use crate::cli::admin::{Access, confirm, print};
 use clap::Args;
+use mast_api::manifest::format::LimitTotals;
 use mast_api::manifest::format::{
-    Action, Applied, ApplyRequest, KeyChange, Kind, MAX_RESOURCES, NOTHING_TO_KEEP, Outcome, Resource,
+    Action, Applied, ApplyRequest, Kind, MAX_RESOURCES, NOTHING_TO_KEEP, Outcome, Resource,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 const EXIT_DRIFT: u8 = 3;
 /// Half of the default `limits.max_admin_body`.
 const MAX_REQUEST_BYTES: usize = 512 << 10;
 const MAX_SHOWN_FILES: usize = 10;
-const MAX_SHOWN_CHARS: usize = 200;
 
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
@@ -33,71 +36,12 @@ pub struct ApplyArgs {
     /// Delete the resources that are not in the files, including tenants and their data.
     #[arg(long)]
     prune: bool,
-    /// Do not ask in a terminal before deleting tenants.
+    /// Let tenants' files use references in keys that a tenant can read, and files outside the directory.
+    #[arg(long)]
+    trust_references: bool,
+    /// Do not ask in a terminal before deleting tenants, streams, groups or connectors.
     #[arg(short, long)]
     yes: bool,
-}
-
-struct Change {
-    kind: Kind,
-    resource: Resource,
-    action: Action,
-    keys: Vec<KeyChange>,
-}
-
-impl Change {
-    /// Deletions that free a port, filter or name come first. Credentials and rules are replaced before the old ones go.
-    fn order(&self) -> (u8, Kind) {
-        match (self.action, self.kind) {
-            (
-                Action::Delete,
-                Kind::Listener | Kind::Stream | Kind::Group | Kind::Identity | Kind::Connector,
-            ) => (0, self.kind),
-            (Action::Delete, Kind::Tenant) => (3, self.kind),
-            (Action::Delete, _) => (2, self.kind),
-            _ => (1, self.kind),
-        }
-    }
-
-    fn text(&self, prune: bool) -> String {
-        let name = label(self.kind, &self.resource);
-        let mut text = match self.action {
-            Action::Create => format!("+ {name}\n"),
-            Action::Update | Action::None => format!("~ {name}\n"),
-            Action::Delete if prune => format!("- {name}\n"),
-            Action::Delete => format!("? {name} is not in the files; --prune deletes it\n"),
-        };
-        for KeyChange { key, before, after } in &self.keys {
-            let (before, after) = (entries(before), entries(after));
-            // Of a list, only the entries from the first to the last difference.
-            let same = if before == after {
-                0
-            } else {
-                before.iter().zip(&after).take_while(|(a, b)| a == b).count()
-            };
-            let (before, after) = (&before[same..], &after[same..]);
-            let end = if before == after {
-                0
-            } else {
-                before.iter().rev().zip(after.iter().rev()).take_while(|(a, b)| a == b).count()
-            };
-            for (sign, values) in [('-', before), ('+', after)] {
-                for value in values[..values.len() - end].iter().map(ToString::to_string) {
-                    let more = if value.chars().count() > MAX_SHOWN_CHARS { "..." } else { "" };
-                    text += &format!("    {sign} {key}: {value:.MAX_SHOWN_CHARS$}{more}\n");
-                }
-            }
-        }
-        text
-    }
-}
-
-fn entries(value: &Value) -> Vec<&Value> {
-    match value {
-        Value::Null => Vec::new(),
-        Value::Array(items) if items.iter().any(Value::is_object) => items.iter().collect(),
-        _ => vec![value],
-    }
 }
 
 /// Divides resources of one kind into requests. A tenant's resources stay together if they fit, so that the broker can
@@ -142,10 +86,14 @@ struct Planner<'a> {
     /// Where each claim is made first.
     claims: BTreeMap<String, String>,
     changes: Vec<Change>,
+    unread: Vec<UnreadFile>,
 }
 
 impl<'a> Planner<'a> {
-    fn load(job: &'a Job, dir: &Path, tenant: Option<String>) -> Result<Planner<'a>, Failure> {
+    fn load(job: &'a Job, args: &ApplyArgs) -> Result<Planner<'a>, Failure> {
+        let dir = &args.dir;
+        let tenant = job.tenant(args.tenant.clone())?;
+        let is_one_file = tenant.is_some();
         if !dir.is_dir() {
             return Err(failed(dir, &"expected a directory; -t selects one tenant's file in it"));
         }
@@ -158,8 +106,10 @@ impl<'a> Planner<'a> {
             ));
         }
         let (mut report, mut declared) = (Report::default(), BTreeMap::<Id, Declared>::new());
+        let mut resolver =
+            Resolver::new(dir, &job.client.token, job.client.token_tenant()?, args.trust_references);
         for owner in is_whole.then_some(None).into_iter().chain(tenants.iter().map(|name| Some(&**name))) {
-            for one in read(dir, owner, &mut report) {
+            for one in read(dir, owner, &mut resolver, &mut report) {
                 match declared.get(&id(one.kind, &one.resource)) {
                     Some(first) => report.add(&one, "", &format!("it is also at {}", first.place())),
                     None => drop(declared.insert(id(one.kind, &one.resource), one)),
@@ -172,11 +122,16 @@ impl<'a> Planner<'a> {
                 all.extend(stored(job, Some(name))?);
             }
         }
+        let undeclared = all
+            .iter()
+            .filter(|(kind, resource)| *kind == Kind::Tenant && !declared.contains_key(&id(*kind, resource)));
+        let undeclared = Vec::from_iter(undeclared.filter_map(|(_, resource)| resource.tenant.as_deref()));
+        let unread = if is_one_file { Vec::new() } else { unread::find(dir, &resolver, &undeclared)? };
         let extra = all.into_iter().map(|(kind, resource)| (id(kind, &resource), resource)).collect();
-        Ok(Planner { job, report, declared, extra, claims: BTreeMap::new(), changes: Vec::new() })
+        Ok(Planner { job, report, declared, extra, claims: BTreeMap::new(), changes: Vec::new(), unread })
     }
 
-    fn note(&mut self, kind: Kind, resource: Resource, outcome: Outcome) {
+    fn note(&mut self, kind: Kind, resource: Resource, mut outcome: Outcome) {
         let Some(declared) = self.declared.get(&id(kind, &resource)) else { return };
         for mistake in &outcome.mistakes {
             match declared.missing_file(&mistake.key).filter(|_| mistake.message == NOTHING_TO_KEEP) {
@@ -190,28 +145,25 @@ impl<'a> Planner<'a> {
                 None => self.report.add(declared, &mistake.key, &mistake.message),
             }
         }
-        for claim in outcome.claims {
+        for claim in std::mem::take(&mut outcome.claims) {
             match self.claims.get(&claim) {
                 Some(first) => self.report.add(declared, "", &format!("{claim} is also used at {first}")),
                 None => drop(self.claims.insert(claim, declared.place())),
             }
         }
-        self.extra.remove(&(kind, resource.tenant.clone(), outcome.name));
+        self.extra.remove(&(kind, resource.tenant.clone(), outcome.name.clone()));
         if outcome.action != Action::None {
-            self.changes.push(Change { kind, resource, action: outcome.action, keys: outcome.changes });
+            outcome.changes.iter_mut().for_each(|change| declared.conceal(change));
+            self.changes.push(Change::new(kind, resource, declared.label(), outcome));
         }
     }
 
     fn check(&mut self, prune: bool) -> Result<(), Failure> {
         let (mut progress, mut done) = (Progress::start(), 0);
         for kind in Kind::ALL {
-            // Those that stay count against the tenant's limits, and a new stream must not overlap them.
-            let stays = |id: &Id| {
-                !prune
-                    && id.0 == kind
-                    && matches!(kind, Kind::Stream | Kind::Group)
-                    && !self.declared.contains_key(id)
-            };
+            // A new stream must not overlap one that stays.
+            let stays =
+                |id: &Id| !prune && id.0 == kind && kind == Kind::Stream && !self.declared.contains_key(id);
             let staying = self.extra.iter().filter(|(id, _)| stays(id)).map(|(_, resource)| resource);
             let declared = self.declared.values().filter(|one| one.kind == kind).map(|one| &one.resource);
             let mut resources = Vec::from_iter(staying.chain(declared).cloned());
@@ -247,6 +199,36 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
+    /// Checks that each change fits into the limits after those before it.
+    fn check_limits(&mut self, prune: bool) {
+        let mut totals = LimitTotals::default();
+        for change in self.changes.iter().filter(|change| prune || change.action != Action::Delete) {
+            if let Err(message) = totals.add(&change.resource, &change.limits)
+                && let Some(declared) = self.declared.get(&id(change.kind, &change.resource))
+            {
+                self.report.add(declared, "", &message);
+            }
+        }
+    }
+
+    /// Prints the files that were not read, but returns those that make a prune unsafe.
+    fn report_unread(&self, prune: bool) -> Vec<String> {
+        let deletes = prune && self.changes.iter().any(|change| change.action == Action::Delete);
+        let mut refusals = Vec::new();
+        for UnreadFile { path, may_declare } in &self.unread {
+            let line = format!(
+                "{}: not read, because it is neither {BROKER_FILE} nor tenants/NAME.toml",
+                path.display()
+            );
+            if deletes && *may_declare {
+                refusals.push(format!("{line}; rename or move it before using --prune"));
+            } else {
+                eprintln!("mast: {line}");
+            }
+        }
+        refusals
+    }
+
     /// All changes in their order, or the mistakes. The second value has the missing files of secrets.
     fn finish(mut self, prune: bool) -> Result<(Vec<Change>, Vec<PathBuf>), Failure> {
         let gone =
@@ -270,16 +252,20 @@ impl<'a> Planner<'a> {
                         outcome.mistakes.iter().filter(|_| prune).map(|mistake| cannot(&mistake.message)),
                     );
                     if outcome.action == Action::Delete {
-                        self.changes.push(Change {
+                        let label = label(kind, &resource);
+                        self.changes.push(Change::new(
                             kind,
                             resource,
-                            action: Action::Delete,
-                            keys: Vec::new(),
-                        });
+                            label,
+                            Outcome { changes: Vec::new(), ..outcome },
+                        ));
                     }
                 }
             }
         }
+        self.changes.sort_by_key(Change::order);
+        self.check_limits(prune);
+        refusals.extend(self.report_unread(prune));
         let mistakes = [self.report.into_lines(), refusals].concat();
         if !mistakes.is_empty() {
             mistakes.iter().for_each(|line| eprintln!("{line}"));
@@ -290,7 +276,7 @@ impl<'a> Planner<'a> {
             };
             return Err(Failure::new(format!("{count}; nothing was changed")));
         }
-        self.changes.sort_by_key(Change::order);
+
         Ok((self.changes, self.declared.into_values().flat_map(Declared::into_missing_files).collect()))
     }
 }
@@ -323,9 +309,19 @@ fn make(job: &Job, changes: &[&Change]) -> Result<(), Failure> {
 
 pub fn run(args: ApplyArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let mut planner = Planner::load(&job, &args.dir, job.tenant(args.tenant)?)?;
+    let mut planner = Planner::load(&job, &args)?;
     planner.check(args.prune)?;
-    let (changes, kept) = planner.finish(args.prune)?;
+    let (mut changes, kept) = planner.finish(args.prune)?;
+    for change in changes.iter_mut().filter(|change| args.prune && change.action == Action::Delete) {
+        change.describe_data(&job);
+    }
+    let revokes_own_token = changes.iter().any(Change::replaces_bootstrap)
+        && job.client.send("GET", "/api/v1/scope", None)?["bootstrap"] == true;
+    if revokes_own_token {
+        // No request can follow these.
+        changes.sort_by_key(Change::replaces_bootstrap);
+        eprintln!("mast: the files have a permanent global token, which revokes the bootstrap token");
+    }
     for path in kept.iter().take(MAX_SHOWN_FILES) {
         eprintln!("mast: {} does not exist, so the stored value is kept", path.display());
     }
@@ -336,20 +332,23 @@ pub fn run(args: ApplyArgs) -> Result<(), Failure> {
         Vec::from_iter(changes.iter().filter(|change| args.prune || change.action != Action::Delete));
     if job.json {
         let shown = |change: &Change| {
-            let Change { kind, resource: Resource { tenant, name, .. }, action, keys } = change;
+            let Change { kind, resource: Resource { tenant, name, .. }, action, keys, deletes, .. } = change;
             let action =
                 if *action == Action::Delete && !args.prune { json!("extra") } else { json!(action) };
-            json!({ "kind": kind, "tenant": tenant, "name": name, "action": action, "changes": keys })
+            let mut shown =
+                json!({ "kind": kind, "tenant": tenant, "name": name, "action": action, "changes": keys });
+            if let Some(data) = deletes {
+                shown["deletes"] = json!(data);
+            }
+            shown
         };
         job.show(&changes.iter().map(shown).collect())?;
     } else {
         print(changes.iter().map(|change| change.text(args.prune)).collect::<String>().as_bytes())?;
     }
     if !args.dry_run {
-        if !args.yes
-            && wanted.iter().any(|change| (change.kind, change.action) == (Kind::Tenant, Action::Delete))
-        {
-            confirm("Delete these tenants with their users, sessions and messages?")?;
+        if !args.yes && wanted.iter().any(|change| change.deletes.is_some()) {
+            confirm("Delete these resources with their messages and other data?")?;
         }
         make(&job, &wanted)?;
     }

@@ -13,7 +13,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use toml_writer::{ToTomlKey, ToTomlValue};
 
-const SECRETS_DIR: &str = "secrets";
+pub(super) const SECRETS_DIR: &str = "secrets";
 /// These keys lead their table. The others follow in alphabetical order.
 const FIRST_KEYS: [&str; 7] = ["name", "type", "url", "filter", "effect", "action", "role"];
 const MAX_LINE: usize = 100;
@@ -69,6 +69,14 @@ fn file_name(text: &str) -> String {
     if plain == text { plain } else { format!("{plain}~{:.12}", mast_admin::tokens::digest_of(text)) }
 }
 
+/// Where an export puts the secrets of a tenant, or of the broker.
+pub(super) fn secrets_dir_of(tenant: Option<&str>) -> String {
+    tenant.map_or_else(
+        || format!("{SECRETS_DIR}/broker"),
+        |name| format!("{SECRETS_DIR}/tenants/{}", file_name(name)),
+    )
+}
+
 /// The text of one file, in the order that TOML needs.
 #[derive(Default)]
 struct Document {
@@ -112,24 +120,14 @@ struct Secrets {
 
 impl Secrets {
     fn extract(&mut self, kind: Kind, resource: &mut Resource) {
-        let owner = resource
-            .tenant
-            .as_deref()
-            .map_or_else(|| "broker".to_owned(), |name| format!("tenants/{}", file_name(name)));
+        let dir = secrets_dir_of(resource.tenant.as_deref());
         for (key, value) in resource.spec.iter_mut().flatten() {
-            let path = format!(
-                "{SECRETS_DIR}/{owner}/{}.{}.{}",
-                kind.name(),
-                file_name(&resource.name),
-                file_name(key)
-            );
+            let path = format!("{dir}/{}.{}.{}", kind.name(), file_name(&resource.name), file_name(key));
             match value.as_str() {
                 Some(hash) if kind.hash_key() == Some(key) => {
                     self.hashes.push((path.clone(), format!("{hash}\n")))
                 }
-                Some(HIDDEN) if matches!(kind.layout(), Layout::Named) && kind.hash_key().is_none() => {
-                    self.withheld.push(path.clone())
-                }
+                Some(HIDDEN) if kind.has_settings() => self.withheld.push(path.clone()),
                 _ => continue,
             }
             *value = json!({ "file": path });

@@ -1,8 +1,11 @@
 //! `mast export` and `mast apply`: the admin registry as a directory of files. See docs/apply.md.
 
 mod apply;
+mod change;
 mod export;
 mod read;
+mod references;
+mod unread;
 
 use super::http::escape;
 use super::progress::Progress;

@@ -1,10 +1,12 @@
 //! Reads the files of `mast apply`, resolves their references, and remembers the line of each key.
 
 use super::file_of;
+use super::references::{Field, Resolved, Resolver};
+use mast_api::manifest::format::{KeyChange, needs_reference};
 use mast_api::manifest::format::{Kind, Layout, RULES, Resource, Spec, ban_name};
 use mast_api::manifest::schema::unknown;
 use mast_base::user_file::lines::Lines;
-use mast_base::user_file::{self, Limit};
+use mast_base::user_file::{self};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,7 +20,7 @@ pub(super) struct Report(Vec<(Rc<Path>, usize, String)>);
 
 impl Report {
     pub fn add(&mut self, declared: &Declared, key: &str, message: &str) {
-        let text = format!("{}: {message}", declared.label());
+        let text = format!("{}: {}", declared.label(), declared.concealed(key, message));
         self.0.push((Rc::clone(&declared.file), declared.line_of(key), text));
     }
 
@@ -38,6 +40,8 @@ pub(super) struct Declared {
     lines: BTreeMap<String, usize>,
     /// The files of the secrets that keep their stored values, by key.
     missing: BTreeMap<String, PathBuf>,
+    /// The references, by key. Output shows them in place of their values.
+    references: BTreeMap<String, Value>,
 }
 
 pub(super) fn label(kind: Kind, resource: &Resource) -> String {
@@ -50,7 +54,35 @@ pub(super) fn label(kind: Kind, resource: &Resource) -> String {
 
 impl Declared {
     pub fn label(&self) -> String {
-        label(self.kind, &self.resource)
+        // A ban is named after one of its values.
+        self.concealed(
+            self.resource.name.split_once(':').unwrap_or_default().0,
+            &label(self.kind, &self.resource),
+        )
+    }
+
+    /// A text about a key, without the value that its reference gave it.
+    fn concealed(&self, key: &str, text: &str) -> String {
+        let value = self.resource.spec.as_ref().and_then(|spec| spec.get(key)?.as_str());
+        match value.zip(self.references.get(key)) {
+            Some((value, reference)) if !mast_config::secret::is_secret(key) => {
+                let escaped = value.escape_debug().to_string();
+                text.replace(if text.contains(&escaped) { &escaped } else { value }, &reference.to_string())
+            }
+            Some(_) | None => text.to_owned(),
+        }
+    }
+
+    /// Replaces a new value with its reference.
+    pub fn conceal(&self, change: &mut KeyChange) {
+        let is_hash = self.kind.hash_key() == Some(&change.key);
+        let is_source = |key: &str| key == change.key || is_hash && mast_config::secret::is_secret(key);
+        if let Some((key, reference)) = self.references.iter().find(|(key, _)| is_source(key)) {
+            change.after = if *key == change.key { reference.clone() } else { json!({ key: reference }) };
+            if !change.before.is_null() {
+                change.before = json!(mast_base::masking::HIDDEN);
+            }
+        }
     }
 
     /// The line of a key, or else of the nearest table above it.
@@ -93,15 +125,8 @@ fn json_of(node: &Node<'_>) -> Value {
     }
 }
 
-/// A file's content. One line loses its line break; several keep theirs, as PEM has them.
-fn content(text: &str) -> String {
-    let text = text.replace("\r\n", "\n");
-    let line = text.trim_end_matches('\n');
-    if line.contains('\n') { format!("{line}\n") } else { line.to_owned() }
-}
-
-struct Reader<'a> {
-    dir: &'a Path,
+struct Reader<'a, 'b> {
+    resolver: &'a mut Resolver<'b>,
     file: Rc<Path>,
     tenant: Option<&'a str>,
     lines: Lines,
@@ -109,7 +134,7 @@ struct Reader<'a> {
     found: Vec<Declared>,
 }
 
-impl Reader<'_> {
+impl Reader<'_, '_> {
     fn mistake(&mut self, offset: usize, message: String) {
         self.report.0.push((Rc::clone(&self.file), self.lines.at(offset), message));
     }
@@ -118,40 +143,49 @@ impl Reader<'_> {
         let (tenant, spec) = (self.tenant.map(str::to_owned), Some(Spec::new()));
         let resource = Resource { tenant, name: name.to_owned(), spec, keep: Vec::new() };
         let lines = BTreeMap::from([(String::new(), self.lines.at(offset))]);
-        Declared { kind, resource, file: Rc::clone(&self.file), lines, missing: BTreeMap::new() }
+        Declared {
+            kind,
+            resource,
+            file: Rc::clone(&self.file),
+            lines,
+            missing: BTreeMap::new(),
+            references: BTreeMap::new(),
+        }
     }
 
     /// The value that a reference names. `None` if it is a secret's file that does not exist.
     fn resolve(
-        &self,
+        &mut self,
         declared: &mut Declared,
         key: &str,
         reference: &Value,
     ) -> Result<Option<String>, String> {
-        let only = |own: &str| {
-            reference[own].as_str().filter(|_| reference.as_object().is_some_and(|keys| keys.len() == 1))
-        };
-        let (source, text) = match (only("env"), only("file").map(|path| self.dir.join(path))) {
-            (Some(name), _) => (
-                format!("the variable {name}"),
-                std::env::var(name).map_err(|_| format!("the variable {name} is not set"))?,
-            ),
-            (None, Some(path)) => match Limit::SMALL.read_text(&path) {
-                Ok(text) => (path.display().to_string(), text),
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                    declared.missing.insert(key.to_owned(), path);
-                    return Ok(None);
-                }
-                Err(error) => return Err(format!("{}: {error}", path.display())),
-            },
-            (None, None) => {
-                return Err("write a reference as { file = \"PATH\" } or { env = \"NAME\" }".to_owned());
+        declared.references.insert(key.to_owned(), reference.clone());
+        match self.resolver.resolve(Field { tenant: self.tenant, kind: declared.kind, key }, reference)? {
+            Resolved::Text(text) => Ok(Some(text)),
+            Resolved::MissingFile(path) => {
+                declared.missing.insert(key.to_owned(), path);
+                Ok(None)
             }
+        }
+    }
+
+    /// `observe = [NAME, ...]`, as the configuration file has it.
+    fn observe(&mut self, node: &Node<'_>) {
+        let Ok(names) = mast_config::rule_forms::list(json_of(node)) else {
+            return self.mistake(node.span().start, "observe takes a list of limits".to_owned());
         };
-        Some(content(&text))
-            .filter(|text| !text.is_empty())
-            .map(Some)
-            .ok_or_else(|| format!("{source} is empty"))
+        for name in names {
+            match self.found.iter_mut().find(|one| one.kind == Kind::Limit && one.resource.name == name) {
+                Some(limit) => drop(
+                    limit.resource.spec.get_or_insert_default().insert("observe".to_owned(), json!(true)),
+                ),
+                None => self.mistake(
+                    node.span().start,
+                    format!("{name:?} is listed in observe, but this section sets no value for it"),
+                ),
+            }
+        }
     }
 
     fn set(&mut self, declared: &mut Declared, key: &str, node: &Node<'_>) {
@@ -160,7 +194,7 @@ impl Reader<'_> {
             value if value.is_object() && key != "attributes" => {
                 self.resolve(declared, key, &value).map(|text| text.map(Value::from))
             }
-            value if declared.kind.is_secret(key, &value) => {
+            value if needs_reference(key, &value) => {
                 Err("a secret cannot be written here; use { file = \"PATH\" } or { env = \"NAME\" }"
                     .to_owned())
             }
@@ -217,14 +251,20 @@ impl Reader<'_> {
                 self.mistake(node.span().start, format!("expected [[{}]] tables", kind.table()))
             }
             (Layout::Named | Layout::Limit, DeValue::Table(tables)) => {
+                let mut observed = None;
                 for (name, value) in tables {
-                    if kind == Kind::Limit && !value.get_ref().is_table() {
+                    if kind == Kind::Limit && name.get_ref() == "observe" {
+                        observed = Some(value);
+                    } else if kind == Kind::Limit && !value.get_ref().is_table() {
                         let mut declared = self.declare(kind, name.get_ref(), name.span().start);
                         self.set(&mut declared, "value", value);
                         self.found.push(declared);
                     } else {
                         self.table(kind, name.get_ref(), value);
                     }
+                }
+                if let Some(names) = observed {
+                    self.observe(names);
                 }
             }
             _ => self.table(kind, "", node),
@@ -259,7 +299,12 @@ impl Reader<'_> {
 }
 
 /// The resources in the file of a tenant, or of the broker.
-pub(super) fn read(dir: &Path, tenant: Option<&str>, report: &mut Report) -> Vec<Declared> {
+pub(super) fn read(
+    dir: &Path,
+    tenant: Option<&str>,
+    resolver: &mut Resolver<'_>,
+    report: &mut Report,
+) -> Vec<Declared> {
     let file: Rc<Path> = file_of(dir, tenant).into();
     let text = match user_file::read_text(&file) {
         Ok(text) => text.replace("\r\n", "\n"),
@@ -268,10 +313,13 @@ pub(super) fn read(dir: &Path, tenant: Option<&str>, report: &mut Report) -> Vec
             return Vec::new();
         }
     };
-    let mut reader = Reader { dir, file, tenant, lines: Lines::of(&text), report, found: Vec::new() };
+    let mut reader = Reader { resolver, file, tenant, lines: Lines::of(&text), report, found: Vec::new() };
     let (document, errors) = DeTable::parse_recoverable(&text);
     for error in &errors {
-        reader.mistake(error.span().map_or(0, |span| span.start), error.message().replace('\n', ", "));
+        let span = error.span().unwrap_or_default();
+        let unusual = text.get(span.clone()).unwrap_or_default().replace(['\t', '\n'], "");
+        let cause = user_file::invisible::check(&unusual).err().map(|found| found.to_string());
+        reader.mistake(span.start, cause.unwrap_or_else(|| error.message().replace('\n', ", ")));
     }
     if errors.is_empty() {
         reader.document(document.get_ref());

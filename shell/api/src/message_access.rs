@@ -1,0 +1,77 @@
+//! Decides which stored messages a caller may read or delete. Every route that returns or removes messages asks here.
+//!
+//! A caller has the permissions of its MQTT connection in the console, so the node rules apply.
+
+use crate::wire::Caller;
+use mast_base::model::operators::Role;
+use mast_base::model::problem::Problem;
+use mast_core::authz::{Principal, Request};
+use mast_core::identity::CONNECTOR_PREFIX;
+use mast_core::ids::TenantId;
+use mast_core::message::Message;
+use mast_core::message::QoS;
+use std::sync::Arc;
+
+/// Stands for the random client ID of a console connection.
+const CLIENT_ID: &str = "console-";
+
+pub(super) struct MessageAccess(Principal);
+
+fn denied(action: &str) -> Problem {
+    Problem::new(
+        403,
+        "denied",
+        format!("a node rule does not let this caller {action} this topic"),
+        "check the node's rules",
+    )
+}
+
+impl MessageAccess {
+    pub fn of(caller: &Caller, tenant: TenantId) -> Result<MessageAccess, Problem> {
+        let principal =
+            caller.admin.control.permissions_of(&crate::publish::identity(caller, tenant), CLIENT_ID);
+        principal.map(MessageAccess).ok_or_else(|| Problem::missing("tenant"))
+    }
+
+    /// The messages that a connector may be sent.
+    pub fn of_connector(caller: &Caller, tenant: TenantId, name: &str) -> Result<MessageAccess, Problem> {
+        let principal = mast_admin::connectors::permissions(&caller.admin, tenant, name);
+        principal.map(MessageAccess).ok_or_else(|| Problem::missing("tenant"))
+    }
+
+    pub fn may_read(&self, message: &Message) -> bool {
+        self.0.check_read(message.topic(), message.props()).allowed
+    }
+
+    pub fn may_read_topic(&self, topic: &str) -> bool {
+        self.0.check_read(topic, &[]).allowed
+    }
+
+    pub fn may_read_everything(&self) -> bool {
+        self.0.reads_everything()
+    }
+
+    /// Removes the messages that may not be read, and returns their number.
+    pub fn withhold(&self, messages: &mut Vec<Arc<Message>>) -> u64 {
+        messages.extract_if(.., |message| !self.may_read(message)).count() as u64
+    }
+
+    pub fn check_read(&self, topic: &str) -> Result<(), Problem> {
+        if self.may_read_topic(topic) { Ok(()) } else { Err(denied("read")) }
+    }
+
+    /// Deleting a retained message is a publish.
+    pub fn check_retained_delete(&self, topic: &str) -> Result<(), Problem> {
+        let verdict = self.0.check(&Request::publish(topic, QoS::AtLeastOnce, true));
+        if verdict.allowed { Ok(()) } else { Err(denied("publish to")) }
+    }
+}
+
+/// A connector's sessions hold its backlog and its dead letters, which only an admin may delete.
+pub(super) fn check_queue_delete(caller: &Caller, client: &str) -> Result<(), Problem> {
+    if client.starts_with(CONNECTOR_PREFIX) && caller.role < Role::Admin {
+        let hint = "use a token or account with the role \"admin\"";
+        return Err(Problem::new(403, "role", "an operator cannot delete a connector's messages", hint));
+    }
+    Ok(())
+}

@@ -1,0 +1,78 @@
+//! Tokens and key sets as Keycloak, Entra ID, Cognito and others write them.
+
+use crate::support::*;
+use mast_tests::http::{Response, Server};
+use mast_tests::{Broker, Connect};
+use serde_json::{Value, json};
+use std::sync::{Arc, Mutex};
+
+fn with_secret(settings: &str) -> Broker {
+    start_after(
+        &format!("echo {JWT_SECRET} > secret"),
+        &format!("[jwt]\nalgorithms = ['HS256']\nsecret_file = '{{dir}}/secret'\n{settings}"),
+    )
+}
+
+fn reason(broker: &Broker, claims: &Value) -> u8 {
+    login(broker, "ann", &jwt(JWT_SECRET.as_bytes(), claims))
+}
+
+#[test]
+fn a_claim_can_be_a_path() {
+    let broker = with_secret(
+        "groups_claim = 'resource_access.my.app.roles'\n[[rule]]\neffect = 'deny'\ngroups = ['guest']\n[[rule]]\neffect = 'allow'\n",
+    );
+    for (role, code) in [("guest", 0x87), ("staff", 0)] {
+        let token =
+            jwt(JWT_SECRET.as_bytes(), &json!({ "resource_access": { "my.app": { "roles": [role] } } }));
+        assert_eq!(Connect::v5("").login("ann", &token).open(&broker).subscribe("t", 0), code);
+    }
+}
+
+#[test]
+fn a_token_whose_groups_were_left_out_is_refused() {
+    let broker = with_secret("groups_claim = 'groups'");
+    assert_eq!(reason(&broker, &json!({})), 0);
+    assert_eq!(reason(&broker, &json!({ "_claim_names": { "groups": "src1" } })), 0x86);
+    assert_eq!(reason(&broker, &json!({ "hasgroups": true })), 0x86);
+    broker.until("the cause", || broker.log().contains("overage"));
+}
+
+#[test]
+fn client_id_is_the_audience_of_a_token_without_aud() {
+    let broker = with_secret("audience = ['app']");
+    assert_eq!(reason(&broker, &json!({ "client_id": "app" })), 0);
+    assert_eq!(reason(&broker, &json!({ "client_id": "other" })), 0x86);
+    assert_eq!(reason(&broker, &json!({ "client_id": "app", "aud": "other" })), 0x86);
+}
+
+#[test]
+fn a_modulus_may_have_padding_and_a_sign_and_an_unusable_key_is_named() {
+    let script = r#"openssl genrsa -out key 2048
+        n=$(openssl rsa -in key -noout -modulus | sed 's/.*=/00/' | basenc -d --base16 | base64 -w0)
+        echo '{"keys": [{"kty": "RSA", "e": "AQAB", "n": "'$n'"}, {"kty": "RSA", "kid": "broken"}]}' > keys
+        encode() { basenc --base64url -w0 | tr -d =; }
+        signed=$(printf '{"alg":"RS256"}' | encode).$(printf '{"sub":"ann","tenant":"default","exp":9000000000}' | encode)
+        printf $signed.$(printf $signed | openssl dgst -sha256 -sign key | encode) > token"#;
+    let broker = start_after(script, "[jwt]\nalgorithms = ['RS256']\njwks_file = '{dir}/keys'\n");
+    assert_eq!(login(&broker, "ann", &sh(&broker, "cat token")), 0);
+    for output in [broker.log(), sh(&broker, "mast identity set jwt issuer=i algorithms=RS256 jwks=@keys")] {
+        assert_contains(&output, &["key 2 of the JWKS", "broken", "lacks a parameter"]);
+    }
+}
+
+#[test]
+fn a_rotated_key_without_kid_is_fetched() {
+    let key = Arc::new(Mutex::new("YWFh"));
+    let served = Arc::clone(&key);
+    let server = Server::start(move |_| {
+        Response::ok(json!({ "keys": [{ "kty": "oct", "k": served.lock().expect("the key").repeat(12) }] }))
+    });
+    let broker = Broker::with(&format!(
+        "[limits]\nlogin_rate_per_source = 0\n[jwt]\nalgorithms = ['HS256']\njwks_url = '{}'\njwks_pause = '100ms'\njwks_refresh = '1h'\n",
+        server.url("/")
+    ));
+    assert_eq!(login(&broker, "ann", &jwt(&[b'a'; 36], &json!({}))), 0);
+    *key.lock().expect("the key") = "YmJi";
+    broker.until("the new key", || login(&broker, "ann", &jwt(&[b'b'; 36], &json!({}))) == 0);
+}

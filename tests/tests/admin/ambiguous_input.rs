@@ -1,0 +1,105 @@
+//! A command does what it was meant to, or names the cause. All resources share one grammar.
+
+use crate::support::*;
+use mast_tests::{Broker, Connect, Property};
+
+const TENANTS: &str = "[tenant.a]\n[tenant.b]\n[tenant.default]\n";
+
+#[test]
+fn a_ban_can_name_a_user_as_it_logs_in() {
+    let broker = Broker::with(TENANTS);
+    sh(&broker, "echo pw | mast user create ann -t a; echo pw | mast user create ann -t b");
+    let _connected = Connect::v5("").login("a:ann", "pw").open(&broker);
+    assert_contains(&sh(&broker, "mast ban add -t a --user a:ann"), &["disconnected: 1"]);
+    assert_eq!(["a:ann", "ann", "b:ann"].map(|name| login(&broker, name, "pw")), [0x8A, 0x8A, 0]);
+}
+
+#[test]
+fn generated_credentials_work_although_two_tenants_have_the_name() {
+    let broker = Broker::with(TENANTS);
+    broker.write("users.csv", "name\nsensor-1\n");
+    for tenant in ["a", "b"] {
+        let row = sh(
+            &broker,
+            &format!(
+                "mast user import users.csv -t {tenant} --generate-passwords {tenant}.csv > out; tail -1 {tenant}.csv"
+            ),
+        );
+        let (name, password) = row.trim().split_once(',').expect("two cells");
+        assert_eq!(login(&broker, name, password), 0, "{row}");
+    }
+}
+
+#[test]
+fn a_row_of_totals_is_not_a_user() {
+    let broker = Broker::with("");
+    for row in ["Total,", "TOTAL:,1", "Summe,"] {
+        broker.write("users.csv", &format!("name,password\nann,\n{row}\n"));
+        assert_contains(
+            &sh_fails(&broker, "mast user import users.csv --generate-passwords out.csv"),
+            &["row 3", "totals"],
+        );
+    }
+}
+
+#[test]
+fn an_implied_tenant_and_a_comma_in_a_route_are_pointed_out() {
+    let broker = Broker::with(TENANTS);
+    for command in ["session list", "drops", "retained list"] {
+        assert_contains(&sh(&broker, &format!("mast {command}")), &["tenant `default`", "-t"]);
+        assert_eq!(sh(&broker, &format!("mast {command} --json 2> errors")), "[]\n");
+    }
+    assert_contains(
+        &sh(&broker, "mast connector create c url=http://$HOST:1 topics=x/temp,x/hum"),
+        &["topics=A topics=B"],
+    );
+}
+
+#[test]
+fn history_as_csv_is_only_text() {
+    let broker = Broker::with("");
+    sh(&broker, "mast stream create s t");
+    let mut writer = broker.client("@id");
+    for payload in ["=1+1", "\u{1b}[2J", "-1.5"] {
+        writer.publish("t", payload, 1);
+    }
+    assert_contains(&sh(&broker, "mast history t --csv"), &[",'@id,", ",'=1+1,", ",\u{fffd}[2J,", ",-1.5,"]);
+    assert_contains(&sh(&broker, "mast history t --csv --raw"), &[",@id,", ",=1+1,", ",\u{1b}[2J,"]);
+}
+
+#[test]
+fn a_client_id_with_control_characters_is_escaped_for_other_clients() {
+    let broker = Broker::with("");
+    sh(&broker, "mast tenant set default --presence on");
+    let mut reader = Connect::v5("").prop(Property::UserProperty("mast-origin", "true")).open(&broker);
+    reader.subscribe("$presence/#", 0);
+    let _device = broker.client("sensor-7\n\u{ffff}");
+    reader.message();
+    let output = sh(&broker, "mosquitto_sub -h $HOST -V 5 -t '$presence/#' -D connect user-property mast-origin true -F '%t %P' -C 1 -W 60
+        mast retained delete '$presence/sensor-7%0A%EF%BF%BF'");
+    assert_contains(
+        &output,
+        &["$presence/sensor-7%0A%EF%BF%BF ", "mast-origin-client-id:sensor-7%0A%EF%BF%BF"],
+    );
+}
+
+#[test]
+fn resources_share_their_verbs_and_commands_their_time_forms() {
+    let broker = Broker::with(TENANTS);
+    let output = sh(
+        &broker,
+        r#"for kind in tenant user rule limit operator authenticator identity listener stream group connector context; do
+            for verb in list show create set delete; do mast $kind $verb --help > out; done
+        done
+        for kind in 'ban create --user u' 'token create'; do
+            id=$(mast $kind -t a --until 2999-01-01 | sed -n 's/^id: //p')
+            mast ${kind%% *} delete $id -t b && exit 1
+            mast ${kind%% *} show $id -t a; mast ${kind%% *} delete $id -t a
+        done
+        echo password | mast operator create o --role viewer -t a > out; mast operator show o -t a; mast operator delete o -t a
+        mast stream create s t -t a; mast publish t x -t a; day=$(date -u -d yesterday +%F)
+        for time in 1h30m $day ${day}T02:00+01:00; do mast history t -t a --since $time; mast usage --since $time; done"#,
+    );
+    assert_contains(&output, &["until: 2999-01-01T00:00:00Z", "expires: 2999-01-01", "id: a:o"]);
+    assert_eq!(output.matches("t  x").count(), 3, "{output}");
+}
