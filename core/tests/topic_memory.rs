@@ -1,23 +1,38 @@
-//! Checks that the topic indexes' memory estimates match their real allocations. This is a separate binary, because it
-//! counts all allocations of its process.
+//! Checks memory estimates and the growth of work against real allocations. This is a separate binary, because it replaces
+//! the allocator.
 #![expect(unsafe_code, reason = "counts allocations")]
 
+#[allow(dead_code, unused_imports, reason = "the other test binary uses the rest")]
+mod shard_support;
+
+use mast_core::ask::Ask;
+use mast_core::codec::Version;
+use mast_core::declared::StreamPolicy;
+use mast_core::ids::TenantId;
+use mast_core::options::ShardOptions;
+use mast_core::settings::Settings;
 use mast_core::topic::{RetainedIndex, Subscriber, TopicIndex};
+use shard_support::{Node, packet, text};
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::cell::Cell;
 
 struct Counting;
 
-static HEAP: AtomicUsize = AtomicUsize::new(0);
+thread_local! {
+    /// It starts high, because a thread also frees what another has allocated.
+    static HEAP: Cell<usize> = const { Cell::new(usize::MAX / 2) };
+    static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
+}
 
 // SAFETY: everything is done by the system's allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        HEAP.fetch_add(layout.size(), Relaxed);
+        HEAP.set(HEAP.get() + layout.size());
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         unsafe { System.alloc(layout) }
     }
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        HEAP.fetch_sub(layout.size(), Relaxed);
+        HEAP.set(HEAP.get() - layout.size());
         unsafe { System.dealloc(at, layout) }
     }
 }
@@ -40,9 +55,9 @@ type MakeFilter = fn(u32) -> String;
 
 /// Builds a table and asserts that its estimate is within one part in `precision` of the memory allocated.
 fn compare<T>(what: &str, precision: usize, build: impl Fn() -> T, estimate: impl Fn(&T) -> usize) {
-    let before = HEAP.load(Relaxed);
+    let before = HEAP.get();
     let table = build();
-    let allocated = HEAP.load(Relaxed) - before;
+    let allocated = HEAP.get() - before;
     assert!(
         estimate(&table).abs_diff(allocated) <= allocated / precision,
         "{what}: estimated {}, allocated {allocated}",
@@ -50,7 +65,6 @@ fn compare<T>(what: &str, precision: usize, build: impl Fn() -> T, estimate: imp
     );
 }
 
-/// This is a single test, so that nothing else allocates concurrently.
 #[test]
 fn index_memory_estimates_match_real_allocations() {
     let filters: [(&str, MakeFilter, u32); 5] = [
@@ -80,4 +94,41 @@ fn index_memory_estimates_match_real_allocations() {
     };
     // The tolerance is wider, because this estimate is less exact.
     compare("retained messages", 10, build, RetainedIndex::heap_bytes);
+}
+
+#[test]
+fn a_deleted_tenant_leaves_almost_no_memory_on_the_shards() {
+    let mut node = Node::new(8, Settings::default());
+    let before = HEAP.get();
+    for _ in 0..500 {
+        node.tenancy.registry = node.tenancy.registry.with("brief").expect("a valid name");
+        let tenant = node.tenancy.registry.id("brief").expect("the new tenant");
+        node.reconfigure(Settings::default());
+        node.tenancy.registry = node.tenancy.registry.without(tenant);
+        node.reconfigure(Settings::default());
+        for shard in 0..8 {
+            node.ask(shard, Ask::ForgetTenant { tenant });
+        }
+    }
+    let each = (HEAP.get() - before) / 500;
+    assert!(each < 500, "{each} bytes for each deleted tenant");
+}
+
+#[test]
+fn the_work_of_a_subscribe_is_linear_in_its_replays() {
+    let [few, many] = [200, 2000].map(|count| {
+        let mut node = Node::new(1, Settings::default());
+        let mut options = ShardOptions::default();
+        options.declare_stream(TenantId(0), StreamPolicy::new("t/#", 60_000));
+        node.shards[0].apply(node.now, mast_core::shard::event::Event::Options(options));
+        let client = node.connect(Version::V5, "reader", 0);
+        let filters = Vec::from_iter(
+            (0..count).flat_map(|n| [text(&format!("$since/earliest/t/{n}")), vec![1]].concat()),
+        );
+        let before = ALLOCATIONS.get();
+        node.send(client, &packet(0x82, &[&[0, 1, 0], &filters]));
+        assert_eq!(node.census()[0].groups, count);
+        ALLOCATIONS.get() - before
+    });
+    assert!(many < 12 * few, "{few} and {many} allocations");
 }

@@ -46,7 +46,7 @@ pub struct WillSpec {
 
 /// A simulated broker node. Tests set its public fields to configure new clients and to inject faults.
 pub struct Node {
-    shards: Vec<Shard>,
+    pub shards: Vec<Shard>,
     pub settings: Settings,
     seed: u64,
     pub now: Now,

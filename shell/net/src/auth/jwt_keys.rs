@@ -26,6 +26,8 @@ use mast_config::Jwt;
 pub(super) const MIN_SECRET_BYTES: usize = 32;
 /// The most unusable keys of one set that are reported.
 const MAX_WARNINGS: usize = 8;
+/// 2048 bits in Base64.
+const MIN_MODULUS_CHARS: usize = 342;
 /// Maximum size of a key set.
 pub(super) const MAX_JWKS_BYTES: u64 = 1 << 20;
 
@@ -245,12 +247,19 @@ pub(super) fn usable_keys(text: &[u8]) -> Result<(Vec<Key>, Vec<String>), String
     let mut warnings = Vec::new();
     for (number, jwk) in (1..).zip(set.keys).filter(|(_, jwk)| jwk["use"] != "enc") {
         let kid = jwk["kid"].to_string();
-        match key_from_jwk(jwk) {
-            Ok(key) => keys.push(key),
-            Err(cause) if warnings.len() < MAX_WARNINGS => {
-                warnings.push(format!("key {number} of the JWKS (kid {kid:.66}) is not used: {cause}"))
+        let is_short = jwk["n"].as_str().is_some_and(|modulus| modulus.len() < MIN_MODULUS_CHARS);
+        let cause = match key_from_jwk(jwk) {
+            Ok(key) => {
+                // A short key verifies nothing, but stored settings that have one must stay valid.
+                keys.push(key);
+                is_short.then_some("an RSA key needs at least 2048 bits")
             }
-            Err(_) => {}
+            Err(cause) => Some(cause),
+        };
+        if let Some(cause) = cause
+            && warnings.len() < MAX_WARNINGS
+        {
+            warnings.push(format!("key {number} of the JWKS (kid {kid:.66}) is not used: {cause}"));
         }
     }
     if keys.is_empty() {
@@ -271,9 +280,7 @@ fn normalize(jwk: &mut Value) -> Result<(), &'static str> {
             "x" | "y" if [33, 49].contains(&bytes.len()) => zeros.min(1),
             _ => 0,
         };
-        if name == "n" && bytes.len() - skipped < 256 {
-            return Err("an RSA key needs at least 2048 bits");
-        }
+
         *text = URL_SAFE_NO_PAD.encode(&bytes[skipped..]);
     }
     Ok(())
