@@ -127,7 +127,7 @@ fn the_work_of_a_subscribe_is_linear_in_its_replays() {
         );
         let before = ALLOCATIONS.get();
         node.send(client, &packet(0x82, &[&[0, 1, 0], &filters]));
-        assert_eq!(node.census()[0].groups, count);
+        assert_eq!(node.census()[0].subscriptions, count);
         ALLOCATIONS.get() - before
     });
     assert!(many < 12 * few, "{few} and {many} allocations");
