@@ -66,7 +66,7 @@ fn while_inserting(broker: &Broker, database: &Postgres) {
 
 /// The messages of each of the two tests with failures.
 fn total() -> usize {
-    rounds("MAST_ROWS", 40_000)
+    rounds("MAST_ROWS", 200_000)
 }
 
 #[test]
