@@ -15,6 +15,14 @@ fn password_broker(config: &str) -> Broker {
     broker
 }
 
+/// Allows one failed login per user and second. The hash is cheap: a slow machine could not check Argon2 that often.
+fn rate_limited_broker() -> Broker {
+    crate::support::start_after(
+        "mosquitto_passwd -H sha512 -c -b users a pa",
+        "[auth]\npassword_file = '{dir}/users'\n[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 1",
+    )
+}
+
 #[test]
 fn h14_refusing_an_unknown_user_takes_as_long_as_refusing_a_wrong_password() {
     let broker = password_broker("[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n");
@@ -51,7 +59,7 @@ fn h15_a_login_flood_is_limited_and_does_not_block_other_clients() {
     assert!(codes.iter().all(|c| [0x86, 0x97, 0x9F].contains(c)), "{codes:02x?}");
     assert!(codes.contains(&0x97), "{codes:02x?}");
 
-    let broker = password_broker("[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 1\n");
+    let broker = rate_limited_broker();
     let waiting: Vec<Client> =
         (0..40).map(|n| Connect::v5("c").login("a", &format!("x{n}")).start_on(broker.tcp())).collect();
     let codes: Vec<u8> = waiting.into_iter().map(|mut c| c.recv().reason()).collect();
@@ -72,7 +80,7 @@ fn h15_many_clients_that_share_a_user_can_connect_at_the_same_time() {
 
 #[test]
 fn h15_password_guessing_does_not_lock_out_a_user_who_has_logged_in_before() {
-    let broker = password_broker("[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 1\n");
+    let broker = rate_limited_broker();
     let guesses = || -> Vec<u8> {
         let guess = |n| Connect::v5("c").login("a", &format!("x{n}")).start_on(broker.tcp());
         let clients: Vec<Client> = (0..40).map(guess).collect();

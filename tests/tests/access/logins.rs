@@ -95,7 +95,11 @@ fn one_tenants_users_and_guesses_do_not_affect_anothers_listener() {
         "[tenant.acme]\n[tenant.zeta]\n[limits]\nlogin_rate_per_user = 1\nlogin_rate_per_source = 1\n\
          [listener.main]\nbind = ['{ip}']\ntenant = 'acme'\n[listener.zeta]\nbind = ['{ip}']\nport = 1884\ntenant = 'zeta'",
     );
-    create_user(&broker, "zeta", "ann");
+    // The hash is cheap, so that a slow machine too can exceed one guess per second.
+    sh(
+        &broker,
+        r#"mosquitto_passwd -c -b one u pw; mast user create -t zeta ann --hash "$(cut -d: -f2 one)""#,
+    );
     assert_eq!(login(&broker, "unchecked", "x"), 0, "acme has no users and accepts anonymous clients");
     create_user(&broker, "acme", "ann");
     let guess =
