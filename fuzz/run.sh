@@ -1,7 +1,7 @@
 #!/bin/sh
 # Runs one fuzz target: fuzz/run.sh TARGET [SECONDS]; or all, one per CPU: fuzz/run.sh SECONDS. New inputs go to
 # target/fuzz/TARGET, so that the committed corpus stays small. No target reaches unsafe code of mast, so no sanitizer is needed.
-# MAST_FUZZ_SEED fixes libFuzzer's seed.
+# MAST_FUZZ_SEED fixes libFuzzer's seed. With MAST_FUZZ_BUILD_ONLY, the targets are built but not run.
 # A target is built with most dependencies as the tests built them; fuzz/instrumented.sh compiles mast's own crates.
 set -eu
 cd "$(dirname "$0")/.."
@@ -17,6 +17,7 @@ level=$((seconds < 60 ? 1 : 3))
 RUSTC_WORKSPACE_WRAPPER=$PWD/fuzz/instrumented.sh \
     cargo build --workspace --locked $(printf -- '--bin %s ' $targets) \
     --config "profile.dev.package.mast-core.opt-level=$level" --config "profile.dev.package.mast-sim.opt-level=$((level - 1))"
+[ -z "${MAST_FUZZ_BUILD_ONLY:-}" ] || exit 0
 export target_dir seconds
 # shellcheck disable=SC2016
 echo "$targets" | xargs -n 1 -P "$(nproc)" sh -c '

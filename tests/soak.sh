@@ -10,4 +10,5 @@ cd "$(dirname "$0")/.."
 : "${MAST_TEST_HANG_SECONDS:=14400}"
 export "${!MAST_@}"
 bash .ci/run
+cargo test --workspace --locked --test simulation -- --ignored every_injected_bug_is_found
 cargo run --locked --release -p mast-sim --features planted --bin planted

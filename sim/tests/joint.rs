@@ -69,8 +69,10 @@ fn the_same_seed_twice_gives_the_same_hash() {
 }
 
 /// A bug is injected for a whole process, so each gets its own.
-fn every_injected_bug_is_found(part: Part) {
-    for bug in part.of(ClusterBug::ALL) {
+#[test]
+#[ignore = "takes minutes; tests/soak.sh runs it"]
+fn every_injected_bug_is_found() {
+    for bug in ClusterBug::ALL {
         // The search starts at a seed that is known to find the bug.
         let (start, oracle) = match bug {
             ClusterBug::PurgeBeforeCopy => (1, "no acknowledged loss"),
@@ -95,4 +97,3 @@ fn every_injected_bug_is_found(part: Part) {
         assert!(first.starts_with("FAILED") && first.contains(oracle), "{bug:?}: {first}");
     }
 }
-test_in_parts!(every_injected_bug_is_found);
