@@ -1,6 +1,7 @@
 //! Applies a declared group's limits, and purges or rewinds its backlog.
 
 use crate::ask::Answer;
+use alloc::vec::Vec;
 
 use crate::context::Context;
 use crate::effect::Effect;
@@ -139,7 +140,16 @@ impl Group {
             unfinished.extend(self.feed.pending().iter().filter_map(|queued| Some(queued.pos?.1)));
         }
         unfinished.sort_unstable();
-        self.rewinds.add(self.feed.floor(head), since, head);
+        let end = self.feed.floor(head);
+        // A member does not report that it has completed these, so they would never be repeated.
+        let mut active = Vec::from_iter(
+            self.unfinished().filter_map(|queued| queued.pos).chain(self.inherited_messages()),
+        );
+        active.sort_unstable();
+        for member in &mut self.members {
+            member.holds.retain(|at| !end.covers(at.0, at.1) || active.binary_search(at).is_ok());
+        }
+        self.rewinds.add(end, since, head);
         self.feed.rewind_to(head, &found.upto);
         self.finished = Finished { unfinished, ..Finished::default() };
         self.assigned = Default::default();
