@@ -344,6 +344,21 @@ fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
     ]
 }
 
+/// The write that stores a session's started deliveries, unless they are stored already. The next flush is unaffected.
+pub(crate) fn started_deliveries_write(cx: &mut Context, id: SessionId) -> Option<Write> {
+    let session = cx.clients.session(id)?;
+    let has_moved = session.stored().has_moved();
+    let is_stored = !has_moved && session.stored().may_write_cursor();
+    if is_stored || !session.window().inflight().iter().any(|entry| entry.source == Source::Log) {
+        return None;
+    }
+    let write = cursor_writes(cx, id).pop();
+    if has_moved {
+        cx.clients.session(id)?.stored_mut().mark_moved();
+    }
+    write
+}
+
 /// Writes a cursor that a packet is waiting for: now, or directly after the write in flight.
 pub(crate) fn store_cursor(cx: &mut Context, id: SessionId) {
     write_cursor(cx, id, false);

@@ -400,6 +400,8 @@ impl Shard {
         };
         let ack_id = self.add_pending_ack(ack);
         if !writes.is_empty() {
+            // Without their subscription, a restart would not find these in the log.
+            writes.extend(persistence::started_deliveries_write(&mut self.cx, session));
             persistence::commit_for(
                 &mut self.cx,
                 session,
