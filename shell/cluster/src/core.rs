@@ -149,7 +149,8 @@ impl CoreServer {
         let growth =
             growth.map_err(|error| format!("cannot add cores to {}: {error}", home.dir.display()))?;
         let file = home.write(&conf::core(config, &credentials, &home.dir))?;
-        let server = Server::start(program, file).map_err(|e| format!("cannot start a thread: {e}"))?;
+        let server = Server::start_beside(cluster.role == mast_config::Role::CoreEdge, program, file)
+            .map_err(|e| format!("cannot start a thread: {e}"))?;
         let url = || conf::own_url(cluster);
         let system = connect_when_ready(&server, url(), &credentials.login(User::System)).await?;
         let client = connect_when_ready(&server, url(), &credentials.login(User::Client)).await?;

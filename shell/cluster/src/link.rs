@@ -170,7 +170,8 @@ fn start_leaf_server(config: &Config) -> Result<(Server, ServerDir), String> {
     check_port("client_port", &cluster.client_bind, cluster.client_port)?;
     let run = entropy().map_err(|e| format!("the random number generator failed: {e}"))? >> 32;
     let file = home.write(&conf::edge(config, &Credentials::of(cluster)?, run))?;
-    let server = Server::start(program, file).map_err(|e| format!("cannot start a thread: {e}"))?;
+    let server =
+        Server::start_beside(true, program, file).map_err(|e| format!("cannot start a thread: {e}"))?;
     Ok((server, home))
 }
 

@@ -22,6 +22,10 @@ const STABLE_UPTIME: Duration = Duration::from_secs(60);
 /// How long `drop` waits for a graceful exit before it sends SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The server's soft memory limit, as a share of the memory that mast may use.
+const CORE_MEMORY_PERCENT: u64 = 80;
+const EDGE_MEMORY_PERCENT: u64 = 25;
+
 /// A supervised nats-server. Dropping it stops the server.
 pub struct Server {
     shared: Arc<Shared>,
@@ -42,6 +46,7 @@ struct Shared {
     program: PathBuf,
     config: PathBuf,
     log: ServerLog,
+    memory_percent: u64,
     /// The process id. It is cleared before the process is reaped, so a signal can never reach a reused id.
     running: Mutex<Option<Pid>>,
     /// Whether the server has ever accepted a connection. If not, an exit is taken as a configuration error and is not
@@ -64,6 +69,10 @@ impl Shared {
     /// Starts the server and forwards its log until it exits.
     fn run_once(&self) -> io::Result<ExitStatus> {
         let mut command = child::command(&self.program, &self.config);
+        // Go does not read the limit of its control group, and would collect garbage too late.
+        if let (None, Some(memory)) = (std::env::var_os("GOMEMLIMIT"), mast_obs::process::memory_budget()) {
+            command.env("GOMEMLIMIT", (memory / 100 * self.memory_percent).to_string());
+        }
         let mut child = {
             let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
             if self.stopping.load(Ordering::Acquire) {
@@ -111,7 +120,13 @@ impl Server {
     /// # Errors
     /// The supervisor thread cannot be spawned.
     pub fn start(program: PathBuf, config: PathBuf) -> io::Result<Server> {
+        Server::start_beside(false, program, config)
+    }
+
+    /// Like [`Server::start`]. If the process `has_edge`, the server leaves most of the memory to it.
+    pub(crate) fn start_beside(has_edge: bool, program: PathBuf, config: PathBuf) -> io::Result<Server> {
         let shared = Arc::new(Shared {
+            memory_percent: if has_edge { EDGE_MEMORY_PERCENT } else { CORE_MEMORY_PERCENT },
             program,
             config,
             log: ServerLog::default(),

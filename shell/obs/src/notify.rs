@@ -15,15 +15,31 @@ pub enum Phase {
 /// Notifies the service manager. A failure is only logged.
 pub fn send(phase: Phase) {
     let sent = match phase {
-        Phase::Ready => sd_notify::notify(&[NotifyState::Ready]),
+        Phase::Ready => notify(&[NotifyState::Ready]),
         // Type=notify-reload requires a timestamp.
         Phase::Reloading => match NotifyState::monotonic_usec_now() {
-            Ok(now) => sd_notify::notify(&[NotifyState::Reloading, now]),
-            Err(_) => sd_notify::notify(&[NotifyState::Reloading]),
+            Ok(now) => notify(&[NotifyState::Reloading, now]),
+            Err(_) => notify(&[NotifyState::Reloading]),
         },
-        Phase::Stopping => sd_notify::notify(&[NotifyState::Stopping]),
+        Phase::Stopping => notify(&[NotifyState::Stopping]),
     };
     warn_if_failed(sent);
+}
+
+/// The library handles only sockets in the file system. A name with a leading `@` is in the abstract namespace.
+fn notify(states: &[NotifyState<'_>]) -> std::io::Result<()> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) =
+        std::env::var_os("NOTIFY_SOCKET").unwrap_or_default().as_encoded_bytes().strip_prefix(b"@")
+    {
+        use std::os::linux::net::SocketAddrExt;
+        use std::os::unix::net::{SocketAddr, UnixDatagram};
+        let text = String::from_iter(states.iter().map(|state| format!("{state}\n")));
+        return UnixDatagram::unbound()?
+            .send_to_addr(text.as_bytes(), &SocketAddr::from_abstract_name(name)?)
+            .map(drop);
+    }
+    sd_notify::notify(states)
 }
 
 fn warn_if_failed(sent: std::io::Result<()>) {
@@ -39,7 +55,7 @@ pub async fn watchdog(alive: impl Fn() -> bool + Send) {
     loop {
         ticks.tick().await;
         if alive() {
-            warn_if_failed(sd_notify::notify(&[NotifyState::Watchdog]));
+            warn_if_failed(notify(&[NotifyState::Watchdog]));
         }
     }
 }

@@ -125,26 +125,32 @@ pub fn open_file_limit() -> Option<u64> {
 /// The memory that this process may use, in bytes: the tightest limit of its control groups (version 2 or 1),
 /// or the machine's memory.
 pub fn memory_budget() -> Option<u64> {
-    let number = |path: &str| std::fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
-    let info = std::fs::read_to_string("/proc/meminfo").ok()?;
+    budget_in(|path| std::fs::read_to_string(path).ok())
+}
+
+fn budget_in(read: impl Fn(&str) -> Option<String>) -> Option<u64> {
+    let number = |path: &str| read(path)?.trim().parse::<u64>().ok();
+    let info = read("/proc/meminfo")?;
     let total = info.lines().find_map(|l| l.strip_prefix("MemTotal:"))?;
     let total: u64 = total.trim().strip_suffix("kB")?.trim().parse().ok()?;
     let mut budget = total * 1024;
     // The file that names the groups: "0::/path" for version 2, "n:memory:/path" for version 1.
-    for line in std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default().lines() {
-        let (root, file, path) = match line.split_once("::") {
-            Some((_, path)) => ("/sys/fs/cgroup", "memory.max", path),
+    for line in read("/proc/self/cgroup").unwrap_or_default().lines() {
+        let (root, files, path) = match line.split_once("::") {
+            // Above `memory.high`, the kernel throttles the process.
+            Some((_, path)) => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..], path),
             None => match line.split_once(":memory:") {
-                Some((_, path)) => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", path),
+                Some((_, path)) => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..], path),
                 None => continue,
             },
         };
         // The limits of all parent groups apply too.
         let mut path = path.trim_end_matches('/');
         loop {
-            if let Some(limit) = number(&format!("{root}{path}/{file}")) {
-                budget = budget.min(limit);
-            }
+            budget = files
+                .iter()
+                .filter_map(|file| number(&format!("{root}{path}/{file}")))
+                .fold(budget, u64::min);
             match path.rsplit_once('/') {
                 Some((above, _)) => path = above,
                 None => break,
@@ -193,5 +199,19 @@ mod tests {
         ] {
             assert!(text.contains(name), "{name} is missing in {text}");
         }
+    }
+
+    #[test]
+    fn the_memory_budget_is_the_lowest_hard_or_soft_limit_of_any_parent_group() {
+        let files = [
+            ("/proc/meminfo", "MemTotal: 4096 kB"),
+            ("/proc/self/cgroup", "0::/a/b"),
+            ("/sys/fs/cgroup/a/b/memory.max", "3000"),
+            ("/sys/fs/cgroup/a/b/memory.high", "max"),
+            ("/sys/fs/cgroup/a/memory.high", "2000"),
+        ];
+        let read =
+            |path: &str| files.iter().find(|(own, _)| *own == path).map(|(_, text)| format!("{text}\n"));
+        assert_eq!(super::budget_in(read), Some(2000));
     }
 }

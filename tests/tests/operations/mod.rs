@@ -12,4 +12,5 @@ mod one_binary;
 mod open_metrics;
 mod recording;
 mod recording_while_running;
+mod service_manager;
 mod troubleshooting;
