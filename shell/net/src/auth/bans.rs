@@ -213,7 +213,7 @@ impl Bans {
         };
         find(suspect).or_else(|| {
             // A ban may name the user as it logs in.
-            let login = format!("{}:{}", suspect.tenant?, suspect.user?);
+            let login = [suspect.tenant?, suspect.user?].join(":");
             find(&BanCandidate { user: Some(&login), ..*suspect })
         })
     }
