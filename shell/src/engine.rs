@@ -17,6 +17,7 @@ use mast_api::wire::AdminHandle;
 use mast_base::clock::Clock;
 pub use mast_base::entropy::entropy;
 use mast_base::task;
+use mast_base::ticks::until_tick;
 use mast_config::Config;
 pub use mast_config::core_settings::{limits_of, settings_of};
 use mast_core::cluster::ClusterConfig;
@@ -577,7 +578,7 @@ impl Engine for AllInOne {
 
     async fn failed(&mut self) -> String {
         loop {
-            tokio::time::sleep(Duration::from_millis(500)).await;
+            tokio::time::sleep(until_tick(Duration::from_millis(500))).await;
             if let Some(reason) = self.fatal_error() {
                 self.context.shards_health.not_ready(&reason);
                 return reason;

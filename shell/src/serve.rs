@@ -114,6 +114,7 @@ pub fn run<E: Engine + Send + 'static>(
     let prepared = Prepared::load(config)?;
     process::limit_resources();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    mast_base::ticks::align();
     let served = runtime.block_on(async {
         let mut host = ProcessHost { sources, log, signals: Signals::new()? };
         prepared.serve(&mut host, start).await

@@ -3,6 +3,7 @@
 use super::Admin;
 use super::scheduling::Requester;
 use mast_base::model::problem::Problem;
+use mast_base::ticks::until_tick;
 use mast_core::ask::inspect::{Inspected, Inspection};
 use mast_core::ask::{Answer, Ask};
 use mast_core::ids::{ShardIx, TenantId};
@@ -24,7 +25,7 @@ pub(super) struct Collection(Mutex<Option<Instant>>);
 /// Empties the inbox for as long as the broker runs.
 pub(super) async fn follow(admin: Weak<Admin>) {
     while let Some(auth) = admin.upgrade().map(|admin| Arc::clone(&admin.control.auth)) {
-        tokio::time::timeout(INBOX_INTERVAL, auth.activity().filling()).await.unwrap_or_default();
+        tokio::time::timeout(until_tick(INBOX_INTERVAL), auth.activity().filling()).await.unwrap_or_default();
         auth.activity().read(|_| ());
     }
 }

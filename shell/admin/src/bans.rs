@@ -6,6 +6,7 @@ use super::eviction::evict;
 use super::reconcile::{Cause, Resource};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
+use mast_base::ticks::until_tick;
 use mast_config::bans::{Ban, Banned};
 use mast_core::time::Wall;
 use mast_net::auth::{BanSource, Bans};
@@ -122,7 +123,7 @@ impl Admin {
 /// Periodically removes expired bans from the store. Never returns.
 pub async fn remove_expired(admin: Arc<Admin>) {
     loop {
-        tokio::time::sleep(SWEEP_INTERVAL).await;
+        tokio::time::sleep(until_tick(SWEEP_INTERVAL)).await;
         if expired(&admin).is_empty() {
             continue;
         }

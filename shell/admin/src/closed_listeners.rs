@@ -3,6 +3,7 @@
 use super::Admin;
 use super::listeners::ListenerObject;
 use mast_base::sync::lock;
+use mast_base::ticks::until_tick;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, Weak};
 use std::time::Duration;
@@ -35,7 +36,7 @@ impl ClosedListeners {
 /// Tries to open the closed listeners until the broker stops.
 pub(super) async fn retry(admin: Weak<Admin>) {
     loop {
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        tokio::time::sleep(until_tick(RETRY_INTERVAL)).await;
         let Some(admin) = admin.upgrade() else { return };
         if admin.listeners().closed.causes().is_empty() {
             continue;

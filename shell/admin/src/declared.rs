@@ -7,6 +7,7 @@ use super::state::{Kind, State};
 use super::{Admin, SELF};
 use mast_base::model::declared::{GroupObject, PresenceObject, StreamObject};
 use mast_base::model::problem::Problem;
+use mast_base::ticks::until_tick;
 use mast_config::Config;
 use mast_config::declared::{MAX_GROUPS, MAX_STREAMS};
 use mast_config::given::Settings;
@@ -317,6 +318,6 @@ pub async fn maintain(admin: Arc<Admin>) {
             return;
         }
         admin.note_evictions().await;
-        tokio::time::sleep(EVICTION_POLL_INTERVAL).await;
+        tokio::time::sleep(until_tick(EVICTION_POLL_INTERVAL)).await;
     }
 }

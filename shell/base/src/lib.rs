@@ -13,5 +13,6 @@ pub mod rate;
 pub mod shares;
 pub mod sync;
 pub mod task;
+pub mod ticks;
 pub mod timestamp;
 pub mod user_file;

@@ -5,6 +5,7 @@
 //! Freed memory counts as used until the allocator releases it, which it does only on threads that are active. Above half
 //! of the budget, all threads are therefore asked to release it.
 
+use mast_base::ticks::until_tick;
 use std::{
     sync::{
         Arc,
@@ -151,7 +152,7 @@ pub async fn watch_process(
     loop {
         let starts_interval = started.elapsed() >= next_interval;
         if starts_interval {
-            next_interval = started.elapsed() + SAMPLE_INTERVAL;
+            next_interval = started.elapsed() + until_tick(SAMPLE_INTERVAL);
             settings = limits();
             budget = super::budget::bytes(&settings);
         }
@@ -210,7 +211,7 @@ pub async fn watch_process(
             sample = (sample + 1) % FAST_SAMPLES;
             tokio::time::sleep(SAMPLE_INTERVAL / FAST_SAMPLES).await;
         } else {
-            _ = tokio::time::timeout(SAMPLE_INTERVAL, pressure.input.used_up()).await;
+            _ = tokio::time::timeout(until_tick(SAMPLE_INTERVAL), pressure.input.used_up()).await;
         }
     }
 }

@@ -3,6 +3,7 @@
 use arc_swap::ArcSwap;
 use mast_admin::Admin;
 use mast_base::shares::{Account, Shares};
+use mast_base::ticks::until_tick;
 use mast_core::tenant::registry::Registry;
 use mast_obs::Metrics;
 use mast_obs::memory::Pressure;
@@ -44,7 +45,7 @@ pub(super) async fn exchange(admin: Arc<Admin>, pressure: Arc<Pressure>) {
             entitlements,
             log_topics,
         });
-        tokio::time::timeout(INTERVAL, pressure.tight()).await.unwrap_or_default();
+        tokio::time::timeout(until_tick(INTERVAL), pressure.tight()).await.unwrap_or_default();
     }
 }
 

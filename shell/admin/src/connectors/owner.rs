@@ -244,10 +244,10 @@ impl Connectors {
 
 /// Restarts and claims connectors until it is cancelled.
 pub async fn supervise(admin: Arc<Admin>) {
-    let mut interval = tokio::time::interval(ANNOUNCE_INTERVAL / 4);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    // A single node has no other owners to hear from.
+    let interval = ANNOUNCE_INTERVAL / if admin.is_shared() { 4 } else { 2 };
     for round in (0..4).cycle() {
-        interval.tick().await;
+        tokio::time::sleep(mast_base::ticks::until_tick(interval)).await;
         admin.connectors.claim(&admin);
         if round == 0 && !admin.connectors.owned().is_empty() {
             admin.connectors.announce(&admin).await;

@@ -1,6 +1,7 @@
 //! The active authentication state: password files, JWT keys, the HTTP authenticator, bans and authorization rules. A
 //! reload validates every file first, so it applies completely or not at all.
 
+use mast_base::ticks::until_tick;
 use mast_obs::activity::ActivityLog;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -438,7 +439,7 @@ impl AuthState {
                 tokens.keep_fresh().await;
             }
             // Poll, because a reload may replace the verifier and its refresh interval.
-            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+            tokio::time::sleep(until_tick(std::time::Duration::from_millis(500))).await;
         }
     }
 

@@ -6,6 +6,7 @@ use super::revocation::{
 use super::tenant_tls::TenantTls;
 use super::{client_hello, rotation::Rotation, x509_v1};
 use mast_base::task;
+use mast_base::ticks::until_tick;
 use mast_base::user_file::pki::Pem;
 use std::{
     fmt, io,
@@ -223,7 +224,8 @@ impl TlsListener {
     #[doc(hidden)]
     pub async fn watch(self: Arc<Self>) {
         while Arc::strong_count(&self) > 1 || !self.connections.is_empty() {
-            let reloaded = tokio::time::timeout(WATCH_INTERVAL, self.reloaded.notified()).await.is_ok();
+            let reloaded =
+                tokio::time::timeout(until_tick(WATCH_INTERVAL), self.reloaded.notified()).await.is_ok();
             let listener = Arc::clone(&self);
             let step = task::spawn_blocking(move || {
                 if !reloaded {

@@ -1,6 +1,7 @@
 //! Reports the memory of a shard's tenants, and passes their restrictions to the shard.
 
 use crate::driver::{Driver, READ_BUFFER_BYTES, ShardSetup, Shared};
+use mast_base::ticks::until_tick;
 use mast_core::ids::ConnId;
 use mast_core::shard::MemorySweep;
 use mast_core::shard::event::Event;
@@ -23,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn account(driver: Shared, setup: Arc<ShardSetup>) {
     let (mut measured, mut pause) = (Instant::now(), Duration::ZERO);
     loop {
-        let is_tight = tokio::time::timeout(POLL_INTERVAL, setup.pressure.tight()).await.is_ok();
+        let is_tight = tokio::time::timeout(until_tick(POLL_INTERVAL), setup.pressure.tight()).await.is_ok();
         driver.lock().apply_restrictions();
         driver.lock().apply_shard_options();
         driver.lock().report_activity(0);

@@ -7,6 +7,7 @@ use crate::platform::Platform;
 use crate::store_handle::StoreHandle;
 use mast_base::clock::Clock;
 use mast_base::shares::Shares;
+use mast_base::ticks::until_tick;
 use mast_core::ask::Answer;
 use mast_core::conn::handshake::AuthQuestion;
 use mast_core::ids::{ConnId, OpId, ShardIx, TenantId};
@@ -347,7 +348,7 @@ async fn publish_task(driver: Shared, setup: Arc<ShardSetup>) {
             *setup.published.lock().unwrap_or_else(PoisonError::into_inner) =
                 Published { counters, tenants, usage, dropped };
         }
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        tokio::time::sleep(until_tick(Duration::from_secs(1))).await;
     }
 }
 
