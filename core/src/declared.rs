@@ -7,6 +7,7 @@
 use crate::identity::CONNECTOR_PREFIX;
 use crate::message::Message;
 use crate::time::Wall;
+use crate::timeline::Timeline;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -151,6 +152,16 @@ impl StreamPolicy {
     #[must_use]
     pub fn start(&self, now: Wall) -> Wall {
         self.complete_since.max(Wall(now.0.saturating_sub(self.keep_ms)))
+    }
+
+    /// Like [`StreamPolicy::start`], on a clock that may have been set.
+    pub fn start_on(&self, timeline: &Timeline, steady: Wall) -> Wall {
+        let expiry = Wall(steady.0.saturating_sub(self.keep_ms));
+        if timeline.moment_of(self.complete_since) < expiry {
+            timeline.system_time(expiry)
+        } else {
+            self.complete_since
+        }
     }
 }
 

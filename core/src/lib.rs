@@ -41,6 +41,8 @@ pub mod store;
 pub mod sys;
 pub mod tenant;
 pub mod time;
+#[doc(hidden)]
+pub mod timeline;
 pub mod timer;
 pub mod topic;
 

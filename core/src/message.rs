@@ -98,6 +98,10 @@ impl Message {
         })
     }
 
+    pub(crate) fn with_expiry(&self, expires: Wall) -> Arc<Message> {
+        Arc::new(Message { expires: Some(expires), body: self.body.clone(), ..*self })
+    }
+
     /// The tenant-local topic name.
     #[must_use]
     pub fn topic(&self) -> &str {

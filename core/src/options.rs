@@ -5,6 +5,7 @@ use crate::declared::{Declared, GroupPolicy, StreamPolicy};
 use crate::field::Added;
 use crate::history::StreamIdentity;
 use crate::ids::TenantId;
+use crate::timeline::Timeline;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -16,6 +17,7 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    timeline: Added<Timeline, 3>,
     /// By tenant and filter.
     identities: Added<BTreeMap<TenantId, BTreeMap<Box<str>, StreamIdentity>>>,
     adds_origin: bool,
@@ -27,9 +29,18 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
+    /// Makes ages follow steady time. Set it before the first record is restored.
+    pub fn set_timeline(&mut self, timeline: Timeline) {
+        *self.timeline = timeline;
+    }
+
+    pub(crate) fn timeline(&self) -> &Timeline {
+        &self.timeline
+    }
+
     /// Whether new messages get an origin. Every node that may read them must understand it.
     pub const fn set_origin(&mut self, on: bool) {
         self.adds_origin = on;
@@ -106,10 +117,6 @@ impl ShardOptions {
 
     pub(crate) fn has_groups(&self) -> bool {
         self.declared.values().any(|declared| !declared.groups.is_empty())
-    }
-
-    pub(crate) fn streams(&self) -> impl Iterator<Item = (TenantId, &StreamPolicy)> {
-        self.declared.iter().flat_map(|(tenant, own)| own.streams.iter().map(|stream| (*tenant, stream)))
     }
 
     /// Whether a stream holds all messages of a filter or topic.

@@ -29,6 +29,7 @@ class Process:
         self.directory = directory / name
         self.directory.mkdir()
         self.child = None
+        self.environment = dict(os.environ)
         common = {"node.name": name, "node.log_format": "text", "admin.bind": f"{{ip}}:{ADMIN_PORT}"}
         lines = [f"{key} = {json.dumps(value)}\n" for key, value in (common | settings).items()]
         (self.directory / "mast.toml").write_text("".join(lines).replace("{ip}", self.ip))
@@ -36,7 +37,23 @@ class Process:
 
     def spawn(self):
         with open(self.directory / "log", "ab") as log:
-            self.child = subprocess.Popen([MAST, *self.options], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.child = subprocess.Popen(
+                [MAST, *self.options], stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.environment
+            )
+
+    def set_clock(self, days):
+        """Shifts its system clock. The first call must precede `spawn`."""
+        (self.directory / "next-offset").write_text(f"{days:+}d\n")
+        (self.directory / "next-offset").rename(self.directory / "offset")
+        self.environment |= {
+            "LD_PRELOAD": "/usr/$LIB/faketime/libfaketimeMT.so.1",
+            "FAKETIME_TIMESTAMP_FILE": str(self.directory / "offset"),
+            "FAKETIME_CACHE_DURATION": "1",
+            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        }
+
+    def clock_steps(self):
+        return (self.directory / "log").read_text().count("the system clock was set")
 
     def check_running(self):
         if self.child.poll() is not None:
@@ -72,12 +89,16 @@ class Deployment:
         self.link = None
         self.token = None
         settings = {"node.shards": 8, "listener.main.bind": ["{ip}"], "listener.main.port": 1883}
-        if "trimming" in features:
+        if "trimming" in features or "space" in features:
             settings["store.min_age"] = "0s"
+        if "one_shard" in features:
+            settings["node.shards"] = 1
         if "max_age" in features:
             settings["offline.max_age"] = "2s"
         if not self.partitions:
             self.edges = [Process(directory, "node", settings)]
+            if "clock_steps" in features:
+                self.edges[0].set_clock(0)
             return
         cluster = {"cluster.server": str(NATS_SERVER), "cluster.client_bind": "{ip}"}
         self.core = Process(directory, "core", cluster | {"cluster.role": "core", "cluster.bind": "{ip}"})

@@ -2,6 +2,7 @@
 
 import signal
 
+import mqtt
 from deployment import Deployment
 from model import CONNECTOR, GROUP_FILTERS, WORKERS
 from operator_steps import interrupt_connector
@@ -81,3 +82,41 @@ def add_partition(world):
     only_if(world.deployment.partitions)
     world.deployment.partitions += 1
     world.api("PUT", "/cluster/partitions", {"count": world.deployment.partitions})
+
+
+def set_clock(node, days):
+    before = node.clock_steps()
+    node.set_clock(days)
+    wait_while("clock", lambda: node.clock_steps() == before and "the step is not logged")
+
+
+@step("clock_steps", days=[40, -8])
+def jump_clock(world, days):
+    """The clock of a single node is wrong for a moment, which changes nothing in the model."""
+    only_if(not world.deployment.partitions)
+    set_clock(world.deployment.edge(0), days)
+    set_clock(world.deployment.edge(0), 0)
+
+
+@step("space", weight=0)
+def leave_sleeper(world):
+    """A device that never returns has one message waiting."""
+    only_if(world.topology == "node" and "limits" not in world.features)
+    sleeper = mqtt.Connection((world.deployment.edge(0).ip, 1883))
+    sleeper.connect(mqtt.connect_packet("sleeper", "user", clean_start=False, expiry=3600))
+    sleeper.subscribe("wake", 1)
+    sleeper.close()
+    world.api("POST", f"{TENANT}/publish", {"topic": "wake", "payload": "up", "qos": 1})
+
+
+@step("space", weight=0)
+def check_space(world):
+    """Once everything is delivered, the log holds only the history and the sleeper's message."""
+    only_if(world.topology == "node" and "space" in world.features)
+
+    def excess():
+        history = sum(stream["messages"] for stream in world.api("GET", f"{TENANT}/streams")["items"])
+        logged = world.api("GET", f"{TENANT}/usage")["log_messages"]
+        return logged > history + 1 and f"{logged} messages are stored, with a history of {history}"
+
+    wait_while("space", excess)

@@ -216,6 +216,9 @@ class Tenant:
                 self.publish_to_group(group, message)
         if self.route and matches(self.route, message.topic):
             self.accounts[CONNECTOR].owe(message)
+            if message.qos == 0:
+                # It waits only in a memory buffer.
+                self.accounts[CONNECTOR].may_drop("by the connector", [message])
         elif any(matches(route, message.topic) for route in self.former_routes):
             self.accounts[CONNECTOR].allow([message])
 

@@ -35,9 +35,13 @@ FEATURES = {
     "max_age": 0.1,
     "telemetry": 0.5,
     "slow_link": 0.25,
+    "clock_steps": 0.1,
+    "space": 0.3,
+    "one_shard": 0.15,
 }
 # The steps that put a feature to use at the start.
 OPENINGS = {
+    "space": ["leave_sleeper"],
     "stream": ["stream"],
     "presence": ["presence"],
     "limits": ["limit", "limit"],
@@ -82,7 +86,7 @@ def closing(world):
     for group in world.tenant.declared:
         if not world.tenant.members(group):
             yield f"join client={group}1"
-    yield from ["publish", "read_retained", "read_history since=created"]
+    yield from ["publish", "read_retained", "read_history since=created", "check_space"]
 
 
 @dataclass

@@ -46,7 +46,7 @@ def perform(world, line):
     arguments = {key: values[0] for key, values in STEPS[name].choices.items()}
     for word in words:
         key, value = word.split("=", 1)
-        arguments[key] = int(value) if value.isdigit() else value
+        arguments[key] = int(value) if value.removeprefix("-").isdigit() else value
     try:
         STEPS[name].run(world, **arguments)
     except Skipped:

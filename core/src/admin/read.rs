@@ -114,7 +114,7 @@ fn session_info(clients: &mut Clients, id: SessionId) -> Option<SessionInfo> {
         client: Box::<str>::from(session.client_id()),
         user: session.principal().map(Box::from),
         connection: None,
-        away_since: session.away().map(|away| away.since),
+        away_since: session.away().map(|away| clients.system_time(away.since)),
         persistent: session.is_persistent(),
         client_type: session.client_type(&clients.settings),
         expiry_secs: session.expiry_secs(),

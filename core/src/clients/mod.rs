@@ -18,6 +18,8 @@ use crate::store::position::Position;
 use crate::sys::drops::{DropStats, Lost, Party, Role};
 use crate::sys::{Counters, Drop};
 use crate::time::Now;
+use crate::time::Wall;
+use crate::timeline::MIN_STEP_MS;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -44,7 +46,10 @@ pub(crate) enum Followup {
 /// Sessions, connections and their buffers.
 #[derive(Debug)]
 pub(crate) struct Clients {
+    /// Its `wall` is [steady time](crate::timeline), for ages.
     pub now: Now,
+    /// The same moment in system time, for stamps and credentials.
+    pub system_now: Now,
     pub settings: Box<Settings>,
     pub sessions: Slab<Session>,
     pub conns: Vec<Option<Box<Conn>>>,
@@ -64,6 +69,16 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
+    /// A past steady time, by the system clock as it is set now.
+    pub fn system_time(&self, steady: Wall) -> Wall {
+        let offset = self.system_now.wall.0.wrapping_sub(self.now.wall.0) as i64;
+        if offset.unsigned_abs() < MIN_STEP_MS {
+            steady
+        } else {
+            Wall(steady.0.saturating_add_signed(offset))
+        }
+    }
+
     /// `None` once the socket has closed, which is normal for a handle from a timer, a response or a queue.
     #[inline]
     pub fn conn(&mut self, id: ConnId) -> Option<&mut Conn> {
@@ -143,14 +158,14 @@ impl Clients {
 
     /// Counts dropped messages.
     pub fn dropped(&mut self, reason: Drop, party: &Party<'_>, lost: &Lost<'_>) {
-        self.drops.note((&mut self.counters, self.now), reason, party, lost);
+        self.drops.note((&mut self.counters, self.system_now), reason, party, lost);
     }
 
     /// Counts dropped messages for a session's client. Does nothing if the session has ended.
     pub fn dropped_of(&mut self, id: SessionId, role: Role, reason: Drop, lost: &Lost<'_>) {
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
         let party = Party { role, ..session.receiver() };
-        self.drops.note((&mut self.counters, self.now), reason, &party, lost);
+        self.drops.note((&mut self.counters, self.system_now), reason, &party, lost);
     }
 
     /// The session's unique ID, or 0 if it has ended.

@@ -62,7 +62,7 @@ impl Clients {
         self.rule_work += session.rule_work();
         if !session.may_receive(item.parts.topic, item.parts.props) {
             let lost = Lost::parts(&item.parts, item.parts.qos.min(grant.qos));
-            let counters = (&mut self.counters, self.now);
+            let counters = (&mut self.counters, self.system_now);
             self.drops.note(counters, Drop::NotAuthorized, &session.receiver(), &lost);
             return self.skip_message(id, item);
         }
@@ -165,7 +165,7 @@ impl Clients {
                     });
                 } else {
                     let lost = Lost::parts(&item.parts, qos);
-                    let counters = (&mut self.counters, self.now);
+                    let counters = (&mut self.counters, self.system_now);
                     self.drops.note(counters, Drop::TooLargeForClient, &session.receiver(), &lost);
                 }
                 return;
@@ -392,7 +392,7 @@ impl Clients {
         };
         if let Some(reason) = drop {
             let lost = Lost::message(&queued.message, queued.qos);
-            self.drops.note((&mut self.counters, self.now), reason, &session.receiver(), &lost);
+            self.drops.note((&mut self.counters, self.system_now), reason, &session.receiver(), &lost);
         }
         if let Source::Group { group, delivery } = queued.source {
             self.followups.push(Followup::Settled { group, delivery, session: id, done: true });
@@ -455,7 +455,7 @@ impl Clients {
         };
         if let Some(reason) = failed {
             let lost = Lost::message(&message, entry.qos);
-            let counters = (&mut self.counters, self.now);
+            let counters = (&mut self.counters, self.system_now);
             self.drops.note(counters, reason, &session.receiver(), &lost);
             let removed = session.window_mut().remove(index);
             if session.mark_cursor_moved() {

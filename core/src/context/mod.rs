@@ -140,6 +140,7 @@ impl Context {
             interest_seed: config.interest_seed,
             clients: Clients {
                 now,
+                system_now: now,
                 settings: Box::new(config.settings),
                 sessions: Slab::default(),
                 conns: Vec::new(),
@@ -208,7 +209,8 @@ impl Context {
         let mut encoded = Vec::new();
         if self.options.adds_origin() {
             let serial = self.first_serial();
-            Origin { serial, ..Origin::new(self.clients.now.wall, client_id, username) }.encode(&mut encoded);
+            Origin { serial, ..Origin::new(self.clients.system_now.wall, client_id, username) }
+                .encode(&mut encoded);
         }
         encoded
     }
@@ -330,7 +332,7 @@ impl Context {
     /// Records something about a session's client, if it still has the session.
     pub(crate) fn record_activity(&mut self, id: SessionId, kind: impl FnOnce() -> Kind) {
         if let Some(session) = self.clients.sessions.get(id.idx, id.generation) {
-            self.activity.record(session.tenant(), session.client_id(), self.clients.now.wall, kind);
+            self.activity.record(session.tenant(), session.client_id(), self.clients.system_now.wall, kind);
         }
     }
 

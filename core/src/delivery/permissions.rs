@@ -91,7 +91,7 @@ fn withhold(clients: &mut Clients, id: SessionId) {
             settled.push(Followup::Settled { group, delivery, session: id, done: true });
         }
         let lost = Lost::message(&queued.message, queued.qos);
-        clients.drops.note((&mut clients.counters, clients.now), Drop::NotAuthorized, receiver, &lost);
+        clients.drops.note((&mut clients.counters, clients.system_now), Drop::NotAuthorized, receiver, &lost);
     });
     if !removed {
         return;
@@ -146,7 +146,7 @@ pub(crate) fn note_denial(
         }
     };
     let max_entries = usize::from(cx.clients.settings.denials_kept);
-    let (now, rules, seed) = (cx.clients.now.wall, cx.rules_version, cx.hash_seed);
+    let (now, rules, seed) = (cx.clients.system_now.wall, cx.rules_version, cx.hash_seed);
     let policy = cx.tenancy.rules.of(tenant).unwrap_or_default();
     let Some(tenant) = cx.tenants.get_mut(tenant.0 as usize).filter(|_| max_entries > 0) else { return };
     let denials = tenant.denials.get_or_insert_with(|| Box::new(Denials::new(seed)));

@@ -153,7 +153,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
             // The permission was revoked after the first send, so the message is not resent.
             if let Some(message) = &entry.message {
                 let party = session.receiver();
-                let counters = (&mut cx.clients.counters, cx.clients.now);
+                let counters = (&mut cx.clients.counters, cx.clients.system_now);
                 let lost = Lost::message(message, entry.qos);
                 cx.clients.drops.note(counters, Drop::NotAuthorized, &party, &lost);
             }

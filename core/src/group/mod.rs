@@ -34,6 +34,8 @@ use crate::session::feed::{Feed, Queued};
 use crate::session::record::CursorRecord;
 use crate::settings::ShareStrategy;
 use crate::slab::Slab;
+use crate::store::needs::LogNeeds;
+use crate::store::position::EMBEDDED;
 use crate::store::position::{Partition, Position, Seq};
 use crate::sys::drops::{Party, Role};
 use crate::time::Mono;
@@ -364,6 +366,20 @@ impl Groups {
     #[cfg_attr(debug_assertions, track_caller)]
     fn live(&mut self, id: (u32, u32)) -> Option<&mut Group> {
         self.get(id).debug_expect("the group exists")
+    }
+
+    /// Adds the needs of the groups led here. Restored cursors without a group are deleted before the first report.
+    pub fn add_needs(&self, head: &Position, needs: &mut LogNeeds) {
+        for (_, _, group) in self.slab.iter() {
+            let after = group.floor(head).get(EMBEDDED).0;
+            if after < needs.head {
+                needs.tenants.entry(group.tenant).or_default().add_group(
+                    &group.filter,
+                    after,
+                    (group.uid, &group.name),
+                );
+            }
+        }
     }
 
     /// The tenant, filter and low-water mark of each durable or lagging group.

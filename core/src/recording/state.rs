@@ -42,7 +42,9 @@ fields! {
     Clients {
         now, settings, sessions, conns, dirty, head, counters, drops, followups, rates;
         // Counted before every snapshot.
-        sent(put_skipped, take_default), rule_work(put_skipped, take_default)
+        sent(put_skipped, take_default), rule_work(put_skipped, take_default),
+        // Set by every input.
+        system_now(put_skipped, take_default)
     }
 
     Now { mono, wall }
@@ -121,7 +123,10 @@ variants! {
         0 Read(session), 1 Store(session), 2 Moved(session), 3 Spill { session, message },
         4 Settled { group, delivery, session, done }, 5 Scan(session), 6 Tokens(tenant)
     }
-    Work { 0 Committed { batch, next }, 1 Offer { message }, 2 Job { message, pos, passed, targets, next }, 3 Resume { conn } }
+    Work {
+        0 Committed { batch, next }, 1 Offer { message }, 2 Job { message, pos, passed, targets, next }, 3 Resume { conn },
+        4 Admin { token, ask }
+    }
     AdminCommit { 0 Once, 1 Tenant(tenant) }
     PendingRequest { 0 Connect { conn, admission }, 1 Filters { conn }, 2 Group { from, join }, 3 Retain { conn, tenant, topic, size } }
     Op {

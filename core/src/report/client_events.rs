@@ -109,7 +109,7 @@ pub(crate) fn emit_owed(
 }
 
 fn append(cx: &mut Context, subject: &Subject, event: ClientEvent, details: &[(&str, &str)]) {
-    let (connection, time) = (subject.epoch.to_string(), cx.clients.now.wall.0.to_string());
+    let (connection, time) = (subject.epoch.to_string(), cx.clients.system_now.wall.0.to_string());
     let address = subject.address.map(|address| address.to_string());
     let common = [
         ("event", Some(event.name())),

@@ -11,6 +11,7 @@
 //! message but not the second, and another the reverse. Such a message is appended for its receivers only.
 
 mod tally;
+mod times;
 
 #[doc(hidden)]
 pub use tally::Tally;

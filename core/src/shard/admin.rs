@@ -15,6 +15,18 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 impl Shard {
+    /// A request for retained messages waits for the announced commits, which another shard may have acknowledged.
+    pub(super) fn admit_admin(&mut self, token: u64, ask: Ask) {
+        match ask {
+            Ask::Retained { tenant, .. } | Ask::RemoveRetained { tenant, .. }
+                if self.commits.delivered < self.commits.announced =>
+            {
+                self.work.push(tenant, super::fanout::Work::Admin { token, ask: Box::new(ask) }, false);
+            }
+            ask => self.handle_admin(token, ask),
+        }
+    }
+
     pub(crate) fn handle_admin(&mut self, token: u64, ask: Ask) {
         let loading = match &ask {
             // A wide filter in the shard's interest would also attract all its other traffic.

@@ -43,7 +43,7 @@ impl Shard {
     /// Refuses it if its tenant is not served here or the node is shutting down or redirecting clients.
     pub(crate) fn admit(&mut self, id: ConnId, admission: Box<Admission>) {
         let mount = Mount::new(admission.identity.tenant);
-        let mut conn = Conn::new(id, admission.version, mount, self.cx.clients.now);
+        let mut conn = Conn::new(id, admission.version, mount, self.cx.clients.system_now);
         let Ok(connect) = admission.packet() else {
             // The handshake decoded the same bytes, so this is a driver bug.
             self.cx.log(LogEvent::Invariant { what: "admitted CONNECT does not decode" });

@@ -19,6 +19,7 @@ use crate::shard::Shard;
 use crate::slab::Slab;
 use crate::store::port::Committed;
 use crate::store::position::{Partition, Seq};
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use smallvec::SmallVec;
@@ -39,6 +40,8 @@ pub(crate) enum Work {
     Offer { message: Arc<Message> },
     /// A connection whose next packet waits for the fan-outs queued before this entry.
     Resume { conn: ConnId },
+    /// An admin request that must see the commits queued before this entry.
+    Admin { token: u64, ask: Box<crate::ask::Ask> },
     /// A fan-out in progress.
     Job {
         message: Arc<Message>,
@@ -257,6 +260,7 @@ impl Shard {
                 self.deduct_fanout(budget);
             }
             Work::Resume { conn } => self.fanned_out(conn),
+            Work::Admin { token, ask } => self.handle_admin(token, *ask),
             Work::Committed { batch, next } => self.step_committed(batch, next, budget),
             Work::Job { message, pos, passed, targets, next } => {
                 let mut item = Outgoing::shared(&message, pos);

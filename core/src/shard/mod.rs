@@ -17,6 +17,7 @@ pub(crate) mod fanout;
 mod fanout_queue;
 pub(crate) mod fence;
 mod lifecycle;
+mod log_needs;
 mod parts;
 mod presence;
 pub(crate) mod publish;
@@ -165,7 +166,9 @@ impl Shard {
 
     #[inline]
     fn set_time(&mut self, now: Now) {
-        let before = core::mem::replace(&mut self.cx.clients.now, now);
+        self.cx.clients.system_now = now;
+        let steady = Now { wall: self.cx.options.timeline().steady(now), ..now };
+        let before = core::mem::replace(&mut self.cx.clients.now, steady);
         if now.mono.micros_since(before.mono) > STALL_MS * 1000
             && let Some(membership) = &mut self.cx.membership
         {
@@ -179,6 +182,7 @@ impl Shard {
         match event {
             Event::Input(input) => self.handle(now, input),
             Event::Options(options) => {
+                self.cx.clients.system_now = now;
                 let former = core::mem::replace(&mut *self.cx.options, options);
                 self.follow_presence(&former);
                 self.adapt_lease();
@@ -234,7 +238,7 @@ impl Shard {
                     offline::offline_limits_changed(&mut self.cx);
                 }
             }
-            Input::Ask { token, ask } => self.handle_admin(token, ask),
+            Input::Ask { token, ask } => self.admit_admin(token, ask),
             Input::Relieve => self.shed_load(),
             Input::Move(order) => self.move_clients(order),
             Input::Drain { reason } => self.drain(reason),
@@ -456,11 +460,11 @@ impl Shard {
     /// Replaces the settings for messages that are accepted from now on, and the declared groups and streams. Poll
     /// afterwards.
     pub fn set_intake(&mut self, options: ShardOptions) {
-        self.apply(self.cx.clients.now, Event::Options(options));
+        self.apply(self.cx.clients.system_now, Event::Options(options));
     }
 
     /// Replaces the restrictions of the tenants that hold too much memory.
     pub fn restrict(&mut self, restrictions: Restrictions) {
-        self.apply(self.cx.clients.now, Event::Restrict(restrictions));
+        self.apply(self.cx.clients.system_now, Event::Restrict(restrictions));
     }
 }

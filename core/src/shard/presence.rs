@@ -145,10 +145,10 @@ impl Shard {
         let now = self.cx.clients.now.wall;
         let session = self.cx.clients.sessions.get(id.idx, id.generation)?;
         let (since, reason) = match is_online {
-            true => (now, String::from("connect")),
+            true => (self.cx.clients.system_now.wall, String::from("connect")),
             false => {
                 let reason = presence::reason_of(session.last_disconnect(), session.is_redirected());
-                (session.away().map_or(now, |away| away.since), reason)
+                (self.cx.clients.system_time(session.away().map_or(now, |away| away.since)), reason)
             }
         };
         let is_crowded =

@@ -28,6 +28,7 @@ use crate::shard::Shard;
 use crate::shard::complete::reason_of;
 use crate::shard::fanout::FREE_MATCH_NODES;
 use crate::store::key::Space;
+use crate::store::port::Durability;
 use crate::store::port::{Append, CommitResult, Expect, Refusal, Write};
 use crate::store::position::EMBEDDED;
 use crate::sys::drops::{Lost, Role};
@@ -169,7 +170,7 @@ impl Shard {
             let tenant = conn.tenant();
             self.quotas.check_limited(&mut self.cx.clients, id, tenant, publish, topic)?;
         }
-        let wall = self.cx.clients.now.wall;
+        let wall = self.cx.clients.system_now.wall;
         let expiry = cap_expiry(publish.props.message_expiry(), &self.cx.clients.settings);
         let Some(session) = self.cx.clients.live_session(session_id) else { return Ok(()) };
         let (mount, uid) = (session.mount(), session.uid());
@@ -264,7 +265,7 @@ impl Shard {
         let content = Content {
             qos: publish.qos,
             retain: publish.retain,
-            expires: expiry.map(|secs| wall.after_secs(u64::from(secs))),
+            expires: expiry.map(|secs| self.cx.clients.now.wall.after_secs(u64::from(secs))),
             publisher: uid,
             props,
             payload: publish.payload,
@@ -475,12 +476,13 @@ impl Shard {
         let Some(conn) = self.cx.clients.live_conn(id) else { return };
         let number = kind.map(|kind| conn.acks_mut().push(kind, packet_id, AckState::Waiting));
         conn.publishes_mut().begin_append(key);
-        persistence::commit_for(
-            &mut self.cx,
-            session_id,
-            Op::Publish { conn: id, number, key, inbound, retained },
-            writes,
-        );
+        let op = Op::Publish { conn: id, number, key, inbound, retained };
+        if number.is_none() && !log && !self.cx.is_clustered() {
+            // No acknowledgement waits for it, so it shares the store's next sync.
+            self.cx.commit(op, writes, Durability::Stored);
+        } else {
+            persistence::commit_for(&mut self.cx, session_id, op, writes);
+        }
         if is_planted(Planted::AckBeforeStore)
             && let (Some(number), Some(conn)) = (number, self.cx.clients.conn(id))
         {

@@ -1,20 +1,15 @@
-//! Recognizes the subscriptions that start in the past, and tells a single node's store which history it may delete.
+//! Recognizes the subscriptions that start in the past.
 
 use crate::codec::{Reason, Version};
 use crate::history::{self, Replay, Request, Start, StartError};
 use crate::ids::{ConnId, SessionId, TenantId};
-use crate::pending::ops::Op;
 use crate::shard::Shard;
-use crate::store::partitioned::Query;
-use crate::store::position::Position;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use crate::topic;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 
 /// Starts the Reason Strings about replays. Unlike those about rules, they are always sent.
 pub(super) const NOTE_PREFIX: &str = "history: ";
@@ -61,7 +56,7 @@ impl Shard {
         let declared = self.cx.options.declared(tenant).filter(|declared| !declared.streams.is_empty());
         let Some((declared, request)) = declared.zip(request) else { return Resolved::Ordinary };
         let (text, filter) = (request.start, &*request.filter);
-        let now = self.cx.clients.now.wall;
+        let now = self.cx.clients.system_now.wall;
         let invalid = |error: StartError| {
             refused(Reason::TOPIC_FILTER_INVALID, &format!("invalid start `{text}`: {error}"))
         };
@@ -83,7 +78,7 @@ impl Shard {
                 "no stream holds all topics of this filter",
             );
         };
-        let oldest = stream.start(now);
+        let oldest = stream.start_on(self.cx.options.timeline(), self.cx.clients.now.wall);
         let (since, is_too_old) = match start {
             Start::Time(time) => (time.max(oldest), time < oldest),
             Start::Earliest => (oldest, false),
@@ -111,44 +106,5 @@ impl Shard {
         // A replay that starts over must not find the progress of its predecessor.
         let owner = crate::ids::SessionUid(self.cx.rng.next_u64());
         Resolved::Replay(Replay::stored_filter(owner, since, &request).into(), warning)
-    }
-
-    /// Reports each stream's low-water mark: no session or group on this shard needs its messages up to there.
-    pub(super) fn report_stream_floors(&mut self) {
-        if self.cx.is_clustered() {
-            return;
-        }
-        let head = &self.cx.clients.head;
-        let mut floors = BTreeMap::<TenantId, Vec<(&str, Position)>>::new();
-        for (tenant, stream) in self.cx.options.streams() {
-            floors.entry(tenant).or_default().push((&stream.filter, head.clone()));
-        }
-        if floors.is_empty() {
-            return;
-        }
-        let mut lower = |tenant, filter: &str, floor: &Position| {
-            let streams = floors.get_mut(&tenant).into_iter().flatten();
-            streams.filter(|(own, _)| topic::overlap(own, filter)).for_each(|(_, own)| own.lower_to(floor));
-        };
-        for (_, _, session) in self.cx.clients.sessions.iter().filter(|(_, _, session)| session.needs_log()) {
-            let floor = session.floor(head);
-            // A group's member may have to send its messages again after a restart.
-            let has_inflight = !session.window().inflight().is_empty();
-            for filter in session.subscriptions().keys() {
-                match topic::split_share(filter) {
-                    Ok(Some(shared)) if has_inflight => {
-                        lower(session.tenant(), shared.filter, &session.inflight_floor(head))
-                    }
-                    Ok(Some(_)) => {}
-                    Ok(None) | Err(_) => lower(session.tenant(), filter, &floor),
-                }
-            }
-        }
-        self.groups.floors(head).for_each(|(tenant, filter, floor)| lower(tenant, filter, &floor));
-        let floors = floors.into_iter().flat_map(|(tenant, streams)| {
-            streams.into_iter().map(move |(filter, floor)| ((tenant, Box::from(filter)), floor))
-        });
-        let query = Query::LowWater { request: 0, floors: floors.collect() };
-        self.cx.read(Op::LowWater { request: 0 }, query.into());
     }
 }

@@ -38,6 +38,12 @@ pub struct Census {
 }
 
 impl Shard {
+    /// The driver of a single node passes this to the store with the low-water marks. `None` during a restore.
+    #[doc(hidden)]
+    pub fn log_needs(&self) -> Option<crate::store::needs::LogNeeds> {
+        super::log_needs::collect(&self.cx, &self.groups)
+    }
+
     /// The shard's cumulative counters.
     #[must_use]
     pub fn counters(&self) -> &Counters {

@@ -14,7 +14,7 @@ const RECHECK_MICROS: u64 = 500_000;
 const CHECK_INTERVAL_MICROS: u64 = 30_000_000;
 
 pub(super) fn arm_idle(cx: &mut Context, id: ConnId) {
-    let Now { mono: now, wall } = cx.clients.now;
+    let Now { mono: now, wall } = cx.clients.system_now;
     let stall = cx.clients.settings.stall_ms * 1000;
     let partial = cx.clients.settings.packet_timeout_ms * 1000;
     let Some(conn) = cx.clients.live_conn(id) else { return };
@@ -35,7 +35,7 @@ pub(super) fn arm_idle(cx: &mut Context, id: ConnId) {
 
 /// Checks a connection's timeouts. Returns the reason if it must be disconnected.
 pub(crate) fn idle_due(cx: &mut Context, id: ConnId) -> Option<Reason> {
-    let Now { mono: now, wall } = cx.clients.now;
+    let Now { mono: now, wall } = cx.clients.system_now;
     let stall = cx.clients.settings.stall_ms * 1000;
     let partial = cx.clients.settings.packet_timeout_ms * 1000;
     let deadline = cx.clients.settings.gate_deadline_ms * 1000;

@@ -112,7 +112,7 @@ impl Shard {
                 #[cfg(debug_assertions)]
                 self.cx.clients.check_invariants();
                 self.report_low_water_marks();
-                self.report_stream_floors();
+
                 self.narrow_demand();
                 self.review_directory();
                 self.scans.cache().evict(&mut self.cx, &self.quotas);

@@ -58,8 +58,7 @@ pub enum Query {
     /// A page of a filter's retained messages; `after` is `None` for the first. Every update that the pages miss is
     /// announced after the first request, provided that the filter is [`ALL_TOPICS`] or in the shard's interest.
     Retained { tenant: TenantId, filter: Box<str>, after: Option<Seq> },
-    /// The reply to [`Notice::ReportLowWater`]: the positions of lagging readers that have no stored cursor. A single
-    /// node's store receives it unasked, with the low-water mark of each stream.
+    /// The reply to [`Notice::ReportLowWater`]: the positions of lagging readers that have no stored cursor.
     LowWater { request: u64, floors: Floors },
     /// The retained messages with these topics and sequences, as [`Response::Retained`] in the same order. One that has been
     /// replaced is missing or newer. Only a single node's store receives this.

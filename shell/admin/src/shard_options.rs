@@ -9,7 +9,9 @@ use mast_core::declared::StreamPolicy;
 use mast_core::options::ShardOptions;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
+use mast_core::timeline::Timeline;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
@@ -92,6 +94,23 @@ pub fn initial(config: &Config, registry: &Registry, state: &State) -> ShardOpti
 }
 
 impl Admin {
+    #[doc(hidden)]
+    pub fn timeline(&self) -> Arc<Timeline> {
+        self.control.store().timeline()
+    }
+
+    /// The time by which messages expire.
+    #[doc(hidden)]
+    pub fn steady_time(&self) -> Wall {
+        self.timeline().steady(self.clock.now())
+    }
+
+    /// The system time from which a stream's history is complete.
+    #[doc(hidden)]
+    pub fn history_start(&self, policy: &StreamPolicy) -> Wall {
+        policy.start_on(&self.timeline(), self.steady_time())
+    }
+
     /// Returns whether the result is new to the shards.
     fn send_shard_options(&self, inputs: &Inputs) -> bool {
         let (config, registry) = (self.control.config(), self.control.registry());
@@ -112,10 +131,12 @@ impl Admin {
     #[doc(hidden)]
     pub async fn note_evictions(&self) {
         let Some(usage) = self.control.store().history_use().await else { return };
-        let now = self.now();
+        let timeline = self.timeline();
+        let now = self.steady_time().0;
         let early = |stream: &StreamObject| {
             let evicted = usage.get(&stream.id)?.evicted;
-            (evicted.0 > now.saturating_sub(stream.keep_ms)).then(|| (stream.id.clone(), evicted))
+            (timeline.moment_of(evicted).0 > now.saturating_sub(stream.keep_ms))
+                .then(|| (stream.id.clone(), evicted))
         };
         let evicted = self.state().streams.values().filter_map(|stored| early(&stored.value)).collect();
         let mut inputs = self.shard_options.inputs();

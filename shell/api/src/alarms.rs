@@ -10,8 +10,11 @@ use mast_admin::alarm_history::{self, Alarm, PastAlarm};
 use mast_admin::{Admin, history, usage};
 use mast_base::model::problem::Problem;
 use mast_base::shares::RecentRefusals;
+use mast_base::ticks::until_tick;
 use mast_config::limit_table::LimitId;
 use mast_core::tenant::limits::Row;
+use mast_runtime::store_handle::StoreHandle;
+use mast_store::release::Holder;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::HashSet;
@@ -58,6 +61,20 @@ fn add_new_alarms(all: &mut Value, part: &Value) {
 
 fn of_tenant(kind: &str, critical: bool, (tenant, subject): (&str, String), message: String) -> Alarm {
     Alarm { kind: kind.to_owned(), critical, subject, message, tenant: Some(tenant.to_owned()) }
+}
+
+/// A clause that names the largest holders of a single node's space, or those among them that belong to one tenant.
+fn holders(admin: &Admin, only: Option<&str>) -> String {
+    let StoreHandle::Own(store) = admin.control.store() else { return String::new() };
+    let visible = store.holders().into_iter().filter(|holder| only.is_none_or(|only| only == holder.tenant));
+    let clause = |Holder { tenant, kind, name, bytes }| {
+        format!(
+            "; {kind} {:.100} of tenant {tenant} holds {:.1} MiB",
+            name.escape_debug().to_string(),
+            bytes as f64 / f64::from(1 << 20)
+        )
+    };
+    visible.map(clause).collect()
 }
 
 fn node_alarms(admin: &Admin) -> Vec<Alarm> {
@@ -107,7 +124,7 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
     }
     super::memory_alarm::of_node(admin).into_iter().for_each(|message| raise("memory", true, message));
     // In a cluster, its status covers the store and the nodes' health.
-    if !admin.is_shared() {
+    if let StoreHandle::Own(own) = admin.control.store() {
         let (store, used) = (
             admin.control.store().health(),
             admin.control.store().log_use().values().map(|log| log.bytes).sum::<u64>(),
@@ -116,7 +133,11 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
             1.0 - disk.f_bavail as f64 / (disk.f_blocks - disk.f_bfree + disk.f_bavail) as f64
         });
         if store.full || disk.max(used as f64 / (used as f64 + store.free_bytes as f64)) >= NEARLY_FULL {
-            raise("disk", store.full, format!("the store has {} MiB of space left", store.free_bytes >> 20));
+            raise(
+                "disk",
+                store.full,
+                format!("the store has {} MiB of space left{}", own.space_left() >> 20, holders(admin, None)),
+            );
         }
         admin.health_problems().into_iter().for_each(|problem| raise("health", true, problem));
     }
@@ -150,7 +171,8 @@ fn storage_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
     });
     let alarms = refused.into_iter().map(|(tenant, advice)| {
         let message = format!(
-            "in the last minute, the store had no room for the tenant and refused messages: {advice}"
+            "in the last minute, the store had no room for the tenant and refused messages: {advice}{}",
+            holders(admin, Some(&tenant))
         );
         of_tenant("storage", true, (&tenant, tenant.clone()), message)
     });
@@ -241,7 +263,7 @@ async fn record(admin: &Arc<Admin>) -> Result<(), Problem> {
 /// Records the alarms for as long as the broker runs.
 pub async fn watch(admin: Weak<Admin>) {
     loop {
-        tokio::time::sleep(WATCH_INTERVAL).await;
+        tokio::time::sleep(until_tick(WATCH_INTERVAL)).await;
         let Some(admin) = admin.upgrade() else { return };
         if let Err(problem) = record(&admin).await {
             mast_base::debug!(problem = problem.what, "failed to record the alarms; will retry");

@@ -108,7 +108,7 @@ async fn rewind_connector(
             let oldest = if query.to == "earliest" { starts.min() } else { starts.max() };
             let since = history::rewind_time(admin, &query.to, oldest.unwrap_or_default())?;
             caller.note_in("rewind", "connector", (&tenant, &name)).await?;
-            (0, Cursor::new(since, Wall(admin.now())))
+            (0, Cursor::new(since, admin.timeline().latest(Wall(admin.now()))))
         }
     };
     let backlog =
@@ -129,7 +129,7 @@ async fn rewind_connector(
         let mut page = cursor.read(admin, (id, stream), filter, PAGE_MAX).await?;
         page.messages.retain(|message| filters.iter().any(|own| topic::matches(own, message.topic())));
         withheld += access.withhold(&mut page.messages);
-        count += refill.send(&page.messages, Wall(admin.now())).await.map_err(interrupted)?;
+        count += refill.send(&page.messages, admin.steady_time()).await.map_err(interrupted)?;
         let weight = page.messages.iter().map(|message| 1 + message.payload().len() / BYTES_PER_MESSAGE);
         room = room.saturating_sub(weight.sum::<usize>() as u64);
         incomplete |= page.has_gap;

@@ -5,7 +5,6 @@ use super::queue::{self, Purged, QueuedMessage};
 use super::subscribers::inspect;
 use super::wire::{AdminHandle, Body, Caller, Names, Page, Params, Part, answer, answer_of, escape, page_of};
 use super::{Routes, history, nodes};
-use crate::message_access::MessageAccess;
 use axum::Extension;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
@@ -143,7 +142,8 @@ impl Group {
 
     async fn respond(&self, caller: &Caller, action: GroupAction) -> Result<Response, Problem> {
         queue::response(
-            &MessageAccess::of(caller, self.tenant)?,
+            caller,
+            self.tenant,
             self.ask(&caller.admin, action).await?.map_or(Answer::Missing, |(_, found)| found),
             "group",
         )

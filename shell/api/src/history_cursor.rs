@@ -110,7 +110,8 @@ impl Cursor {
             }
         };
         // To stop before the end of the log, the partitions are read one by one.
-        let stop = self.stop_time(stream);
+        let has_steps = admin.timeline().periods().len() > 1;
+        let stop = if has_steps { OPEN_END } else { self.stop_time(stream) };
         let unread = end.iter().find(|(partition, seq)| !self.after.covers(*partition, *seq));
         let only = if stop.0 < admin.now() { unread } else { None };
         let mut from = self.after.clone();

@@ -56,14 +56,22 @@ async fn respond(
 ) -> Result<Response, Problem> {
     // `ask_of` sends the request to the shard that serves this client.
     response(
-        &MessageAccess::of(caller, tenant)?,
+        caller,
+        tenant,
         caller.admin.ask_of(tenant, client, Ask::Inspect(inspection)).await.map_err(|_| Problem::slow())?.0,
         "session",
     )
 }
 
 /// The response for a shard's answer about the queue of a session or group, which `kind` names.
-pub(super) fn response(access: &MessageAccess, found: Answer, kind: &str) -> Result<Response, Problem> {
+pub(super) fn response(
+    caller: &Caller,
+    tenant: TenantId,
+    found: Answer,
+    kind: &str,
+) -> Result<Response, Problem> {
+    let access = MessageAccess::of(caller, tenant)?;
+    let clock = caller.admin.timeline().current();
     match found {
         Answer::Done => Ok(done()),
         Answer::Inspected(Inspected::Count(purged)) => Ok(answer(200, &Purged { purged })),
@@ -79,7 +87,7 @@ pub(super) fn response(access: &MessageAccess, found: Answer, kind: &str) -> Res
                         origin: message.origin().map(OriginView::from),
                         size,
                         payload: STANDARD.encode(&message.payload()[..size.min(MAX_PAYLOAD)]),
-                        expires: message.expires.map(|at| at.0),
+                        expires: message.expires.map(|at| clock.system_time(at).0),
                     }
                 },
             );

@@ -12,13 +12,16 @@ use mast_base::model::problem::Problem;
 use mast_core::ask::{Answer, Ask};
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
+use mast_core::timeline::Period;
 use mast_core::topic::{Limits, RetainedCursor, check_filter, check_name};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use std::time::Duration;
 use utoipa_axum::routes;
 
 /// After this many shard requests, a list request returns the matches that it has, if any.
 const MAX_SHARD_REQUESTS: usize = 64;
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Topic limits that allow everything that MQTT does.
 pub(super) const PROTOCOL_LIMITS: Limits =
     Limits { max_bytes: 65_535, max_levels: 65_535, max_plus: u16::MAX };
@@ -74,12 +77,12 @@ pub struct TopicQuery {
     topic: String,
 }
 
-fn view(message: &Message) -> RetainedView {
+fn view(message: &Message, clock: Period) -> RetainedView {
     RetainedView {
         topic: message.topic().to_owned(),
         qos: message.qos as u8,
         size: message.payload().len(),
-        expires: message.expires.map(|at| at.0),
+        expires: message.expires.map(|at| clock.system_time(at).0),
     }
 }
 
@@ -93,6 +96,14 @@ pub(super) async fn scan(
     match answer.map_err(|_| Problem::slow())?.0 {
         Answer::Retained { messages, next } => Ok((messages, next)),
         _ => Err(Problem::missing("tenant")),
+    }
+}
+
+/// Makes the writes that other edges have acknowledged visible.
+async fn catch_up(admin: &Admin, tenant: TenantId, filter: &str) -> Result<(), Problem> {
+    match tokio::time::timeout(CATCH_UP_TIMEOUT, admin.control.store().catch_up(tenant, filter)).await {
+        Ok(true) => Ok(()),
+        _ => Err(Problem::slow()),
     }
 }
 
@@ -122,14 +133,19 @@ pub async fn list(
     if let Some(after) = &query.after {
         check_name(after, &PROTOCOL_LIMITS).map_err(|_| bad_cursor())?;
         cursor = cursor.behind(after);
+    } else {
+        catch_up(&caller.admin, id, filter).await?;
     }
+    let clock = caller.admin.timeline().current();
     let mut cursor = Box::new(cursor);
     let mut items: Vec<RetainedView> = Vec::new();
     let access = MessageAccess::of(&caller, id)?;
     for requests in 1.. {
         let max = (size - items.len()) as u32;
         let (messages, next) = scan(&caller.admin, id, cursor, max).await?;
-        items.extend(messages.iter().filter(|message| access.may_read(message)).map(|message| view(message)));
+        items.extend(
+            messages.iter().filter(|message| access.may_read(message)).map(|message| view(message, clock)),
+        );
         match next {
             None => return Ok(answer(200, &Page { total: None, items, next: None })),
             Some(next) => cursor = next,
@@ -152,6 +168,7 @@ async fn find(admin: &Admin, tenant: TenantId, topic: &str) -> Result<Arc<Messag
             "use an MQTT topic name, as in PUBLISH",
         ));
     }
+    catch_up(admin, tenant, topic).await?;
     let (messages, _) = scan(admin, tenant, Box::new(RetainedCursor::new(topic)), 1).await?;
     messages.into_iter().next().ok_or_else(|| Problem::missing("retained message"))
 }
@@ -170,7 +187,13 @@ pub async fn read(
     let message = find(&caller.admin, id, &query.topic).await?;
     let payload = STANDARD.encode(message.payload());
     let origin = message.origin().map(OriginView::from);
-    Ok(answer(200, &RetainedDetails { message: RetainedMessage { about: view(&message), payload }, origin }))
+    Ok(answer(
+        200,
+        &RetainedDetails {
+            message: RetainedMessage { about: view(&message, caller.admin.timeline().current()), payload },
+            origin,
+        },
+    ))
 }
 
 /// Removes the retained message of a topic, as an empty retained publish does.

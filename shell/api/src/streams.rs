@@ -7,7 +7,6 @@ use axum::response::Response;
 use mast_admin::state::Stored;
 use mast_base::model::declared::{HistoryUse, StreamObject};
 use mast_base::model::problem::Problem;
-use mast_core::time::Wall;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -41,7 +40,7 @@ fn view(
     let own = usage.map(|usage| usage.get(&stored.value.id).copied().unwrap_or_default());
     StreamDetails {
         declaration: DeclarationView::of(caller, stored),
-        since: stored.value.policy(own.unwrap_or_default().evicted).start(Wall(caller.admin.now())).0,
+        since: caller.admin.history_start(&stored.value.policy(own.unwrap_or_default().evicted)).0,
         messages: own.map(|own| own.messages),
         bytes: own.map(|own| own.bytes),
     }

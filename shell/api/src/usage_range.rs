@@ -49,9 +49,9 @@ fn month_start(hour: u32) -> u32 {
 /// The selected hours. By default they end with the current hour, and start with the month of their last hour.
 pub(super) fn hours(from: Option<&str>, to: Option<&str>, now_ms: u64) -> Result<Range<u32>, Problem> {
     let parse = |field: &'static str, text: &str| {
-        parse_hour(text)
-            .or_else(|| parse_other_forms(text, now_ms))
-            .ok_or_else(|| Problem::invalid(format!("{field} is not a whole hour in UTC"), FORMS).at(field))
+        parse_hour(text).or_else(|| parse_other_forms(text, now_ms)).ok_or_else(|| {
+            Problem::invalid(format!("{field} is not a whole hour in UTC, a date or an age"), FORMS).at(field)
+        })
     };
     let end = to.map_or(Ok((now_ms / HOUR_MS) as u32 + 1), |to| parse("to", to))?;
     let start = from.map_or(Ok(month_start(end.saturating_sub(1))), |from| parse("from", from))?;

@@ -8,8 +8,9 @@ use tokio::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     origin: Instant,
-    /// The simulated wall time at the origin. `None` uses the system's wall clock.
-    wall: Option<Wall>,
+    /// The wall time at the origin.
+    start: Wall,
+    is_simulated: bool,
 }
 
 impl Default for Clock {
@@ -23,22 +24,40 @@ impl Clock {
     /// A clock whose monotonic time starts now.
     #[must_use]
     pub fn new() -> Clock {
-        Clock { origin: Instant::now(), wall: None }
+        Clock { origin: Instant::now(), start: Clock::wall(), is_simulated: false }
     }
 
     /// A clock that starts now, with the wall time `wall`. Both times then follow the runtime's clock, which a simulation
     /// controls.
     #[must_use]
     pub fn simulated(wall: Wall) -> Clock {
-        Clock { origin: Instant::now(), wall: Some(wall) }
+        Clock { origin: Instant::now(), start: wall, is_simulated: true }
     }
 
     /// The monotonic time and the wall time.
     #[must_use]
     pub fn now(&self) -> Now {
         let mono = self.mono();
-        let wall = self.wall.map_or_else(Clock::wall, |start| Wall(start.0 + mono.0 / 1000));
+        let wall = if self.is_simulated { Wall(self.start.0 + mono.0 / 1000) } else { Clock::wall() };
         Now { mono, wall }
+    }
+
+    /// The wall time at the origin.
+    #[doc(hidden)]
+    pub const fn origin(&self) -> Wall {
+        self.start
+    }
+
+    /// The sum of the steps since the origin, in milliseconds.
+    #[doc(hidden)]
+    pub const fn offset(&self, now: Now) -> i64 {
+        now.wall.0.wrapping_sub(self.start.0 + now.mono.0 / 1000) as i64
+    }
+
+    /// The wall time without the steps since the origin.
+    #[doc(hidden)]
+    pub fn without_steps(&self) -> Wall {
+        Wall(self.start.0 + self.mono().0 / 1000)
     }
 
     /// Microseconds since the origin.

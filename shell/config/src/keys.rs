@@ -275,7 +275,8 @@ section! {
         segment_size: u64 = "64MiB", Kind::Size { min: MIB, max: GIB };
         /// Journal bytes written between checkpoints of keyed state.
         checkpoint_bytes: u64 = "32MiB", Kind::Size { min: MIB, max: 4 * GIB };
-        /// Maximum time between checkpoints of keyed state.
+        /// Maximum time until a write that no acknowledgement waits for is synced. A checkpoint of keyed state follows if
+        /// the journal has grown by 1 MiB, and otherwise after 120 intervals.
         checkpoint_interval: Duration = "5s", Kind::Time { min_ms: 100, max_ms: HOUR };
         /// Maximum size of the journal on disk; beyond it publishes that must be stored are refused with 0x97. At
         /// least four journal files; 0 means until the disk is full.
@@ -284,7 +285,8 @@ section! {
         reserve_bytes: u64 = "128MiB", Kind::Size { min: 0, max: u64::MAX };
         /// Size of the in-memory cache of recent messages that sessions read again.
         tail_ring: u64 = "32MiB", Kind::Size { min: MIB, max: 64 * GIB };
-        /// Minimum time that messages stay in the log, even if every session has received them.
+        /// Minimum time that messages stay in the log, even if every session has received them. It applies only
+        /// while the journal is below 96 MiB and space is not short.
         min_age: Duration = "10m", Kind::Time { min_ms: 0, max_ms: 3_650 * DAY };
         /// Timeout for a store operation, after which its outcome is treated as unknown.
         deadline: Duration = "15s", Kind::Time { min_ms: 100, max_ms: HOUR };

@@ -11,6 +11,8 @@ use mast_base::clock::Clock;
 use mast_config::connector::Connector;
 use mast_core::connector::{Session, SessionError};
 use mast_core::time::Mono;
+use mast_core::timeline::MIN_STEP_MS;
+use std::sync::atomic::AtomicI64;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -79,6 +81,8 @@ pub struct Link {
     state_topic: Option<String>,
     /// The messages that the session has finished and the target has accepted, at the last report.
     progress: AtomicU64,
+    /// How far the system clock had been set at the last report, in milliseconds.
+    clock_offset: AtomicI64,
     count_backlog: CountBacklog,
 }
 
@@ -104,6 +108,7 @@ impl Link {
             name: format!("{}/{}", connector.tenant, connector.name),
             state_topic: connector.keys.state_topic.clone(),
             progress: AtomicU64::new(0),
+            clock_offset: AtomicI64::new(clock.offset(clock.now())),
             count_backlog,
         }
     }
@@ -303,6 +308,11 @@ impl Link {
         let has_progress = self.progress.swap(progress, Ordering::Relaxed) != progress;
         if has_progress || status.oldest.is_none() {
             status.stalled_since = None;
+        }
+        let offset = self.clock.offset(now);
+        let step = offset - self.clock_offset.swap(offset, Ordering::Relaxed);
+        if step.unsigned_abs() >= MIN_STEP_MS {
+            status.stalled_since = status.stalled_since.map(|since| since.saturating_add_signed(step));
         }
         if status.oldest.is_some() {
             status.stalled_since.get_or_insert(now.wall.0);

@@ -9,6 +9,7 @@ use mast_core::store::port::{Durability, Read, Refusal, Write};
 use mast_core::store::position::Position;
 use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
+use mast_core::timeline::Timeline;
 use mast_core::topic::Shapes;
 use mast_nats::NatsClient;
 use mast_store::{LogUse, StoreClient, StoreHealth, StoreStats};
@@ -25,6 +26,25 @@ pub enum StoreHandle {
 }
 
 impl StoreHandle {
+    /// The steps of this node's clock. A cluster has none.
+    #[doc(hidden)]
+    pub fn timeline(&self) -> Arc<Timeline> {
+        match self {
+            StoreHandle::Own(store) => store.timeline(),
+            StoreHandle::Shared(_) => Arc::default(),
+        }
+    }
+
+    /// Waits until the shards have the messages of a filter that any node has acknowledged. False if the store is unavailable.
+    #[doc(hidden)]
+    pub async fn catch_up(&self, tenant: TenantId, filter: &str) -> bool {
+        let StoreHandle::Shared(store) = self else { return true };
+        match store.log() {
+            Some(log) => log.wait_for_filter(tenant, filter).await,
+            None => store.barrier().await.is_some(),
+        }
+    }
+
     /// Whether every reader of this store understands a message with an origin.
     pub(crate) fn accepts_origin(&self) -> bool {
         match self {

@@ -16,6 +16,9 @@ use mast_store::{AdminRecord, Sink, StoreError, StoreOptions, TenantsOf};
 use std::io;
 use std::sync::Arc;
 
+/// `store.min_age` applies while the journal is smaller than this.
+const MIN_AGE_BYTES: u64 = 96 << 20;
+
 /// An open store, which must be shut down when the broker stops.
 pub(super) enum OpenStore {
     Own(Box<dyn RunningStore>),
@@ -78,6 +81,9 @@ pub(super) fn open_store(
     };
     let (store, restored) =
         open_directory(config, platform, clock, &mut tenants, sinks).map_err(|e| e.to_string())?;
+    if let OpenStore::Own(store) = &store {
+        store.client().expect_needs();
+    }
     Ok((store, restored, state, registry))
 }
 
@@ -90,7 +96,7 @@ pub(super) fn open_directory(
     sinks: Vec<Box<dyn Sink>>,
 ) -> io::Result<(OpenStore, Vec<Restored>)> {
     let entropy = platform.entropy()?;
-    let mut options = StoreOptions::new(Arc::new(move || clock.now().wall), entropy);
+    let mut options = StoreOptions::new(Arc::new(move || clock.without_steps()), entropy);
     options.shards = sinks.len() - 1;
     options.segment_bytes = config.store.segment_size;
     let budget = Budget::of(config);
@@ -112,6 +118,7 @@ pub(super) fn open_directory(
     options.retained_bytes = Some(budget.retained());
     options.min_free_bytes = config.store.reserve_bytes;
     options.trim.min_retention = config.store.min_age;
+    options.trim.retention_bytes = MIN_AGE_BYTES;
     options.trim.max_age = config.offline.max_age;
     if config.limits.max_offline_bytes_per_tenant > 0 {
         options.trim.tenant_bytes = config.limits.max_offline_bytes_per_tenant;
@@ -126,6 +133,7 @@ pub(super) fn open_directory(
         };
         io::Error::new(kind, format!("store {}: {error}", dir.display()))
     })?;
+    store.client().watch_clock(clock);
     // Makes room for what the shards are about to restore.
     reclaim::release_free_memory();
     if platform.owns_process() {

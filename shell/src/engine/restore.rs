@@ -315,8 +315,9 @@ impl Backup {
         (&self.file).rewind()?;
         let mut reader = Reader::new(BufReader::new(&self.file))?;
         let (mut records, mut tenant) = (Records::default(), TenantId(u32::MAX));
+        let offset = target.store.timeline().current().offset;
         loop {
-            let frame = reader.next(tenant)?;
+            let frame = reader.next(tenant)?.map(|frame| mast_runtime::backup::shifted(frame, -offset));
             if let Some(mut sessions) = records.follow(frame.as_ref())? {
                 let own =
                     plan.streams.iter().filter(|stream| target.registry.name(tenant) == Some(&stream.tenant));

@@ -1,15 +1,19 @@
 //! The shards' handle to the store.
 
 use super::index::tenants::Floor;
+use super::release::Holder;
 use super::shared::{CommitRequest, ReadRequest, Request, Shared, StoreHealth};
 use super::stats::StoreStats;
+use mast_base::clock::Clock;
 use mast_base::model::declared::{HistoryUse, StreamObject};
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
+use mast_core::store::needs::LogNeeds;
 use mast_core::store::port::{Durability, Read, Refusal, Write};
 use mast_core::store::position::{Partition, Position};
 use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
+use mast_core::timeline::Timeline;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -91,6 +95,42 @@ impl StoreClient {
                 None => Floor::Nothing,
             };
         }
+    }
+
+    /// Makes size limits wait for [`StoreClient::report_needs`], so that they count only needed messages.
+    #[doc(hidden)]
+    pub fn expect_needs(&self) {
+        self.shared.index().expects_needs = true;
+    }
+
+    /// Once every shard has reported, the messages that none of them needs are removed.
+    #[doc(hidden)]
+    pub fn report_needs(&self, shard: ShardIx, needs: LogNeeds) {
+        self.shared.needs.add(shard, needs);
+    }
+
+    /// The readers and streams that hold the most space, largest first.
+    #[doc(hidden)]
+    pub fn holders(&self) -> Vec<Holder> {
+        self.shared.needs.holders()
+    }
+
+    /// The bytes that the journal can still grow by.
+    #[doc(hidden)]
+    pub fn space_left(&self) -> u64 {
+        let used = self.shared.index().segments.len() as u64 * self.shared.options.segment_bytes;
+        self.shared.space.capacity().saturating_sub(used).min(self.health().free_bytes)
+    }
+
+    /// Records the steps of a clock. The store's own clock must be its [`Clock::without_steps`].
+    #[doc(hidden)]
+    pub fn watch_clock(&self, clock: Clock) {
+        self.shared.clock().watch(clock);
+    }
+
+    #[doc(hidden)]
+    pub fn timeline(&self) -> Arc<Timeline> {
+        self.shared.clock().timeline()
     }
 
     /// Replaces the set of tenants. Call this before notifying the shards of new tenants, and after notifying them of

@@ -517,8 +517,17 @@ impl Engine {
         true
     }
 
-    /// Tries to become writable again.
+    /// Syncs the journal, or tries to become writable again.
     pub fn recover(&mut self) {
+        if !self.journal.failed {
+            self.flush();
+        }
+        if !self.journal.failed {
+            match self.journal.write(true) {
+                Ok(()) => self.journal.mark_synced(),
+                Err(error) => self.report_error(&error),
+            }
+        }
         if self.journal.failed {
             match self.journal.recover() {
                 Ok(()) => self.report_writable(),

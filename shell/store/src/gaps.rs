@@ -77,8 +77,9 @@ pub(super) fn add_skipped(
     Ok(result)
 }
 
-/// Makes the shards count what their offline sessions and groups have lost, so that the store can forget it.
-pub(super) fn announce(shared: &Shared) {
+/// Makes the shards count what their offline sessions and groups have lost, so that the store can forget it. Returns false
+/// if nothing was lost.
+pub(super) fn announce(shared: &Shared) -> bool {
     let mut records = Vec::new();
     {
         let tenants = &mut shared.index().tenants;
@@ -90,7 +91,7 @@ pub(super) fn announce(shared: &Shared) {
         }
     }
     if records.is_empty() {
-        return;
+        return false;
     }
     records.sort_by_key(|record| record.seq);
     for mut state in (0..).map_while(|shard| shared.sink(ShardIx(shard))) {
@@ -99,4 +100,5 @@ pub(super) fn announce(shared: &Shared) {
             Committed { partition: Partition(0), entries: Vec::new(), records: records.clone(), upto };
         state.sink.deliver(vec![Event::Committed(Arc::new(batch))]);
     }
+    true
 }

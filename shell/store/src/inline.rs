@@ -11,6 +11,7 @@ use super::options::StoreOptions;
 use super::segment::name;
 use super::shared::{Queue, Shared, Sink, SinkState, StoreHealth, WakeSignal};
 use super::stats::{Counters, add};
+use super::steady_clock::SteadyClock;
 use super::tail::Discarded;
 use super::{DirectWriter, StoreClient, open, reader};
 use crate::read_queue::ReadQueue;
@@ -33,7 +34,7 @@ pub(super) struct Parts {
 
 /// Opens a store and starts a new segment.
 pub(super) fn open_parts(
-    options: StoreOptions,
+    mut options: StoreOptions,
     files: Arc<dyn Files>,
     tenants: TenantsOf<'_>,
     sinks: Vec<Box<dyn Sink>>,
@@ -54,6 +55,9 @@ pub(super) fn open_parts(
     if let Some(discarded) = Discarded::find(&*files, &opened)? {
         discarded.log();
     }
+    let clock = SteadyClock::resume(&*files, &opened.index, (options.clock)());
+    clock.log_step();
+    options.clock = clock.convert(options.clock);
     // `link` describes the new segment and where the previous one ends. The head is the last sequence written.
     let head = opened.link.base - 1;
     let sinks = sinks.into_iter().map(|sink| Mutex::new(SinkState { sink, announced: head })).collect();
@@ -86,10 +90,13 @@ pub(super) fn open_parts(
         checkpoints_requested: AtomicU64::new(0),
         checkpoints_served: AtomicU64::new(0),
         checkpoint_failure: ArcSwap::default(),
+        clock: Mutex::new(clock),
+        needs: Default::default(),
         options,
         files: files.clone(),
         registry: ArcSwap::from_pointee(registry),
     });
+    shared.save_clock();
     sync_last_segment(&*files, opened.link.prev_id)?;
     let path = files.describe(&name(opened.link.id));
     let start = Journal::start(shared.clone(), &opened.link);
@@ -128,6 +135,7 @@ fn truncate_last_segment(files: &dyn Files, id: u64, end: u64) -> Result<(), Sto
 
 /// Syncs the journal and writes a final checkpoint. If that fails, the next startup replays the journal.
 pub(super) fn finish(mut engine: Engine, mut maintenance: Maintenance) {
+    maintenance.shared.save_clock();
     if engine.sync().is_ok() {
         let _written: bool = maintenance.checkpoint(&mut DirectWriter(&mut engine));
     }

@@ -31,6 +31,7 @@
 pub mod admission;
 pub mod check;
 mod checkpoint;
+mod checkpoint_schedule;
 pub mod client;
 mod damage;
 pub mod engine;
@@ -50,6 +51,7 @@ mod pages;
 pub mod read_queue;
 pub mod reader;
 pub mod record;
+pub mod release;
 mod retained;
 pub mod salvage;
 pub mod segment;
@@ -57,6 +59,7 @@ pub mod shared;
 pub mod sidecar;
 pub mod state;
 pub mod stats;
+mod steady_clock;
 pub(crate) mod tail;
 
 pub use client::{LogUse, StoreClient};

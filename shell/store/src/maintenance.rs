@@ -6,6 +6,7 @@
 //! it has no live message and the checkpoint covers it. Compaction empties a segment with few live messages by having
 //! the writer copy them to the end of the journal.
 
+use super::checkpoint_schedule::{CheckpointSchedule, Due, due};
 use super::files::is_full;
 use super::index::trim::TrimRules;
 use super::journal::make_spare;
@@ -20,7 +21,6 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
-use std::time::Duration;
 
 /// Trim steps per acquisition of the index lock, which take under a millisecond.
 const SWEEP_STEPS: u32 = 2048;
@@ -36,7 +36,7 @@ pub trait WriterRequests {
     fn changes(&mut self) -> Option<Changes>;
     /// Copies records of segment `from` to the end of the journal. Returns false on failure.
     fn move_records(&mut self, from: u64, records: Vec<MovedRecord>) -> bool;
-    /// Asks the writer to recover from a journal failure.
+    /// Asks the writer to sync the journal, or to recover from its failure.
     fn recover(&mut self);
 }
 
@@ -65,13 +65,13 @@ impl WriterRequests for QueuedWriter {
 
 /// The maintenance thread's state.
 pub struct Maintenance {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     state: State,
     /// Changes whose checkpoint failed, to be retried.
     unwritten: Option<Changes>,
     /// Why that checkpoint failed.
     checkpoint_error: String,
-    last_checkpoint: Wall,
+    schedule: CheckpointSchedule,
     last_trim: Wall,
     last_compaction: Wall,
     /// Bytes that compaction may still read and write under its rate limit.
@@ -79,11 +79,6 @@ pub struct Maintenance {
     spare_counter: u64,
     /// Less than half of the space is left, so it is reclaimed early.
     is_tight: bool,
-}
-
-/// True once `interval` has passed since `last`, or the clock was set back.
-fn due(now: Wall, last: Wall, interval: Duration) -> bool {
-    now < last || now.millis_since(last) >= interval.as_millis() as u64
 }
 
 impl Maintenance {
@@ -96,7 +91,7 @@ impl Maintenance {
             state,
             unwritten: None,
             checkpoint_error: String::new(),
-            last_checkpoint: now,
+            schedule: CheckpointSchedule::new(now),
             last_trim: now,
             last_compaction: now,
             compaction_budget_bytes: 0,
@@ -124,16 +119,24 @@ impl Maintenance {
         if self.shared.broken.load(Ordering::Relaxed) {
             writer.recover();
         }
+        self.shared.save_clock();
         self.prepare_spare();
+        let has_uncovered_segment = self.has_uncovered_segment();
+        if has_uncovered_segment {
+            self.schedule.want();
+        }
+        let written = self.shared.counters.journal_bytes.load(Ordering::Relaxed);
+        let scheduled = self.schedule.poll(&self.shared.options, now, written, self.is_tight);
+        if matches!(scheduled, Due::Sync) {
+            writer.recover();
+        }
         let urgent = self.shared.checkpoint_overdue.load(Ordering::Relaxed)
             || self.unwritten.is_some()
-            || self.is_tight
-                && (due(now, self.last_checkpoint, self.shared.options.trim_interval)
-                    || self.has_uncovered_segment());
+            || self.is_tight && has_uncovered_segment;
         let request = self.shared.checkpoints_requested.load(Ordering::Acquire);
         let requested = request > self.shared.checkpoints_served.load(Ordering::Relaxed);
-        if urgent || requested || due(now, self.last_checkpoint, self.shared.options.checkpoint_interval) {
-            self.last_checkpoint = now;
+        if urgent || requested || matches!(scheduled, Due::Checkpoint) {
+            self.schedule.checkpoint_started(now, written);
             // A backup requests a checkpoint of everything acknowledged so far. A retried checkpoint is older than the
             // request, and a broken journal yields no changes, so neither fulfils it.
             let current = self.unwritten.is_none();
@@ -148,7 +151,7 @@ impl Maintenance {
         } else if due(now, self.last_trim, self.shared.options.trim_interval) {
             self.last_trim = now;
             self.trim(now);
-            self.free_segments();
+            self.free_segments(writer);
             self.compact(now, writer);
             self.shared.update_gauges();
         }
@@ -267,24 +270,30 @@ impl Maintenance {
     }
 
     /// Advances the trim marks and removes the trimmed messages from the index.
-    fn trim(&self, now: Wall) {
+    fn trim(&mut self, now: Wall) {
         let rules: &TrimRules = &self.shared.options.trim;
         // Ignore the minimum retention (`hurry`) if the index no longer fits in memory or disk space is short.
+        let sealed_bytes: u64 = self.shared.index().segments.values().map(|segment| segment.end).sum();
         let index_on_disk = self.shared.index().has_spilled();
         let hurry = index_on_disk
             || self.is_tight
-            || self.journal_bytes() > rules.retention_bytes
+            || sealed_bytes + self.shared.options.segment_bytes > rules.retention_bytes
             || self.shared.low_space.load(Ordering::Relaxed);
         let head = self.shared.head.load(Ordering::Acquire);
+        let has_deletions = std::mem::take(&mut self.shared.index().needs_sweep);
+        if has_deletions {
+            self.sweep();
+        }
+        if let Some(round) = self.shared.needs.take_round(self.shared.options.shards) {
+            super::release::run(&self.shared, &round, now, hurry);
+        }
         if self.shared.index().raise_marks(rules, now, head, hurry) {
             self.sweep();
         }
-        // After that sweep, so that no history is deleted for messages that were due to go.
-        super::history::evict(&self.shared, now, head);
-        if std::mem::take(&mut self.shared.index().needs_sweep) {
-            self.sweep();
+        // The journal has no record of these.
+        if super::gaps::announce(&self.shared) || has_deletions {
+            self.schedule.want();
         }
-        super::gaps::announce(&self.shared);
     }
 
     fn sweep(&self) {
@@ -296,7 +305,7 @@ impl Maintenance {
 
     /// Frees the sealed segments that the checkpoint covers and that hold no live messages. One may become the spare,
     /// and the others are deleted.
-    fn free_segments(&mut self) {
+    fn free_segments(&mut self, writer: &mut dyn WriterRequests) {
         let shared = self.shared.clone();
         let covers = shared.covers.load(Ordering::Acquire);
         let free: Vec<u64> = {
@@ -306,6 +315,10 @@ impl Maintenance {
         };
         if free.is_empty() {
             return;
+        }
+        // Without the current marks, a restart would not know that these messages are missing. A full disk is freed anyway.
+        if self.unwritten.is_none() {
+            self.checkpoint(writer);
         }
         // Update the segment list first: startup treats a listed segment that is missing as lost.
         let kept: Vec<u64> =
@@ -380,6 +393,9 @@ impl Maintenance {
             index.segments.iter().filter(|(_, s)| is_sparse(s)).map(|(&id, _)| id).collect()
         };
         for id in candidates {
+            if !is_short && !self.shared.index().may_move(id, self.shared.options.index_bytes) {
+                continue;
+            }
             if self.compaction_budget_bytes < MOVE_BYTES as u64 || !self.compact_segment(id, writer) {
                 return;
             }

@@ -18,6 +18,7 @@ use super::segment::{
 use super::sidecar::{Collector, SegmentIndex};
 use super::state::{self, Changes, Loaded, SeededMap, State, StoredRetained};
 use super::stats::Counters;
+use super::steady_clock::SteadyClock;
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
@@ -452,7 +453,9 @@ impl Opening<'_> {
         restored: &mut Vec<Restored>,
         unknown: &mut BTreeMap<String, u64>,
     ) -> Result<(), StoreError> {
-        let (now, replayed) = ((self.options.clock)(), std::mem::take(&mut self.retained));
+        let clock = &self.options.clock;
+        let now = SteadyClock::resume(&**self.files, &self.index, clock()).convert(Arc::clone(clock))();
+        let replayed = std::mem::take(&mut self.retained);
         for (name, message) in &replayed {
             let kept = message.as_ref().and_then(|stored| Some((stored.seq, self.to_message(stored)?)));
             self.changes.retained.insert(name.clone(), kept);

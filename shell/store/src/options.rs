@@ -36,7 +36,7 @@ pub struct StoreOptions {
     /// The memory use of queued commits, in bytes, from which reading from publishers pauses, even if the queue is less
     /// than half full.
     pub congestion_bytes: usize,
-    /// Keyed state goes to the checkpoint at least this often.
+    /// The journal is synced at least this often. A checkpoint follows if the journal has grown enough.
     pub checkpoint_interval: Duration,
     /// A checkpoint is also written once this many bytes of keyed state have changed.
     pub checkpoint_bytes: usize,

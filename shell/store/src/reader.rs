@@ -17,9 +17,9 @@ use super::shared::{Event, ReadRequest, Shared};
 use super::stats::add;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
-use mast_core::store::partitioned::{Query, Response};
+use mast_core::store::partitioned::Query;
 use mast_core::store::port::{LogEntry, LogPage, LogRead, Read, ReadResult, Refusal};
-use mast_core::store::position::{Partition, Seq};
+use mast_core::store::position::Seq;
 use mast_core::time::Wall;
 use std::collections::BTreeMap;
 use std::io;
@@ -61,14 +61,7 @@ pub fn serve(shared: &Shared, request: ReadRequest) {
             Query::Bound { read, max_count, max_bytes, .. } => measure(read, *max_count, *max_bytes)
                 .and_then(|result| super::gaps::add_skipped(shared, read, *max_count == 0, result)),
             Query::Seek { read, since } => Ok(super::history::seek(shared, read, *since).into()),
-            Query::LowWater { floors, .. } => {
-                let mut index = shared.index();
-                for ((tenant, filter), floor) in floors {
-                    let Some(slot) = index.tenants.slot_of(*tenant) else { continue };
-                    index.set_stream_floor(slot, filter, shard.0.into(), floor.get(Partition(0)).0);
-                }
-                Ok(Response::LowWater.into())
-            }
+
             _ => Err(Refusal::Unavailable),
         },
         // Only the cluster store supports these reads.

@@ -5,6 +5,7 @@ use super::files::{File, Files};
 use super::index::Index;
 use super::options::StoreOptions;
 use super::stats::{Counters, set};
+use super::steady_clock::SteadyClock;
 use crate::read_queue::ReadQueue;
 use arc_swap::ArcSwap;
 use mast_base::sync::lock;
@@ -116,7 +117,7 @@ pub enum Request {
         /// Receives whether the copy succeeded.
         reply: SyncSender<bool>,
     },
-    /// Try to become writable again.
+    /// Sync the journal, or try to become writable again.
     Recover,
     /// Lists all keys of a tenant, in order.
     KeysOf {
@@ -349,6 +350,8 @@ pub struct Shared {
     pub(super) checkpoints_served: AtomicU64,
     /// Why the last failed checkpoint failed.
     pub(super) checkpoint_failure: ArcSwap<String>,
+    pub(super) clock: Mutex<SteadyClock>,
+    pub(super) needs: super::release::Reports,
 }
 
 impl Shared {
@@ -368,6 +371,19 @@ impl Shared {
 
     pub(super) fn health(&self) -> MutexGuard<'_, StoreHealth> {
         lock(&self.health)
+    }
+
+    pub(super) fn clock(&self) -> MutexGuard<'_, SteadyClock> {
+        lock(&self.clock)
+    }
+
+    /// Stores new steps of the system clock. The next call repeats a failed attempt.
+    pub(super) fn save_clock(&self) {
+        let Some(timeline) = self.clock().unsaved() else { return };
+        match super::steady_clock::write(&*self.files, timeline.periods()) {
+            Ok(()) => self.clock().mark_saved(&timeline),
+            Err(error) => self.health().reason = Some(format!("storing a step of the clock: {error}")),
+        }
     }
 
     /// Delivers events to one shard.

@@ -412,6 +412,12 @@ impl World {
                 }
                 let shards = self.scenario.topology.shards;
                 self.store.floor(shard, shards, tenant, Some(floor));
+                if tenant.0 == 0
+                    && !keeps
+                    && let Some(needs) = self.locate(shard).and_then(|(node, at)| node.shards[at].log_needs())
+                {
+                    self.store.report_needs(shard, shards, needs);
+                }
             }
             Effect::Answer { token, answer } => match &mut self.joint {
                 Some(joint) => joint.respond(token, answer),

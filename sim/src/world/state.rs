@@ -7,6 +7,7 @@ use bytes::Bytes;
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
 use mast_core::store::key::{Key, Space};
+use mast_core::store::needs::LogNeeds;
 use mast_core::store::port::{
     Append, Committed, CommittedEntry, CommittedRecord, Expect, LogEntry, LogPage, LogRead, ReadResult,
     Refusal, Restored, Write,
@@ -146,6 +147,11 @@ impl State {
         self.log.retain(|seq, append| *seq > floor || append.message.tenant != tenant);
     }
 
+    /// Removes the log entries that none of the shards needs.
+    pub fn release(&mut self, round: &[LogNeeds]) {
+        self.log.retain(|seq, append| round.iter().any(|needs| is_needed(needs, *seq, append)));
+    }
+
     /// Reads a page of the entries that match the filters, up to sequence number `upto`.
     pub fn read(&self, read: &LogRead, upto: u64) -> LogPage {
         let first = Seq(self.trimmed.get(&read.tenant).copied().unwrap_or(0) + 1);
@@ -282,4 +288,19 @@ pub fn announcement(applied: &Applied, shared: bool) -> Arc<Committed> {
     let records = if shared { applied.records.clone() } else { Vec::new() };
     let (entries, upto) = (applied.entries.clone(), Seq(applied.last));
     Arc::new(Committed { partition: PARTITION, entries, records, upto })
+}
+
+fn is_needed(needs: &LogNeeds, seq: u64, append: &Append) -> bool {
+    if seq > needs.head || needs.inflight.contains(&seq) {
+        return true;
+    }
+    let Some(tenant) = needs.tenants.get(&append.message.tenant) else { return false };
+    match &append.spill {
+        Some(readers) => tenant.readers.iter().any(|(uid, after)| seq > *after && readers.contains(uid)),
+        None => tenant
+            .sessions
+            .iter()
+            .chain(&tenant.groups)
+            .any(|(filter, need)| seq > need.after && naive_matches(filter, append.message.topic())),
+    }
 }

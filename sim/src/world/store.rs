@@ -9,6 +9,7 @@ use mast_core::history::is_since;
 use mast_core::ids::{OpId, TenantId};
 use mast_core::shard::input::Input;
 use mast_core::store::key::Space;
+use mast_core::store::needs::LogNeeds;
 use mast_core::store::partitioned::{Query, Response};
 use mast_core::store::port::{
     CommitResult, Durability, Expect, LogEntry, LogPage, Read, ReadResult, Refusal, Write,
@@ -83,6 +84,8 @@ pub struct SimStore {
     pub passed_watermark: bool,
     /// The low-water mark of each shard and tenant. `None` means that the shard needs none of the tenant's log.
     floors: BTreeMap<(u16, TenantId), Option<u64>>,
+    /// The reports of the current round, by shard.
+    needs: BTreeMap<u16, LogNeeds>,
     /// The number of commits that a fault refused or left without a response.
     pub harmed: u64,
     /// How many of the `harmed` commits contained a delete. The keys that they should have removed may remain.
@@ -309,6 +312,16 @@ impl SimStore {
         self.durable.trim(tenant, lowest_floor);
     }
 
+    /// Removes the messages that nobody needs, once every shard has reported.
+    pub fn report_needs(&mut self, shard: u16, shards: u16, needs: LogNeeds) {
+        self.needs.insert(shard, needs);
+        if self.needs.len() == usize::from(shards) {
+            let round = Vec::from_iter(std::mem::take(&mut self.needs).into_values());
+            self.state.release(&round);
+            self.durable.release(&round);
+        }
+    }
+
     /// Simulates a crash of the node. A random prefix of the unsynced commits survives. Without a power cut, that prefix
     /// includes every announced commit.
     pub fn crash(&mut self, power: bool, draw: &mut Draw) {
@@ -316,6 +329,7 @@ impl SimStore {
         self.queue.clear();
         self.current_batch.clear();
         self.floors.clear();
+        self.needs.clear();
         self.busy = false;
         self.faults = StoreFaults::default();
         let mut kept = draw.below(self.unsynced.len() as u64 + 1) as usize;

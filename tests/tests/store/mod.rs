@@ -1,5 +1,6 @@
 //! The embedded store, crashes and disk faults.
 
+mod clock_steps;
 mod contract;
 mod contract_model;
 mod crash;
@@ -9,4 +10,5 @@ mod kill;
 mod kill_nine;
 mod recovery;
 mod salvage;
+mod space;
 mod victim;

@@ -8,6 +8,7 @@ use super::records::Amount;
 use super::{Log, backlog, barriers, bound, retained_pages, searches, sessions};
 use crate::api::ApiError;
 use crate::link::on_behalf_of;
+use futures_util::future::BoxFuture;
 use mast_base::sync::lock;
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::partitioned::{Query, Response};
@@ -33,6 +34,13 @@ fn single_node_only() -> ApiError {
 }
 
 impl Log {
+    /// Waits until the earlier messages that match a filter have been announced. Returns false on failure.
+    pub fn wait_for_filter<'a>(&'a self, tenant: TenantId, filter: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(
+            async move { super::barriers::wait_for_filters(self, tenant, &[filter.into()]).await.is_ok() },
+        )
+    }
+
     pub(super) async fn read(self: Arc<Log>, shard: ShardIx, op: OpId, read: Read) {
         let result = self.progress.limit(on_behalf_of(bulk_reader(&read), self.respond(shard, read))).await;
         if let Err(error @ ApiError::Refused { .. }) = &result {

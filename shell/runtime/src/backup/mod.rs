@@ -48,47 +48,64 @@ pub fn write(store: &StoreHandle, contents: Contents, out: impl io::Write) -> io
 }
 
 fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl io::Write>) -> io::Result<()> {
-    let (store, now) = (store.export(), Clock::wall());
+    let timeline = store.timeline();
+    let store = store.export();
+    let created = Clock::wall();
+    let now = timeline.current().steady_time(created);
+    let mut write = |frame| out.write(&shifted(frame, timeline.current().offset));
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let is_full = contents.only.is_none();
-    out.write(&Frame::Manifest(Manifest { created_ms: now.0, version, tenant: contents.only }))?;
+    write(Frame::Manifest(Manifest { created_ms: created.0, version, tenant: contents.only }))?;
     store.begin().map_err(|error| match error.kind() {
         io::ErrorKind::WriteZero => io::Error::other(format!(
             "{error}; make room on the data disk, or stop the broker and run `mast backup --data-dir DIR`"
         )),
         _ => error,
     })?;
-    contents.objects.into_iter().try_for_each(|(key, value)| out.write(&Frame::Object(key, value)))?;
+    contents.objects.into_iter().try_for_each(|(key, value)| write(Frame::Object(key, value)))?;
     if is_full {
-        store.all_usage(&mut |key, value| out.write(&Frame::Object(key, value)).map(|()| true))?;
+        store.all_usage(&mut |key, value| write(Frame::Object(key, value)).map(|()| true))?;
     }
     for (tenant, name) in contents.tenants {
         let (records, head) = store.sessions(tenant)?;
         let sessions = read_sessions(&name, &records)?;
-        out.write(&Frame::Tenant(name.clone()))?;
-        records.into_iter().try_for_each(|(key, value)| out.write(&Frame::Record(key, value)))?;
+        write(Frame::Tenant(name.clone()))?;
+        records.into_iter().try_for_each(|(key, value)| write(Frame::Record(key, value)))?;
         for stream in contents.streams.iter().filter(|stream| stream.tenant == name) {
-            let since = stream.policy(Wall(0)).start(now);
+            let since = stream.policy(Wall(0)).start_on(&timeline, now);
             store.history(tenant, (&stream.filter, since), &head, &mut |message| {
-                if message.is_expired(now) { Ok(()) } else { out.write(&Frame::History(message)) }
+                if message.is_expired(now) { Ok(()) } else { write(Frame::History(message)) }
             })?;
             // Afterwards, because an eviction may have overtaken the read.
             let evicted = store.evicted(&stream.id)?;
             if evicted > since {
                 let mut stream = stream.clone();
                 stream.evicted = evicted.0;
-                out.write(&Frame::Object(key(&stream), encode(&stream)?))?;
+                write(Frame::Object(key(&stream), encode(&stream)?))?;
             }
         }
         // The log is copied first: there can be many retained messages, and queued messages leave the log as they are
         // delivered.
         store.logged(tenant, &sessions, &head, &mut |logged| match &logged {
             Logged::Message(seq, message, only) if !sessions.needs(*seq, message, only.as_deref()) => Ok(()),
-            _ => out.write(&Frame::Logged(logged)),
+            _ => write(Frame::Logged(logged)),
         })?;
         store.retained(tenant, &mut |(seq, message)| {
-            if message.is_expired(now) { Ok(()) } else { out.write(&Frame::Retained(seq, message)) }
+            if message.is_expired(now) { Ok(()) } else { write(Frame::Retained(seq, message)) }
         })?;
     }
     Ok(())
+}
+
+/// Moves the times by which a frame's message or session expires. A backup has them in system time, and a store in steady time.
+pub fn shifted(mut frame: Frame, millis: i64) -> Frame {
+    match &mut frame {
+        _ if millis == 0 => {}
+        Frame::History(message)
+        | Frame::Retained(_, message)
+        | Frame::Logged(Logged::Message(_, message, _)) => Transfer::shift_message(message, millis),
+        Frame::Record(key, value) => Transfer::shift_record(key, value, millis),
+        Frame::Manifest(_) | Frame::Object(..) | Frame::Tenant(_) | Frame::Logged(Logged::Lost(_)) => {}
+    }
+    frame
 }

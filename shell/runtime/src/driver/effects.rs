@@ -1,6 +1,7 @@
 //! Executes the shard's effects. All decisions are made in `mast-core`.
 
 use crate::driver::Driver;
+use crate::store_handle::StoreHandle;
 use mast_core::ask::{Answer, SessionInfo};
 use mast_core::cluster::wire;
 use mast_core::ids::OpId;
@@ -107,7 +108,15 @@ impl Driver {
                 }
             }
             // The floor is the position up to which this shard no longer needs the tenant's log.
-            Effect::Floor { tenant, floor } => self.store.set_floor(self.setup.shard, tenant, Some(floor)),
+            Effect::Floor { tenant, floor } => {
+                self.store.set_floor(self.setup.shard, tenant, Some(floor));
+                // The floors of all tenants come together.
+                if let (StoreHandle::Own(store), 0) = (&self.store, tenant.0)
+                    && let Some(needs) = self.shard.log_needs()
+                {
+                    store.report_needs(self.setup.shard, needs);
+                }
+            }
             Effect::Answer { token, answer } => {
                 // The requester may read the activity next.
                 self.report_activity(0);

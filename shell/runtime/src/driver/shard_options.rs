@@ -3,6 +3,7 @@
 use crate::driver::Driver;
 use mast_core::options::ShardOptions;
 use mast_core::shard::event::Event;
+use mast_core::timeline::Timeline;
 use std::sync::Arc;
 
 /// What the shard was last told.
@@ -10,6 +11,7 @@ use std::sync::Arc;
 pub(super) struct Applied {
     settings: Arc<ShardOptions>,
     adds_origin: bool,
+    timeline: Arc<Timeline>,
 }
 
 impl Driver {
@@ -17,7 +19,9 @@ impl Driver {
     pub(super) fn apply_shard_options(&mut self) {
         let settings = self.setup.mailboxes[usize::from(self.setup.shard.0)].shard_options();
         let adds_origin = self.shard_options.adds_origin || self.store.accepts_origin();
-        if Arc::ptr_eq(&settings, &self.shard_options.settings)
+        let timeline = self.store.timeline();
+        if timeline == self.shard_options.timeline
+            && Arc::ptr_eq(&settings, &self.shard_options.settings)
             && adds_origin == self.shard_options.adds_origin
         {
             return;
@@ -25,7 +29,8 @@ impl Driver {
         let now = self.now();
         let mut options = ShardOptions::clone(&settings);
         options.set_origin(adds_origin);
+        options.set_timeline(Timeline::clone(&timeline));
         self.shard.apply(now, Event::Options(options));
-        self.shard_options = Applied { settings, adds_origin };
+        self.shard_options = Applied { settings, adds_origin, timeline };
     }
 }

@@ -245,6 +245,11 @@ impl Blocks {
     pub fn memory(&self) -> usize {
         let tables: usize =
             self.blocks.iter().map(|b| b.pages.capacity() * size_of::<Option<PageId>>()).sum();
-        tables + self.pages.memory() + self.moved.len() * (size_of::<Place>() + 16)
+        tables + self.pages.memory() + self.moved_memory(0)
+    }
+
+    /// The memory of the moved messages, with `more` of them.
+    pub(super) fn moved_memory(&self, more: usize) -> usize {
+        (self.moved.len() + more) * (size_of::<Place>() + 16)
     }
 }

@@ -8,6 +8,7 @@
 
 pub mod blocks;
 mod evicted;
+pub(crate) mod holds;
 mod pages;
 pub mod ring;
 pub mod select;
@@ -88,8 +89,10 @@ pub struct Index {
     pub ages: VecDeque<(Wall, u64)>,
     /// The most recent such pair, even if it was not sampled.
     latest: (Wall, u64),
-    /// A stream has been removed, or its mark has risen, since the last sweep.
+    /// A tenant has been deleted, or the streams have changed, since the last sweep.
     pub(super) needs_sweep: bool,
+    /// Size limits apply only at the end of a round; see `release.rs`.
+    pub(super) expects_needs: bool,
 }
 
 impl Index {
@@ -105,6 +108,7 @@ impl Index {
             ages: VecDeque::new(),
             latest: (Wall(0), 0),
             needs_sweep: false,
+            expects_needs: false,
         }
     }
 
@@ -140,8 +144,9 @@ impl Index {
             None => place.topic = self.tenants.push(new.tenant, new.topic, new.seq),
         }
         self.blocks.push(new.seq, &place);
-        self.tenants.account_topic(place.topic, i64::from(new.size), 1);
+        self.tenants.account_topic(place.topic, new.seq, i64::from(new.size), 1);
         self.tenants.account(new.tenant, i64::from(new.size), 1);
+        self.tenants.get_mut(new.tenant).add_recent(new.size);
         self.account(new.segment, i64::from(new.size), 1);
     }
 
@@ -190,9 +195,9 @@ impl Index {
     }
 
     /// Removes a message that is no longer needed. The caller has already removed it from its topic's list.
-    fn forget(&mut self, tenant: u32, seq: u64) {
+    pub(crate) fn forget(&mut self, tenant: u32, seq: u64) {
         if let Some(place) = self.blocks.remove(seq) {
-            self.tenants.account_topic(place.topic, -i64::from(place.size), -1);
+            self.tenants.account_topic(place.topic, seq, -i64::from(place.size), -1);
             self.tenants.account(tenant, -i64::from(place.size), -1);
             self.account(place.segment, -i64::from(place.size), -1);
         }
@@ -205,7 +210,7 @@ impl Index {
         let slots: Vec<u32> = sealed.topics.iter().map(|(tenant, _)| self.tenants.slot(tenant)).collect();
         let stream_mark = |(slot, (_, topic)): (&u32, &(_, Box<str>))| {
             let tenant = self.tenants.get(*slot);
-            tenant.stream_of(topic).map(|at| tenant.streams[at].mark)
+            tenant.stream_of(topic).map(|at| tenant.streams[at].mark.min(tenant.trimmed))
         };
         let marks: Vec<Option<u64>> = slots.iter().zip(&sealed.topics).map(stream_mark).collect();
         let mut topics = vec![u32::MAX; sealed.topics.len()];
@@ -242,7 +247,7 @@ impl Index {
                     Some(owners) => self.tenants.spill(tenant, entry.seq, owners),
                     None => self.tenants.load(topics[ix], entry.seq),
                 }
-                self.tenants.account_topic(place.topic, i64::from(entry.size), 1);
+                self.tenants.account_topic(place.topic, entry.seq, i64::from(entry.size), 1);
                 self.tenants.account(tenant, i64::from(entry.size), 1);
             }
             self.account(segment, i64::from(entry.size), 1);
@@ -256,6 +261,13 @@ impl Index {
     /// Finishes loading.
     pub fn settle(&mut self) {
         self.tenants.settle();
+    }
+
+    /// Whether the locations of moved messages, which stay in memory, fit into `max_bytes` with those of a segment.
+    pub(crate) fn may_move(&self, segment: u64, max_bytes: usize) -> bool {
+        self.segments
+            .get(&segment)
+            .is_some_and(|segment| self.blocks.moved_memory(segment.live_count as usize) <= max_bytes)
     }
 
     /// Points a message at its copy in a newer segment. Returns false if it is no longer live in segment `from`.

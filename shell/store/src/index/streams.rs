@@ -1,8 +1,8 @@
-//! Streams in the index. A stream's topics are trimmed up to its own *mark* instead of their tenant's, and the mark never
-//! passes a message that a session still needs. A topic belongs to one stream at most.
+//! Streams in the index. A stream's history is the messages of its topics after its *mark*. Earlier ones stay for as long as
+//! a reader needs them, like any other message. A topic belongs to one stream at most.
 
 use super::Index;
-use super::tenants::{Floor, Tenant};
+use super::tenants::Tenant;
 use mast_base::model::declared::{HistoryUse, StreamObject};
 use mast_core::store::position::Partition;
 use mast_core::time::Wall;
@@ -20,22 +20,33 @@ pub(crate) struct Stream {
     pub filter: Box<str>,
     pub keep_ms: u64,
     pub max_bytes: u64,
-    /// Its messages up to this sequence count as deleted.
+    /// Its messages up to this sequence have left the history.
     pub mark: u64,
     /// None of those was received later.
     pub evicted: Wall,
-    /// Each shard's low-water mark for its topics.
-    floors: Vec<Floor>,
+    /// For the filter of each group that is behind the mark: the sequence after which its messages are all there.
+    intact: BTreeMap<Box<str>, u64>,
+    /// The part of `bytes` and `count` up to the mark.
+    pub(super) backlog: (u64, u64),
     pub bytes: u64,
     pub count: u64,
 }
 
 impl Stream {
     /// A stream without limits.
-    fn new(id: &str, filter: &str, mark: u64, shards: usize) -> Stream {
-        let (keep_ms, max_bytes, floors) = (u64::MAX, u64::MAX, vec![Floor::Unknown; shards]);
-        let (id, filter) = (id.into(), filter.into());
-        Stream { id, filter, keep_ms, max_bytes, mark, evicted: Wall(0), floors, bytes: 0, count: 0 }
+    fn new(id: &str, filter: &str, mark: u64) -> Stream {
+        Stream {
+            id: id.into(),
+            filter: filter.into(),
+            keep_ms: u64::MAX,
+            max_bytes: u64::MAX,
+            mark,
+            evicted: Wall(0),
+            intact: BTreeMap::new(),
+            backlog: (0, 0),
+            bytes: 0,
+            count: 0,
+        }
     }
 
     /// Whether both are copies of one stream.
@@ -43,13 +54,24 @@ impl Stream {
         self.id == other.id
     }
 
-    /// The sequence up to which no session needs its messages.
-    pub fn unneeded_upto(&self) -> u64 {
-        self.floors
-            .iter()
-            .map(|floor| if let Floor::Above(seq) = floor { *seq } else { 0 })
-            .min()
-            .unwrap_or(0)
+    /// The bytes and the number of the messages after the mark.
+    pub const fn history(&self) -> (u64, u64) {
+        (self.bytes.saturating_sub(self.backlog.0), self.count.saturating_sub(self.backlog.1))
+    }
+
+    /// The sequence after which no message of a filter is missing. `trimmed` is the tenant's mark.
+    pub fn intact_after(&self, filter: &str, trimmed: u64) -> u64 {
+        self.intact.get(filter).map_or(self.mark, |after| trimmed.max(*after).min(self.mark))
+    }
+
+    /// Moves the mark past messages of this size and number. Only `groups` keep earlier ones, after their low-water marks.
+    pub fn advance(&mut self, mark: u64, (bytes, count): (u64, u64), groups: &[(&str, u64)]) {
+        let intact =
+            groups.iter().map(|(filter, after)| (*filter, self.intact_after(filter, *after).max(*after)));
+        self.intact =
+            intact.filter(|(_, after)| *after < mark).map(|(filter, after)| (filter.into(), after)).collect();
+        self.backlog = (self.backlog.0 + bytes, self.backlog.1 + count);
+        self.mark = mark;
     }
 }
 
@@ -75,8 +97,7 @@ impl Index {
             for object in objects {
                 let mark = tenant.trimmed.max(object.start_position().get(Partition(0)).0);
                 let known = former.iter().find(|stream| *stream.id == *object.id).cloned();
-                let stream = known
-                    .unwrap_or_else(|| Stream::new(&object.id, &object.filter, mark, tenant.floors.len()));
+                let stream = known.unwrap_or_else(|| Stream::new(&object.id, &object.filter, mark));
                 tenant.streams.push(Stream {
                     keep_ms: object.keep_ms,
                     max_bytes: object.max_bytes,
@@ -90,24 +111,21 @@ impl Index {
         }
     }
 
-    /// Sets a shard's low-water mark for the stream with this filter.
-    pub(crate) fn set_stream_floor(&mut self, slot: u32, filter: &str, shard: usize, seq: u64) {
-        let stream = self.tenants.get_mut(slot).streams.iter_mut().find(|stream| *stream.filter == *filter);
-        if let Some(floor) = stream.and_then(|stream| stream.floors.get_mut(shard)) {
-            *floor = Floor::Above(seq);
-        }
-    }
-
     /// What is stored of each stream, by ID.
     #[doc(hidden)]
     pub fn history_use(&self) -> BTreeMap<String, HistoryUse> {
         let streams = self.tenants.iter().flat_map(|tenant| &tenant.streams);
         streams
-            .map(|s| (s.id.to_string(), HistoryUse { messages: s.count, bytes: s.bytes, evicted: s.evicted }))
+            .map(|s| {
+                (
+                    s.id.to_string(),
+                    HistoryUse { messages: s.history().1, bytes: s.history().0, evicted: s.evicted },
+                )
+            })
             .collect()
     }
 
-    /// A sequence up to which every message was received before `time`.
+    /// A sequence up to which every message was received before the steady time `time`.
     pub(crate) fn seq_before(&self, time: Wall) -> u64 {
         let time = Wall(time.0.saturating_sub(CLOCK_MARGIN_MS));
         // The samples thin out with age, but each segment keeps its time.
@@ -116,7 +134,8 @@ impl Index {
     }
 
     /// The trim marks that a checkpoint stores. A stream has two rows: its mark, and under an empty filter its `evicted`.
-    /// Deleted messages that a reader has yet to count have rows of the second form, which earlier releases ignore.
+    /// Its `intact` filters, and deleted messages that a reader has yet to count,
+    /// have rows of the second form, which earlier releases ignore.
     pub(crate) fn marks(&self) -> Vec<(Box<str>, u64)> {
         let mut rows = Vec::new();
         for tenant in self.tenants.iter() {
@@ -127,9 +146,12 @@ impl Index {
                     (format!("{}{SEPARATOR}{name}{SEPARATOR}", tenant.name).into(), value)
                 }));
             }
-            for Stream { id, filter, mark, evicted, .. } in &tenant.streams {
+            for Stream { id, filter, mark, evicted, intact, .. } in &tenant.streams {
                 let name = |filter: &str| format!("{}{SEPARATOR}{id}{SEPARATOR}{filter}", tenant.name).into();
                 rows.extend([(name(""), evicted.0), (name(filter), *mark)]);
+                rows.extend(intact.iter().map(|(filter, after)| {
+                    (format!("{}{SEPARATOR}{id}:{filter}{SEPARATOR}", tenant.name).into(), *after)
+                }));
             }
         }
         rows
@@ -150,9 +172,14 @@ impl Index {
                 Some((name, "")) => tenant.evicted.restore_row(name, *value),
                 Some((id, filter)) => {
                     let evicted = Wall(values.get(&name[..name.len() - filter.len()]).copied().unwrap_or(0));
-                    tenant
-                        .streams
-                        .push(Stream { evicted, ..Stream::new(id, filter, *value, tenant.floors.len()) });
+                    let prefix = format!("{}{SEPARATOR}{id}:", tenant.name);
+                    let intact = values
+                        .range(&*prefix..)
+                        .map_while(|(name, after)| {
+                            Some((name.strip_prefix(&prefix)?.strip_suffix(SEPARATOR)?.into(), *after))
+                        })
+                        .collect();
+                    tenant.streams.push(Stream { evicted, intact, ..Stream::new(id, filter, *value) });
                 }
             }
         }

@@ -81,11 +81,28 @@ pub struct Tenant {
     topic_memory: u64,
     pub(crate) streams: Vec<Stream>,
     pub(crate) evicted: super::evicted::Evicted,
-    /// Since when the tenant has been over its limit with no history that can be evicted.
-    pub(crate) history_stuck: Option<mast_core::time::Wall>,
+    /// Set during a round if the tenant is over its limit: the bytes of its messages that the round says nothing about.
+    pub(crate) recent_bytes: Option<u64>,
+    /// For each spilled message with several readers, how many there are beyond the first.
+    pub(super) further_readers: BTreeMap<u64, u32>,
+}
+
+impl Topic {
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.amount.0
+    }
 }
 
 impl Tenant {
+    /// Notes that one reader is done with a spilled message. Returns true if it was the last.
+    pub(crate) fn drop_reader_of(&mut self, seq: u64) -> bool {
+        let Some(further) = self.further_readers.remove(&seq) else { return true };
+        if further > 1 {
+            self.further_readers.insert(seq, further - 1);
+        }
+        false
+    }
+
     #[doc(hidden)]
     pub const fn topic_memory(&self) -> u64 {
         self.topic_memory + self.evicted.memory()
@@ -195,7 +212,8 @@ impl Tenants {
             over: false,
             topic_memory: 0,
             streams: Vec::new(),
-            history_stuck: None,
+            recent_bytes: None,
+            further_readers: BTreeMap::new(),
             evicted: Default::default(),
         });
         self.slots.insert(name.into(), slot);
@@ -250,7 +268,7 @@ impl Tenants {
     }
 
     /// Changes the totals of a topic and its stream. A spilled message has neither.
-    pub(super) fn account_topic(&mut self, ix: u32, bytes: i64, count: i64) {
+    pub(super) fn account_topic(&mut self, ix: u32, seq: u64, bytes: i64, count: i64) {
         let Some(Topic { tenant, stream, amount, .. }) = self.topics.get_mut(ix as usize) else { return };
         *amount = (amount.0.saturating_add_signed(bytes), amount.1.saturating_add_signed(count));
         if let Some(stream) =
@@ -258,6 +276,12 @@ impl Tenants {
         {
             stream.bytes = stream.bytes.saturating_add_signed(bytes);
             stream.count = stream.count.saturating_add_signed(count);
+            if seq <= stream.mark {
+                stream.backlog = (
+                    stream.backlog.0.saturating_add_signed(bytes),
+                    stream.backlog.1.saturating_add_signed(count),
+                );
+            }
         }
     }
 
@@ -279,12 +303,14 @@ impl Tenants {
             .for_each(|(stream, total)| (stream.bytes, stream.count) = total);
     }
 
-    /// The sequence up to which a topic's messages count as deleted.
-    pub(super) fn mark_of(&self, topic: &Topic) -> u64 {
+    pub(crate) fn stream_of(&self, topic: &Topic) -> Option<&Stream> {
         let tenant = self.get(topic.tenant);
-        let stream =
-            topic.stream.and_then(|at| tenant.streams.get(usize::from(at))).filter(|_| !tenant.ended);
-        stream.map_or(tenant.trimmed, |stream| stream.mark)
+        if tenant.ended { None } else { tenant.streams.get(usize::from(topic.stream?)) }
+    }
+
+    /// The sequence up to which a topic's messages count as deleted, even if a reader needs them.
+    pub(crate) fn mark_of(&self, topic: &Topic) -> u64 {
+        self.stream_of(topic).map_or(u64::MAX, |stream| stream.mark).min(self.trimmed(topic.tenant))
     }
 
     /// Returns a topic's number, creating the topic if necessary.
@@ -375,11 +401,16 @@ impl Tenants {
     pub fn spill(&mut self, slot: u32, seq: u64, uids: &[SessionUid]) {
         let tenant = &mut self.tenants[slot as usize];
         tenant.spilled.push_back(seq);
+        let mut readers = 0;
         for &uid in uids {
             let list = tenant.spills.entry(uid).or_default();
             if list.back() != Some(&seq) {
                 push_with_small_growth(list, seq);
+                readers += 1;
             }
+        }
+        if readers > 1 {
+            tenant.further_readers.insert(seq, readers - 1);
         }
     }
 

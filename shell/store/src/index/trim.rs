@@ -10,9 +10,6 @@ use super::tenants::Floor;
 use mast_core::time::Wall;
 use std::time::Duration;
 
-/// New history can be evicted only after the shards' next low-water marks, which they report every 5 s.
-const FLOOR_WAIT_MS: u64 = 12_000;
-
 /// The retention rules of the log.
 #[derive(Clone, Debug)]
 pub struct TrimRules {
@@ -48,21 +45,21 @@ impl super::tenants::Tenant {
         self.floors.iter().map(upto).min().unwrap_or(u64::MAX)
     }
 
-    /// Whether only deleting backlog can bring it below its limit.
-    fn is_history_spent(&self, now: Wall) -> bool {
-        self.streams.iter().all(|stream| stream.bytes == 0)
-            || self.history_stuck.is_some_and(|since| now.millis_since(since) >= FLOOR_WAIT_MS)
+    pub(super) fn add_recent(&mut self, size: u32) {
+        if let Some(recent) = &mut self.recent_bytes {
+            *recent += u64::from(size);
+        }
     }
 
     /// Updates the counters of how often the tenant exceeded its own limit.
-    fn count_limit(&mut self) {
+    fn count_limit(&mut self, charged: u64) {
         let Some(limit) = self.limit else { return };
         let over = self.bytes > limit.value;
         if limit.observe {
             // An observed limit deletes nothing, so count only the moment at which it is crossed.
             self.hits.1 += u64::from(over && !self.over);
         } else {
-            self.hits.0 += u64::from(over);
+            self.hits.0 += u64::from(charged > limit.value);
         }
         self.over = over;
     }
@@ -83,21 +80,69 @@ impl Index {
         }
         let mut target = unneeded_upto.max(self.older_than(now, rules.max_age)).max(tenant.trimmed);
         let enforced = tenant.enforced_limit(rules);
-        if tenant.bytes > enforced && tenant.is_history_spent(now) {
+        if self.charged_bytes(slot) > enforced {
             target = target.max(self.over_limit(slot, enforced));
         }
         target.min(head)
     }
 
+    /// The bytes that count against a tenant's limit now.
+    pub(crate) fn charged_bytes(&self, slot: u32) -> u64 {
+        let tenant = self.tenants.get(slot);
+        match tenant.recent_bytes {
+            Some(recent) => tenant.bytes.saturating_sub(recent),
+            None if self.expects_needs => 0,
+            None => tenant.bytes,
+        }
+    }
+
+    /// Counts the new messages of the tenants that are over their limit. If there are any, returns the end of the log.
+    pub(crate) fn start_counting_recent(&mut self, rules: &TrimRules) -> Option<u64> {
+        let mut end = None;
+        for slot in 0..self.tenants.len() as u32 {
+            let tenant = self.tenants.get_mut(slot);
+            if tenant.bytes > tenant.enforced_limit(rules) {
+                tenant.recent_bytes = Some(0);
+                end = Some(self.latest.1);
+            }
+        }
+        end
+    }
+
+    /// Counts the messages in `after + 1..=upto` as recent. Returns the sequence to resume after, or `None` when done.
+    pub(crate) fn count_recent(&mut self, mut after: u64, upto: u64, mut budget: u32) -> Option<u64> {
+        loop {
+            let (seq, place) = match self.blocks.next(after, upto, &mut budget) {
+                Ok(found) => found?,
+                Err(reached) => return Some(reached),
+            };
+            after = seq;
+            if let Some(slot) = self.tenants.topic_at(place.topic).map(|topic| topic.tenant) {
+                self.tenants.get_mut(slot).add_recent(place.size);
+            }
+        }
+    }
+
+    /// Removes a topic's oldest message, unless that follows `floor`. One after `needed_after` is lost to a reader.
+    pub(crate) fn remove_oldest(&mut self, topic: u32, floor: u64, needed_after: u64) -> bool {
+        let Some(tenant) = self.tenants.topic_at(topic).map(|topic| topic.tenant) else { return false };
+        let Some(seq) = self.tenants.pop(topic, floor) else { return false };
+        if seq > needed_after {
+            self.tenants.note_evicted(topic, seq);
+        }
+        self.forget(tenant, seq);
+        true
+    }
+
     /// The last sequence that is known to be older than `age`.
-    fn older_than(&self, now: Wall, age: Duration) -> u64 {
+    pub(crate) fn older_than(&self, now: Wall, age: Duration) -> u64 {
         before(now, age).map_or(0, |wall| self.seq_at(wall))
     }
 
     /// The sequence up to which a tenant's log must be trimmed to be 5% below `limit`.
     fn over_limit(&self, slot: u32, limit: u64) -> u64 {
         let tenant = self.tenants.get(slot);
-        let mut excess = tenant.bytes - (limit - limit / 20);
+        let mut excess = self.charged_bytes(slot) - (limit - limit / 20);
         let mut at = tenant.trimmed;
         let mut budget = u32::MAX;
         while let Ok(Some((seq, place))) = self.blocks.next(at, u64::MAX, &mut budget) {
@@ -122,8 +167,10 @@ impl Index {
         let mut rose = false;
         for slot in 0..self.tenants.len() as u32 {
             let target = self.trim_target(slot, rules, now, head, hurry);
+            let charged = self.charged_bytes(slot);
             let tenant = self.tenants.get_mut(slot);
-            tenant.count_limit();
+            tenant.count_limit(charged);
+            tenant.recent_bytes = None;
             tenant.evicted.prune(tenant.unneeded_upto());
             if target > tenant.trimmed {
                 tenant.trimmed = target;
@@ -140,15 +187,10 @@ impl Index {
         let mut ix = from;
         while ix < self.tenants.topic_slots() {
             let Some(topic) = self.tenants.topic_at(ix) else { break };
-            let tenant = topic.tenant;
+            let needed_after = self.tenants.get(topic.tenant).unneeded_upto();
             let floor = self.tenants.mark_of(topic);
             let mut popped = false;
-            while let Some(seq) = self.tenants.pop(ix, floor) {
-                let owner = self.tenants.get(tenant);
-                if seq <= owner.trimmed && seq > owner.unneeded_upto() {
-                    self.tenants.note_evicted(ix, seq);
-                }
-                self.forget(tenant, seq);
+            while self.remove_oldest(ix, floor, needed_after) {
                 popped = true;
                 left = left.saturating_sub(1);
                 if left == 0 {
@@ -178,6 +220,7 @@ impl Index {
                 continue;
             }
             let gone: Vec<u64> = tenant.spilled.drain(..cut).collect();
+            tenant.further_readers = tenant.further_readers.split_off(&floor.saturating_add(1));
             let unneeded_upto = tenant.unneeded_upto();
             tenant.spills.retain(|reader, list| {
                 let cut = list.partition_point(|&s| s <= floor);

@@ -1,0 +1,94 @@
+//! Which logged messages the readers of a single node still need. This is an interface between mast's own crates.
+
+use crate::ids::{SessionUid, TenantId};
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// Beyond this many filters of a tenant, those that differ only in numbered levels are merged.
+const EXACT_FILTERS: usize = 1024;
+/// Beyond this many, further filters count as `#`.
+const MAX_FILTERS: usize = 4096;
+
+/// The report of one shard. A message up to `head` is needed only if it is listed here.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct LogNeeds {
+    pub head: u64,
+    pub tenants: BTreeMap<TenantId, TenantNeeds>,
+    /// The sequences of the messages in flight, whose subscriptions may have ended.
+    pub inflight: Vec<u64>,
+}
+
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct TenantNeeds {
+    /// By filter. Here a wildcard also matches a topic that starts with `$`.
+    pub sessions: BTreeMap<Box<str>, Need>,
+    /// By filter, without merging.
+    pub groups: BTreeMap<Box<str>, Need>,
+    /// Each reader needs the messages that were stored for it alone after this sequence.
+    pub readers: Vec<(SessionUid, u64)>,
+}
+
+/// The messages of a filter after a sequence.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Need {
+    pub after: u64,
+    /// The client ID or group name of the reader that is furthest behind.
+    pub holder: Box<str>,
+}
+
+fn lower(needs: &mut BTreeMap<Box<str>, Need>, filter: &str, after: u64, holder: &str) {
+    if needs.get(filter).is_none_or(|need| after < need.after) {
+        needs.insert(filter.into(), Need { after, holder: holder.into() });
+    }
+}
+
+/// Replaces the levels that look like a device's ID with `+`.
+fn generalize(filter: &str, client_id: &str) -> String {
+    let mut general = String::with_capacity(filter.len() + 1);
+    for level in filter.split('/') {
+        let is_id = level != "#" && (level == client_id || level.bytes().any(|byte| byte.is_ascii_digit()));
+        general.extend([if is_id { "+" } else { level }, "/"]);
+    }
+    general.pop();
+    general
+}
+
+impl TenantNeeds {
+    pub(crate) fn add_subscription(&mut self, filter: &str, after: u64, client_id: &str) {
+        match self.sessions.len() {
+            ..EXACT_FILTERS => lower(&mut self.sessions, filter, after, client_id),
+            EXACT_FILTERS..MAX_FILTERS => {
+                lower(&mut self.sessions, &generalize(filter, client_id), after, client_id)
+            }
+            _ => lower(&mut self.sessions, "#", after, client_id),
+        }
+    }
+
+    pub(crate) fn add_group(&mut self, filter: &str, after: u64, (uid, name): (SessionUid, &str)) {
+        self.readers.push((uid, after));
+        lower(&mut self.groups, filter, after, name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topic::matches;
+    use alloc::format;
+
+    #[test]
+    fn the_filters_of_a_large_fleet_are_merged_without_covering_its_other_topics() {
+        let mut needs = TenantNeeds::default();
+        for number in 0..3 * MAX_FILTERS as u64 {
+            needs.add_subscription(&format!("dev/{number}/cmd/#"), number, "device");
+        }
+        assert_eq!(needs.sessions.len(), EXACT_FILTERS + 1);
+        assert_eq!(needs.sessions["dev/+/cmd/#"].after, EXACT_FILTERS as u64);
+        assert!(!needs.sessions.keys().any(|filter| matches(filter, "dev/7/state")));
+    }
+}

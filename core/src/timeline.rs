@@ -1,0 +1,133 @@
+//! Relates the two calendar times of a single node. This is an interface between mast's own crates.
+//!
+//! *System time* is what the machine's clock shows. It stamps messages and events, and credentials expire by it. *Steady
+//! time* measures ages: it equals system time until the clock is first set, and then goes on without the step.
+
+use crate::time::{Now, Wall};
+use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+
+/// A smaller difference between the two times is ignored.
+pub const MIN_STEP_MS: u64 = 500;
+
+/// A span of steady time in which the clock was not set. Neighbours overlap, because a step is noticed only afterwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Period {
+    pub from: Wall,
+    pub until: Wall,
+    /// System time minus steady time, in milliseconds.
+    pub offset: i64,
+}
+
+crate::field::fields! { Period { from, until, offset } }
+
+impl Period {
+    /// A period that has not ended.
+    pub const fn new(from: Wall, offset: i64) -> Period {
+        Period { from, until: Wall(u64::MAX), offset }
+    }
+
+    pub const fn system_time(&self, steady: Wall) -> Wall {
+        Wall(steady.0.saturating_add_signed(self.offset))
+    }
+
+    pub const fn steady_time(&self, system: Wall) -> Wall {
+        Wall(system.0.saturating_add_signed(self.offset.saturating_neg()))
+    }
+
+    fn system_times(&self) -> RangeInclusive<Wall> {
+        self.system_time(self.from)..=self.system_time(self.until)
+    }
+}
+
+/// The steps of a node's clock. By default, steady time is system time, as in a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Timeline {
+    /// The steady time at the start of the monotonic clock.
+    origin: Option<Wall>,
+    /// Oldest first.
+    periods: Vec<Period>,
+}
+
+crate::field::fields! { Timeline { origin, periods } }
+
+impl Timeline {
+    pub const fn new(origin: Option<Wall>, periods: Vec<Period>) -> Timeline {
+        Timeline { origin, periods }
+    }
+
+    pub fn periods(&self) -> &[Period] {
+        &self.periods
+    }
+
+    pub fn current(&self) -> Period {
+        self.periods.last().copied().unwrap_or(Period::new(Wall(0), 0))
+    }
+
+    #[inline]
+    pub fn steady(&self, now: Now) -> Wall {
+        self.origin.map_or(now.wall, |origin| Wall(origin.0.saturating_add(now.mono.0 / 1000)))
+    }
+
+    /// What the clock showed at a steady time, or will show unless it is set again.
+    pub fn system_time(&self, steady: Wall) -> Wall {
+        self.periods
+            .iter()
+            .find(|period| steady <= period.until)
+            .map_or(steady, |period| period.system_time(steady))
+    }
+
+    /// The periods from the moment at which the clock first showed `time`, or else was set past it.
+    fn periods_since(&self, time: Wall) -> &[Period] {
+        let shown = self.periods.iter().position(|period| period.system_times().contains(&time));
+        let passed = || self.periods.iter().position(|period| time <= period.system_time(period.until));
+        &self.periods[shown.or_else(passed).unwrap_or(0)..]
+    }
+
+    /// The steady time at which the clock first showed `time`.
+    pub fn moment_of(&self, time: Wall) -> Wall {
+        self.periods_since(time).first().map_or(time, |period| period.steady_time(time).max(period.from))
+    }
+
+    /// Whether the clock may have shown `stamp` after it first showed `time`.
+    pub fn is_since(&self, stamp: Wall, time: Wall) -> bool {
+        stamp >= time
+            || self.periods_since(time).iter().skip(1).any(|period| period.system_times().contains(&stamp))
+    }
+
+    /// The highest time that the clock has shown.
+    pub fn latest(&self, system: Wall) -> Wall {
+        self.periods
+            .iter()
+            .rev()
+            .skip(1)
+            .map(|period| period.system_time(period.until))
+            .fold(system, Wall::max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The clock is 9,000 ahead between 100 and 110.
+    fn brief_jump() -> Timeline {
+        let period = |from, until, offset| Period { from: Wall(from), until: Wall(until), offset };
+        Timeline::new(None, [period(0, 100, 0), period(100, 110, 9000), Period::new(Wall(110), 0)].into())
+    }
+
+    #[test]
+    fn a_time_is_found_in_the_first_period_that_showed_it() {
+        assert_eq!([50, 9105, 200].map(|time| brief_jump().moment_of(Wall(time)).0), [50, 105, 200]);
+        assert_eq!([50, 105, 200].map(|time| brief_jump().system_time(Wall(time)).0), [50, 9105, 200]);
+        assert_eq!(brief_jump().latest(Wall(200)), Wall(9110));
+    }
+
+    #[test]
+    fn stamps_after_a_step_back_count_as_later() {
+        assert!(brief_jump().is_since(Wall(120), Wall(9105)));
+        assert!(!brief_jump().is_since(Wall(90), Wall(9105)));
+        assert!(!brief_jump().is_since(Wall(120), Wall(200)));
+    }
+}

@@ -1,0 +1,170 @@
+//! Setting the system clock of a single node ages nothing. The broker runs with libfaketime.
+
+use crate::support::{assert_contains, sh, subscribe_and_leave};
+use mast_core::codec::Property;
+use mast_tests::http::{Response, Server};
+use mast_tests::{Api, Broker, Connect, client::Out};
+use std::time::SystemTime;
+
+const DAY: i64 = 86_400;
+const STEP_LINE: &str = "the system clock was set";
+
+fn real_secs() -> i64 {
+    SystemTime::UNIX_EPOCH.elapsed().expect("a set clock").as_secs() as i64
+}
+
+/// The offset of a clock that shows early 1970.
+fn unset() -> i64 {
+    100 - real_secs()
+}
+
+/// `offset` is the distance from the real time, in seconds.
+fn set_clock(broker: &Broker, offset: i64) {
+    let file = broker.write("next-offset", &format!("{offset:+}\n"));
+    std::fs::rename(file, broker.dir().join("offset")).expect("a rename");
+}
+
+fn start_at(offset: i64) -> Broker {
+    let mut broker = Broker::prepared();
+    broker.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
+    broker.env("FAKETIME_TIMESTAMP_FILE", &broker.dir().join("offset").to_string_lossy());
+    broker.env("FAKETIME_CACHE_DURATION", "1");
+    broker.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    broker.configure("[tenant.default.presence]\nenabled = true");
+    set_clock(&broker, offset);
+    broker.launch();
+    broker
+}
+
+/// Sets the clock of a running broker, and waits until it stamps messages by it and has trimmed its log.
+fn step(broker: &Broker, offset: i64) {
+    set_clock(broker, offset);
+    let api = Api::bootstrap(broker);
+    let mut client = broker.client("");
+    broker.until("the new time", || {
+        client.retain("time", "x", 1);
+        let found = api.get("/api/v1/tenants/default/retained/message?topic=time").ok();
+        (found["origin"]["time"].as_i64().expect("a time") / 1000 - real_secs() - offset).abs() < 600
+    });
+    sh(broker, "mast stream create brief brief --keep 1s");
+    client.publish("brief", "x", 1);
+    broker.until("a trim", || api.get("/api/v1/tenants/default/streams/brief").ok()["messages"] == 0);
+    sh(broker, "mast stream delete brief");
+}
+
+fn restart_at(broker: &mut Broker, offset: i64) {
+    broker.kill();
+    set_clock(broker, offset);
+    broker.launch();
+}
+
+fn device() -> Connect {
+    Connect::v5("device").resume().prop(Property::SessionExpiry(DAY as u32))
+}
+
+/// The message and the device's session expire after a day.
+fn fill(broker: &Broker) {
+    sh(broker, "mast stream create m 'm/#' --keep 1d");
+    subscribe_and_leave(broker, "worker", "$share/g/m/#");
+    let mut client = device().open(broker);
+    client.subscribe("m/#", 1);
+    client.disconnect();
+    let props = [Property::MessageExpiry(DAY as u32)];
+    let out =
+        Out { topic: "m/1", payload: b"reading", qos: 1, retain: true, props: &props, ..Out::default() };
+    assert_eq!(broker.client("").publish_out(&out), 0);
+}
+
+fn assert_queues_kept(broker: &Broker) {
+    assert_contains(&sh(broker, "mast retained list '$presence/#'"), &["$presence/device"]);
+    let mut late = broker.client("");
+    late.subscribe("m/1", 1);
+    for mut client in [device().open(broker), Connect::v5("worker").persistent().open(broker), late] {
+        let message = client.message();
+        let left = i64::from(message.props.expiry.expect("an expiry"));
+        assert!((DAY - 1800..=DAY).contains(&left), "{left} s are left");
+    }
+}
+
+fn assert_all_kept(broker: &Broker) {
+    assert_contains(&sh(broker, "mast history 'm/#'"), &["reading"]);
+    let mut replay = broker.client("");
+    replay.subscribe("$since/earliest/m/#", 1);
+    assert_eq!(replay.message().text(), "reading");
+    assert_queues_kept(broker);
+}
+
+#[test]
+fn setting_a_wrong_clock_keeps_everything_through_a_crash() {
+    for offset in [unset(), -8 * DAY, 40 * DAY] {
+        let mut broker = start_at(offset);
+        fill(&broker);
+        step(&broker, 0);
+        broker.crash();
+        assert_all_kept(&broker);
+        assert_eq!(broker.log().matches(STEP_LINE).count(), 1);
+    }
+}
+
+#[test]
+fn a_brief_jump_ahead_deletes_nothing() {
+    let broker = start_at(0);
+    fill(&broker);
+    step(&broker, 40 * DAY);
+    step(&broker, 0);
+    assert_all_kept(&broker);
+}
+
+#[test]
+fn history_includes_the_messages_after_a_step_back() {
+    let broker = start_at(0);
+    fill(&broker);
+    step(&broker, -8 * DAY);
+    broker.client("").publish("m/2", "later", 1);
+    assert_contains(&sh(&broker, "mast history 'm/#'"), &["reading", "later"]);
+}
+
+#[test]
+fn a_run_with_a_slow_clock_does_not_count_as_downtime() {
+    for (offset, is_set_while_running) in [(-8 * DAY, true), (-8 * DAY, false), (unset(), false)] {
+        let mut broker = start_at(0);
+        fill(&broker);
+        restart_at(&mut broker, offset);
+        if is_set_while_running {
+            step(&broker, 0);
+        }
+        restart_at(&mut broker, 0);
+        assert_all_kept(&broker);
+    }
+}
+
+#[test]
+fn real_downtime_counts_after_a_step() {
+    let mut broker = start_at(-8 * DAY);
+    fill(&broker);
+    step(&broker, 0);
+    restart_at(&mut broker, 2 * DAY);
+    assert!(!device().open(&broker).connack().session_present());
+    assert!(!sh(&broker, "mast retained list").contains("m/1"));
+}
+
+#[test]
+fn a_backup_after_a_step_keeps_the_ages() {
+    let broker = start_at(unset());
+    fill(&broker);
+    step(&broker, 0);
+    sh(&broker, "mast backup backup");
+    assert_queues_kept(&crate::operations::backups::restore(&broker, Broker::prepared()));
+}
+
+#[test]
+fn a_step_does_not_lengthen_the_stall_of_a_connector() {
+    let broker = start_at(0);
+    let target = Server::start(|_| Response { status: Some(503), ..Response::ok("") });
+    sh(&broker, &format!("mast connector create hook url={} topics=t retry_max=1s", target.url("/")));
+    broker.client("").publish("t", "x", 1);
+    let stall = || broker.metric_sum("mast_connector_stalled_seconds");
+    broker.until("a stall", || stall() > 0.0);
+    step(&broker, 40 * DAY);
+    broker.until("the real length", || (1.0..1800.0).contains(&stall()));
+}

@@ -1,0 +1,145 @@
+//! Disk space is held only by messages that someone needs, and small writes stay small.
+
+use crate::support::{assert_contains, publish, publish_many, sh, subscribe_and_leave};
+use mast_tests::{Api, Broker, Client, Connect};
+
+const SMALL: &str =
+    "[store]\nsegment_size = '1MiB'\nmax_bytes = '16MiB'\nmin_age = '0s'\ncheckpoint_interval = '500ms'\n";
+const MESSAGE_BYTES: usize = 50_000;
+
+fn send(broker: &Broker, topic: &str, count: usize) {
+    publish_many(&mut broker.client(""), count, |_, id| publish(topic, id, &"x".repeat(MESSAGE_BYTES)));
+}
+
+/// Passes messages through a healthy persistent session.
+fn pass(broker: &Broker, topic: &str, count: usize) {
+    let mut consumer = resume(broker, "consumer");
+    consumer.subscribe(topic, 1);
+    send(broker, topic, count);
+    consumer.messages(count);
+    consumer.ping();
+    consumer.disconnect();
+}
+
+fn resume(broker: &Broker, client: &str) -> Client {
+    Connect::v5(client).persistent().open(broker)
+}
+
+fn until_logged(broker: &Broker, at_most: u64) {
+    let api = Api::bootstrap(broker);
+    broker.until("a short log", || {
+        api.get("/api/v1/tenants/default/usage").ok()["log_messages"].as_u64().expect("a count") <= at_most
+    });
+}
+
+fn until_segments(broker: &Broker, at_most: usize) {
+    let files = || std::fs::read_dir(broker.data_dir().join("store")).expect("the store").flatten();
+    broker.until("freed segments", || {
+        files().filter(|file| file.path().extension().is_some_and(|end| end == "seg")).count() <= at_most
+    });
+}
+
+#[test]
+fn offline_readers_hold_only_their_own_messages() {
+    let mut broker = Broker::with(SMALL);
+    for (client, filter) in [("silent", "cmd/none"), ("device", "cmd/+/set/#"), ("worker", "$share/g/cmd/#")]
+    {
+        subscribe_and_leave(&broker, client, filter);
+    }
+    let mut unsubscribed = resume(&broker, "unsubscribed");
+    unsubscribed.subscribe("once", 1);
+    broker.client("").publish("once", "in flight", 1);
+    unsubscribed.expect_publish();
+    unsubscribed.unsubscribe(&["once"]);
+    unsubscribed.disconnect();
+    for round in 0..3 {
+        broker.client("").publish("cmd/1/set", round.to_string(), 1);
+        pass(&broker, "data", 140);
+        until_logged(&broker, 2 + round);
+        until_segments(&broker, 2);
+        broker.crash();
+    }
+    for client in ["device", "worker"] {
+        assert_eq!(
+            Vec::from_iter(
+                resume(&broker, client).messages(3).iter().map(|message| message.text().to_owned())
+            ),
+            ["0", "1", "2"]
+        );
+    }
+    assert_eq!(resume(&broker, "unsubscribed").message().text(), "in flight");
+    assert_eq!(broker.metric_sum("mast_dropped_total"), 0.0);
+}
+
+#[test]
+fn delivered_messages_do_not_push_a_queue_out_of_its_tenants_limit() {
+    let mut broker = Broker::with("[tenant.default.limits]\nlog_bytes = '1MiB'");
+    subscribe_and_leave(&broker, "device", "cmd");
+    broker.client("").publish("cmd", "kept", 1);
+    (0..6).for_each(|_| pass(&broker, "data", 10));
+    broker.restart();
+    until_logged(&broker, 20);
+    assert_eq!(resume(&broker, "device").message().text(), "kept");
+}
+
+#[test]
+fn a_stream_keeps_its_size_beside_offline_readers() {
+    let mut broker = Broker::with(&format!("{SMALL}[tenant.default.limits]\nlog_bytes = '4MiB'"));
+    sh(&broker, "mast stream create m 'm/#' --max-size 1MiB; mast group create g m/8/cmd");
+    let readers =
+        [("device", "m/+/cmd"), ("replay", "$since/earliest/m/8/#"), ("worker", "$share/g/m/8/cmd")];
+    readers.iter().for_each(|(client, filter)| subscribe_and_leave(&broker, client, filter));
+    subscribe_and_leave(&broker, "silent", "m/7/cmd");
+    broker.client("").publish("m/8/cmd", "kept", 1);
+    send(&broker, "m/1/v", 140);
+    until_logged(&broker, 22);
+    until_segments(&broker, 3);
+    broker.crash();
+    for (client, _) in readers {
+        assert_eq!(resume(&broker, client).message().text(), "kept", "{client}");
+    }
+    assert_eq!(sh(&broker, "mast history m/1/v --json | wc -l").trim(), "20");
+    assert_eq!(broker.metric_sum("mast_dropped_total"), 0.0);
+}
+
+#[test]
+fn a_crash_after_an_eviction_does_not_hide_the_gap() {
+    let mut broker = Broker::with("[store]\nsegment_size = '1MiB'\ncheckpoint_interval = '1h'");
+    sh(&broker, "mast stream create m 'm/#'");
+    send(&broker, "m/1/v", 100);
+    broker.restart();
+    sh(&broker, "mast stream set m --max-size 100KiB");
+    until_segments(&broker, 3);
+    broker.crash();
+    let page = Api::bootstrap(&broker).get("/api/v1/tenants/default/history?filter=m/1/v&since=@0").ok();
+    assert_eq!(page["incomplete"], true);
+}
+
+#[test]
+fn the_disk_alarm_names_the_holder_of_a_full_store() {
+    let broker = Broker::with(SMALL);
+    subscribe_and_leave(&broker, "hoarder", "data");
+    let mut writer = broker.client("");
+    broker.until("a full store", || writer.publish("data", [0; MESSAGE_BYTES], 1) == 0x97);
+    let alarms = || Api::bootstrap(&broker).get("/api/v1/alarms").text;
+    broker.until("the holder", || alarms().contains("holds"));
+    assert_contains(&alarms(), &["has 0 MiB of space left; session hoarder of tenant default holds"]);
+}
+
+#[test]
+fn retained_qos0_messages_share_syncs_and_cause_no_checkpoint() {
+    let broker = Broker::start();
+    let mut client = broker.client("");
+    client.subscribe("t", 0);
+    let [syncs, checkpoints] = ["mast_store_sync_seconds_count", "mast_store_checkpoints_total"];
+    let before = [syncs, checkpoints].map(|name| broker.metric(name));
+    let mut sent = 0;
+    broker.until("three syncs", || {
+        client.retain("t", "x", 0);
+        client.message();
+        sent += 1;
+        broker.metric(syncs) >= before[0] + 3.0
+    });
+    assert!(sent > 6, "{sent} messages");
+    assert_eq!(broker.metric(checkpoints), before[1]);
+}
