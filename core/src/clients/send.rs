@@ -85,6 +85,10 @@ impl Clients {
                 return;
             }
             if session.feed().is_behind() {
+                // Its stored cursor may still show it as caught up, and the shard's watermark would then skip this message.
+                if partition.0 == 0 && session.mark_cursor_moved() {
+                    self.followups.push(Followup::Moved(id));
+                }
                 session.feed_mut().leave_to_log((partition, seq));
                 if qos == QoS::AtMostOnce {
                     session.feed_mut().leave_qos0(item.parts.topic);
