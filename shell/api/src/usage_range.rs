@@ -87,7 +87,11 @@ mod tests {
             "1970-01-01T05:30",
             "1970-01-01T05:00+01:30",
         ] {
-            assert_eq!(range(Some(bad), None), Err("from is not a whole hour in UTC".to_owned()), "{bad}");
+            assert_eq!(
+                range(Some(bad), None),
+                Err("from is not a whole hour in UTC, a date or an age".to_owned()),
+                "{bad}"
+            );
         }
         assert!(range(Some("1970-01"), Some("1970-01")).is_err_and(|what| what.contains("not before")));
         assert!(range(Some("1970-01"), Some("1972-01")).is_err_and(|what| what.contains("366 days")));
