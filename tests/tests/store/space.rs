@@ -1,6 +1,6 @@
 //! Disk space is held only by messages that someone needs, and small writes stay small.
 
-use crate::support::{assert_contains, publish, publish_many, sh, subscribe_and_leave};
+use crate::support::{assert_contains, publish, publish_many, rounds, sh, subscribe_and_leave};
 use mast_tests::{Api, Broker, Client, Connect};
 
 const SMALL: &str =
@@ -142,4 +142,35 @@ fn retained_qos0_messages_share_syncs_and_cause_no_checkpoint() {
     });
     assert!(sent > 6, "{sent} messages");
     assert_eq!(broker.metric(checkpoints), before[1]);
+}
+
+#[test]
+fn kills_during_compaction_lose_nothing() {
+    const PER_ROUND: usize = 20;
+    let mut broker = Broker::with(&SMALL.replace("16MiB", "256MiB"));
+    subscribe_and_leave(&broker, "device", "cmd");
+    for round in 0..rounds("MAST_KILL_ROUNDS", 2) {
+        subscribe_and_leave(&broker, "filler", "data");
+        publish_many(&mut broker.client(""), 3 * PER_ROUND, |n, id| {
+            publish(["cmd", "data", "data"][n % 3], id, &format!("{:<MESSAGE_BYTES$}", n / 3))
+        });
+        let written = || {
+            broker
+                .proc("io")
+                .lines()
+                .find_map(|line| line.strip_prefix("wchar: ")?.parse::<usize>().ok())
+                .expect("a count")
+        };
+        // Ending this session leaves the segments a third full. The kill follows the first or second copied batch.
+        let copied = written() + (1 + round % 2) * 250_000;
+        broker.client("filler").disconnect();
+        broker.until("the compaction", || written() > copied);
+        broker.crash();
+        let mut device = resume(&broker, "device");
+        for (number, message) in device.messages(PER_ROUND).iter().enumerate() {
+            assert_eq!(message.text().trim(), number.to_string(), "round {round}");
+        }
+        device.assert_quiet();
+        device.disconnect();
+    }
 }
