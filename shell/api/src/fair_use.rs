@@ -56,6 +56,18 @@ pub(super) async fn charge(State(handle): State<AdminHandle>, mut request: Reque
     response.unwrap_or_else(|problem| ([("retry-after", "1")], problem).into_response())
 }
 
+/// Builds a response with `bytes` of messages. A large one would hold up the thread that also accepts connections. The
+/// reserved response bytes bound how many are built at once.
+pub(super) async fn encode_payloads(
+    bytes: usize,
+    encode: impl FnOnce() -> Response + Send + 'static,
+) -> Result<Response, Problem> {
+    if (bytes as u64) < MIN_CHARGED_RESPONSE {
+        return Ok(encode());
+    }
+    mast_base::task::spawn_blocking(encode).await.map_err(|_| Problem::slow())
+}
+
 /// A response's body, which stays charged until the connection has written it or is closed.
 struct ChargedBody {
     bytes: Bytes,

@@ -195,27 +195,32 @@ async fn read_history(
         None => first_cursor(admin, &query, &stream, begins)?,
     };
     let deadline = Instant::now() + MAX_SEARCH_TIME;
-    let mut items = Vec::new();
+    let mut messages = Vec::new();
     let mut bytes = 0;
     let mut withheld = 0;
     let access = MessageAccess::of(&caller, id)?;
     let last = loop {
-        let mut page = cursor.read(admin, (id, &stream), &query.filter, size - items.len()).await?;
+        let mut page = cursor.read(admin, (id, &stream), &query.filter, size - messages.len()).await?;
         incomplete |= page.has_gap;
         withheld += access.withhold(&mut page.messages);
-        items.extend(page.messages.iter().map(|message| StoredMessage::of(message)));
+
         bytes += page.messages.iter().map(|message| message.size()).sum::<usize>();
-        if page.is_last || items.len() >= size || bytes >= ENOUGH_BYTES || Instant::now() >= deadline {
+        messages.append(&mut page.messages);
+        if page.is_last || messages.len() >= size || bytes >= ENOUGH_BYTES || Instant::now() >= deadline {
             break page;
         }
     };
     let view = HistoryView {
-        items,
+        items: Vec::new(),
         next: (!last.is_last).then(|| cursor.format(&stream)),
         position: (last.is_last && cursor.is_open_ended()).then(|| stream.identity().format(&last.upto)),
         begins: begins.0,
         incomplete,
         withheld,
     };
-    Ok(answer(200, &view))
+    crate::fair_use::encode_payloads(bytes, move || {
+        let items = messages.iter().map(|message| StoredMessage::of(message)).collect();
+        answer(200, &HistoryView { items, ..view })
+    })
+    .await
 }

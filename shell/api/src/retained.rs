@@ -185,15 +185,13 @@ pub async fn read(
     let id = caller.tenant(&tenant)?;
     MessageAccess::of(&caller, id)?.check_read(&query.topic)?;
     let message = find(&caller.admin, id, &query.topic).await?;
-    let payload = STANDARD.encode(message.payload());
-    let origin = message.origin().map(OriginView::from);
-    Ok(answer(
-        200,
-        &RetainedDetails {
-            message: RetainedMessage { about: view(&message, caller.admin.timeline().current()), payload },
-            origin,
-        },
-    ))
+    let about = view(&message, caller.admin.timeline().current());
+    crate::fair_use::encode_payloads(message.size(), move || {
+        let payload = STANDARD.encode(message.payload());
+        let origin = message.origin().map(OriginView::from);
+        answer(200, &RetainedDetails { message: RetainedMessage { about, payload }, origin })
+    })
+    .await
 }
 
 /// Removes the retained message of a topic, as an empty retained publish does.
