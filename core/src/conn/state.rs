@@ -490,6 +490,15 @@ impl Conn {
         waits
     }
 
+    /// Defers the next packet until a pending subscription is acknowledged. Returns false if none is pending.
+    pub const fn wait_for_subscriptions(&mut self) -> bool {
+        let waits = self.pipeline.has_subscriptions();
+        if waits {
+            self.pipeline.block();
+        }
+        waits
+    }
+
     /// Allows another attempt at the next packet. Returns true if there may be anything to process.
     pub fn unblock(&mut self) -> bool {
         self.pipeline.unblock();

@@ -12,6 +12,7 @@ mod backlog;
 mod confirmations;
 mod deliveries;
 pub(crate) mod election;
+pub(crate) mod ended_replays;
 mod first_cursor;
 mod inspect;
 mod leader;

@@ -51,4 +51,6 @@ pub(crate) enum Timer {
     Claim { session: SessionId, repeats: u8 },
     /// Applies the limits and timeouts of declared groups.
     GroupCheck,
+    /// Ends more replays of sessions that have ended.
+    EndedReplays,
 }

@@ -4,6 +4,7 @@
 use crate::codec::SubOptions;
 use crate::context::meter::FILTER_WORK;
 use crate::delivery::{flow_control, offline, pages, sharing};
+use crate::group::ended_replays::MAX_AT_ONCE;
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
 use crate::peer::{InterestChange, MemberRef, PeerMsg, Settled};
@@ -262,8 +263,15 @@ impl Shard {
                 }
             }
         }
-        for group in session.subscriptions().values().filter_map(|s| s.group()) {
-            self.cx.send(group.leader, PeerMsg::GroupLeave { group, member });
+        let is_paced =
+            session.subscriptions().len() > MAX_AT_ONCE && self.cx.tenancy.registry.ids().nth(1).is_some();
+        for (filter, subscription) in session.subscriptions() {
+            let Some(group) = subscription.group() else { continue };
+            if is_paced && filter.starts_with(crate::history::STORED_PREFIX) {
+                self.ended_replays.push(&mut self.cx, tenant_id, group, member);
+            } else {
+                self.cx.send(group.leader, PeerMsg::GroupLeave { group, member });
+            }
         }
         self.cx.announce(changes);
         self.quotas.release(

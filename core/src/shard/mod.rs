@@ -48,6 +48,7 @@ use crate::delivery::{offline, permissions};
 use crate::field::Added;
 use crate::field::{put_skipped, take_default};
 use crate::group::Groups;
+use crate::group::ended_replays::EndedReplays;
 use crate::ids::ConnId;
 use crate::options::ShardOptions;
 use crate::pending::timer::Timer;
@@ -98,6 +99,7 @@ pub struct Shard {
     pub(crate) expiry: ExpirySweep,
     pub(crate) deadlines: Deadlines,
     pub(crate) redirects: Redirects,
+    ended_replays: Added<EndedReplays, 3>,
     claims: Added<ClaimSweep>,
     /// `None` on a single node.
     pub(crate) cluster: Option<Box<Cluster>>,
@@ -124,7 +126,7 @@ pub struct Shard {
 
 crate::field::fields! {
     Shard {
-        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, claims, cluster, pending_acks, tokens, work, commits,
+        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, ended_replays, claims, cluster, pending_acks, tokens, work, commits,
         restored, parts, schedule, publisher_cache, routes, started;
         fired(put_skipped, take_default), fanout_load(put_skipped, take_default)
     }
@@ -143,6 +145,7 @@ impl Shard {
             expiry: ExpirySweep::default(),
             deadlines: Deadlines::default(),
             redirects: Redirects::default(),
+            ended_replays: Added::default(),
             claims: Added::default(),
             cluster: cx.is_clustered().then(Box::default),
             pending_acks: Slab::default(),

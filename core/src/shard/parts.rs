@@ -3,11 +3,16 @@
 //! [MQTT-3.8.4-5], [MQTT-3.10.4-6]. The acknowledgements of the parts are merged into one.
 
 use crate::codec::{self, Frame, Packet, PacketType, Version, Violation};
+use crate::history::{SINCE_PREFIX, SINCE_PROPERTY};
 use crate::ids::ConnId;
 use crate::shard::suback::RequestKind;
 use crate::shard::subscribe::{check_names, check_syntax};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+
+/// The filters in a part with shared subscriptions or replays. Most of their work is done by other shards and the store, so
+/// such a part also waits for the one before it.
+const GROUP_PART_LEN: usize = 40;
 
 /// An entry of a shard's pending acknowledgements.
 pub(super) type AckId = (u32, u32);
@@ -61,6 +66,17 @@ fn filters_len(list: &[u8], count: usize, options_len: usize) -> usize {
         .fold(0, |at, _| at + 2 + usize::from(u16::from_be_bytes([list[at], list[at + 1]])) + options_len)
 }
 
+fn has_groups(packet: &Packet<'_>) -> bool {
+    let is_group = |filter: &str| filter.starts_with("$share/") || filter.contains(SINCE_PREFIX);
+    match packet {
+        Packet::Subscribe(packet) => {
+            packet.filters.iter().any(|(filter, _)| is_group(filter))
+                || packet.props.user_properties().any(|(name, _)| name == SINCE_PROPERTY)
+        }
+        _ => false,
+    }
+}
+
 /// A valid packet that has to be handled in parts.
 pub(super) struct LargePacket {
     pub kind: RequestKind,
@@ -82,10 +98,12 @@ impl LargePacket {
         max_filters: usize,
     ) -> Result<Option<LargePacket>, Violation> {
         // A filter takes at least two bytes.
-        if frame.body.len() / 2 <= part_len {
+        if frame.body.len() / 2 <= part_len.min(GROUP_PART_LEN) {
             return Ok(None);
         }
-        let (kind, packet_id, filters, list_len) = match codec::decode(frame, version)? {
+        let packet = codec::decode(frame, version)?;
+        let part_len = if has_groups(&packet) { part_len.min(GROUP_PART_LEN) } else { part_len };
+        let (kind, packet_id, filters, list_len) = match packet {
             Packet::Subscribe(packet) if packet.filters.len().min(max_filters) > part_len => {
                 let names = || packet.filters.iter().map(|(filter, _)| filter);
                 check_syntax(version, names())?;
@@ -109,6 +127,14 @@ impl Parts {
     /// Whether a connection's next packet is being handled in parts.
     pub(super) fn has_packet(&self, id: ConnId) -> bool {
         self.packets.contains_key(&id)
+    }
+
+    /// The acknowledgement of a connection's packet, if its parts are handled one at a time.
+    pub(super) fn serial_ack(&self, id: ConnId) -> Option<AckId> {
+        self.packets
+            .get(&id)
+            .filter(|progress| progress.part_len == GROUP_PART_LEN)
+            .map(|progress| progress.ack)
     }
 
     pub(super) fn begin(&mut self, id: ConnId, ack: AckId, packet: &LargePacket) {

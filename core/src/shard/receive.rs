@@ -213,6 +213,13 @@ impl Shard {
                 self.begin_parts(id, session, &packet);
             }
         }
+        let ack =
+            self.parts.serial_ack(id).and_then(|(idx, generation)| self.pending_acks.get(idx, generation));
+        if ack.is_some_and(|ack| ack.pending > 1)
+            && self.cx.clients.conn(id).is_some_and(|conn| conn.wait_for_subscriptions())
+        {
+            return Ok(Part::Waits);
+        }
         let Some(body) = self.parts.next_body(id, frame) else { return Ok(Part::NotNeeded) };
         let part = codec::Frame { first: frame.first, body: &body, total: frame.total };
         if limited && self.quotas.must_wait(&mut self.cx, id, session, &part) {

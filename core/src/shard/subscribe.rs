@@ -114,6 +114,7 @@ impl Shard {
                         self.subscribe_one(id, session, filter, options, sub_id, &mut batch)
                     }
                     Resolved::Replay(stored, warning) => {
+                        self.ended_replays.end_one(&mut self.cx);
                         let code = self.subscribe_one(id, session, &stored, options, sub_id, &mut batch);
                         warning.filter(|_| !code.is_error()).inspect(|warning| batch.ack.explain(warning));
                         code

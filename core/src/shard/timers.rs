@@ -160,6 +160,7 @@ impl Shard {
                     self.cx.arm_once(Timer::Retransmit, RESEND_MS);
                 }
             }
+            Timer::EndedReplays => self.ended_replays.timer_due(&mut self.cx),
             Timer::GroupCheck => self.groups.check_managed(&mut self.cx),
             Timer::Claim { session, repeats } => self.claims.repeat(&mut self.cx, session, repeats),
             Timer::Claims => self.claim_next_clients(),

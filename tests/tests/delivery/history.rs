@@ -282,3 +282,23 @@ fn a_connector_rewind_sends_the_history_again_with_the_same_ids() {
     let sent = Vec::from_iter(server.seen().iter().flat_map(|request| envelopes(&request.body)));
     assert_eq!(sent[..300], sent[300..]);
 }
+
+#[test]
+fn many_replays_of_one_packet_all_start_and_all_end() {
+    for broker in
+        crate::support::node_and_cluster("[tenant.other]\n[tenant.default.limits]\nshared_groups = 1000")
+    {
+        sh(&broker, CREATE);
+        send(&broker, 0..10, 0);
+        let names = Vec::from_iter((0..130).rev().map(|n| format!("$since/earliest/m/{n}/v")));
+        let filters = Vec::from_iter(names.iter().map(|name| (&**name, SubOptions::new(QoS::AtLeastOnce))));
+        let mut reader = broker.client("reader");
+        assert_eq!(reader.subscribe_all(&filters, &[]).codes(), [1; 130]);
+        assert_eq!(receive(&mut reader, 10).into_iter().sum::<usize>(), 45);
+        let api = Api::bootstrap(&broker);
+        let groups = || api.get("/api/v1/tenants/default/limits/shared_groups").ok()["used"].clone();
+        broker.until("the replays", || groups() == 130);
+        reader.disconnect();
+        broker.until("their end", || groups() == 0);
+    }
+}
