@@ -2,6 +2,7 @@
 
 import itertools
 import time
+from collections import Counter
 
 import mqtt
 from model import DEVICES, GROUP_FILTERS, READER, RETAINED_TOPICS, TOPICS, WORKERS, Session, matches
@@ -124,13 +125,14 @@ def unsubscribe(world, client):
     with world:
         del session.filters[topic_filter]
         # Started deliveries are completed [MQTT-3.10.4-3].
-        started = {message for message, _ in state.held}
+        started = Counter(message for message, _ in state.held)
+        account = world.tenant.account_of(client)
         for message, filters in list(session.matched.items()):
             filters.discard(topic_filter)
             if not filters:
                 del session.matched[message]
-                world.tenant.account_of(client).ordered.discard(message)
-                world.tenant.account_of(client).release({message} - started)
+                account.ordered.discard(message)
+                account.release_beyond(message, started[message])
 
 
 @step("retained", weight=4, topic=RETAINED_TOPICS, edge=[0, 1])

@@ -87,6 +87,12 @@ class Account:
         for message in list(messages):
             self.allow([message] * self.owed.pop(message, 0))
 
+    def release_beyond(self, message, count):
+        """Two replays can each owe a message. Only `count` deliveries stay owed."""
+        owed = self.owed.pop(message, 0)
+        self.owed.update([message] * min(owed, count))
+        self.allow([message] * (owed - count))
+
     def end(self):
         """The consumer has ceased to exist. Its successor inherits nothing."""
         self.release(self.owed)

@@ -59,10 +59,7 @@ pub(crate) fn deliver(
             PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Returned },
         );
     }
-    if !permissions::may_receive(&mut cx.clients, id, &message, qos) {
-        cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Done });
-        return;
-    }
+
     let Some(session) = cx.clients.live_session(id) else { return };
     let found = session.membership(group).map(|(filter, subscription)| (filter, &*subscription));
     let is_replay = found.is_some_and(|(filter, _)| filter.starts_with(STORED_PREFIX));
@@ -86,6 +83,11 @@ pub(crate) fn deliver(
             }
             return;
         }
+    }
+    // Last, so that a message that the session would have skipped anyway is not counted as a drop.
+    if !permissions::may_receive(&mut cx.clients, id, &message, qos) {
+        cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Done });
+        return;
     }
     let queued =
         Queued { message, pos: seq, source: Source::Group { group, delivery }, qos, retain, sub_ids };

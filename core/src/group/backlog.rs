@@ -72,6 +72,10 @@ impl Group {
 
     /// Drops the oldest messages beyond the limits. Those that a rewind has added do not count.
     pub(super) fn apply_limits(&mut self, cx: &mut Context, id: (u32, u32)) {
+        // The final cursor has been written, so these messages would be back after the restart.
+        if cx.draining {
+            return;
+        }
         let now = cx.clients.now.mono;
         let Some(managed) = self.managed.as_mut().filter(|managed| managed.since.is_none()) else { return };
         if !self.rewinds.is_empty() && self.rewinds.is_repeating(&self.feed.floor(&cx.clients.head)) {
@@ -115,6 +119,8 @@ impl Group {
     /// Drops all messages that no member has, and returns their number. `None` if a read has to count them first.
     pub(super) fn purge(&mut self, cx: &mut Context, id: (u32, u32), token: u64) -> Option<u64> {
         if self.feed.is_behind() {
+            // The rest of a rewind is cancelled. Its messages were delivered before, so they are not drops.
+            self.rewinds.ends().for_each(|end| self.finished.base.raise_to(end));
             self.measure(cx, id, (0, 0), GroupRead::Purge(token));
             return None;
         }
@@ -136,11 +142,12 @@ impl Group {
         let offered = self.feed.offered_up_to(head);
         let mut unfinished = core::mem::take(&mut self.finished.unfinished);
         unfinished.retain(|seq| !offered.covers(seq.partition(), *seq));
-        if !self.rewinds.is_empty() {
-            unfinished.extend(self.feed.pending().iter().filter_map(|queued| Some(queued.pos?.1)));
-        }
+        // Later messages may have passed those that wait, and are repeated only from `since` on.
+        let end = self.cursor_base(head);
+        let waiting = self.feed.pending().iter().filter_map(|queued| queued.pos);
+        unfinished
+            .extend(waiting.filter(|at| !self.rewinds.is_empty() || end.covers(at.0, at.1)).map(|at| at.1));
         unfinished.sort_unstable();
-        let end = self.feed.floor(head);
         // A member does not report that it has completed these, so they would never be repeated.
         let mut active = Vec::from_iter(
             self.unfinished().filter_map(|queued| queued.pos).chain(self.inherited_messages()),
@@ -188,7 +195,10 @@ impl Groups {
         match purpose {
             GroupRead::Limits => {
                 group.postpone_measurement(Mono::default());
-                if is_current && let Some(measured) = reads::measured(result) {
+                if is_current
+                    && !cx.draining
+                    && let Some(measured) = reads::measured(result)
+                {
                     group.limits_measured(cx, &measured);
                     group.moved = true;
                     cx.arm_flush();

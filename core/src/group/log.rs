@@ -81,7 +81,7 @@ impl Group {
 
     /// The position up to which the cursor lists each unfinished message. A message that was returned or withheld therefore
     /// does not make the later ones repeat after a restart.
-    fn cursor_base(&self, head: &Position) -> Position {
+    pub(super) fn cursor_base(&self, head: &Position) -> Position {
         let mut base = self.assigned.clone();
         base.lower_to(&self.feed.offered_up_to(head));
         base.raise_to(&self.feed.floor(head));

@@ -40,6 +40,11 @@ impl Rewinds {
         self.head.clone_from(head);
     }
 
+    /// The positions up to which messages are repeated.
+    pub fn ends(&self) -> impl Iterator<Item = &Position> {
+        self.ranges.iter().map(|(end, _)| end)
+    }
+
     /// Whether a group at this position has messages left to repeat.
     pub fn is_repeating(&self, position: &Position) -> bool {
         self.ranges.iter().any(|(end, _)| !position.covers_all(end))

@@ -309,6 +309,9 @@ impl Transfer {
     ) -> usize {
         let cursor = records.groups.get(&(shared.group, shared.filter.as_bytes()));
         let cursor = cursor.filter(|cursor| **cursor != CursorRecord::default());
+        // Without a cursor, a replay starts in the past, not where it was subscribed to.
+        let replay_start = history::Replay::of_group(shared.group).map(|replay| replay.position());
+        let start = replay_start.as_ref().unwrap_or(start);
         let name = (Box::from(shared.group), Box::from(shared.filter));
         let at = self.groups.get(&name).copied().unwrap_or_else(|| {
             // Choose an even ID that is not in use: sessions have odd IDs, and the groups of earlier
