@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 /// The filters in a part with shared subscriptions or replays. Most of their work is done by other shards and the store, so
 /// such a part also waits for the one before it.
-const GROUP_PART_LEN: usize = 40;
+const GROUP_PART_LEN: usize = 16;
 
 /// An entry of a shard's pending acknowledgements.
 pub(super) type AckId = (u32, u32);
