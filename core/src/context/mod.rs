@@ -97,6 +97,8 @@ pub(crate) struct Context {
     pub short_lease: Added<Option<(u64, Mono)>, 5>,
     /// A drain waits for this shard's groups until this time at most.
     pub drain_ends: Added<Mono, 6>,
+    /// The store has reported that it cannot commit until more of its nodes return. What can do without it does not wait.
+    pub lacks_quorum: Added<bool, 7>,
     pub activity: Recorder,
     /// Connections whose buffered input can be processed again.
     pub resumable: Vec<ConnId>,
@@ -121,7 +123,7 @@ pub(crate) struct Context {
 crate::field::fields! {
     Context {
         me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, meter, membership, links, demand,
-        restoring, restoring_shards, restrictions, options, serials, short_lease, drain_ends, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
+        restoring, restoring_shards, restrictions, options, serials, short_lease, drain_ends, lacks_quorum, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
         activity(put_skipped, take_default), effects(put_skipped, take_default), lists(put_skipped, take_default), props(put_skipped, take_default)
     }
 }
@@ -168,6 +170,7 @@ impl Context {
             activity: Recorder::default(),
             short_lease: Added::default(),
             drain_ends: Added::default(),
+            lacks_quorum: Added::default(),
             serials: Added::default(),
             props: None,
             resumable: Vec::new(),

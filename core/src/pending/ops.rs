@@ -154,6 +154,18 @@ impl Ops {
         OpId { idx, generation }
     }
 
+    /// Removes the CONNECTs that wait for the lookup of their session.
+    pub fn take_lookups(&mut self) -> Vec<(ConnId, Box<Admission>)> {
+        let lookups = self.slab.iter().filter(|(_, _, (_, op))| matches!(op, Op::ConnectBarrier { .. }));
+        let ids = Vec::from_iter(lookups.map(|(idx, generation, _)| OpId { idx, generation }));
+        ids.into_iter()
+            .filter_map(|id| match self.end(id) {
+                Some(Op::ConnectBarrier { conn, admission }) => Some((conn, admission)),
+                _ => None,
+            })
+            .collect()
+    }
+
     /// Removes and returns an operation; `None` if it has already timed out.
     pub fn end(&mut self, id: OpId) -> Option<Op> {
         self.slab.remove(id.idx, id.generation).map(|(_, op)| op)

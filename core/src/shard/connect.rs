@@ -236,6 +236,11 @@ impl Shard {
             permissions,
             will,
         };
+        let is_unverified = *self.cx.lacks_quorum
+            && self
+                .cluster
+                .as_ref()
+                .is_some_and(|cluster| cluster.is_unverified(&(mount.tenant(), Box::from(&**client_id))));
         let mut owes_event = crate::field::Added::default();
         *owes_event = owes_presence
             || client_events::is_wanted(&self.cx, (mount.tenant(), client_id), ClientEvent::Disconnect);
@@ -245,7 +250,10 @@ impl Shard {
         *session.presence_mut() = Presence::new(owes_presence);
         // The will to put back if the commit fails.
         let previous = if writes.is_empty() { replaced } else { published_will };
-        let must_store = session.needs_record() || *owes_event;
+        // `store_will` writes the record once the quorum is back.
+        let is_deferred =
+            is_unverified && writes.is_empty() && !session.is_persistent() && !session.is_stored();
+        let must_store = (session.needs_record() || *owes_event) && !is_deferred;
         if must_store || !writes.is_empty() {
             session.begin_record_write();
         }

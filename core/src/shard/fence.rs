@@ -69,7 +69,7 @@ impl Shard {
         let shared = self.cx.is_clustered();
         // A node that is cut off cannot learn what other nodes have acknowledged, however long it waits. It may also only
         // have stalled, which `pass_fences` checks.
-        let cut_off = self.cx.is_cut_off();
+        let cut_off = self.cx.is_cut_off() || *self.cx.lacks_quorum && !self.has_persistent_session(id);
         let all_delivered = self.commits.announced == self.commits.delivered;
         let Some(conn) = self.cx.clients.live_conn(id) else { return false };
         if conn.has_passed_fence() || (single_shard && all_delivered && !shared) {
@@ -102,6 +102,11 @@ impl Shard {
             self.cx.effects.push(Effect::Peer { to: me, msg: PeerMsg::Fence { conn: id } });
         }
         false
+    }
+
+    fn has_persistent_session(&mut self, id: ConnId) -> bool {
+        let session = self.cx.clients.conn(id).map(|conn| conn.session());
+        session.and_then(|id| self.cx.clients.session(id)).is_some_and(|session| session.is_persistent())
     }
 
     /// Moves this node to the end of the log before it requests new topics. They are announced from its position on, which
@@ -216,7 +221,7 @@ impl Shard {
         let delivered = self.commits.delivered;
         let mut waiting = core::mem::take(&mut self.commits.waiting);
         for (_, id) in waiting.extract_if(.., |(until, _)| *until <= delivered) {
-            let cut_off = self.cx.is_cut_off();
+            let cut_off = self.cx.is_cut_off() || *self.cx.lacks_quorum;
             let Some(conn) = self.cx.clients.conn(id).filter(|conn| conn.waits_at_fence()) else { continue };
             if conn.pass_fence(!cut_off) {
                 self.cx.resumable.push(id);

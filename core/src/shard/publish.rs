@@ -444,13 +444,14 @@ impl Shard {
         // instead, it would follow messages that were logged after it.
         let log = log || parts.qos > QoS::AtMostOnce && self.wants_live(topic);
         let mut writes = Vec::with_capacity(2);
-        let append = Append {
+        let mut append = Append {
             message: parts.to_shared(),
             partition: EMBEDDED,
             log,
             retain: parts.retain,
             spill: None,
         };
+        self.route_without_quorum(&mut append);
         writes.push(Write::Append(append));
         self.cx.clients.counters.appended += 1;
         let mut inbound = None;
@@ -487,6 +488,14 @@ impl Shard {
             && let (Some(number), Some(conn)) = (number, self.cx.clients.conn(id))
         {
             conn.acks_mut().resolve(number, AckState::Ready(Reason::SUCCESS));
+        }
+    }
+
+    /// Without a quorum, a QoS 0 message goes to its subscribers now. Its commit then only updates the retained message.
+    pub(super) fn route_without_quorum(&mut self, append: &mut Append) {
+        if *self.cx.lacks_quorum && append.message.qos == QoS::AtMostOnce && !append.log {
+            self.route(&mut Outgoing::shared(&append.message, None));
+            append.spill = Some(Arc::from([]));
         }
     }
 

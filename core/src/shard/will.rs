@@ -66,7 +66,12 @@ impl Shard {
         // removes it. Otherwise a crash between the two would publish it again.
         let once = stored && (again || message.qos != QoS::AtLeastOnce);
         match self.append_of(&message, once) {
-            Some(append) => alloc::vec![Write::Append(append)],
+            Some(mut append) => {
+                if !stored {
+                    self.route_without_quorum(&mut append);
+                }
+                alloc::vec![Write::Append(append)]
+            }
             None => {
                 self.route(&mut Outgoing::shared(&message, None));
                 Vec::new()

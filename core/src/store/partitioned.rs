@@ -176,6 +176,20 @@ pub fn trimmed_record(tenant: &str, end: Seq) -> CommittedRecord {
     CommittedRecord { seq: end, key: Key::new(Space::Watermark, tenant, &[TRIMMED]), value: None }
 }
 
+/// The name in the key of [`quorum_record`].
+pub(crate) const QUORUM: &[u8] = b"quorum";
+
+/// A record with which the store reports that a majority of its nodes is gone, or is back.
+#[doc(hidden)]
+#[must_use]
+pub fn quorum_record(has_quorum: bool) -> CommittedRecord {
+    CommittedRecord {
+        seq: Seq(1),
+        key: Key::new(Space::Watermark, OWN, &[QUORUM]),
+        value: has_quorum.then(Default::default),
+    }
+}
+
 /// The name in the key of [`progress_record`].
 pub(crate) const PROGRESS: &[u8] = b"progress";
 

@@ -199,6 +199,11 @@ impl Api {
         self.link.as_ref()
     }
 
+    /// Whether a follower may respond to a read although it has lost messages.
+    pub(super) fn has_unverified_replicas(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| link.has_unverified_replicas())
+    }
+
     /// An inbox for the responses to one request.
     pub(super) async fn responses(&self) -> Result<Responses, ApiError> {
         self.inboxes.take(self.connection()).await.map_err(|_| ApiError::Silence)

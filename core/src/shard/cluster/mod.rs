@@ -74,6 +74,10 @@ pub(crate) struct Cluster {
 crate::field::fields! { Cluster { remote_sessions, watermarks, takeovers, owner_index, heads, lookups_until, unverified } }
 
 impl Cluster {
+    pub fn is_unverified(&self, client: &ClientKey) -> bool {
+        self.unverified.contains(client)
+    }
+
     /// The clients whose sessions are being loaded.
     pub fn loading(&self) -> impl Iterator<Item = &ClientKey> {
         self.takeovers.keys()
@@ -141,6 +145,14 @@ impl Shard {
                     .ops
                     .extend_transfers(clients.now.mono.after_millis(clients.settings.gate_deadline_ms));
             }
+            Space::Watermark if rest == crate::store::partitioned::QUORUM => {
+                *self.cx.lacks_quorum = record.value.is_none();
+                if *self.cx.lacks_quorum {
+                    for (conn, admission) in self.cx.ops.take_lookups() {
+                        self.retry_connect(conn, admission);
+                    }
+                }
+            }
             Space::Watermark if rest == crate::store::partitioned::TRIMMED => {
                 if let Some(tenant) = self.cx.tenancy.registry.id(tenant) {
                     self.expiry.schedule(tenant, self.cx.clients.now.wall);
@@ -206,6 +218,7 @@ impl Shard {
         });
         cluster.unverified.retain(|client| self.cx.tenants.session_of(client).is_some());
         while !self.cx.is_cut_off()
+            && !*self.cx.lacks_quorum
             && let Some(client) = cluster.unverified.pop_first()
         {
             let query = Query::Session { tenant: client.0, client: client.1.clone() };
@@ -223,9 +236,20 @@ impl Shard {
         let (Some(id), Some(cluster)) = (unstored, &mut self.cluster) else { return };
         match result.into_response() {
             Some(Response::Session { stored: true, .. }) => self.disown_session(id),
-            Some(_) => {}
+            Some(_) => self.store_will(id),
             None => cluster.unverified.extend([client]),
         }
+    }
+
+    /// Stores the will of a client that connected while the store had no quorum.
+    fn store_will(&mut self, id: SessionId) {
+        let Some(session) = self.cx.clients.session(id).filter(|s| s.conn().is_some() && s.needs_record())
+        else {
+            return;
+        };
+        session.begin_record_write();
+        let write = crate::persistence::session_write(&mut self.cx, id);
+        self.cx.commit(Op::Offline { session: id, cursor: false }, alloc::vec![write], self.cx.durability());
     }
 
     /// Handles a change of a session's record. `owner` is `None` if the session ended.

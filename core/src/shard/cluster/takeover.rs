@@ -51,7 +51,7 @@ impl Shard {
         {
             conn.set_arrival(conn.arrival().max(seen));
         }
-        if self.cx.is_cut_off() {
+        if self.cx.is_cut_off() || *self.cx.lacks_quorum && !self.needs_store(&admission) {
             self.connect_while_cut_off(id, &admission);
             return;
         }
@@ -117,6 +117,19 @@ impl Shard {
     /// Handles a CONNECT while this node is cut off from the store. Only a session that needs no storage can
     /// start. Other clients are refused immediately, so that they try another node sooner.
     fn connect_while_cut_off(&mut self, id: ConnId, admission: &Admission) {
+        if self.needs_store(admission) {
+            return self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
+        }
+        if self.cx.is_partitioned()
+            && let Some(cluster) = &mut self.cluster
+        {
+            cluster.unverified.insert((admission.identity.tenant, Box::from(&*admission.client_id)));
+        }
+        self.continue_connect(id, admission);
+    }
+
+    /// Whether a CONNECT cannot be accepted without the store. Without a quorum, no other node could store a will either.
+    fn needs_store(&mut self, admission: &Admission) -> bool {
         let tenant = admission.identity.tenant;
         let client: ClientKey = (tenant, Box::from(&*admission.client_id));
         let is_elsewhere = self
@@ -127,18 +140,11 @@ impl Shard {
         let is_kept = here.is_some_and(|s| s.is_persistent() || s.is_busy() || s.is_stored());
         let caps = self.quotas.caps(&self.cx.clients.settings, tenant);
         let needs = |connect: &Connect<'_>| {
-            connect.will.is_some()
+            connect.will.is_some() && !*self.cx.lacks_quorum
                 || caps.expiry(connect, admission, &self.cx.clients.settings) > 0
                 || self.cx.is_partitioned() && !connect.clean_start
         };
-        if is_elsewhere || is_kept || admission.packet().is_ok_and(|connect| needs(&connect)) {
-            self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
-        } else {
-            if let Some(cluster) = self.cluster.as_mut().filter(|_| self.cx.is_partitioned()) {
-                cluster.unverified.insert(client);
-            }
-            self.continue_connect(id, admission);
-        }
+        is_elsewhere || is_kept || admission.packet().is_ok_and(|connect| needs(&connect))
     }
 
     /// Whether a client's session is on this shard and has a stored record.

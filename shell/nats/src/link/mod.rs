@@ -97,6 +97,7 @@ pub(super) struct Link {
     root: String,
     node: String,
     is_external: bool,
+    is_replicated: bool,
     paced: watch::Sender<bool>,
     measurements: Mutex<Measurements>,
     probe_requested: Notify,
@@ -115,6 +116,7 @@ impl Link {
             root: options.root.clone(),
             node: options.node.clone(),
             is_external: options.external.is_some(),
+            is_replicated: options.replicas > 1,
             paced: watch::Sender::new(false),
             measurements: Mutex::default(),
             probe_requested: Notify::new(),
@@ -158,6 +160,10 @@ impl Link {
     pub fn stages(&self, bytes: usize) -> bool {
         bytes >= blobs::BLOB_BYTES && self.relays_reads()
             || bytes >= HUGE_BYTES && !self.is_external && matches!(*self.relay.borrow(), Relay::At(_))
+    }
+
+    pub const fn has_unverified_replicas(&self) -> bool {
+        self.is_external && self.is_replicated
     }
 
     /// Whether a batch goes through the relay, given its size and that of its largest payload.

@@ -58,6 +58,7 @@ mod eviction;
 mod export;
 mod feed;
 mod feed_filter;
+pub(super) mod gaps;
 mod generations;
 mod grouping;
 mod held;
@@ -74,6 +75,7 @@ pub mod placement;
 mod progress;
 mod query;
 mod queues;
+mod quorum;
 mod readers;
 mod records;
 mod retained;
@@ -93,6 +95,7 @@ mod writer;
 use arc_swap::ArcSwap;
 pub use generations::GrowError;
 pub use level::UpgradeError;
+pub use quorum::INFO_SUBJECT;
 use tokio::sync::watch;
 
 /// Settings of the partitioned log.
@@ -243,6 +246,7 @@ impl Log {
         // Admits held commits, and tells the shards while slow operations are making progress.
         task::spawn(intake::run(Arc::clone(&log)));
         task::spawn(progress::run(Arc::clone(&log)));
+        task::spawn(quorum::watch(Arc::clone(&log)));
         // Renews this edge's registration as a reader, like a lease.
         task::spawn(readers::renew(Arc::clone(&log), revision));
         // Responds to each step of a trim with what this edge still needs.

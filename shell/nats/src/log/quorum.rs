@@ -1,0 +1,51 @@
+//! Tells the shards when a majority of the core nodes is unreachable. A timeout cannot show that, because it also follows
+//! from an election or a slow link, which are worth waiting for.
+
+use super::Log;
+use crate::api::ApiError;
+use crate::shared::empty_announcement;
+use async_nats::HeaderMap;
+use bytes::Bytes;
+use mast_core::store::partitioned::quorum_record;
+use mast_core::store::port::Committed;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The subject on which core nodes report the cluster's settings and state.
+pub const INFO_SUBJECT: &str = "mast.core.info";
+const INTERVAL: Duration = Duration::from_secs(1);
+/// An edge has no core node for a moment whenever it moves to another one.
+const TOLERATED_ABSENCES: u32 = 5;
+
+/// `None` if the response does not say.
+async fn has_majority(log: &Log) -> Result<Option<bool>, ApiError> {
+    let connection = log.state.api.connection();
+    let response =
+        connection.request(INFO_SUBJECT.to_owned(), HeaderMap::new(), Bytes::new(), 2 * INTERVAL).await?;
+    Ok(crate::api::parse_response(&response)?["has_majority"].as_bool())
+}
+
+pub(super) async fn watch(log: Arc<Log>) {
+    // Only mast's own core nodes respond, and they always have a domain.
+    if log.state.options.external.is_some() || log.state.options.domain.is_none() {
+        return;
+    }
+    let mut had_quorum = true;
+    let mut absences = 0;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let response = has_majority(&log).await;
+        absences = if response == Err(ApiError::Nobody) { absences + 1 } else { 0 };
+        let has_quorum = match response {
+            // The shards would write messages that an older format cannot hold.
+            _ if log.level() < crate::cluster_record::RESTRICTED_MESSAGES => true,
+            Ok(has_majority) => has_majority.unwrap_or(true),
+            Err(_) => had_quorum && absences < TOLERATED_ABSENCES,
+        };
+        if std::mem::replace(&mut had_quorum, has_quorum) != has_quorum {
+            mast_base::info!(has_quorum, "store: the quorum of the core nodes has changed");
+            log.state
+                .broadcast(Committed { records: vec![quorum_record(has_quorum)], ..empty_announcement(0) });
+        }
+    }
+}
