@@ -153,6 +153,13 @@ impl Servers {
         }
     }
 
+    /// Stops a server gracefully.
+    pub fn stop(&self, ix: usize) {
+        kill_process(self.pid(ix), Signal::TERM).expect("the server is running");
+        let child = self.lock()[ix].child.take();
+        child.expect("the server is running").wait().expect("the server exits");
+    }
+
     /// Suspends a server with SIGSTOP. Its connections stay open.
     pub fn freeze(&self, ix: usize) {
         kill_process(self.pid(ix), Signal::STOP).expect("the server is running");

@@ -156,6 +156,17 @@ impl Network {
         filter(&self.members[member].namespace, &format!("add table inet cut; {chain}; {rule}"));
     }
 
+    /// Blocks the traffic between a node and `others`. [`Network::heal_direction`] undoes it.
+    pub fn cut_from(&self, member: usize, others: &[usize]) {
+        let addresses =
+            Vec::from_iter(others.iter().map(|other| self.members[*other].inner.to_string())).join(", ");
+        let rules = [("input", "saddr"), ("output", "daddr")].map(|(hook, field)| {
+            let chain = format!("add chain inet cut {hook} {{ type filter hook {hook} priority 0; }}");
+            format!("{chain}; add rule inet cut {hook} ip {field} {{ {addresses} }} drop")
+        });
+        filter(&self.members[member].namespace, &format!("add table inet cut; {}", rules.join("; ")));
+    }
+
     /// Undoes [`Network::cut_direction`].
     pub fn heal_direction(&self, member: usize) {
         filter(&self.members[member].namespace, "delete table inet cut");

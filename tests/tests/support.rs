@@ -172,3 +172,18 @@ pub fn sh_fails(broker: &Broker, script: &str) -> String {
     assert!(!success, "{script}: {output}");
     output
 }
+
+/// Runs the broker with libfaketime from its next start on.
+pub fn use_fake_clock(broker: &mut Broker) {
+    broker.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
+    broker.env("FAKETIME_TIMESTAMP_FILE", &broker.dir().join("offset").to_string_lossy());
+    broker.env("FAKETIME_CACHE_DURATION", "1");
+    broker.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    set_clock(broker, 0);
+}
+
+/// `offset` is the distance from the real time, in seconds.
+pub fn set_clock(broker: &Broker, offset: i64) {
+    let file = broker.write("next-offset", &format!("{offset:+}\n"));
+    std::fs::rename(file, broker.dir().join("offset")).expect("a rename");
+}

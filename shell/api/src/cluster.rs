@@ -4,9 +4,11 @@ use super::Routes;
 use super::nodes::{forward_to_edge, respond};
 use super::wire::{Body, Caller, Names, answer, done};
 use axum::response::Response;
+use mast_admin::Admin;
 use mast_admin::edge::Edge;
 use mast_base::model::problem::Problem;
 use mast_cluster::members::{Members, Part, Question, Recipients};
+use mast_cluster::status::{NodeHealth, NodeStatus};
 use mast_cluster::status::{NodeState, NodeView};
 use mast_nats::NatsClient;
 use mast_nats::log::{GrowError, Log, UpgradeError};
@@ -30,6 +32,7 @@ const MAX_INACTIVE_NANOS: u64 = 2_000_000_000;
 /// The cluster's status.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct ClusterView {
+    #[schema(value_type = Vec<NodeStatus>)]
     pub nodes: Vec<NodeView>,
     /// The state bucket, with the messages and bytes of all streams together. Absent if it does not respond.
     pub stream: Option<StreamView>,
@@ -138,8 +141,21 @@ pub fn edge_of(caller: &Caller) -> Result<&Arc<Edge>, Problem> {
     })
 }
 
+pub(super) async fn own_status(admin: Option<&Admin>, edge: &Edge) -> NodeStatus {
+    let link_paced =
+        admin.and_then(|admin| admin.control.shared_store()).map(|store| store.link_figures().paced);
+    NodeStatus {
+        view: edge.view().await,
+        health: NodeHealth {
+            link_paced,
+            clock_skew_ms: mast_base::clock::skew_ms(),
+            ..NodeHealth::default()
+        },
+    }
+}
+
 /// The status of every known member, including those that do not respond.
-async fn nodes(edge: &Edge) -> Vec<NodeView> {
+async fn nodes(admin: &Admin, edge: &Edge) -> Vec<NodeStatus> {
     let members: &Members = &edge.members;
     // Taken before the request: a member that appears while it runs was not asked, and must not be shown as cut off.
     let remembered = members.remembered();
@@ -149,15 +165,15 @@ async fn nodes(edge: &Edge) -> Vec<NodeView> {
         let silent = format!("last seen {} s ago", silent_for.as_secs());
         let problems = if stopped { Vec::new() } else { vec![silent] };
         let view = NodeView { version: None, problems, ..NodeView::new(&member.name, member.part, state) };
-        ((member.part, member.name), view)
+        ((member.part, member.name), NodeStatus { view, health: NodeHealth::default() })
     });
-    let mut nodes: BTreeMap<(Part, String), NodeView> = silent.collect();
+    let mut nodes: BTreeMap<(Part, String), NodeStatus> = silent.collect();
     let reported = responses.replies.into_iter().filter_map(|(member, reply)| {
         serde_json::from_value(reply.body).ok().map(|view| ((member.part, member.name), view))
     });
     nodes.extend(reported);
-    let own = edge.view().await;
-    nodes.insert((own.role, own.name.clone()), own);
+    let own = own_status(Some(admin), edge).await;
+    nodes.insert((own.view.role, own.view.name.clone()), own);
     nodes.into_values().collect()
 }
 
@@ -168,6 +184,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(set_partitions))
         .routes(routes!(rebalance))
         .routes(routes!(upgrade))
+        .routes(routes!(verify))
         .routes(routes!(drain, undo_drain))
 }
 
@@ -175,14 +192,23 @@ pub(super) fn routes() -> Routes {
 #[utoipa::path(get, path = "/api/v1/cluster", tag = "cluster",
     responses((status = 200, body = ClusterView), (status = "4XX", body = Problem)))]
 pub async fn status(caller: Caller) -> Result<Response, Problem> {
-    Ok(answer(200, &cluster_view(&caller).await?))
+    let (view, nodes) = view_with_nodes(&caller).await?;
+    // The released type of a node cannot take more fields.
+    let mut body = json!(view);
+    body["nodes"] = json!(nodes);
+    Ok(answer(200, &body))
 }
 
 pub(super) async fn cluster_view(caller: &Caller) -> Result<ClusterView, Problem> {
+    Ok(view_with_nodes(caller).await?.0)
+}
+
+async fn view_with_nodes(caller: &Caller) -> Result<(ClusterView, Vec<NodeStatus>), Problem> {
     caller.is_global()?;
     let edge = edge_of(caller)?;
     let log = log_of(caller)?;
-    let (nodes, infos) = tokio::join!(nodes(edge), log.stream_infos());
+    let (statuses, infos) = tokio::join!(nodes(&caller.admin, edge), log.stream_infos());
+    let nodes = Vec::from_iter(statuses.iter().map(|status| status.view.clone()));
     let (mut streams, mut problems) = (Vec::new(), Vec::new());
     for (name, info) in &infos {
         match info {
@@ -213,15 +239,11 @@ pub(super) async fn cluster_view(caller: &Caller) -> Result<ClusterView, Problem
     let format_level = log.level();
     let supported_format_level =
         log.edge_levels().into_iter().map(|(_, level)| level).min().unwrap_or(format_level);
-    Ok(ClusterView {
-        nodes,
-        stream,
-        streams,
-        partitions: log.partitions(),
-        format_level,
-        supported_format_level,
-        problems,
-    })
+    let partitions = log.partitions();
+    Ok((
+        ClusterView { nodes, stream, streams, partitions, format_level, supported_format_level, problems },
+        statuses,
+    ))
 }
 
 fn log_of(caller: &Caller) -> Result<&Log, Problem> {
@@ -305,9 +327,10 @@ pub(crate) struct Rebalancing {
 async fn rebalance(caller: Caller) -> Result<Response, Problem> {
     caller.is_global()?;
     caller.may_write()?;
-    let running = nodes(edge_of(&caller)?)
+    let running = nodes(&caller.admin, edge_of(&caller)?)
         .await
         .into_iter()
+        .map(|status| status.view)
         .filter(|node| node.role == Part::Core && node.version.is_some());
     let cores: Vec<String> = running.map(|node| mast_cluster::members::token_of(&node.name)).collect();
     let step = log_of(&caller)?.rebalance(&cores).await.map_err(|error| cores_failed(&error))?;
@@ -315,6 +338,28 @@ async fn rebalance(caller: Caller) -> Result<Response, Problem> {
         caller.note("rebalance", "cluster".to_owned()).await?;
     }
     Ok(answer(200, &Rebalancing { step }))
+}
+
+/// A verification that has started.
+#[derive(Debug, Serialize, utoipa::ToSchema)]
+pub(crate) struct Verification {
+    /// The core nodes that are verifying their replicas.
+    cores: Vec<String>,
+}
+
+/// Makes each core node check its files and compare them with the other replicas. A damaged replica is set aside and
+/// rebuilt. The cluster's status shows the progress.
+#[utoipa::path(post, path = "/api/v1/cluster/verify", tag = "cluster", responses((status = 200, body = Verification), (status = "4XX", body = Problem)))]
+async fn verify(caller: Caller) -> Result<Response, Problem> {
+    caller.is_global()?;
+    caller.may_write()?;
+    let cores = Vec::from_iter(mast_cluster::members::start_verification(&edge_of(&caller)?.members).await);
+    if cores.is_empty() {
+        let hint = "check `mast cluster status`; external NATS and older core nodes cannot be verified";
+        return Err(Problem::new(409, "no_cores", "no core node has started a verification", hint));
+    }
+    caller.note("verify", "cluster".to_owned()).await?;
+    Ok(answer(200, &Verification { cores }))
 }
 
 /// How an edge is drained.

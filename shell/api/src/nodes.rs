@@ -334,7 +334,10 @@ fn uri_of(path: &str, pairs: &[(String, String)], limit: usize, after: Option<&s
 /// Responds to a request from another member of the cluster.
 pub async fn reply(edge: &Edge, router: Router, admin: &Weak<Admin>, question: Question) -> Reply {
     match question {
-        Question::Status => Reply { status: 200, body: json!(edge.view().await) },
+        Question::Status => Reply {
+            status: 200,
+            body: json!(super::cluster::own_status(admin.upgrade().as_deref(), edge).await),
+        },
         Question::Api(forwarded) if forwarded.uri == propagation::URI => match admin.upgrade() {
             Some(admin) => propagation::reply(&admin, forwarded.body).await,
             None => reply_of(&Problem::slow()),

@@ -3,8 +3,10 @@
 
 use async_nats::HeaderMap;
 use bytes::Bytes;
+use mast_base::sync::lock;
 use mast_nats::api::Api;
 use serde_json::Value;
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// The time between the two health reports that must agree.
@@ -14,24 +16,28 @@ const CONFIRMATION_DELAY: Duration = Duration::from_millis(300);
 pub(super) struct CatchUp {
     /// The ID of the server process that has caught up. That process is not checked again, because replicas lag briefly
     /// under load.
-    done: Option<String>,
+    done: Mutex<Option<String>>,
 }
 
 impl CatchUp {
+    pub fn is_done(&self, system: &Api) -> bool {
+        *lock(&self.done) == Some(system.client.server_info().server_id)
+    }
+
     /// Queries the server's health over `system`, a connection of the system account.
     ///
     /// # Errors
     /// Describes what the server is still waiting for.
-    pub async fn check(&mut self, system: &Api) -> Result<(), String> {
+    pub async fn check(&self, system: &Api) -> Result<(), String> {
         let id = system.client.server_info().server_id;
-        if self.done.as_ref() == Some(&id) {
+        if self.is_done(system) {
             return Ok(());
         }
         // nats-server can briefly report a replica as healthy while it is still receiving its data.
         check_health(system, &id).await?;
         tokio::time::sleep(CONFIRMATION_DELAY).await;
         check_health(system, &id).await?;
-        self.done = Some(id);
+        *lock(&self.done) = Some(id);
         Ok(())
     }
 }

@@ -123,18 +123,41 @@ pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
     let (cluster, mut text) = (&config.cluster, isolated_core(config, credentials, dir));
     text += &format!("server_tags: [ {} ]\n", quoted(&mast_nats::log::placement::tag(&server_name(config))));
     let (bind, tls) = (cluster.members_bind(), tls(cluster));
-    if !cluster.cores.is_empty() {
-        text += &format!(
-            "cluster {{\n  name: {}, listen: {}, ping_interval: \"2s\"\n{}{tls}  routes: {}\n}}\n",
-            quoted(&cluster.name),
-            listen(bind, cluster.route_port),
-            login(credentials, User::Route, ""),
-            urls("nats-route", credentials, User::Route, &cluster.routes()),
-        );
-    }
+    text += &routes(cluster, credentials);
     let leaf = login(credentials, User::Leaf, ", account: MAST");
     text += &format!("leafnodes {{\n  listen: {}\n{leaf}{tls}}}\n", listen(bind, cluster.leaf_port));
     text
+}
+
+/// Without `no_advertise`, mast's connections could move to another node's server while their own restarts.
+fn routes(cluster: &Cluster, credentials: &Credentials) -> String {
+    if cluster.cores.is_empty() {
+        return String::new();
+    }
+    let bind = cluster.members_bind();
+    let tls = tls(cluster);
+    format!(
+        "cluster {{\n  name: {}, listen: {}, no_advertise: true, ping_interval: \"2s\"\n{}{tls}  routes: {}\n}}\n",
+        quoted(&cluster.name),
+        listen(bind, cluster.route_port),
+        login(credentials, User::Route, ""),
+        urls("nats-route", credentials, User::Route, &cluster.routes()),
+    )
+}
+
+/// The configuration of a core's server without JetStream or edges. It has another domain, because peers that have no leader
+/// yet would otherwise leave it out of their quorum's size. The mappings let an edge in the same process use those peers.
+pub(crate) fn standby(config: &Config, credentials: &Credentials) -> String {
+    let domain = &config.cluster.name;
+    let verbs = ["INFO", "STREAM.>", "CONSUMER.>", "DIRECT.>", "ACCOUNT.>"];
+    let mappings = verbs.map(|verb| format!("\"$JS.{domain}.API.{verb}\": \"$JS.API.{verb}\", ")).concat();
+    let account =
+        format!("jetstream: enabled, mappings {{ {mappings}\"$JS.{domain}.API.$KV.>\": \"$KV.>\" }}, ");
+    let common = common_config(config, credentials, &server_name(config), &account);
+    format!(
+        "{common}jetstream {{ enabled: false, domain: \"{domain}-standby\" }}\n{}",
+        routes(&config.cluster, credentials)
+    )
 }
 
 /// The configuration of an edge's server, which stores nothing. The random number `run` makes its name unique. The
@@ -142,12 +165,17 @@ pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
 /// working edge.
 #[must_use]
 pub fn edge(config: &Config, credentials: &Credentials, run: u64) -> String {
+    leaf(config, credentials, run, false)
+}
+
+/// Like [`edge`]. If `is_ordered`, the server tries the core nodes in the order of `cluster.join`.
+pub(crate) fn leaf(config: &Config, credentials: &Credentials, run: u64, is_ordered: bool) -> String {
     let name = format!("edge-{}-{run:08x}", server_name(config));
     let mut text = common_config(config, credentials, &name, "");
     let cores = urls("nats-leaf", credentials, User::Leaf, &config.cluster.leaf_addresses());
     // The server reconnects only after its last write has ended. By default, a write to a silent core blocks twice for 10 s.
     text += &format!(
-        "leafnodes {{\n  reconnect: 1s, write_deadline: \"4s\", write_timeout: close\n  remotes: [ {{ urls: {cores}, account: MAST\n{} }} ]\n}}\n",
+        "leafnodes {{\n  reconnect: 1s, write_deadline: \"4s\", write_timeout: close\n  remotes: [ {{ urls: {cores}, no_randomize: {is_ordered}, account: MAST\n{} }} ]\n}}\n",
         tls(&config.cluster)
     );
     text
@@ -186,7 +214,15 @@ impl ServerDir {
     /// # Errors
     /// The file cannot be written.
     pub fn write(&self, text: &str) -> Result<PathBuf, String> {
-        let path = self.dir.join("nats-server.conf");
+        self.write_as("nats-server.conf", text)
+    }
+
+    pub(crate) fn write_as(&self, name: &str, text: &str) -> Result<PathBuf, String> {
+        let path = self.dir.join(name);
+        // A full disk would not take it again.
+        if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
+            return Ok(path);
+        }
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
         let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
         written.map(|()| path.clone()).map_err(|e| format!("{}: {e}", path.display()))

@@ -8,6 +8,10 @@ use super::monitor::Monitor;
 use super::process::Server;
 use super::status::{NodeState, NodeView};
 use super::{Login, REQUEST_TIMEOUT, binary, connect};
+use crate::clocks::Clocks;
+use crate::process::Standby;
+use crate::replicas::{self, Replicas};
+use crate::status::NodeStatus;
 use async_nats::Client;
 use mast_base::clock::Clock;
 use mast_base::task;
@@ -25,15 +29,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// How long shutdown waits for other cores to take over leadership.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// A core's nats-server, with the tasks that monitor it.
 pub struct CoreServer {
     server: Arc<Server>,
     monitor: Arc<Monitor>,
     account: Api,
-    has_peers: bool,
+    clocks: Arc<Clocks>,
     members: Arc<Members>,
     tasks: Vec<JoinHandle<()>>,
     _home: ServerDir,
@@ -72,11 +73,27 @@ pub(super) async fn connect_when_ready(
     }
 }
 
+/// Whether `cluster.cores` has one address, and this node would listen on it.
+async fn lists_only_itself(cluster: &mast_config::Cluster) -> bool {
+    let [only] = &cluster.routes()[..] else { return false };
+    let bind = cluster.members_bind().parse::<IpAddr>();
+    let is_own = |address: SocketAddr| {
+        address.port() == cluster.route_port
+            && bind.as_ref().is_ok_and(|bind| bind.is_unspecified() || *bind == address.ip())
+            && std::net::UdpSocket::bind((address.ip(), 0)).is_ok()
+    };
+    let addresses = Vec::from_iter(tokio::net::lookup_host(only).await.into_iter().flatten());
+    // One name can stand for several nodes.
+    addresses.iter().copied().any(is_own)
+        && addresses.iter().all(|address| is_own(*address) || address.ip().is_loopback())
+}
+
 /// Announces this core to the other members and serves their requests.
 async fn join_members(
     config: &Config,
     client: Client,
     monitor: Arc<Monitor>,
+    replicas: Arc<Replicas>,
     health: Health,
 ) -> Result<(Arc<Members>, Vec<JoinHandle<()>>), String> {
     let me = Member { name: config.node_name.clone(), part: Part::Core };
@@ -87,7 +104,10 @@ async fn join_members(
         let state = if health.is_ready() { NodeState::Ready } else { NodeState::NotReady };
         problems.extend(view_monitor.surplus());
         let (disk_used, disk_limit) = (Some(view_monitor.seen().bytes), Some(limit));
-        NodeView { disk_used, disk_limit, problems, ..NodeView::new(&name, Part::Core, state) }
+        NodeStatus {
+            view: NodeView { disk_used, disk_limit, problems, ..NodeView::new(&name, Part::Core, state) },
+            health: replicas.health(),
+        }
     };
     let answerer = |members: &Arc<Members>| -> RequestHandler {
         let members = Arc::downgrade(members);
@@ -124,11 +144,18 @@ impl CoreServer {
     /// # Errors
     /// Describes why the server cannot start, and how to fix it.
     pub async fn start(config: &Config, metrics: &Metrics, health: &Health) -> Result<CoreServer, String> {
-        let cluster = &config.cluster;
         let program = binary::find_for(config)?;
-        let credentials = Credentials::of(cluster)?;
+        let credentials = Credentials::of(&config.cluster)?;
         let component = health.register("cluster");
         let home = ServerDir::open(&config.data_dir)?;
+        let mut config = config.clone();
+        if lists_only_itself(&config.cluster).await && !replicas::has_had_peers(&home.dir) {
+            config.cluster.cores.clear();
+            replicas::forget_election(&home.dir)
+                .map_err(|error| format!("{}: {error}", home.dir.display()))?;
+        }
+        let config = &config;
+        let cluster = &config.cluster;
         check_port("client_port", &cluster.client_bind, cluster.client_port)?;
         check_port("leaf_port", cluster.members_bind(), cluster.leaf_port)?;
         if cluster.cores.is_empty() {
@@ -149,8 +176,13 @@ impl CoreServer {
         let growth =
             growth.map_err(|error| format!("cannot add cores to {}: {error}", home.dir.display()))?;
         let file = home.write(&conf::core(config, &credentials, &home.dir))?;
-        let server = Server::start_beside(cluster.role == mast_config::Role::CoreEdge, program, file)
-            .map_err(|e| format!("cannot start a thread: {e}"))?;
+        let standby = Standby {
+            config: home.write_as("standby.conf", &conf::standby(config, &credentials))?,
+            is_first: !cluster.cores.is_empty() && replicas::has_had_peers(&home.dir),
+        };
+        let server =
+            Server::start_beside(cluster.role == mast_config::Role::CoreEdge, program, file, Some(standby))
+                .map_err(|e| format!("cannot start a thread: {e}"))?;
         let url = || conf::own_url(cluster);
         let system = connect_when_ready(&server, url(), &credentials.login(User::System)).await?;
         let client = connect_when_ready(&server, url(), &credentials.login(User::Client)).await?;
@@ -159,8 +191,18 @@ impl CoreServer {
             Arc::new(Monitor::new(system, conf::server_name(config), cluster.clone(), home.dir.clone()));
         monitor.register(metrics, server.deaths());
         let answers = Arc::clone(&monitor).answer_edges(client.clone());
+        let account = Api::new(client.clone(), None, "", AdaptiveTimeout::fixed(REQUEST_TIMEOUT));
+        let replicas = Arc::new(Replicas::new(
+            home.dir.clone(),
+            Arc::clone(&server),
+            Arc::clone(&monitor),
+            account.clone(),
+            cluster.cores.len(),
+            health.register("replicas"),
+        ));
         let (members, mut tasks) =
-            join_members(config, client.clone(), Arc::clone(&monitor), health.clone()).await?;
+            join_members(config, client.clone(), Arc::clone(&monitor), Arc::clone(&replicas), health.clone())
+                .await?;
         // Its own connection keeps bulk data apart from this node's heartbeats.
         let relay = connect_when_ready(&server, url(), &credentials.login(User::Client)).await?;
         tasks.extend([
@@ -172,7 +214,9 @@ impl CoreServer {
                 }
             }),
         ]);
-        let account = Api::new(client, None, "", AdaptiveTimeout::fixed(REQUEST_TIMEOUT));
+        let clocks = Arc::new(Clocks::new(client, &cluster.name, None, health));
+        tasks.push(task::spawn(Arc::clone(&clocks).run()));
+        tasks.push(task::spawn(replicas.run(Arc::clone(&members))));
         let janitor = NatsOptions {
             login: Some(credentials.login(User::Client)),
             root: cluster.name.clone(),
@@ -188,15 +232,22 @@ impl CoreServer {
                 health.register("growth"),
             ))
         }));
-        Ok(CoreServer {
-            server,
-            monitor,
-            members,
-            account,
-            tasks,
-            has_peers: !cluster.cores.is_empty(),
-            _home: home,
-        })
+        Ok(CoreServer { server, monitor, members, account, tasks, clocks, _home: home })
+    }
+
+    /// Connects this process's edge, once the server has started JetStream.
+    pub(crate) async fn connect_edge(&self, url: String, login: &Login) -> Result<Client, String> {
+        while self.server.is_on_standby() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        connect_when_ready(&self.server, url, login).await
+    }
+
+    /// Makes sure that this process knows the cluster's time.
+    pub(crate) async fn compare_clocks(&self) {
+        if self.monitor.has_peers() && mast_base::clock::skew_ms().is_none() {
+            self.clocks.compare().await;
+        }
     }
 
     /// Resolves, with the reason, when the server has exited and will not be restarted.
@@ -209,43 +260,8 @@ impl CoreServer {
     pub async fn drain(&self) {
         self.members.say_goodbye().await;
         self.tasks.iter().for_each(JoinHandle::abort);
-        if tokio::time::timeout(HANDOVER_TIMEOUT, self.hand_over()).await.is_err() {
-            mast_base::warn!("no other core took over in time");
-        }
-        if self.has_peers {
-            ordered::evacuate(&self.account.client, &self.monitor.name).await;
-        }
+        crate::leadership::leave(&self.monitor, &self.account).await;
         self.server.stop().await;
-    }
-
-    async fn hand_over(&self) {
-        let own = &self.monitor.name;
-        let mut stepdown_requested = false;
-        while let Ok(status) = self.monitor.look().await {
-            let streams: Vec<_> = status.streams.iter().filter(|(_, leader)| leader == own).collect();
-            // Done if this is the only core, or if it no longer leads anything.
-            if status.cores < 2 || (streams.is_empty() && status.leader != *own) {
-                return;
-            }
-            if !stepdown_requested {
-                for (stream, _) in streams {
-                    self.step_down(&self.account, &format!("STREAM.LEADER.STEPDOWN.{stream}")).await;
-                }
-                if status.leader == *own {
-                    self.step_down(&self.monitor.system, "META.LEADER.STEPDOWN").await;
-                }
-                stepdown_requested = true;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    }
-
-    async fn step_down(&self, api: &Api, verb: &str) {
-        match api.ask(verb, &Value::Null).await {
-            Ok(_) => mast_base::info!(verb, "leadership handed over"),
-            // This fails if the other replicas are offline.
-            Err(error) => mast_base::warn!(verb, %error, "leadership was not handed over"),
-        }
     }
 }
 

@@ -4,6 +4,7 @@
 //!   forwards its log.
 //! - [`core`] runs a core node, and [`monitor`] tracks JetStream's health.
 //! - [`link`](mod@link) connects an edge to the cluster.
+//! - `replicas` verifies a core node's data, `leaf` moves an edge away from a sick core node, and `clocks` compares clocks.
 //! - [`members`] carries heartbeats and requests between nodes.
 //!
 //! This crate touches the server's process and directory, and NATS. It never reaches a shard or a client.
@@ -11,26 +12,30 @@
 pub mod binary;
 mod catch_up;
 pub mod child;
+mod clocks;
 pub mod conf;
 pub mod core;
 pub mod credentials;
 pub mod embedded;
+mod gather;
 mod growth;
 mod interrupted_batches;
+mod leadership;
+mod leaf;
 pub mod link;
 pub mod members;
 pub mod monitor;
 pub mod process;
+mod replicas;
 pub mod server_log;
 pub mod status;
 
 pub use link::{Guard, Link, start_link};
 
 use async_nats::{Client, ConnectOptions};
+use mast_nats::log::INFO_SUBJECT;
 use std::time::Duration;
 
-/// The subject on which cores give joining edges the cluster's settings.
-const INFO_SUBJECT: &str = "mast.core.info";
 /// The timeout for connecting to a NATS server and for requests to it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -39,7 +44,7 @@ pub type Login = (String, String);
 
 /// Makes one attempt to connect. Once connected, the client reconnects automatically.
 async fn connect(servers: &[String], login: Option<&Login>) -> Result<Client, String> {
-    connect_with(ConnectOptions::new(), servers, login).await
+    connect_with(ConnectOptions::new().ignore_discovered_servers(), servers, login).await
 }
 
 async fn connect_with(

@@ -6,10 +6,13 @@ use super::credentials::{Credentials, User};
 use super::members::duplicate_name_request;
 use super::process::Server;
 use super::{INFO_SUBJECT, Login, REQUEST_TIMEOUT, binary, connect};
+use crate::clocks::Clocks;
+use crate::leaf::Leaf;
 use async_nats::ConnectOptions;
 use async_nats::{Client, HeaderMap};
 use bytes::Bytes;
 use mast_base::entropy::entropy;
+use mast_base::task;
 use mast_config::cluster::max_payload;
 use mast_config::{Config, Role};
 use mast_nats::api::{Api, ApiError};
@@ -19,7 +22,9 @@ use mast_obs::health::Component;
 use mast_obs::{Health, Metrics};
 use serde_json::Value;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinHandle;
 
 /// The pause between attempts to reach the cluster.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -59,13 +64,22 @@ impl fmt::Debug for Link {
 }
 
 /// Keeps the link's local nats-server running, if it has one. Dropping the guard stops that server.
-pub struct Guard(Backend);
+pub struct Guard {
+    backend: Backend,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
+    }
+}
 
 enum Backend {
     /// The server of this process's own core.
     Core(Box<CoreServer>),
     /// A leaf node server that connects to the cores.
-    Leaf { server: Server, _home: ServerDir },
+    Leaf(Arc<Leaf>),
     /// An external NATS, which mast does not run.
     External,
 }
@@ -73,25 +87,26 @@ enum Backend {
 impl Guard {
     /// Stops the server gracefully. Close the store first.
     pub async fn drain(&self) {
-        match &self.0 {
+        self.tasks.iter().for_each(JoinHandle::abort);
+        match &self.backend {
             Backend::Core(core) => core.drain().await,
-            Backend::Leaf { server, .. } => server.stop().await,
+            Backend::Leaf(leaf) => leaf.server().stop().await,
             Backend::External => {}
         }
     }
 
     /// Resolves, with the reason, when the local server has exited and will not be restarted.
     pub async fn failed(&self) -> String {
-        match &self.0 {
+        match &self.backend {
             Backend::Core(core) => core.gone().await,
-            Backend::Leaf { server, .. } => server.gone().await,
+            Backend::Leaf(leaf) => leaf.server().gone().await,
             Backend::External => std::future::pending().await,
         }
     }
 
     fn hint(&self) -> Option<String> {
-        match &self.0 {
-            Backend::Leaf { server, .. } => server.hint(),
+        match &self.backend {
+            Backend::Leaf(leaf) => leaf.server().hint(),
             // A core reports its hints through its own monitor.
             Backend::Core(_) | Backend::External => None,
         }
@@ -119,7 +134,7 @@ pub async fn start_link(
         max_subject: conf::max_subject(config),
         max_payload: usize::try_from(max_payload(&config.mqtt)).unwrap_or(usize::MAX),
     };
-    let (client, guard) = if cluster.nats.is_some() {
+    let (client, backend) = if cluster.nats.is_some() {
         link.servers = cluster.nats_urls();
         link.domain.clone_from(&cluster.nats_domain);
         link.login = external_login(config)?;
@@ -128,20 +143,23 @@ pub async fn start_link(
         // An external server's line length limit is unknown, so assume the default.
         link.max_subject = 3840;
         link.max_payload = client.server_info().max_payload;
-        (client, Guard(Backend::External))
+        (client, Backend::External)
     } else {
         let login = Credentials::of(cluster)?.login(User::Client);
         link.login = Some(login.clone());
         if cluster.role == Role::CoreEdge {
             let core = CoreServer::start(config, metrics, health).await?;
-            let client = connect(&link.servers, Some(&login)).await?;
-            (client, Guard(Backend::Core(Box::new(core))))
+            let client = core.connect_edge(conf::own_url(cluster), &login).await?;
+            (client, Backend::Core(Box::new(core)))
         } else {
-            let (server, home) = start_leaf_server(config)?;
-            let client = connect_when_ready(&server, conf::own_url(cluster), &login).await?;
-            (client, Guard(Backend::Leaf { server, _home: home }))
+            let leaf = Arc::new(Leaf::start(config)?);
+            (connect_when_ready(leaf.server(), conf::own_url(cluster), &login).await?, Backend::Leaf(leaf))
         }
     };
+    let mut guard = Guard { backend, tasks: Vec::new() };
+    if let Backend::Leaf(leaf) = &guard.backend {
+        guard.tasks.push(task::spawn(Arc::clone(leaf).watch(health.clone())));
+    }
     let api = Api::new(client, link.domain.as_deref(), "", AdaptiveTimeout::fixed(REQUEST_TIMEOUT));
     let mut last_logged = String::new();
     loop {
@@ -158,21 +176,17 @@ pub async fn start_link(
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+    if let Backend::Core(core) = &guard.backend {
+        core.compare_clocks().await;
+    } else {
+        let external = cluster.nats.is_some().then(|| api.for_stream(format!("KV_{}_state", cluster.name)));
+        let clocks = Arc::new(Clocks::new(api.client, &cluster.name, external, health));
+        clocks.compare().await;
+        guard.tasks.push(task::spawn(clocks.run()));
+    }
     component.ready();
     mast_base::info!(servers = link.servers.join(", "), replicas = link.replicas, "connected to the cluster");
     Ok((link, guard))
-}
-
-fn start_leaf_server(config: &Config) -> Result<(Server, ServerDir), String> {
-    let cluster = &config.cluster;
-    let program = binary::find_for(config)?;
-    let home = ServerDir::open(&config.data_dir)?;
-    check_port("client_port", &cluster.client_bind, cluster.client_port)?;
-    let run = entropy().map_err(|e| format!("the random number generator failed: {e}"))? >> 32;
-    let file = home.write(&conf::edge(config, &Credentials::of(cluster)?, run))?;
-    let server =
-        Server::start_beside(true, program, file).map_err(|e| format!("cannot start a thread: {e}"))?;
-    Ok((server, home))
 }
 
 fn external_login(config: &Config) -> Result<Option<Login>, String> {

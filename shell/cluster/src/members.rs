@@ -437,3 +437,13 @@ impl Members {
         responses
     }
 }
+
+/// Makes the core nodes verify their replicas, and returns the names of those that have started to.
+pub async fn start_verification(members: &Members) -> BTreeSet<String> {
+    let cores = members.expected(Recipients::All).iter().filter(|member| member.part == Part::Core).count();
+    let mut started = BTreeSet::new();
+    let add = |name| started.insert(name) && started.len() >= cores;
+    crate::gather::gather(&members.client, crate::replicas::VERIFY_SUBJECT.to_owned(), REQUEST_TIMEOUT, add)
+        .await;
+    started
+}

@@ -16,13 +16,16 @@ use mast_nats::timeout::AdaptiveTimeout;
 use mast_obs::Metrics;
 use mast_obs::health::Component;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
+const STANDBY: &str = "this core node stores nothing until its disk and replicas are verified";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A core that has been silent for longer is considered offline. JetStream exchanges heartbeats every second, and marks
@@ -136,6 +139,14 @@ impl JetStreamStatus {
     }
 }
 
+/// Requests a monitoring endpoint of the server to which `system` is connected.
+pub(crate) async fn query(system: &Api, endpoint: &str, options: &'static str) -> Result<Value, String> {
+    let id = system.client.server_info().server_id;
+    let response =
+        system.publish(format!("$SYS.REQ.SERVER.{id}.{endpoint}"), HeaderMap::new(), options.into()).await;
+    response.map_err(|error| format!("nats-server: {error}"))
+}
+
 /// Polls a core's server and keeps its latest status.
 pub struct Monitor {
     /// A connection of the system account, which has no JetStream access.
@@ -147,6 +158,9 @@ pub struct Monitor {
     dir: PathBuf,
     status: Mutex<JetStreamStatus>,
     silent_since: Mutex<SilentSince>,
+    catch_up: CatchUp,
+    /// The server has routes to enough core nodes for a quorum.
+    has_majority: AtomicBool,
 }
 
 impl Monitor {
@@ -160,6 +174,8 @@ impl Monitor {
             dir,
             status: Mutex::default(),
             silent_since: Mutex::default(),
+            catch_up: CatchUp::default(),
+            has_majority: AtomicBool::new(true),
         }
     }
 
@@ -173,14 +189,38 @@ impl Monitor {
     /// # Errors
     /// The server does not respond.
     pub async fn look(&self) -> Result<JetStreamStatus, String> {
-        let id = self.system.client.server_info().server_id;
-        let what = Bytes::from_static(br#"{"accounts":true,"streams":true}"#);
-        let response = self.system.publish(format!("$SYS.REQ.SERVER.{id}.JSZ"), HeaderMap::new(), what).await;
-        let response = response.map_err(|e| format!("nats-server: {e}"))?;
+        let response = self.query("JSZ", r#"{"accounts":true,"streams":true}"#).await?;
         let mut silent_since = self.silent_since.lock().unwrap_or_else(PoisonError::into_inner);
         let status = JetStreamStatus::read(&response, &self.name, &mut silent_since, Instant::now());
         status.clone_into(&mut self.status.lock().unwrap_or_else(PoisonError::into_inner));
         Ok(status)
+    }
+
+    pub(crate) async fn query(&self, endpoint: &str, options: &'static str) -> Result<Value, String> {
+        query(&self.system, endpoint, options).await
+    }
+
+    pub(crate) const fn has_peers(&self) -> bool {
+        !self.cluster.cores.is_empty()
+    }
+
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.catch_up.is_done(&self.system)
+    }
+
+    /// The number of core nodes that count towards the quorum. A server without JetStream does not know it.
+    fn voters(&self) -> u64 {
+        match self.seen().cores {
+            0 | 1 => self.cluster.cores.len().max(1) as u64,
+            cores => cores,
+        }
+    }
+
+    async fn count_routes(&self) {
+        let Ok(response) = self.query("ROUTEZ", "").await else { return };
+        let routes = response["data"]["routes"].as_array().into_iter().flatten();
+        let peers = BTreeSet::from_iter(routes.map(|route| route["remote_id"].as_str()));
+        self.has_majority.store(2 * (peers.len() as u64 + 1) > self.voters(), Ordering::Relaxed);
     }
 
     /// Polls the server, and returns why the cluster cannot accept messages, or `None` if it can.
@@ -196,6 +236,13 @@ impl Monitor {
                 "{dir} is missing: stop this core, restore its disk or attach an empty one, and start \
                  it again"
             ));
+        }
+        if self.has_peers() {
+            self.count_routes().await;
+        }
+        if (server.is_on_standby() || server.has_write_failure()) && self.has_majority.load(Ordering::Relaxed)
+        {
+            return Some(STANDBY.to_owned());
         }
         let streams = status.without_leader();
         if !status.leader.is_empty() && streams.is_empty() {
@@ -220,7 +267,7 @@ impl Monitor {
             (None, false) => format!("it waits for {}", missing.join(", ")),
             (None, true) => "the cores are electing one".to_owned(),
         };
-        Some(format!("{what}; a majority of the {} cores must be running: {reason}", status.cores))
+        Some(format!("{what}; a majority of the {} cores must be running: {reason}", self.voters()))
     }
 
     /// A warning if the quorum has more cores than `cluster.cores` lists and some are offline. This happens, for
@@ -280,13 +327,13 @@ impl Monitor {
     pub async fn run(self: Arc<Self>, server: Arc<Server>, health: Component) {
         let mut last = Some(String::new());
         let mut surplus = None;
-        let mut catch_up = CatchUp::default();
+
         loop {
             let outage = self.check_for_outage(&server).await;
             match &outage {
                 None => {
                     server.forget_hint();
-                    match catch_up.check(&self.system).await {
+                    match self.catch_up.check(&self.system).await {
                         Ok(()) => health.ready(),
                         Err(why) => health.not_ready(&why),
                     }
@@ -303,6 +350,7 @@ impl Monitor {
                             "the cluster accepts messages"
                         );
                     }
+                    Some(why) if why == STANDBY => mast_base::info!("{why}"),
                     Some(why) => mast_base::warn!("the cluster is not accepting messages: {why}"),
                 }
                 last = outage;
@@ -340,6 +388,7 @@ impl Monitor {
             let response = json!({
                 "name": self.cluster.name,
                 "ready": !status.leader.is_empty(),
+                "has_majority": self.has_majority.load(Ordering::Relaxed),
                 "replicas": self.replicas(),
                 "max_bytes": self.cluster.max_bytes,
                 "max_payload": client.server_info().max_payload,

@@ -42,7 +42,20 @@ fn restart_delay(previous: Option<Duration>, uptime: Duration) -> Duration {
     }
 }
 
+/// The configuration with which a core node's server restarts, until [`Server::leave_standby`].
+pub(crate) struct Standby {
+    pub config: PathBuf,
+    /// The first start uses it too.
+    pub is_first: bool,
+}
+
 struct Shared {
+    standby: Option<PathBuf>,
+    /// The next start uses `config`, even if there is a `standby`.
+    is_cleared: AtomicBool,
+    is_on_standby: AtomicBool,
+    /// Set until the next process has been spawned.
+    is_restarting: AtomicBool,
     program: PathBuf,
     config: PathBuf,
     log: ServerLog,
@@ -68,7 +81,11 @@ impl Shared {
 
     /// Starts the server and forwards its log until it exits.
     fn run_once(&self) -> io::Result<ExitStatus> {
-        let mut command = child::command(&self.program, &self.config);
+        let standby =
+            if self.is_cleared.swap(false, Ordering::AcqRel) { None } else { self.standby.as_ref() };
+        self.is_on_standby.store(standby.is_some(), Ordering::Release);
+        self.log.forget_failures();
+        let mut command = child::command(&self.program, standby.unwrap_or(&self.config));
         // Go does not read the limit of its control group, and would collect garbage too late.
         if let (None, Some(memory)) = (std::env::var_os("GOMEMLIMIT"), mast_obs::process::memory_budget()) {
             command.env("GOMEMLIMIT", (memory / 100 * self.memory_percent).to_string());
@@ -78,6 +95,7 @@ impl Shared {
             if self.stopping.load(Ordering::Acquire) {
                 return Ok(ExitStatus::default());
             }
+            self.is_restarting.store(false, Ordering::Release);
             let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
             *running = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
             child
@@ -101,6 +119,9 @@ impl Shared {
             if self.stopping.load(Ordering::Acquire) {
                 return "it was stopped".to_owned();
             }
+            if self.is_restarting.load(Ordering::Acquire) {
+                continue;
+            }
             let last = self.log.hint().unwrap_or_else(|| self.log.last());
             if !self.has_started.load(Ordering::Acquire) {
                 return format!("nats-server exited during startup ({ended}): {last}");
@@ -120,12 +141,22 @@ impl Server {
     /// # Errors
     /// The supervisor thread cannot be spawned.
     pub fn start(program: PathBuf, config: PathBuf) -> io::Result<Server> {
-        Server::start_beside(false, program, config)
+        Server::start_beside(false, program, config, None)
     }
 
     /// Like [`Server::start`]. If the process `has_edge`, the server leaves most of the memory to it.
-    pub(crate) fn start_beside(has_edge: bool, program: PathBuf, config: PathBuf) -> io::Result<Server> {
+    pub(crate) fn start_beside(
+        has_edge: bool,
+        program: PathBuf,
+        config: PathBuf,
+        standby: Option<Standby>,
+    ) -> io::Result<Server> {
+        let is_on_standby = standby.as_ref().is_some_and(|standby| standby.is_first);
         let shared = Arc::new(Shared {
+            standby: standby.map(|standby| standby.config),
+            is_cleared: AtomicBool::new(!is_on_standby),
+            is_on_standby: AtomicBool::new(is_on_standby),
+            is_restarting: AtomicBool::new(false),
             memory_percent: if has_edge { EDGE_MEMORY_PERCENT } else { CORE_MEMORY_PERCENT },
             program,
             config,
@@ -161,6 +192,38 @@ impl Server {
     pub async fn stop(&self) {
         self.request_stop();
         self.gone().await;
+    }
+
+    /// Replaces the server's process, and waits until the new one has been spawned.
+    pub(crate) async fn restart(&self) {
+        self.shared.is_restarting.store(true, Ordering::Release);
+        self.shared.signal(Signal::TERM);
+        let started = tokio::time::Instant::now();
+        while self.shared.is_restarting.load(Ordering::Acquire) {
+            if started.elapsed() > STOP_TIMEOUT {
+                self.shared.signal(Signal::KILL);
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    pub(crate) async fn leave_standby(&self) {
+        self.shared.is_cleared.store(true, Ordering::Release);
+        self.restart().await;
+    }
+
+    pub(crate) fn is_on_standby(&self) -> bool {
+        self.shared.is_on_standby.load(Ordering::Acquire)
+    }
+
+    /// Whether the running process has given up on its disk. It does not try again.
+    pub(crate) fn has_write_failure(&self) -> bool {
+        self.shared.log.has_write_failure()
+    }
+
+    /// Whether the server has complained about a file since the last call.
+    pub(crate) fn take_read_failure(&self) -> bool {
+        self.shared.log.take_read_failure()
     }
 
     fn request_stop(&self) {

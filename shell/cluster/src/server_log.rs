@@ -3,11 +3,16 @@
 
 use mast_base::clock::Clock;
 use mast_obs::log::RateLimited;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// Warnings that are normal at every start with mast's configuration.
-const EXPECTED: [&str; 2] = ["Plaintext passwords detected", "Waiting for routing to be established"];
+const EXPECTED: [&str; 3] =
+    ["TTL state is outdated", "Plaintext passwords detected", "Waiting for routing to be established"];
+
+/// The errors after which the server stops a replica, or all of JetStream, until it is restarted.
+const WRITE_FAILURES: [&str; 3] = ["will be DISABLED", "ritical write error", "disabling JetStream"];
 
 /// The log of one server.
 pub struct ServerLog {
@@ -15,12 +20,21 @@ pub struct ServerLog {
     clock: Clock,
     hint: Mutex<Option<String>>,
     last: Mutex<String>,
+    has_write_failure: AtomicBool,
+    has_read_failure: AtomicBool,
 }
 
 impl Default for ServerLog {
     fn default() -> ServerLog {
         let limit = RateLimited::new(Duration::from_secs(60), 256);
-        ServerLog { limit, clock: Clock::new(), hint: Mutex::default(), last: Mutex::default() }
+        ServerLog {
+            limit,
+            clock: Clock::new(),
+            hint: Mutex::default(),
+            last: Mutex::default(),
+            has_write_failure: AtomicBool::new(false),
+            has_read_failure: AtomicBool::new(false),
+        }
     }
 }
 
@@ -57,11 +71,16 @@ impl ServerLog {
     /// Logs one line of the server's output.
     pub fn tell(&self, line: &str) {
         let (level, text) = split(line.trim_end());
-        if matches!(level, "INF" | "DBG" | "TRC") || EXPECTED.iter().any(|known| text.starts_with(known)) {
+        if matches!(level, "INF" | "DBG" | "TRC") || EXPECTED.iter().any(|known| text.contains(known)) {
             mast_base::debug!("nats-server: {text}");
             return;
         }
         text.clone_into(&mut self.last.lock().unwrap_or_else(PoisonError::into_inner));
+        if level == "ERR" && WRITE_FAILURES.iter().any(|words| text.contains(words)) {
+            self.has_write_failure.store(true, Ordering::Relaxed);
+        } else if text.starts_with("Filestore [") {
+            self.has_read_failure.store(true, Ordering::Relaxed);
+        }
         let hint = hint(text);
         // Ignore digits, so that lines that differ only in a port, connection id or attempt count share a rate limit.
         let cause = hint.as_deref().unwrap_or(text).chars().filter(|c| !c.is_ascii_digit()).collect();
@@ -89,6 +108,19 @@ impl ServerLog {
     /// Clears the hint. Called when the cluster is healthy.
     pub fn forget(&self) {
         *self.hint.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    pub(crate) fn has_write_failure(&self) -> bool {
+        self.has_write_failure.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn take_read_failure(&self) -> bool {
+        self.has_read_failure.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn forget_failures(&self) {
+        self.has_write_failure.store(false, Ordering::Relaxed);
+        self.take_read_failure();
     }
 
     /// The most recent warning or error.

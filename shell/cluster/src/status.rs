@@ -53,3 +53,45 @@ impl NodeView {
         }
     }
 }
+
+/// The state of a core node's replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicaState {
+    Healthy,
+    /// They are being compared with those of the other core nodes.
+    Verifying,
+    /// They are receiving what they have missed, or are being rebuilt.
+    CatchingUp,
+    /// One is damaged and cannot be rebuilt now, so the node stays out.
+    Damaged,
+    /// The node stays out until its disk takes writes.
+    DiskFailed,
+}
+
+/// The condition of a member's machine.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct NodeHealth {
+    /// Cores only.
+    pub replicas: Option<ReplicaState>,
+    /// Cores only: when the replicas were last compared with another node's, in milliseconds since 1970.
+    pub verified_at: Option<u64>,
+    /// Cores only: the directories of damaged replicas. mast never deletes them.
+    #[serde(default)]
+    pub set_aside: Vec<String>,
+    /// Cores only: the free bytes of the data directory's disk.
+    pub disk_free: Option<u64>,
+    /// How far the node's clock is ahead of the cluster's time.
+    pub clock_skew_ms: Option<i64>,
+    /// Edges only: whether the link to the cluster is slow, and therefore paced.
+    pub link_paced: Option<bool>,
+}
+
+/// A member of the cluster, with the condition of its machine.
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct NodeStatus {
+    #[serde(flatten)]
+    pub view: NodeView,
+    #[serde(flatten)]
+    pub health: NodeHealth,
+}

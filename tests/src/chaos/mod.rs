@@ -5,7 +5,7 @@
 //! simulator's oracles check.
 
 mod client_driver;
-mod disk;
+pub mod disk;
 mod log;
 mod processes;
 mod run;

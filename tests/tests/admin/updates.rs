@@ -11,13 +11,14 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// POST routes that create a new object or perform an action, and never change a stored one.
-const NOT_UPDATES: [&str; 25] = [
+const NOT_UPDATES: [&str; 26] = [
     // These two have their own tests.
     "/apply",
     "/tenants/{tenant}/user-batch",
     "/backup",
     "/cluster/nodes/{node}/drain",
     "/cluster/rebalance",
+    "/cluster/verify",
     "/cluster/upgrade",
     "/hosts/{name}/approve",
     "/listeners",

@@ -2,9 +2,12 @@
 
 mod buckets;
 mod clients;
+mod clocks;
+mod damage;
 mod drain;
 mod external_nats;
 mod failures;
+mod fleet;
 mod growth;
 mod handover;
 mod interest;
@@ -15,6 +18,7 @@ mod pressure;
 mod recovery;
 mod roles;
 mod short_outages;
+mod sick_nodes;
 mod store;
 mod tenants;
 mod trimming;

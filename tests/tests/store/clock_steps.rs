@@ -1,6 +1,7 @@
 //! Setting the system clock of a single node ages nothing. The broker runs with libfaketime.
 
 use crate::support::{assert_contains, sh, subscribe_and_leave};
+use crate::support::{set_clock, use_fake_clock};
 use mast_core::codec::Property;
 use mast_tests::http::{Response, Server};
 use mast_tests::{Api, Broker, Connect, client::Out};
@@ -18,18 +19,9 @@ fn unset() -> i64 {
     100 - real_secs()
 }
 
-/// `offset` is the distance from the real time, in seconds.
-fn set_clock(broker: &Broker, offset: i64) {
-    let file = broker.write("next-offset", &format!("{offset:+}\n"));
-    std::fs::rename(file, broker.dir().join("offset")).expect("a rename");
-}
-
 fn start_at(offset: i64) -> Broker {
     let mut broker = Broker::prepared();
-    broker.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
-    broker.env("FAKETIME_TIMESTAMP_FILE", &broker.dir().join("offset").to_string_lossy());
-    broker.env("FAKETIME_CACHE_DURATION", "1");
-    broker.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    use_fake_clock(&mut broker);
     broker.configure("[tenant.default.presence]\nenabled = true");
     set_clock(&broker, offset);
     broker.launch();

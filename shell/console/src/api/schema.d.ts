@@ -272,6 +272,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/cluster/verify": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["verify"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/configured-rules": {
         parameters: {
             query?: never;
@@ -1613,7 +1629,7 @@ export interface components {
         };
         ClusterView: {
             format_level: number;
-            nodes: components["schemas"]["NodeView"][];
+            nodes: components["schemas"]["NodeStatus"][];
             partitions: number;
             problems: string[];
             stream?: null | components["schemas"]["StreamView"];
@@ -2036,7 +2052,16 @@ export interface components {
             password?: string | null;
             superuser?: boolean;
         };
+        NodeHealth: {
+            clock_skew_ms?: number | null;
+            disk_free?: number | null;
+            link_paced?: boolean | null;
+            replicas?: null | components["schemas"]["ReplicaState"];
+            set_aside?: string[];
+            verified_at?: number | null;
+        };
         NodeState: "ready" | "not_ready" | "draining" | "cut_off" | "stopped";
+        NodeStatus: components["schemas"]["NodeView"] & components["schemas"]["NodeHealth"];
         NodeView: {
             address?: string | null;
             clients?: number | null;
@@ -2586,6 +2611,7 @@ export interface components {
             node: string;
             warnings: string[];
         };
+        ReplicaState: "healthy" | "verifying" | "catching_up" | "damaged" | "disk_failed";
         ReplicaView: {
             current: boolean;
             lag: number;
@@ -2861,6 +2887,9 @@ export interface components {
             revision: number;
             superuser: boolean;
             tenant: string;
+        };
+        Verification: {
+            cores: string[];
         };
     };
     responses: never;
@@ -3546,6 +3575,33 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Upgraded"];
+                };
+            };
+        };
+    };
+    verify: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Verification"];
                 };
             };
         };

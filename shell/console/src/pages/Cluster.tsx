@@ -4,7 +4,7 @@ import { api, bodyOf, hasCode, type Schemas } from "../api/client";
 import { ErrorAlert, Warning } from "../ui/alerts";
 import { DataTable } from "../ui/DataTable";
 import { ConfirmButton, FormDialog, RowButton } from "../ui/dialog";
-import { formatBytes, formatCount } from "../ui/format";
+import { formatAge, formatBytes, formatCount, formatDuration } from "../ui/format";
 import { TextInput } from "../ui/inputs";
 import { Heading, Loading, Note, Page } from "../ui/Page";
 import { Facts, Literal, Meter, Status } from "../ui/values";
@@ -16,6 +16,38 @@ const STATES = {
   cut_off: <Status color="red">Cut off</Status>,
   stopped: <Status color="gray">Stopped</Status>,
 };
+
+const REPLICA_STATES = {
+  healthy: <Status color="green">Healthy</Status>,
+  verifying: <Status color="yellow">Verifying</Status>,
+  catching_up: <Status color="yellow">Catching up</Status>,
+  damaged: <Status color="red">Damaged</Status>,
+  disk_failed: <Status color="red">Disk failed</Status>,
+};
+
+/** Clocks that differ by no more than this agree. */
+const MAX_SKEW_MS = 2000;
+
+function Health({ node }: { node: Schemas["NodeStatus"] }) {
+  const skew = node.clock_skew_ms ?? 0;
+  return (
+    <>
+      {node.replicas && REPLICA_STATES[node.replicas]}
+      {node.link_paced != null &&
+        (node.link_paced ? <Status color="yellow">Paced link</Status> : <Status color="green">Direct link</Status>)}
+      {node.verified_at != null && <Note>Verified {formatAge(node.verified_at)} ago</Note>}
+      {node.disk_free != null && <Note>{formatBytes(node.disk_free)} free on disk</Note>}
+      {Math.abs(skew) > MAX_SKEW_MS && (
+        <Note>
+          Clock {formatDuration(Math.abs(skew))} {skew > 0 ? "ahead" : "behind"}
+        </Note>
+      )}
+      {node.set_aside?.map((directory) => (
+        <Note key={directory}>Set aside: {directory}</Note>
+      ))}
+    </>
+  );
+}
 
 async function loadCluster(): Promise<Schemas["ClusterView"]> {
   try {
@@ -125,6 +157,7 @@ export function Cluster() {
                 ))}
               </>
             ),
+            Health: (node) => <Health node={node} />,
             Clients: (node) => (node.clients == null ? "–" : formatCount(node.clients)),
             Disk: (node) => <Meter label="Disk" used={node.disk_used} limit={node.disk_limit} format={formatBytes} />,
             Address: (node) => <Literal>{node.address}</Literal>,

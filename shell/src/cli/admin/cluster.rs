@@ -5,11 +5,16 @@ use super::http::escape;
 use super::{Job, print, show};
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
+use mast_cluster::members::Part;
+use mast_cluster::status::{NodeState, NodeStatus, ReplicaState};
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// How often to poll the progress of a drain or rebalancing.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A verification stops waiting for an unresponsive node after this many polls.
+const MAX_SILENT_POLLS: u32 = 10;
 
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
@@ -31,6 +36,8 @@ enum ClusterCommand {
     },
     /// Spread replicas and leaders evenly over the cores, for example after adding one, and wait until they are current.
     Rebalance,
+    /// Compare the replicas of all core nodes, rebuild those that are damaged, and wait for the result.
+    Verify,
     /// Switch to the newest format level once all edges are upgraded. Older versions cannot join afterwards.
     Upgrade,
     /// Remove a permanently lost or renamed core, so that it no longer counts towards the quorum.
@@ -70,6 +77,7 @@ pub fn cluster(args: ClusterArgs) -> Result<(), Failure> {
             job.send("PUT", "/api/v1/cluster/partitions", Some(&json!({ "count": count })))?;
             if job.json { Ok(()) } else { print(format!("the log has {count} partitions\n").as_bytes()) }
         }
+        ClusterCommand::Verify => verify(&job),
         ClusterCommand::Rebalance => rebalance(&job),
         ClusterCommand::Upgrade => {
             let done = job.client.send("POST", "/api/v1/cluster/upgrade", None)?;
@@ -100,11 +108,76 @@ fn rebalance(job: &Job) -> Result<(), Failure> {
     Ok(())
 }
 
+fn cores(status: &Value) -> Vec<NodeStatus> {
+    let mut nodes: Vec<NodeStatus> = serde_json::from_value(status["nodes"].clone()).unwrap_or_default();
+    nodes.retain(|node| node.view.role == Part::Core);
+    nodes
+}
+
+fn verify(job: &Job) -> Result<(), Failure> {
+    let before = cores(&job.client.send("GET", "/api/v1/cluster", None)?);
+    let started = job.client.send("POST", "/api/v1/cluster/verify", None)?;
+    let is_silent = |node: &NodeStatus| {
+        node.view.state == NodeState::CutOff
+            && started["cores"].as_array().is_some_and(|all| all.contains(&json!(node.view.name)))
+    };
+    let is_busy = |node: &NodeStatus| {
+        matches!(node.health.replicas, Some(ReplicaState::Verifying | ReplicaState::CatchingUp))
+    };
+    let mut silent_polls = 0;
+    let status = loop {
+        std::thread::sleep(2 * POLL_INTERVAL);
+        let status = job.client.send("GET", "/api/v1/cluster", None)?;
+        // A node is silent for a moment while it restarts its server, and none makes progress without a quorum.
+        let is_interrupted = cores(&status).iter().any(is_silent) || status["stream"].is_null();
+        silent_polls = if is_interrupted { silent_polls + 1 } else { 0 };
+        if silent_polls > MAX_SILENT_POLLS || !is_interrupted && !cores(&status).iter().any(is_busy) {
+            break status;
+        }
+    };
+    if job.json {
+        job.show(&status)?
+    } else {
+        print(health_table(&status).as_bytes())?
+    }
+    let problem = |node: NodeStatus| {
+        let earlier = before
+            .iter()
+            .find(|earlier| earlier.view.name == node.view.name)
+            .and_then(|earlier| earlier.health.verified_at);
+        let cause = match node.health.replicas {
+            Some(ReplicaState::Healthy) if node.health.verified_at != earlier => return None,
+            Some(ReplicaState::Healthy) => "no other core node has compared its replicas".to_owned(),
+            Some(_) => node.view.problems.join("; "),
+            None => "it does not respond, or has an older version".to_owned(),
+        };
+        Some(format!("{} is not verified: {cause}", node.view.name))
+    };
+    let problems = Vec::from_iter(cores(&status).into_iter().filter_map(problem));
+    if problems.is_empty() { Ok(()) } else { Err(Failure::new(problems.join("\n"))) }
+}
+
+fn health_table(status: &Value) -> String {
+    let mut nodes = status["nodes"].as_array().cloned().unwrap_or_default();
+    for node in &mut nodes {
+        node["verified"] = json!(node["verified_at"].as_u64().map(mast_base::timestamp::rfc3339));
+    }
+    let mut out =
+        show::table(&nodes, &["name", "replicas", "verified", "disk_free", "clock_skew_ms", "link_paced"]);
+    for node in cores(status) {
+        for directory in node.health.set_aside {
+            out += &format!("{} has set damaged replicas aside in {directory}\n", node.view.name);
+        }
+    }
+    out
+}
+
 /// Formats the cluster status as text.
 fn text(status: &Value) -> String {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let columns = ["name", "role", "state", "version", "clients", "disk_used", "disk_limit", "address"];
     let mut out = show::table(&list(&status["nodes"]), &columns);
+    out += &format!("\n{}", health_table(status));
     let stream = &status["stream"];
     if !stream.is_null() {
         out += &format!(

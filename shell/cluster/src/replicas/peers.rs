@@ -1,0 +1,220 @@
+//! The requests in which core nodes compare their replicas. They use core NATS only, so they work without a quorum.
+
+use super::comparison::{Contents, Differences};
+use super::files::{Damage, META, Replica, STREAMS};
+use crate::gather::gather;
+use crate::members::token_of;
+use crate::monitor::Monitor;
+use async_nats::Request;
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use mast_base::task;
+use mast_nats::api::Api;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+const REPORT_SUBJECT: &str = "mast.core.replicas.report";
+/// How many missing messages are looked up on the leader.
+const SAMPLES: usize = 16;
+
+fn compare_subject(node: &str) -> String {
+    format!("mast.core.replicas.compare.{node}")
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct StreamReport {
+    leader: String,
+    replicas: u64,
+    sequences: RangeInclusive<u64>,
+    messages: u64,
+}
+
+/// The replicas that a node's server is running.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Report {
+    node: String,
+    has_caught_up: bool,
+    streams: BTreeMap<String, StreamReport>,
+}
+
+impl Report {
+    pub fn sequences(&self, stream: &str) -> Option<RangeInclusive<u64>> {
+        Some(self.streams.get(stream)?.sequences.clone())
+    }
+
+    /// Whether a node other than `absent` leads the stream.
+    fn is_led_without(&self, stream: &str, absent: &str) -> bool {
+        self.streams.get(stream).is_some_and(|stream| !stream.leader.is_empty() && stream.leader != absent)
+    }
+
+    /// The streams for which at least two other nodes, at the same sequence, agree on another number of messages. Each comes
+    /// with the surplus of this node.
+    pub fn miscounted(&self, others: &[Report]) -> BTreeMap<String, i64> {
+        let surplus = |(name, own): (&String, &StreamReport)| {
+            let others = others.iter().filter_map(|other| other.streams.get(name));
+            let counts = Vec::from_iter(
+                others
+                    .filter(|other| other.sequences.end() == own.sequences.end())
+                    .map(|other| other.messages),
+            );
+            let is_outvoted =
+                counts.len() >= 2 && counts.iter().all(|count| *count == counts[0] && *count != own.messages);
+            is_outvoted.then(|| (name.clone(), own.messages as i64 - counts[0] as i64))
+        };
+        self.streams.iter().filter_map(surplus).collect()
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Comparison {
+    node: String,
+    contents: Contents,
+}
+
+pub(super) struct Peers {
+    account: Api,
+    monitor: Arc<Monitor>,
+    /// The number of other core nodes in the configuration.
+    listed: usize,
+}
+
+impl Peers {
+    pub const fn new(account: Api, monitor: Arc<Monitor>, listed: usize) -> Peers {
+        Peers { account, monitor, listed }
+    }
+
+    pub async fn own_report(&self) -> Report {
+        let data = self
+            .monitor
+            .query("JSZ", r#"{"accounts":true,"streams":true,"config":true}"#)
+            .await
+            .unwrap_or_default();
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let number = |value: &Value| value.as_u64().unwrap_or(0);
+        let report = |cluster: &Value, replicas: &Value, state: &Value| StreamReport {
+            leader: text(&cluster["leader"]),
+            replicas: number(replicas),
+            sequences: number(&state["first_seq"])..=number(&state["last_seq"]),
+            messages: number(&state["messages"]),
+        };
+        let meta = &data["data"]["meta_cluster"];
+        let mut streams =
+            BTreeMap::from([(META.to_owned(), report(meta, &meta["cluster_size"], &Value::Null))]);
+        let accounts = data["data"]["account_details"].as_array().into_iter().flatten();
+        for stream in accounts.filter_map(|account| account["stream_detail"].as_array()).flatten() {
+            streams.insert(
+                text(&stream["name"]),
+                report(&stream["cluster"], &stream["config"]["num_replicas"], &stream["state"]),
+            );
+        }
+        Report { node: self.monitor.name.clone(), has_caught_up: self.monitor.has_caught_up(), streams }
+    }
+
+    pub const fn are_all(&self, reports: &[Report]) -> bool {
+        reports.len() >= self.listed
+    }
+
+    /// The reports of the other nodes that respond within `window`.
+    pub async fn reports(&self, window: Duration) -> Vec<Report> {
+        let mut reports = Vec::new();
+        gather(&self.account.client, REPORT_SUBJECT.to_owned(), window, |report: Report| {
+            if report.node != self.monitor.name {
+                reports.push(report);
+            }
+            self.are_all(&reports)
+        })
+        .await;
+        reports
+    }
+
+    /// Whether the other nodes are a healthy majority of a stream's replicas.
+    pub fn can_rebuild(&self, stream: &str, reports: &[Report]) -> bool {
+        let healthy = Vec::from_iter(
+            reports
+                .iter()
+                .filter(|report| report.has_caught_up && report.is_led_without(stream, &self.monitor.name)),
+        );
+        healthy.first().is_some_and(|report| 2 * healthy.len() as u64 > report.streams[stream].replicas)
+    }
+
+    async fn request(
+        &self,
+        node: &str,
+        contents: &Contents,
+        timeout: Duration,
+    ) -> Result<Option<Differences>, String> {
+        let comparison = json!(Comparison { node: self.monitor.name.clone(), contents: contents.clone() });
+        let request = Request::new().payload(comparison.to_string().into()).timeout(Some(timeout));
+        let response = self.account.client.send_request(compare_subject(node), request).await;
+        serde_json::from_slice(&response.map_err(|error| format!("{node}: {error}"))?.payload)
+            .map_err(|error| format!("{node}: {error}"))
+    }
+
+    /// Reports to each replica what the other nodes find wrong with it. Fails if one of them does not respond.
+    pub async fn compare(
+        &self,
+        replicas: &mut [Replica],
+        reports: &[Report],
+        timeout: Duration,
+    ) -> Result<(), String> {
+        for replica in replicas {
+            for part in replica.contents().map(Contents::parts).unwrap_or_default() {
+                let requests =
+                    Vec::from_iter(reports.iter().map(|report| self.request(&report.node, &part, timeout)));
+                let findings: Result<Vec<_>, _> =
+                    join_all(requests).await.into_iter().filter_map(Result::transpose).collect();
+                if let Some(cause) = part.judge(&findings?) {
+                    replica.report(Damage::certain(cause));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn differences(&self, home: &Path, request: &[u8]) -> Option<Differences> {
+        let Comparison { node, contents } = serde_json::from_slice(request).ok()?;
+        let api = self.account.for_stream(token_of(contents.stream()));
+        let directory = home.join(STREAMS).join(api.stream());
+        let mut found = task::spawn_blocking(move || contents.compare(&directory)).await.ok()??;
+        found.missing =
+            found.missing.iter().rev().step_by(found.missing.len() / SAMPLES + 1).copied().collect();
+        // Files do not show every deletion, but the leader knows them.
+        if !found.missing.is_empty() && self.own_report().await.is_led_without(api.stream(), &node) {
+            while !found.is_confirmed
+                && let Some(seq) = found.missing.first().copied()
+            {
+                match api.get_from_leader(&json!({ "seq": seq })).await {
+                    Ok(Some(_)) => found.is_confirmed = true,
+                    Ok(None) => found.missing.retain(|other| *other != seq),
+                    Err(_) => break,
+                }
+            }
+        }
+        Some(found)
+    }
+
+    /// Responds to one comparison at a time, until the connection closes.
+    pub async fn serve_comparisons(&self, home: &Path) -> Option<()> {
+        let mut requests = self.account.client.subscribe(compare_subject(&self.monitor.name)).await.ok()?;
+        loop {
+            let request = requests.next().await?;
+            let Some(reply) = request.reply else { continue };
+            let response = json!(self.differences(home, &request.payload).await);
+            self.account.client.publish(reply, response.to_string().into()).await.ok()?;
+        }
+    }
+
+    pub async fn serve_reports(&self) -> Option<()> {
+        let mut requests = self.account.client.subscribe(REPORT_SUBJECT).await.ok()?;
+        loop {
+            let Some(reply) = requests.next().await?.reply else { continue };
+            let response = json!(self.own_report().await);
+            self.account.client.publish(reply, response.to_string().into()).await.ok()?;
+        }
+    }
+}
