@@ -451,7 +451,15 @@ impl Shard {
             retain: parts.retain,
             spill: None,
         };
-        self.route_without_quorum(&mut append);
+        if self.route_without_quorum(&mut append) {
+            // The connection's next packets must not wait for this commit, and neither must the quota.
+            if let Some((tenant, topic)) = retained {
+                self.quotas.retain_failed(&mut self.cx, tenant, &topic);
+            }
+            let op = Op::Event { message: Arc::clone(&append.message) };
+            self.cx.commit(op, alloc::vec![Write::Append(append)], self.cx.durability());
+            return;
+        }
         writes.push(Write::Append(append));
         self.cx.clients.counters.appended += 1;
         let mut inbound = None;
@@ -492,11 +500,14 @@ impl Shard {
     }
 
     /// Without a quorum, a QoS 0 message goes to its subscribers now. Its commit then only updates the retained message.
-    pub(super) fn route_without_quorum(&mut self, append: &mut Append) {
-        if *self.cx.lacks_quorum && append.message.qos == QoS::AtMostOnce && !append.log {
-            self.route(&mut Outgoing::shared(&append.message, None));
-            append.spill = Some(Arc::from([]));
+    /// Returns whether that is the case.
+    pub(super) fn route_without_quorum(&mut self, append: &mut Append) -> bool {
+        if !*self.cx.lacks_quorum || append.message.qos != QoS::AtMostOnce || append.log {
+            return false;
         }
+        self.route(&mut Outgoing::shared(&append.message, None));
+        append.spill = Some(Arc::from([]));
+        true
     }
 
     /// The success code for a publish. Only MQTT 5 can report that no subscriber matched.

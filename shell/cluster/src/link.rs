@@ -1,17 +1,15 @@
 //! Connects an edge to the cluster's NATS: through its own core, through a leaf node server, or to an external NATS.
 
-use super::conf::{self, ServerDir};
-use super::core::{CoreServer, check_port, connect_when_ready};
+use super::conf;
+use super::core::{CoreServer, connect_when_ready};
 use super::credentials::{Credentials, User};
 use super::members::duplicate_name_request;
-use super::process::Server;
-use super::{INFO_SUBJECT, Login, REQUEST_TIMEOUT, binary, connect};
+use super::{INFO_SUBJECT, Login, REQUEST_TIMEOUT};
 use crate::clocks::Clocks;
 use crate::leaf::Leaf;
 use async_nats::ConnectOptions;
 use async_nats::{Client, HeaderMap};
 use bytes::Bytes;
-use mast_base::entropy::entropy;
 use mast_base::task;
 use mast_config::cluster::max_payload;
 use mast_config::{Config, Role};

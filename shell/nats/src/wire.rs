@@ -95,6 +95,8 @@ pub fn head_of(append: &Append) -> String {
     out.push(' ');
     match append.spill.as_deref() {
         None => out.push('-'),
+        // No session has this ID. An empty field would be trimmed from the header.
+        Some([]) => out.push('0'),
         Some(uids) => {
             let uids: Vec<String> = uids.iter().map(|uid| format!("{:x}", uid.0)).collect();
             out.push_str(&uids.join(","));
@@ -135,9 +137,9 @@ pub(super) fn append_of(head: &str, tenant: TenantId, topic: &str, payload: &[u8
         }
         text => (STANDARD_NO_PAD.decode(text).ok()?, payload),
     };
-    let spill = match fields.next()? {
+    let spill = match fields.next().unwrap_or_default() {
         "-" => None,
-        "" => Some(Arc::default()),
+        "" | "0" => Some(Arc::default()),
         uids => Some(uids.split(',').map(|uid| hex(uid).map(SessionUid)).collect::<Option<Arc<[_]>>>()?),
     };
     let mut message = Message::new(&MessageParts {

@@ -1,10 +1,10 @@
 //! Damaged and lost files of core nodes.
 
-use super::fleet::{Fleet, files, make_leader, status};
+use super::fleet::{Fleet, files, kill, make_leader, status};
 use crate::support::{assert_contains, edge, rounds};
 use mast_core::rng::Rng;
 use mast_tests::Broker;
-use mast_tests::cluster::{Cluster, is_running_server, servers};
+use mast_tests::cluster::Cluster;
 use mast_tests::nats::Servers;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,12 +35,6 @@ fn keep_first_record(bytes: &mut Vec<u8>) {
 
 fn times_rebuilt(core: &Broker) -> usize {
     fs::read_dir(core.data_dir().join("nats/damaged")).map_or(0, Iterator::count)
-}
-
-fn kill(core: &mut Broker) {
-    let children = servers(core);
-    core.kill();
-    core.until("the end of its server", || !children.iter().copied().any(is_running_server));
 }
 
 /// Starts the edges again, so that they read everything from the core nodes.
@@ -113,7 +107,9 @@ fn two_lost_disks_are_replaced_as_the_manual_says() {
 
 #[test]
 fn a_follower_of_an_external_nats_that_lacks_messages_costs_none() {
-    let servers = Servers::start(3);
+    let servers = Servers::configured(3, |_, _, text| {
+        text.replace("jetstream {", "jetstream { sync_interval: always,")
+    });
     let mut broker = edge(&servers, "a", 2, "max_bytes = '64MiB'");
     let mut fleet = Fleet::with_commands(&broker);
     broker.terminate();

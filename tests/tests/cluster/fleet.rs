@@ -1,7 +1,7 @@
 //! Offline devices with queued commands, and the means to damage the cluster that holds them.
 
 use crate::support::{publish, publish_many, subscribe_and_leave};
-use mast_tests::cluster::Cluster;
+use mast_tests::cluster::{Cluster, is_running_server, servers};
 use mast_tests::nats_client::NatsClient;
 use mast_tests::{Broker, Connect};
 use serde_json::Value;
@@ -102,4 +102,11 @@ pub fn files(directory: &Path) -> Vec<PathBuf> {
         Vec::from_iter(entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }));
     all.sort();
     all
+}
+
+/// Kills a node, and waits until its nats-server has followed.
+pub fn kill(core: &mut Broker) {
+    let children = servers(core);
+    core.kill();
+    core.until("the end of its server", || !children.iter().copied().any(is_running_server));
 }

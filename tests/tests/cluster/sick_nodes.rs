@@ -1,6 +1,6 @@
 //! Core nodes that are cut off, out of disk space or too few. The tests print how long acknowledgements paused.
 
-use super::fleet::{Fleet, make_leader, wait_for_acknowledgement, wait_for_problem};
+use super::fleet::{Fleet, kill, make_leader, wait_for_acknowledgement, wait_for_problem};
 use crate::support::rounds;
 use mast_tests::broker::fresh_ip;
 use mast_tests::chaos::disk::Disk;
@@ -77,7 +77,7 @@ fn clean_sessions_wills_and_retained_qos_0_work_without_a_quorum() {
     // Whatever waits for the store outlasts the test.
     cluster.edges.iter_mut().for_each(|edge| edge.env("MAST__STORE__DEADLINE", "90s"));
     let mut cluster = cluster.launched();
-    cluster.cores[1..].iter_mut().for_each(Broker::kill);
+    cluster.cores[1..].iter_mut().for_each(kill);
     let with_will = |name: &str| {
         Connect::v5(name)
             .keep_alive(600)
@@ -90,6 +90,7 @@ fn clean_sessions_wills_and_retained_qos_0_work_without_a_quorum() {
     reader.subscribe("state/#", 0);
     early.retain("state/value", "7", 0);
     assert_eq!(reader.message().text(), "7");
+    assert_eq!(early.subscribe("command", 0), 0);
     early.reset();
     assert_eq!(reader.message().text(), "gone");
 
