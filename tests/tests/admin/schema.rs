@@ -50,7 +50,11 @@ fn generated_requests_with_a_tenant_token_cause_no_5xx_and_never_reach_another_t
     let other = format!("{MARKER}-corp");
     let user = format!("{MARKER}-user");
     create_tenant(&api, &other, &user);
-    let mut client = Connect::v5(&format!("{MARKER}-client")).login(&user, "pw").persistent().open(&broker);
+    let mut client = Connect::v5(&format!("{MARKER}-client"))
+        .login(&user, "pw")
+        .persistent()
+        .keep_alive(3600)
+        .open(&broker);
     assert!(client.subscribe(&format!("{MARKER}/#"), 1) < 0x80);
     assert!(client.retain(&format!("{MARKER}/kept"), MARKER, 1) < 0x80);
     let before = tenant_data(&api, &other);
