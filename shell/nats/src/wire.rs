@@ -95,8 +95,8 @@ pub fn head_of(append: &Append) -> String {
     out.push(' ');
     match append.spill.as_deref() {
         None => out.push('-'),
-        // No session has this ID. An empty field would be trimmed from the header.
-        Some([]) => out.push('0'),
+        // An empty field would be trimmed from the header. No ID is written with a leading zero.
+        Some([]) => out.push_str("00"),
         Some(uids) => {
             let uids: Vec<String> = uids.iter().map(|uid| format!("{:x}", uid.0)).collect();
             out.push_str(&uids.join(","));
@@ -139,7 +139,7 @@ pub(super) fn append_of(head: &str, tenant: TenantId, topic: &str, payload: &[u8
     };
     let spill = match fields.next().unwrap_or_default() {
         "-" => None,
-        "" | "0" => Some(Arc::default()),
+        "" | "00" => Some(Arc::default()),
         uids => Some(uids.split(',').map(|uid| hex(uid).map(SessionUid)).collect::<Option<Arc<[_]>>>()?),
     };
     let mut message = Message::new(&MessageParts {
@@ -195,7 +195,7 @@ mod tests {
             (qos, flags, kind) in (0u8..3, 0u8..8, any::<u8>()),
             (publisher, expires) in (any::<u64>(), any::<Option<u64>>()),
             props in prop::collection::vec(any::<u8>(), 0..9),
-            spill in any::<Option<Vec<u64>>>(),
+            spill in prop::option::of(prop::collection::vec(prop_oneof![Just(0), any::<u64>()], 0..3)),
         ) {
             let mut message = Message::new(&MessageParts {
                 tenant: TenantId(3),
