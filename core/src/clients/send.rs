@@ -60,7 +60,11 @@ impl Clients {
             return;
         }
         self.rule_work += session.rule_work();
-        if !session.may_receive(item.parts.topic, item.parts.props) {
+        // A QoS 0 message that was logged for a durable subscription is treated like other logged messages.
+        let kept = item.pos.is_some() && grant.qos > QoS::AtMostOnce;
+        // If the cursor cannot pass the message now, it may be read again, so `pump` decides in its turn.
+        let is_denied = !session.may_receive(item.parts.topic, item.parts.props);
+        if is_denied && (!kept || item.pos.is_some_and(|pos| session.feed().is_next(pos))) {
             let lost = Lost::parts(&item.parts, item.parts.qos.min(grant.qos));
             let counters = (&mut self.counters, self.system_now);
             self.drops.note(counters, Drop::NotAuthorized, &session.receiver(), &lost);
@@ -70,8 +74,6 @@ impl Clients {
             Some(_) => session.qos_of_logged(&item.parts, grant.qos),
             None => item.parts.qos.min(grant.qos),
         };
-        // A QoS 0 message that was logged for a durable subscription is treated like other logged messages.
-        let kept = item.pos.is_some() && grant.qos > QoS::AtMostOnce;
         if qos == QoS::AtMostOnce && !kept {
             self.offer_qos0(id, item, grant, restrictions);
             return;
@@ -131,7 +133,13 @@ impl Clients {
         // Fast path: the window has room, the queue is empty and no packet ID has to be stored first.
         let direct = qos == QoS::AtLeastOnce || qos == QoS::ExactlyOnce && !session.is_persistent();
         let overtakes = item.parts.retain && session.window().is_reserving(item.parts.topic);
-        if queue_empty && direct && !overtakes && session.window().has_room() && session.conn().is_some() {
+        if queue_empty
+            && direct
+            && !is_denied
+            && !overtakes
+            && session.window().has_room()
+            && session.conn().is_some()
+        {
             let conn =
                 session.conn().and_then(|c| self.conns.get_mut(c.idx as usize)).and_then(Option::as_mut);
             if let Some(conn) = conn
@@ -289,6 +297,17 @@ impl Clients {
             };
             if !conn.is_online() || session.is_reloading() || session.window().has_unsent() {
                 return;
+            }
+            if session.permissions().is_some()
+                && let Some(next) = session.feed().pending().front()
+                && next.source == Source::Log
+                && (next.qos == QoS::AtMostOnce || session.window().has_room())
+            {
+                self.rule_work += session.rule_work();
+                if !session.may_receive(next.message.topic(), next.message.props()) {
+                    self.finish_front(id, Some(Drop::NotAuthorized));
+                    continue;
+                }
             }
             let persistent = session.is_persistent();
             let (feed, window) = session.feed_and_window_mut();

@@ -7,7 +7,7 @@
 
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
-use crate::delivery::{flow_control, permissions, qos};
+use crate::delivery::{flow_control, qos};
 use crate::ids::{OpId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
@@ -293,8 +293,14 @@ pub(crate) fn take_page(
             // A QoS 0 subscription receives messages only live.
             continue;
         }
-        // The store only matches filters, so permissions are checked here.
-        if !permissions::may_receive(&mut cx.clients, id, &entry.message, qos) {
+        // Permissions are checked when the message is sent.
+        if crate::session::presence::is_unescaped(entry.message.topic()) {
+            cx.clients.dropped_of(
+                id,
+                Role::Receiver,
+                Drop::NotAuthorized,
+                &Lost::message(&entry.message, qos),
+            );
             continue;
         }
         take(

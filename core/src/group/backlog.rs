@@ -120,14 +120,22 @@ impl Group {
     pub(super) fn purge(&mut self, cx: &mut Context, id: (u32, u32), token: u64) -> Option<u64> {
         if self.feed.is_behind() {
             // The rest of a rewind is cancelled. Its messages were delivered before, so they are not drops.
-            self.rewinds.ends().for_each(|end| self.finished.base.raise_to(end));
+            let base = self.finished.base.clone();
+            self.finish_rewinds();
             self.measure(cx, id, (0, 0), GroupRead::Purge(token));
+            // The read can still fail.
+            self.finished.base = base;
             return None;
         }
         Some(self.drop_oldest(cx, Drop::Purged, |_| true))
     }
 
+    fn finish_rewinds(&mut self) {
+        self.rewinds.ends().for_each(|end| self.finished.base.raise_to(end));
+    }
+
     fn purge_measured(&mut self, cx: &mut Context, measured: &Measured) -> u64 {
+        self.finish_rewinds();
         let logged = measured.dropped + measured.kept + self.skip_to(&measured.upto);
         cx.clients.dropped(Drop::Purged, &self.party(), &Lost::unseen(logged, None));
 

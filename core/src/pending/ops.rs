@@ -134,7 +134,7 @@ pub(crate) enum Op {
     Inspect { token: u64, purpose: AdminRead },
     /// The append of a presence message, possibly with a write of the session record.
     Presence { session: SessionId, is_online: bool, has_record: bool },
-    /// The append of a client event.
+    /// An append that no connection waits for: a client event, or a retained QoS 0 message without a quorum.
     Event { message: Arc<Message> },
     /// Reads the retained messages of a page that are not in memory.
     Payloads(Box<crate::pending::retained_page::Page>),

@@ -225,6 +225,11 @@ impl Feed {
         self.pending.len() >= max_messages || self.pending_bytes >= max_bytes
     }
 
+    /// Whether a live message is new to the receiver, and no other waits before it.
+    pub fn is_next(&self, (partition, seq): (Partition, Seq)) -> bool {
+        !self.behind && self.pending.is_empty() && !self.read_pos.covers(partition, seq)
+    }
+
     /// Whether the receiver is live and has no logged message queued.
     pub fn is_idle(&self) -> bool {
         !self.behind && !self.pending.iter().any(|q| q.source == Source::Log)

@@ -17,7 +17,7 @@ use crate::message::QoS;
 use crate::peer::GroupRef;
 use crate::planted::{Planted, is_planted};
 use crate::session::backlog::Backlog;
-use crate::session::feed::{Feed, Queued};
+use crate::session::feed::{Feed, Queued, Source};
 use crate::session::inbound::InboundIds;
 use crate::session::presence::{OWES_PRESENCE, Presence};
 use crate::session::record::SessionRecord;
@@ -527,18 +527,22 @@ impl Session {
     }
 
     /// Removes the queued messages that the client may no longer receive, and passes each to `denied`. Returns true if
-    /// there were any.
+    /// there were any. Logged messages that the cursor cannot pass yet stay until their turn, or they could be counted twice.
     pub fn remove_denied(&mut self, mut denied: impl FnMut(&Party<'_>, &Queued)) -> bool {
         let Some(permissions) = self.permissions.as_deref().filter(|p| !p.reads_everything()) else {
             return false;
         };
         let receiver = Party { tenant: self.tenant(), role: Role::Receiver, name: &self.client_id };
+        let mut holds_cursor = false;
         let removed = self.feed.retain(|queued| {
-            let allowed = permissions.check_read(queued.message.topic(), queued.message.props()).allowed;
-            if !allowed {
+            let is_logged = queued.source == Source::Log;
+            let stays = is_logged && holds_cursor
+                || permissions.check_read(queued.message.topic(), queued.message.props()).allowed;
+            holds_cursor |= is_logged && stays;
+            if !stays {
                 denied(&receiver, queued);
             }
-            allowed
+            stays
         });
         if removed > 0 {
             self.replays.recount(&self.feed);

@@ -115,6 +115,12 @@ impl Shard {
             }
             Op::Event { message } => {
                 if !matches!(result, CommitResult::Done { .. }) {
+                    if message.retain
+                        && !message.payload().is_empty()
+                        && self.quotas.limits_retained(message.tenant)
+                    {
+                        self.quotas.retain_failed(&mut self.cx, message.tenant, message.topic());
+                    }
                     let party = Party { tenant: message.tenant, role: Role::Publisher, name: "" };
                     self.cx.clients.dropped(
                         Drop::StoreRefused,

@@ -452,10 +452,7 @@ impl Shard {
             spill: None,
         };
         if self.route_without_quorum(&mut append) {
-            // The connection's next packets must not wait for this commit, and neither must the quota.
-            if let Some((tenant, topic)) = retained {
-                self.quotas.retain_failed(&mut self.cx, tenant, &topic);
-            }
+            // The connection's next packets must not wait for this commit.
             let op = Op::Event { message: Arc::clone(&append.message) };
             self.cx.commit(op, alloc::vec![Write::Append(append)], self.cx.durability());
             return;

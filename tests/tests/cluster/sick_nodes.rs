@@ -113,6 +113,25 @@ fn clean_sessions_wills_and_retained_qos_0_work_without_a_quorum() {
 }
 
 #[test]
+fn the_retained_limit_holds_without_a_quorum() {
+    let mut cluster = Cluster::prepared("");
+    cluster.edges.iter_mut().for_each(|edge| edge.env("MAST__STORE__DEADLINE", "90s"));
+    let mut cluster = cluster.launched();
+    cluster.apis()[0]
+        .put("/api/v1/tenants/default/limits/retained_messages", &serde_json::json!({ "value": 2 }))
+        .ok();
+    cluster.cores[1..].iter_mut().for_each(kill);
+    let mut reader = cluster.edges[0].client("reader");
+    reader.subscribe("state/#", 0);
+    let mut writer = cluster.edges[0].client("writer");
+    (0..3).for_each(|n| {
+        writer.retain(&format!("state/{n}"), n.to_string(), 0);
+    });
+    writer.publish("state/end", "end", 0);
+    assert_eq!([(); 3].map(|()| reader.message().text().to_owned()), ["0", "1", "end"]);
+}
+
+#[test]
 fn a_sole_core_node_may_list_itself() {
     let ip = fresh_ip();
     let mut core = member(&core_config(1, 1, ip).replace("cores = []", &format!("cores = ['{ip}']")), ip);

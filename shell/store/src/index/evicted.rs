@@ -1,6 +1,6 @@
 //! Remembers the messages that a limit has deleted before their delivery, until their readers have counted them.
 //!
-//! The store knows no subscriptions, so it keeps the sequences by topic. A checkpoint stores a summary of them.
+//! The store knows no subscriptions, so it keeps the sequences by topic. A checkpoint stores them too.
 
 use mast_core::ids::SessionUid;
 use mast_core::store::port::LogRead;
@@ -39,6 +39,28 @@ impl Run {
     }
 }
 
+/// Writes each run as its distance from the previous one, its span and its count.
+fn encode_runs(runs: &[Run]) -> String {
+    let mut end = 0;
+    let encode = |run: &Run| {
+        let distance = run.first.wrapping_sub(std::mem::replace(&mut end, run.last));
+        format!("{distance}:{}:{}", run.last - run.first, run.count)
+    };
+    Vec::from_iter(runs.iter().map(encode)).join(",")
+}
+
+fn decode_runs(text: &str) -> Option<Vec<Run>> {
+    let mut end = 0u64;
+    let decode = |run: &str| {
+        let mut numbers = run.split(':').map_while(|number| number.parse().ok());
+        let first = end.wrapping_add(numbers.next()?);
+        end = first.checked_add(numbers.next()?)?;
+        let count = numbers.next()?;
+        (first > 0).then_some(Run { first, last: end, count })
+    };
+    text.split(',').map(decode).collect()
+}
+
 /// Stands for the messages that are stored for one reader. No topic contains a control character, and no wildcard matches `$`.
 pub(super) fn name_of_reader(reader: SessionUid) -> String {
     format!("$\u{1}{}", reader.0)
@@ -69,13 +91,8 @@ impl Evicted {
 
     /// The rows for a checkpoint, one per topic. Without any, nothing is known up to the trim mark.
     pub(super) fn rows(&self, trimmed: u64) -> Vec<(String, u64)> {
-        let row = |(topic, runs): (_, &Vec<Run>)| {
-            Some((
-                format!("{} {} {topic}", runs.first()?.first, runs.last()?.last),
-                runs.iter().map(|run| run.count).sum(),
-            ))
-        };
-        let mut rows = Vec::from_iter(self.topics.iter().take(MAX_ROWS).filter_map(row));
+        let row = |(topic, runs): (_, &Vec<Run>)| (format!("{} {topic}", encode_runs(runs)), 0);
+        let mut rows = Vec::from_iter(self.topics.iter().take(MAX_ROWS).map(row));
         if self.topics.len() <= MAX_ROWS && self.swept_upto == trimmed {
             rows.push((UNKNOWN_ROW.to_owned(), self.unknown_upto));
         }
@@ -86,17 +103,16 @@ impl Evicted {
     pub(super) fn restore_row(&mut self, name: &str, value: u64) {
         if name == UNKNOWN_ROW {
             self.unknown_upto = value;
-        } else if let [first, last, topic] = Vec::from_iter(name.splitn(3, ' '))[..]
-            && let (Ok(first @ 1..), Ok(last)) = (first.parse(), last.parse())
-            && first <= last
+        } else if let Some((runs, topic)) = name.split_once(' ')
+            && let Some(runs) = decode_runs(runs)
         {
-            self.add_topic(topic, Run { first, last, count: value });
+            self.add_topic(topic, runs);
         }
     }
 
-    fn add_topic(&mut self, topic: &str, run: Run) {
-        self.topics.insert(topic.into(), vec![run]);
-        self.bytes += topic.len() + TOPIC_BYTES + size_of::<Run>();
+    fn add_topic(&mut self, topic: &str, runs: Vec<Run>) {
+        self.bytes += topic.len() + TOPIC_BYTES + size_of_val(&runs[..]);
+        self.topics.insert(topic.into(), runs);
     }
 
     /// The messages of a topic must come in order.
@@ -115,7 +131,7 @@ impl Evicted {
                 }
             },
             None if self.bytes >= MAX_BYTES => self.unknown_upto = self.unknown_upto.max(seq),
-            None => self.add_topic(topic, run),
+            None => self.add_topic(topic, vec![run]),
         }
     }
 
@@ -200,6 +216,20 @@ mod tests {
         assert_eq!(opened.count(&read_of(TenantId(0), "#", 0), 30), (0, false));
         evicted.rows(30).iter().for_each(|(name, value)| opened.restore_row(name, *value));
         assert_eq!(opened.count(&read_of(TenantId(0), "#", 0), 30), (10, true));
+    }
+
+    #[test]
+    fn a_checkpoint_keeps_the_count_exact_for_every_position() {
+        let mut evicted = Evicted::default();
+        let sequences = [3, 4, 5, 40, 41, 90, 92, 93];
+        sequences.iter().for_each(|seq| evicted.insert("a", *seq));
+        evicted.end_sweep(100);
+        let mut opened = Evicted::opened_at(100);
+        evicted.rows(100).iter().for_each(|(name, value)| opened.restore_row(name, *value));
+        for after in 0..100 {
+            let lost = sequences.iter().filter(|seq| **seq > after).count() as u64;
+            assert_eq!(opened.count(&read_of(TenantId(0), "a", after), 100), (lost, true), "after {after}");
+        }
     }
 
     #[test]
