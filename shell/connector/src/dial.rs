@@ -1,10 +1,10 @@
 //! Opens connections to a target, within the destinations that its connector may reach.
 
-use super::proxy::Proxy;
 use super::{Failure, Target};
 use mast_base::user_file::pki::{Pem, PkiError};
 use mast_config::connector::{Address, ConnectorKeys, TLS_EXCEPTIONS};
 use mast_config::destinations::Destination;
+use mast_net::https_proxy::Proxy;
 use mast_net::listen::outbound::{self, Exceptions, HostCheck, Io};
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, RootCertStore};
@@ -44,15 +44,19 @@ impl Reach {
 /// Opens a TCP connection, through the proxy if there is one.
 pub(super) async fn connect(target: &Target, address: &Address) -> Result<TcpStream, Failure> {
     let resolve = || target.reach.resolve(&address.host, address.port);
-    let stream = match Proxy::of(address).filter(|_| target.connector.keys.use_proxy) {
+    let proxy =
+        if address.tls && target.connector.keys.use_proxy { Proxy::of(&address.authority()) } else { None };
+    let stream = match proxy {
         None => TcpStream::connect(&resolve().await?[..]).await.map_err(Failure::new)?,
-        Some(proxy) if target.reach == Reach::Anywhere => proxy.tunnel(&address.authority()).await?,
+        Some(proxy) if target.reach == Reach::Anywhere => {
+            proxy.tunnel(&address.authority()).await.map_err(Failure::new)?
+        }
         // The proxy could resolve the name to another address than the one that was checked.
         Some(proxy) => {
             let mut tunnel = Err(Failure::new("the destination has no address"));
             for permitted in resolve().await? {
                 if tunnel.is_err() {
-                    tunnel = proxy.tunnel(&permitted.to_string()).await;
+                    tunnel = proxy.tunnel(&permitted.to_string()).await.map_err(Failure::new);
                 }
             }
             tunnel?

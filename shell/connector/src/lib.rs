@@ -20,7 +20,6 @@ mod pacer;
 #[cfg(feature = "postgres")]
 mod postgres;
 pub mod preview;
-mod proxy;
 mod read_ahead;
 mod record;
 mod requests;

@@ -4,4 +4,5 @@
 //! or a store.
 
 pub mod auth;
+pub mod https_proxy;
 pub mod listen;

@@ -3,13 +3,21 @@
 use super::{Failure, print};
 use aws_lc_rs::digest;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Limited};
 use mast_cluster::{binary, embedded};
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const VERSION: &str = "v2.15.1";
+const RELEASES: &str = "https://github.com/nats-io/nats-server/releases/download";
+/// Each architecture as Rust and NATS name it, and the SHA-256 of its archive, as the build of the official NATS
+/// Docker image checks it.
+const ARCHIVES: [(&str, &str, &str); 3] = [
+    ("x86_64", "amd64", "bf5edc7b1ce98e885c368cb43a886eb148dc5d0551d99f3cf6141fb5e1954c70"),
+    ("aarch64", "arm64", "e2fbab4cad7d3c76e3052eb959570393c9d73ba756b70bf8e9eea61e9ae6d49c"),
+    ("arm", "arm7", "ddac3887f9b0e17d657d1124bfd648d2f3d98b8b12a0918a0443eff079d2c238"),
+];
 const TIMEOUT: Duration = Duration::from_secs(600);
 const MAX_BYTES: usize = 200 << 20;
 const MAX_REDIRECTS: usize = 5;
@@ -23,10 +31,10 @@ pub struct DownloadArgs {
     #[arg(
         long,
         value_name = "URL",
-        default_value = "https://github.com/nats-io/nats-server/releases/download"
+        default_value = RELEASES
     )]
     from: String,
-    /// The archive's SHA-256, in place of the one in the release's SHA256SUMS.
+    /// The archive's SHA-256. Default: the built-in one, or for a mirror that of its SHA256SUMS.
     #[arg(long, value_name = "HEX")]
     sha256: Option<String>,
 }
@@ -38,15 +46,11 @@ pub fn run(args: &DownloadArgs) -> Result<(), Failure> {
 }
 
 fn install(args: &DownloadArgs) -> Result<PathBuf, Box<dyn Error>> {
-    let architecture = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => {
-            return Err(
-                format!("there is no download for {other}; install nats-server {VERSION} yourself").into()
-            );
-        }
-    };
+    let cpu = std::env::consts::ARCH;
+    let (_, architecture, known_sum) = ARCHIVES
+        .into_iter()
+        .find(|(name, ..)| *name == cpu)
+        .ok_or(format!("there is no download for {cpu}; install nats-server {VERSION} yourself"))?;
     let name = format!("nats-server-{VERSION}-linux-{architecture}.tar.gz");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let get = |file: &str| {
@@ -57,6 +61,7 @@ fn install(args: &DownloadArgs) -> Result<PathBuf, Box<dyn Error>> {
     };
     let expected = match &args.sha256 {
         Some(sum) => sum.clone(),
+        None if args.from.trim_end_matches('/') == RELEASES => known_sum.to_owned(),
         None => sum_of(&String::from_utf8_lossy(&get("SHA256SUMS")?), &name)
             .ok_or(format!("SHA256SUMS does not list {name}"))?,
     };
@@ -65,6 +70,10 @@ fn install(args: &DownloadArgs) -> Result<PathBuf, Box<dyn Error>> {
         digest::digest(&digest::SHA256, &archive).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     if !actual.eq_ignore_ascii_case(&expected) {
         return Err(format!("{name} has the SHA-256 {actual}, not {expected}; nothing was installed").into());
+    }
+    if args.sha256.is_none() && actual != known_sum {
+        print(format!("warning: the mirror's {name} differs from the NATS project's release\n").as_bytes())
+            .ok();
     }
     let own = std::env::current_exe()?;
     let dir = args.to.as_deref().or(own.parent()).unwrap_or(Path::new("."));
@@ -89,7 +98,7 @@ async fn fetch(url: &str) -> Result<Bytes, Box<dyn Error>> {
     let client = mast_net::auth::http::client::HttpClient::new(url, None, TIMEOUT, MAX_BYTES)?;
     let mut next = url.to_owned();
     for _ in 0..=MAX_REDIRECTS {
-        let response = client.request(hyper::Request::get(&next).body(Full::default())?).await?;
+        let response = client.download(&next).await?;
         let (status, location) = (response.status(), response.headers().get(hyper::header::LOCATION));
         match location.filter(|_| status.is_redirection()) {
             Some(location) => next = location.to_str()?.to_owned(),

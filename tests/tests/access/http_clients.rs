@@ -71,6 +71,22 @@ fn a_download_survives_a_connection_that_closes_after_a_redirect() {
 }
 
 #[test]
+fn the_nats_server_download_uses_the_proxy() {
+    let authority = mast_tests::certs::Authority::new("ca");
+    let mirror = Server::start_tls(&authority.server([127, 0, 0, 1].into()), |_| Response::ok("archive"));
+    let proxy = mast_tests::tunnel::Tunnel::proxy();
+    let scratch = Broker::prepared();
+    scratch.write("ca.pem", &authority.pem);
+    let environment =
+        format!("SSL_CERT_FILE=ca.pem NO_PROXY= no_proxy= HTTPS_PROXY='http://{} '", proxy.address());
+    let url = mirror.url("").replace("localhost", "127.0.0.1");
+    let output =
+        sh(&scratch, &format!("! {environment} mast install-nats-server --from {url} --to . --sha256 00"));
+    assert_contains(&output, &["has the SHA-256"]);
+    assert_contains(&proxy.requests()[0], &["CONNECT 127.0.0.1:"]);
+}
+
+#[test]
 fn the_cli_retries_a_read_once_and_never_retries_a_write() {
     let server = Server::start(|_| Response { status: None, ..Response::ok("") });
     let script = format!(

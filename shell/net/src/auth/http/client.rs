@@ -2,6 +2,7 @@
 //! against the system's CAs or a CA file. It does not follow redirects, so a response always comes from the configured
 //! server.
 
+use crate::https_proxy::Proxy;
 use mast_base::user_file::pki::Pem;
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -50,6 +51,7 @@ pub struct HttpClient {
     pooled: Option<Connections>,
     /// Opens a connection for each request.
     fresh: Connections,
+    tls: Arc<ClientConfig>,
     timeout: Duration,
     max_response_bytes: usize,
 }
@@ -79,7 +81,7 @@ impl HttpClient {
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(timeout));
         let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls)
+            .with_tls_config(tls.clone())
             .https_or_http()
             .enable_http1()
             .wrap_connector(tcp);
@@ -92,7 +94,7 @@ impl HttpClient {
             .http1_max_buf_size(MAX_HEAD_BYTES)
             .pool_max_idle_per_host(0)
             .build(connector);
-        Ok(Self { pooled: Some(pooled), fresh, timeout, max_response_bytes })
+        Ok(Self { pooled: Some(pooled), fresh, tls: Arc::new(tls), timeout, max_response_bytes })
     }
 
     /// For requests that must not be applied twice: never reuses a connection, and repeats only GET and HEAD requests.
@@ -116,6 +118,28 @@ impl HttpClient {
             )),
             _ => HttpError::Failed(describe_with_causes(&error)),
         })
+    }
+
+    /// Starts a download, through the proxy in `HTTPS_PROXY` if it applies. The caller limits the time and the body.
+    #[doc(hidden)]
+    pub async fn download(&self, url: &str) -> Result<Response<Incoming>, Box<dyn std::error::Error>> {
+        let uri: hyper::Uri = url.parse()?;
+        let host = uri.host().ok_or("the URL has no host")?;
+        let authority = format!("{host}:{}", uri.port_u16().unwrap_or(443));
+        let proxy = if uri.scheme_str() == Some("https") { Proxy::of(&authority) } else { None };
+        let Some(proxy) = proxy else {
+            return Ok(self.request(Request::get(url).body(Full::default())?).await?);
+        };
+        let name = host.trim_matches(['[', ']']).to_owned().try_into()?;
+        let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.tls));
+        let stream = connector.connect(name, proxy.tunnel(&authority).await?).await?;
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        let request = Request::get(uri.path_and_query().map_or("/", |path| path.as_str()))
+            .header(hyper::header::HOST, authority.trim_end_matches(":443"))
+            .header(USER_AGENT, DEFAULT_USER_AGENT);
+        Ok(sender.send_request(request.body(Full::<Bytes>::default())?).await?)
     }
 
     /// Sends a request and reads the whole response.

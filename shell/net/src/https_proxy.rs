@@ -1,8 +1,6 @@
 //! Tunnels TLS connections through the HTTP proxy in `HTTPS_PROXY`, except to the hosts in `NO_PROXY`.
 
-use super::Failure;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
-use mast_config::connector::Address;
 use std::sync::LazyLock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -11,7 +9,10 @@ const MAX_RESPONSE_BYTES: usize = 16 << 10;
 
 static ENVIRONMENT: LazyLock<Matcher> = LazyLock::new(|| {
     let first = |names: [&str; 2]| {
-        names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+        names
+            .iter()
+            .filter_map(|name| Some(std::env::var(name).ok()?.trim().to_owned()))
+            .find(|value| !value.is_empty())
     };
     let [proxy, exceptions] = [["HTTPS_PROXY", "https_proxy"], ["NO_PROXY", "no_proxy"]].map(first);
     // The matcher does not apply `*` to IP addresses.
@@ -22,18 +23,19 @@ static ENVIRONMENT: LazyLock<Matcher> = LazyLock::new(|| {
         .build()
 });
 
-pub(super) struct Proxy(Intercept);
+/// An HTTP proxy.
+pub struct Proxy(Intercept);
 
 impl Proxy {
-    /// The proxy for an address; `None` to connect directly.
-    pub fn of(address: &Address) -> Option<Proxy> {
-        let uri = format!("https://{}", address.authority()).parse().ok().filter(|_| address.tls)?;
+    /// The proxy for a TLS connection to `host:port`; `None` to connect directly.
+    pub fn of(authority: &str) -> Option<Proxy> {
+        let uri = format!("https://{authority}").parse().ok()?;
         ENVIRONMENT.intercept(&uri).map(Proxy)
     }
 
     /// Opens a tunnel to `authority`.
-    pub async fn tunnel(&self, authority: &str) -> Result<TcpStream, Failure> {
-        self.connect(authority).await.map_err(|error| Failure::new(format!("HTTPS_PROXY: {error}")))
+    pub async fn tunnel(&self, authority: &str) -> Result<TcpStream, String> {
+        self.connect(authority).await.map_err(|error| format!("HTTPS_PROXY: {error}"))
     }
 
     async fn connect(&self, authority: &str) -> std::io::Result<TcpStream> {
