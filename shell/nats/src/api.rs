@@ -324,6 +324,16 @@ impl Api {
     /// No server responds in time, too many subjects match, or the server rejects the request. A page with a missing
     /// message is reported like a timeout, as [`ApiError::Silence`].
     pub async fn direct(&self, selector: &Value) -> Result<Batch, ApiError> {
+        let page = self.direct_unchecked(selector).await?;
+        if !self.has_unverified_replicas() {
+            return Ok(page);
+        }
+        let verified: futures_util::future::BoxFuture<'_, _> =
+            Box::pin(crate::log::gaps::verify(self, selector, page));
+        verified.await
+    }
+
+    async fn direct_unchecked(&self, selector: &Value) -> Result<Batch, ApiError> {
         let mut responses = self.read(self.direct_subject(), selector.to_string().into()).await?;
         let mut batch = Batch::default();
         let mut last_seq = 0;

@@ -73,15 +73,6 @@ async fn read_at_least(shared: &Shared, request: &Value, min_seq: u64) -> Result
     loop {
         match shared.api.direct(request).await {
             Ok(batch) if batch.upto >= min_seq && batch.pending == 0 => {
-                if shared.api.has_unverified_replicas() {
-                    let subjects: Vec<String> =
-                        serde_json::from_value(request["multi_last"].clone()).unwrap_or_default();
-                    if crate::log::gaps::lacks_subject(&shared.api, &subjects, &batch).await? {
-                        backoff.wait().await;
-                        continue;
-                    }
-                }
-
                 // The caller may rely on these revisions, so later reads must be at least as recent.
                 shared.advance_known(batch.upto);
                 return Ok(batch.messages);

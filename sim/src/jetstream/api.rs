@@ -43,8 +43,13 @@ pub(super) fn message_get(stream: &Stream, request: &Value) -> Message {
     )
 }
 
-/// `DIRECT.GET` on a replica that has applied everything up to `applied`.
-pub(super) fn direct_get(stream: &Stream, request: &Value, applied: u64) -> Vec<Message> {
+/// `DIRECT.GET` on a replica that has applied everything up to `applied`, and still `has` those sequences.
+pub(super) fn direct_get(
+    stream: &Stream,
+    request: &Value,
+    applied: u64,
+    has: impl Fn(u64) -> bool,
+) -> Vec<Message> {
     let (first, multi_last) = (request["seq"].as_u64().unwrap_or(1), request["multi_last"].as_array());
     let mut found: BTreeMap<u64, &Message> = match multi_last {
         Some(filters) => {
@@ -52,11 +57,15 @@ pub(super) fn direct_get(stream: &Stream, request: &Value, applied: u64) -> Vec<
                 .iter()
                 .filter_map(Value::as_str)
                 .flat_map(|filter| stream.by_subject(filter, applied));
-            subjects.filter_map(|mut messages| messages.next_back()).collect()
+            subjects.filter_map(|mut messages| messages.rfind(|(seq, _)| has(*seq))).collect()
         }
         None => {
             let filter = request["next_by_subj"].as_str().or(request["last_by_subj"].as_str()).unwrap_or(">");
-            stream.by_subject(filter, applied).flatten().filter(|(seq, _)| *seq >= first).collect()
+            stream
+                .by_subject(filter, applied)
+                .flatten()
+                .filter(|(seq, _)| *seq >= first && has(*seq))
+                .collect()
         }
     };
     if found.is_empty() {

@@ -44,6 +44,8 @@ pub struct Faults {
     pub full: bool,
     /// JetStream is not running, so no request finds a responder.
     pub down: bool,
+    /// One of the three replicas that serve direct gets has lost each sequence that is a multiple of this; 0 for none.
+    pub follower_lacks_every: u64,
 }
 
 /// A change to a stream, for [`Server::observe`].
@@ -416,7 +418,12 @@ impl Server {
             return vec![response];
         };
         match verb[..] {
-            ["DIRECT", "GET", _] => return api::direct_get(stream, request, stream.head_at(replica_time)),
+            ["DIRECT", "GET", _] => {
+                let every = self.faults.follower_lacks_every;
+                let is_damaged = every > 0 && self.draw.below(3) == 0;
+                let has = |seq: u64| !is_damaged || !seq.is_multiple_of(every);
+                return api::direct_get(stream, request, stream.head_at(replica_time), has);
+            }
             // Only a leader responds to the other requests.
             _ if !has_leader => return Vec::new(),
             ["STREAM", "INFO", _] => return vec![api::info(stream, request)],

@@ -49,12 +49,13 @@ struct Edge {
 }
 
 impl Edge {
-    async fn open(url: &str, name: &str, ring_bytes: usize) -> Edge {
+    async fn open(url: &str, name: &str, ring_bytes: usize, is_external: bool) -> Edge {
         let history = Arc::default();
         let options = NatsOptions {
             patience: REQUEST_TIMEOUT,
             ring_bytes,
-            replicas: 1,
+            replicas: if is_external { 3 } else { 1 },
+            external: is_external.then(Default::default),
             ..NatsOptions::new(&[url], name, Arc::new(|| Wall(1)))
         };
         let telemetry = [(String::new(), vec![if name == "a" { "a/+" } else { "+/1" }.to_owned()])].into();
@@ -190,12 +191,11 @@ fn change_leaders(model: &Model, election_us: u64, lose_consumers: bool) {
 }
 
 /// Loses and delays messages, lets replicas lag and changes the leaders, until the task is aborted.
-async fn inject_faults(model: Model, mut draw: Draw) {
+async fn inject_faults(model: Model, mut draw: Draw, lasting: Faults) {
     loop {
         // Now and then a request takes longer than the edges' timeout.
         let processing_us = if draw.chance(2) { 250_000 } else { 1000 };
-        model.edit().faults =
-            Faults { processing_us, replica_lag_us: 30_000, lose_one_in: 70, ..Faults::default() };
+        model.edit().faults = Faults { processing_us, replica_lag_us: 30_000, lose_one_in: 70, ..lasting };
         if draw.below(500) == 0 {
             change_leaders(&model, draw.below(50_000), draw.chance(25));
         }
@@ -207,11 +207,18 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
     let (model, mut draw) = (Model::spawn(seed), Draw::new(seed, 1));
     let batch_ids = if colliding_batch_ids { BatchIds::Colliding } else { BatchIds::Unchanged };
     let url = super::listen(model.clone(), batch_ids).await;
-    let edges = [Edge::open(&url, "a", 1 << 20).await, Edge::open(&url, "b", 2 << 10).await];
+    // Nobody rebuilds a damaged follower of an external NATS.
+    let is_external = seed % 4 == 3;
+    let lasting =
+        Faults { follower_lacks_every: if is_external { 2 + seed % 7 } else { 0 }, ..Faults::default() };
+    let edges = [
+        Edge::open(&url, "a", 1 << 20, is_external).await,
+        Edge::open(&url, "b", 2 << 10, is_external).await,
+    ];
     for edge in &edges {
         tokio::spawn(edge.clone().report_low_water());
     }
-    let faults = tokio::spawn(inject_faults(model.clone(), Draw::new(seed, 2)));
+    let faults = tokio::spawn(inject_faults(model.clone(), Draw::new(seed, 2), lasting));
     for round in 0..ROUNDS {
         for edge in &edges {
             for shard in (0..SHARDS).map(ShardIx) {
@@ -243,7 +250,7 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
         tokio::time::sleep(Duration::from_millis(draw.below(500))).await;
     }
     faults.abort();
-    model.edit().faults = Faults::default();
+    model.edit().faults = lasting;
     if seed.is_multiple_of(10) {
         // Sessions move here as soon as an outage ends, while the feed still waits to retry.
         model.edit().faults.down = true;

@@ -4,66 +4,88 @@
 //! replicas, but an external NATS does not.
 
 use super::cover::matches;
-use super::scan::retry;
-use crate::api::Batch;
-use crate::api::{Api, ApiError};
+use super::scan::{Concurrency, retry};
+use crate::api::{Api, ApiError, Batch};
 use crate::wire::Stored;
 use futures_util::future::try_join_all;
+use serde_json::Value;
 
-/// The most gaps of a response that are checked. Damage takes a run of messages, so these are the widest.
-const MAX_CHECKED: usize = 8;
+/// The most concurrent requests for the gaps of one subject.
+const MAX_REQUESTS: usize = 64;
+/// The most subjects that are checked at a time.
+const MAX_SUBJECTS: usize = 32;
 
 /// The first message of `subject` that the leader has between two of the ascending `sequences`.
-pub(super) async fn first_skipped(
-    api: &Api,
-    subject: &str,
-    sequences: Vec<u64>,
-) -> Result<Option<Stored>, ApiError> {
-    let mut gaps =
+async fn first_skipped(api: &Api, subject: &str, sequences: Vec<u64>) -> Result<Option<Stored>, ApiError> {
+    let gaps =
         Vec::from_iter(sequences.windows(2).map(|pair| pair[0] + 1..pair[1]).filter(|gap| !gap.is_empty()));
-    gaps.sort_by_key(|gap| std::cmp::Reverse(gap.end - gap.start));
-    let check = |gap: std::ops::Range<u64>| async move {
-        let next = retry(|| api.next_from_leader(gap.start, subject)).await?;
-        Ok::<_, ApiError>(next.filter(|message| gap.contains(&message.seq)))
-    };
-    let checks = Vec::from_iter(gaps.into_iter().take(MAX_CHECKED).map(check));
-    let first = try_join_all(checks).await?.into_iter().flatten().min_by_key(|message| message.seq);
-    if let Some(message) = &first {
-        mast_base::debug!(
-            stream = api.stream(),
-            seq = message.seq,
-            "store: a replica lacks a message that its leader has"
-        );
+    let mut unchecked = &gaps[..];
+    let mut concurrency = Concurrency::up_to(MAX_REQUESTS);
+    while !unchecked.is_empty() {
+        let batch;
+        (batch, unchecked) = unchecked.split_at(concurrency.get().min(unchecked.len()));
+        let requests =
+            Vec::from_iter(batch.iter().map(|gap| retry(|| api.next_from_leader(gap.start, subject))));
+        let responses = try_join_all(requests).await?;
+        concurrency.received(responses.iter().flatten().map(|message| message.body.len()).sum());
+        let mut checked = batch.iter().zip(responses);
+        if let Some(message) =
+            checked.find_map(|(gap, next)| next.filter(|message| gap.contains(&message.seq)))
+        {
+            mast_base::debug!(
+                stream = api.stream(),
+                seq = message.seq,
+                "store: a replica lacks a message that its leader has"
+            );
+            return Ok(Some(message));
+        }
     }
-    Ok(first)
+    Ok(None)
 }
 
-/// Whether the leader has a subject that a complete `multi_last` response should have contained.
-pub(crate) async fn lacks_subject(api: &Api, subjects: &[String], page: &Batch) -> Result<bool, ApiError> {
-    if !api.has_unverified_replicas() || page.pending > 0 {
-        return Ok(false);
+/// Checks a `multi_last` response for one of its subjects. Only the messages after the sequence `after` were requested.
+async fn check_last(api: &Api, subject: &str, after: u64, page: &Batch) -> Result<(), ApiError> {
+    let is_literal = !subject.split('.').any(|token| token == "*" || token == ">");
+    let found = page.messages.iter().filter(|message| matches(subject, &message.subject));
+    let mut sequences = Vec::from_iter(found.map(|message| message.seq));
+    let is_absent = sequences.is_empty();
+    if is_absent || !is_literal {
+        sequences.insert(0, after);
     }
-    for subjects in subjects.chunks(MAX_CHECKED) {
-        let mut checks = Vec::new();
-        for subject in
-            subjects.iter().filter(|subject| page.messages.iter().all(|message| message.subject != **subject))
-        {
-            let found = page
-                .messages
-                .iter()
-                .filter(|message| matches(subject, &message.subject))
-                .map(|message| message.seq);
-            checks.push(first_skipped(
-                api,
-                subject,
-                [0].into_iter().chain(found).chain([page.upto + 1]).collect(),
-            ));
+    sequences.push(match page.messages.last() {
+        Some(last) if page.pending > 0 => last.seq,
+        // An empty response states no position, and the leader may have replaced a key that the replica has lost.
+        _ if page.upto == 0 || is_literal && is_absent => u64::MAX,
+        _ => page.upto + 1,
+    });
+    let Some(skipped) = first_skipped(api, subject, sequences).await? else { return Ok(()) };
+    // In a log, the gaps hold each subject's earlier messages, which hide a lost one. The caller must read them all.
+    let is_replaced =
+        page.messages.iter().any(|last| last.subject == skipped.subject && last.seq > skipped.seq);
+    Err(if is_replaced { ApiError::TooMany } else { ApiError::Silence })
+}
+
+/// Checks the response to a direct get. A page in stream order is cut after the first message that it lacked. Any other
+/// incomplete response fails like a timeout, so that the request is repeated and reaches another replica.
+pub(crate) async fn verify(api: &Api, request: &Value, mut page: Batch) -> Result<Batch, ApiError> {
+    let after = request["seq"].as_u64().map(|first| first.saturating_sub(1));
+    if let Some(subjects) = request["multi_last"].as_array() {
+        for subjects in subjects.chunks(MAX_SUBJECTS) {
+            let checks = Vec::from_iter(
+                subjects
+                    .iter()
+                    .filter_map(Value::as_str)
+                    .map(|subject| check_last(api, subject, after.unwrap_or(0), &page)),
+            );
+            try_join_all(checks).await?;
         }
-        let is_absent =
-            |skipped: &Stored| page.messages.iter().all(|message| message.subject != skipped.subject);
-        if try_join_all(checks).await?.iter().flatten().any(is_absent) {
-            return Ok(true);
+    } else if let (Some(subject), Some(after)) = (request["next_by_subj"].as_str(), after) {
+        let sequences = [after].into_iter().chain(page.messages.iter().map(|message| message.seq)).collect();
+        if let Some(skipped) = first_skipped(api, subject, sequences).await? {
+            let complete = page.messages.partition_point(|message| message.seq < skipped.seq);
+            page.pending += page.messages.drain(complete..).len() as u64;
+            page.messages.push(skipped);
         }
     }
-    Ok(false)
+    Ok(page)
 }

@@ -14,7 +14,6 @@
 
 use super::batch::is_transient;
 use super::cover::{are_related, covering, matches};
-use super::gaps::{first_skipped, lacks_subject};
 use crate::api::{Api, ApiError, Backoff};
 use crate::wire::Stored;
 use futures_util::future::try_join_all;
@@ -113,13 +112,11 @@ pub(super) async fn latest(
         let chunk;
         (chunk, subjects) = subjects.split_at(fitting.count().max(1));
         let request = json!({ "multi_last": chunk.iter().map(String::as_str).chain([anchor]).collect::<BTreeSet<_>>(), "batch": 1024 });
-        // The response of a lagging or damaged replica is treated like a timeout, so the request is repeated.
+        // The response of a lagging replica is treated like a timeout, so the request is repeated.
         let read_if_current = || async {
-            let page = api.direct(&request).await?;
-            if page.upto < min_seq || lacks_subject(api, chunk, &page).await? {
-                return Err(ApiError::Silence);
-            }
-            Ok(page)
+            api.direct(&request)
+                .await
+                .and_then(|page| if page.upto >= min_seq { Ok(page) } else { Err(ApiError::Silence) })
         };
         let messages = match retry(read_if_current).await {
             Ok(page) if page.pending == 0 => page.messages,
@@ -167,14 +164,6 @@ impl Source {
     ) -> Result<Vec<Stored>, ApiError> {
         let request = json!({ "seq": self.covered + 1, "next_by_subj": self.subject, "batch": count, "max_bytes": bytes });
         let mut page = retry(|| api.direct(&request)).await?;
-        if api.has_unverified_replicas() {
-            let sequences =
-                [self.covered].into_iter().chain(page.messages.iter().map(|message| message.seq)).collect();
-            if let Some(skipped) = first_skipped(api, &self.subject, sequences).await? {
-                page.messages.retain(|message| message.seq < skipped.seq);
-                page.messages.push(skipped);
-            }
-        }
         let mut covered = page.messages.last().map_or(self.covered, |message| message.seq);
         // The replica has no more messages, but it may lag. The leader either returns the next one or confirms the end.
         if covered < self.last.min(upto) && page.pending == 0 {

@@ -189,6 +189,8 @@ impl World {
             silent: now < faults.silent_until,
             full: now < faults.full_until,
             down: now < faults.down_until,
+            // Core nodes verify their replicas before they serve.
+            follower_lacks_every: 0,
         };
         for (node, fault) in active.links.iter().enumerate() {
             let state = match fault.filter(|(_, until)| now < *until).map(|(fault, _)| fault) {
