@@ -83,6 +83,8 @@ impl Clock {
 
 /// Clocks that differ by no more than this agree.
 pub const MAX_SKEW_MS: u64 = 2000;
+/// A clock that shows a time before 2020 has not been set.
+pub const EARLIEST_REAL_TIME: Wall = Wall(1_577_836_800_000);
 
 /// The cluster's time when [`uptime_ms`] was 0; 0 while there is none. Like the system clock, it applies to the whole process.
 static AGREED_ORIGIN: AtomicU64 = AtomicU64::new(0);

@@ -5,7 +5,7 @@
 use crate::gather::gather;
 use async_nats::Client;
 use futures_util::StreamExt;
-use mast_base::clock::{MAX_SKEW_MS, set_agreed_origin, skew_ms, system_time, uptime_ms};
+use mast_base::clock::{EARLIEST_REAL_TIME, MAX_SKEW_MS, set_agreed_origin, skew_ms, system_time, uptime_ms};
 use mast_core::time::Wall;
 use mast_nats::api::Api;
 use mast_obs::health::{Component, Health};
@@ -24,8 +24,6 @@ const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_COMPARISON: u64 = 30;
 /// After this many ticks, one node that no longer responds stops counting towards the majority.
 const TICKS_PER_DEPARTURE: u64 = 600;
-/// A clock that shows a time before 2020 has not been set.
-const EARLIEST_REAL_TIME: u64 = 1_577_836_800_000;
 
 #[derive(Serialize, Deserialize)]
 struct Reading {
@@ -119,7 +117,7 @@ impl Clocks {
             Some(origin) => set_agreed_origin(Wall(origin)),
             // The earliest time expires the least.
             None if is_first => set_agreed_origin(Wall(
-                origins.into_iter().find(|time| *time > EARLIEST_REAL_TIME).unwrap_or(own),
+                origins.into_iter().find(|time| *time > EARLIEST_REAL_TIME.0).unwrap_or(own),
             )),
             None => {}
         }

@@ -8,7 +8,7 @@ use super::index::Index;
 use super::options::Clock;
 use super::segment::read_whole;
 use bytes::{Buf, BufMut};
-use mast_base::clock::Clock as SystemClock;
+use mast_base::clock::{Clock as SystemClock, EARLIEST_REAL_TIME};
 use mast_base::timestamp::rfc3339;
 use mast_core::time::Wall;
 use mast_core::timeline::{MIN_STEP_MS, Period, Timeline};
@@ -21,8 +21,6 @@ const NEW_FILE: &str = "spare-clock";
 const PERIOD_BYTES: usize = 24;
 /// The oldest steps are forgotten beyond this.
 const MAX_PERIODS: usize = 256;
-/// A clock that shows a time before 2020 has not been set.
-const EARLIEST_REAL_TIME: Wall = Wall(1_577_836_800_000);
 
 pub(super) struct SteadyClock {
     timeline: Arc<Timeline>,

@@ -14,17 +14,17 @@ fn largest_block(stream: &Path) -> PathBuf {
     blocks.max_by_key(|file| file.metadata().expect("a file").len()).expect("a block")
 }
 
-fn block(core: &Broker, stream: &str) -> PathBuf {
+pub(super) fn block(core: &Broker, stream: &str) -> PathBuf {
     largest_block(&core.data_dir().join("nats/jetstream/MAST/streams").join(stream))
 }
 
-fn change(file: &Path, how: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn change(file: &Path, how: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = fs::read(file).expect("the file");
     how(&mut bytes);
     fs::write(file, bytes).expect("a write");
 }
 
-fn halve(bytes: &mut Vec<u8>) {
+pub(super) fn halve(bytes: &mut Vec<u8>) {
     bytes.truncate(bytes.len() / 2);
 }
 
@@ -33,7 +33,7 @@ fn keep_first_record(bytes: &mut Vec<u8>) {
     bytes.truncate(u16::from_le_bytes([bytes[0], bytes[1]]).into());
 }
 
-fn times_rebuilt(core: &Broker) -> usize {
+pub(super) fn times_rebuilt(core: &Broker) -> usize {
     fs::read_dir(core.data_dir().join("nats/damaged")).map_or(0, Iterator::count)
 }
 
@@ -87,6 +87,20 @@ fn a_damaged_node_waits_for_a_healthy_majority_when_the_whole_cluster_starts() {
     make_leader(&cluster, 0);
     fleet.check(&cluster.edges[1]);
     assert_eq!(Vec::from_iter(cluster.cores.iter().map(times_rebuilt)), [1, 0, 0]);
+}
+
+#[test]
+fn an_operator_can_start_a_damaged_node_that_no_majority_can_rebuild() {
+    let mut cluster = Cluster::start();
+    Fleet::with_commands(&cluster.edges[0]);
+    cluster.edges.iter_mut().chain(&mut cluster.cores).for_each(|node| assert!(node.terminate().success()));
+    change(&block(&cluster.cores[0], "MAST_LOG_1"), keep_first_record);
+    let consent = cluster.cores[0].data_dir().join("nats/accept-damage");
+    fs::write(&consent, "").expect("a write");
+    cluster.cores[..2].iter_mut().for_each(Broker::spawn);
+    cluster.cores[..2].iter_mut().for_each(Broker::wait_ready);
+    assert_contains(&cluster.cores[0].log(), &["starting with damaged replicas"]);
+    assert!(!consent.exists(), "it applies once");
 }
 
 #[test]

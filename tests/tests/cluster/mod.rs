@@ -19,6 +19,7 @@ mod recovery;
 mod roles;
 mod short_outages;
 mod sick_nodes;
+mod sick_rounds;
 mod store;
 mod tenants;
 mod trimming;

@@ -45,6 +45,8 @@ const VERIFICATION_INTERVAL: Duration = Duration::from_secs(600);
 const PAUSE_FACTOR: u32 = 100;
 /// The most times that a comparison's timeout doubles.
 const MAX_DOUBLINGS: u32 = 8;
+/// After this many failed comparisons, a start does without one of the other nodes.
+const ATTEMPTS_WITH_ALL: u32 = 4;
 /// A node that needs more rebuilds than this in a day stays out, or it would fill its disk with damaged copies.
 const MAX_REBUILDS: usize = 5;
 const REBUILD_PERIOD: Duration = Duration::from_secs(24 * 3600);
@@ -213,7 +215,12 @@ lost or damaged too, restore a backup, or create the file {} to start with what 
         );
         let (mut replicas, timeout) = self.inspect(None).await;
         for attempt in 0.. {
-            let reports = self.wait_for_peers(members).await;
+            let mut reports = self.wait_for_peers(members).await;
+            // A node whose disk hangs reports but never compares. Each is left out in turn.
+            if attempt >= ATTEMPTS_WITH_ALL && reports.len() > 1 {
+                reports.sort_by(|a, b| a.node().cmp(b.node()));
+                reports.remove(attempt as usize % reports.len());
+            }
             match self
                 .peers
                 .compare(&mut replicas, &reports, timeout * (1 << MAX_DOUBLINGS.min(attempt)))
@@ -224,7 +231,10 @@ lost or damaged too, restore a backup, or create the file {} to start with what 
                     self.progress().verified_at = Some(Clock::wall().0);
                     break;
                 }
-                Err(error) => mast_base::debug!(error, "failed to compare the replicas; will retry"),
+                Err(error) => self.stay_out(
+                    ReplicaState::Verifying,
+                    format!("their comparison failed and is repeated: {error}"),
+                ),
             }
             sleep(TICK / 5).await;
         }

@@ -43,6 +43,10 @@ pub(super) struct Report {
 }
 
 impl Report {
+    pub fn node(&self) -> &str {
+        &self.node
+    }
+
     pub fn sequences(&self, stream: &str) -> Option<RangeInclusive<u64>> {
         Some(self.streams.get(stream)?.sequences.clone())
     }

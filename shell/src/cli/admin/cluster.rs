@@ -15,6 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A verification stops waiting for an unresponsive node after this many polls.
 const MAX_SILENT_POLLS: u32 = 10;
+/// It stops waiting for a busy node after this long. The node continues.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
@@ -125,13 +127,17 @@ fn verify(job: &Job) -> Result<(), Failure> {
         matches!(node.health.replicas, Some(ReplicaState::Verifying | ReplicaState::CatchingUp))
     };
     let mut silent_polls = 0;
+    let began = std::time::Instant::now();
     let status = loop {
         std::thread::sleep(2 * POLL_INTERVAL);
         let status = job.client.send("GET", "/api/v1/cluster", None)?;
         // A node is silent for a moment while it restarts its server, and none makes progress without a quorum.
         let is_interrupted = cores(&status).iter().any(is_silent) || status["stream"].is_null();
         silent_polls = if is_interrupted { silent_polls + 1 } else { 0 };
-        if silent_polls > MAX_SILENT_POLLS || !is_interrupted && !cores(&status).iter().any(is_busy) {
+        if silent_polls > MAX_SILENT_POLLS
+            || began.elapsed() > VERIFY_TIMEOUT
+            || !is_interrupted && !cores(&status).iter().any(is_busy)
+        {
             break status;
         }
     };
@@ -148,6 +154,7 @@ fn verify(job: &Job) -> Result<(), Failure> {
         let cause = match node.health.replicas {
             Some(ReplicaState::Healthy) if node.health.verified_at != earlier => return None,
             Some(ReplicaState::Healthy) => "no other core node has compared its replicas".to_owned(),
+            Some(_) if node.view.problems.is_empty() => "it has not finished".to_owned(),
             Some(_) => node.view.problems.join("; "),
             None => "it does not respond, or has an older version".to_owned(),
         };
