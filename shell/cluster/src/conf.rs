@@ -175,7 +175,7 @@ pub(crate) fn leaf(config: &Config, credentials: &Credentials, run: u64, is_orde
     let cores = urls("nats-leaf", credentials, User::Leaf, &config.cluster.leaf_addresses());
     // The server reconnects only after its last write has ended. By default, a write to a silent core blocks twice for 10 s.
     text += &format!(
-        "leafnodes {{\n  reconnect: 1s, write_deadline: \"4s\", write_timeout: close\n  remotes: [ {{ urls: {cores}, no_randomize: {is_ordered}, account: MAST\n{} }} ]\n}}\n",
+        "leafnodes {{\n  reconnect: \"200ms\", write_deadline: \"4s\", write_timeout: close\n  remotes: [ {{ urls: {cores}, no_randomize: {is_ordered}, account: MAST\n{} }} ]\n}}\n",
         tls(&config.cluster)
     );
     text

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 /// How long a node waits for other cores to take over leadership.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long edges get to learn that a node is leaving, before their requests can be lost.
+const NOTICE_TIME: Duration = Duration::from_millis(100);
 
 async fn step_down_everywhere(monitor: &Monitor, account: &Api) {
     let own = &monitor.name;
@@ -46,6 +48,11 @@ pub(crate) async fn hand_over(monitor: &Monitor, account: &Api) {
 
 /// Prepares for the end of the node's server.
 pub(crate) async fn leave(monitor: &Monitor, account: &Api) {
+    if monitor.has_peers()
+        && account.client.publish(mast_nats::log::LEAVING_SUBJECT, Default::default()).await.is_ok()
+    {
+        tokio::time::sleep(NOTICE_TIME).await;
+    }
     hand_over(monitor, account).await;
     if monitor.has_peers() {
         mast_nats::ordered::evacuate(&account.client, &monitor.name).await;

@@ -11,6 +11,9 @@ use tokio::time::Instant;
 
 /// The upper bound of the timeout, unless the configured minimum is higher.
 const MAX_TIMEOUT: Duration = Duration::from_secs(20);
+/// The lower bound while a server is leaving, and how long that takes at most.
+const MIN_WHILE_LEAVING: Duration = Duration::from_millis(200);
+const LEAVING_TIME: Duration = Duration::from_secs(4);
 
 /// The timeout for all requests on a connection. Clones share their measurements.
 #[derive(Clone, Debug)]
@@ -25,6 +28,8 @@ struct State {
     slowest_ms: AtomicU64,
     /// When the last response arrived, relative to `created`.
     last_response_ms: AtomicU64,
+    /// Until when a server is leaving, relative to `created`.
+    leaving_until_ms: AtomicU64,
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -46,7 +51,14 @@ impl AdaptiveTimeout {
 
     fn between(min: Duration, max: Duration) -> AdaptiveTimeout {
         let (slowest_ms, last_response_ms) = (AtomicU64::new(0), AtomicU64::new(0));
-        AdaptiveTimeout(Arc::new(State { min, max, created: Instant::now(), slowest_ms, last_response_ms }))
+        AdaptiveTimeout(Arc::new(State {
+            min,
+            max,
+            created: Instant::now(),
+            slowest_ms,
+            last_response_ms,
+            leaving_until_ms: AtomicU64::new(0),
+        }))
     }
 
     /// The timeout for a request that is sent now.
@@ -56,7 +68,14 @@ impl AdaptiveTimeout {
         let idle_ms =
             millis(state.created.elapsed()).saturating_sub(state.last_response_ms.load(Ordering::Relaxed));
         let twice_slowest_ms = state.slowest_ms.load(Ordering::Relaxed).saturating_mul(2);
-        Duration::from_millis(twice_slowest_ms.max(idle_ms / 4)).clamp(state.min, state.max)
+        let is_leaving = millis(state.created.elapsed()) < state.leaving_until_ms.load(Ordering::Relaxed);
+        let min = if is_leaving { state.min.min(MIN_WHILE_LEAVING) } else { state.min };
+        Duration::from_millis(twice_slowest_ms.max(idle_ms / 4)).clamp(min, state.max)
+    }
+
+    /// A server is about to hand over its work and stop. A request without a prompt response is then probably lost.
+    pub(super) fn expect_losses(&self) {
+        self.0.leaving_until_ms.store(millis(self.0.created.elapsed() + LEAVING_TIME), Ordering::Relaxed);
     }
 
     /// Waits for the timeout, and for `at_least`. Fast responses meanwhile shorten the wait, so that a request that was
@@ -121,6 +140,17 @@ mod tests {
         tokio::time::advance(Duration::from_secs(3600)).await;
         assert_eq!(timeout.current(), MAX_TIMEOUT);
         timeout.record_response(Duration::from_millis(3));
+        assert_eq!(timeout.current(), MIN_TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_timeout_is_short_only_while_a_server_leaves_and_responses_are_fast() {
+        let timeout = AdaptiveTimeout::new(MIN_TIMEOUT);
+        timeout.expect_losses();
+        assert_eq!(timeout.current(), MIN_WHILE_LEAVING);
+        timeout.record_response(MIN_WHILE_LEAVING);
+        assert_eq!(timeout.current(), 2 * MIN_WHILE_LEAVING);
+        tokio::time::sleep(LEAVING_TIME).await;
         assert_eq!(timeout.current(), MIN_TIMEOUT);
     }
 }

@@ -37,6 +37,8 @@ enum Command {
         /// Any of mbit=1,4,20, partitions=1,4, size=1 and prefixes of scenario names
         selection: Vec<String>,
     },
+    /// Measure what verifying replicas and restarting core nodes cost
+    ClusterUpkeep,
     /// Inject failures into a cluster under load; partitions need root
     ClusterRounds {
         /// Rounds of each failure
@@ -113,6 +115,7 @@ fn main() -> ExitCode {
             return commands::cluster_rounds::execute(rounds, failures);
         }
         Command::ClusterScale { dimension } => commands::cluster_scale::execute(dimension),
+        Command::ClusterUpkeep => commands::cluster_upkeep::execute(),
         Command::ConnectorBench { name } => commands::connector_bench::execute(&name.unwrap_or_default()),
         Command::ConsoleBench => commands::console_bench::execute(),
         Command::HistoryBench { name } => commands::history_bench::execute(&name.unwrap_or_default()),

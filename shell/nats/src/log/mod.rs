@@ -95,7 +95,7 @@ mod writer;
 use arc_swap::ArcSwap;
 pub use generations::GrowError;
 pub use level::UpgradeError;
-pub use quorum::INFO_SUBJECT;
+pub use quorum::{INFO_SUBJECT, LEAVING_SUBJECT};
 use tokio::sync::watch;
 
 /// Settings of the partitioned log.

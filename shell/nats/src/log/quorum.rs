@@ -1,11 +1,13 @@
-//! Tells the shards when a majority of the core nodes is unreachable. A timeout cannot show that, because it also follows
-//! from an election or a slow link, which are worth waiting for.
+//! Follows the core nodes that stop, and tells the shards when a majority is unreachable. A timeout cannot show that, because
+//! it also follows from an election or a slow link, which are worth waiting for.
 
 use super::Log;
 use crate::api::ApiError;
 use crate::shared::empty_announcement;
 use async_nats::HeaderMap;
 use bytes::Bytes;
+use futures_util::StreamExt;
+use mast_base::task;
 use mast_core::store::partitioned::quorum_record;
 use mast_core::store::port::Committed;
 use std::sync::Arc;
@@ -13,6 +15,8 @@ use std::time::Duration;
 
 /// The subject on which core nodes report the cluster's settings and state.
 pub const INFO_SUBJECT: &str = "mast.core.info";
+/// The subject on which a core node announces that it is about to stop.
+pub const LEAVING_SUBJECT: &str = "mast.core.leaving";
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An edge has no core node for a moment whenever it moves to another one.
 const TOLERATED_ABSENCES: u32 = 5;
@@ -25,11 +29,20 @@ async fn has_majority(log: &Log) -> Result<Option<bool>, ApiError> {
     Ok(crate::api::parse_response(&response)?["has_majority"].as_bool())
 }
 
+async fn watch_departures(log: Arc<Log>) {
+    let api = &log.state.api;
+    let Ok(mut notices) = api.connection().subscribe(LEAVING_SUBJECT.to_owned()).await else { return };
+    while notices.next().await.is_some() {
+        api.timeout().expect_losses();
+    }
+}
+
 pub(super) async fn watch(log: Arc<Log>) {
     // Only mast's own core nodes respond, and they always have a domain.
     if log.state.options.external.is_some() || log.state.options.domain.is_none() {
         return;
     }
+    task::spawn(watch_departures(Arc::clone(&log)));
     let mut had_quorum = true;
     let mut absences = 0;
     loop {

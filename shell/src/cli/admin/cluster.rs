@@ -127,15 +127,16 @@ fn verify(job: &Job) -> Result<(), Failure> {
         matches!(node.health.replicas, Some(ReplicaState::Verifying | ReplicaState::CatchingUp))
     };
     let mut silent_polls = 0;
-    let began = std::time::Instant::now();
+    let mut waited = Duration::ZERO;
     let status = loop {
         std::thread::sleep(2 * POLL_INTERVAL);
+        waited += 2 * POLL_INTERVAL;
         let status = job.client.send("GET", "/api/v1/cluster", None)?;
         // A node is silent for a moment while it restarts its server, and none makes progress without a quorum.
         let is_interrupted = cores(&status).iter().any(is_silent) || status["stream"].is_null();
         silent_polls = if is_interrupted { silent_polls + 1 } else { 0 };
         if silent_polls > MAX_SILENT_POLLS
-            || began.elapsed() > VERIFY_TIMEOUT
+            || waited > VERIFY_TIMEOUT
             || !is_interrupted && !cores(&status).iter().any(is_busy)
         {
             break status;
