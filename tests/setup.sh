@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Installs the counterparts that tests use: Mosquitto, PostgreSQL, InfluxDB and Chromium from the distribution, nats-server,
-# and Python and Node.js clients. Whatever is not a system package goes into <target directory>/real-clients, or into
+# Installs the counterparts that tests use: Mosquitto, PostgreSQL, PgBouncer, InfluxDB and Chromium from the distribution,
+# nats-server, the ClickHouse engine, and Python and Node.js clients.
+# Whatever is not a system package goes into <target directory>/real-clients, or into
 # shell/console/node_modules. It can run repeatedly, and uses sudo only for apt and only if a package is missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -48,6 +49,7 @@ missing=()
 # Debian installs the broker outside an ordinary user's PATH.
 PATH="$PATH:/usr/sbin"
 command -v mosquitto >/dev/null || missing+=(mosquitto)
+command -v pgbouncer >/dev/null || missing+=(pgbouncer)
 command -v kcat >/dev/null || missing+=(kcat)
 command -v git >/dev/null || missing+=(git)
 command -v jq >/dev/null || missing+=(jq)
@@ -70,7 +72,7 @@ if ((${#missing[@]})); then
   echo "setup: apt-get install ${missing[*]}"
   need_root "apt-get update && apt-get install ${missing[*]}"
   new_services=()
-  for service in mosquitto postgresql; do
+  for service in mosquitto pgbouncer postgresql; do
     if [[ " ${missing[*]} " == *" $service "* ]] && ! systemctl cat "$service" >/dev/null 2>&1; then
       new_services+=("$service")
     fi
@@ -121,6 +123,13 @@ if ! "$place/schemathesis/bin/python" -c 'import schemathesis' 2>/dev/null; then
   rm -rf "$place/schemathesis"
   python3 -m venv "$place/schemathesis"
   "$place/schemathesis/bin/pip" install --quiet --disable-pip-version-check 'schemathesis==4.*'
+fi
+
+if ! "$place/chdb/bin/python" -c 'import chdb.session' 2>/dev/null; then
+  echo "setup: the ClickHouse engine into $place/chdb"
+  rm -rf "$place/chdb"
+  python3 -m venv "$place/chdb"
+  "$place/chdb/bin/pip" install --quiet --disable-pip-version-check --no-deps 'chdb-core==26.11.*'
 fi
 
 if [[ ! -x "$place/nats/bin/nats-server" ]]; then

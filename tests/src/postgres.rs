@@ -26,6 +26,7 @@ pub struct Postgres {
     ip: Ipv4Addr,
     ca: String,
     child: Option<Child>,
+    pooler: Option<Child>,
 }
 
 /// Debian keeps the server's programs outside the PATH.
@@ -44,7 +45,7 @@ impl Postgres {
         let (dir, authority, ip) =
             (tempfile::tempdir().expect("a directory"), Authority::new("database"), fresh_ip());
         let pair = authority.server(ip.into());
-        let mut server = Postgres { dir, ip, ca: authority.pem, child: None };
+        let mut server = Postgres { dir, ip, ca: authority.pem, child: None, pooler: None };
         for (name, text) in [("server.crt", &pair.cert), ("server.key", &pair.key)] {
             let path = server.dir.path().join(name);
             std::fs::write(&path, text).expect("a file");
@@ -123,6 +124,33 @@ impl Postgres {
         format!("postgres://{}:{PORT}/iot", self.ip)
     }
 
+    /// Starts PgBouncer in transaction mode, with one server connection for all clients. Returns its URL.
+    pub fn start_pooler(&mut self) -> String {
+        let ip = self.ip;
+        let config = format!(
+            "[databases]\niot = host={ip} port={PORT}\n[pgbouncer]\nlisten_addr = {ip}\nlisten_port = 16432\n\
+             unix_socket_dir =\nauth_type = trust\nauth_file = users\npool_mode = transaction\ndefault_pool_size = 1\n"
+        );
+        std::fs::write(self.dir.path().join("pgbouncer.ini"), config).expect("a file");
+        std::fs::write(self.dir.path().join("users"), format!("\"{USER}\" \"{PASSWORD}\"\n"))
+            .expect("a file");
+        let pooler = self.command("pgbouncer").arg("pgbouncer.ini").stderr(Stdio::null()).spawn();
+        self.pooler = Some(pooler.expect("tests/setup.sh installs PgBouncer"));
+        format!("postgres://{ip}:16432/iot")
+    }
+
+    /// Refuses connections without TLS from now on.
+    pub fn require_tls(&self) {
+        let rules = "local all all trust\nhostssl all all 127.0.0.0/8 scram-sha-256\n";
+        std::fs::write(self.dir.path().join("data/pg_hba.conf"), rules).expect("a file");
+        self.administer("SELECT pg_reload_conf()");
+    }
+
+    /// Runs a statement as the superuser.
+    pub fn administer(&self, sql: &str) -> String {
+        self.try_sql(("admin", "postgres"), sql).expect("a statement")
+    }
+
     /// The CA certificate in PEM.
     pub fn ca(&self) -> &str {
         &self.ca
@@ -159,6 +187,9 @@ impl Postgres {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
+        if let Some(mut pooler) = self.pooler.take() {
+            pooler.kill().and_then(|()| pooler.wait()).ok();
+        }
         if let Some(mut child) = self.child.take() {
             // An immediate shutdown frees the shared memory, unlike SIGKILL.
             kill_process(Pid::from_child(&child), Signal::QUIT).unwrap_or_default();

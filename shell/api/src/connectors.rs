@@ -303,8 +303,11 @@ fn invalid_key(key: &str, what: String, hint: &str) -> Problem {
 
 pub(super) fn invalid_settings(errors: &ConfigErrors, tenant: &str, name: &str) -> Problem {
     let (key, what) = describe_errors(errors, &format!("tenant.{tenant}.connector.{name}."));
-    let page =
-        if ["where", "fields", "tags", "columns"].contains(&key) { "expressions" } else { "connectors" };
+    let page = if ["where", "each", "fields", "tags", "columns"].contains(&key) {
+        "expressions"
+    } else {
+        "connectors"
+    };
     invalid_key(key, what, &format!("correct the settings; docs/{page}.md describes them"))
 }
 

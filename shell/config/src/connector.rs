@@ -68,6 +68,8 @@ section! {
         topics: Vec<String> = "", Kind::List;
         /// An expression that selects the outbound messages, such as "payload.value > 0". See docs/expressions.md.
         r#where: Option<String> = "", Kind::Text;
+        /// PostgreSQL, InfluxDB, ClickHouse: an expression for a list or a map, such as "payload.readings". Each `item` of it becomes a row or a point.
+        each: Option<String> = "", Kind::Text;
         /// Fields, each "NAME=EXPRESSION". They replace the message with a JSON object, or are the fields of an InfluxDB point.
         fields: Vec<String> = "", Kind::List;
         /// Store the QoS 0 messages of the outbound routes, and deliver them like those of QoS 1.
@@ -213,7 +215,7 @@ impl ConnectorType {
             "batch" => self != Mqtt,
             "fields" => self != Postgres,
             "table" | "columns" => self == Postgres,
-            "concurrency" => matches!(self, Http | Postgres),
+            "concurrency" | "each" => matches!(self, Http | Postgres),
             "token" => matches!(self, Http | Nats),
             "alpn" | "protocol" | "client_id" | "clean_start" | "session_expiry" | "keep_alive"
             | "bridge_flag" | "retain" | "remote_state_topic" => self == Mqtt,

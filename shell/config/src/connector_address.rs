@@ -14,15 +14,28 @@ pub struct Address {
     pub path: String,
 }
 
-/// Reads the query of a PostgreSQL URL.
+/// Checks the query of a PostgreSQL URL, and returns whether it requires TLS.
 fn uses_tls(query: Option<&str>) -> Result<bool, &'static str> {
-    match query {
-        None | Some("sslmode=disable") => Ok(false),
-        Some("sslmode=require" | "sslmode=verify-full") => Ok(true),
-        Some(_) => {
-            Err("the only parameter of a PostgreSQL URL is sslmode, with disable, require or verify-full")
+    let mut tls = None;
+    let mut binding = None;
+    for parameter in query.unwrap_or_default().split_terminator('&') {
+        let is_repeated = match parameter.split_once('=') {
+            Some(("sslmode", "disable" | "allow" | "prefer")) => tls.replace(false).is_some(),
+            Some(("sslmode", "require" | "verify-ca" | "verify-full")) => tls.replace(true).is_some(),
+            Some(("sslmode", _)) => {
+                return Err("sslmode is disable, allow, prefer, require, verify-ca or verify-full");
+            }
+            Some(("channel_binding", value @ ("disable" | "prefer" | "require"))) => {
+                binding.replace(value).is_some()
+            }
+            Some(("channel_binding", _)) => return Err("channel_binding is disable, prefer or require"),
+            _ => return Err("the only parameters of a PostgreSQL URL are sslmode and channel_binding"),
+        };
+        if is_repeated {
+            return Err("a parameter is set twice");
         }
     }
+    Ok(tls.unwrap_or(false))
 }
 
 impl Address {
@@ -60,7 +73,7 @@ impl Address {
             ConnectorType::Postgres if uri.path().len() < 2 => {
                 return Err("name the database, as in postgres://HOST/DATABASE");
             }
-            ConnectorType::Postgres => uri.path().to_owned(),
+            ConnectorType::Postgres => path,
             _ if path != "/" && !websocket && kind != ConnectorType::Http => {
                 return Err("only HTTP, WebSocket and PostgreSQL URLs have a path");
             }
@@ -68,6 +81,12 @@ impl Address {
         };
         let host = authority.host().trim_matches(['[', ']']).to_ascii_lowercase();
         Ok((kind, Address { host, port, tls, websocket, path }))
+    }
+
+    /// The value of a query parameter, as written.
+    #[doc(hidden)]
+    pub fn parameter(&self, name: &str) -> Option<&str> {
+        self.path.split_once('?')?.1.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
     }
 
     /// The value of an HTTP request's `Host` header.

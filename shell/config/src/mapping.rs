@@ -1,4 +1,4 @@
-//! A connector's expressions: its keys `where`, `fields`, `tags` and `columns`, and their defaults.
+//! A connector's expressions: its keys `where`, `each`, `fields`, `tags` and `columns`, and their defaults.
 
 use super::connector::{ConnectorKeys, ConnectorType, Format, Problems};
 use mast_expression::{Expression, Field, Mapping};
@@ -99,7 +99,8 @@ fn point(keys: &ConnectorKeys, problems: &mut Problems) -> (Layout, Vec<Field>) 
 }
 
 pub(super) fn build(keys: &ConnectorKeys, kind: ConnectorType, problems: &mut Problems) -> (Layout, Mapping) {
-    let all = || keys.r#where.iter().chain(&keys.fields).chain(&keys.tags).chain(&keys.columns);
+    let all =
+        || keys.r#where.iter().chain(&keys.each).chain(&keys.fields).chain(&keys.tags).chain(&keys.columns);
     if all().count() > MAX_FIELDS || all().map(String::len).sum::<usize>() > MAX_TOTAL_BYTES {
         let key = if keys.columns.is_empty() { "fields" } else { "columns" };
         problems.add(
@@ -117,5 +118,29 @@ pub(super) fn build(keys: &ConnectorKeys, kind: ConnectorType, problems: &mut Pr
         _ if keys.fields.is_empty() => (Layout::Message, Vec::new()),
         _ => (Layout::Object, compile("fields", &keys.fields, problems)),
     };
-    (layout, Mapping::new(condition, fields))
+    let uses_item =
+        condition.iter().chain(fields.iter().map(|field| &field.expression)).any(Expression::uses_item);
+    problems.check(!uses_item || keys.each.is_some(), "each", "is required for the variables item and index");
+    let each = keys.each.as_ref().and_then(|source| {
+        each(source, keys.format, layout, &fields).map_err(|problem| problems.add("each", problem)).ok()
+    });
+    (layout, Mapping::new(condition, fields).for_each(each))
+}
+
+fn each(source: &str, format: Format, layout: Layout, fields: &[Field]) -> Result<Expression, String> {
+    let has_rows = match layout {
+        Layout::Row { .. } => true,
+        Layout::Point { is_payload, .. } => !is_payload,
+        Layout::Object => format == Format::JsonEachRow,
+        Layout::Message | Layout::DefaultRow => false,
+    };
+    if !has_rows {
+        return Err("needs columns, or fields with format=influx or format=jsoneachrow".to_owned());
+    }
+    let is_shared = |id: &Field| !id.expression.is_variable("id") && !id.expression.uses_item();
+    if matches!(layout, Layout::Row { .. }) && fields.first().is_some_and(is_shared) {
+        return Err("the column id must use item or index, or only the first row would be stored".to_owned());
+    }
+    let list = Expression::compile(source).map_err(|error| error.to_string())?;
+    if list.uses_item() { Err("cannot use the variables item and index".to_owned()) } else { Ok(list) }
 }

@@ -126,7 +126,7 @@ pub(super) async fn open_other(target: &Target, address: &Address) -> Result<Box
     if !address.tls {
         return Ok(Box::new(stream));
     }
-    handshake(tls_config_with(&target.connector.keys, true)?, address, stream).await
+    Ok(Box::new(handshake(tls_config_with(&target.connector.keys, true)?, address, stream).await?))
 }
 
 pub(super) async fn start_tls(
@@ -134,17 +134,17 @@ pub(super) async fn start_tls(
     address: &Address,
     stream: TcpStream,
 ) -> Result<Box<dyn Io>, Failure> {
-    handshake(tls_config(&target.connector.keys)?, address, stream).await
+    Ok(Box::new(handshake(tls_config(&target.connector.keys)?, address, stream).await?))
 }
 
-async fn handshake(
+pub(super) async fn handshake(
     config: ClientConfig,
     address: &Address,
     stream: TcpStream,
-) -> Result<Box<dyn Io>, Failure> {
+) -> Result<tokio_rustls::client::TlsStream<TcpStream>, Failure> {
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let stream = connector.connect(server_name(&address.host)?, stream).await;
-    Ok(Box::new(stream.map_err(|error| Failure::new(format!("TLS: {error}{}", advice(&error))))?))
+    stream.map_err(|error| Failure::new(format!("TLS: {error}{}", advice(&error))))
 }
 
 fn advice(error: &std::io::Error) -> &'static str {

@@ -31,6 +31,19 @@ const MAX_HEAD_BYTES: usize = 64 << 10;
 const HEAD_TOO_LARGE: &str = "the response headers exceed the limit of 65536 bytes or 100 fields";
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
+/// The part of a response's body that is kept.
+const EXCERPT_BYTES: usize = 400;
+/// A connection logs a database's reason for a rejection at most this often.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const AGENT: &str = concat!("mast/", env!("CARGO_PKG_VERSION"));
+
+struct Response {
+    status: StatusCode,
+    headers: HeaderMap,
+    /// Only the node's log may show it, because a tenant must not read what its target responds.
+    excerpt: String,
+}
+
 pub(super) struct Webhook {
     /// The dispatcher gives each one request at a time.
     senders: Vec<Mutex<Sender>>,
@@ -44,6 +57,7 @@ struct Sender {
     address: Address,
     token: Arc<Token>,
     connection: Option<Connection>,
+    logged_at: Option<tokio::time::Instant>,
 }
 
 /// The request handle, and a set that owns the connection's task and aborts it on drop.
@@ -66,6 +80,7 @@ impl Webhook {
             address: address.clone(),
             token: Arc::clone(token),
             connection: None,
+            logged_at: None,
         };
         let mut senders: Vec<Mutex<Sender>> =
             (0..connections.count()).map(new_sender).map(Mutex::new).collect();
@@ -73,6 +88,19 @@ impl Webhook {
         target.timed(senders[0].get_mut().connect()).await?;
         let records_per_request = if is_encoded(&target.connector) { keys.batch } else { 1 };
         Ok(Webhook { senders, records_per_request, _connections: connections })
+    }
+
+    /// Sends InfluxDB a request without points, which shows a wrong database or login.
+    pub async fn test(mut self) -> Result<(), Failure> {
+        let sender = self.senders[0].get_mut();
+        if sender.target.connector.keys.format != Format::Influx {
+            return Ok(());
+        }
+        match sender.post(&[]).await {
+            Reply::Busy { reason, .. } | Reply::Failed(reason) => Err(Failure::new(reason)),
+            // Some versions reject a request because it is empty.
+            _ => Ok(()),
+        }
     }
 }
 
@@ -134,7 +162,7 @@ impl Sender {
         };
         headers.insert(HOST, self.address.host_header().try_into()?);
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-        headers.insert(USER_AGENT, HeaderValue::from_static(concat!("mast/", env!("CARGO_PKG_VERSION"))));
+        headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
         if let Some(token) = &keys.token {
             headers.insert(AUTHORIZATION, format!("Bearer {token}").try_into()?);
         } else if let Some(user) = &keys.username {
@@ -155,28 +183,28 @@ impl Sender {
         Ok(request)
     }
 
-    async fn exchange(
-        &mut self,
-        request: hyper::Request<Full<Bytes>>,
-    ) -> Result<(StatusCode, HeaderMap), Failure> {
+    async fn exchange(&mut self, request: hyper::Request<Full<Bytes>>) -> Result<Response, Failure> {
         let sender = self.connect().await?;
         sender.ready().await.map_err(Failure::new)?;
         let (head, body) = sender.send_request(request).await.map_err(describe)?.into_parts();
         let mut body = Limited::new(body, MAX_RESPONSE_BYTES);
+        let mut excerpt = Vec::new();
         while let Some(frame) = body.frame().await {
-            if frame.is_err() {
+            let Ok(frame) = frame else {
                 self.connection = None;
                 break;
-            }
+            };
+            excerpt.extend(frame.data_ref().into_iter().flatten().take(EXCERPT_BYTES - excerpt.len()));
         }
-        Ok((head.status, head.headers))
+        Ok(Response {
+            status: head.status,
+            headers: head.headers,
+            excerpt: String::from_utf8_lossy(&excerpt).into_owned(),
+        })
     }
 
     /// Sends a request, again on a new connection if the server may have closed the idle one.
-    async fn send(
-        &mut self,
-        request: &hyper::Request<Full<Bytes>>,
-    ) -> Result<(StatusCode, HeaderMap), Reply> {
+    async fn send(&mut self, request: &hyper::Request<Full<Bytes>>) -> Result<Response, Reply> {
         if self.connection.is_some() {
             match self.exchange(request.clone()).await {
                 Err(failure) if failure.message != HEAD_TOO_LARGE => self.connection = None,
@@ -188,19 +216,39 @@ impl Sender {
     }
 
     /// Sends a request with the OAuth token, and once more with a new token if the server refuses it.
-    async fn send_authorized(
-        &mut self,
-        mut request: hyper::Request<Full<Bytes>>,
-    ) -> Result<(StatusCode, HeaderMap), Reply> {
+    async fn send_authorized(&mut self, mut request: hyper::Request<Full<Bytes>>) -> Result<Response, Reply> {
         let mut refused = None;
         loop {
             let header = self.token.header(&self.target, refused.as_ref()).await.map_err(unavailable)?;
             request.headers_mut().extend(header.clone().map(|header| (AUTHORIZATION, header)));
             let response = self.send(&request).await?;
-            if response.0 != StatusCode::UNAUTHORIZED || header.is_none() || refused.is_some() {
+            if response.status != StatusCode::UNAUTHORIZED || header.is_none() || refused.is_some() {
                 return Ok(response);
             }
             refused = header;
+        }
+    }
+
+    /// InfluxDB's and ClickHouse's complaints about a URL have the same status as those about a row.
+    fn url_problem(&self, excerpt: &str) -> Option<Failure> {
+        let problem = match self.target.connector.keys.format {
+            Format::Influx if excerpt.starts_with(r#"{"error":"database is required""#) => {
+                "the URL needs the parameter db"
+            }
+            Format::JsonEachRow if excerpt.starts_with("Code: 62.") => {
+                "the query in the URL has a syntax error"
+            }
+            _ => return None,
+        };
+        Some(Failure::new(format!("HTTP status 400: {problem}")))
+    }
+
+    fn log_reason(&mut self, excerpt: &str) {
+        let connector = &self.target.connector;
+        let is_database = matches!(connector.keys.format, Format::Influx | Format::JsonEachRow);
+        if is_database && self.logged_at.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
+            self.logged_at = Some(tokio::time::Instant::now());
+            mast_base::warn!(tenant = connector.tenant, connector = connector.name, response = ?excerpt, "a connector's database refused a request");
         }
     }
 
@@ -208,10 +256,18 @@ impl Sender {
         let Ok(request) = self.build(records) else {
             return Reply::Rejected("its properties do not fit into HTTP headers".into());
         };
-        let (status, headers) = match self.send_authorized(request).await {
+        let Response { status, headers, excerpt } = match self.send_authorized(request).await {
             Ok(response) => response,
             Err(reply) => return reply,
         };
+        if !status.is_success() {
+            self.log_reason(&excerpt);
+        }
+        if status == StatusCode::BAD_REQUEST
+            && let Some(problem) = self.url_problem(&excerpt)
+        {
+            return unavailable(problem);
+        }
         let reason = || format!("HTTP status {status}");
         match (status.as_u16(), retry_after(&headers)) {
             (200..300, _) => Reply::Accepted,
@@ -241,7 +297,7 @@ fn signature(secret: &str, seconds: u64, body: &[u8]) -> String {
     format!("t={seconds},v1={digits}")
 }
 
-fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+pub(super) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let until = || {
         httpdate::parse_http_date(text)

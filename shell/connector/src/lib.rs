@@ -134,7 +134,7 @@ impl Target {
         match self.connector.kind {
             ConnectorType::Mqtt => mqtt::test(self, account, address).await,
             ConnectorType::Http => {
-                http::Webhook::open(self, account, address, &Arc::default()).await.map(drop)
+                self.timed(http::Webhook::open(self, account, address, &Arc::default()).await?.test()).await
             }
             #[cfg(feature = "kafka")]
             ConnectorType::Kafka => kafka::Producer::open(self, account, address).await.map(drop),

@@ -5,6 +5,8 @@ use mast_expression::{Field, Value};
 
 /// The times that fit into its 64 bits of nanoseconds.
 const MAX_MILLIS: i64 = i64::MAX / 1_000_000 - 1;
+/// Keeps the 1,000 points that a message can have apart from those of the next 999 messages.
+const POINT_SPACING_NANOS: i64 = 1000;
 
 /// Appends a measurement, key or tag value. There is no escape for a line break, or for a backslash in front of a
 /// delimiter.
@@ -27,7 +29,7 @@ fn push_name(line: &mut String, name: &str, special: &[char]) -> Result<(), Stri
 fn text_of(value: &Value) -> String {
     match value {
         Value::Text(text) => text.clone(),
-        Value::Bytes(_) => value.to_json().trim_matches('"').to_owned(),
+        Value::Bytes(_) | Value::Time(_) => value.to_json().trim_matches('"').to_owned(),
         _ => value.to_json(),
     }
 }
@@ -47,12 +49,13 @@ fn field_value(value: &Value, is_payload: bool) -> String {
 }
 
 /// One point, without a line break. `fields` and `row` start with `tags` tags. With `is_payload`, the one other value is
-/// the payload, whose members become the point's fields.
+/// the payload, whose members become the point's fields. `index` counts the points of one message.
 pub(super) fn encode(
     measurement: &str,
     (fields, row): (&[Field], &[Value]),
     (tags, is_payload): (usize, bool),
     origin: Option<Origin<'_>>,
+    index: usize,
 ) -> Result<String, String> {
     const KEY: &[char] = &[',', '=', ' '];
     let mut line = String::new();
@@ -78,10 +81,8 @@ pub(super) fn encode(
     let (mut millis, mut separator) = (origin.map(|origin| origin.time.0 as i64), ' ');
     for (name, value) in values.into_iter().filter(|(_, value)| **value != Value::Null) {
         match (name, value) {
-            ("time", Value::Int(number)) => millis = Some(*number),
-            ("time", Value::Double(number)) => millis = Some(*number as i64),
-            ("time", other) => {
-                return Err(format!("time: expected milliseconds since the epoch, not {}", other.kind()));
+            ("time", time) => {
+                millis = Some(time.to_time().map_err(|cause| format!("time: {cause}"))?.timestamp_millis())
             }
             ("", _) => return Err("line protocol cannot hold an empty field name".to_owned()),
             _ => {
@@ -100,7 +101,8 @@ pub(super) fn encode(
             return Err("time: it is outside InfluxDB's range".to_owned());
         }
         // Points with the same tags and time overwrite each other, which only the copies of one message may do.
-        let nanos = origin.map_or(0, |origin| origin.serial % 1_000_000) as i64;
+        let serial = origin.map_or(0, |origin| origin.serial % 1_000_000) as i64;
+        let nanos = (serial + index as i64 * POINT_SPACING_NANOS) % 1_000_000;
         line.push_str(&format!(" {}", millis * 1_000_000 + nanos));
     }
     Ok(line)

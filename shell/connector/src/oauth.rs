@@ -1,10 +1,10 @@
 //! The access token of a webhook with OAuth 2.0 client credentials (RFC 6749, section 4.4).
 
-use super::{Failure, Target, dial};
+use super::{Failure, Target, dial, http};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use hyper_util::rt::TokioIo;
 use mast_config::connector::{Address, OauthAuth};
 use oauth2::url::form_urlencoded;
@@ -26,9 +26,17 @@ const ERRORS: [&str; 6] = [
     "invalid_scope",
 ];
 
-/// The current `Authorization` header, and when to renew it. It outlives the connections to the target.
+/// It outlives the connections to the target.
 #[derive(Default)]
-pub(super) struct Token(Mutex<Option<(HeaderValue, Instant)>>);
+pub(super) struct Token(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// The `Authorization` header, and when to renew it.
+    current: Option<(HeaderValue, Instant)>,
+    /// The end of the pause that the endpoint has asked for.
+    retry_at: Option<Instant>,
+}
 
 impl Token {
     /// The header for the next request; `None` without OAuth. `refused` is one that the target has answered with 401.
@@ -38,10 +46,10 @@ impl Token {
         refused: Option<&HeaderValue>,
     ) -> Result<Option<HeaderValue>, Failure> {
         let Some(endpoint) = &target.connector.token_endpoint else { return Ok(None) };
-        let mut current = self.0.lock().await;
+        let State { current, retry_at } = &mut *self.0.lock().await;
         current.take_if(|(header, renew_at)| Some(&*header) == refused || *renew_at <= Instant::now());
         if current.is_none() {
-            let fetched = fetch(target, endpoint).await;
+            let fetched = fetch(target, endpoint, retry_at).await;
             *current = Some(fetched.map_err(|failure| Failure::new(format!("oauth_token_url: {failure}")))?);
         }
         Ok(current.as_ref().map(|(header, _)| header.clone()))
@@ -62,6 +70,7 @@ fn request(
     }
     let mut request = hyper::Request::post(&endpoint.path)
         .header(HOST, endpoint.host_header())
+        .header(USER_AGENT, http::AGENT)
         .header(ACCEPT, "application/json")
         .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
     match keys.oauth_auth {
@@ -76,7 +85,14 @@ fn request(
     request.body(form.finish().into())
 }
 
-async fn fetch(target: &Target, endpoint: &Address) -> Result<(HeaderValue, Instant), Failure> {
+async fn fetch(
+    target: &Target,
+    endpoint: &Address,
+    retry_at: &mut Option<Instant>,
+) -> Result<(HeaderValue, Instant), Failure> {
+    if retry_at.is_some_and(|at| Instant::now() < at) {
+        return Err(Failure::new("waiting for the end of its Retry-After"));
+    }
     let (started, request) = (Instant::now(), request(target, endpoint).map_err(Failure::new)?);
     let stream = TokioIo::new(dial::open_other(target, endpoint).await?);
     let builder = hyper::client::conn::http1::Builder::new().max_buf_size(MAX_RESPONSE_BYTES).clone();
@@ -89,6 +105,7 @@ async fn fetch(target: &Target, endpoint: &Address) -> Result<(HeaderValue, Inst
     })?;
     let fields: Value = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
     if !head.status.is_success() {
+        *retry_at = http::retry_after(&head.headers).map(|pause| Instant::now() + pause);
         let error = ERRORS.iter().find(|error| fields["error"] == **error).map(|error| format!(" ({error})"));
         return Err(Failure::new(format!("HTTP status {}{}", head.status, error.unwrap_or_default())));
     }

@@ -34,7 +34,7 @@ pub(super) struct Record {
     #[cfg_attr(not(feature = "kafka"), expect(dead_code))]
     pub time: Option<Wall>,
     pub body: Bytes,
-    /// For PostgreSQL, in place of a body: the value of each of the connector's fields.
+    /// For PostgreSQL, in place of a body: the value of each of the connector's fields, row after row.
     pub row: Vec<Value>,
     /// A JSON body as an array of one, which shares its memory. Otherwise empty.
     pub array: Bytes,
@@ -51,7 +51,7 @@ struct Envelope<'a> {
     qos: u8,
     retain: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    time: Option<u64>,
+    time: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     client_id: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -98,6 +98,20 @@ impl Serialize for Object<'_> {
     }
 }
 
+/// ClickHouse takes a bare number for seconds, and clamps it to the year 9999. In quotes, it reads 13 digits as milliseconds
+/// for a time column, and as the same number for any other.
+fn for_target(connector: &Connector, value: Value) -> Value {
+    let is_quoted = connector.keys.format == Format::JsonEachRow
+        && value.as_number().is_some_and(|number| number.fract() == 0.0 && (1e12..1e13).contains(&number))
+        && connector.addresses[0].parameter("query").is_some();
+    if is_quoted { Value::Text(value.to_json()) } else { value }
+}
+
+/// One JSON object per row, each on its own line.
+fn to_lines(fields: &[Field], values: &[Value]) -> Bytes {
+    Vec::from_iter(values.chunks(fields.len()).map(|row| to_json(&Object(fields, row)))).join(&b'\n').into()
+}
+
 fn to_json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).unwrap_or_default().into()
 }
@@ -109,8 +123,9 @@ fn check_row(connector: &Connector, row: &[Value], payload: &[u8]) -> Result<(),
             .map_err(|error| format!("the payload is not JSON: {error}"))?;
     }
     let with_nul = row.iter().position(|value| matches!(value, Value::Text(text) if text.contains('\0')));
+    let fields = connector.mapping.fields();
     with_nul.map_or(Ok(()), |at| {
-        Err(format!("{}: PostgreSQL's text cannot hold a NUL byte", connector.mapping.fields()[at].name))
+        Err(format!("{}: PostgreSQL's text cannot hold a NUL byte", fields[at % fields.len()].name))
     })
 }
 
@@ -147,18 +162,30 @@ impl Record {
                 Bytes::copy_from_slice(input.publish.payload),
                 input.publish.props.content_type(),
             ),
+            Layout::Object if connector.keys.format == Format::JsonEachRow => {
+                let values = Vec::from_iter(row.into_iter().map(|value| for_target(connector, value)));
+                record.body = to_lines(fields, &values);
+            }
             Layout::Object if is_encoded(connector) => record.set_json(connector, &Object(fields, &row), 0),
             Layout::Object => {
                 record.fill_raw(input, to_json(&Object(fields, &row)), Some("application/json"))
             }
             Layout::Point { tags, is_payload } => {
-                let line = line_protocol::encode(
-                    &connector.keys.measurement,
-                    (fields, &row),
-                    (tags, is_payload),
-                    input.origin,
-                );
-                record.body = line.map_err(Outcome::Rejected)?.into();
+                let measurement = &connector.keys.measurement;
+                let lines: Result<Vec<_>, _> = row
+                    .chunks(fields.len())
+                    .enumerate()
+                    .map(|(index, point)| {
+                        line_protocol::encode(
+                            measurement,
+                            (fields, point),
+                            (tags, is_payload),
+                            input.origin,
+                            index,
+                        )
+                    })
+                    .collect();
+                record.body = lines.map_err(Outcome::Rejected)?.join("\n").into();
             }
             Layout::DefaultRow | Layout::Row { .. } => {
                 check_row(connector, &row, input.publish.payload).map_err(Outcome::Rejected)?;
@@ -173,7 +200,7 @@ impl Record {
         self.body.len() + self.row.iter().map(Value::size).sum::<usize>()
     }
 
-    /// The row as it is shown in a preview.
+    /// The rows as they are shown in a preview.
     pub fn row_as_json(&self, connector: &Connector) -> Bytes {
         let readable = |value: &Value| match value {
             Value::Bytes(bytes) => {
@@ -181,7 +208,7 @@ impl Record {
             }
             _ => value.clone(),
         };
-        to_json(&Object(connector.mapping.fields(), &Vec::from_iter(self.row.iter().map(readable))))
+        to_lines(connector.mapping.fields(), &Vec::from_iter(self.row.iter().map(readable)))
     }
 
     fn fill_envelope(&mut self, connector: &Connector, input: &Input<'_>) {
@@ -195,7 +222,7 @@ impl Record {
             topic: &topic,
             qos: input.qos(),
             retain: publish.retain,
-            time: origin.map(|origin| origin.time.0),
+            time: origin.map(|origin| for_target(connector, Value::Int(origin.time.0 as i64))),
             client_id: origin.map(|origin| origin.client_id),
             username: origin.and_then(|origin| origin.username),
             payload: text,

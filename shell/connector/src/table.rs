@@ -24,6 +24,7 @@ fn type_of(Field { name, expression }: &Field, sample: &Value) -> &'static str {
         _ if expression.is_variable("payload") => "jsonb",
         Value::Null | Value::Text(_) => "text",
         Value::Bool(_) => "boolean",
+        Value::Time(_) => "timestamptz",
         Value::Int(_) => "bigint",
         Value::Uint(_) => "numeric",
         Value::Double(_) => "double precision",

@@ -1,7 +1,7 @@
 //! Parses an expression, checks its names and size, and inserts the calls that count its work.
 
 use super::input::Variable;
-use super::meter;
+use super::{meter, text, time};
 use cel::common::ast::{CallExpr, EntryExpr, Expr, IdedExpr, LiteralValue, operators};
 use cel::parser::PrattParser;
 use cel::parser::pratt_parser::{Lexer, TokenKind};
@@ -12,13 +12,14 @@ const MAX_DEPTH: u16 = 32;
 /// The accumulator of `all`, `exists`, `map` and `filter`.
 const ACCUMULATOR: &str = "@result";
 
-/// Every function here takes time and memory in proportion to its arguments.
+/// Every function here takes time and memory in proportion to its arguments, or is replaced by one that counts its work.
 const FUNCTIONS: &[&str] = &[
     "base64.decode",
     "base64.encode",
     "bool",
     "bytes",
     "double",
+    "duration",
     "dyn",
     "int",
     "math.abs",
@@ -35,8 +36,10 @@ const FUNCTIONS: &[&str] = &[
     "math.sign",
     "math.sqrt",
     "math.trunc",
+    "matches",
     "size",
     "string",
+    "timestamp",
     "type",
     "uint",
 ];
@@ -44,11 +47,27 @@ const METHODS: &[&str] = &[
     "charAt",
     "contains",
     "endsWith",
+    "format",
+    "getDate",
+    "getDayOfMonth",
+    "getDayOfWeek",
+    "getDayOfYear",
+    "getFullYear",
+    "getHours",
+    "getMilliseconds",
+    "getMinutes",
+    "getMonth",
+    "getSeconds",
     "hasValue",
+    "indexOf",
+    "join",
+    "lastIndexOf",
     "lowerAscii",
+    "matches",
     "or",
     "orValue",
     "replace",
+    "reverse",
     "size",
     "split",
     "startsWith",
@@ -103,6 +122,11 @@ impl Expression {
         self.only.is_some() && self.only == Variable::named(name)
     }
 
+    /// Whether it uses `item` or `index`.
+    pub fn uses_item(&self) -> bool {
+        self.variables.iter().any(|variable| matches!(variable, Variable::Item | Variable::Index))
+    }
+
     pub(super) const fn only_variable(&self) -> Option<Variable> {
         self.only
     }
@@ -144,6 +168,24 @@ fn call(function: &str, args: Vec<IdedExpr>) -> Expr {
 
 fn wrap(node: &mut IdedExpr, function: &str) {
     node.expr = call(function, vec![std::mem::take(node)]);
+}
+
+/// Adapts the arguments of a function, or replaces it with one of this crate.
+fn replace_call(call: &mut CallExpr) {
+    let conversion = match (call.func_name.as_str(), call.args.len()) {
+        // A number from JSON is a decimal, and one in an expression may be either.
+        (name, _) if name.starts_with("math.bit") => meter::WHOLE,
+        ("math.ceil" | "math.floor" | "math.isFinite" | "math.round" | "math.trunc", _) => "double",
+        ("duration", _) => time::DURATION,
+        ("timestamp", 2) => return time::LOCAL_TIME.clone_into(&mut call.func_name),
+        ("timestamp", _) => return time::TIMESTAMP.clone_into(&mut call.func_name),
+        ("indexOf" | "join" | "lastIndexOf" | "matches" | "replace", 1..) => {
+            call.args.splice(..0, call.target.take().map(|target| *target));
+            return call.func_name.insert(0, '@');
+        }
+        _ => return,
+    };
+    call.args.iter_mut().for_each(|arg| wrap(arg, conversion));
 }
 
 fn is_accumulator(node: &IdedExpr) -> bool {
@@ -281,16 +323,27 @@ impl Rewriter<'_> {
         if !known.contains(&name) {
             return Err(self.unknown("function", name, known.iter().copied()));
         }
-        // A number from JSON is a decimal, and one in an expression may be either.
-        if name.starts_with("math.bit") {
-            call.args.iter_mut().for_each(|arg| wrap(arg, meter::WHOLE));
-        } else if ["math.ceil", "math.floor", "math.isFinite", "math.round", "math.trunc"].contains(&name) {
-            call.args.iter_mut().for_each(|arg| wrap(arg, "double"));
-        } else if name == "replace" {
-            call.args.splice(..0, call.target.take().map(|target| *target));
-            call.func_name = meter::REPLACE.to_owned();
-        }
+        self.check_literals(call)?;
+        replace_call(call);
         Ok(true)
+    }
+
+    /// A pattern or a format must not come from a message, whose sender could choose an expensive one.
+    fn check_literals(&self, call: &CallExpr) -> Result<(), SyntaxError> {
+        let name = call.func_name.as_str();
+        let argument = match name {
+            "matches" => call.args.last(),
+            "format" => call.target.as_deref(),
+            _ => return Ok(()),
+        };
+        let Some(Expr::Literal(LiteralValue::String(literal))) = argument.map(|argument| &argument.expr)
+        else {
+            return Err(self.error_at(name, format!("the pattern of `{name}` must be text in quotes")));
+        };
+        if name == "matches" {
+            text::compile_pattern(literal.inner()).map_err(|problem| self.error_at(name, problem))?;
+        }
+        Ok(())
     }
 
     fn key(&mut self, key: &mut IdedExpr) -> Result<(), SyntaxError> {

@@ -31,9 +31,11 @@ pub(super) enum Variable {
     Retain,
     ContentType,
     Properties,
+    Item,
+    Index,
 }
 
-const VARIABLES: [(&str, Variable); 14] = [
+const VARIABLES: [(&str, Variable); 16] = [
     ("topic", Variable::Topic),
     ("levels", Variable::Levels),
     ("payload", Variable::Payload),
@@ -48,6 +50,8 @@ const VARIABLES: [(&str, Variable); 14] = [
     ("retain", Variable::Retain),
     ("content_type", Variable::ContentType),
     ("properties", Variable::Properties),
+    ("item", Variable::Item),
+    ("index", Variable::Index),
 ];
 
 impl Variable {
@@ -90,6 +94,7 @@ impl Input<'_> {
             Variable::ClientId => origin.map(|origin| origin.client_id).into(),
             Variable::Username => origin.and_then(|origin| origin.username).into(),
             Variable::Id => text(self.id),
+            Variable::Item | Variable::Index => return Err("item and index need the key each".to_owned()),
             Variable::Tenant => text(self.tenant),
             Variable::Qos => Value::Int(self.qos().into()),
             Variable::Retain => Value::Bool(publish.retain),
@@ -101,6 +106,13 @@ impl Input<'_> {
     }
 }
 
+/// Changes the half of a message's ID that names its publisher. Targets store these IDs, so this must stay as it is.
+fn id_of_item(id: &str, index: usize) -> String {
+    const ODD_FACTOR: u64 = 0x9E37_79B9_7F4A_7C15;
+    let mask = u128::from((index as u64).wrapping_mul(ODD_FACTOR)) << 64;
+    format!("{:032x}", u128::from_str_radix(id, 16).unwrap_or_default() ^ mask)
+}
+
 /// The variables that one message's expressions have needed so far.
 pub(super) struct Scope<'a> {
     input: &'a Input<'a>,
@@ -109,19 +121,38 @@ pub(super) struct Scope<'a> {
     bound: Vec<(Variable, Option<String>)>,
     /// The work of computing variables, which their size limits bound.
     work: usize,
+    /// The current element of the list in `each`, and its index.
+    item: Option<(usize, Value)>,
 }
 
 impl<'a> Scope<'a> {
     pub fn new(input: &'a Input<'a>) -> Scope<'a> {
-        Scope { input, context: Context::with_env(Arc::clone(&meter::ENV)), bound: Vec::new(), work: 0 }
+        Scope {
+            input,
+            context: Context::with_env(Arc::clone(&meter::ENV)),
+            bound: Vec::new(),
+            work: 0,
+            item: None,
+        }
     }
 
     pub const fn work(&self) -> usize {
         self.work
     }
 
+    pub fn set_item(&mut self, index: usize, item: Value) {
+        self.bound
+            .retain(|(variable, _)| !matches!(variable, Variable::Item | Variable::Index | Variable::Id));
+        self.item = Some((index, item));
+    }
+
     fn compute(&mut self, variable: Variable) -> Result<Value, String> {
-        let value = self.input.value(variable);
+        let value = match (variable, &self.item) {
+            (Variable::Item, Some((_, item))) => Ok(item.clone()),
+            (Variable::Index, Some((index, _))) => Ok(Value::Int(*index as i64)),
+            (Variable::Id, Some((index, _))) => Ok(Value::Text(id_of_item(self.input.id, *index))),
+            _ => self.input.value(variable),
+        };
         self.work += match variable {
             Variable::Payload => self.input.publish.payload.len().min(super::value::MAX_JSON_BYTES) / 4,
             _ => value.as_ref().map_or(0, Value::size) / meter::BYTES_PER_UNIT,
@@ -131,7 +162,10 @@ impl<'a> Scope<'a> {
 
     /// The result, or why there is none.
     pub fn evaluate(&mut self, expression: &Expression) -> Result<Value, String> {
-        if let Some(variable) = expression.only_variable() {
+        // The payload is parsed once for all items.
+        if let Some(variable) = expression.only_variable()
+            && self.item.is_none()
+        {
             return self.compute(variable);
         }
         for variable in expression.variables() {

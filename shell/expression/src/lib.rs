@@ -7,6 +7,8 @@
 mod compile;
 mod input;
 mod meter;
+mod text;
+mod time;
 mod value;
 
 pub use compile::Expression;
@@ -19,6 +21,9 @@ use input::Scope;
 /// The results for one message may have this many bytes, plus [`MAX_GROWTH`] times its size.
 const MAX_RESULT_BYTES: usize = 64 << 10;
 const MAX_GROWTH: usize = 4;
+/// The most elements of the list in `each`, and the further bytes that the results may have for each one.
+const MAX_ITEMS: usize = 1000;
+const BYTES_PER_ITEM: usize = 256;
 
 /// A named expression, written as `name=expression`.
 #[derive(Clone, Debug, PartialEq)]
@@ -30,6 +35,8 @@ pub struct Field {
 /// A connector's expressions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Mapping {
+    /// A list. The fields are computed once for each of its elements.
+    each: Option<Expression>,
     condition: Option<Expression>,
     fields: Vec<Field>,
 }
@@ -49,7 +56,11 @@ impl EvaluationError {
 
 impl Mapping {
     pub const fn new(condition: Option<Expression>, fields: Vec<Field>) -> Mapping {
-        Mapping { condition, fields }
+        Mapping { each: None, condition, fields }
+    }
+
+    pub fn for_each(self, each: Option<Expression>) -> Mapping {
+        Mapping { each, ..self }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -60,7 +71,7 @@ impl Mapping {
         &self.fields
     }
 
-    /// The value of each field, or `None` if the condition is false. It adds the units of work that it took to `work`.
+    /// The value of each field, row after row, or `None` if no row is selected. It adds the units of work that it took to `work`.
     pub fn apply(&self, input: &Input<'_>, work: &mut usize) -> Result<Option<Vec<Value>>, EvaluationError> {
         if self.is_empty() {
             return Ok(Some(Vec::new()));
@@ -80,31 +91,76 @@ impl Mapping {
         scope: &mut Scope<'_>,
         max_bytes: usize,
     ) -> Result<Option<Vec<Value>>, EvaluationError> {
-        match self.condition.as_ref().map(|condition| scope.evaluate(condition)) {
-            None | Some(Ok(Value::Bool(true))) => {}
-            Some(Ok(Value::Bool(false))) => return Ok(None),
-            Some(Ok(other)) => {
-                return Err(EvaluationError::new(
-                    "where",
-                    format!("the result is {}, not true or false", other.kind()),
-                ));
-            }
-            Some(Err(cause)) => return Err(EvaluationError::new("where", cause)),
+        let selects_items = self.condition.as_ref().is_some_and(Expression::uses_item);
+        if !selects_items && !self.is_selected(scope)? {
+            return Ok(None);
         }
-        let (mut row, mut bytes) = (Vec::with_capacity(self.fields.len()), 0);
+        let mut values = Vec::with_capacity(self.fields.len());
+        let mut bytes = 0;
+        let Some(each) = &self.each else {
+            self.add_row(scope, &mut values, &mut bytes, max_bytes)?;
+            return Ok(Some(values));
+        };
+        let items =
+            scope.evaluate(each).and_then(items_of).map_err(|cause| EvaluationError::new("each", cause))?;
+        let max_bytes = max_bytes + BYTES_PER_ITEM * items.len();
+        for (index, item) in items.into_iter().enumerate() {
+            scope.set_item(index, item);
+            if !selects_items || self.is_selected(scope)? {
+                self.add_row(scope, &mut values, &mut bytes, max_bytes)?;
+            }
+        }
+        Ok((!values.is_empty()).then_some(values))
+    }
+
+    fn is_selected(&self, scope: &mut Scope<'_>) -> Result<bool, EvaluationError> {
+        match self.condition.as_ref().map(|condition| scope.evaluate(condition)) {
+            None => Ok(true),
+            Some(Ok(Value::Bool(is_true))) => Ok(is_true),
+            Some(Ok(other)) => Err(EvaluationError::new(
+                "where",
+                format!("the result is {}, not true or false", other.kind()),
+            )),
+            Some(Err(cause)) => Err(EvaluationError::new("where", cause)),
+        }
+    }
+
+    /// `bytes` is the size of `values`.
+    fn add_row(
+        &self,
+        scope: &mut Scope<'_>,
+        values: &mut Vec<Value>,
+        bytes: &mut usize,
+        max_bytes: usize,
+    ) -> Result<(), EvaluationError> {
         for Field { name, expression } in &self.fields {
             let value = scope.evaluate(expression).map_err(|cause| EvaluationError::new(name, cause))?;
-            bytes += value.size();
-            if bytes > max_bytes {
+            *bytes += value.size();
+            if *bytes > max_bytes {
                 return Err(EvaluationError::new(
                     name,
                     format!("the results exceed the limit of {max_bytes} bytes"),
                 ));
             }
-            row.push(value);
+            values.push(value);
         }
-        Ok(Some(row))
+        Ok(())
     }
+}
+
+/// A map's entries are sorted by key, so each has the same index at every attempt.
+fn items_of(value: Value) -> Result<Vec<Value>, String> {
+    let entry =
+        |(key, value)| Value::Map([("key".to_owned(), Value::Text(key)), ("value".to_owned(), value)].into());
+    let items = match value {
+        Value::List(items) => items,
+        Value::Map(entries) => entries.into_iter().map(entry).collect(),
+        other => return Err(format!("the result is {}, not a list or a map", other.kind())),
+    };
+    if items.len() > MAX_ITEMS {
+        return Err(format!("{} items exceed the limit of {MAX_ITEMS}", items.len()));
+    }
+    Ok(items)
 }
 
 #[cfg(test)]

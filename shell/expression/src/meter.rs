@@ -3,6 +3,7 @@
 //! A *unit* of work is one value, or [`BYTES_PER_UNIT`] bytes of text. The engine passes no state to a function, so the
 //! count is thread-local.
 
+use super::{Value, text, time};
 use cel::common::ast::operators;
 use cel::common::functions::Function;
 use cel::common::types::{
@@ -23,9 +24,8 @@ pub(super) const USE: &str = "@use";
 pub(super) const EACH: &str = "@each";
 /// Converts a decimal to an integer, or fails. The engine's own error for a fractional index would copy the whole list.
 pub(super) const WHOLE: &str = "@whole";
-pub(super) const REPLACE: &str = "@replace";
 
-type Outcome<'b, 'v> = Result<CowVal<'b, 'v>, ExecutionError>;
+pub(super) type Outcome<'b, 'v> = Result<CowVal<'b, 'v>, ExecutionError>;
 
 thread_local! {
     static USED: Cell<usize> = const { Cell::new(0) };
@@ -33,11 +33,18 @@ thread_local! {
 
 pub(super) static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| {
     let mut env = Env::stdlib();
-    let own: [(&str, usize, Function); 9] = [
+    let own: [(&str, usize, Function); 16] = [
         (USE, 1, use_whole),
         (EACH, 2, each),
         (WHOLE, 1, whole),
-        (REPLACE, 3, replace),
+        ("@replace", 3, text::replace),
+        ("@matches", 2, text::matches),
+        ("@indexOf", 2, text::index_of),
+        ("@lastIndexOf", 2, text::last_index_of),
+        ("@join", 2, text::join),
+        (time::TIMESTAMP, 1, time::timestamp),
+        (time::LOCAL_TIME, 2, time::local_time),
+        (time::DURATION, 1, time::duration),
         ("@add", 2, add),
         ("@subtract", 2, subtract),
         ("@multiply", 2, multiply),
@@ -94,13 +101,29 @@ fn charge_for(value: &dyn Val) -> Result<(), ExecutionError> {
     }
 }
 
-fn arguments<'b, 'v, const N: usize>(
+pub(super) fn arguments<'b, 'v, const N: usize>(
     args: Vec<CowVal<'b, 'v>>,
 ) -> Result<[CowVal<'b, 'v>; N], ExecutionError> {
     args.try_into().map_err(|args: Vec<_>| ExecutionError::invalid_argument_count(N, args.len()))
 }
 
-fn wrong_types(function: &str, args: &[&CowVal<'_, '_>]) -> ExecutionError {
+pub(super) fn failure(cause: impl Into<String>) -> ExecutionError {
+    ExecutionError::InternalError(cause.into())
+}
+
+/// The arguments of a function that takes only text.
+pub(super) fn texts<'a, const N: usize>(
+    function: &str,
+    args: &'a [CowVal<'_, '_>; N],
+) -> Result<[&'a str; N], ExecutionError> {
+    let texts = args.each_ref().map(|arg| arg.downcast_ref::<CelString>().map(CelString::inner));
+    if texts.contains(&None) {
+        return Err(wrong_types(function, &args.each_ref()));
+    }
+    Ok(texts.map(Option::unwrap_or_default))
+}
+
+pub(super) fn wrong_types(function: &str, args: &[&CowVal<'_, '_>]) -> ExecutionError {
     ExecutionError::no_such_overload(
         function,
         args.iter().map(|arg| arg.get_type().name().to_owned()).collect(),
@@ -115,7 +138,13 @@ fn use_whole<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
 fn each<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
     let [range, weight] = arguments(args)?;
     let count = range.as_sizer().map_or(0, |range| *range.size().inner());
-    charge(count.saturating_mul(integer(&weight).unwrap_or(1)) as usize).map(|()| range)
+    charge(count.saturating_mul(integer(&weight).unwrap_or(1)) as usize)?;
+    let Some(map) = range.downcast_ref::<CelMap>() else { return Ok(range) };
+    // The engine's order is random, but a repeated message must give the same rows.
+    let keys: Result<Vec<_>, _> = map.keys().map(|key| Value::from_engine(key.inner())).collect();
+    let mut keys = keys.map_err(failure)?;
+    keys.sort_by_cached_key(Value::to_json);
+    Ok(CowVal::Owned(Value::List(keys).into_engine()))
 }
 
 fn whole<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
@@ -124,16 +153,6 @@ fn whole<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
     let number = integer(&value)
         .ok_or_else(|| ExecutionError::InternalError(format!("{} is not a whole number", decimal.inner())))?;
     Ok(CowVal::owned(CelInt::from(number)))
-}
-
-fn replace<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
-    let args = arguments::<3>(args)?;
-    let [Some(text), Some(old), Some(new)] = args.each_ref().map(|arg| arg.downcast_ref::<CelString>())
-    else {
-        return Err(wrong_types("replace", &args.each_ref()));
-    };
-    charge(text.matches(old.inner()).count().saturating_mul(new.len()) / BYTES_PER_UNIT)?;
-    Ok(CowVal::owned(CelString::from(text.replace(old.inner(), new))))
 }
 
 /// The value of a number without a fraction.

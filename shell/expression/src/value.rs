@@ -3,8 +3,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cel::common::types::{
-    CelBool, CelBytes, CelDouble, CelInt, CelList, CelMap, CelMapKey, CelNull, CelOptional, CelString,
-    CelUInt,
+    CelBool, CelBytes, CelDouble, CelDuration, CelInt, CelList, CelMap, CelMapKey, CelNull, CelOptional,
+    CelString, CelTimestamp, CelUInt,
 };
 use cel::common::value::Val;
 use serde::de::{MapAccess, SeqAccess, Visitor};
@@ -28,6 +28,7 @@ pub enum Value {
     Bytes(Vec<u8>),
     List(Vec<Value>),
     Map(BTreeMap<String, Value>),
+    Time(chrono::DateTime<chrono::Utc>),
 }
 
 impl Value {
@@ -48,6 +49,7 @@ impl Value {
             Value::Bytes(_) => "bytes",
             Value::List(_) => "a list",
             Value::Map(_) => "a map",
+            Value::Time(_) => "a timestamp",
         }
     }
 
@@ -56,6 +58,7 @@ impl Value {
         match self {
             Value::Null | Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::Double(_) => 8,
             Value::Text(text) => 2 + text.len(),
+            Value::Time(_) => 26,
             Value::Bytes(bytes) => 2 + bytes.len(),
             Value::List(items) => 2 + items.iter().map(Value::size).sum::<usize>(),
             Value::Map(entries) => {
@@ -71,6 +74,7 @@ impl Value {
     pub(super) fn into_engine(self) -> Box<dyn Val> {
         match self {
             Value::Null => Box::new(CelNull),
+            Value::Time(time) => Box::new(CelTimestamp::from(time.fixed_offset())),
             Value::Bool(value) => Box::new(CelBool::from(value)),
             Value::Int(value) => Box::new(CelInt::from(value)),
             Value::Uint(value) => Box::new(CelUInt::from(value)),
@@ -113,6 +117,10 @@ impl Value {
                 Ok((key, Value::from_engine(item)?))
             };
             Value::Map(map.iter().map(|(key, item)| entry(key, &**item)).collect::<Result<_, String>>()?)
+        } else if let Some(time) = value.downcast_ref::<CelTimestamp>() {
+            Value::Time(time.inner().to_utc())
+        } else if let Some(duration) = value.downcast_ref::<CelDuration>() {
+            Value::Text(format!("{}s", duration.as_seconds_f64()))
         } else if let Some(optional) = value.downcast_ref::<CelOptional>() {
             optional.option().map_or(Ok(Value::Null), Value::from_engine)?
         } else if value.downcast_ref::<CelNull>().is_some() {
@@ -142,6 +150,7 @@ impl Serialize for Value {
             }
             Value::Double(number) => out.serialize_f64(*number),
             Value::Text(text) => out.serialize_str(text),
+            Value::Time(time) => out.serialize_str(&super::time::rfc3339(time)),
             Value::Bytes(bytes) => out.serialize_str(&STANDARD.encode(bytes)),
             Value::List(items) => out.collect_seq(items),
             Value::Map(entries) => out.collect_map(entries),

@@ -10,7 +10,7 @@ use mast_tests::postgres::{PASSWORD, Postgres, USER};
 use mast_tests::{Api, Broker, Client, Connect};
 use serde_json::{Value, json};
 
-fn settings(database: &Postgres, mut more: Value) -> Value {
+pub fn settings(database: &Postgres, mut more: Value) -> Value {
     more["url"] = json!([format!("{}?sslmode=verify-full", database.url())]);
     (more["username"], more["password"], more["ca"]) = (json!(USER), json!(PASSWORD), json!(database.ca()));
     more["topics"] = json!(["t/#"]);

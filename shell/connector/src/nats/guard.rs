@@ -84,35 +84,60 @@ async fn read_more(stream: &mut (impl AsyncRead + Unpin), input: &mut BytesMut) 
     stream.read_buf(input).await.ok().filter(|count| *count > 0).ok_or_else(|| lost(()))
 }
 
+type Info = serde_json::Map<String, serde_json::Value>;
+
+/// Returns the server's `INFO`, and the bytes that followed it.
+async fn read_info(stream: &mut (impl AsyncRead + Unpin)) -> Result<(Info, Vec<u8>), Failure> {
+    let mut input = BytesMut::new();
+    let mut searched = 0;
+    let length = loop {
+        read_more(stream, &mut input).await?;
+        if let Some(length) = line_length(&input, searched)? {
+            break length;
+        }
+        searched = input.len() - 1;
+    };
+    let info = input[..length].strip_prefix(b"INFO ").and_then(|json| serde_json::from_slice(json).ok());
+    Ok((info.ok_or_else(invalid)?, input[length + 2..].to_vec()))
+}
+
+/// The connection from which `unread` was taken, with those bytes first.
+fn with_unread(stream: Box<dyn Io>, unread: Vec<u8>) -> Box<dyn Io> {
+    if unread.is_empty() {
+        return stream;
+    }
+    let (reader, writer) = tokio::io::split(stream);
+    Box::new(tokio::io::join(AsyncReadExt::chain(std::io::Cursor::new(unread), reader), writer))
+}
+
+/// The `INFO` that it returns does not ask the client for TLS.
+async fn handshake(target: &Target, address: &Address) -> Result<(Box<dyn Io>, Info), Failure> {
+    let mut stream = dial::connect(target, address).await?;
+    // A server with `handshake_first` sends no `INFO` before TLS, and gives up on a client that waits for it.
+    let mut first = [0];
+    if address.tls {
+        let arrived = tokio::time::timeout(target.connector.keys.timeout / 2, stream.peek(&mut first)).await;
+        if arrived.is_err() || first != *b"I" {
+            drop(stream);
+            let mut stream = dial::open(target, address).await?;
+            let (mut info, unread) = read_info(&mut stream).await?;
+            info.remove("tls_required");
+            return Ok((with_unread(stream, unread), info));
+        }
+    }
+    let (mut info, unread) = read_info(&mut stream).await?;
+    if info.remove("tls_required").is_some_and(|required| required == true) || address.tls {
+        // Anything that preceded the handshake is not authenticated, and is discarded.
+        return Ok((dial::start_tls(target, address, stream).await?, info));
+    }
+    Ok((with_unread(Box::new(stream), unread), info))
+}
+
 impl Guard {
     /// Connects to the server, reads its `INFO` and starts TLS if either side requires it.
     pub async fn open(target: &Target, account: &Arc<Account>, address: &Address) -> Result<Guard, Failure> {
         let sockets = account.sockets(SOCKETS)?;
-        let mut stream = dial::connect(target, address).await?;
-        let (mut input, mut searched) = (BytesMut::new(), 0);
-        let length = loop {
-            read_more(&mut stream, &mut input).await?;
-            if let Some(length) = line_length(&input, searched)? {
-                break length;
-            }
-            searched = input.len() - 1;
-        };
-        let mut info: serde_json::Map<String, serde_json::Value> = input[..length]
-            .strip_prefix(b"INFO ")
-            .and_then(|json| serde_json::from_slice(json).ok())
-            .ok_or_else(invalid)?;
-        let requires_tls = info.remove("tls_required").is_some_and(|required| required == true);
-        let rest = input.split_off(length + 2);
-        let server: Box<dyn Io> = if address.tls || requires_tls {
-            // Anything that preceded the handshake is not authenticated, and is discarded.
-            dial::start_tls(target, address, stream).await?
-        } else {
-            let (reader, writer) = stream.into_split();
-            Box::new(tokio::io::join(
-                AsyncReadExt::chain(std::io::Cursor::new(rest.to_vec()), reader),
-                writer,
-            ))
-        };
+        let (server, info) = handshake(target, address).await?;
         Ok(Guard {
             listener: TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(Failure::new)?,
             server,
@@ -279,14 +304,29 @@ impl<'a> Responses<'a> {
             memory = Some(account.reserve_inbound(size).await);
         }
         self.buffered += size;
-        self.output.extend_from_slice(line);
         let Some(memory): Option<Reservation> = memory else {
-            return self.copy(message.total + 2, true).await;
+            return self.copy_message(line, message).await;
         };
         tokio::select! {
-            copied = async { self.copy(message.total + 2, true).await?; self.wait_until_consumed().await } => copied,
+            copied = async { self.copy_message(line, message).await?; self.wait_until_consumed().await } => copied,
             failure = account.revoked(Some(&memory)) => Err(failure),
         }
+    }
+
+    async fn copy_message(&mut self, line: &[u8], message: &Announced<'_>) -> Result<(), Failure> {
+        let payload = message.total.checked_sub(message.headers).ok_or_else(invalid)?;
+        if line.starts_with(b"HMSG") {
+            while self.input.len() < message.headers {
+                self.read().await?;
+            }
+            let headers = super::headers::repaired(&self.input.split_to(message.headers));
+            let size = headers.len();
+            self.output
+                .extend(format!("HMSG {} {size} {}\r\n{headers}", message.route, size + payload).bytes());
+        } else {
+            self.output.extend_from_slice(line);
+        }
+        self.copy(payload + 2, true).await
     }
 
     fn check_control_line(&mut self, line: &[u8]) -> Result<(), Failure> {

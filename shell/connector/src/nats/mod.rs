@@ -2,6 +2,7 @@
 
 mod barrier;
 mod guard;
+mod headers;
 mod outbound;
 mod subject;
 
@@ -10,6 +11,7 @@ use super::record::PROPERTY_PREFIX;
 use super::requests::{self, Records};
 use super::{Account, Failure, Link, Target};
 use async_nats::jetstream::consumer::{AckPolicy, PullConsumer, pull};
+use async_nats::jetstream::stream::ConsumerErrorKind;
 use async_nats::jetstream::{self, message::Acker};
 use async_nats::{Client, ConnectOptions, Event, HeaderMap, Message};
 use futures_util::stream::select_all;
@@ -70,6 +72,10 @@ pub(super) fn check(target: &Target) -> Result<(), Failure> {
         }
         Some(_) | None => Ok(()),
     }
+}
+
+fn exceeds_max_ack_pending(kind: &ConsumerErrorKind) -> bool {
+    matches!(kind, ConsumerErrorKind::JetStream(error) if error.error_code() == jetstream::ErrorCode::CONSUMER_MAX_PENDING_ACK_EXCESS)
 }
 
 fn login(target: &Target) -> Result<ConnectOptions, Failure> {
@@ -287,9 +293,18 @@ impl<'a> Connection<'a> {
             max_ack_pending: keys.window.into(),
             ..pull::Config::default()
         };
-        self.target
-            .timed(self.jetstream.create_consumer_on_stream(config, stream).map_err(Failure::new))
-            .await
+        let create = async {
+            match self.jetstream.create_consumer_on_stream(config.clone(), stream).await {
+                // Without a number, the server applies its own limit.
+                Err(error) if exceeds_max_ack_pending(&error.kind()) => {
+                    self.jetstream
+                        .create_consumer_on_stream(pull::Config { max_ack_pending: 0, ..config }, stream)
+                        .await
+                }
+                created => created,
+            }
+        };
+        self.target.timed(create.map_err(Failure::new)).await
     }
 
     /// Forwards a stream, and acknowledges each message once it is stored here.
@@ -306,8 +321,11 @@ impl<'a> Connection<'a> {
             let pause = keys.timeout + keys.timeout / 10;
             drop(tokio::time::timeout(pause, self.idle(link, &mut barriers)).await);
         }
-        let messages =
-            consumer.stream().max_messages_per_batch(keys.window.into()).heartbeat(Duration::from_secs(5));
+        let batch = match consumer.cached_info().config.max_batch {
+            limit @ 1.. => usize::from(keys.window).min(limit as usize),
+            _ => keys.window.into(),
+        };
+        let messages = consumer.stream().max_messages_per_batch(batch).heartbeat(Duration::from_secs(5));
         let mut batches = messages.messages().await.map_err(Failure::new)?.try_ready_chunks(keys.batch);
         while let Some(batch) = self
             .next(link, &mut batches, &mut barriers)

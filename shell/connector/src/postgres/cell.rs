@@ -2,7 +2,6 @@
 
 use mast_expression::Value;
 use std::borrow::Cow;
-use time::UtcDateTime;
 
 /// The types that need more than a value's plain text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,6 +10,7 @@ pub(super) enum Kind {
     Json,
     Bytes,
     Array,
+    TimeArray,
     Other,
 }
 
@@ -21,17 +21,13 @@ impl Kind {
             "timestamp with time zone" | "timestamp without time zone" | "date" => Kind::Time,
             "json" | "jsonb" => Kind::Json,
             "bytea" => Kind::Bytes,
+            _ if sql_type.strip_suffix("[]").is_some_and(|element| Kind::of(element) == Kind::Time) => {
+                Kind::TimeArray
+            }
             _ if sql_type.ends_with("[]") => Kind::Array,
             _ => Kind::Other,
         }
     }
-}
-
-fn time(micros: i128) -> Result<String, &'static str> {
-    let at =
-        UtcDateTime::from_unix_timestamp_nanos(micros.saturating_mul(1000)).ok().filter(|at| at.year() > 0);
-    let at = at.ok_or("a number must be a time in milliseconds since the epoch")?;
-    Ok(format!("{} {}:{}:{}.{:06}+00", at.date(), at.hour(), at.minute(), at.second(), at.microsecond()))
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -42,10 +38,10 @@ fn hex(bytes: &[u8]) -> String {
     "\\x".chars().chain(digits).collect()
 }
 
-fn array(items: &[Value]) -> Result<String, &'static str> {
+fn array(items: &[Value], kind: Kind) -> Result<String, &'static str> {
     let element = |item: &Value| match item {
-        Value::List(inner) => array(inner),
-        _ => Ok(text(item, Kind::Other)?.map_or("NULL".to_owned(), |text| {
+        Value::List(inner) => array(inner, kind),
+        _ => Ok(text(item, kind)?.map_or("NULL".to_owned(), |text| {
             format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
         })),
     };
@@ -59,11 +55,11 @@ pub(super) fn text(value: &Value, kind: Kind) -> Result<Option<Cow<'_, str>>, &'
         (Value::Bytes(bytes), Kind::Bytes) => hex(bytes).into(),
         (Value::Text(text), Kind::Bytes) => hex(text.as_bytes()).into(),
         (Value::Bytes(bytes), _) => std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8")?.into(),
-        (Value::Int(millis), Kind::Time) => time(i128::from(*millis) * 1000)?.into(),
-        (Value::Uint(millis), Kind::Time) => time(i128::from(*millis) * 1000)?.into(),
-        (Value::Double(millis), Kind::Time) => time((millis * 1000.0).round() as i128)?.into(),
-        (Value::List(items), Kind::Array) => array(items)?.into(),
-        (Value::Text(text), Kind::Time | Kind::Array | Kind::Other) => text.into(),
+        (Value::Int(_) | Value::Uint(_) | Value::Double(_), Kind::Time)
+        | (Value::Time(_), Kind::Time | Kind::Other) => value.to_time()?.to_rfc3339().into(),
+        (Value::List(items), Kind::Array) => array(items, Kind::Other)?.into(),
+        (Value::List(items), Kind::TimeArray) => array(items, Kind::Time)?.into(),
+        (Value::Text(text), Kind::Time | Kind::Array | Kind::TimeArray | Kind::Other) => text.into(),
         _ => value.to_json().into(),
     }))
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_postgres::tls::{ChannelBinding, TlsStream};
 
 /// The limit on one message, and on all those of a connection that the library keeps.
 const MAX_BYTES: usize = 256 << 10;
@@ -48,11 +49,19 @@ impl Messages {
 pub(super) struct Guarded {
     stream: Box<dyn Io>,
     messages: Messages,
+    /// The hash of the server's certificate.
+    end_point: Option<Vec<u8>>,
 }
 
 impl Guarded {
-    pub fn new(stream: Box<dyn Io>) -> Guarded {
-        Guarded { stream, messages: Messages::default() }
+    pub fn new(stream: Box<dyn Io>, end_point: Option<Vec<u8>>) -> Guarded {
+        Guarded { stream, messages: Messages::default(), end_point }
+    }
+}
+
+impl TlsStream for Guarded {
+    fn channel_binding(&self) -> ChannelBinding {
+        self.end_point.clone().map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
     }
 }
 

@@ -1,4 +1,6 @@
-//! Checks a connector's table, and prepares the statement that inserts a batch.
+//! Checks a connector's table, and builds the statement that inserts a batch.
+//!
+//! A pooler can give each transaction another session, so no statement has a name and no setting outlives its transaction.
 
 use super::cell::{self, Kind};
 use crate::Failure;
@@ -7,8 +9,8 @@ use crate::table::{self, quoted};
 use mast_config::connector::Connector;
 use mast_config::mapping::Layout;
 use std::borrow::Cow;
-use tokio_postgres::types::ToSql;
-use tokio_postgres::{Client, Statement};
+use tokio_postgres::Client;
+use tokio_postgres::types::{ToSql, Type};
 
 /// Each column's name, its type without a length, whether it needs a value, and its part of [`SIGNATURE`]. A cast to a type
 /// with a length would cut text silently, whereas the assignment to the column fails.
@@ -30,6 +32,13 @@ const KEYS: &str = "\
           AND indexprs IS NULL \
     ORDER BY indnkeyatts";
 
+/// The columns by which a table is partitioned. Each unique index must contain them.
+const PARTITION_KEY: &str = "\
+    SELECT attname::text FROM pg_attribute JOIN pg_partitioned_table ON partrelid = attrelid \
+    WHERE attrelid = to_regclass($1) AND attnum = ANY (partattrs::int2[]) ORDER BY attnum";
+/// Shows whether a column's type can hold message IDs.
+const SAMPLE_ID: &str = "680e24b2d5b6dc930000000000000020";
+
 /// A column of the table.
 struct Column {
     name: String,
@@ -39,7 +48,11 @@ struct Column {
 }
 
 pub(super) struct Insert {
-    statement: Statement,
+    /// Starts the transaction.
+    begin: String,
+    statement: String,
+    /// The number of values in a row.
+    width: usize,
     table: String,
     signature: String,
     /// For each parameter: its index in a row, its column's name and how it is written.
@@ -47,7 +60,7 @@ pub(super) struct Insert {
 }
 
 async fn columns_of(client: &Client, table: &str) -> Result<Vec<Column>, tokio_postgres::Error> {
-    let rows = client.query(COLUMNS, &[&table]).await?;
+    let rows = client.query_typed(COLUMNS, &[(&table, Type::TEXT)]).await?;
     let column = |row: &tokio_postgres::Row| {
         Ok(Column {
             name: row.try_get(0)?,
@@ -102,6 +115,39 @@ fn written<'a>(connector: &Connector, existing: &'a [Column]) -> Result<Vec<(usi
     }
 }
 
+async fn advised_key(client: &Client, table: &str, id: &str) -> Result<String, tokio_postgres::Error> {
+    let rows = client.query_typed(PARTITION_KEY, &[(&table, Type::TEXT)]).await?;
+    let mut names = rows.iter().map(|row| row.try_get(0)).collect::<Result<Vec<&str>, _>>()?;
+    if !names.contains(&id) {
+        names.push(id);
+    }
+    Ok(Vec::from_iter(names.into_iter().map(quoted)).join(", "))
+}
+
+/// The database would reject every row if the column cannot hold an ID.
+async fn check_id_type(client: &Client, column: &Column) -> Result<(), Failure> {
+    match client.batch_execute(&format!("SELECT '{SAMPLE_ID}'::{}", column.sql_type)).await {
+        Err(error) if error.code().is_some_and(|code| code.code().starts_with("22")) => {
+            Err(Failure::new(format!(
+                "the column {} has the type {}, which cannot hold the message ID; add a unique uuid column, and name it with \
+             columns=NAME=id",
+                quoted(&column.name),
+                column.sql_type
+            )))
+        }
+        checked => Ok(checked?),
+    }
+}
+
+/// A statement must not outlive its request, and a commit must be on disk before mast forgets its messages.
+fn begin(connector: &Connector) -> String {
+    format!(
+        "BEGIN; SET LOCAL statement_timeout = {}; SET LOCAL client_min_messages = error; SELECT WHERE \
+         set_config('synchronous_commit', replace(current_setting('synchronous_commit'), 'off', 'local'), true) IS NULL",
+        connector.keys.timeout.as_millis() * 9 / 10
+    )
+}
+
 impl Insert {
     /// Fails unless the table has the connector's columns and a unique key with the ID, and the user may insert.
     pub async fn prepare(client: &Client, connector: &Connector) -> Result<Insert, Failure> {
@@ -109,15 +155,18 @@ impl Insert {
         let existing = columns_of(client, &table).await?;
         let columns = written(connector, &existing)?;
         let id = &columns[0].1.name;
-        let keys = client.query(KEYS, &[&table]).await?;
+        let keys = client.query_typed(KEYS, &[(&table, Type::TEXT)]).await?;
         let keys = keys.iter().map(|row| row.try_get(0)).collect::<Result<Vec<Vec<String>>, _>>()?;
         let is_written = |name: &String| columns.iter().any(|(_, column)| column.name == *name);
-        let key = keys.iter().find(|key| key.contains(id) && key.iter().all(is_written)).ok_or_else(|| {
-            Failure::new(format!(
-                "the table has no unique key that removes repeated messages; add it with: CREATE UNIQUE INDEX ON {table} ({});",
-                quoted(id)
-            ))
-        })?;
+        let Some(key) = keys.iter().find(|key| key.contains(id) && key.iter().all(is_written)) else {
+            let key = advised_key(client, &table, id).await?;
+            return Err(Failure::new(format!(
+                "the table has no unique key that removes repeated messages; add it with: CREATE UNIQUE INDEX ON {table} ({key});"
+            )));
+        };
+        if connector.mapping.fields()[0].expression.is_variable("id") {
+            check_id_type(client, columns[0].1).await?;
+        }
         let list = |each: &dyn Fn(usize, &Column) -> String| {
             Vec::from_iter(columns.iter().enumerate().map(|(at, (_, column))| each(at + 3, column)))
                 .join(", ")
@@ -136,8 +185,14 @@ impl Insert {
         let columns =
             columns.iter().map(|(index, column)| (*index, column.name.clone(), Kind::of(&column.sql_type)));
         let signature = Vec::from_iter(existing.iter().map(|column| &*column.signature)).join(",");
-        let insert =
-            Insert { columns: columns.collect(), statement: client.prepare(&sql).await?, table, signature };
+        let insert = Insert {
+            columns: columns.collect(),
+            begin: begin(connector),
+            statement: sql,
+            width: connector.mapping.fields().len(),
+            table,
+            signature,
+        };
         insert.check(client).await?;
         Ok(insert)
     }
@@ -150,7 +205,8 @@ impl Insert {
     /// The values of each column, or why one of the records can never be inserted.
     pub fn parameters<'a>(&self, records: &[&'a Record]) -> Result<Vec<Vec<Option<Cow<'a, str>>>>, String> {
         let column = |(index, name, kind): &(usize, String, Kind)| {
-            let cells = records.iter().map(|record| cell::text(&record.row[*index], *kind));
+            let rows = records.iter().flat_map(|record| record.row.chunks(self.width));
+            let cells = rows.map(|row| cell::text(&row[*index], *kind));
             cells.collect::<Result<_, _>>().map_err(|cause| format!("{name}: {cause}"))
         };
         self.columns.iter().map(column).collect()
@@ -161,8 +217,17 @@ impl Insert {
         client: &Client,
         columns: &[Vec<Option<Cow<'_, str>>>],
     ) -> Result<u64, tokio_postgres::Error> {
-        let mut parameters: Vec<&(dyn ToSql + Sync)> = vec![&self.table, &self.signature];
-        parameters.extend(columns.iter().map(|column| column as &(dyn ToSql + Sync)));
-        client.execute(&self.statement, &parameters).await
+        let mut parameters: Vec<(&(dyn ToSql + Sync), Type)> =
+            vec![(&self.table, Type::TEXT), (&self.signature, Type::TEXT)];
+        parameters.extend(columns.iter().map(|column| (column as &(dyn ToSql + Sync), Type::TEXT_ARRAY)));
+        // They are sent in this order, in one round trip. After an error, COMMIT rolls back.
+        let (begun, inserted, committed) = futures_util::future::join3(
+            client.batch_execute(&self.begin),
+            client.execute_typed(&self.statement, &parameters),
+            client.batch_execute("COMMIT"),
+        )
+        .await;
+        let count = begun.and(inserted)?;
+        committed.map(|()| count)
     }
 }

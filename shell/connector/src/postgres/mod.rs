@@ -3,33 +3,36 @@
 mod cell;
 mod guard;
 mod insert;
+mod login;
+mod unverified;
 
 use super::record::Record;
 use super::requests::{Replies, Request, Sink};
 use super::resources::Connections;
-use super::{Account, Failure, Target, dial};
+use super::{Account, Failure, Target};
 use futures_util::FutureExt;
 use insert::Insert;
+use login::LoginError;
 use mast_config::connector::Address;
 use mast_core::connector::dispatch::{Channel, Reply};
-use mast_net::listen::outbound::Io;
-use percent_encoding::percent_decode_str;
 use std::sync::Arc;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinSet;
-use tokio_postgres::config::SslMode;
+use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, Config, NoTls};
 
-const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+/// The classes of errors that a row causes: invalid data, a violated constraint, and a value that is too large or too deep.
+const ROW_ERRORS: [&str; 3] = ["22", "23", "54"];
 
 pub(super) struct Database {
-    /// The dispatcher gives each one request at a time.
-    writers: Vec<Mutex<Option<Writer>>>,
+    idle: Mutex<Vec<Writer>>,
+    /// One permit for each connection that may be open, and their number. It falls if the server refuses connections.
+    permits: Semaphore,
+    allowed: AtomicUsize,
     target: Arc<Target>,
     address: Address,
-    _connections: Connections,
+    connections: Connections,
 }
 
 /// One connection.
@@ -55,36 +58,10 @@ impl From<tokio_postgres::Error> for Failure {
     }
 }
 
-async fn open_stream(target: &Target, address: &Address) -> Result<Box<dyn Io>, Failure> {
-    let mut stream = dial::connect(target, address).await?;
-    if !address.tls {
-        return Ok(Box::new(stream));
-    }
-    stream.write_all(&SSL_REQUEST).await.map_err(Failure::new)?;
-    match stream.read_u8().await.map_err(Failure::new)? {
-        b'S' => dial::start_tls(target, address, stream).await,
-        _ => Err(Failure::new("the server does not offer TLS")),
-    }
-}
-
 impl Writer {
     /// Logs in and checks the table.
-    async fn connect(target: &Target, address: &Address) -> Result<Writer, Failure> {
-        let (keys, mut config) = (&target.connector.keys, Config::new());
-        config.user(keys.username.as_deref().unwrap_or_default()).application_name("mast");
-        // `open_stream` negotiates TLS.
-        config.ssl_mode(SslMode::Disable).password(keys.password.as_deref().unwrap_or_default());
-        config.dbname(percent_decode_str(address.path.trim_start_matches('/')).decode_utf8_lossy());
-        let stream = guard::Guarded::new(open_stream(target, address).await?);
-        let (client, connection) = config.connect_raw(stream, NoTls).await?;
-        let task = JoinSet::from_iter([connection.map(drop)]);
-        // A statement must not outlive its request, and a commit must be on disk before mast forgets its messages.
-        let settings = format!(
-            "SET statement_timeout = {}; SET client_min_messages = error; \
-             SELECT set_config('synchronous_commit', 'local', false) WHERE current_setting('synchronous_commit') = 'off'",
-            keys.timeout.as_millis() * 9 / 10
-        );
-        client.batch_execute(&settings).await?;
+    async fn connect(target: &Target, address: &Address) -> Result<Writer, LoginError> {
+        let (client, task) = login::connect(target, address).await?;
         let insert = Insert::prepare(&client, &target.connector).await?;
         Ok(Writer { client, insert, _task: task })
     }
@@ -112,7 +89,7 @@ fn reply_to(error: &tokio_postgres::Error) -> Result<Reply, Reply> {
     let lacks_partition = *refusal.code() == SqlState::CHECK_VIOLATION && refusal.constraint().is_none();
     if *refusal.code() == SqlState::DIVISION_BY_ZERO {
         Err(Reply::Rejected(describe(error)))
-    } else if ["22", "23"].iter().any(|class| refusal.code().code().starts_with(class)) && !lacks_partition {
+    } else if ROW_ERRORS.iter().any(|class| refusal.code().code().starts_with(class)) && !lacks_partition {
         Ok(Reply::Rejected(describe(error)))
     } else {
         Ok(Reply::Busy { reason: describe(error), retry_after_ms: 0 })
@@ -127,46 +104,62 @@ impl Database {
         address: &Address,
     ) -> Result<Database, Failure> {
         let connections = account.connections(target.connector.keys.concurrency, 0)?;
-        let first = target.timed(Writer::connect(target, address)).await?;
-        let writers = std::iter::once(Some(first)).chain(std::iter::repeat_with(|| None));
+        let first = target.timed(async { Ok(Writer::connect(target, address).await?) }).await?;
         Ok(Database {
-            writers: writers.take(connections.count()).map(Mutex::new).collect(),
+            idle: Mutex::new(vec![first]),
+            permits: Semaphore::new(connections.count()),
+            allowed: connections.count().into(),
             target: Arc::clone(target),
             address: address.clone(),
-            _connections: connections,
+            connections,
         })
     }
 
-    async fn write(&self, lane: usize, records: &[&Record]) -> Reply {
-        let mut slot = self.writers[lane].lock().await;
-        // The server may have closed an idle connection.
-        if let Some(writer) = slot.as_ref().filter(|writer| !writer.client.is_closed())
+    async fn write(&self, records: &[&Record]) -> Reply {
+        let give_up_one =
+            || self.allowed.fetch_update(Relaxed, Relaxed, |count| (count > 1).then(|| count - 1)).is_ok();
+        loop {
+            let permit = self.permits.acquire().await.expect("the semaphore is never closed");
+            match self.write_on_any(records).await {
+                Ok((writer, reply)) => {
+                    self.idle.lock().await.push(writer);
+                    return reply;
+                }
+                Err(LoginError::TooMany(_)) if give_up_one() => permit.forget(),
+                Err(error) => return Reply::Busy { reason: Failure::from(error).message, retry_after_ms: 0 },
+            }
+        }
+    }
+
+    /// Uses an idle connection, or else a new one.
+    async fn write_on_any(&self, records: &[&Record]) -> Result<(Writer, Reply), LoginError> {
+        let idle = self.idle.lock().await.pop();
+        // The server may have closed it.
+        if let Some(writer) = idle.filter(|writer| !writer.client.is_closed())
             && let Ok(reply) = writer.write(records).await
         {
-            return reply;
+            return Ok((writer, reply));
         }
-        *slot = None;
-        match Writer::connect(&self.target, &self.address).await {
-            Ok(writer) => slot.insert(writer).write(records).await.unwrap_or_else(|reply| reply),
-            Err(failure) => Reply::Busy { reason: failure.message, retry_after_ms: 0 },
-        }
+        let writer = Writer::connect(&self.target, &self.address).await?;
+        let reply = writer.write(records).await.unwrap_or_else(|reply| reply);
+        Ok((writer, reply))
     }
 }
 
 impl Sink for Database {
     fn channel(&self) -> Channel {
         Channel::Lanes {
-            count: self.writers.len(),
+            count: self.connections.count(),
             batch: self.target.connector.keys.batch,
             fail_separately: false,
         }
     }
 
     async fn submit<'a>(&'a self, requests: Vec<Request>, replies: &mut Replies<'a>) -> Result<(), Failure> {
-        for Request { id, lane, records } in requests {
+        for Request { id, records, .. } in requests {
             let write = async move {
                 let records = Vec::from_iter(records.iter().map(|(record, _)| &**record));
-                vec![(id, self.write(lane, &records).await)]
+                vec![(id, self.write(&records).await)]
             };
             replies.push(write.boxed());
         }

@@ -176,11 +176,11 @@ fn preview(job: &super::Job, path: &str, sample: &Sample) -> Result<(), Failure>
             preview["error"].as_str().unwrap_or_default()
         ))),
         Some("no_route") => Err(Failure::new("no outbound route in topics matches this topic")),
-        Some("filtered") if sample.ddl => {
-            Err(Failure::new("`where` is false for this sample; choose another with --payload"))
-        }
+        Some("filtered") if sample.ddl => Err(Failure::new(
+            "`where` is false or `each` has no item for this sample; choose another with --payload",
+        )),
         Some("filtered") => {
-            eprintln!("mast: it would not be sent, because `where` is false");
+            eprintln!("mast: it would not be sent, because `where` is false or `each` has no item");
             Ok(())
         }
         _ if shown.is_none() => Err(Failure::usage("--ddl applies only to a PostgreSQL connector")),

@@ -77,6 +77,12 @@ function common(type: ConnectorType): Key[] {
       help: "A CEL expression that selects outbound messages. Empty: all. Example: payload.value > 0",
     },
     {
+      name: "each",
+      label: "One row per item (each)",
+      help: "For databases: a CEL expression for a list or a map. Other expressions then have item. Example: payload.readings",
+      types: ["http", "postgres"],
+    },
+    {
       name: "fields",
       label: "Fields",
       input: "lines",
