@@ -217,6 +217,7 @@ impl Rounds {
                                 cores.iter().for_each(|core| core.freeze(signal));
                                 std::thread::sleep(time);
                             }
+                            wait_until_idle(cores, SLOW_CYCLE[0]);
                         }
                     });
                     let _guard = ClearOnDrop(slow);
@@ -320,6 +321,21 @@ fn restart_all(cluster: &mut Cluster, load: &Load) -> Duration {
         load.wait_for_progress();
     }
     longest
+}
+
+/// Waits, for at most `limit`, while a thread of the nodes' servers is runnable. On a busy machine, they would otherwise
+/// spend their turn waiting for a CPU.
+fn wait_until_idle(nodes: &[Broker], limit: Duration) {
+    let is_runnable = |pid: u32| {
+        let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+        threads
+            .filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok())
+            .any(|stat| stat.contains(") R "))
+    };
+    let end = Instant::now() + limit;
+    while Instant::now() < end && nodes.iter().flat_map(crate::cluster::servers).any(is_runnable) {
+        std::thread::sleep(Duration::from_millis(10));
+    }
 }
 
 /// Kills a node and starts it again. Returns the time until acknowledgements resumed.
