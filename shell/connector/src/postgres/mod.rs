@@ -24,6 +24,8 @@ use tokio_postgres::error::SqlState;
 
 /// The classes of errors that a row causes: invalid data, a violated constraint, and a value that is too large or too deep.
 const ROW_ERRORS: [&str; 3] = ["22", "23", "54"];
+/// These report a limit of the whole database or table in class 54, such as a transaction ID wraparound.
+const OUTAGE_ROUTINES: [&str; 4] = ["GetNewTransactionId", "GetNewMultiXactId", "mdextend", "mdzeroextend"];
 
 pub(super) struct Database {
     idle: Mutex<Vec<Writer>>,
@@ -87,9 +89,10 @@ fn reply_to(error: &tokio_postgres::Error) -> Result<Reply, Reply> {
     let Some(refusal) = error.as_db_error() else { return Ok(Reply::Failed(describe(error))) };
     // A missing partition has the code of a check constraint, but no constraint.
     let lacks_partition = *refusal.code() == SqlState::CHECK_VIOLATION && refusal.constraint().is_none();
+    let is_outage = lacks_partition || refusal.routine().is_some_and(|name| OUTAGE_ROUTINES.contains(&name));
     if *refusal.code() == SqlState::DIVISION_BY_ZERO {
         Err(Reply::Rejected(describe(error)))
-    } else if ROW_ERRORS.iter().any(|class| refusal.code().code().starts_with(class)) && !lacks_partition {
+    } else if ROW_ERRORS.iter().any(|class| refusal.code().code().starts_with(class)) && !is_outage {
         Ok(Reply::Rejected(describe(error)))
     } else {
         Ok(Reply::Busy { reason: describe(error), retry_after_ms: 0 })
