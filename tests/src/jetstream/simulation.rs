@@ -155,12 +155,18 @@ impl Edge {
             from = upto;
         }
         log.sort_by_key(|entry| entry.seq);
-        let Response::Retained { entries, next: None } =
-            self.read(Query::Retained { tenant: ACME, filter: "#".into(), after: None }).await?
-        else {
-            return None;
-        };
-        Some((log, entries))
+        let mut retained = Vec::new();
+        let mut after = None;
+        // A page ends early at a message that a damaged follower lacks.
+        loop {
+            let query = Query::Retained { tenant: ACME, filter: "#".into(), after };
+            let Response::Retained { entries, next } = self.read(query).await? else { return None };
+            retained.extend(entries);
+            if next.is_none() {
+                return Some((log, retained));
+            }
+            after = next;
+        }
     }
 
     /// Changes the edge's interest and replays the new filter, as happens when a session moves to this edge.
