@@ -71,6 +71,7 @@ test("lists dead letters, sends them again and deletes them", async ({ page, ui,
   await broker.api("POST", "/operators", { name: "vic", role: "operator", password: "only looking" });
   await page.goto(`${broker.consoleUrl}#/connectors`);
   await ui.logInAs("vic", "only looking");
+  await expect(ui.row("hook")).toContainText(/None delivered.*1 stored/);
   await page.getByRole("link", { name: "View dead letters of hook" }).click();
   const cells = ui.row("site/first").getByRole("cell");
   await expect(cells).toHaveText([/\d:\d\d/, "site/first", /^meter.*\d:\d\d/, /422/, "6 B", "21.5 C", "View"]);
@@ -83,7 +84,7 @@ test("lists dead letters, sends them again and deletes them", async ({ page, ui,
 
   status = 200;
   target.requests.length = 0;
-  await ui.press("Send again");
+  await ui.press("Send all again");
   await ui.submit();
   await ui.dismiss("Messages returned to the backlog: 1");
   await expect.poll(() => target.requests).toEqual([expect.stringContaining("21.5 C")]);
@@ -92,13 +93,64 @@ test("lists dead letters, sends them again and deletes them", async ({ page, ui,
   // A dead letter that arrives during the confirmation is not deleted.
   status = 422;
   await client.publishAsync("site/second", "on", { qos: 1 });
-  await ui.press("Delete");
+  await ui.press("Delete all");
   await expect(ui.dialog).toContainText("Delete 1 dead letter?");
   await client.publishAsync("site/third", "on", { qos: 1 });
   await expect.poll(() => broker.api("GET", `${HOOK}/dead-letters`)).toMatchObject({ total: 2 });
   await ui.submit();
   await ui.dismiss("Messages deleted: 1");
   await expect(ui.row("site/")).toHaveText([/site\/third/]);
+
+  // A row's actions leave the older dead letter in place.
+  await client.publishAsync("site/fourth", "unwanted", { qos: 1 });
+  await client.publishAsync("site/fifth", "resent", { qos: 1 });
+  await expect(ui.row("site/")).toHaveCount(3);
+  status = 200;
+  target.requests.length = 0;
+  await ui.press("Delete", ui.row("site/fourth"));
+  await ui.save();
+  await ui.press("Send again", ui.row("site/fifth"));
+  await ui.save();
+  await expect.poll(() => target.requests).toEqual([expect.stringContaining("resent")]);
+  await expect(ui.row("site/")).toHaveText([/site\/third/]);
+  await ui.open("Connectors");
+  await expect(ui.row("hook")).toContainText(/Connected.*1 stored/);
+});
+
+test("shows the messages of a failing topic as waiting", async ({ ui, broker, defer }) => {
+  let status = 500;
+  const target = await startTarget((body) => (body.includes("site/bad") ? status : 200));
+  defer(target.stop);
+  await broker.api("PUT", HOOK, { settings: { url: [target.url], topics: ["site/#"], retry_max: "1s" } });
+  await ui.logIn(`${broker.consoleUrl}#/connectors`, broker.token());
+  const client = await broker.connect({ clientId: "meter" });
+  await client.publishAsync("site/bad", "on", { qos: 1 });
+  // Without other deliveries, the failure would count as an outage.
+  const traffic = setInterval(() => client.publish("site/good", "on", { qos: 1 }), 200);
+  defer(() => clearInterval(traffic));
+  await expect(ui.row("hook")).toContainText(/Topics failing.*1 waiting/);
+  status = 200;
+  await expect(ui.row("hook")).toContainText("Connected");
+});
+
+test("warns about colliding message IDs until a suffix is set", async ({ ui, broker }) => {
+  const [port] = await freePorts(1);
+  const url = `nats://127.0.0.1:${port}`;
+  await broker.api("PUT", HOOK, { settings: { url: [url], topics: ["a/#"], jetstream: true } });
+  await ui.logIn(`${broker.consoleUrl}#/connectors`, broker.token());
+  await ui.press("New connector");
+  await ui.dialog.getByRole("textbox", { name: "Name", exact: true }).fill("copy");
+  await ui.dialog.getByLabel("Type").selectOption("nats");
+  await ui.dialog.getByText("Advanced").click();
+  await ui.dialog.getByLabel("Use JetStream").check();
+  await ui.submit({ URLs: url, Routes: "a/#" });
+  await ui.dismiss("hook sends the same message IDs");
+  await ui.press("Edit", ui.row("copy"));
+  await ui.submit({ Routes: "a/b" });
+  await ui.dismiss("hook sends the same message IDs");
+  await ui.press("Edit", ui.row("copy"));
+  await ui.dialog.getByText("Advanced").click();
+  await ui.save({ "Message ID suffix": "-copy" });
 });
 
 test("marks a connector as stalled until it delivers again", async ({ ui, broker, defer }) => {

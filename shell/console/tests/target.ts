@@ -3,12 +3,13 @@ import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { text } from "node:stream/consumers";
 
-/** A webhook target that records each request as its Authorization header and body, and answers with `status()`. */
-export async function startTarget(status: () => number = () => 200) {
+/** A webhook target that records each request as its Authorization header and body, and answers with `status`. */
+export async function startTarget(status: (body: string) => number = () => 200) {
   const requests: string[] = [];
   const server = createServer(async (request, response) => {
-    requests.push(`${request.headers.authorization} ${await text(request)}`);
-    response.writeHead(status()).end();
+    const body = await text(request);
+    requests.push(`${request.headers.authorization} ${body}`);
+    response.writeHead(status(body)).end();
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
   const stop = () => server.close().closeAllConnections();

@@ -1683,8 +1683,10 @@ export interface components {
             client_id: string;
             ddl?: string | null;
             dead_lettered: number;
+            dead_letters?: number;
             delivered: number;
             dropped: number;
+            duplicates?: number;
             filtered?: number;
             last_error?: string | null;
             last_error_at?: number | null;
@@ -1700,6 +1702,7 @@ export interface components {
             stalled_since?: number | null;
             state: components["schemas"]["ConnectorState"];
             type: string;
+            waiting?: number;
             waiting_for?: string | null;
             warnings?: string[];
         };
@@ -2155,8 +2158,10 @@ export interface components {
                 client_id: string;
                 ddl?: string | null;
                 dead_lettered: number;
+                dead_letters?: number;
                 delivered: number;
                 dropped: number;
+                duplicates?: number;
                 filtered?: number;
                 last_error?: string | null;
                 last_error_at?: number | null;
@@ -2172,6 +2177,7 @@ export interface components {
                 stalled_since?: number | null;
                 state: components["schemas"]["ConnectorState"];
                 type: string;
+                waiting?: number;
                 waiting_for?: string | null;
                 warnings?: string[];
             }[];
@@ -4981,6 +4987,7 @@ export interface operations {
         parameters: {
             query?: {
                 count?: number;
+                id?: string;
             };
             header?: never;
             path: {
@@ -5013,6 +5020,7 @@ export interface operations {
         parameters: {
             query?: {
                 count?: number;
+                id?: string;
             };
             header?: never;
             path: {
@@ -5110,7 +5118,10 @@ export interface operations {
     };
     test_connector: {
         parameters: {
-            query?: never;
+            query?: {
+                payload?: string;
+                topic?: string;
+            };
             header?: never;
             path: {
                 name: string;

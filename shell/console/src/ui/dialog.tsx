@@ -3,6 +3,7 @@ import { useMutation } from "@tanstack/react-query";
 import { createContext, isValidElement, useContext, useRef, useState, type ReactNode } from "react";
 import { cache } from "../api/cache";
 import { useHasRole, type Role } from "../app/scope";
+import { Warning } from "./alerts";
 import type { FormValues } from "./form";
 import { Form, FormError } from "./inputs";
 import { printable } from "./printable";
@@ -63,6 +64,18 @@ export function Dialog({ title, children }: { title: string; children: ReactNode
     >
       <Stack fz="sm">{children}</Stack>
     </Modal>
+  );
+}
+
+/** The dialog that follows a saved form, or null if there are no warnings. */
+export function warningsDialog(warnings: string[] = []): ReactNode {
+  if (warnings.length === 0) return null;
+  return (
+    <Dialog title="Saved with warnings">
+      {warnings.map((warning) => (
+        <Warning key={warning}>{warning}</Warning>
+      ))}
+    </Dialog>
   );
 }
 

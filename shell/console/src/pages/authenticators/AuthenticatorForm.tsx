@@ -1,7 +1,6 @@
 import { Checkbox } from "@mantine/core";
 import { api, bodyOf, fieldError, ifMatch, type Schemas } from "../../api/client";
-import { Warning } from "../../ui/alerts";
-import { Dialog, FormDialog } from "../../ui/dialog";
+import { FormDialog, warningsDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { Textarea } from "../../ui/inputs";
 
@@ -45,15 +44,7 @@ export function AuthenticatorForm({ authenticator }: { authenticator: Schemas["A
     const { warnings } = await bodyOf(
       api.PATCH("/authenticators/{name}", { params: { path: { name } }, headers: ifMatch(authenticator), body }),
     );
-    return (
-      warnings.length > 0 && (
-        <Dialog title="Saved with warnings">
-          {warnings.map((warning) => (
-            <Warning key={warning}>{warning}</Warning>
-          ))}
-        </Dialog>
-      )
-    );
+    return warningsDialog(warnings);
   }
   return (
     <FormDialog title={`Configure ${name}`} submit={save}>

@@ -1,8 +1,8 @@
 import { Box, Divider, Stack } from "@mantine/core";
 import { Fragment, useState } from "react";
-import { api, ApiError, fieldError, ifMatch } from "../../api/client";
+import { api, ApiError, bodyOf, fieldError, ifMatch } from "../../api/client";
 import { useScope } from "../../app/scope";
-import { FormDialog } from "../../ui/dialog";
+import { FormDialog, warningsDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { NativeSelect, TextInput } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
@@ -28,13 +28,18 @@ async function create(tenant: string, name: string, settings: Connector["setting
   const params = { path: { tenant, name } };
   try {
     // Revision 0 keeps the request from replacing a connector.
-    await api.PUT(ROUTE, { params, headers: ifMatch({ revision: 0 }), body: { settings } });
+    return await bodyOf(api.PUT(ROUTE, { params, headers: ifMatch({ revision: 0 }), body: { settings } }));
   } catch (error) {
     // A name that is taken can fail in several ways, as the broker first checks the request as a replacement.
     const refused = error instanceof ApiError && error.status !== undefined && error.status < 500;
     const taken = refused && (await api.GET(ROUTE, { params }).catch(() => undefined));
     throw taken ? fieldError("name", "A connector with this name already exists.") : error;
   }
+}
+
+function update(tenant: string, connector: Connector, settings: Connector["settings"]) {
+  const params = { path: { tenant, name: connector.name } };
+  return bodyOf(api.PATCH(ROUTE, { params, headers: ifMatch(connector), body: { settings } }));
 }
 
 /** Edits `connector`, or creates one. Only changed keys are sent, so the others keep following the defaults. */
@@ -52,9 +57,8 @@ export function ConnectorForm({ connector }: { connector?: Connector }) {
 
   async function save(form: FormValues) {
     const settings = readChanges(form);
-    if (!connector) return create(tenant, form.text("name"), settings);
-    const params = { path: { tenant, name: connector.name } };
-    await api.PATCH(ROUTE, { params, headers: ifMatch(connector), body: { settings } });
+    const saved = await (connector ? update(tenant, connector, settings) : create(tenant, form.text("name"), settings));
+    return warningsDialog(saved.warnings);
   }
 
   const fields = (keys: Key[]) => (

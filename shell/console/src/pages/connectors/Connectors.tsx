@@ -1,9 +1,9 @@
 import { Anchor, Text } from "@mantine/core";
 import type { ReactNode } from "react";
-import { api, ifMatch } from "../../api/client";
+import { api, bodyOf, ifMatch } from "../../api/client";
 import { href, useRoute } from "../../app/route";
 import { useScope } from "../../app/scope";
-import { ConfirmButton, DialogButton, FormDialog, RowButton } from "../../ui/dialog";
+import { ConfirmButton, DialogButton, FormDialog, RowButton, warningsDialog } from "../../ui/dialog";
 import { formatAge, formatCount } from "../../ui/format";
 import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
@@ -27,8 +27,11 @@ function Changes({ connector }: { connector: Connector }) {
   const target = { params: { path: { tenant, name } }, headers: ifMatch(connector) };
   const enabled = connector.settings.enabled !== false;
   const verb = enabled ? "Disable" : "Enable";
-  const toggle = () =>
-    api.PATCH("/tenants/{tenant}/connectors/{name}", { ...target, body: { settings: { enabled: !enabled } } });
+  async function toggle(): Promise<ReactNode> {
+    const body = { settings: { enabled: !enabled } };
+    const { warnings } = await bodyOf(api.PATCH("/tenants/{tenant}/connectors/{name}", { ...target, body }));
+    return enabled ? null : warningsDialog(warnings);
+  }
   return (
     <>
       <RowButton label="Edit">
@@ -65,11 +68,23 @@ function LastError({ connector: { last_error, last_error_at } }: { connector: Co
   );
 }
 
-/** A stall takes precedence, because a connector can be connected and still deliver nothing. */
-function State({ connector: { state, node, stalled_since } }: { connector: Connector }): ReactNode {
+/** Green means delivering or idle. A connector can be connected and still deliver nothing. */
+function statusOf(connector: Connector): ReactNode {
+  const { state, stalled_since, waiting, delivered, received, dead_lettered, dead_letters, dropped } = connector;
+  if (stalled_since) return <Status color="red">Stalled</Status>;
+  if (state !== "connected") return STATES[state];
+  if (waiting) return <Status color="yellow">Topics failing</Status>;
+  // The drops of a connector that receives messages may be inbound.
+  const hasFailures = dead_lettered || dead_letters || (dropped && !received);
+  if (hasFailures && !delivered) return <Status color="yellow">None delivered</Status>;
+  return STATES.connected;
+}
+
+function State({ connector }: { connector: Connector }): ReactNode {
+  const { state, node, stalled_since } = connector;
   return (
     <>
-      {stalled_since ? <Status color="red">Stalled</Status> : STATES[state]}
+      {statusOf(connector)}
       {stalled_since && (
         <Detail>
           for {formatAge(stalled_since)}, {state}
@@ -113,26 +128,32 @@ function ConnectorList(): ReactNode {
             </>
           ),
           State: (connector) => <State connector={connector} />,
-          Backlog: ({ backlog, oldest }) => (
+          Backlog: ({ backlog, waiting, oldest }) => (
             <>
               {backlog == null ? "–" : formatCount(backlog)}
+              {!!waiting && <Detail>{formatCount(waiting)} waiting</Detail>}
               {oldest && <Detail>oldest {formatAge(oldest)}</Detail>}
             </>
           ),
-          Delivered: ({ delivered, filtered }) => (
+          Delivered: ({ delivered, filtered, duplicates }) => (
             <>
               {formatCount(delivered)}
               {!!filtered && <Detail>{formatCount(filtered)} filtered</Detail>}
+              {!!duplicates && (
+                <Detail>
+                  {formatCount(duplicates)} {duplicates === 1 ? "duplicate" : "duplicates"}
+                </Detail>
+              )}
             </>
           ),
           Dropped: ({ dropped }) => formatCount(dropped),
-          "Dead letters": ({ name }) => (
+          "Dead letters": ({ name, dead_letters = 0 }) => (
             <Anchor
               inherit
               href={href("connectors", { tenant, "dead-letters": name })}
-              aria-label={`View dead letters of ${name}`}
+              aria-label={`View dead letters of ${name}: ${formatCount(dead_letters)} stored`}
             >
-              View
+              {formatCount(dead_letters)} stored
             </Anchor>
           ),
           "Last error": (connector) => <LastError connector={connector} />,
@@ -148,7 +169,8 @@ function ConnectorList(): ReactNode {
       />
       <Note>
         Select a name for its settings, all counters, a preview and Rewind. Counters restart with the node. A stalled
-        connector has a backlog but is delivering none of it.
+        connector has a backlog but is delivering none of it. Waiting messages are in the side queue, because their
+        topics have failed. Duplicates were skipped by a target that already had their ID.
       </Note>
     </Page>
   );

@@ -1,7 +1,7 @@
 import type { ReactNode } from "react";
 import { api, ApiError, bodyOf, type Schemas } from "../../api/client";
 import { useScope } from "../../app/scope";
-import { Dialog, DialogButton, FormDialog } from "../../ui/dialog";
+import { ConfirmButton, Dialog, DialogButton, FormDialog, RowButton } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 
 const ROUTE = "/tenants/{tenant}/connectors/{name}/dead-letters";
@@ -42,17 +42,44 @@ export function DeadLetterActions({ name, total }: { name: string; total: number
 
   return (
     <>
-      <DialogButton label="Send again">
+      <DialogButton label="Send all again">
         <FormDialog title={`Send ${subject} again?`} verb="Send again" submit={resend}>
           The messages return to the end of the backlog, oldest first. Any that are rejected again become dead letters
           again.
         </FormDialog>
       </DialogButton>
-      <DialogButton label="Delete" color="red" variant="light">
+      <DialogButton label="Delete all" color="red" variant="light">
         <FormDialog danger title={`Delete ${subject}?`} verb="Delete" submit={remove}>
           The messages are permanently deleted and never reach the target.
         </FormDialog>
       </DialogButton>
+    </>
+  );
+}
+
+/** A request for one dead letter succeeds with a count of 0 if the letter has just expired or the time ran out. */
+async function processOne(request: Promise<{ data?: Progress }>): Promise<void> {
+  const { count } = await bodyOf(request);
+  if (count === 0) {
+    throw new ApiError("slow", "The broker did not reach this dead letter.", "If it is still listed, try again.");
+  }
+}
+
+/** Sends again or deletes the dead letter with the message ID `id`. */
+export function DeadLetterRowActions({ name, id, topic }: { name: string; id: string; topic: string }): ReactNode {
+  const params = { path: { tenant: useScope().tenant, name }, query: { id } };
+  const subject = `this dead letter on ${topic}`;
+  const resend = () => processOne(api.POST(`${ROUTE}/resend`, { params }));
+  return (
+    <>
+      <RowButton label="Send again">
+        <FormDialog title={`Send ${subject} again?`} verb="Send again" submit={resend}>
+          The message returns to the end of the backlog. If it is rejected again, it becomes a dead letter again.
+        </FormDialog>
+      </RowButton>
+      <ConfirmButton verb="Delete" subject={subject} submit={() => processOne(api.DELETE(ROUTE, { params }))}>
+        The message is permanently deleted and never reaches the target.
+      </ConfirmButton>
     </>
   );
 }

@@ -11,7 +11,7 @@ import { OriginCell } from "../../ui/Origin";
 import { Loading, Note, Page } from "../../ui/Page";
 import { fromBase64, PayloadButton, PayloadPreview } from "../../ui/Payload";
 import { Literal, Time } from "../../ui/values";
-import { DeadLetterActions } from "./DeadLetterActions";
+import { DeadLetterActions, DeadLetterRowActions } from "./DeadLetterActions";
 
 type DeadLetter = Schemas["DeadLetterView"];
 
@@ -55,8 +55,11 @@ export function DeadLetters({ name }: { name: string }): ReactNode {
           empty="This connector has no dead letters."
           items={data.items}
           columns={COLUMNS}
-          actions={({ topic, payload, size, origin }) => (
-            <PayloadButton topic={topic} bytes={fromBase64(payload)} size={size} origin={origin} />
+          actions={({ id, topic, payload, size, origin }) => (
+            <>
+              <PayloadButton topic={topic} bytes={fromBase64(payload)} size={size} origin={origin} />
+              {id && <DeadLetterRowActions name={name} id={id} topic={topic} />}
+            </>
           )}
         />
       )}

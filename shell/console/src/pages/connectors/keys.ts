@@ -126,6 +126,11 @@ const ADVANCED: Record<string, Key[]> = {
       { name: "credentials", label: "Credentials", input: "block", secret: true, help: "Contents of a .creds file." },
       { name: "jetstream", label: "Use JetStream and wait for its acknowledgements", input: "checkbox" },
       { name: "stream", label: "Stream", help: "Required for inbound routes with JetStream." },
+      {
+        name: "id_suffix",
+        label: "Message ID suffix",
+        help: "Appended to Nats-Msg-Id, so that one stream keeps the copies from several connectors.",
+      },
       { name: "event_topic", label: "Subject prefix of client events", fallback: "client-events" },
     ]),
   ],
