@@ -47,6 +47,7 @@ def check_all_features(directory: Path, releases: dict[str, list[Manifest]], qui
 
         step("every metric in the dashboard and the rules exists")
         monitoring.provoke_drop(single)
+        monitoring.start_connector(stack, single)
         monitoring.check_metrics([single, *cluster])
         if not quick:
             step("dashboard queries and rules in Prometheus")

@@ -2,11 +2,13 @@
 
 import json
 import re
+import socket
 import urllib.parse
+from contextlib import ExitStack
 from pathlib import Path
 
 from chart import ROOT
-from local_pods import LOGIN, METRICS_TOKEN, LocalPod
+from local_pods import LOGIN, METRICS_TOKEN, LocalPod, create_token
 from processes import NETWORK, CheckError, expect, get, run, server, wait_for
 
 MONITORING = ROOT / "shell/deploy/monitoring"
@@ -45,6 +47,13 @@ def provoke_drop(broker: LocalPod) -> None:
     """mast_dropped_total has no series until a message is dropped."""
     run(*broker.client("pub", *LOGIN, "-t", "forbidden/topic", "-m", "dropped", qos=0))
     wait_for("mast_dropped_total", lambda: "mast_dropped_total{" in scrape(broker))
+
+
+def start_connector(stack: ExitStack, broker: LocalPod) -> None:
+    """The connector metrics have no series until a connector runs. This one is idle, so its target only listens."""
+    host, port = stack.enter_context(socket.create_server((f"{NETWORK}.2", 0))).getsockname()
+    broker.exec("connector", "create", "idle", f"url=http://{host}:{port}/", "topics=idle", token=create_token(broker))
+    wait_for("the connector to connect", lambda: re.search(r"mast_connector_connected\{.*\} 1", scrape(broker)))
 
 
 def scrape(pod: LocalPod) -> str:

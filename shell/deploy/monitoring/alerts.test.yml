@@ -430,3 +430,99 @@ tests:
         eval_time: 12m
         exp_samples:
           - {labels: '{job="mast", instance="a"}', value: 1}
+
+  - name: MastConnectorStalled ignores a short stall
+    interval: 1m
+    input_series:
+      - series: 'mast_connector_stalled_seconds{job="mast", instance="a", tenant="t", connector="stuck"}'
+        values: 0+60x60
+      - series: 'mast_connector_stalled_seconds{job="mast", instance="a", tenant="t", connector="brief"}'
+        values: 0+60x4 0x55
+    promql_expr_test:
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorStalled", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorStalled", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{job="mast", tenant="t", connector="stuck"}', value: 1}
+
+  - name: MastConnectorDisconnected follows a connector to another edge and ignores a reconnect
+    interval: 1m
+    input_series:
+      - series: 'mast_connector_connected{job="mast", instance="a", tenant="t", connector="down"}'
+        values: 0x2 stale
+      - series: 'mast_connector_connected{job="mast", instance="b", tenant="t", connector="down"}'
+        values: _x3 0x57
+      - series: 'mast_connector_connected{job="mast", instance="a", tenant="t", connector="brief"}'
+        values: 1x4 0 0 1x50
+    promql_expr_test:
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorDisconnected", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorDisconnected", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{job="mast", tenant="t", connector="down"}', value: 1}
+
+  - name: MastConnectorTopicsWaiting ignores a topic that recovers
+    interval: 1m
+    input_series:
+      - series: 'mast_connector_waiting_topics{job="mast", instance="a", tenant="t", connector="stuck"}'
+        values: 1x60
+      - series: 'mast_connector_waiting_topics{job="mast", instance="a", tenant="t", connector="brief"}'
+        values: 1x10 0x50
+    promql_expr_test:
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorTopicsWaiting", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorTopicsWaiting", alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{job="mast", tenant="t", connector="stuck"}', value: 1}
+
+  - name: MastConnectorDeadLetters fires for new and old connectors, but not for other outcomes or a restart
+    interval: 1m
+    input_series:
+      - series: 'mast_connector_messages_total{job="mast", instance="a", tenant="t", connector="new", outcome="dead_lettered"}'
+        values: _x20 1x40
+      - series: 'mast_connector_messages_total{job="mast", instance="a", tenant="t", connector="old", outcome="dead_lettered"}'
+        values: 0x20 1x40
+      - series: 'mast_connector_messages_total{job="mast", instance="a", tenant="t", connector="other", outcome="dead_lettered"}'
+        values: _x20 0x40
+      - series: 'mast_connector_messages_total{job="mast", instance="a", tenant="t", connector="other", outcome="dropped"}'
+        values: _x20 0+1x40
+      - series: 'mast_connector_messages_total{job="mast", instance="b", tenant="t", connector="restarted", outcome="dead_lettered"}'
+        values: 5x20 0x40
+    promql_expr_test:
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorDeadLetters", alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{job="mast", tenant="t", connector="new"}', value: 1}
+          - {labels: '{job="mast", tenant="t", connector="old"}', value: 1}
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorDeadLetters", alertstate="firing"})
+        eval_time: 45m
+        exp_samples: []
+
+  - name: MastConnectorMessagesDropped fires for new and old connectors, but not for other outcomes or a restart
+    interval: 1m
+    input_series:
+      - series: 'mast_connector_messages_total{job="mast", instance="a", tenant="t", connector="new", outcome="dropped"}'
+        values: _x20 1x40
+      - series: 'mast_connector_messages_total{job="mast", instance="a", tenant="t", connector="old", outcome="dropped"}'
+        values: 0x20 1x40
+      - series: 'mast_connector_messages_total{job="mast", instance="a", tenant="t", connector="other", outcome="dropped"}'
+        values: _x20 0x40
+      - series: 'mast_connector_messages_total{job="mast", instance="a", tenant="t", connector="other", outcome="dead_lettered"}'
+        values: _x20 0+1x40
+      - series: 'mast_connector_messages_total{job="mast", instance="b", tenant="t", connector="restarted", outcome="dropped"}'
+        values: 5x20 0x40
+    promql_expr_test:
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorMessagesDropped", alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{job="mast", tenant="t", connector="new"}', value: 1}
+          - {labels: '{job="mast", tenant="t", connector="old"}', value: 1}
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorMessagesDropped", alertstate="firing"})
+        eval_time: 45m
+        exp_samples: []

@@ -137,6 +137,62 @@ groups:
           summary: A delivery was blocked at a tenant boundary
           description: "{{ $labels.instance }} routed a message to the wrong tenant and blocked it. Report this bug; see SECURITY.md."
 
+  # A connector can move between edges, so these alerts name no instance.
+  - name: mast-connectors
+    rules:
+      - alert: MastConnectorStalled
+        expr: max without (instance, pod) (mast_connector_stalled_seconds) > 300
+        labels: {severity: critical}
+        annotations:
+          summary: A connector is not delivering its backlog
+          description: "Connector {{ $labels.connector }} of tenant {{ $labels.tenant }} has delivered nothing for {{ $value | humanizeDuration }}. Check its last error."
+
+      - alert: MastConnectorDisconnected
+        expr: max without (instance, pod) (mast_connector_connected) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A connector is disconnected from its target
+          description: "Connector {{ $labels.connector }} of tenant {{ $labels.tenant }} cannot connect, or its target keeps failing. Run `mast connector test`."
+
+      - alert: MastConnectorTopicsWaiting
+        expr: max without (instance, pod) (mast_connector_waiting_topics) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Some topics of a connector keep failing
+          description: "Connector {{ $labels.connector }} of tenant {{ $labels.tenant }} has {{ $value }} topics or Kafka partitions in its side queue. Check its last error."
+
+      # A new connector can fail before its first scrape, which increase() alone would miss.
+      - alert: MastConnectorDeadLetters
+        expr: |
+          sum without (instance, pod, outcome) (
+            increase(mast_connector_messages_total{outcome="dead_lettered"}[10m]) > 0
+            or (
+              mast_connector_messages_total{outcome="dead_lettered"} > 0
+              unless last_over_time(mast_connector_messages_total[1h] offset 10m)
+            )
+          )
+        labels: {severity: warning}
+        annotations:
+          summary: A connector produced dead letters
+          description: "Connector {{ $labels.connector }} of tenant {{ $labels.tenant }} has new dead letters. Run `mast connector dead-letters` for the reasons."
+
+      # MastMessagesDropped covers the messages that the broker drops from a connector's backlog.
+      - alert: MastConnectorMessagesDropped
+        expr: |
+          sum without (instance, pod, outcome) (
+            increase(mast_connector_messages_total{outcome="dropped"}[10m]) > 0
+            or (
+              mast_connector_messages_total{outcome="dropped"} > 0
+              unless last_over_time(mast_connector_messages_total[1h] offset 10m)
+            )
+          )
+        labels: {severity: warning}
+        annotations:
+          summary: A connector dropped messages
+          description: "Connector {{ $labels.connector }} of tenant {{ $labels.tenant }} lost messages without a dead letter. Check its last error."
+
   - name: mast-cluster
     rules:
       - alert: MastClusterNoLeader
