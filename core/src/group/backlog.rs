@@ -91,13 +91,17 @@ impl Group {
             (managed.backlog.at_most, (managed.policy.max_messages, managed.policy.max_bytes));
         let is_due = now >= managed.backlog.due;
         if is_due && at_most.is_none_or(|logged| self.is_over(logged)) {
-            self.postpone_measurement(Mono(u64::MAX));
+            // The measurement may miss the messages that arrive from now on, so they are added to its result.
+            self.replace_estimate(Estimate { at_most: Some((0, 0)), due: Mono(u64::MAX) });
             self.measure(cx, id, limits, GroupRead::Limits);
         }
     }
 
-    fn postpone_measurement(&mut self, until: Mono) {
-        self.managed.iter_mut().for_each(|managed| managed.backlog.due = until);
+    fn replace_estimate(&mut self, estimate: Estimate) -> Estimate {
+        self.managed
+            .as_mut()
+            .map(|managed| core::mem::replace(&mut managed.backlog, estimate))
+            .unwrap_or_default()
     }
 
     /// Returns how many of the skipped messages were [`Group::unread`].
@@ -107,13 +111,15 @@ impl Group {
         skipped as u64
     }
 
-    fn limits_measured(&mut self, cx: &mut Context, measured: &Measured) {
+    fn limits_measured(&mut self, cx: &mut Context, measured: &Measured, arrived: &Estimate) {
         let Measured { floor, dropped, kept, kept_bytes, .. } = measured;
         self.drop_oldest(cx, Drop::OfflineLimit, |group| *dropped > 0 || group.is_over((*kept, *kept_bytes)));
         let dropped = dropped + self.skip_to(floor);
         cx.clients.dropped(Drop::OfflineLimit, &self.party(), &Lost::unseen(dropped, None));
-        self.postpone_measurement(cx.clients.now.mono.after_millis(kept / MEASURED_PER_MS));
-        self.managed.iter_mut().for_each(|managed| managed.backlog.at_most = Some((*kept, *kept_bytes)));
+        self.replace_estimate(Estimate {
+            at_most: arrived.at_most.map(|(count, bytes)| (count + kept, bytes + kept_bytes)),
+            due: cx.clients.now.mono.after_millis(kept / MEASURED_PER_MS),
+        });
     }
 
     /// Drops all messages that no member has, and returns their number. `None` if a read has to count them first.
@@ -202,12 +208,12 @@ impl Groups {
         let is_current = group.feed.end_read(op);
         match purpose {
             GroupRead::Limits => {
-                group.postpone_measurement(Mono::default());
+                let arrived = group.replace_estimate(Estimate::default());
                 if is_current
                     && !cx.draining
                     && let Some(measured) = reads::measured(result)
                 {
-                    group.limits_measured(cx, &measured);
+                    group.limits_measured(cx, &measured, &arrived);
                     group.moved = true;
                     cx.arm_flush();
                 }

@@ -392,6 +392,17 @@ impl Node {
         }
     }
 
+    /// Like [`Node::resume_reads`], but runs `meanwhile` before the results reach the shards.
+    pub fn resume_reads_around(&mut self, meanwhile: impl FnOnce(&mut Node)) {
+        let reads = self.delayed_reads.take().unwrap_or_default();
+        let results =
+            Vec::from_iter(reads.into_iter().map(|(shard, op, read)| (shard, op, self.read(&read))));
+        meanwhile(self);
+        for (shard, op, result) in results {
+            self.feed(shard, Input::ReadDone { op, result });
+        }
+    }
+
     pub fn restrict(&mut self, restrictions: &mast_core::tenant::memory::Restrictions) {
         self.shards.iter_mut().for_each(|shard| shard.restrict(restrictions.clone()));
     }
