@@ -17,6 +17,8 @@ use core::fmt;
 
 /// Starts a replay's filter. The start and a slash follow.
 pub const SINCE_PREFIX: &str = "$since/";
+/// The same for clients that match each message against their filter, and know only that they must ignore a group's name.
+const SHARED_PREFIX: &str = "$share/$since=";
 /// The User Property of a SUBSCRIBE that gives its filters a start.
 pub(crate) const SINCE_PROPERTY: &str = "mast-since";
 /// Starts the stored filter of every replay.
@@ -25,6 +27,8 @@ pub(crate) const STORED_PREFIX: &str = "$share/$since:";
 const FROM_PROPERTY: char = '=';
 /// Follows the length of a listener's mount point, and precedes the start.
 const AFTER_MOUNT: char = '>';
+/// Replaces that length for a start that followed [`SHARED_PREFIX`].
+const AS_GROUP: &str = "g";
 /// Separates a position from the tag of the stream that it was read from.
 const BEFORE_TAG: char = '~';
 /// The length of a tag.
@@ -197,20 +201,30 @@ pub fn is_since(message: &Message, since: Wall) -> bool {
 pub(crate) struct Request<'a> {
     pub start: &'a str,
     pub filter: String,
-    /// Where the filter had `$since/START/`. `None` if the start came from [`SINCE_PROPERTY`].
-    offset: Option<usize>,
+    form: Form,
+}
+
+/// How the client gave the start.
+enum Form {
+    /// As `$since/START/` at this offset of the filter.
+    Prefix(usize),
+    Group,
+    Property,
 }
 
 impl<'a> Request<'a> {
     /// Splits `$since/START/FILTER`. A listener's mount point may precede it.
     pub fn from_filter(raw: &'a str) -> Option<Request<'a>> {
+        if let Some((start, filter)) = raw.strip_prefix(SHARED_PREFIX).and_then(|rest| rest.split_once('/')) {
+            return Some(Request { start, filter: filter.into(), form: Form::Group });
+        }
         let (mount, rest) = raw.split_once(SINCE_PREFIX)?;
         let (start, filter) = rest.split_once('/').unwrap_or((rest, ""));
-        Some(Request { start, filter: [mount, filter].concat(), offset: Some(mount.len()) })
+        Some(Request { start, filter: [mount, filter].concat(), form: Form::Prefix(mount.len()) })
     }
 
     pub fn from_property(start: &'a str, filter: &str) -> Request<'a> {
-        Request { start, filter: filter.into(), offset: None }
+        Request { start, filter: filter.into(), form: Form::Property }
     }
 }
 
@@ -226,12 +240,13 @@ pub(crate) struct Replay<'a> {
 impl<'a> Replay<'a> {
     /// The filter under which a session stores a replay.
     pub fn stored_filter(owner: SessionUid, since: Wall, request: &Request<'_>) -> String {
-        let Request { start, filter, offset } = request;
-        let (marker, start) = match offset {
+        let Request { start, filter, form } = request;
+        let (marker, start) = match form {
             // A time's offset may contain a plus sign, which a group name must not.
-            None => (FROM_PROPERTY.to_string(), start.replace('+', "p")),
-            Some(0) => (String::new(), start.to_string()),
-            Some(offset) => (format!("{offset}{AFTER_MOUNT}"), start.to_string()),
+            Form::Property => (FROM_PROPERTY.to_string(), start.replace('+', "p")),
+            Form::Group => (format!("{AS_GROUP}{AFTER_MOUNT}"), start.to_string()),
+            Form::Prefix(0) => (String::new(), start.to_string()),
+            Form::Prefix(offset) => (format!("{offset}{AFTER_MOUNT}"), start.to_string()),
         };
         format!("{STORED_PREFIX}{:016x}:{}:{marker}{start}/{filter}", owner.0, since.0)
     }
@@ -258,6 +273,9 @@ pub fn filter_as_sent(stored: &str) -> Option<String> {
         return Some(shared.filter.to_string());
     }
     let (offset, start) = start.split_once(AFTER_MOUNT).unwrap_or(("0", start));
+    if offset == AS_GROUP {
+        return Some(format!("{SHARED_PREFIX}{start}/{}", shared.filter));
+    }
     let (mount, filter) =
         offset.parse().ok().and_then(|offset| shared.filter.split_at_checked(offset)).unwrap_or_default();
     Some(format!("{mount}{SINCE_PREFIX}{start}/{filter}"))
@@ -306,7 +324,9 @@ mod tests {
     #[test]
     fn a_stored_replay_keeps_the_filter_that_the_client_sent() {
         let sent = |request| filter_as_sent(&Replay::stored_filter(SessionUid(1), NOW, &request));
-        for raw in ["$since/2026-12-01T07:00Z/a/#", "site/$since/@1f/a/#", "é$since/2h/#"] {
+        for raw in
+            ["$since/2026-12-01T07:00Z/a/#", "site/$since/@1f/a/#", "é$since/2h/#", "$share/$since=1h/a/#"]
+        {
             assert_eq!(Request::from_filter(raw).and_then(sent).as_deref(), Some(raw));
         }
         assert_eq!(sent(Request::from_property("2h", "a/#")).as_deref(), Some("a/#"));

@@ -11,6 +11,8 @@ use core::net::IpAddr;
 pub const CONNECTOR_PREFIX: &str = "$connector/";
 /// Only connectors can publish or subscribe under this prefix.
 pub(crate) const RESERVED_PREFIX: &str = "$SYS-connector/";
+/// Ends the reserved topic of a connector's side queue.
+pub(crate) const SIDE_QUEUE_SUFFIX: &str = "/waiting";
 
 /// Attributes that the broker sets. Their names contain NUL, so no rule can refer to them.
 const LISTENER: &str = "\0listener";

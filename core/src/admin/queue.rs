@@ -15,6 +15,7 @@ use crate::store::position::Position;
 use crate::store::reads;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
+use alloc::vec::Vec;
 
 /// The most messages that are shown.
 const MAX_SHOWN: usize = 100;
@@ -22,15 +23,27 @@ const MAX_SHOWN: usize = 100;
 pub(super) const NO_LIMIT: u64 = u32::MAX as u64;
 
 pub(super) fn peek(cx: &mut Context, token: u64, id: SessionId) -> Option<Answer> {
+    // A connected session may have paused because its window does not fit into memory.
+    if !cx.clients.is_attached(id)
+        && let Some(read) = pages::missing_bodies_read(&mut cx.clients, id)
+    {
+        cx.read(Op::Inspect { token, purpose: AdminRead::Bodies(id) }, read);
+        return None;
+    }
+    peek_with(cx, token, id, Vec::new())
+}
+
+fn peek_with(cx: &mut Context, token: u64, id: SessionId, bodies: Vec<LogEntry>) -> Option<Answer> {
     if !cx.clients.session(id)?.feed().is_behind() {
-        return shown(&mut cx.clients, id, &[]);
+        return shown(&mut cx.clients, id, &bodies, &[]);
     }
     let read = pages::log_read(&mut cx.clients, id)?.page();
-    cx.read(Op::Inspect { token, purpose: AdminRead::Peek(id) }, read);
+    let purpose = if bodies.is_empty() { AdminRead::Peek(id) } else { AdminRead::PeekWithBodies(id, bodies) };
+    cx.read(Op::Inspect { token, purpose }, read);
     None
 }
 
-fn shown(clients: &mut Clients, id: SessionId, logged: &[LogEntry]) -> Option<Answer> {
+fn shown(clients: &mut Clients, id: SessionId, bodies: &[LogEntry], logged: &[LogEntry]) -> Option<Answer> {
     let (now, session) = (clients.now.wall, clients.session(id)?);
     let unread =
         logged.iter().filter(|entry| !session.feed().read_pos().covers(entry.seq.partition(), entry.seq));
@@ -40,8 +53,10 @@ fn shown(clients: &mut Clients, id: SessionId, logged: &[LogEntry]) -> Option<An
         .iter()
         .map(|queued| &queued.message)
         .chain(unread.map(|entry| &entry.message));
-    let inflight =
-        session.window().inflight().iter().filter_map(|entry| Some((entry.message.clone()?, true)));
+    let inflight = session.window().inflight().iter().filter_map(|entry| {
+        let stored = || bodies.iter().find(|body| entry.pos.is_some_and(|(_, seq)| seq == body.seq));
+        Some((entry.message.clone().or_else(|| Some(stored()?.message.clone()))?, true))
+    });
     let all = inflight
         .chain(unsent.filter(|message| !message.is_expired(now)).map(|message| (message.clone(), false)));
     Some(Answer::Inspected(Inspected::Queue(all.take(MAX_SHOWN).collect())))
@@ -110,7 +125,14 @@ pub(crate) fn finish(
             reads::measured(result).map(|found| Answer::Inspected(Inspected::Count(found.kept))).or(failed)
         }
         AdminRead::Peek(id) => reads::page(result)
-            .map(|page| shown(&mut cx.clients, id, &page.entries).unwrap_or(Answer::Missing))
+            .map(|page| shown(&mut cx.clients, id, &[], &page.entries).unwrap_or(Answer::Missing))
+            .or(failed),
+        AdminRead::Bodies(id) if cx.clients.session(id).is_none() => Some(Answer::Missing),
+        AdminRead::Bodies(id) => {
+            reads::page(result).map_or(failed, |page| peek_with(cx, token, id, page.entries))
+        }
+        AdminRead::PeekWithBodies(id, bodies) => reads::page(result)
+            .map(|page| shown(&mut cx.clients, id, &bodies, &page.entries).unwrap_or(Answer::Missing))
             .or(failed),
         AdminRead::Purge(id, end, count) if pages::take_read(&mut cx.clients, op, id) => {
             let answer = reads::page(result).map_or(failed, |page| {

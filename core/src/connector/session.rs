@@ -4,6 +4,8 @@ mod dead_letters;
 mod delivery;
 mod flow;
 mod routes;
+mod side_queue;
+mod subscriptions;
 
 pub use dead_letters::DeadLetter;
 pub use delivery::{Delivery, Prepared};
@@ -12,8 +14,7 @@ pub use flow::Incoming;
 use delivery::decode;
 
 use crate::codec::{
-    self, AckKind, Connect, FiltersBuf, NamesBuf, Packet, Property, Props, PropsBuf, Publish, Reason,
-    SubOptions, Subscribe, Unsubscribe, Version,
+    self, AckKind, Connect, Packet, Property, Props, PropsBuf, Publish, Reason, SubOptions, Version,
 };
 use crate::connector::dispatch::{Dispatcher, Outcome};
 use crate::connector::next_id;
@@ -24,7 +25,7 @@ use crate::time::Mono;
 use crate::topic;
 use alloc::collections::VecDeque;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::BytesMut;
@@ -110,6 +111,8 @@ enum Awaited {
     Dropped(u32),
     /// With the packet ID of the rejected delivery.
     DeadLetter(u16),
+    /// With the packet ID of the delivery that goes to the side queue.
+    SetAside(u16),
     Nothing,
 }
 
@@ -176,6 +179,7 @@ pub struct Session {
     retained: Retained,
     dead_letters: dead_letters::DeadLetters,
     unrouted_until: crate::time::Wall,
+    side: side_queue::SideQueue,
 }
 
 impl Session {
@@ -205,6 +209,7 @@ impl Session {
             retained: Retained::Sent,
             dead_letters: dead_letters::DeadLetters::default(),
             unrouted_until: Default::default(),
+            side: side_queue::SideQueue::default(),
         }
     }
 
@@ -237,60 +242,6 @@ impl Session {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.connected && self.changes.is_empty()
-    }
-
-    /// Subscribes to `wanted`, and unsubscribes from the rest of `existing`. With `retained`, a new subscription also
-    /// delivers the current retained messages.
-    pub fn subscribe(&mut self, wanted: &[&str], existing: &[&str], retained: bool) {
-        let options = subscription_options(if retained { 1 } else { 2 });
-        if retained && existing.is_empty() {
-            self.retained = Retained::Requested(self.finished());
-        }
-        self.changes.extend(wanted.iter().map(|filter| (filter.to_string(), Some(options))));
-        let removed = existing.iter().filter(|filter| !wanted.contains(filter));
-        self.changes.extend(removed.map(|filter| (filter.to_string(), None)));
-        self.send_change();
-    }
-
-    /// Notes that the remote broker may have lost the retained messages that it was sent.
-    pub(super) fn note_retained_lost(&mut self) {
-        if self.retained != Retained::Requested(self.finished()) || self.dispatcher.accepted() > 0 {
-            self.retained = Retained::Lost;
-        }
-    }
-
-    pub(super) fn has_lost_retained(&self) -> bool {
-        self.retained == Retained::Lost
-    }
-
-    /// Asks for the retained messages of existing subscriptions again.
-    pub(super) fn request_retained<'a>(&mut self, filters: impl Iterator<Item = &'a str>) {
-        self.retained = Retained::Sent;
-        let was_idle = self.changes.is_empty();
-        // An earlier request that has not been sent yet is replaced.
-        let (options, mut index) = (Some(subscription_options(0)), 0..);
-        self.changes.retain(|(_, other)| index.next() == Some(0) || *other != options);
-        self.changes.extend(filters.map(|filter| (filter.to_string(), options)));
-        if was_idle {
-            self.send_change();
-        }
-    }
-
-    fn send_change(&mut self) {
-        let Some((filter, options)) = self.changes.front() else { return };
-        let (mut filters, mut names) = (FiltersBuf::new(), NamesBuf::new());
-        let (packet_id, props) = (SUBSCRIPTION_ID, Props::EMPTY);
-        let packet = match options {
-            Some(options) => {
-                filters.push(filter, *options).unwrap_or_default();
-                Packet::Subscribe(Subscribe { packet_id, props, filters: filters.as_filters() })
-            }
-            None => {
-                names.push(filter).unwrap_or_default();
-                Packet::Unsubscribe(Unsubscribe { packet_id, props, filters: names.as_names() })
-            }
-        };
-        packet.encode(Version::V5, &mut self.output).unwrap_or_default();
     }
 
     /// Whether the caller should read from the broker. While it does not, the backlog stays in the log.
@@ -331,10 +282,12 @@ impl Session {
                 Packet::SubAck(ack) | Packet::UnsubAck(ack) => {
                     let (filter, _) = self.changes.pop_front().ok_or(SessionError::Protocol)?;
                     let code = Reason(ack.codes.first().copied().unwrap_or_default());
-                    if !self.dead_letters.subscribed(&filter, code) && code.is_error() {
+                    self.send_change();
+                    let is_optional =
+                        self.dead_letters.subscribed(&filter, code) || self.slot_recorded(now, &filter, code);
+                    if !is_optional && code.is_error() {
                         return Err(SessionError::Filter(filter, code));
                     }
-                    self.send_change();
                 }
                 Packet::Disconnect(packet) => return Err(SessionError::Closed(packet.reason)),
                 Packet::Auth(_) => self.pause_confirmed()?,
@@ -360,6 +313,7 @@ impl Session {
                 }
             }
             Awaited::DeadLetter(packet_id) => self.dead_letter_acknowledged(packet_id, reason)?,
+            Awaited::SetAside(packet_id) => self.aside_acknowledged(packet_id, reason)?,
             Awaited::Dropped(_) | Awaited::Nothing => {}
         }
         self.release_dropped();
@@ -446,7 +400,9 @@ impl Session {
 
     /// Finishes the oldest pending messages for which the dispatcher has an outcome.
     pub fn settle(&mut self) {
-        while let Some(outcome) = self.dispatcher.front_outcome() {
+        loop {
+            while self.set_front_aside() {}
+            let Some(outcome) = self.dispatcher.front_outcome() else { return };
             match outcome {
                 Outcome::Delivered => self.confirm(),
                 Outcome::Rejected(why) => {
@@ -477,6 +433,7 @@ impl Session {
         let delivery = self.pending.pop_front()?;
         self.pending_bytes -= delivery.size();
         self.flow.count_finished();
+        self.side.note_finished(&delivery);
         Some(delivery)
     }
 

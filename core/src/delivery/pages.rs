@@ -58,30 +58,30 @@ pub(crate) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
         return;
     }
     session.set_reloading(false);
-    let missing: Vec<Seq> = session
-        .window()
-        .inflight()
-        .iter()
-        .filter(|e| e.message.is_none() && e.stage == Stage::Sent)
-        .filter_map(|e| e.pos.map(|(_, seq)| seq))
-        .collect();
-    if !missing.is_empty() {
-        session.set_reloading(true);
-        let mut seqs = missing;
-        seqs.sort_unstable();
-        let (Some(reader), Some(session)) = (log_read(&mut cx.clients, id), cx.clients.live_session(id))
-        else {
-            return;
-        };
-        let filters = session.subscriptions().keys().chain(session.stored().removed_filters());
-        let read = reader.at(seqs, filters.map(|filter| &**filter));
+    if let Some(read) = missing_bodies_read(&mut cx.clients, id) {
         let op = cx.read(Op::Reload { session: id }, read);
         if let Some(session) = cx.clients.session(id) {
+            session.set_reloading(true);
             session.feed_mut().begin_read(op);
         }
         return;
     }
     resend_and_continue(cx, quotas, id);
+}
+
+/// Reads the in-flight messages that are not in memory, if there are any.
+pub(crate) fn missing_bodies_read(clients: &mut Clients, id: SessionId) -> Option<crate::store::port::Read> {
+    let inflight = clients.session(id)?.window().inflight().iter();
+    let missing = inflight.filter(|entry| entry.message.is_none() && entry.stage == Stage::Sent);
+    let mut seqs: Vec<Seq> = missing.filter_map(|entry| entry.pos.map(|(_, seq)| seq)).collect();
+    if seqs.is_empty() {
+        return None;
+    }
+    seqs.sort_unstable();
+    let reader = log_read(clients, id)?;
+    let session = clients.session(id)?;
+    let filters = session.subscriptions().keys().chain(session.stored().removed_filters());
+    Some(reader.at(seqs, filters.map(|filter| &**filter)))
 }
 
 fn resend_and_continue(cx: &mut Context, quotas: &Quotas, id: SessionId) {

@@ -232,6 +232,10 @@ pub(crate) enum AdminRead {
     Purge(SessionId, Position, u64),
     /// A page of a history, which is complete once it reaches this position.
     History(Position),
+    /// The in-flight messages that a peek lacks.
+    Bodies(SessionId),
+    /// A peek that has read them.
+    PeekWithBodies(SessionId, alloc::vec::Vec<crate::store::port::LogEntry>),
 }
 
 /// The purpose of an [`Op::GroupRead`]. Admin requests have their token.
@@ -246,6 +250,9 @@ pub(crate) enum GroupRead {
 }
 
 crate::field::variants! {
-    AdminRead { 0 Count, 1 Peek(session), 2 Purge(session, end, count), 3 History(end) }
+    AdminRead {
+        0 Count, 1 Peek(session), 2 Purge(session, end, count), 3 History(end), 4 Bodies(session),
+        5 PeekWithBodies(session, bodies)
+    }
     GroupRead { 0 Limits, 1 Purge(token), 2 Peek(token), 3 Rewind(token, since) }
 }

@@ -352,6 +352,12 @@ pub(crate) fn started_deliveries_write(cx: &mut Context, id: SessionId) -> Optio
     if is_stored || !session.window().inflight().iter().any(|entry| entry.source == Source::Log) {
         return None;
     }
+    extra_cursor_write(cx, id)
+}
+
+/// The write of a session's cursor, for a commit that checks the session's record. The next flush is unaffected.
+pub(crate) fn extra_cursor_write(cx: &mut Context, id: SessionId) -> Option<Write> {
+    let has_moved = cx.clients.session(id)?.stored().has_moved();
     let write = cursor_writes(cx, id).pop();
     if has_moved {
         cx.clients.session(id)?.stored_mut().mark_moved();

@@ -231,7 +231,9 @@ impl Shard {
             }
             return Ok(());
         }
-        if let Some(tenant) = self.cx.tenants.state_mut(mount.tenant()) {
+        // A connector's own copies were counted when their messages arrived.
+        let is_copy = topic.starts_with(RESERVED_PREFIX) && denied.is_none();
+        if !is_copy && let Some(tenant) = self.cx.tenants.state_mut(mount.tenant()) {
             tenant.counters.publish_in += 1;
             tenant.counters.publish_bytes_in += publish.payload.len() as u64;
         }

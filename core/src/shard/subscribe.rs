@@ -8,7 +8,7 @@ use crate::context::meter::FILTER_WORK;
 use crate::delivery::permissions::{self, Requester};
 use crate::delivery::{offline, sharing};
 use crate::history::{self, Replay};
-use crate::identity::{CONNECTOR_PREFIX, RESERVED_PREFIX};
+use crate::identity::{CONNECTOR_PREFIX, RESERVED_PREFIX, SIDE_QUEUE_SUFFIX};
 use crate::ids::{ConnId, SessionId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
@@ -263,6 +263,10 @@ impl Shard {
                     key: self.cx.tenants.key(tenant, Space::Session, &[client_id.as_bytes()]),
                     expect: Expect::Revision(revision),
                 });
+            }
+            // A connector's side queue subscribes again to learn when its progress is stored.
+            if existing.is_some() && raw.starts_with(RESERVED_PREFIX) && raw.ends_with(SIDE_QUEUE_SUFFIX) {
+                batch.writes.extend(persistence::extra_cursor_write(&mut self.cx, id));
             }
             batch.writes.extend(filters::filter_put(
                 &mut self.cx.clients,

@@ -119,8 +119,8 @@ impl Connection {
                     at_ms = arrival_ms(now, fault, rng);
                     match fault {
                         None | Some(Fault::Delay) => puback(&[0, 0x10, 0x05]),
-                        Some(Fault::Reject) => puback(&[0x87, 0x90, 0x95, 0x99, 0xEE]),
-                        Some(Fault::Fail | Fault::Partial) => puback(&[0x80, 0x83, 0x91]),
+                        Some(Fault::Reject) => puback(&[0x83, 0x87, 0x90, 0x95, 0x99, 0xEE]),
+                        Some(Fault::Fail | Fault::Partial) => puback(&[0x80, 0x91]),
                         Some(Fault::Throttle) => puback(&[0x97, 0x89]),
                         Some(Fault::Ignore | Fault::OmitAck) => continue,
                         Some(Fault::Close | Fault::Restart) => {

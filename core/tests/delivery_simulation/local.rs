@@ -1,4 +1,4 @@
-//! The connector's own broker, reduced to a log and a window.
+//! One session at the connector's own broker, which is reduced to a log and a window.
 
 use super::Published;
 use bytes::BytesMut;
@@ -7,7 +7,7 @@ use mast_core::connector::dispatch::Policy;
 use mast_core::connector::{Session, SessionOptions};
 use mast_core::message::QoS;
 use mast_core::rng::Rng;
-use mast_core::time::Mono;
+use mast_core::time::{Mono, Now, Wall};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -19,65 +19,138 @@ pub fn number_of(publish: &Publish<'_>) -> usize {
     std::str::from_utf8(publish.payload).expect("text").parse().expect("a number")
 }
 
-pub struct Local<'a> {
+pub fn clock(now: Mono) -> Now {
+    Now { mono: now, wall: Wall(1 + now.0 / 1000) }
+}
+
+/// A message in the log.
+pub struct Logged {
+    at_ms: u64,
+    topic: String,
+    props: PropsBuf,
+    number: usize,
+}
+
+impl Logged {
+    pub fn new(number: usize, message: &Published) -> Logged {
+        let mut props = PropsBuf::new();
+        for part in [number as u32 + 1, 1, 1, 1, 1] {
+            props.push(&Property::SubscriptionId(part)).expect("a property");
+        }
+        Logged { at_ms: message.at_ms, topic: format!("t/{}", message.topic), props, number }
+    }
+}
+
+pub struct Local {
     pub session: Session,
     pub dead_letters: Vec<usize>,
-    log: &'a [Published],
-    window: usize,
+    /// What the session has published to the side queue.
+    pub set_aside: Vec<Logged>,
+    pub filters: BTreeSet<String>,
+    pub log: Vec<Logged>,
+    window: u16,
     /// The next message to deliver.
     cursor: usize,
+    /// The same after a crash.
+    stored_cursor: usize,
     unacknowledged: BTreeSet<usize>,
     input: BytesMut,
 }
 
-impl<'a> Local<'a> {
-    pub fn new(log: &'a [Published], window: u16, policy: Policy) -> Local<'a> {
-        let options =
-            SessionOptions { window, dead_letter_topic: Some("dead".into()), broker: Arc::default() };
-        let (mut session, _) = Session::paused("c", options, Mono(0));
-        session.dispatcher().set_policy(policy);
-        session.set_buffer_limit(usize::MAX);
-        session.resume();
-        let (dead_letters, unacknowledged, input) = (Vec::new(), BTreeSet::new(), CONNACK[..].into());
-        Local { session, dead_letters, log, window: window.into(), cursor: 0, unacknowledged, input }
+fn session(window: u16, policy: Policy, now: Mono) -> Session {
+    let options = SessionOptions { window, dead_letter_topic: Some("dead".into()), broker: Arc::default() };
+    let (mut session, _) = Session::paused("c", options, now);
+    session.dispatcher().set_policy(policy);
+    session.set_dead_letters("c", false, clock(now));
+    session.set_buffer_limit(usize::MAX);
+    session.resume();
+    session
+}
+
+impl Local {
+    pub fn new(log: Vec<Logged>, window: u16, policy: Policy) -> Local {
+        Local {
+            session: session(window, policy, Mono(0)),
+            dead_letters: Vec::new(),
+            set_aside: Vec::new(),
+            filters: BTreeSet::new(),
+            log,
+            window,
+            cursor: 0,
+            stored_cursor: 0,
+            unacknowledged: BTreeSet::new(),
+            input: CONNACK[..].into(),
+        }
     }
 
     pub fn is_drained(&self) -> bool {
         self.cursor == self.log.len() && self.unacknowledged.is_empty()
     }
 
+    pub fn store_cursor(&mut self) {
+        self.stored_cursor = self.unacknowledged.first().copied().unwrap_or(self.cursor);
+    }
+
+    pub fn crash(&mut self, now: Mono) {
+        self.session = session(self.window, *self.session.dispatcher().policy(), now);
+        self.cursor = self.stored_cursor;
+        self.unacknowledged.clear();
+        self.input = CONNACK[..].into();
+    }
+
+    fn handle(&mut self, packet: &Packet<'_>, responses: &mut Vec<u8>) {
+        match packet {
+            Packet::PubAck(ack) => assert!(self.unacknowledged.remove(&(usize::from(ack.packet_id) - 1))),
+            Packet::Publish(copy) => {
+                let number = number_of(copy);
+                if copy.topic == "dead" {
+                    self.dead_letters.push(number);
+                } else {
+                    self.set_aside.push(Logged {
+                        at_ms: 0,
+                        topic: copy.topic.into(),
+                        props: Session::travelling_parts(copy).0,
+                        number,
+                    });
+                }
+                codec::put_ack(AckKind::PubAck, copy.packet_id, Reason::SUCCESS, Version::V5, responses);
+            }
+            Packet::Subscribe(request) => {
+                self.filters.extend(request.filters.iter().map(|(filter, _)| filter.to_owned()));
+                self.store_cursor();
+                responses.extend([0x90, 4, 0xFF, 0xFF, 0, 0]);
+            }
+            Packet::Unsubscribe(request) => {
+                request.filters.iter().for_each(|filter| assert!(self.filters.remove(filter)));
+                responses.extend([0xB0, 4, 0xFF, 0xFF, 0, 0]);
+            }
+            _ => {}
+        }
+    }
+
     /// Handles the session's output, and delivers the messages that are due.
     pub fn exchange(&mut self, now: Mono) {
-        let (output, mut responses) = (self.session.take_output(now), Vec::new());
+        self.session.settle();
+        let output = self.session.take_output(now);
+        let mut responses = Vec::new();
         let mut rest = &output[..];
         while let Some(frame) = codec::cut(rest, u32::MAX).expect("a packet") {
-            match codec::decode(&frame, Version::V5).expect("a packet") {
-                Packet::PubAck(ack) => assert!(self.unacknowledged.remove(&(usize::from(ack.packet_id) - 1))),
-                Packet::Publish(letter) => {
-                    self.dead_letters.push(number_of(&letter));
-                    codec::put_ack(
-                        AckKind::PubAck,
-                        letter.packet_id,
-                        Reason::SUCCESS,
-                        Version::V5,
-                        &mut responses,
-                    );
-                }
-                _ => {}
-            }
+            self.handle(&codec::decode(&frame, Version::V5).expect("a packet"), &mut responses);
             rest = &rest[frame.total..];
         }
-        while self.unacknowledged.len() < self.window
+        while self.unacknowledged.len() < self.window.into()
             && let Some(message) = self.log.get(self.cursor).filter(|message| 1000 * message.at_ms <= now.0)
         {
-            let (topic, payload) = (format!("t/{}", message.topic), self.cursor.to_string());
-            let (packet_id, mut id) = (self.cursor as u16 + 1, PropsBuf::new());
-            for part in [packet_id.into(), 1, 1, 1, 1] {
-                id.push(&Property::SubscriptionId(part)).expect("a property");
-            }
-            let (qos, props, payload) = (QoS::AtLeastOnce, id.as_props(), payload.as_bytes());
-            let publish =
-                Publish { dup: false, qos, retain: false, topic: &topic, packet_id, props, payload };
+            let payload = message.number.to_string();
+            let publish = Publish {
+                dup: false,
+                qos: QoS::AtLeastOnce,
+                retain: false,
+                topic: &message.topic,
+                packet_id: self.cursor as u16 + 1,
+                props: message.props.as_props(),
+                payload: payload.as_bytes(),
+            };
             Packet::Publish(publish).encode(Version::V5, &mut responses).expect("a packet");
             self.unacknowledged.insert(self.cursor);
             self.cursor += 1;

@@ -2,14 +2,15 @@
 //! number of seeds.
 
 mod connection;
+mod connector;
 mod local;
+mod rules;
 mod target;
 
-use connection::Connection;
-use local::Local;
+use connector::Connector;
 use mast_core::connector::dispatch::{DeliveryBug, Policy};
 use mast_core::rng::Rng;
-use mast_core::time::Mono;
+
 use std::collections::BTreeMap;
 use target::{Fault, Kind, Target};
 
@@ -38,39 +39,39 @@ fn messages(rng: &mut Rng, last_fault_ms: u64) -> Vec<Published> {
     all
 }
 
+fn policy(bug: Option<DeliveryBug>) -> Policy {
+    let mut policy = Policy::default();
+    policy.timeout_ms = TIMEOUT_MS;
+    (policy.retry_min_ms, policy.retry_max_ms) = RETRY_MS;
+    policy.bug = bug;
+    policy
+}
+
 fn run(seed: u64, bug: Option<DeliveryBug>) -> Result<(), String> {
     let mut rng = Rng::new(seed);
     let mut target = Target::new(&mut rng);
-    let published = messages(&mut rng, target.last_fault_ms());
+    let mut published = messages(&mut rng, target.last_fault_ms());
     target.poison(published.len() - 2, &mut rng);
-    let mut policy = Policy::default();
-    (policy.timeout_ms, (policy.retry_min_ms, policy.retry_max_ms), policy.bug) = (TIMEOUT_MS, RETRY_MS, bug);
+    let has_side_queue = target.has_lanes() && !seed.is_multiple_of(3);
+    if has_side_queue {
+        // A message in the side queue is given up only while another topic is delivered.
+        let last_ms = published.last().map_or(0, |last| last.at_ms);
+        published.extend((1..=8).map(|n| Published { at_ms: last_ms + 20_000 * n, topic: 9 }));
+    }
+    let mut policy = policy(bug);
     policy.rate = if rng.below(8) == 0 { 20 + rng.below(200) as u32 } else { 0 };
-    let mut local = Local::new(&published, [20, 64, 1000][rng.below(3) as usize], policy);
-    let (mut now_ms, mut connection, mut connect_at_ms) = (0, None::<Connection>, 0);
+    let mut connector = Connector::new(&published, [20, 64, 1000][rng.below(3) as usize], policy);
+    if has_side_queue {
+        connector.use_side_queue();
+    }
     let end_ms = published.last().map_or(0, |last| last.at_ms) + DRAIN_MS;
-    while !local.is_drained() {
-        if now_ms > end_ms {
+    while !connector.is_drained() {
+        if connector.now_ms > end_ms {
             return Err(format!("the backlog does not drain: {target:?}"));
         }
-        let now = Mono(1000 * now_ms);
-        local.exchange(now);
-        if connection.is_none() && now_ms >= connect_at_ms {
-            connection = Connection::open(now, &mut local.session, &mut target);
-            connect_at_ms = now_ms + RETRY_MS.0;
-        }
-        if connection.as_mut().is_some_and(|open| !open.step(now, &mut local.session, &mut target, &mut rng))
-        {
-            connection = None;
-            local.session.dispatcher().disconnected();
-            local.session.dispatcher().take_failure();
-            local.session.settle();
-            connect_at_ms = now_ms + local.session.dispatcher().take_pause(now).unwrap_or(RETRY_MS.0);
-            local.release_memory(&mut rng);
-        }
-        now_ms += if connection.as_ref().is_some_and(Connection::is_active) { 2 } else { 20 };
+        connector.step(&mut target, &mut rng);
     }
-    check(&published, &local.dead_letters, &target, policy.rate)
+    check(&published, &connector.dead_letters(), &target, policy.rate)
         .map_err(|error| format!("{error}: {target:?}"))
 }
 
@@ -90,6 +91,15 @@ fn check(published: &[Published], dead_letters: &[usize], target: &Target, rate:
             return Err(format!("message {number} is stored {copies} times"));
         }
     }
+    let most = rate as usize * 103 / 100 + 1;
+    if rate > 0 && target.arrivals_ms.windows(most + 1).any(|times| times[most] - times[0] < 1000) {
+        return Err(format!("more than {rate} messages per second were sent"));
+    }
+    check_order(published, dead_letters, target)
+}
+
+/// Every message without a dead letter is stored, and the last copies of each topic are in order.
+fn check_order(published: &[Published], dead_letters: &[usize], target: &Target) -> Result<(), String> {
     let mut expected: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
     for (number, message) in published.iter().enumerate().filter(|(number, _)| !dead_letters.contains(number))
     {
@@ -104,10 +114,6 @@ fn check(published: &[Published], dead_letters: &[usize], target: &Target, rate:
             return Err(format!("topic {topic} is out of order"));
         }
     }
-    let most = rate as usize * 103 / 100 + 1;
-    if rate > 0 && target.arrivals_ms.windows(most + 1).any(|times| times[most] - times[0] < 1000) {
-        return Err(format!("more than {rate} messages per second were sent"));
-    }
     Ok(())
 }
 
@@ -115,9 +121,27 @@ fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("MAST_DELIVERY_SEEDS").map_or(5000, |count| count.parse().expect("a number"))
 }
 
+type Scenario = fn(u64, Option<DeliveryBug>) -> Result<(), String>;
+
 #[test]
 fn a_backlog_drains_without_loss_in_order_and_with_few_copies_whatever_the_target_does() {
-    let failures = Vec::from_iter(seeds().filter_map(|seed| Some((seed, run(seed, None).err()?))));
+    assert_passes(run, 1);
+}
+
+#[test]
+fn a_failing_topic_delays_no_other_and_keeps_its_order_through_a_crash() {
+    assert_passes(rules::one_topic_fails, 25);
+}
+
+#[test]
+fn a_target_that_rejects_everything_gets_the_whole_backlog_after_its_repair() {
+    assert_passes(rules::everything_is_rejected, 10);
+}
+
+fn assert_passes(scenario: Scenario, seed_step: usize) {
+    let failures = Vec::from_iter(
+        seeds().step_by(seed_step).filter_map(|seed| Some((seed, scenario(seed, None).err()?))),
+    );
     assert!(
         failures.is_empty(),
         "{} seeds failed: {:#?}",
@@ -136,11 +160,14 @@ fn the_scenarios_cover_every_kind_of_target_and_fault() {
 #[test]
 #[cfg(debug_assertions)]
 fn the_simulation_finds_each_injected_bug() {
-    for (bug, symptom) in [
-        (DeliveryBug::NoDeadline, "does not drain"),
-        (DeliveryBug::UnexpectedCodeEndsConnection, "does not drain"),
-        (DeliveryBug::BatchNeverShrinks, "does not drain"),
-        (DeliveryBug::FailureRepeatsLaterMessages, "times"),
+    for (bug, run, symptom) in [
+        (DeliveryBug::NoDeadline, run as Scenario, "does not drain"),
+        (DeliveryBug::UnexpectedCodeEndsConnection, run, "does not drain"),
+        (DeliveryBug::BatchNeverShrinks, run, "does not drain"),
+        (DeliveryBug::FailureRepeatsLaterMessages, run, "times"),
+        (DeliveryBug::EveryRejectionIsFinal, rules::everything_is_rejected, "dead letters"),
+        (DeliveryBug::NothingWaitsAside, rules::one_topic_fails, "was delayed"),
+        (DeliveryBug::RestartForgetsHolds, rules::one_topic_fails, "out of order"),
     ] {
         let is_found = (0..300).any(|seed| run(seed, Some(bug)).is_err_and(|error| error.contains(symptom)));
         assert!(is_found, "{bug:?}");

@@ -99,7 +99,7 @@ impl<T> std::ops::Deref for Hidden<T> {
     }
 }
 
-fn any<T: Copy>(choices: &[T], rng: &mut Rng) -> T {
+pub fn any<T: Copy>(choices: &[T], rng: &mut Rng) -> T {
     choices[rng.below(choices.len() as u64) as usize]
 }
 
@@ -130,6 +130,14 @@ impl Target {
             known,
             history,
         }
+    }
+
+    pub fn healthy(kind: Kind) -> Target {
+        Target { kind, millis_per_message: 0, episodes: Vec::new(), ..Target::new(&mut Rng::new(0)) }
+    }
+
+    pub fn has_lanes(&self) -> bool {
+        matches!(self.kind, Kind::Webhook | Kind::Partitions)
     }
 
     /// Chooses up to three of the first `count` messages to be bad.

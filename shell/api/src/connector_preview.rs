@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-const SAMPLE_ID: &str = "00000000000000000000000000000001";
+pub(super) const SAMPLE_ID: &str = "00000000000000000000000000000001";
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -86,7 +86,10 @@ fn connector(caller: &Caller, (tenant, name): (&str, &str), change: Settings) ->
         .get::<ConnectorObject>(&[tenant, name])
         .map(|stored| stored.value.settings.expose().clone());
     let settings = changed(&stored.unwrap_or_default(), change, true)?;
-    given::connector(tenant, name, &settings).map_err(|errors| invalid_settings(&errors, tenant, name))
+    let mut connector = given::connector(tenant, name, &settings)
+        .map_err(|errors| invalid_settings(&errors, tenant, name))?;
+    connector.unify_numbers();
+    Ok(connector)
 }
 
 /// Shows what a connector would send for a sample message, or why it would not send it. It does not contact the target,

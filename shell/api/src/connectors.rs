@@ -6,17 +6,18 @@ use super::{Routes, nodes};
 use axum::Extension;
 use axum::response::Response;
 use mast_admin::connectors::{
-    ActivationError, ConnectorObject, activate, backlog, client_id, discard_session,
+    ActivationError, ConnectorObject, activate, backlog, client_id, dead_letters::collector_id,
+    discard_session, session_backlog,
 };
 use mast_admin::{Admin, drops};
 use mast_base::masking::mask_text;
 use mast_base::model::problem::Problem;
-use mast_config::connector::{ConnectorKeys, ConnectorType, is_secret, is_valid_name};
+use mast_config::connector::{ConnectorKeys, is_secret, is_valid_name};
 use mast_config::given::Settings;
 use mast_config::kind::Value as Setting;
 use mast_config::secret::{self, SecretSettings};
 use mast_config::{Config, ConfigErrors};
-use mast_connector::{Snapshot, State, Target};
+use mast_connector::{Snapshot, State, Target, side_queue};
 use mast_core::ids::TenantId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -47,6 +48,9 @@ struct ConnectorView {
     client_id: String,
     /// Messages that the target has yet to acknowledge. Absent if it does not run or the log cannot be read.
     backlog: Option<u64>,
+    /// The part of the backlog that is in the side queue, because its topics have failed.
+    #[serde(default)]
+    waiting: u64,
     /// When the oldest of them reached the connector, in milliseconds since the epoch. It may have been published earlier.
     oldest: Option<u64>,
     /// Since when it has had a backlog without delivering any of it, once that is an alarm.
@@ -60,7 +64,13 @@ struct ConnectorView {
     #[serde(default)]
     filtered: u64,
     dead_lettered: u64,
-    /// Messages that were rejected without a dead letter, or that the broker dropped from the session.
+    /// The dead letters that are stored now.
+    #[serde(default)]
+    dead_letters: u64,
+    /// Rows or messages that the target has skipped, because it already had their ID.
+    #[serde(default)]
+    duplicates: u64,
+    /// Messages that were rejected without a dead letter, or that the broker dropped from the backlog or the dead letters.
     dropped: u64,
     last_error: Option<String>,
     /// In milliseconds since the epoch.
@@ -71,7 +81,7 @@ struct ConnectorView {
     /// PostgreSQL without `columns`: the statement that creates the default table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ddl: Option<String>,
-    /// In the response to PUT: the stored keys that were removed because the request omitted them.
+    /// In the response to a change: its likely mistakes, such as stored keys that PUT removed because it omitted them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
@@ -84,24 +94,11 @@ struct ConnectorSettings {
     settings: BTreeMap<String, Value>,
 }
 
-#[derive(Serialize, ToSchema)]
-struct ConnectorTest {
-    /// Every address accepted a connection.
-    ok: bool,
-    addresses: Vec<AddressTest>,
-}
-
-#[derive(Serialize, ToSchema)]
-struct AddressTest {
-    address: String,
-    error: Option<String>,
-}
-
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(list_connectors))
         .routes(routes!(read_connector, put_connector, patch_connector, delete_connector))
-        .routes(routes!(test_connector))
+        .merge(super::connector_checks::routes())
 }
 
 fn json_of(setting: &Setting) -> Value {
@@ -127,6 +124,11 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
     let (admin, connector) = (&caller.admin, &target.connector);
     let (client, runs) = (client_id(&connector.name), status.state != State::Standby);
     let backlog = if runs { backlog(admin, tenant, &connector.name).await } else { None };
+    let waiting = match status.side {
+        Some(_) => session_backlog(admin, tenant, &side_queue::client_id(&connector.name)).await,
+        None => Some(0),
+    };
+    let dead_letters = session_backlog(admin, tenant, &collector_id(&connector.name)).await.unwrap_or(0);
     let of_file = is_of_file(admin, &connector.tenant, &connector.name);
     let stored = admin
         .state()
@@ -145,7 +147,10 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
         state: status.state,
         node: runs.then(|| admin.control.config().node_name.clone()),
         client_id: client,
-        backlog,
+        backlog: backlog.zip(waiting).map(|(main, side)| main + side),
+        waiting: waiting.unwrap_or(0),
+        dead_letters,
+        duplicates: status.duplicates,
         oldest: status.oldest,
         stalled_since,
         delivered: status.counts.delivered,
@@ -172,6 +177,8 @@ impl ConnectorView {
         self.filtered += other.filtered;
         self.dead_lettered += other.dead_lettered;
         self.dropped += other.dropped;
+        self.duplicates += other.duplicates;
+        self.dead_letters = self.dead_letters.max(other.dead_letters);
         if other.last_error_at > self.last_error_at && self.state == State::Standby {
             (self.last_error, self.last_error_at) = (other.last_error, other.last_error_at);
         }
@@ -207,8 +214,12 @@ async fn views(
         }
     }
     for entry in drops::of(&caller.admin, tenant, id).await?.entries {
-        if let Some(view) =
-            all.values_mut().find(|view| view.client_id == entry.client && entry.role == "receiver")
+        let owner = entry
+            .client
+            .strip_prefix(mast_core::connector::CONNECTOR_PREFIX)
+            .and_then(|rest| rest.split('/').next());
+        if entry.role == "receiver"
+            && let Some(view) = owner.and_then(|name| all.get_mut(name))
         {
             view.dropped += entry.count;
         }
@@ -219,6 +230,10 @@ async fn views(
 /// The messages that a connector has yet to deliver, on whichever edge it runs.
 pub(super) async fn backlog_of(caller: &Caller, tenant: &str, name: &str) -> Result<Option<u64>, Problem> {
     Ok(one(caller, tenant, name, false).await?.backlog)
+}
+
+pub(super) async fn state_of(caller: &Caller, tenant: &str, name: &str) -> Result<State, Problem> {
+    Ok(one(caller, tenant, name, false).await?.state)
 }
 
 async fn one(caller: &Caller, tenant: &str, name: &str, forwarded: bool) -> Result<ConnectorView, Problem> {
@@ -370,18 +385,22 @@ pub(super) fn prepare(
         name,
         settings: settings.into(),
         trusted: trusted.unwrap_or(caller.tenant.is_none()),
+        unifies_numbers: false,
     };
-    let target =
+    let mut target =
         object.target(&config).map_err(|errors| invalid_settings(&errors, &object.tenant, &object.name))?;
     target.check().map_err(|failure| {
         let what = failure.to_string();
         invalid_key(what.split(':').next().unwrap_or_default(), what.clone(), "correct the settings")
     })?;
+    object.unifies_numbers = target.connector.unify_numbers();
     let Some((former, before)) =
         former.and_then(|former| former.target(&config).ok().map(|target| (former, target)))
     else {
         return Ok(object);
     };
+    // A field that is already written as an integer must stay one.
+    object.unifies_numbers &= former.unifies_numbers || !before.connector.clone().unify_numbers();
     let destination = |target: &Target| {
         (
             target.connector.addresses.clone(),
@@ -442,8 +461,9 @@ pub(super) async fn write(
     let removed = replaced.former.iter().flat_map(|former| former.settings.keys());
     let removed =
         removed.filter(|key| !replaced.object.settings.expose().contains_key(*key) && !sent.contains(*key));
-    let warnings = Vec::from_iter(removed.map(|key| removed_by_put(key)));
+    let mut warnings = Vec::from_iter(removed.map(|key| removed_by_put(key)));
     replaced.activate_or_undo(&caller).await?;
+    warnings.extend(super::connector_checks::collision_warning(&caller.admin, &tenant, &name));
     let view = ConnectorView { warnings, ..one(&caller, &tenant, &name, false).await? };
     Ok(answer_of(200, view.revision, &view))
 }
@@ -553,29 +573,4 @@ pub(super) async fn delete_connector(
     let own = name.clone();
     let discard = move |admin: Arc<Admin>| async move { discard_backlog(&admin, id, &own).await };
     caller.delete::<ConnectorObject, _>("connector", &[&tenant, &name], |_, _| Ok(()), discard).await
-}
-
-/// Connects to each of a connector's addresses and logs in, without sending a message. For a webhook it checks only TCP
-/// and TLS, and for PostgreSQL also the table, its columns and its unique key. A connected bridge is reported as working, because a second login would take its session over.
-#[utoipa::path(post, path = "/api/v1/tenants/{tenant}/connectors/{name}/test", tag = "connectors",
-    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector")),
-    responses((status = 200, body = ConnectorTest), (status = "4XX", body = Problem)))]
-async fn test_connector(
-    caller: Caller,
-    Names((tenant, name)): Names<(String, String)>,
-) -> Result<Response, Problem> {
-    let view = one(&caller, &tenant, &name, false).await?;
-    let found = caller.admin.connectors.list(|(of, own)| *of == tenant && *own == name).pop();
-    let (target, _) = found.ok_or_else(|| Problem::missing("connector on this edge"))?;
-    let outcomes = if target.connector.kind == ConnectorType::Mqtt && view.state == State::Connected {
-        Vec::new()
-    } else {
-        target.test(caller.admin.connectors.account(&caller.admin, &tenant, Arc::default())).await
-    };
-    let addresses = outcomes.into_iter().map(|(address, outcome)| AddressTest {
-        address,
-        error: outcome.err().map(|failure| failure.to_string()),
-    });
-    let addresses = Vec::from_iter(addresses);
-    Ok(answer(200, &ConnectorTest { ok: addresses.iter().all(|address| address.error.is_none()), addresses }))
 }

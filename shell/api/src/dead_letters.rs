@@ -43,6 +43,8 @@ struct DeadLetterView {
 struct Oldest {
     /// Only this many of the oldest.
     count: Option<u64>,
+    /// Only the one with this message ID, which must be among the oldest 100.
+    id: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -134,16 +136,29 @@ async fn take(
     fate: Fate,
 ) -> Result<Response, Problem> {
     let id = tenant_of(&caller, &tenant, &name)?;
-    let wanted = anywhere(&caller, (&tenant, &name), id).await?.1.min(oldest.count.unwrap_or(u64::MAX));
+    let (listed, total) = anywhere(&caller, (&tenant, &name), id).await?;
+    let available = match oldest.id {
+        None => total,
+        Some(_) if listed.iter().any(|letter| letter.id == oldest.id) => 1,
+        Some(_) => return Err(Problem::missing("dead letter among the oldest 100")),
+    };
+    let wanted = available.min(oldest.count.unwrap_or(u64::MAX));
     if wanted == 0 {
         return Ok(answer(200, &DeadLettersTaken { count: 0, remaining: 0 }));
     }
     let action = if fate == Fate::Resend { "resend" } else { "purge" };
     sessions::note(&caller, action, &tenant, &collector_id(&name)).await?;
-    let (count, remaining) =
-        dead_letters::take(&caller.admin, (id, &name), wanted, fate).await.map_err(|error| {
-            Problem::new(503, "interrupted", error.to_string(), "the other dead letters are kept; try again")
-        })?;
+    let (count, remaining) = dead_letters::take(
+        &caller.admin,
+        (id, &name),
+        wanted,
+        oldest.id.as_deref(),
+        fate,
+    )
+    .await
+    .map_err(|error| {
+        Problem::new(503, "interrupted", error.to_string(), "the other dead letters are kept; try again")
+    })?;
     Ok(answer(200, &DeadLettersTaken { count, remaining }))
 }
 

@@ -16,6 +16,7 @@ mod clients;
 pub mod cluster;
 mod configured;
 mod confirm;
+mod connector_checks;
 mod connector_preview;
 mod connector_rewind;
 mod connectors;

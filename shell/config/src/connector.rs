@@ -180,6 +180,8 @@ section! {
         credentials: Option<String> = "", Kind::Secret;
         /// NATS: publish to JetStream and wait for its acknowledgements. Inbound routes then need `stream`.
         jetstream: bool = "false", Kind::Bool;
+        /// NATS: appended to `Nats-Msg-Id`, so that one stream keeps the copies of a message from several connectors.
+        id_suffix: Option<String> = "", Kind::Text;
         /// NATS: the stream that inbound routes read through a durable consumer.
         stream: Option<String> = "", Kind::Text;
         /// NATS: the subject prefix of client events, with `/` between its tokens.
@@ -223,7 +225,7 @@ impl ConnectorType {
             _ if key.starts_with("oauth_") => self == Http,
             "round_robin" => matches!(self, Mqtt | Http | Postgres),
             "kafka_topic" | "key_level" | "sasl" => self == Kafka,
-            "credentials" | "jetstream" | "stream" | "event_topic" => self == Nats,
+            "credentials" | "jetstream" | "id_suffix" | "stream" | "event_topic" => self == Nats,
             _ => true,
         }
     }
@@ -512,6 +514,11 @@ fn check_type(keys: &ConnectorKeys, kind: ConnectorType, routes: &Routes, proble
         keys.stream.as_deref().is_none_or(|name| is_name(name, b"_-")),
         "stream",
         "consists of A-Z, a-z, 0-9, _ and -",
+    );
+    problems.check(
+        keys.id_suffix.as_deref().is_none_or(is_valid_name),
+        "id_suffix",
+        "is 1 to 64 of A-Z, a-z, 0-9, _ and -",
     );
     let reads_stream = keys.jetstream && routes.remote_filters().next().is_some();
     problems.check(

@@ -144,3 +144,13 @@ fn each(source: &str, format: Format, layout: Layout, fields: &[Field]) -> Resul
     let list = Expression::compile(source).map_err(|error| error.to_string())?;
     if list.uses_item() { Err("cannot use the variables item and index".to_owned()) } else { Ok(list) }
 }
+
+impl super::connector::Connector {
+    /// Makes a whole default a decimal in InfluxDB's fields. Returns whether it has such a field.
+    #[doc(hidden)]
+    pub fn unify_numbers(&mut self) -> bool {
+        let Layout::Point { tags, .. } = self.layout else { return false };
+        self.mapping.unify_numbers_from(tags);
+        self.mapping.fields()[tags..].iter().any(|field| field.expression.has_whole_default())
+    }
+}

@@ -4,7 +4,7 @@ use super::oauth::Token;
 use super::record::{Record, is_encoded};
 use super::requests::{Replies, Request, Sink};
 use super::resources::Connections;
-use super::{Account, Failure, Target, dial};
+use super::{Account, Failure, Status, Target, dial, partial_write};
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -31,9 +31,9 @@ const MAX_HEAD_BYTES: usize = 64 << 10;
 const HEAD_TOO_LARGE: &str = "the response headers exceed the limit of 65536 bytes or 100 fields";
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
-/// The part of a response's body that is kept.
+/// The part of a response's body that is logged.
 const EXCERPT_BYTES: usize = 400;
-/// A connection logs a database's reason for a rejection at most this often.
+/// A connector logs a database's reason for a rejection at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) const AGENT: &str = concat!("mast/", env!("CARGO_PKG_VERSION"));
 
@@ -41,7 +41,7 @@ struct Response {
     status: StatusCode,
     headers: HeaderMap,
     /// Only the node's log may show it, because a tenant must not read what its target responds.
-    excerpt: String,
+    body: Vec<u8>,
 }
 
 pub(super) struct Webhook {
@@ -57,7 +57,7 @@ struct Sender {
     address: Address,
     token: Arc<Token>,
     connection: Option<Connection>,
-    logged_at: Option<tokio::time::Instant>,
+    status: Arc<Status>,
 }
 
 /// The request handle, and a set that owns the connection's task and aborts it on drop.
@@ -80,7 +80,7 @@ impl Webhook {
             address: address.clone(),
             token: Arc::clone(token),
             connection: None,
-            logged_at: None,
+            status: Arc::clone(account.status()),
         };
         let mut senders: Vec<Mutex<Sender>> =
             (0..connections.count()).map(new_sender).map(Mutex::new).collect();
@@ -188,19 +188,20 @@ impl Sender {
         sender.ready().await.map_err(Failure::new)?;
         let (head, body) = sender.send_request(request).await.map_err(describe)?.into_parts();
         let mut body = Limited::new(body, MAX_RESPONSE_BYTES);
-        let mut excerpt = Vec::new();
+        let mut kept = Vec::new();
+        let max_bytes = if self.target.connector.keys.format == Format::Influx {
+            MAX_RESPONSE_BYTES
+        } else {
+            EXCERPT_BYTES
+        };
         while let Some(frame) = body.frame().await {
             let Ok(frame) = frame else {
                 self.connection = None;
                 break;
             };
-            excerpt.extend(frame.data_ref().into_iter().flatten().take(EXCERPT_BYTES - excerpt.len()));
+            kept.extend(frame.data_ref().into_iter().flatten().take(max_bytes - kept.len()));
         }
-        Ok(Response {
-            status: head.status,
-            headers: head.headers,
-            excerpt: String::from_utf8_lossy(&excerpt).into_owned(),
-        })
+        Ok(Response { status: head.status, headers: head.headers, body: kept })
     }
 
     /// Sends a request, again on a new connection if the server may have closed the idle one.
@@ -243,23 +244,26 @@ impl Sender {
         Some(Failure::new(format!("HTTP status 400: {problem}")))
     }
 
-    fn log_reason(&mut self, excerpt: &str) {
+    fn log_reason(&self, excerpt: &str) {
         let connector = &self.target.connector;
         let is_database = matches!(connector.keys.format, Format::Influx | Format::JsonEachRow);
-        if is_database && self.logged_at.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
-            self.logged_at = Some(tokio::time::Instant::now());
+        let logged_at = &mut self.status.lock().logged_at;
+        if is_database && logged_at.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
+            *logged_at = Some(tokio::time::Instant::now());
+            let excerpt = mast_base::masking::mask_text(excerpt);
             mast_base::warn!(tenant = connector.tenant, connector = connector.name, response = ?excerpt, "a connector's database refused a request");
         }
     }
 
     async fn post(&mut self, records: &[&Record]) -> Reply {
         let Ok(request) = self.build(records) else {
-            return Reply::Rejected("its properties do not fit into HTTP headers".into());
+            return Reply::Unsendable("its properties do not fit into HTTP headers".into());
         };
-        let Response { status, headers, excerpt } = match self.send_authorized(request).await {
+        let Response { status, headers, body } = match self.send_authorized(request).await {
             Ok(response) => response,
             Err(reply) => return reply,
         };
+        let excerpt = String::from_utf8_lossy(&body[..body.len().min(EXCERPT_BYTES)]);
         if !status.is_success() {
             self.log_reason(&excerpt);
         }
@@ -271,7 +275,10 @@ impl Sender {
         let reason = || format!("HTTP status {status}");
         match (status.as_u16(), retry_after(&headers)) {
             (200..300, _) => Reply::Accepted,
-            (400 | 413 | 415 | 422 | 431, _) => Reply::Rejected(reason()),
+            (400 | 413 | 415 | 422 | 431, _) => match partial_write::rejected_records(&body, records) {
+                Some(rejected) => Reply::Partial { rejected, reason: reason() },
+                None => Reply::Rejected(reason()),
+            },
             (429 | 503, pause) | (_, pause @ Some(_)) => {
                 Reply::Busy { reason: reason(), retry_after_ms: pause.unwrap_or_default().as_millis() as u64 }
             }

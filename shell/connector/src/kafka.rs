@@ -146,6 +146,7 @@ impl Producer {
                 protocol_error:
                     error @ (ProtocolError::MessageTooLarge
                     | ProtocolError::RecordListTooLarge
+                    | ProtocolError::InvalidTimestamp
                     | ProtocolError::InvalidRecord),
                 ..
             }) => Reply::Rejected(format!("Kafka error {error}")),

@@ -17,6 +17,7 @@ mod mqtt;
 mod nats;
 mod oauth;
 mod pacer;
+mod partial_write;
 #[cfg(feature = "postgres")]
 mod postgres;
 pub mod preview;
@@ -24,6 +25,7 @@ mod read_ahead;
 mod record;
 mod requests;
 mod resources;
+pub mod side_queue;
 #[cfg(feature = "kafka")]
 mod socks;
 mod status;
@@ -41,7 +43,7 @@ pub use threads::Threads;
 
 use futures_util::future::BoxFuture;
 use mast_config::connector::{Address, Connector, ConnectorType};
-use mast_core::connector::dispatch::Policy;
+use mast_core::connector::dispatch::{Outcome, Policy};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,6 +75,10 @@ pub struct Failure {
 }
 
 impl Failure {
+    fn of_sample(reason: impl Display) -> Failure {
+        Failure::new(format!("the message cannot be stored: {reason}"))
+    }
+
     fn new(message: impl Display) -> Failure {
         Failure { message: message.to_string() }
     }
@@ -112,15 +118,25 @@ impl Target {
         nats::check(self)
     }
 
-    /// Connects to each address and logs in, without sending a message. Returns each one's outcome.
+    /// Connects to each address and logs in, and tries the `sample` if that leaves no trace. Returns each one's outcome.
     pub fn test(
         self: Arc<Self>,
         account: Arc<Account>,
+        sample: Option<&mast_expression::Input<'_>>,
     ) -> BoxFuture<'static, Vec<(String, Result<(), Failure>)>> {
+        let sample = sample.map(|input| record::Record::of_message(&self.connector, input, &mut 0));
         Box::pin(async move {
             let mut outcomes = Vec::new();
             for address in &self.connector.addresses {
-                outcomes.push((address.authority(), self.test_address(&account, address).await));
+                let outcome = match &sample {
+                    Some(Err(Outcome::Rejected(reason))) => Err(Failure::of_sample(reason)),
+                    #[cfg(feature = "postgres")]
+                    Some(Ok(record)) if self.connector.kind == ConnectorType::Postgres => {
+                        postgres::try_insert(&self, &account, address, record).await
+                    }
+                    Some(_) | None => self.test_address(&account, address).await,
+                };
+                outcomes.push((address.authority(), outcome));
             }
             outcomes
         })

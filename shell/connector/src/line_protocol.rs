@@ -1,7 +1,9 @@
 //! InfluxDB's line protocol. Text that its parser could take for syntax is escaped or refused.
 
+use mast_config::connector::Connector;
 use mast_core::origin::Origin;
-use mast_expression::{Field, Value};
+use mast_expression::Value;
+use std::borrow::Cow;
 
 /// The times that fit into its 64 bits of nanoseconds.
 const MAX_MILLIS: i64 = i64::MAX / 1_000_000 - 1;
@@ -48,18 +50,19 @@ fn field_value(value: &Value, is_payload: bool) -> String {
     }
 }
 
-/// One point, without a line break. `fields` and `row` start with `tags` tags. With `is_payload`, the one other value is
+/// One point, without a line break. `row` starts with `tags` tags. With `is_payload`, the one other value is
 /// the payload, whose members become the point's fields. `index` counts the points of one message.
 pub(super) fn encode(
-    measurement: &str,
-    (fields, row): (&[Field], &[Value]),
+    connector: &Connector,
+    row: &[Value],
     (tags, is_payload): (usize, bool),
     origin: Option<Origin<'_>>,
     index: usize,
 ) -> Result<String, String> {
     const KEY: &[char] = &[',', '=', ' '];
     let mut line = String::new();
-    push_name(&mut line, measurement, &[',', ' '])?;
+    let fields = connector.mapping.fields();
+    push_name(&mut line, &connector.keys.measurement, &[',', ' '])?;
     let named = || fields.iter().map(|field| field.name.as_str()).zip(row);
     for (name, value) in named().take(tags).filter(|(_, value)| **value != Value::Null) {
         let text = text_of(value);
@@ -70,22 +73,36 @@ pub(super) fn encode(
             push_name(&mut line, &text, KEY)?;
         }
     }
-    let values: Vec<(&str, &Value)> = match &row[tags..] {
-        [Value::Map(members)] if is_payload => members
-            .iter()
-            .map(|(name, value)| (if name == "time" { "payload_time" } else { name }, value))
-            .collect(),
-        [value] if is_payload => vec![("value", value)],
-        _ => named().skip(tags).collect(),
+    // InfluxDB 3 refuses a field with the name of a tag. Databases of version 1 already hold such fields.
+    let shares_names = connector.addresses[0].path.contains("/api/");
+    let is_reserved = |name: &str| {
+        matches!(name, "" | "time" | "_field" | "_measurement")
+            || shares_names && fields[..tags].iter().any(|tag| tag.name == name)
+    };
+    let values: Vec<(Cow<'_, str>, &Value)> = match &row[tags..] {
+        [Value::Map(members)] if is_payload => {
+            let renamed = |name: &str| {
+                let mut name = format!("payload_{name}");
+                while is_reserved(&name) || members.contains_key(&name) {
+                    name.push('_');
+                }
+                Cow::Owned(name)
+            };
+            members
+                .iter()
+                .map(|(name, value)| (if is_reserved(name) { renamed(name) } else { name.into() }, value))
+                .collect()
+        }
+        [value] if is_payload => vec![("value".into(), value)],
+        _ => named().skip(tags).map(|(name, value)| (name.into(), value)).collect(),
     };
     let (mut millis, mut separator) = (origin.map(|origin| origin.time.0 as i64), ' ');
     for (name, value) in values.into_iter().filter(|(_, value)| **value != Value::Null) {
-        match (name, value) {
+        match (&*name, value) {
             ("time", time) => {
                 millis = Some(time.to_time().map_err(|cause| format!("time: {cause}"))?.timestamp_millis())
             }
-            ("", _) => return Err("line protocol cannot hold an empty field name".to_owned()),
-            _ => {
+            (name, _) => {
                 line.push(std::mem::replace(&mut separator, ','));
                 push_name(&mut line, name, KEY)?;
                 line.push('=');

@@ -189,6 +189,15 @@ impl Link {
         result
     }
 
+    /// Wakes the target's task.
+    pub(super) fn wake(&self) {
+        self.changed.send_replace(());
+    }
+
+    pub(super) fn wall_ms(&self) -> u64 {
+        self.clock.now().wall.0
+    }
+
     pub(super) fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
@@ -228,8 +237,9 @@ impl Link {
                 let step = self.with_read_ahead(|session, read_ahead| {
                     let (now, unparsed) = (self.now(), input.bytes.len());
                     read_ahead.step(session, &mut input.bytes, now)?;
+                    let finished = session.finished();
                     session.settle();
-                    has_changed |= input.bytes.len() != unparsed;
+                    has_changed |= input.bytes.len() != unparsed || session.finished() != finished;
                     if output.is_empty() {
                         output = session.take_output(now).into();
                     }
@@ -297,10 +307,7 @@ impl Link {
     fn report(&self, session: &mut Session, read_ahead: &ReadAhead) {
         let ((counts, warning), now) = (session.take_counts(), self.clock.now());
         let mut status = self.status.lock();
-        status.counts.delivered += counts.delivered;
-        status.counts.received += counts.received;
-        status.counts.dead_lettered += counts.dead_lettered;
-        status.counts.dropped += counts.dropped;
+        status.add(counts);
         status.filtered += session.take_filtered();
         status.oldest =
             read_ahead.oldest(session).map(|at| now.wall.0.saturating_sub(now.mono.micros_since(at) / 1000));

@@ -34,6 +34,8 @@ pub(super) struct Record {
     #[cfg_attr(not(feature = "kafka"), expect(dead_code))]
     pub time: Option<Wall>,
     pub body: Bytes,
+    /// For InfluxDB: the number of points in the body.
+    pub points: usize,
     /// For PostgreSQL, in place of a body: the value of each of the connector's fields, row after row.
     pub row: Vec<Value>,
     /// A JSON body as an array of one, which shares its memory. Otherwise empty.
@@ -133,6 +135,12 @@ impl Record {
     /// Encodes a delivery, and adds the work of its expressions to `work`. The error says why it is not sent.
     pub fn new(connector: &Connector, delivery: &Delivery, work: &mut usize) -> Result<Record, Outcome> {
         let (id, publish, origin) = (id_of(delivery), delivery.publish(), delivery.origin());
+        // The No Local option hides only the dead letters of this session.
+        if connector.keys.dead_letter_topic.as_deref() == Some(publish.topic)
+            && origin.is_some_and(|origin| origin.client_id == super::side_queue::client_id(&connector.name))
+        {
+            return Err(Outcome::Skipped);
+        }
         if publish.topic != EVENT_TOPIC {
             return Record::of_message(
                 connector,
@@ -171,20 +179,14 @@ impl Record {
                 record.fill_raw(input, to_json(&Object(fields, &row)), Some("application/json"))
             }
             Layout::Point { tags, is_payload } => {
-                let measurement = &connector.keys.measurement;
                 let lines: Result<Vec<_>, _> = row
                     .chunks(fields.len())
                     .enumerate()
                     .map(|(index, point)| {
-                        line_protocol::encode(
-                            measurement,
-                            (fields, point),
-                            (tags, is_payload),
-                            input.origin,
-                            index,
-                        )
+                        line_protocol::encode(connector, point, (tags, is_payload), input.origin, index)
                     })
                     .collect();
+                record.points = row.len() / fields.len();
                 record.body = lines.map_err(Outcome::Rejected)?.join("\n").into();
             }
             Layout::DefaultRow | Layout::Row { .. } => {

@@ -95,6 +95,7 @@ impl Records {
             let size = record.size().max(delivery.size());
             let mut message = Message::new(delivery.id(), sink.key(&record), size);
             message.expires = delivery.expires_at();
+            message.is_resent = delivery.is_resent();
             dispatcher.push(message, outcome);
             self.bytes += record.size();
             self.records.push_back(Arc::new(record));
@@ -140,6 +141,9 @@ fn step(
     let encoded_bytes = records.encode(session, sink, target);
     let requests = records.take_requests(session, now);
     session.settle();
+    if let Some(failure) = session.dispatcher().take_failure() {
+        return Err(Failure::new(failure));
+    }
     let dispatcher = session.dispatcher();
     Ok(Step {
         requests,

@@ -3,7 +3,8 @@
 //! can read the responses.
 //!
 //! The client takes a throttled response for a failed one, and would store its records again. The relay therefore removes
-//! the throttle time, and the connector pauses instead.
+//! the throttle time, and the connector pauses instead. The client also asks for the metadata of all topics, which the relay
+//! narrows to the connector's own.
 
 use super::pacer::Pacer;
 use super::resources::Sockets;
@@ -153,6 +154,11 @@ async fn forward(
     }
 }
 
+/// The body of a request for one topic, without `allow_auto_topic_creation`.
+fn metadata_request(topic: &str) -> Vec<u8> {
+    [&1_u32.to_be_bytes()[..], &(topic.len() as u16).to_be_bytes(), topic.as_bytes(), &[0]].concat()
+}
+
 /// The highest iteration count in a SCRAM challenge.
 fn scram_iterations(response: &[u8]) -> u64 {
     let count = |text: &str| {
@@ -213,11 +219,18 @@ impl Shared {
             client.as_ref().set_quickack(true)?;
             let header = read_bytes(&mut client, 10 + identity.len() + self.secret.len()).await?;
             let body = size.checked_sub(header.len()).filter(|_| header.ends_with(self.secret.as_bytes()));
-            let body = body.ok_or(io::ErrorKind::PermissionDenied)?;
-            lock(unanswered)
-                .push_back([0, 2].map(|at| u16::from_be_bytes([header[at], header[at + 1]])).into());
-            let (size, id_length) = ((size - self.secret.len()) as u32, identity.len() as u16);
-            let head = [&size.to_be_bytes(), &header[..8], &id_length.to_be_bytes(), identity].concat();
+            let mut body = body.ok_or(io::ErrorKind::PermissionDenied)?;
+            let [key, version] = [0, 2].map(|at| u16::from_be_bytes([header[at], header[at + 1]]));
+            lock(unanswered).push_back((key, version));
+            let mut head = [&header[..8], &(identity.len() as u16).to_be_bytes(), identity].concat();
+            // With an earlier version, naming the topic could create it.
+            if key == METADATA && (4..=7).contains(&version) {
+                read_bytes(&mut client, std::mem::take(&mut body)).await?;
+                head.extend(metadata_request(
+                    self.target.connector.keys.kafka_topic.as_deref().unwrap_or_default(),
+                ));
+            }
+            head.splice(..0, ((head.len() + body) as u32).to_be_bytes());
             forward(head, (&mut client, body), &mut broker, &mut pacer).await?;
         }
     }

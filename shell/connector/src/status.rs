@@ -26,6 +26,14 @@ pub struct Snapshot {
     pub counts: Counts,
     /// Messages for which `where` was false.
     pub filtered: u64,
+    /// Rows or messages that the target has skipped, because it already had their ID.
+    pub duplicates: u64,
+    /// Set while the side queue is in use.
+    pub side: Option<Side>,
+    /// When the broker last refused to store a message in the side queue.
+    pub side_refused_at: Option<mast_core::time::Mono>,
+    /// When a database's response was last logged.
+    pub(super) logged_at: Option<tokio::time::Instant>,
     /// When the oldest message that the target has not acknowledged reached the connector.
     pub oldest: Option<u64>,
     /// Since when it has had a backlog without delivering any of it.
@@ -35,7 +43,26 @@ pub struct Snapshot {
     pub waiting_for: Option<&'static str>,
 }
 
+/// The part of a connector's status that comes from its side queue.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Side {
+    /// The topics, or Kafka partitions, that go through it.
+    pub held: usize,
+    pub(super) oldest: Option<u64>,
+    /// Since when neither queue has delivered a message, although this one has a backlog.
+    pub(super) stalled_since: Option<u64>,
+    /// It fails, and nothing shows that the target takes other messages.
+    pub(super) is_outage: bool,
+}
+
 impl Snapshot {
+    pub(super) const fn add(&mut self, counts: Counts) {
+        self.counts.delivered += counts.delivered;
+        self.counts.received += counts.received;
+        self.counts.dead_lettered += counts.dead_lettered;
+        self.counts.dropped += counts.dropped;
+    }
+
     /// [`Snapshot::stalled_since`], if that is long enough ago to be an alarm.
     pub fn alarming_stall(&self, target: &super::Target, now: u64) -> Option<u64> {
         let is_long =
@@ -53,7 +80,19 @@ impl Status {
     }
 
     pub fn snapshot(&self) -> Snapshot {
-        self.lock().clone()
+        let mut snapshot = self.lock().clone();
+        if let Some(side) = snapshot.side {
+            snapshot.oldest = snapshot.oldest.into_iter().chain(side.oldest).min();
+            snapshot.stalled_since = snapshot.stalled_since.into_iter().chain(side.stalled_since).min();
+            if side.is_outage && snapshot.state == State::Connected {
+                snapshot.state = State::Retrying;
+            }
+        }
+        snapshot
+    }
+
+    pub fn note_side_refused(&self, now: mast_core::time::Mono) {
+        self.lock().side_refused_at = Some(now);
     }
 
     /// Records that the connector has stopped on this node. `error` is `None` if another edge took it over.
@@ -61,6 +100,8 @@ impl Status {
         let mut status = self.lock();
         (status.state, status.oldest, status.waiting_for) = (State::Standby, None, None);
         status.stalled_since = None;
+        status.side = None;
+        status.logged_at = None;
         status.last_error = error.or(status.last_error.take());
     }
 }

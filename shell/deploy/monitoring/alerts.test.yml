@@ -471,13 +471,13 @@ tests:
       - series: 'mast_connector_waiting_topics{job="mast", instance="a", tenant="t", connector="stuck"}'
         values: 1x60
       - series: 'mast_connector_waiting_topics{job="mast", instance="a", tenant="t", connector="brief"}'
-        values: 1x10 0x50
+        values: 1x3 0x57
     promql_expr_test:
       - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorTopicsWaiting", alertstate="firing"})
-        eval_time: 10m
+        eval_time: 3m
         exp_samples: []
       - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorTopicsWaiting", alertstate="firing"})
-        eval_time: 16m
+        eval_time: 6m
         exp_samples:
           - {labels: '{job="mast", tenant="t", connector="stuck"}', value: 1}
 

@@ -157,7 +157,7 @@ groups:
 
       - alert: MastConnectorTopicsWaiting
         expr: max without (instance, pod) (mast_connector_waiting_topics) > 0
-        for: 15m
+        for: 5m
         labels: {severity: warning}
         annotations:
           summary: Some topics of a connector keep failing

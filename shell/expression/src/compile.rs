@@ -95,6 +95,7 @@ pub struct Expression {
     variables: Vec<Variable>,
     /// Set if it consists of one variable.
     only: Option<Variable>,
+    has_whole_default: bool,
     /// The work of visiting each node once.
     weight: usize,
 }
@@ -111,15 +112,27 @@ impl Expression {
         let parser = PrattParser::new().max_recursion_depth(MAX_DEPTH).enable_optional_syntax(true);
         let mut tree = parser.parse(source).map_err(|errors| parse_error(source, &errors))?;
         let only = if let Expr::Ident(name) = &tree.expr { Variable::named(name) } else { None };
+        let has_whole_default = super::defaults::has_whole_default(&tree);
         let mut rewriter =
             Rewriter { source, locals: Vec::new(), variables: Vec::new(), weight: 0, depth: 0 };
         rewriter.value(&mut tree)?;
-        Ok(Expression { tree, variables: rewriter.variables, only, weight: rewriter.weight })
+        Ok(Expression {
+            tree,
+            variables: rewriter.variables,
+            has_whole_default,
+            only,
+            weight: rewriter.weight,
+        })
     }
 
     /// Whether it consists of the variable with this name.
     pub fn is_variable(&self, name: &str) -> bool {
         self.only.is_some() && self.only == Variable::named(name)
+    }
+
+    /// Whether its result is either a decimal or a whole number that stands in for one.
+    pub const fn has_whole_default(&self) -> bool {
+        self.has_whole_default
     }
 
     /// Whether it uses `item` or `index`.

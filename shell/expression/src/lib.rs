@@ -5,6 +5,7 @@
 //! This crate performs no I/O.
 
 mod compile;
+mod defaults;
 mod input;
 mod meter;
 mod text;
@@ -39,6 +40,8 @@ pub struct Mapping {
     each: Option<Expression>,
     condition: Option<Expression>,
     fields: Vec<Field>,
+    /// From this field on, a whole number that stands in for a decimal becomes one.
+    decimals_from: Option<usize>,
 }
 
 /// Why a message has no result. The text becomes its dead letter's reason.
@@ -56,7 +59,12 @@ impl EvaluationError {
 
 impl Mapping {
     pub const fn new(condition: Option<Expression>, fields: Vec<Field>) -> Mapping {
-        Mapping { each: None, condition, fields }
+        Mapping { each: None, condition, fields, decimals_from: None }
+    }
+
+    /// Gives each field from `index` on one type of number, for a target whose fields keep their first type.
+    pub const fn unify_numbers_from(&mut self, index: usize) {
+        self.decimals_from = Some(index);
     }
 
     pub fn for_each(self, each: Option<Expression>) -> Mapping {
@@ -107,7 +115,8 @@ impl Mapping {
         for (index, item) in items.into_iter().enumerate() {
             scope.set_item(index, item);
             if !selects_items || self.is_selected(scope)? {
-                self.add_row(scope, &mut values, &mut bytes, max_bytes)?;
+                self.add_row(scope, &mut values, &mut bytes, max_bytes)
+                    .map_err(|error| EvaluationError(format!("{error} (item {index})")))?;
             }
         }
         Ok((!values.is_empty()).then_some(values))
@@ -133,8 +142,13 @@ impl Mapping {
         bytes: &mut usize,
         max_bytes: usize,
     ) -> Result<(), EvaluationError> {
-        for Field { name, expression } in &self.fields {
-            let value = scope.evaluate(expression).map_err(|cause| EvaluationError::new(name, cause))?;
+        for (index, Field { name, expression }) in self.fields.iter().enumerate() {
+            let is_decimal =
+                self.decimals_from.is_some_and(|first| index >= first) && expression.has_whole_default();
+            let value = match scope.evaluate(expression).map_err(|cause| EvaluationError::new(name, cause))? {
+                Value::Int(number) if is_decimal => Value::Double(number as f64),
+                value => value,
+            };
             *bytes += value.size();
             if *bytes > max_bytes {
                 return Err(EvaluationError::new(

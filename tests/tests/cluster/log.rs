@@ -98,8 +98,9 @@ fn one_tenant_filling_the_log_does_not_affect_another_tenants_data() {
 
 #[test]
 fn a_tenant_over_its_log_limit_loses_its_oldest_messages() {
+    // The usage leaves out the messages that arrive while a trim starts, until the next trim.
     let broker = Broker::of_cluster(
-        "[store]\ntail_ring = \"1MiB\"\n\
+        "[cluster]\ntrim_interval = \"20s\"\n[store]\ntail_ring = \"1MiB\"\n\
          [listener.plant]\nbind = [\"{ip}\"]\nport = 1883\ntenant = \"plant\"\n\
          [listener.telemetry]\nbind = [\"{ip}\"]\nport = 1884\ntenant = \"telemetry\"\n\
          [tenant.plant]\n[tenant.telemetry.limits]\nlog_bytes = \"4MiB\"\n",

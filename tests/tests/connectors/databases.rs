@@ -238,7 +238,7 @@ fn a_table_that_does_not_fit_is_reported_and_its_messages_wait_with_an_alarm() {
         "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE 'closed for repairs'; END$$; \
          CREATE TRIGGER f BEFORE INSERT ON r FOR EACH ROW EXECUTE FUNCTION f(); GRANT INSERT ON r TO mast",
     );
-    sh(&broker, "mast connector test c");
+    assert_contains(&sh_fails(&broker, "mast connector test c"), &["closed for repairs"]);
     broker.until("the alarm", || {
         let view = api.get(PATH).ok();
         !view["stalled_since"].is_null() && view["last_error"].to_string().contains("closed for repairs")

@@ -36,7 +36,7 @@ pub fn dead_letters(api: &Api) -> Vec<Value> {
     api.get(&format!("{PATH}/dead-letters")).ok()["items"].as_array().expect("a list").clone()
 }
 
-fn send_numbers(broker: &Broker, count: usize, topic: impl Fn(usize) -> String) {
+pub fn send_numbers(broker: &Broker, count: usize, topic: impl Fn(usize) -> String) {
     publish_many(&mut broker.client(""), count, |n, id| publish(&topic(n), id, &n.to_string()));
 }
 
@@ -86,7 +86,7 @@ fn a_bridge_repeats_only_the_message_whose_acknowledgement_was_omitted() {
 #[test]
 fn a_message_that_a_remote_broker_keeps_refusing_becomes_one_dead_letter() {
     let (url, seen) = scripted_broker(|text, _| match text {
-        "3" => Some(0x83),
+        "3" => Some(0x80),
         "70" => Some(0xEE),
         "120" => None,
         _ => Some(0),
@@ -96,6 +96,17 @@ fn a_message_that_a_remote_broker_keeps_refusing_becomes_one_dead_letter() {
     until_counts(&broker, &api, 197, 3);
     assert!(dead_letters(&api).iter().map(|letter| &letter["topic"]).eq(["t/3", "t/70", "t/120"]));
     assert!(seen.lock().expect("a lock").len() < 240);
+}
+
+#[test]
+fn the_message_after_one_that_a_remote_broker_is_unwilling_to_accept_is_sent_once() {
+    let (url, seen) = scripted_broker(|text, _| Some(if text == "bad" { 0x83 } else { 0 }));
+    let (broker, api) = started(json!({ "url": [url], "topics": ["t"] }));
+    broker.client("").publish("t", "bad", 1);
+    broker.until("the refusal", || api.get(PATH).ok()["last_error"].is_string());
+    broker.client("").publish("t", "next", 1);
+    until_counts(&broker, &api, 1, 1);
+    assert_eq!(*seen.lock().expect("a lock"), ["bad", "next"]);
 }
 
 #[test]
@@ -216,8 +227,9 @@ fn dead_letters_are_kept_with_their_reason_and_sent_again_under_the_same_id() {
             id: 0,
             props: &props,
         });
-        client.publish("t/b", "invalid too", 1);
         send_numbers(&broker, 20, |n| format!("t/{n}"));
+        until_counts(&broker, &api, 20, 2);
+        client.publish("t/b", "invalid too", 1);
         until_counts(&broker, &api, 20, 3);
         broker.restart();
         broker.until("the dead letters", || api.get(&format!("{PATH}/dead-letters")).json()["total"] == 3);
@@ -233,7 +245,8 @@ fn dead_letters_are_kept_with_their_reason_and_sent_again_under_the_same_id() {
             || Vec::from_iter(server.seen()[before..].iter().flat_map(|request| envelopes(&request.body)));
         let find = |letter: &Value| resent().into_iter().find(|envelope| envelope["id"] == letter["id"]);
         broker.until("both messages", || letters[..2].iter().all(|letter| find(letter).is_some()));
-        let second = find(&letters[1]).expect("an envelope");
+        let second =
+            letters.iter().find(|letter| letter["topic"] == "t/a").and_then(find).expect("an envelope");
         assert_eq!(
             json!([second["topic"], second["retain"], second["user_properties"]]),
             json!(["t/a", true, [["mast-topic", "own"]]])

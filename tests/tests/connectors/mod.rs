@@ -9,6 +9,8 @@ mod hostile_servers;
 pub mod integrations;
 mod postgres_servers;
 mod recipes;
+mod rejections;
 mod shares;
+mod side_queue;
 mod target_settings;
 mod values;

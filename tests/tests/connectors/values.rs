@@ -73,3 +73,20 @@ fn each_item_becomes_one_point_at_its_own_time() {
         assert_eq!(points, json!([[1_700_000_000_000_u64 + millis, index]]));
     }
 }
+
+#[test]
+fn a_whole_default_has_the_type_of_the_readings_that_it_stands_in_for() {
+    let influx = Influx::start();
+    let fields =
+        ["a=payload.?n.orValue(100)", "b=has(payload.n) ? payload.n : -1", "c=int(payload.?n.orValue(1))"];
+    let (mut broker, api) = started(
+        json!({ "url": [influx.write_url()], "format": "influx", "topics": ["t"], "fields": fields }),
+    );
+    sh(&broker, "mast connector set c batch=1");
+    broker.restart();
+    for payload in ["{}", r#"{"n": 87.5}"#] {
+        broker.client("").publish("t", payload, 1);
+    }
+    until_counts(&broker, &api, 2, 0);
+    assert_eq!(influx.query("SHOW FIELD KEYS"), json!([["a", "float"], ["b", "float"], ["c", "integer"]]));
+}

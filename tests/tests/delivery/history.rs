@@ -302,3 +302,18 @@ fn many_replays_of_one_packet_all_start_and_all_end() {
         broker.until("their end", || groups() == 0);
     }
 }
+
+/// Node-RED matches each message against its filter, from which it removes only `$share/NAME/`.
+#[test]
+fn a_start_can_be_written_as_the_name_of_a_group() {
+    let broker = Broker::start();
+    sh(&broker, "mast stream create s 's/#'");
+    broker.client("").publish("s/1", "past", 1);
+    let mut readers = [Connect::v311("a").open(&broker), broker.client("b")];
+    for reader in &mut readers {
+        assert_eq!(reader.subscribe("$share/$since=1h/s/#", 1), 1);
+        assert_eq!(reader.message().text(), "past");
+    }
+    broker.client("").publish("s/1", "live", 1);
+    readers.iter_mut().for_each(|reader| assert_eq!(reader.message().text(), "live"));
+}

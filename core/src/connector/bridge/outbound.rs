@@ -104,7 +104,9 @@ impl Bridge {
         } else if let Some(request) = self.outbound.awaited.remove(&packet_id) {
             let reply = if !reason.is_error() {
                 Reply::Accepted
-            } else if is_about_the_message(reason) || reason == Reason::NOT_AUTHORIZED {
+            } else if is_about_the_message(reason)
+                || matches!(reason, Reason::NOT_AUTHORIZED | Reason::IMPLEMENTATION_SPECIFIC_ERROR)
+            {
                 Reply::Rejected(reason.to_string())
             } else {
                 self.outbound.refusal = Some(reason);
@@ -207,7 +209,7 @@ impl Bridge {
                     self.outbound.has_sent_qos0 = true;
                 }
                 Ok(packet_id) => _ = self.outbound.awaited.insert(packet_id, request.id),
-                Err(why) => dispatcher.reply(now, request.id, Reply::Rejected(why.into())),
+                Err(why) => dispatcher.reply(now, request.id, Reply::Unsendable(why.into())),
             }
         }
     }
@@ -218,6 +220,7 @@ impl Bridge {
         let key = foldhash::fast::FixedState::with_seed(0).hash_one(topic) as u32;
         let message = Message {
             expires: delivery.expires_at(),
+            is_resent: delivery.is_resent(),
             is_acknowledged: qos
                 .is_some_and(|qos| qos.min(publish.qos).min(limits.max_qos) > QoS::AtMostOnce),
             ..Message::new(delivery.id(), key, delivery.size())

@@ -22,6 +22,8 @@ const FAILURES_BEFORE_WITNESS: u32 = 2;
 /// therefore sent only once per this many failures, and only after this long.
 const FAILURES_PER_OVERTAKING: u32 = 4;
 const OVERTAKING_DELAY_MS: u64 = 3000;
+/// A message that has failed for this long can be set aside without a witness.
+const LASTING_MS: u64 = 5000;
 
 /// One message's failures.
 #[derive(Clone, Debug)]
@@ -63,6 +65,15 @@ impl Suspicion {
 
     pub const fn needs_witness(&self) -> bool {
         self.failures >= FAILURES_BEFORE_WITNESS
+    }
+
+    /// Whether it has failed again after the target accepted another message.
+    pub const fn is_witnessed(&self) -> bool {
+        self.rounds > 0
+    }
+
+    pub fn is_lasting(&self, now: Mono) -> bool {
+        now >= self.since.after_millis(LASTING_MS)
     }
 
     pub fn allows_overtaking(&self, now: Mono) -> bool {

@@ -46,6 +46,12 @@ pub enum DeliveryBug {
     BatchNeverShrinks,
     /// The messages after a failed one are sent again under new IDs.
     FailureRepeatsLaterMessages,
+    /// A target that rejects everything turns the backlog into dead letters.
+    EveryRejectionIsFinal,
+    /// A failing message stays in the main queue.
+    NothingWaitsAside,
+    /// After a restart, messages overtake those of their key in the side queue.
+    RestartForgetsHolds,
 }
 
 /// How a target takes requests.
@@ -99,13 +105,15 @@ pub struct Message {
     pub expires: Option<Mono>,
     /// Whether the target acknowledges it. If not, it says nothing about the target's health.
     pub is_acknowledged: bool,
+    /// It has been a dead letter, so another rejection is no sign of an outage.
+    pub is_resent: bool,
 }
 
 impl Message {
     /// A message that the target acknowledges and that does not expire.
     #[must_use]
     pub const fn new(id: Option<u128>, key: u32, bytes: usize) -> Message {
-        Message { id, key, bytes, expires: None, is_acknowledged: true }
+        Message { id, key, bytes, expires: None, is_acknowledged: true, is_resent: false }
     }
 }
 
@@ -173,4 +181,13 @@ pub enum Reply {
     },
     /// Anything else. The cause may be the target or a message.
     Failed(String),
+    /// The request cannot be built, which says nothing about the target. A batch is split to find the cause.
+    Unsendable(String),
+    /// It has taken all messages except some, which it will never take.
+    Partial {
+        /// Their indexes in the request.
+        rejected: alloc::vec::Vec<usize>,
+        /// The reason for their dead letters.
+        reason: String,
+    },
 }

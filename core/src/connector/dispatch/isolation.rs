@@ -81,7 +81,7 @@ impl Dispatcher {
     /// Whether a further message would help to tell a bad message from an outage.
     #[must_use]
     pub const fn lacks_witness(&self) -> bool {
-        self.isolation.lacks_witness
+        self.isolation.lacks_witness || self.rejections.has_streak()
     }
 
     fn witnesses(&self, suspect: u64, channel: Channel) -> Witnesses {
@@ -148,12 +148,41 @@ impl Dispatcher {
         };
         let retry_after_ms = retry_after_ms.unwrap_or(0);
         let is_on_trial = counts && flight.is_exclusive && !flight.is_witness;
-        if is_on_trial && self.judge(now, seq, &reason, retry_after_ms == 0, channel) {
+        if waiting > 0 && self.sets_aside(now, seq, is_on_trial, channel)
+            || is_on_trial && self.judge(now, seq, &reason, retry_after_ms == 0, channel)
+        {
             (self.resume_at, self.has_pause) = (now.after_millis(retry_after_ms), true);
         } else {
             self.begin_failure(now, retry_after_ms);
         }
         self.failure = Some(reason);
+    }
+
+    /// Moves a failed message to the side queue if other messages may fare better, and returns whether it has.
+    fn sets_aside(&mut self, now: Mono, seq: u64, is_on_trial: bool, channel: Channel) -> bool {
+        let entry = self.queue.entry(seq);
+        let key = entry.message.key;
+        let is_held = match entry.suspicion.as_deref() {
+            _ if matches!(channel, Channel::Lanes { count: 2.., fail_separately: true, .. }) => {
+                self.hold(now, key, false)
+            }
+            Some(suspicion) if is_on_trial && suspicion.is_witnessed() => self.hold(now, key, true),
+            Some(suspicion) if is_on_trial && suspicion.is_lasting(now) => self.hold_blocking_keys(now, 1),
+            Some(_) | None => false,
+        };
+        if is_held {
+            self.explain_failures(now);
+            self.failures = 0;
+            self.is_draining = true;
+        }
+        is_held
+    }
+
+    /// A message that has left the queue was the cause of the latest failures.
+    const fn explain_failures(&mut self, now: Mono) {
+        self.isolation.evidence.explained();
+        self.isolation.series_until = now.after_millis(SERIES_MS);
+        self.backoff.reset();
     }
 
     /// Gives up on the suspect or plans the next witness. Returns true if the next request needs no pause.
@@ -164,9 +193,7 @@ impl Dispatcher {
             let reason =
                 format!("{reason}, {} times, while other messages were accepted", suspicion.failures());
             self.queue.reject(seq, reason);
-            self.isolation.evidence.explained();
-            self.isolation.series_until = now.after_millis(SERIES_MS);
-            self.backoff.reset();
+            self.explain_failures(now);
             return true;
         }
         if !suspicion.needs_witness() {

@@ -3,14 +3,17 @@
 //! - Every request has a deadline.
 //! - After a failure, nothing is sent until all requests have ended. Only the failed messages are then sent again.
 //! - Batch size and concurrency shrink after a failure and grow with each success (`pace.rs`).
-//! - A message is given up only if the target says so, or has shown that it takes others (`evidence.rs`).
+//! - A message that keeps failing moves to a side queue with the rest of its key, if the connector has one (`holds.rs`).
+//! - Messages are given up only while the target takes others (`rejections.rs`, `evidence.rs`).
 //! - The last copies of the messages with one key are in order (`queue.rs`).
 
 mod evidence;
+mod holds;
 mod interface;
 mod isolation;
 mod pace;
 mod queue;
+mod rejections;
 
 pub use interface::{Channel, DeliveryBug, Item, Message, Outcome, Policy, Reply, Request, RequestId};
 
@@ -57,6 +60,8 @@ pub struct Dispatcher {
     rate: Rate,
     backoff: Backoff,
     isolation: isolation::Isolation,
+    rejections: rejections::Rejections,
+    holds: holds::Holds,
     /// Messages have to be sent again, and other requests have yet to end.
     is_draining: bool,
     /// Nothing is sent before this.
@@ -96,7 +101,7 @@ impl Dispatcher {
 
     /// Adds the session's next pending message. One with an `outcome` is not sent.
     pub fn push(&mut self, message: Message, outcome: Option<Outcome>) {
-        if self.queue.push(message, outcome) {
+        if self.queue.push(message, outcome, self.holds.held_slot(message.key)) {
             self.isolation.untried_arrived();
         }
     }
@@ -107,7 +112,9 @@ impl Dispatcher {
 
     /// Removes the oldest message. A request that holds it is forgotten.
     pub(super) fn pop(&mut self) {
-        if self.queue.front_outcome().is_none() {
+        if let Some((key, outcome)) = self.queue.front_key().zip(self.queue.front_outcome()) {
+            self.holds.finished(key, outcome);
+        } else if self.queue.front_slot().is_none() {
             self.abandon_flights();
         }
         self.queue.pop();
@@ -127,6 +134,7 @@ impl Dispatcher {
         self.abandon_flights();
         let lanes = if let Channel::Lanes { count, .. } = channel { count } else { 0 };
         self.busy_lanes = alloc::vec![false; lanes];
+        self.holds.connected(channel);
         (self.channel, self.resume_at) = (Some(channel), Mono(0));
     }
 
@@ -172,7 +180,13 @@ impl Dispatcher {
             return None;
         }
         let allowance = self.rate.allowance(now, self.policy.rate).min(batch);
-        let mut first = self.queue.first_waiting().filter(|_| allowance > 0)?;
+        if allowance == 0 {
+            return None;
+        }
+        let Some(mut first) = self.queue.first_waiting() else {
+            let delivered = self.review_rejections(now)?;
+            return Some(self.start(now, [delivered].into(), channel, (true, false)));
+        };
         loop {
             let is_idle = |key| !self.busy_lanes.get(channel.lane_of(key)).is_some_and(|is_busy| *is_busy);
             first = self.queue.next_waiting(first, is_idle)?;
@@ -245,16 +259,33 @@ impl Dispatcher {
     /// Ends a request. A reply to one that has already ended is ignored.
     pub fn reply(&mut self, now: Mono, request: RequestId, reply: Reply) {
         let is_oldest = self.oldest_request() == Some(request);
-        let (Some(channel), Some(flight)) = (self.channel, self.flights.remove(&request)) else { return };
+        let (Some(channel), Some(mut flight)) = (self.channel, self.flights.remove(&request)) else { return };
         self.set_busy(flight.lane, false);
         if is_oldest && matches!(channel, Channel::Pipeline { .. }) {
             self.progress_at = now;
         }
+        let first = flight.seqs[0];
+        let is_alone = flight.seqs.len() == 1;
         match reply {
             Reply::Accepted => self.accept(now, request, &flight, None, channel),
             Reply::Stored(position) => self.accept(now, request, &flight, Some(position), channel),
-            Reply::Rejected(reason) if flight.seqs.len() == 1 => self.queue.reject(flight.seqs[0], reason),
-            Reply::Rejected(_) => {
+            Reply::Partial { rejected, reason }
+                if (0..flight.seqs.len()).any(|index| !rejected.contains(&index)) =>
+            {
+                for (index, seq) in core::mem::take(&mut flight.seqs).into_iter().enumerate() {
+                    if rejected.contains(&index) {
+                        self.queue.reject(seq, reason.clone());
+                    } else {
+                        flight.seqs.push(seq);
+                    }
+                }
+                self.accept(now, request, &flight, None, channel);
+            }
+            Reply::Rejected(reason) | Reply::Partial { reason, .. } if is_alone => {
+                self.rejected(now, request, first, reason, channel)
+            }
+            Reply::Unsendable(reason) if is_alone => self.queue.reject(first, reason),
+            Reply::Rejected(_) | Reply::Unsendable(_) | Reply::Partial { .. } => {
                 flight.seqs.iter().for_each(|seq| _ = self.queue.unsend(*seq));
                 self.window.halve_batch(flight.seqs.len());
             }
@@ -264,6 +295,19 @@ impl Dispatcher {
                 }
                 self.window.halve_batch(flight.seqs.len());
                 self.fail(now, request, &flight, (reason, Some(retry_after_ms)), channel);
+            }
+            Reply::Failed(reason)
+                if is_alone
+                    && self.holds.verdict(self.queue.entry(first).message.key) == holds::Verdict::Overdue =>
+            {
+                self.give_up_singled_out(first, reason + ", while other messages were accepted");
+            }
+            // One of its messages may be the cause, so the pause starts only when one fails alone.
+            Reply::Failed(_) if !is_alone && self.failures == 0 => {
+                flight.seqs.iter().for_each(|seq| _ = self.queue.unsend(*seq));
+                self.window.collapse(&self.policy);
+                self.isolation.other_failure();
+                self.is_draining = true;
             }
             Reply::Failed(reason) => {
                 self.window.collapse(&self.policy);
@@ -281,6 +325,7 @@ impl Dispatcher {
         channel: Channel,
     ) {
         for seq in &flight.seqs {
+            self.rejections.forget(self.queue.entry(*seq).message.key);
             if let Some(suspicion) = self.queue.deliver(*seq, position) {
                 self.isolation.acquit(now, &suspicion);
             }
@@ -298,6 +343,8 @@ impl Dispatcher {
         }
         if self.awaits_acknowledgement(flight) {
             self.isolation.accepted(channel.domain_of(key), request);
+            self.holds.accepted(now);
+            self.end_streak(request);
             self.backoff.reset();
             self.failures = 0;
         }
@@ -365,6 +412,8 @@ impl Dispatcher {
             self.window.overloaded(self.flights.len());
         }
         self.reply(now, request, Reply::Failed(TIMED_OUT.into()));
+        self.failure = Some(TIMED_OUT.into());
+        self.is_draining = true;
         true
     }
 
@@ -372,7 +421,8 @@ impl Dispatcher {
     #[must_use]
     pub fn wake_at(&self, now: Mono) -> Option<Mono> {
         let gate = Some(self.resume_at.max(self.rate.due())).filter(|at| *at > now && !self.is_empty());
-        gate.into_iter().chain(self.deadline()).min()
+        let review = self.rejections.review_at().filter(|at| *at > now);
+        gate.into_iter().chain(review).chain(self.deadline()).min()
     }
 
     /// The reason of the latest failure, once all requests have ended.

@@ -9,6 +9,7 @@ use super::interface::{Item, Message, Outcome};
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
 
 /// More than a session holds. An entry stays behind if its message expires in the broker.
 const MAX_RETURNED: usize = 16_384;
@@ -17,6 +18,10 @@ const MAX_RETURNED: usize = 16_384;
 enum State {
     Waiting,
     Sent,
+    /// The target has rejected it for this reason, but may be rejecting everything.
+    Refused(String),
+    /// It goes to the side queue, because this slot is held.
+    Aside(u32),
     Done(Outcome),
 }
 
@@ -27,6 +32,8 @@ pub(super) struct Entry {
     /// How often its current repetition was sent.
     sends: u32,
     repetition: u32,
+    /// The target has rejected it, and has accepted another message since.
+    was_refused: bool,
     /// Where a stream has stored it.
     position: Option<u64>,
     pub suspicion: Option<Box<Suspicion>>,
@@ -35,6 +42,14 @@ pub(super) struct Entry {
 impl Entry {
     pub fn is_waiting(&self) -> bool {
         self.state == State::Waiting
+    }
+
+    const fn is_unfinished(&self) -> bool {
+        matches!(self.state, State::Waiting | State::Sent | State::Refused(_))
+    }
+
+    pub const fn was_refused(&self) -> bool {
+        self.was_refused
     }
 
     const fn is_delivered(&self) -> bool {
@@ -107,14 +122,27 @@ impl Queue {
     }
 
     /// Returns whether the message waits and has never been sent.
-    pub fn push(&mut self, message: Message, outcome: Option<Outcome>) -> bool {
-        let entry = match message.id.and_then(|id| self.returned.remove(&id)) {
+    pub fn push(&mut self, message: Message, outcome: Option<Outcome>, held_slot: Option<u32>) -> bool {
+        let mut entry = match message.id.and_then(|id| self.returned.remove(&id)) {
             Some(entry) if outcome.is_none() || entry.state != State::Waiting => Entry { message, ..entry },
             _ => {
                 let state = outcome.map_or(State::Waiting, State::Done);
-                Entry { message, state, sends: 0, repetition: 0, position: None, suspicion: None }
+                Entry {
+                    message,
+                    state,
+                    sends: 0,
+                    repetition: 0,
+                    was_refused: false,
+                    position: None,
+                    suspicion: None,
+                }
             }
         };
+        if let Some(slot) = held_slot
+            && entry.is_unfinished()
+        {
+            entry.state = State::Aside(slot);
+        }
         if entry.is_delivered() {
             self.delivered_end = self.end() + 1;
         }
@@ -129,6 +157,14 @@ impl Queue {
     /// The outcome of the oldest message, if it has one.
     pub fn front_outcome(&self) -> Option<&Outcome> {
         if let State::Done(outcome) = &self.entries.front()?.state { Some(outcome) } else { None }
+    }
+
+    pub fn front_key(&self) -> Option<u32> {
+        self.entries.front().map(|entry| entry.message.key)
+    }
+
+    pub fn front_slot(&self) -> Option<u32> {
+        if let State::Aside(slot) = self.entries.front()?.state { Some(slot) } else { None }
     }
 
     pub fn pop(&mut self) {
@@ -193,17 +229,85 @@ impl Queue {
     pub fn unsend(&mut self, seq: u64) -> bool {
         self.cursor = self.cursor.min(seq);
         let entry = self.entry_mut(seq);
-        let was_sent = entry.state == State::Sent;
+        let was_sent = matches!(entry.state, State::Sent | State::Refused(_));
         if was_sent {
             entry.state = State::Waiting;
         }
         was_sent
     }
 
-    pub fn reject(&mut self, seq: u64, reason: alloc::string::String) {
+    pub fn reject(&mut self, seq: u64, reason: String) {
         let entry = self.entry_mut(seq);
         if !entry.is_delivered() {
             entry.state = State::Done(Outcome::Rejected(reason));
+        }
+    }
+
+    /// Rejects a message provisionally.
+    pub fn refuse(&mut self, seq: u64, reason: String) {
+        let entry = self.entry_mut(seq);
+        if !entry.is_delivered() {
+            entry.state = State::Refused(reason);
+        }
+    }
+
+    /// The messages that are rejected provisionally, each with its reason.
+    pub fn refused(&self) -> impl Iterator<Item = (u64, &str)> {
+        self.from(self.front).filter_map(|(seq, entry)| {
+            if let State::Refused(reason) = &entry.state { Some((seq, reason.as_str())) } else { None }
+        })
+    }
+
+    /// Includes the messages that were returned to the broker. The caller may make any of them wait.
+    fn all_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
+        self.cursor = self.front;
+        self.entries.iter_mut().chain(self.returned.values_mut())
+    }
+
+    pub fn reject_refused(&mut self) {
+        for entry in self.all_mut() {
+            if let State::Refused(reason) = &mut entry.state {
+                entry.state = State::Done(Outcome::Rejected(core::mem::take(reason)));
+            }
+        }
+    }
+
+    pub fn retry_refused(&mut self) {
+        for entry in self.all_mut().filter(|entry| matches!(entry.state, State::Refused(_))) {
+            entry.state = State::Waiting;
+            entry.was_refused = true;
+        }
+    }
+
+    pub fn unfinished_keys(&self) -> impl Iterator<Item = u32> {
+        self.entries.iter().filter(|entry| entry.is_unfinished()).map(|entry| entry.message.key)
+    }
+
+    /// Marks the unfinished messages whose key is `in_slot` for the side queue. Returns false if there is none, or if one is in
+    /// flight or has been overtaken, because only this queue can restore their order.
+    pub fn set_aside(&mut self, slot: u32, in_slot: impl Fn(u32) -> bool) -> bool {
+        let mut keys = BTreeSet::new();
+        for entry in self.entries.iter().filter(|entry| in_slot(entry.message.key)) {
+            if entry.state == State::Sent || entry.is_delivered() && keys.contains(&entry.message.key) {
+                return false;
+            }
+            if entry.is_unfinished() {
+                keys.insert(entry.message.key);
+            }
+        }
+        if keys.is_empty() || self.returned_keys.iter().any(|key| in_slot(*key)) {
+            return false;
+        }
+        for entry in self.all_mut().filter(|entry| entry.is_unfinished() && in_slot(entry.message.key)) {
+            entry.state = State::Aside(slot);
+        }
+        true
+    }
+
+    /// Reverses [`Queue::set_aside`] for the messages that are still here.
+    pub fn take_back(&mut self, slot: u32) {
+        for entry in self.all_mut().filter(|entry| entry.state == State::Aside(slot)) {
+            entry.state = State::Waiting;
         }
     }
 
@@ -219,7 +323,9 @@ impl Queue {
     pub fn deliver(&mut self, seq: u64, position: Option<u64>) -> Option<Box<Suspicion>> {
         self.delivered_end = self.delivered_end.max(seq + 1);
         let entry = self.entry_mut(seq);
-        (entry.state, entry.position) = (State::Done(Outcome::Delivered), position);
+        entry.state = State::Done(Outcome::Delivered);
+        entry.position = position;
+        entry.was_refused = false;
         entry.suspicion.take()
     }
 
@@ -259,8 +365,7 @@ impl Queue {
     pub fn witnesses(&self, suspect: u64, eligible: impl Fn(u32) -> bool) -> Witnesses {
         let (mut found, mut unfinished_keys) = (Witnesses::default(), BTreeSet::new());
         for (seq, entry) in self.from(self.front).filter(|(_, entry)| eligible(entry.message.key)) {
-            let is_first =
-                !matches!(entry.state, State::Done(_)) && unfinished_keys.insert(entry.message.key);
+            let is_first = entry.is_unfinished() && unfinished_keys.insert(entry.message.key);
             if seq <= suspect || !entry.message.is_acknowledged {
                 continue;
             }

@@ -7,7 +7,7 @@ use super::{Awaited, Delivery, Session, SessionError, forwarded, subscription_op
 use crate::authz::reading::{FIELDS, fields_of};
 use crate::codec::{Packet, Place, Property, Props, PropsBuf, Publish, Reason, Version};
 use crate::conn::message_id;
-use crate::identity::RESERVED_PREFIX;
+use crate::identity::{RESERVED_PREFIX, SIDE_QUEUE_SUFFIX};
 use crate::message::{Message, QoS};
 use crate::origin::Origin;
 use crate::time::{Mono, Now, Wall};
@@ -82,7 +82,7 @@ impl<'a> DeadLetter<'a> {
         Some(DeadLetter { topic, reason, id, time, retain: retain == "true", origin })
     }
 
-    fn append_to(&self, props: &mut PropsBuf) {
+    pub(super) fn append_to(&self, props: &mut PropsBuf) {
         let id = self.id.map(|id| format!("{id:032x}")).unwrap_or_default();
         // A reason can quote the target, and must be valid MQTT text.
         let reason = String::from_iter(self.reason.chars().filter(|c| !is_disallowed(*c)).take(500));
@@ -131,7 +131,7 @@ impl DeadLetters {
         }
     }
 
-    /// Handles the SUBACK of `filter`. Returns false if it is not the retry topic.
+    /// Handles the SUBACK of `filter`. Returns false if the connector cannot do without it.
     pub fn subscribed(&mut self, filter: &str, code: Reason) -> bool {
         let is_retry_topic = filter == self.retry_topic;
         if is_retry_topic && self.collector == Collector::Subscribing {
@@ -139,7 +139,16 @@ impl DeadLetters {
                 Collector::Checked { exists: false, until: self.clock.1.after_millis(REFUSED_INTERVAL_MS) };
             self.collector = if code.is_error() { refused } else { Collector::Wanted };
         }
-        is_retry_topic
+        is_retry_topic && !filter.ends_with(SIDE_QUEUE_SUFFIX)
+    }
+
+    /// Replaces the retry topic.
+    pub fn receive_on(&mut self, topic: String) {
+        self.retry_topic = topic;
+    }
+
+    pub const fn now(&self) -> Mono {
+        self.clock.1
     }
 
     pub fn is_retry_topic(&self, topic: &str) -> bool {
@@ -150,9 +159,14 @@ impl DeadLetters {
 /// The message that a returned dead letter holds; `None` if it is malformed.
 pub(super) fn unwrapped(returned: &Delivery) -> Option<Delivery> {
     let letter = returned.publish();
-    let DeadLetter { topic, id, retain, origin, .. } = DeadLetter::parse(letter.props)?;
+    let DeadLetter { topic, reason, id, time, retain, origin } = DeadLetter::parse(letter.props)?;
+    // A rewound message has no reason, and one that was set aside has no time.
+    let is_resent = !reason.is_empty() && time != Wall(0);
+    let is_aside = letter.topic.ends_with(SIDE_QUEUE_SUFFIX);
+    let (ticket, qos) = is_aside.then(|| super::side_queue::parse_ticket(reason)).flatten().unzip();
+    let origin = origin.map(|origin| Origin { is_stored_qos0: qos == Some("0"), ..origin });
     let (mut props, mut own) = (PropsBuf::new(), letter.props.user_properties().count() - FIELDS.len());
-    for property in forwarded(letter.props, None).as_props().iter() {
+    for property in forwarded(letter.props, letter.props.message_expiry()).as_props().iter() {
         if matches!(property, Property::UserProperty(..)) {
             let Some(left) = own.checked_sub(1) else { continue };
             own = left;
@@ -166,7 +180,9 @@ pub(super) fn unwrapped(returned: &Delivery) -> Option<Delivery> {
     payload.extend_from_slice(letter.payload);
     let original = Publish { topic, retain, props: props.as_props(), payload: &payload, ..letter };
     Packet::Publish(original).encode(Version::V5, &mut packet).ok()?;
-    super::decode(&packet).is_some().then(|| Delivery::new(packet.into(), &original, returned.received()))
+    super::decode(&packet)
+        .is_some()
+        .then(|| Delivery::new(packet.into(), &original, returned.received()).returned(ticket, is_resent))
 }
 
 impl Session {
@@ -197,10 +213,7 @@ impl Session {
 
     /// Subscribes to [`DeadLetter::retry_topic`], on which dead letters and rewound messages arrive.
     pub fn subscribe_to_returns(&mut self) {
-        self.changes.push_back((self.dead_letters.retry_topic.clone(), Some(subscription_options(2))));
-        if self.changes.len() == 1 {
-            self.send_change();
-        }
+        self.change(self.dead_letters.retry_topic.clone(), Some(subscription_options(2)));
     }
 
     /// Whether [`Session::reject`] can store a dead letter now. If not, it starts to prepare for one.

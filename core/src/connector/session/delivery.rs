@@ -20,6 +20,9 @@ pub struct Delivery {
     origin: Range<u32>,
     plain: Option<Plain>,
     prepared: Option<Prepared>,
+    /// Its number in the side queue.
+    ticket: Option<u64>,
+    is_resent: bool,
 }
 
 /// The fields of a message without properties, which is then not decoded again.
@@ -77,7 +80,24 @@ impl Delivery {
                 retain: publish.retain,
             }),
             prepared: None,
+            ticket: None,
+            is_resent: false,
         }
+    }
+
+    pub(super) fn returned(self, ticket: Option<u64>, is_resent: bool) -> Delivery {
+        Delivery { ticket, is_resent, ..self }
+    }
+
+    /// Whether it is a dead letter that is sent again.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_resent(&self) -> bool {
+        self.is_resent
+    }
+
+    pub(super) const fn ticket(&self) -> Option<u64> {
+        self.ticket
     }
 
     fn part(&self, range: &Range<u32>) -> &[u8] {

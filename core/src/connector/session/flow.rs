@@ -99,7 +99,7 @@ impl Session {
         self.pending.shrink_to_fit();
         self.dispatcher.truncate(self.pending.len());
         let dead_letters = self.awaited.iter().filter_map(|awaited| match awaited {
-            Awaited::DeadLetter(packet_id) => Some(*packet_id),
+            Awaited::DeadLetter(packet_id) | Awaited::SetAside(packet_id) => Some(*packet_id),
             Awaited::Inbound(_) | Awaited::Dropped(_) | Awaited::Nothing => None,
         });
         let mut kept = dead_letters.chain(self.pending.iter().map(Delivery::packet_id));

@@ -19,11 +19,7 @@ impl Session {
     /// Ends the subscriptions of former routes.
     #[doc(hidden)]
     pub fn unsubscribe(&mut self, filters: &[&str]) {
-        let was_idle = self.changes.is_empty();
-        self.changes.extend(filters.iter().map(|filter| (filter.to_string(), None)));
-        if was_idle {
-            self.send_change();
-        }
+        filters.iter().for_each(|filter| self.change(filter.to_string(), None));
     }
 
     /// Finishes the oldest pending message, which no route takes. The reason code makes the broker count it as dropped.

@@ -24,6 +24,12 @@ impl Admin {
                     count,
                 );
             }
+            out.counter(
+                "mast_connector_duplicates_total",
+                "Rows or messages that a target has skipped, because it already had their ID.",
+                &labels,
+                status.duplicates,
+            );
             if matches!(status.state, State::Standby | State::Disabled) {
                 continue;
             }
@@ -34,6 +40,7 @@ impl Admin {
                 &labels,
                 connected,
             );
+            out.gauge("mast_connector_waiting_topics", "Topics or Kafka partitions that go through a connector's side queue, because they have failed.", &labels, status.side.map_or(0, |side| side.held as u64));
             let age = status.oldest.map_or(0, |at| self.now().saturating_sub(at) / 1000);
             out.gauge(
                 "mast_connector_oldest_age_seconds",

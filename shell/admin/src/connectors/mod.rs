@@ -6,11 +6,12 @@ mod identity;
 mod metrics;
 mod owner;
 pub mod rewind;
+mod side_queue;
 mod task;
 
 pub use activation::{ActivationError, Start, activate};
 pub use owner::{Connectors, supervise};
-pub use task::{backlog, client_id, discard_session};
+pub use task::{backlog, client_id, discard_session, session_backlog};
 
 use super::Admin;
 use super::reconcile::{Cause, Resource};
@@ -43,6 +44,9 @@ pub struct ConnectorObject {
     pub settings: SecretSettings,
     /// The global operator chose its URLs, so `connectors.allow` does not apply.
     pub trusted: bool,
+    /// InfluxDB gets a whole default as a decimal. Earlier connectors lack this, because their targets may hold integers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unifies_numbers: bool,
 }
 
 impl Object for ConnectorObject {
@@ -64,7 +68,10 @@ impl Object for ConnectorObject {
 impl ConnectorObject {
     #[doc(hidden)]
     pub fn target(&self, config: &Config) -> Result<Target, ConfigErrors> {
-        let connector = given::connector(&self.tenant, &self.name, self.settings.expose())?;
+        let mut connector = given::connector(&self.tenant, &self.name, self.settings.expose())?;
+        if self.unifies_numbers {
+            connector.unify_numbers();
+        }
         let allowed = config.settings().connectors.allow.iter().filter_map(|text| Destination::parse(text));
         Ok(target(
             config,

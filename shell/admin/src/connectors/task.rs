@@ -1,6 +1,6 @@
 //! Runs one connector on this node: resumes its session, updates its subscriptions and delivers its messages.
 
-use super::{Start, dead_letters, rewind};
+use super::{Start, dead_letters, rewind, side_queue};
 use crate::Admin;
 use crate::internal_client::{ClientError, InternalClient, SOURCE, identity};
 use futures_util::FutureExt;
@@ -65,6 +65,38 @@ pub(super) fn spawn(
     }))
 }
 
+/// Connects a session. Returns its link, its socket and the charge for that. The link reports a backlog that cannot be counted
+/// as `unknown_backlog`.
+pub(super) fn connect(
+    admin: &Arc<Admin>,
+    (tenant, client): (TenantId, &str),
+    target: &Target,
+    status: Arc<Status>,
+    unknown_backlog: u64,
+) -> io::Result<(Link, tokio::net::UnixStream, impl Send + use<>)> {
+    let Connector { name, keys, .. } = &target.connector;
+    let acceptor = admin.control.acceptor();
+    let broker = Arc::clone(&acceptor.in_force.load().handshake.settings);
+    let options =
+        SessionOptions { window: keys.window, dead_letter_topic: keys.dead_letter_topic.clone(), broker };
+    let (mut session, connect) = Session::paused(client, options, admin.clock.mono());
+    session.dispatcher().set_policy(target.policy());
+    session.set_dead_letters(name, keys.keep_dead_letters, admin.clock.now());
+    // The shard's end of the socket pair counts as a connection.
+    let own_end = acceptor
+        .admission
+        .take_descriptors(1)
+        .ok_or_else(|| io::Error::other("the limit on open files is reached"))?;
+    let stream = local::attach(acceptor, identity(tenant, ClientType::Application), &connect, SOURCE)?;
+    let account = admin.connectors.account(admin, &target.connector.tenant, status);
+    let own = (Arc::clone(admin), client.to_owned());
+    let count_backlog = Box::new(move || {
+        let (admin, client) = own.clone();
+        async move { session_backlog(&admin, tenant, &client).await.unwrap_or(unknown_backlog) }.boxed()
+    });
+    Ok((Link::new(session, &target.connector, account, admin.clock, count_backlog), stream, own_end))
+}
+
 async fn run(
     admin: &Arc<Admin>,
     tenant: TenantId,
@@ -73,29 +105,13 @@ async fn run(
     start: &watch::Sender<Start>,
     new_session: &mut bool,
 ) -> LinkError {
-    let Connector { name, keys, routes, events, kind, .. } = &target.connector;
-    let (client, acceptor) = (client_id(name), admin.control.acceptor());
-    let broker = Arc::clone(&acceptor.in_force.load().handshake.settings);
-    let options =
-        SessionOptions { window: keys.window, dead_letter_topic: keys.dead_letter_topic.clone(), broker };
-    let (mut session, connect) = Session::paused(&client, options, admin.clock.mono());
-    session.dispatcher().set_policy(target.policy());
-    session.set_dead_letters(name, keys.keep_dead_letters, admin.clock.now());
-    // The shard's end of the socket pair counts as a connection.
-    let Some(_own_end) = acceptor.admission.take_descriptors(1) else {
-        return LinkError::Io(io::Error::other("the limit on open files is reached"));
-    };
-    let stream = match local::attach(acceptor, identity(tenant, ClientType::Application), &connect, SOURCE) {
-        Ok(stream) => stream,
+    let Connector { name, routes, events, kind, .. } = &target.connector;
+    let client = client_id(name);
+    let (link, stream, _own_end) = match connect(admin, (tenant, &client), target, Arc::clone(status), 0) {
+        Ok(connection) => connection,
         Err(error) => return error.into(),
     };
-    let account = admin.connectors.account(admin, &target.connector.tenant, Arc::clone(status));
-    let (own_admin, own_name) = (Arc::clone(admin), name.clone());
-    let count_backlog = Box::new(move || {
-        let (admin, name) = (Arc::clone(&own_admin), own_name.clone());
-        async move { backlog(&admin, tenant, &name).await.unwrap_or(0) }.boxed()
-    });
-    let link = Link::new(session, &target.connector, account, admin.clock, count_backlog);
+    let side_target = mast_connector::side_queue::target(target).map(Arc::new);
     let work = async {
         link.wait(|session| session.is_ready().then_some(())).await;
         let ask = Ask::Subscriptions { tenant, client: client.as_str().into(), after: None, max: u32::MAX };
@@ -107,7 +123,13 @@ async fn run(
         *new_session = subscriptions.is_empty();
         let (filters, retry_topic) =
             (subscriptions.iter().map(|subscription| &*subscription.filter), DeadLetter::retry_topic(name));
-        let existing = Vec::from_iter(filters.filter(|filter| *filter != retry_topic));
+        let mut existing = Vec::from_iter(filters.filter(|filter| *filter != retry_topic));
+        if side_target.is_some() {
+            link.update(|session| session.use_side_queue(name, &mut existing, admin.clock.now()));
+            if let Some(time) = status.snapshot().side_refused_at {
+                link.update(|session| session.suspend_side_queue(time));
+            }
+        }
         let wanted = Vec::from_iter(routes.local_filters().chain((*events != 0).then_some(EVENT_TOPIC)));
         let mut former = Vec::from_iter(existing.iter().copied().filter(|filter| !wanted.contains(filter)));
         let is_new = existing.is_empty();
@@ -124,16 +146,23 @@ async fn run(
             start.send_replace(Start::Subscribed);
             tokio::join!(
                 rewind::prepare(admin, &target.connector.tenant, &link),
-                retire(admin, (tenant, &client), &link, &former)
+                retire(admin, (tenant, &client), &link, &former),
+                side_queue::reclaim(admin, tenant, name, &link).boxed()
             );
         };
         match tokio::join!(report, mast_connector::deliver(&link, target)).1 {}
     };
-    tokio::select! {
+    let error = tokio::select! {
         error = link.pump(stream) => error,
         error = work => error,
+        error = side_queue::provide(admin, tenant, side_target.as_ref(), &link).boxed() => error,
         never = dead_letters::provide_collector(admin, tenant, name, &link) => match never {},
+        never = dead_letters::apply_limits(admin, tenant, name, status) => match never {},
+    };
+    if link.update(|session| session.was_side_queue_refused()) {
+        status.note_side_refused(admin.clock.mono());
     }
+    error
 }
 
 /// Unsubscribes from the filters of former routes once the backlog that they have collected is sent.
@@ -157,12 +186,13 @@ async fn retire(admin: &Admin, (tenant, client): (TenantId, &str), link: &Link, 
 
 /// The messages that a connector on this node has yet to deliver. `None` if the log cannot be read.
 pub async fn backlog(admin: &Admin, tenant: TenantId, name: &str) -> Option<u64> {
-    let client = client_id(name);
+    session_backlog(admin, tenant, &client_id(name)).await
+}
+
+/// The same for any of a connector's sessions.
+pub async fn session_backlog(admin: &Admin, tenant: TenantId, client: &str) -> Option<u64> {
     // `ask_of` sends the request to the shard that serves this client.
-    match admin
-        .ask_of(tenant, &client, Ask::SessionWithBacklog { tenant, client: client.as_str().into() })
-        .await
-    {
+    match admin.ask_of(tenant, client, Ask::SessionWithBacklog { tenant, client: client.into() }).await {
         Ok((Answer::Session(info), _)) => Some(u64::from(info.queued) + u64::from(info.inflight)),
         _ => None,
     }
@@ -171,5 +201,6 @@ pub async fn backlog(admin: &Admin, tenant: TenantId, name: &str) -> Option<u64>
 /// Ends a connector's sessions, on whichever edge they are, and with them its backlog and dead letters.
 pub async fn discard_session(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), ClientError> {
     InternalClient::discard(admin, tenant, &client_id(name)).await?;
+    InternalClient::discard(admin, tenant, &mast_connector::side_queue::client_id(name)).await?;
     InternalClient::discard(admin, tenant, &dead_letters::collector_id(name)).await
 }

@@ -88,7 +88,7 @@ impl Declarable for ConnectorObject {
     }
 
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
-        for Change { former, object: ConnectorObject { tenant, name, settings, trusted } } in changes {
+        for Change { former, object: ConnectorObject { tenant, name, settings, trusted, .. } } in changes {
             let approved = caller.tenant.is_none().then_some(trusted);
             connectors::write(
                 caller.duplicate(),

@@ -41,6 +41,7 @@ struct Connection<'a> {
     jetstream: jetstream::Context,
     origin: String,
     pings: Arc<barrier::Pings>,
+    status: Arc<super::Status>,
     _guard: JoinSet<()>,
 }
 
@@ -129,7 +130,15 @@ impl<'a> Connection<'a> {
             false => format!("{:016x}", mast_base::entropy::entropy().map_err(Failure::new)?),
         };
         Ok((
-            Connection { target, client, jetstream, origin, pings, _guard: task },
+            Connection {
+                target,
+                client,
+                jetstream,
+                origin,
+                pings,
+                status: Arc::clone(account.status()),
+                _guard: task,
+            },
             Reports { events, barriers, ended },
         ))
     }

@@ -48,7 +48,10 @@ impl Connection<'_> {
             } else {
                 format!("{}.{}", record.id, item.repetition)
             };
-            headers.insert(async_nats::header::NATS_MESSAGE_ID, id);
+            headers.insert(
+                async_nats::header::NATS_MESSAGE_ID,
+                id + self.target.connector.keys.id_suffix.as_deref().unwrap_or_default(),
+            );
         }
         let fits = size <= self.client.max_payload()
             && size - record.body.len() < 1 << 16
@@ -58,7 +61,12 @@ impl Connection<'_> {
 
     async fn acknowledgement(&self, ack: PublishAckFuture, subject: String, item: Item) -> Reply {
         let error = match ack.await {
-            Ok(ack) => return Reply::Stored(ack.sequence),
+            Ok(ack) => {
+                if ack.duplicate {
+                    self.status.lock().duplicates += 1;
+                }
+                return Reply::Stored(ack.sequence);
+            }
             Err(error) => error,
         };
         let reason = format!("subject {subject}: {error}");
@@ -99,7 +107,7 @@ impl Sink for Connection<'_> {
             let (record, item) = &records[0];
             let (item, body) = (*item, record.body.clone());
             match self.prepare(record, item) {
-                Err(why) => replies.push(async move { vec![(id, Reply::Rejected(why.into()))] }.boxed()),
+                Err(why) => replies.push(async move { vec![(id, Reply::Unsendable(why.into()))] }.boxed()),
                 Ok((subject, headers)) if self.target.connector.keys.jetstream => {
                     let ack = self.jetstream.publish_with_headers(subject.clone(), headers, body).await;
                     let reply = self.acknowledgement(ack.map_err(Failure::new)?, subject, item);

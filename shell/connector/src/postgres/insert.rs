@@ -39,6 +39,10 @@ const PARTITION_KEY: &str = "\
 /// Shows whether a column's type can hold message IDs.
 const SAMPLE_ID: &str = "680e24b2d5b6dc930000000000000020";
 
+pub(super) const COMMIT: &str = "COMMIT";
+/// Also runs the checks that a commit would.
+pub(super) const ROLLBACK: &str = "SET CONSTRAINTS ALL IMMEDIATE; ROLLBACK";
+
 /// A column of the table.
 struct Column {
     name: String,
@@ -199,7 +203,7 @@ impl Insert {
 
     /// Runs the statement without rows, which checks the permissions and that the table has not been altered.
     pub async fn check(&self, client: &Client) -> Result<(), tokio_postgres::Error> {
-        self.execute(client, &vec![Vec::new(); self.columns.len()]).await.map(drop)
+        self.execute(client, &vec![Vec::new(); self.columns.len()], COMMIT).await.map(drop)
     }
 
     /// The values of each column, or why one of the records can never be inserted.
@@ -212,10 +216,12 @@ impl Insert {
         self.columns.iter().map(column).collect()
     }
 
+    /// Returns the number of rows that the table already had. `end` is [`COMMIT`] or [`ROLLBACK`].
     pub async fn execute(
         &self,
         client: &Client,
         columns: &[Vec<Option<Cow<'_, str>>>],
+        end: &str,
     ) -> Result<u64, tokio_postgres::Error> {
         let mut parameters: Vec<(&(dyn ToSql + Sync), Type)> =
             vec![(&self.table, Type::TEXT), (&self.signature, Type::TEXT)];
@@ -224,10 +230,10 @@ impl Insert {
         let (begun, inserted, committed) = futures_util::future::join3(
             client.batch_execute(&self.begin),
             client.execute_typed(&self.statement, &parameters),
-            client.batch_execute("COMMIT"),
+            client.batch_execute(end),
         )
         .await;
         let count = begun.and(inserted)?;
-        committed.map(|()| count)
+        committed.map(|()| (columns[0].len() as u64).saturating_sub(count))
     }
 }

@@ -9,7 +9,7 @@ mod unverified;
 use super::record::Record;
 use super::requests::{Replies, Request, Sink};
 use super::resources::Connections;
-use super::{Account, Failure, Target};
+use super::{Account, Failure, Status, Target};
 use futures_util::FutureExt;
 use insert::Insert;
 use login::LoginError;
@@ -24,6 +24,9 @@ use tokio_postgres::error::SqlState;
 
 /// The classes of errors that a row causes: invalid data, a violated constraint, and a value that is too large or too deep.
 const ROW_ERRORS: [&str; 3] = ["22", "23", "54"];
+/// The classes that no row causes: the connection, a read-only server, a deadlock, a lack of resources, a lock, a
+/// cancellation, and I/O or internal errors.
+const SERVER_ERRORS: [&str; 8] = ["08", "25", "40", "53", "55", "57", "58", "XX"];
 /// These report a limit of the whole database or table in class 54, such as a transaction ID wraparound.
 const OUTAGE_ROUTINES: [&str; 4] = ["GetNewTransactionId", "GetNewMultiXactId", "mdextend", "mdzeroextend"];
 
@@ -35,6 +38,7 @@ pub(super) struct Database {
     target: Arc<Target>,
     address: Address,
     connections: Connections,
+    status: Arc<Status>,
 }
 
 /// One connection.
@@ -69,7 +73,7 @@ impl Writer {
     }
 
     /// The error is the reply if the table may have been altered since [`Writer::connect`].
-    async fn write(&self, records: &[&Record]) -> Result<Reply, Reply> {
+    async fn write(&self, records: &[&Record], status: &Status) -> Result<Reply, Reply> {
         let columns = match self.insert.parameters(records) {
             Ok(columns) => columns,
             Err(reason) => {
@@ -77,11 +81,31 @@ impl Writer {
                 return checked.map_or_else(|error| reply_to(&error), |()| Ok(Reply::Rejected(reason)));
             }
         };
-        self.insert
-            .execute(&self.client, &columns)
-            .await
-            .map_or_else(|error| reply_to(&error), |_| Ok(Reply::Accepted))
+        match self.insert.execute(&self.client, &columns, insert::COMMIT).await {
+            Ok(skipped) => {
+                status.lock().duplicates += skipped;
+                Ok(Reply::Accepted)
+            }
+            Err(error) => reply_to(&error),
+        }
     }
+}
+
+/// Inserts a record, and rolls it back.
+pub(super) async fn try_insert(
+    target: &Target,
+    account: &Account,
+    address: &Address,
+    record: &Record,
+) -> Result<(), Failure> {
+    let _connections = account.connections(1, 0)?;
+    let attempt = async {
+        let writer = Writer::connect(target, address).await?;
+        let columns = writer.insert.parameters(&[record]).map_err(Failure::of_sample)?;
+        let inserted = writer.insert.execute(&writer.client, &columns, insert::ROLLBACK).await;
+        inserted.map(drop).map_err(|error| Failure::of_sample(describe(&error)))
+    };
+    target.timed(attempt).await
 }
 
 /// See [`Writer::write`].
@@ -89,13 +113,17 @@ fn reply_to(error: &tokio_postgres::Error) -> Result<Reply, Reply> {
     let Some(refusal) = error.as_db_error() else { return Ok(Reply::Failed(describe(error))) };
     // A missing partition has the code of a check constraint, but no constraint.
     let lacks_partition = *refusal.code() == SqlState::CHECK_VIOLATION && refusal.constraint().is_none();
-    let is_outage = lacks_partition || refusal.routine().is_some_and(|name| OUTAGE_ROUTINES.contains(&name));
+    let has_class = |classes: &[&str]| classes.iter().any(|class| refusal.code().code().starts_with(class));
+    let is_outage =
+        has_class(&SERVER_ERRORS) || refusal.routine().is_some_and(|name| OUTAGE_ROUTINES.contains(&name));
     if *refusal.code() == SqlState::DIVISION_BY_ZERO {
         Err(Reply::Rejected(describe(error)))
-    } else if ROW_ERRORS.iter().any(|class| refusal.code().code().starts_with(class)) && !is_outage {
+    } else if is_outage {
+        Ok(Reply::Busy { reason: describe(error), retry_after_ms: 0 })
+    } else if has_class(&ROW_ERRORS) && !lacks_partition {
         Ok(Reply::Rejected(describe(error)))
     } else {
-        Ok(Reply::Busy { reason: describe(error), retry_after_ms: 0 })
+        Ok(Reply::Failed(describe(error)))
     }
 }
 
@@ -114,6 +142,7 @@ impl Database {
             allowed: connections.count().into(),
             target: Arc::clone(target),
             address: address.clone(),
+            status: Arc::clone(account.status()),
             connections,
         })
     }
@@ -139,12 +168,12 @@ impl Database {
         let idle = self.idle.lock().await.pop();
         // The server may have closed it.
         if let Some(writer) = idle.filter(|writer| !writer.client.is_closed())
-            && let Ok(reply) = writer.write(records).await
+            && let Ok(reply) = writer.write(records, &self.status).await
         {
             return Ok((writer, reply));
         }
         let writer = Writer::connect(&self.target, &self.address).await?;
-        let reply = writer.write(records).await.unwrap_or_else(|reply| reply);
+        let reply = writer.write(records, &self.status).await.unwrap_or_else(|reply| reply);
         Ok((writer, reply))
     }
 }

@@ -45,6 +45,9 @@ struct Oldest {
     /// Only this many of the oldest dead letters.
     #[arg(long)]
     count: Option<u64>,
+    /// Only the dead letter with this ID, as `dead-letters` lists it.
+    #[arg(long, conflicts_with = "count")]
+    id: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -85,7 +88,16 @@ enum ConnectorCommand {
     /// Change some of a connector's settings.
     Set(WithSettings),
     /// Check that the target accepts a connection, and a PostgreSQL table fits. Exits with 1 if it does not.
-    Test(Named),
+    Test {
+        /// Connector name.
+        name: String,
+        /// The topic of a message to try. PostgreSQL inserts it and rolls it back; its default is the oldest of the backlog.
+        #[arg(long)]
+        topic: Option<String>,
+        /// The payload of that message.
+        #[arg(long, default_value = "{}", requires = "topic", allow_hyphen_values = true)]
+        payload: String,
+    },
     /// Show what a connector would send for a sample message. Exits with 1 if it would become a dead letter.
     Preview(Sample),
     /// Resume a disabled connector.
@@ -217,10 +229,13 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
     let enable =
         |name: &str, on: bool| job.send("PATCH", &at(name), Some(&json!({ "settings": { "enabled": on } })));
     // A request takes as many as it has time for.
-    let take = |method: &str, Oldest { name, count }: Oldest, action: &str, label: &str| {
+    let take = |method: &str, Oldest { name, count, id }: Oldest, action: &str, label: &str| {
         let (mut wanted, mut total) = (count, 0);
         while wanted != Some(0) {
-            let query = wanted.map(|count| format!("?count={count}")).unwrap_or_default();
+            let query = match &id {
+                Some(id) => format!("?id={}", escape(id)),
+                None => wanted.map(|count| format!("?count={count}")).unwrap_or_default(),
+            };
             let taken =
                 job.client.send(method, &format!("{}/dead-letters{action}{query}", at(&name)), None)?;
             total += taken["count"].as_u64().unwrap_or(0);
@@ -236,6 +251,8 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
                 "state",
                 "node",
                 "backlog",
+                "waiting",
+                "dead_letters",
                 "oldest",
                 "delivered",
                 "received",
@@ -258,8 +275,10 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
         ConnectorCommand::Set(WithSettings { name, settings }) => {
             job.send("PATCH", &at(&name), Some(&body(&settings)?))
         }
-        ConnectorCommand::Test(Named { name }) => {
-            let outcome = job.client.send("POST", &format!("{}/test", at(&name)), None)?;
+        ConnectorCommand::Test { name, topic, payload } => {
+            let query = topic.map(|topic| format!("?topic={}&payload={}", escape(&topic), escape(&payload)));
+            let outcome =
+                job.client.send("POST", &format!("{}/test{}", at(&name), query.unwrap_or_default()), None)?;
             let failed = outcome["addresses"]
                 .as_array()
                 .into_iter()

@@ -50,7 +50,7 @@ pub fn check_backlog(fixture: &Fixture, tenant: &str) {
 pub fn check_dead_letters(fixture: &Fixture, tenant: &str) {
     let list = get(fixture, tenant, "connectors/strict/dead-letters");
     assert_eq!(list["total"], 2);
-    // The list omits a dead letter that was stored as in flight, as the cluster's first one is.
+    assert_eq!(list["items"].as_array().expect("a list").len(), 2);
     let newest = list["items"].as_array().expect("a list").last().expect("a dead letter");
     assert_eq!(newest["topic"], "alerts");
     assert_contains(newest["reason"].as_str().expect("a reason"), &["not JSON"]);

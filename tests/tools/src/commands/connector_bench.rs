@@ -43,7 +43,7 @@ fn fill(mut writer: Client) {
 }
 
 /// Measures from the first arrival to the last.
-fn drain(sender: u32, arrived: impl Fn() -> f64) -> Figures {
+fn drain(sender: u32, total: usize, arrived: impl Fn() -> f64) -> Figures {
     let wait_for = |count: f64| loop {
         let seen = arrived();
         if seen >= count {
@@ -52,7 +52,7 @@ fn drain(sender: u32, arrived: impl Fn() -> f64) -> Figures {
         std::thread::sleep(Duration::from_millis(10));
     };
     let cpu = cpu_of(sender);
-    let ((first, start), (last, end)) = (wait_for(1.0), wait_for(MESSAGES as f64));
+    let ((first, start), (last, end)) = (wait_for(1.0), wait_for(total as f64));
     ((last - first) / (end - start).as_secs_f64(), (cpu_of(sender) - cpu) / last * 1e6)
 }
 
@@ -91,7 +91,7 @@ fn bridge(from_mosquitto: bool) -> Figures {
         let (listener, arrived) = (TcpListener::bind(address).expect("a port"), AtomicUsize::new(0));
         std::thread::scope(|scope| {
             scope.spawn(|| sink(&listener, &arrived));
-            drain(sender, || arrived.load(Ordering::Relaxed) as f64)
+            drain(sender, MESSAGES, || arrived.load(Ordering::Relaxed) as f64)
         })
     };
     if from_mosquitto {
@@ -108,7 +108,14 @@ fn bridge(from_mosquitto: bool) -> Figures {
     }
 }
 
-fn integration(mut settings: Value) -> Figures {
+fn integration(settings: Value) -> Figures {
+    deliver(settings, MESSAGES)
+}
+
+/// Measures until the target has `count` of the messages.
+fn deliver(mut settings: Value, count: usize) -> Figures {
+    const DELIVERED: &str =
+        r#"mast_connector_messages_total{tenant="default",connector="c",outcome="delivered"}"#;
     const PATH: &str = "/api/v1/tenants/default/connectors/c";
     let broker = Broker::start();
     let api = Api::bootstrap(&broker);
@@ -117,7 +124,7 @@ fn integration(mut settings: Value) -> Figures {
     broker.until("its session", || api.get(PATH).ok()["state"] == "disabled");
     fill(Connect::v311("").open(&broker));
     api.patch(PATH, &json!({ "settings": { "enabled": true } })).ok();
-    drain(broker.id(), || broker.metric_sum("mast_connector_messages_total"))
+    drain(broker.id(), count, || broker.metric_sum(DELIVERED))
 }
 
 fn kafka(mut settings: Value) -> Figures {
@@ -146,14 +153,26 @@ fn database() -> Postgres {
     database
 }
 
-fn postgres(mut settings: Value) -> Figures {
+fn postgres(settings: Value) -> Figures {
+    insert(&database(), settings, MESSAGES)
+}
+
+/// `rule` makes the table refuse the rows of device 7.
+fn postgres_with_bad_device(rule: &str) -> Figures {
     let database = database();
+    database
+        .sql("CREATE FUNCTION refuse() RETURNS trigger AS 'BEGIN RAISE ''refused''; END' LANGUAGE plpgsql");
+    database.sql(rule);
+    insert(&database, json!({}), MESSAGES / 100 * 99)
+}
+
+fn insert(database: &Postgres, mut settings: Value, rows: usize) -> Figures {
     (settings["url"], settings["table"]) = (json!([database.url()]), json!("readings"));
     (settings["username"], settings["password"]) = (json!(postgres::USER), json!(postgres::PASSWORD));
     settings["where"] = json!("payload.value > -50");
     settings["columns"] = json!(["device=levels[1]", "value=payload.value", "unit=payload.unit"]);
-    let figures = integration(settings);
-    assert_eq!(database.sql("SELECT count(*) FROM readings"), MESSAGES.to_string());
+    let figures = deliver(settings, rows);
+    assert_eq!(database.sql("SELECT count(*) FROM readings"), rows.to_string());
     figures
 }
 
@@ -175,13 +194,13 @@ fn postgres_script() -> Figures {
     let next = || {
         counts.borrow_mut().by_ref().flatten().filter_map(|line| line.parse().ok()).next().expect("a count")
     };
-    let figures = drain(script.id(), next);
+    let figures = drain(script.id(), MESSAGES, next);
     script.kill().and_then(|()| script.wait()).expect("a status");
     figures
 }
 
 pub fn execute(chosen: &str) {
-    let scenarios: [Scenario; 10] = [
+    let scenarios: [Scenario; 12] = [
         ("bridge", || bridge(false)),
         ("Mosquitto's bridge", || bridge(true)),
         ("webhook", || {
@@ -192,7 +211,15 @@ pub fn execute(chosen: &str) {
         ("Kafka, large batches", || kafka(json!({ "batch": 4000, "window": 8000 }))),
         ("NATS", || nats(false)),
         ("JetStream", || nats(true)),
-        ("PostgreSQL", || postgres(json!({}))),
+        ("PostgreSQL, 100 devices, all good", || postgres(json!({}))),
+        ("PostgreSQL, 100 devices, one violates a constraint", || {
+            postgres_with_bad_device("ALTER TABLE readings ADD CHECK (device <> '7')")
+        }),
+        ("PostgreSQL, 100 devices, one fails a trigger", || {
+            postgres_with_bad_device(
+                "CREATE TRIGGER t AFTER INSERT ON readings FOR EACH ROW WHEN (NEW.device = '7') EXECUTE FUNCTION refuse()",
+            )
+        }),
         ("PostgreSQL, large window", || postgres(json!({ "window": 8000 }))),
         ("PostgreSQL, subscriber script", postgres_script),
     ];

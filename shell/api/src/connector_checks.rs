@@ -1,0 +1,171 @@
+//! Finds mistakes in a connector's settings before they cost messages.
+
+use super::Routes;
+use super::connector_preview::SAMPLE_ID;
+use super::message_access::MessageAccess;
+use super::wire::{Caller, Names, Params, answer};
+use axum::response::Response;
+use mast_admin::Admin;
+use mast_admin::connectors::client_id;
+use mast_base::model::problem::Problem;
+use mast_config::connector::{Connector, ConnectorType};
+use mast_connector::{State, side_queue};
+use mast_core::ask::inspect::{Inspected, Inspection};
+use mast_core::ask::{Answer, Ask};
+use mast_core::codec::{Place, Props, Publish};
+use mast_core::connector::DeadLetter;
+use mast_core::message::{Message, QoS};
+use mast_core::origin::Origin;
+use mast_core::time::Wall;
+use mast_expression::Input;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Sample {
+    /// The topic of a message to try. Default: the oldest message of the backlog, if this node runs the connector.
+    topic: Option<String>,
+    /// Its payload.
+    payload: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ConnectorTest {
+    /// Every address accepted a connection.
+    ok: bool,
+    addresses: Vec<AddressTest>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct AddressTest {
+    address: String,
+    error: Option<String>,
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(test_connector))
+}
+
+/// Whether both connectors can send one message to the same place under the same ID, so that only one copy is kept.
+fn collide(a: &Connector, b: &Connector) -> bool {
+    let shares_ids = match a.kind {
+        ConnectorType::Postgres => {
+            a.keys.table == b.keys.table && a.mapping.fields().first() == b.mapping.fields().first()
+        }
+        ConnectorType::Nats => a.keys.jetstream && b.keys.jetstream && a.keys.id_suffix == b.keys.id_suffix,
+        ConnectorType::Mqtt | ConnectorType::Http | ConnectorType::Kafka => false,
+    };
+    let overlaps = |own| b.routes.local_filters().any(|other| mast_core::topic::overlap(own, other));
+    shares_ids
+        && a.kind == b.kind
+        && a.addresses.iter().any(|address| b.addresses.contains(address))
+        && a.routes.local_filters().any(overlaps)
+}
+
+/// Warns if the target may take a connector's messages for repetitions of another's.
+pub(super) fn collision_warning(admin: &Admin, tenant: &str, name: &str) -> Option<String> {
+    let all = admin.connectors.list(|(of, _)| of == tenant);
+    let connectors = || all.iter().map(|(target, _)| &target.connector);
+    let own = connectors().find(|connector| connector.name == name)?;
+    let other = &connectors().find(|other| other.name != name && collide(own, other))?.name;
+    let advice = if own.kind == ConnectorType::Postgres {
+        format!(
+            "unless the table's unique key tells them apart, add a column such as source='{name}' to it and to columns"
+        )
+    } else {
+        format!("if both use one stream, set id_suffix=-{name}")
+    };
+    Some(format!(
+        "the connector {other} sends the same message IDs to this target, which keeps one copy of each; {advice}"
+    ))
+}
+
+/// The oldest message of a connector's backlog that the caller may read.
+async fn oldest_message(caller: &Caller, tenant: &str, name: &str) -> Result<Option<Arc<Message>>, Problem> {
+    let tenant = caller.tenant(tenant)?;
+    for client in [side_queue::client_id(name), client_id(name)] {
+        let ask = Ask::Inspect(Inspection::Queue { tenant, client: client.as_str().into() });
+        if let Ok((Answer::Inspected(Inspected::Queue(messages)), _)) =
+            caller.admin.ask_of(tenant, &client, ask).await
+            && let Ok(access) = MessageAccess::of(caller, tenant)
+            && let Some((message, _)) = messages.iter().find(|(message, _)| access.may_read(message))
+        {
+            return Ok(Some(Arc::clone(message)));
+        }
+    }
+    Ok(None)
+}
+
+fn input<'a>(tenant: &'a str, topic: &'a str, payload: &'a [u8], origin: Option<Origin<'a>>) -> Input<'a> {
+    let publish = Publish {
+        dup: false,
+        qos: QoS::AtLeastOnce,
+        retain: false,
+        topic,
+        packet_id: 1,
+        props: Props::EMPTY,
+        payload,
+    };
+    Input { id: SAMPLE_ID, tenant, publish, origin }
+}
+
+fn stored_input<'a>(tenant: &'a str, message: &'a Message) -> Input<'a> {
+    let mut input = match DeadLetter::of(message) {
+        Some(wrapped) => input(tenant, wrapped.topic, message.payload(), wrapped.origin),
+        None => input(tenant, message.topic(), message.payload(), message.origin()),
+    };
+    input.publish.props = Props::parse(message.props(), Place::Publish).unwrap_or(Props::EMPTY);
+    input
+}
+
+/// Connects to each of a connector's addresses and logs in. For a webhook it checks only TCP and TLS. For PostgreSQL it checks
+/// the table, and inserts a message in a transaction that it rolls back. A connected bridge is reported as working, because a
+/// second login would take its session over.
+#[utoipa::path(post, path = "/api/v1/tenants/{tenant}/connectors/{name}/test", tag = "connectors",
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector"), Sample),
+    responses((status = 200, body = ConnectorTest), (status = "4XX", body = Problem)))]
+async fn test_connector(
+    caller: Caller,
+    Names((tenant, name)): Names<(String, String)>,
+    Params(sample): Params<Sample>,
+) -> Result<Response, Problem> {
+    let state = super::connectors::state_of(&caller, &tenant, &name).await?;
+    let found = caller.admin.connectors.list(|(of, own)| *of == tenant && *own == name).pop();
+    let (target, _) = found.ok_or_else(|| Problem::missing("connector on this edge"))?;
+    if sample.topic.as_ref().is_some_and(|topic| target.connector.routes.to_remote(topic).is_none()) {
+        return Err(Problem::invalid(
+            "no outbound route matches this topic",
+            "choose one that topics covers",
+        )
+        .at("topic"));
+    }
+    let is_database = target.connector.kind == ConnectorType::Postgres;
+    let stored = if is_database && sample.topic.is_none() {
+        oldest_message(&caller, &tenant, &name).await?
+    } else {
+        None
+    };
+    let origin = Origin::new(Wall(caller.admin.now()), "sample", None);
+    let message = match &sample.topic {
+        Some(topic) => {
+            Some(input(&tenant, topic, sample.payload.as_deref().unwrap_or("{}").as_bytes(), Some(origin)))
+        }
+        None => stored.as_ref().map(|message| stored_input(&tenant, message)),
+    };
+    let outcomes = if target.connector.kind == ConnectorType::Mqtt && state == State::Connected {
+        Vec::new()
+    } else {
+        target
+            .test(caller.admin.connectors.account(&caller.admin, &tenant, Arc::default()), message.as_ref())
+            .await
+    };
+    let addresses = outcomes.into_iter().map(|(address, outcome)| AddressTest {
+        address,
+        error: outcome.err().map(|failure| failure.to_string()),
+    });
+    let addresses = Vec::from_iter(addresses);
+    Ok(answer(200, &ConnectorTest { ok: addresses.iter().all(|address| address.error.is_none()), addresses }))
+}

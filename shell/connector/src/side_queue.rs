@@ -1,0 +1,88 @@
+//! Runs a connector's side queue, in which failing topics wait, as a second link with its own connection to the target.
+
+use super::status::Side;
+use super::{Link, State, Target};
+use futures_util::future::BoxFuture;
+use mast_config::connector::ConnectorType;
+use mast_core::connector::CONNECTOR_PREFIX;
+use std::convert::Infallible;
+use std::mem::take;
+use std::time::Duration;
+
+const EXCHANGE_INTERVAL: Duration = Duration::from_millis(100);
+const BACKLOG_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The client ID of the side queue's session.
+pub fn client_id(connector: &str) -> String {
+    format!("{CONNECTOR_PREFIX}{connector}/waiting")
+}
+
+/// The settings of the side queue. `None` for the types that must keep to one connection.
+pub fn target(main: &Target) -> Option<Target> {
+    if matches!(main.connector.kind, ConnectorType::Mqtt | ConnectorType::Nats) {
+        return None;
+    }
+    let mut side = main.clone();
+    side.connector.keys.concurrency = 1;
+    side.connector.keys.state_topic = None;
+    Some(side)
+}
+
+/// Passes progress between the two queues. Returns when no topic is held any more.
+pub fn coordinate<'a>(main: &'a Link, side: &'a Link) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        tokio::select! {
+            () = exchange(main, side) => main.account().status().lock().side = None,
+            never = watch_earlier_messages(main, side) => match never {},
+        }
+    })
+}
+
+async fn exchange(main: &Link, side: &Link) {
+    let mut accepted = 0;
+    let mut accepted_at = 0;
+    loop {
+        let is_needed = main.update(|session| {
+            let count = session.dispatcher().accepted();
+            if std::mem::replace(&mut accepted, count) != count {
+                accepted_at = main.wall_ms();
+            }
+            side.update(|side| session.exchange(main.now(), side))
+        });
+        main.wake();
+        report(main, side, accepted_at);
+        if !is_needed {
+            return;
+        }
+        tokio::time::sleep(EXCHANGE_INTERVAL).await;
+    }
+}
+
+/// Moves the side queue's counters to the connector's status. The main queue last delivered a message at `accepted_at`.
+fn report(main: &Link, side: &Link, accepted_at: u64) {
+    let held = main.update(|session| session.held_slots());
+    let is_unproven = main.update(|session| session.dispatcher().has_unproven_holds());
+    let mut own = side.account().status().lock();
+    let mut total = main.account().status().lock();
+    total.add(take(&mut own.counts));
+    total.filtered += take(&mut own.filtered);
+    total.duplicates += take(&mut own.duplicates);
+    total.last_error = own.last_error.take().or(total.last_error.take());
+    total.side = Some(Side {
+        held,
+        oldest: own.oldest,
+        stalled_since: own.stalled_since.map(|since| since.max(accepted_at)),
+        is_outage: is_unproven && own.state == State::Retrying,
+    });
+}
+
+/// Finds out when the messages from before the connector's start are finished.
+async fn watch_earlier_messages(main: &Link, side: &Link) -> Infallible {
+    while main.update(|session| session.may_have_earlier_messages()) {
+        tokio::time::sleep(BACKLOG_INTERVAL).await;
+        if !side.has_backlog() && side.backlog().await == 0 {
+            main.update(|session| session.side_queue_emptied());
+        }
+    }
+    std::future::pending().await
+}

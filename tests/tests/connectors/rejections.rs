@@ -1,0 +1,172 @@
+//! Messages that a target rejects or skips are kept or counted.
+
+use crate::connectors::databases::settings;
+use crate::connectors::faults::{dead_letters, send_numbers, started, until_counts};
+use crate::connectors::integrations::{PATH, create, envelopes, stream_messages, with_stream};
+use crate::support::*;
+use mast_tests::http::{Response, Server};
+use mast_tests::postgres::Postgres;
+use mast_tests::{Api, Broker};
+use serde_json::{Value, json};
+
+#[test]
+fn a_target_that_rejects_everything_raises_an_alarm_and_gets_the_backlog_later() {
+    let wrong = Server::start(|_| Response::with(400, ""));
+    let right = Server::start(|_| Response::ok(""));
+    for topics in [1, 100] {
+        let broker = Broker::start();
+        let api = Api::bootstrap(&broker);
+        let keys = json!({ "url": [wrong.url("/")], "topics": ["t/#"], "timeout": "2s", "window": 100, "enabled": false });
+        api.put(PATH, &json!({ "settings": keys })).ok();
+        send_numbers(&broker, 1000, |n| format!("t/{}", n % topics));
+        sh(&broker, "mast connector enable c");
+        broker.until("the alarm", || {
+            let alarms = api.get("/api/v1/alarms").text;
+            alarms.contains("none of its backlog") && alarms.contains("rejects every message")
+        });
+        assert_eq!(api.get(PATH).ok()["state"], "retrying");
+        sh(&broker, &format!("mast connector set c url={}", right.url("/")));
+        until_counts(&broker, &api, 1000, 0);
+    }
+}
+
+#[test]
+fn messages_that_cannot_be_sent_are_no_outage() {
+    let hub = Broker::with("[mqtt]\nmax_packet_size = '1KiB'");
+    let (broker, api) =
+        started(json!({ "url": [format!("mqtt://{}", hub.address())], "topics": ["t out 0"] }));
+    publish_many(&mut broker.client(""), 30, |_, id| publish("t", id, &"x".repeat(2000)));
+    until_counts(&broker, &api, 0, 30);
+}
+
+#[test]
+fn dead_letters_that_are_rejected_again_do_not_block_the_backlog() {
+    let server =
+        Server::start(|request| Response::with(if request.body.contains("t/good") { 200 } else { 400 }, ""));
+    let (broker, api) = started(
+        json!({ "url": [server.url("/")], "topics": ["t/#"], "where": "payload.missing", "window": 20, "batch": 1 }),
+    );
+    send_numbers(&broker, 60, |n| format!("t/{n}"));
+    until_counts(&broker, &api, 0, 60);
+    sh(&broker, "mast connector set c where=; mast connector resend c");
+    broker.client("").publish("t/good", "1", 1);
+    until_counts(&broker, &api, 1, 120);
+}
+
+#[test]
+fn dead_letters_are_not_billed_and_those_that_overflow_are_the_connectors_drops() {
+    let server = Server::start(|_| Response::ok(""));
+    let broker = Broker::with("[offline]\nmax_messages = 20");
+    let api = Api::bootstrap(&broker);
+    create(&api, json!({ "url": [server.url("/")], "topics": ["t"], "where": "payload.missing" }));
+    send_numbers(&broker, 50, |_| "t".into());
+    until_counts(&broker, &api, 0, 50);
+    broker.until("the published messages", || broker.metric_sum("mast_tenant_publish_total") == 50.0);
+
+    broker.until("the drops", || {
+        let view = api.get(PATH).ok();
+        let [kept, dropped] = ["dead_letters", "dropped"].map(|key| view[key].as_u64().expect("a count"));
+        dropped > 0 && kept + dropped == 50
+    });
+}
+
+#[test]
+fn one_dead_letter_is_resent_or_deleted_and_the_others_keep_their_order() {
+    for mut broker in node_and_cluster("") {
+        let server = Server::start(|_| Response::ok(""));
+        let api = Api::bootstrap(&broker);
+        create(&api, json!({ "url": [server.url("/")], "topics": ["t"], "where": "payload.missing" }));
+        send_numbers(&broker, 40, |_| "t".into());
+        until_counts(&broker, &api, 0, 40);
+        let listed = || Vec::from_iter(dead_letters(&api).iter().map(|letter| letter["id"].to_string()));
+        let mut ids = listed();
+        let resend = format!("mast connector resend c --id {}", ids.remove(30));
+        sh(
+            &broker,
+            &format!("mast connector set c where=; {resend}; mast connector purge c --id {}", ids.remove(5)),
+        );
+        until_counts(&broker, &api, 1, 40);
+        assert_eq!(envelopes(&server.seen()[0].body)[0]["payload"], "30");
+        assert_contains(&sh_fails(&broker, &resend), &["dead letter"]);
+        broker.restart();
+        broker.until("the other dead letters", || api.get(PATH).json()["dead_letters"] == 38);
+        assert_eq!(listed(), ids);
+        assert_contains(&sh(&broker, "mast connector resend c"), &["resent: 38"]);
+    }
+}
+
+/// Starts two connectors with the same `keys`, and expects the `advice` and one skipped copy of a message.
+fn collide(keys: Value, advice: &str) -> Broker {
+    let (broker, api) = started(keys.clone());
+    let second = api.put(&format!("{PATH}2"), &json!({ "settings": keys })).ok();
+    assert_contains(&second["warnings"].to_string(), &["the connector c sends the same message IDs", advice]);
+    broker.client("").publish("t/1", "1", 1);
+    broker.until("the skipped copy", || {
+        broker.metric_sum("mast_connector_duplicates_total") == 1.0
+            && broker.metric_sum("mast_connector_messages_total") == 2.0
+    });
+    broker
+}
+
+#[test]
+fn two_connectors_to_one_table_get_a_warning_whose_advice_works() {
+    let database = Postgres::start();
+    database.sql("CREATE TABLE r (id uuid, source text, n int, UNIQUE (id, source))");
+    let broker = collide(
+        settings(&database, json!({ "table": "r", "columns": ["n=payload", "source='c'"] })),
+        "source='c2'",
+    );
+    sh(&broker, r#"mast connector set c2 columns=n=payload "columns=source='c2'""#);
+    broker.client("").publish("t/1", "2", 1);
+    broker.until("both rows", || database.sql("SELECT count(*) FROM r WHERE n = 2") == "2");
+}
+
+#[test]
+fn two_connectors_to_one_stream_get_a_warning_whose_advice_works() {
+    let target = with_stream("t.>");
+    let broker =
+        collide(json!({ "url": target.urls(), "topics": ["t/#"], "jetstream": true }), "id_suffix=-c2");
+    assert!(!sh(&broker, "mast connector set c2 id_suffix=-c2").contains("same message IDs"));
+    broker.client("").publish("t/1", "2", 1);
+    broker.until("both copies", || stream_messages(&target).len() == 3);
+}
+
+/// The responses follow InfluxDB 3's for partial writes.
+#[test]
+fn the_points_that_influxdb_3_names_become_dead_letters_without_a_second_request() {
+    let server = Server::start(|request| {
+        let bad = request
+            .body
+            .lines()
+            .zip(1..)
+            .filter(|(line, _)| line.contains("=true") || line.contains(" topic="));
+        let data = Vec::from_iter(bad.map(|(line, number)| json!({ "original_line": line, "line_number": number, "error_message": "invalid column type" })));
+        if data.is_empty() {
+            return Response::ok("");
+        }
+        Response::with(
+            400,
+            json!({ "error": "partial write of line protocol occurred", "data": data }).to_string(),
+        )
+    });
+    let url = server.url("/api/v3/write_lp?db=iot");
+    let (broker, api) =
+        started(json!({ "url": [url], "format": "influx", "topics": ["t"], "enabled": false }));
+    publish_many(&mut broker.client(""), 1000, |n, id| {
+        publish(
+            "t",
+            id,
+            &json!({ "topic": "own", "value": if n % 100 == 50 { json!(true) } else { json!(n) } })
+                .to_string(),
+        )
+    });
+    sh(&broker, "mast connector enable c");
+    until_counts(&broker, &api, 990, 10);
+    assert_eq!(
+        server.seen().iter().map(|request| request.body.matches("payload_topic=").count()).sum::<usize>(),
+        1000
+    );
+    assert!(
+        dead_letters(&api).iter().all(|letter| letter["size"] == r#"{"topic":"own","value":true}"#.len())
+    );
+}

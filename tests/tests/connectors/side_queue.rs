@@ -1,0 +1,160 @@
+//! A topic or partition that fails waits in the side queue, and the others flow.
+
+use crate::connectors::databases::settings;
+use crate::connectors::faults::{dead_letters, send_numbers, started, until_counts};
+use crate::connectors::integrations::{PATH, create, envelopes};
+use crate::support::*;
+use mast_tests::http::{Response, Server};
+use mast_tests::kafka::TOPIC;
+use mast_tests::kafka_broker::KafkaBroker;
+use mast_tests::postgres::Postgres;
+use mast_tests::{Api, Broker};
+use serde_json::{Value, json};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+fn until_only_waiting(broker: &Broker, api: &Api, count: usize) {
+    broker.until("the other topics", || {
+        let view = api.get(PATH).json();
+        view["backlog"] == count && view["waiting"] == count
+    });
+}
+
+#[test]
+fn a_failing_topic_waits_through_a_crash_and_then_arrives_in_order() {
+    for mut broker in node_and_cluster("") {
+        let failing = Arc::new(AtomicBool::new(true));
+        let stored = Arc::<Mutex<Vec<Value>>>::default();
+        let is_failing = Arc::clone(&failing);
+        let store = Arc::clone(&stored);
+        let server = Server::start(move |request| {
+            if request.body.contains("t/bad") && is_failing.load(Ordering::SeqCst) {
+                return Response::with(500, "");
+            }
+            store.lock().expect("a lock").extend(envelopes(&request.body));
+            Response::ok("")
+        });
+        let api = Api::bootstrap(&broker);
+        api.put(PATH, &json!({ "settings": { "url": [server.url("/")], "topics": ["t/#"], "window": 50 } }))
+            .ok();
+        send_numbers(&broker, 600, |n| if n % 3 == 0 { "t/bad".into() } else { format!("t/{}", n % 7) });
+        until_only_waiting(&broker, &api, 200);
+        assert_eq!(api.get(PATH).ok()["delivered"], 400);
+        sh(&broker, "mast connector disable c");
+        broker.crash();
+        broker.client("").publish("t/bad", "600", 1);
+        failing.store(false, Ordering::SeqCst);
+        broker.until("the connector", || api.get(PATH).json()["state"] == "disabled");
+        sh(&broker, "mast connector set c enabled=true retry_max=1s");
+        until_only_waiting(&broker, &api, 0);
+        broker.until("the topic's return", || broker.metric_sum("mast_connector_waiting_topics") == 0.0);
+        let stored = stored.lock().expect("a lock");
+        let own = stored.iter().filter(|envelope| envelope["topic"] == "t/bad");
+        assert_eq!(
+            Vec::from_iter(own.map(|envelope| envelope["payload"].clone())),
+            Vec::from_iter((0..=200).map(|n| (3 * n).to_string()))
+        );
+        assert!(dead_letters(&api).is_empty());
+        assert!(!sh(&broker, "mast connector delete c; mast session list").contains("$connector"));
+    }
+}
+
+#[test]
+fn rows_without_a_partition_or_refused_by_a_trigger_delay_no_other_topic() {
+    let database = Postgres::start();
+    database.sql("CREATE TABLE r (id uuid, n int, UNIQUE (id, n)) PARTITION BY RANGE (n)");
+    database
+        .sql("CREATE FUNCTION f() RETURNS trigger AS 'BEGIN RAISE ''implausible''; END' LANGUAGE plpgsql");
+    database.sql("CREATE TRIGGER t BEFORE INSERT ON r FOR EACH ROW WHEN (NEW.n = 7) EXECUTE FUNCTION f()");
+    let broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    let keys = json!({ "table": "r", "columns": ["n=int(levels[1])"], "retry_min": "50ms" });
+    api.put(PATH, &json!({ "settings": settings(&database, keys) })).ok();
+    send_numbers(&broker, 3000, |n| format!("t/{}", n % 100));
+    assert_contains(&sh_fails(&broker, "mast connector test c"), &["no partition"]);
+    assert_eq!(api.get(PATH).ok()["backlog"], 3000);
+    database.sql("CREATE TABLE most PARTITION OF r FOR VALUES FROM (1) TO (100)");
+    until_only_waiting(&broker, &api, 60);
+    sh(&broker, "mast connector test c --topic t/1");
+    assert_contains(&sh_fails(&broker, "mast connector test c --topic t/7"), &["implausible"]);
+    assert_eq!(database.sql("SELECT count(*) FROM r"), "2940");
+
+    database.sql("CREATE TABLE zero PARTITION OF r FOR VALUES FROM (0) TO (1)");
+    sh(&broker, "mast connector set c retry_max=100ms");
+    let mut writer = broker.client("");
+    broker.until("the end of the grace period", || {
+        writer.publish("t/1", "1", 1);
+        api.get(PATH).ok()["dead_letters"] == 30
+    });
+    assert!(dead_letters(&api).iter().all(|letter| letter["reason"].to_string().contains("implausible")));
+    assert_eq!(database.sql("SELECT count(*) FROM zero"), "30");
+}
+
+#[test]
+fn a_partition_without_a_leader_delays_no_other_in_a_kafka_with_many_topics() {
+    let kafka = KafkaBroker::start(12);
+    kafka.state().leaderless = Some(5);
+    kafka.state().other_topics = 2000;
+    let broker = Broker::with("[limits]\nmemory_budget = '256MiB'");
+    let api = Api::bootstrap(&broker);
+    create(&api, json!({ "url": [kafka.url()], "topics": ["t/#"], "kafka_topic": TOPIC, "window": 50 }));
+    send_numbers(&broker, 2400, |n| format!("t/{n}"));
+    broker.until("the other partitions", || {
+        let view = api.get(PATH).ok();
+        view["delivered"].as_u64() > Some(2000) && view["backlog"] == view["waiting"]
+    });
+    kafka.state().leaderless = None;
+    until_counts(&broker, &api, 2400, 0);
+    assert_eq!(kafka.state().writes.iter().map(|(.., records)| records).sum::<u32>(), 2400);
+    broker.until("the partition's return", || broker.metric_sum("mast_connector_waiting_topics") == 0.0);
+}
+
+#[test]
+fn a_burst_of_rejected_messages_beyond_the_window_hides_no_later_topic() {
+    let server =
+        Server::start(|request| Response::with(if request.body.contains("t/bad") { 400 } else { 200 }, ""));
+    let (broker, api) = started(
+        json!({ "url": [server.url("/")], "topics": ["t/#"], "window": 50, "dead_letter_topic": "t/dead" }),
+    );
+    send_numbers(&broker, 310, |n| if n < 300 { "t/bad".into() } else { format!("t/{n}") });
+    until_counts(&broker, &api, 10, 300);
+    assert_eq!(api.get(PATH).ok()["dropped"], 0);
+}
+
+#[test]
+fn a_connector_without_room_for_a_side_queue_still_gives_up_a_bad_message() {
+    for limit in ["subscriptions = 1", "persistent_sessions = 1"] {
+        let server =
+            Server::start(|request| Response::with(if request.body.contains("t/0") { 500 } else { 200 }, ""));
+        let broker = Broker::with(&format!("[tenant.default.limits]\n{limit}"));
+        let api = Api::bootstrap(&broker);
+        create(
+            &api,
+            json!({ "url": [server.url("/")], "topics": ["t/#"], "keep_dead_letters": false, "dead_letter_topic": "dead" }),
+        );
+        send_numbers(&broker, 50, |n| format!("t/{n}"));
+        until_counts(&broker, &api, 49, 1);
+    }
+}
+
+#[test]
+fn waiting_messages_follow_a_connector_that_becomes_a_bridge() {
+    for broker in node_and_cluster("") {
+        let server = Server::start(|request| {
+            Response::with(if request.body.contains("t/bad") { 500 } else { 200 }, "")
+        });
+        let api = Api::bootstrap(&broker);
+        let send_to =
+            |url: String| api.put(PATH, &json!({ "settings": { "url": [url], "topics": ["t/#"] } })).ok();
+        send_to(server.url("/"));
+        send_numbers(&broker, 100, |n| if n % 2 == 0 { "t/bad".into() } else { "t/good".into() });
+        until_only_waiting(&broker, &api, 50);
+        let hub = Broker::start();
+        let mut reader = hub.client("");
+        reader.subscribe("t/bad", 1);
+        send_to(format!("mqtt://{}", hub.address()));
+        for n in 0..50 {
+            assert_eq!(reader.message().text(), (2 * n).to_string());
+        }
+    }
+}
