@@ -179,6 +179,33 @@ def target(world, up=1):
     world.is_target_up = bool(up)
 
 
+@step("connector", weight=3, status=[500, 400])
+def fail_topic(world, status):
+    """One topic's messages move to the side queue or become dead letters."""
+    only_if(world.tenant.route)
+    world.topic_status = status
+
+
+@step("connector", weight=1, routes=["POST connectors/{name}/dead-letters/resend"])
+def repair_topic(world):
+    only_if(world.topic_status != 200)
+    interrupt_connector(world)
+    world.topic_status = 200
+    world.is_target_up = True
+    path = f"{TENANT}/connectors/hook"
+
+    def remaining():
+        world.deployment.call("POST", f"{path}/dead-letters/resend", {})
+        view = world.api("GET", path)
+        with world.lock:
+            missing = world.tenant.accounts[CONNECTOR].unexplained()
+        return (missing or view["backlog"] or view["dead_letters"]) and f"{missing}: {view}"
+
+    if world.tenant.route:
+        wait_while("lost", remaining)
+    world.has_failures = False
+
+
 @step("tenants", weight=1, routes=["DELETE /tenants/{tenant}", "POST /tenants", "POST users"])
 def recreate_tenant(world):
     world.check_drops()

@@ -79,7 +79,7 @@ def generate(seed):
 
 def closing(world):
     """The steps after which nothing may wait. The last burst shows that no duplicate is still to come."""
-    yield from ["read_presence", "rules", "target"]
+    yield from ["read_presence", "rules", "repair_topic", "target"]
     for name in list(world.tenant.sessions):
         client = world.clients[name]
         yield f"acknowledge client={name}" if client.connection else f"connect client={name} edge={client.edge}"

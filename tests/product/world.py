@@ -16,6 +16,7 @@ from waiting import Violation, instant, require, wait_while
 TENANT = "/tenants/acme"
 UNLIMITED = 1_000_000_000
 ADMINISTRATIVE_ACTION = 0x98
+FAILING_TOPIC = "m/1/v"
 
 
 def password_hash():
@@ -137,6 +138,9 @@ class World:
         self.target = webhook(self.on_request)
         self.target_path = None
         self.is_target_up = True
+        # The status with which the target answers any request that has a message on `FAILING_TOPIC`.
+        self.topic_status = 200
+        self.has_failures = False
         self.are_drops_exact = topology == "node"
 
     def __enter__(self):
@@ -221,9 +225,15 @@ class World:
         with self:
             if not self.is_target_up or path != self.target_path:
                 return 503
+            if self.topic_status != 200 and any(each["topic"] == FAILING_TOPIC for each in envelopes):
+                self.has_failures = True
+                return self.topic_status
+            account = self.tenant.accounts[CONNECTOR]
             for envelope in filter(lambda each: each["payload"], envelopes):
                 message = self.identify(envelope["topic"], envelope["payload"])
-                self.tenant.accounts[CONNECTOR].acknowledged(message, 1)
+                # After a failure, mast may repeat a delivered message to test the target.
+                if not (self.has_failures and message in account.delivered and message not in account.owed):
+                    account.acknowledged(message, 1)
         return 200
 
     def drops(self):
@@ -238,6 +248,9 @@ class World:
             for item in response["items"]:
                 self.unlisted[item["reason"]] -= item["count"]
                 name = READER if item["client"].startswith("$since") else WORKERS.get(item["client"], item["client"])
+                if (name, item["reason"]) == (f"{CONNECTOR}/dead", "offline_limit"):
+                    item["reason"] = "too many dead letters"
+                name = CONNECTOR if name.startswith(CONNECTOR) else name
                 if name in counted and item.get("qos") != 0:
                     counted[name][item["reason"]] += item["count"]
                 if name == CONNECTOR:
@@ -259,7 +272,7 @@ class World:
     def must_drain(self, name):
         """Whether nothing allows an account's messages to wait."""
         if name == CONNECTOR:
-            return self.is_target_up
+            return self.is_target_up and self.topic_status == 200
         if name not in GROUP_FILTERS:
             return self.clients[name].is_consuming()
         workers = [worker for worker in self.tenant.sessions if WORKERS.get(worker) == name]
@@ -285,6 +298,9 @@ class World:
         """Waits until each consumer that takes messages has received them all, apart from counted drops."""
         with self:
             self.tenant.review()
+            if self.topic_status != 200 and "offline_messages" in self.tenant.limits:
+                account = self.tenant.accounts[CONNECTOR]
+                account.may_drop("too many dead letters", [m for m in account.owed if m.topic == FAILING_TOPIC])
         wait_while("lost", lambda: self.first_problem(lambda account: account.unexplained()))
         wait_while("not counted", self.uncounted)
 
