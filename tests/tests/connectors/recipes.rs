@@ -1,10 +1,12 @@
-//! Runs the manual's recipes for databases, and compares the stored values.
+//! Runs the manual's connector recipes, and compares the stored values.
 
+use crate::connectors::integrations::{envelopes, stream_messages, with_stream};
 use crate::delivery::origin::now;
 use crate::support::*;
 use mast_tests::Broker;
 use mast_tests::http::{Response, Server};
 use mast_tests::influx::Influx;
+use mast_tests::kafka::Kafka;
 use mast_tests::postgres::{PASSWORD, Postgres};
 use serde_json::json;
 
@@ -81,4 +83,70 @@ fn the_clickhouse_recipe_stores_the_receive_time_once() {
             .output()
             .expect("tests/setup.sh installs the engine");
     assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), "1000000000021.5", "{output:?}");
+}
+
+#[test]
+fn the_postgresql_guide_stores_its_reading_in_both_tables() {
+    let database = Postgres::start();
+    let broker = Broker::start();
+    let run = |part: &str| {
+        let block = blocks("postgresql.md", "sh").into_iter().find(|block| block.contains(part)).expect(part);
+        let script = block
+            .replace("psql postgres://mast:secret@127.0.0.1/iot", &database.psql())
+            .replace("postgres://127.0.0.1/iot", &database.url())
+            .replace("password=secret", &format!("password=\"{PASSWORD}\""))
+            .replace("mast pub", "mast pub -h $HOST");
+        sh(&broker, &script)
+    };
+    let stored = |query: &str| {
+        broker.until(query, || !database.sql(query).is_empty());
+        database.sql(query)
+    };
+    run("connector create");
+    run("mast pub");
+    let row = stored("SELECT topic, client_id, payload FROM mqtt_messages");
+    assert_eq!(row, r#"sensors/7/temp|sensor-7|{"value": 21.5}"#);
+
+    let definition = &blocks("postgresql.md", "sql")[0];
+    assert_contains(&run("table=readings"), &[definition]);
+    database.sql(definition);
+    run("connector test");
+    broker.client("").publish("sensors/8/temp", r#"{"value": 77}"#, 1);
+    assert_eq!(stored("SELECT celsius FROM readings WHERE sensor = '8'"), "25");
+    assert_eq!(database.sql("SELECT count(*) FROM readings WHERE celsius = 25"), "1", "the test left a row");
+}
+
+/// Runs the recipe that has `example` as its URL, and publishes a reading.
+fn run_against(example: &str, url: &str) -> Broker {
+    let broker = Broker::start();
+    sh(&broker, &recipe("sh", example).replace(example, url));
+    broker.client("").publish("sensors/7/v1.2", "warm", 1);
+    broker
+}
+
+#[test]
+fn the_webhook_recipe_keeps_its_backlog_while_disabled() {
+    let server = Server::start(|_| Response::ok(""));
+    let broker = run_against("https://example.com/mqtt", &server.url("/"));
+    sh(&broker, "mast connector enable hook");
+    broker.until("the request", || !server.seen().is_empty());
+    let envelope = &envelopes(&server.seen()[0].body)[0];
+    assert_eq!([&envelope["topic"], &envelope["payload"]], ["sensors/7/v1.2", "warm"]);
+}
+
+#[test]
+fn the_kafka_recipe_uses_the_sensor_as_the_key() {
+    let cluster = Kafka::start();
+    let broker = run_against("kafka://kafka-1.example:9092", &cluster.urls()[0]);
+    broker.until("the record", || !cluster.records("%k %s").is_empty());
+    assert_eq!(cluster.records("%k %s")[0], "7 warm");
+}
+
+#[test]
+fn the_nats_recipe_publishes_to_the_subject_that_it_shows() {
+    let target = with_stream("mqtt.>");
+    let broker = run_against("nats://nats.example", &target.urls()[0]);
+    broker.until("the message", || !stream_messages(&target).is_empty());
+    let (subject, _, payload) = &stream_messages(&target)[0];
+    assert_eq!([subject, payload], ["mqtt.sensors.7.v1%2E2", "warm"]);
 }
