@@ -19,9 +19,10 @@ pub fn one_topic_fails(seed: u64, bug: Option<DeliveryBug>) -> Result<(), String
     };
     let recovers = target.kind == Kind::Partitions || fault != Fault::Reject && rng.below(2) == 0;
     // A timeout for each message of a burst would outlast the run.
-    let burst = if fault == Fault::Ignore { 0 } else { any(&[0, 0, 300], rng) };
+    let burst = if fault == Fault::Ignore { 0 } else { any(&[0, 0, 3, 10, 300], rng) };
     let mut published = vec![Published { at_ms: 0, topic: 0 }; burst];
-    published.extend((0..900).map(|n| Published {
+    let silence = any(&[0, 20, 160], rng);
+    published.extend((silence..900).map(|n| Published {
         at_ms: 100 * n,
         topic: if rng.below(20) == 0 { 0 } else { any(&[1, 2, 4], rng) },
     }));

@@ -137,6 +137,8 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
     // File paths on the node are hidden from tenants.
     let shown = connector.shown.iter().filter(|(key, _)| caller.tenant.is_none() || !key.ends_with("_file"));
     let stalled_since = status.alarming_stall(target, admin.now());
+    let is_side_stalled =
+        stalled_since.is_some() && status.side.is_some() && status.state == State::Connected;
     let (last_error, last_error_at) = status.last_error.unzip();
     ConnectorView {
         name: connector.name.clone(),
@@ -144,7 +146,7 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
         owner: if of_file { "file" } else { "store" }.to_owned(),
         settings: Settings::from_iter(shown.map(|(key, value)| ((*key).to_owned(), json_of(value)))).into(),
         revision: stored.filter(|_| !of_file).unwrap_or(0),
-        state: status.state,
+        state: if is_side_stalled { State::Retrying } else { status.state },
         node: runs.then(|| admin.control.config().node_name.clone()),
         client_id: client,
         backlog: backlog.zip(waiting).map(|(main, side)| main + side),

@@ -126,7 +126,8 @@ section! {
         /// Clients per second that an edge moves to other edges on SIGTERM or `mast drain`. On SIGTERM the rate is
         /// raised if needed to finish within a quarter of `node.drain_timeout`.
         drain_rate: u32 = "1000", Kind::Int { min: 1, max: 10_000_000 };
-        /// Time without a heartbeat after which other edges take over an edge's sessions.
+        /// Time without a heartbeat after which other edges take over an edge's sessions. While any tenant has a declared group,
+        /// offline sessions and groups move after 5 s.
         lease: Duration = "15s", Kind::Time { min_ms: 5_000, max_ms: 3_600_000 };
         /// Time that a failed edge's clients have to reconnect elsewhere before their wills are published.
         grace: Duration = "60s", Kind::Time { min_ms: 0, max_ms: 3_600_000 };

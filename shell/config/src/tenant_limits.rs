@@ -128,7 +128,10 @@ them. A limit can only tighten the rest of the configuration, except that `offli
 A limit listed in `observe = [\"connections\", ...]` in the same section is not enforced or advertised. Its counter shows how
 often it would have applied.
 
-Counts are exact, also after a crash. Resuming a session, taking one over or replacing a filter adds nothing. Lowering a
+On a single node, counts are exact, even after a crash. In a cluster they are
+[approximate](cluster-operations.md#tenant-limits-across-edges).
+
+Resuming a session, taking one over or replacing a filter adds nothing. Lowering a
 limit below the current usage disconnects nobody, but blocks further growth. Rates are token buckets that hold one second of
 traffic; the excess waits in its socket or queue.
 

@@ -13,6 +13,8 @@ pub(super) const DURATION: &str = "@duration";
 
 /// As milliseconds, these numbers are in early 1970. As seconds, they are between 1973 and 2286.
 const LIKELY_SECONDS: std::ops::Range<f64> = 1e8..1e10;
+/// The forms YYYYMMDD and YYYYMMDDhhmmss.
+const LIKELY_DATES: [std::ops::Range<f64>; 2] = [1970e4..2100e4, 1970e10..2100e10];
 
 pub(super) fn rfc3339(time: &DateTime<Utc>) -> String {
     time.to_rfc3339_opts(SecondsFormat::AutoSi, true)
@@ -46,6 +48,9 @@ impl Value {
             (_, Some(number)) if LIKELY_SECONDS.contains(&number) => {
                 Err("a number must be in milliseconds since the epoch; for seconds, use timestamp(NUMBER)")
             }
+            (_, Some(number)) if LIKELY_DATES.iter().any(|dates| dates.contains(&number)) => Err(
+                "a number must be in milliseconds since the epoch, but this one looks like a calendar date",
+            ),
             (_, Some(millis)) => {
                 after_epoch(millis, 1000).ok_or("a number must be a time in milliseconds since the epoch")
             }

@@ -158,3 +158,48 @@ fn waiting_messages_follow_a_connector_that_becomes_a_bridge() {
         }
     }
 }
+
+/// The connector stops reading its backlog during a failure, so it cannot see the later message by chance.
+fn check_message_after_failing_burst(count: usize, topics: usize, rate: u32) {
+    let server =
+        Server::start(|request| Response::with(if request.body.contains("t/bad") { 500 } else { 200 }, ""));
+    let broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    api.put(PATH, &json!({ "settings": { "url": [server.url("/")], "topics": ["t/#"], "rate": rate } })).ok();
+    send_numbers(&broker, count, |n| format!("t/bad{}", n % topics));
+    let started = crate::delivery::origin::now();
+    broker.until("a late retry", || api.get(PATH).ok()["last_error_at"].as_u64() > Some(started + 2000));
+    broker.client("").publish("t/good", "", 1);
+    broker.until("the good message", || {
+        server.seen().iter().any(|request| request.body.contains("t/good") && !request.body.contains("t/bad"))
+    });
+}
+
+#[test]
+fn a_short_failing_burst_hides_no_later_topic() {
+    check_message_after_failing_burst(10, 1, 0);
+}
+
+#[test]
+fn a_short_failing_burst_hides_no_later_topic_without_a_side_queue() {
+    check_message_after_failing_burst(10, 1, 1000);
+}
+
+#[test]
+fn a_failing_burst_of_several_topics_beyond_the_window_hides_no_later_topic() {
+    check_message_after_failing_burst(1200, 6, 0);
+}
+
+#[test]
+fn a_connector_whose_side_queue_is_stalled_is_not_listed_as_connected() {
+    let server =
+        Server::start(|request| Response::with(if request.body.contains("t/bad") { 500 } else { 200 }, ""));
+    let broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    api.put(PATH, &json!({ "settings": { "url": [server.url("/")], "topics": ["t/#"], "timeout": "3s" } }))
+        .ok();
+    send_numbers(&broker, 20, |n| if n == 0 { "t/bad".into() } else { "t/good".into() });
+    until_only_waiting(&broker, &api, 1);
+    broker.until("the alarm", || api.get(PATH).ok()["stalled_since"].is_u64());
+    assert_contains(&sh(&broker, "mast connector list"), &["retrying", "STALLED_SINCE"]);
+}

@@ -23,6 +23,9 @@ fn a_time_in_seconds_or_an_oversized_value_becomes_a_dead_letter_at_once() {
     let bad = [
         (json!({ "at": 1_800_000_000 }), "for seconds"),
         (json!({ "times": [1_800_000_000.5] }), "for seconds"),
+        (json!({ "at": 20_261_201 }), "calendar date"),
+        (json!({ "at": 20_261_201_083_000_u64 }), "calendar date"),
+        (json!({ "name": 8.901_410_321_111_851e19 }), "lost digits"),
         (json!({ "name": incompressible }), "SQLSTATE 54000"),
         (json!({ "deep": "[".repeat(60_000) }), "SQLSTATE 54001"),
     ];
@@ -89,4 +92,16 @@ fn a_whole_default_has_the_type_of_the_readings_that_it_stands_in_for() {
     }
     until_counts(&broker, &api, 2, 0);
     assert_eq!(influx.query("SHOW FIELD KEYS"), json!([["a", "float"], ["b", "float"], ["c", "integer"]]));
+}
+
+#[test]
+fn a_time_with_an_offset_is_stored_in_utc_in_columns_without_a_zone() {
+    let database = Postgres::start();
+    database.sql("CREATE TABLE r (id uuid PRIMARY KEY, at timestamp, day date, times timestamp[])");
+    let columns = ["at=payload.at", "day=payload.at", "times=[payload.at]"];
+    let (broker, api) = started(settings(&database, json!({ "table": "r", "columns": columns })));
+    broker.client("").publish("t/1", r#"{"at": "2026-12-01T00:30:00+01:00"}"#, 1);
+    until_counts(&broker, &api, 1, 0);
+    let row = database.sql("SELECT at, day, times[1] FROM r");
+    assert_eq!(row, "2026-11-30 23:30:00|2026-11-30|2026-11-30 23:30:00");
 }

@@ -10,7 +10,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 
 const MAX_HELD: usize = 256;
 /// The most keys that are held in a row without an accepted message, so that an outage does not move the whole backlog.
-const MAX_UNPROVEN: usize = 4;
+const MAX_UNPROVEN: usize = 32;
 /// Fewer pending messages than this are taken to be the whole backlog.
 const MIN_BLOCKING_MESSAGES: usize = 16;
 /// A held slot's messages are retried for this many times the longest pause.
@@ -153,13 +153,17 @@ impl Dispatcher {
         true
     }
 
-    /// Holds the keys of all unfinished messages if they are at most `max_keys`, so that the backlog after them can be read.
-    pub(super) fn hold_blocking_keys(&mut self, now: Mono, max_keys: usize) -> bool {
+    /// Whether this many further keys may be held without evidence.
+    pub(super) const fn may_hold_unproven(&self, count: usize) -> bool {
+        self.holds.unproven + count <= MAX_UNPROVEN
+    }
+
+    /// Holds the keys of all unfinished messages if they are few, so that the backlog after them can be read.
+    pub(super) fn hold_blocking_keys(&mut self, now: Mono) -> bool {
         let keys = BTreeSet::from_iter(self.queue.unfinished_keys());
         self.len() >= MIN_BLOCKING_MESSAGES
-            && keys.len() <= max_keys
-            && keys.len() + self.holds.unproven <= MAX_UNPROVEN
-            && keys.into_iter().all(|key| self.hold(now, key, false))
+            && self.may_hold_unproven(keys.len())
+            && keys.into_iter().all(|key| self.holds.held_slot(key).is_some() || self.hold(now, key, false))
     }
 
     /// The slot of the oldest message, if that is to be set aside.

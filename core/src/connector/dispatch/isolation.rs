@@ -167,7 +167,9 @@ impl Dispatcher {
                 self.hold(now, key, false)
             }
             Some(suspicion) if is_on_trial && suspicion.is_witnessed() => self.hold(now, key, true),
-            Some(suspicion) if is_on_trial && suspicion.is_lasting(now) => self.hold_blocking_keys(now, 1),
+            Some(suspicion) if is_on_trial && suspicion.is_lasting(now) => {
+                self.may_hold_unproven(1) && self.hold(now, key, false)
+            }
             Some(_) | None => false,
         };
         if is_held {
@@ -204,7 +206,8 @@ impl Dispatcher {
         if may_overtake {
             suspicion.note_overtaking();
         }
-        self.isolation.lacks_witness = !witnesses.has_untried();
+        // The later messages of a failing key are likely to fail too.
+        self.isolation.lacks_witness = !matches!(witnesses.in_order, Some((0, _)));
         self.isolation.turn =
             Some(Turn { may_overtake, may_wait: witness.is_some() || self.queue.len() == 1 });
         if is_singled_out {

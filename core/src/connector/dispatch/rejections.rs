@@ -14,8 +14,6 @@ use alloc::string::String;
 /// More rejections than this in a row are an outage.
 const MAX_STREAK: u32 = 10;
 const MAX_BAD_KEYS: usize = 1024;
-/// If all rejected messages have this few keys, they may only be hiding good ones further on in the backlog.
-const MAX_BLOCKING_KEYS: usize = 4;
 
 /// The rejections since the target last accepted a request.
 #[derive(Debug, Default)]
@@ -152,7 +150,7 @@ impl Dispatcher {
         }
         self.failure = Some(format!("the target rejects every message: {reason}"));
         self.begin_failure(now, 0);
-        if !self.hold_blocking_keys(now, MAX_BLOCKING_KEYS) {
+        if !self.hold_blocking_keys(now) {
             self.queue.unsend(oldest);
         }
         None

@@ -11,6 +11,8 @@ pub(super) enum Kind {
     Bytes,
     Array,
     TimeArray,
+    /// It keeps every digit of a number.
+    Exact,
     Other,
 }
 
@@ -21,6 +23,7 @@ impl Kind {
             "timestamp with time zone" | "timestamp without time zone" | "date" => Kind::Time,
             "json" | "jsonb" => Kind::Json,
             "bytea" => Kind::Bytes,
+            "text" | "character varying" | "character" | "bpchar" | "numeric" => Kind::Exact,
             _ if sql_type.strip_suffix("[]").is_some_and(|element| Kind::of(element) == Kind::Time) => {
                 Kind::TimeArray
             }
@@ -56,10 +59,19 @@ pub(super) fn text(value: &Value, kind: Kind) -> Result<Option<Cow<'_, str>>, &'
         (Value::Text(text), Kind::Bytes) => hex(text.as_bytes()).into(),
         (Value::Bytes(bytes), _) => std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8")?.into(),
         (Value::Int(_) | Value::Uint(_) | Value::Double(_), Kind::Time)
-        | (Value::Time(_), Kind::Time | Kind::Other) => value.to_time()?.to_rfc3339().into(),
+        | (Value::Time(_), Kind::Time | Kind::Exact | Kind::Other) => value.to_time()?.to_rfc3339().into(),
+        // PostgreSQL would ignore the offset in a column without a time zone.
+        (Value::Text(text), Kind::Time) => {
+            value.to_time().map_or(text.into(), |time| time.to_rfc3339().into())
+        }
+        (Value::Double(number), Kind::Exact) if number.abs() >= i64::MAX as f64 => {
+            return Err(
+                "a number beyond 64 bits has lost digits; send it as text, or use a column of type double precision",
+            );
+        }
         (Value::List(items), Kind::Array) => array(items, Kind::Other)?.into(),
         (Value::List(items), Kind::TimeArray) => array(items, Kind::Time)?.into(),
-        (Value::Text(text), Kind::Time | Kind::Array | Kind::TimeArray | Kind::Other) => text.into(),
+        (Value::Text(text), Kind::Exact | Kind::Array | Kind::TimeArray | Kind::Other) => text.into(),
         _ => value.to_json().into(),
     }))
 }

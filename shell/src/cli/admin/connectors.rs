@@ -254,6 +254,7 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
                 "waiting",
                 "dead_letters",
                 "oldest",
+                "stalled_since",
                 "delivered",
                 "received",
                 "filtered",
