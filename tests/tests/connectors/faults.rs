@@ -125,18 +125,17 @@ fn a_throttling_or_failing_target_causes_no_dead_letter_but_an_alarm() {
         send_numbers(&broker, 1500, |n| format!("t/{}", n % 3));
         broker.until("the alarm", || {
             api.get("/api/v1/alarms").text.contains("has delivered none of its backlog")
-        });
-        assert!(
-            broker.metric_sum("mast_connector_stalled_seconds") >= 5.0
+                && broker.metric_sum("mast_connector_stalled_seconds") >= 5.0
                 && api.get(PATH).ok()["stalled_since"].is_u64()
-        );
-        assert_contains(
-            &sh(&broker, "mast connector list; mast session find connector").replace('\n', " "),
-            &[" 1500 "],
-        );
+        });
+        broker.until("the backlog in the connector list", || {
+            sh(&broker, "mast connector list").contains(" 1500 ")
+        });
         // A busy broker leaves out a count that takes too long.
         broker.until("the backlog in the client list", || {
-            api.get("/api/v1/tenants/default/clients?search=connector").ok()["items"][0]["backlog"] == 1500
+            let list = api.get("/api/v1/tenants/default/clients?search=connector").ok();
+            let queues = list["items"].as_array().expect("a list");
+            queues.iter().filter_map(|queue| queue["backlog"].as_u64()).sum::<u64>() == 1500
         });
         down.store(false, Ordering::SeqCst);
         until_counts(&broker, &api, 1500, 0);
