@@ -74,8 +74,12 @@ impl Fixture {
     ///
     /// Connectors' sessions and presence messages expire after 30 days, so this also sets the broker's clock.
     pub fn unpack(release: Release, kind: Kind) -> Fixture {
+        Fixture::unpack_archive(release, kind, "tar.gz")
+    }
+
+    pub fn unpack_archive(release: Release, kind: Kind, extension: &str) -> Fixture {
         let mut broker = Broker::prepared();
-        sh(&broker, &format!("tar -xf '{}'", path(release, kind, "tar.gz")));
+        sh(&broker, &format!("tar -xf '{}'", path(release, kind, extension)));
         let created: u64 = sh(&broker, "stat -c %Y data/bootstrap-token").trim().parse().expect("a time");
         let offset = format!("$(({} - $(date +%s)))", created + AGE_SECS);
         sh(&broker, &format!("cc -shared -fPIC -DCLOCK_OFFSET={offset} -o clock.so '{FIXTURES}/clock.c'"));
@@ -86,13 +90,16 @@ impl Fixture {
 
     /// Starts a broker on the fixture's data directory.
     pub fn open(release: Release, kind: Kind) -> Fixture {
-        let mut fixture = Fixture::unpack(release, kind);
-        match kind {
-            Kind::Single => fixture.configure(""),
-            Kind::Cluster => fixture.configure(&cluster_section()),
+        Fixture::unpack(release, kind).launch()
+    }
+
+    pub fn launch(mut self) -> Fixture {
+        match self.store {
+            Kind::Single => self.configure(""),
+            Kind::Cluster => self.configure(&cluster_section()),
         }
-        fixture.broker.launch();
-        fixture
+        self.broker.launch();
+        self
     }
 
     /// Starts a single node from the fixture's backup.
@@ -116,7 +123,7 @@ impl Fixture {
     pub fn configure(&self, more: &str) {
         let mut config = include_str!("../../fixtures/settings.toml").to_owned();
         config.push_str("[node]\nname = 'fixture'\nshards = 8\n[listener.main]\nbind = ['{ip}']\n");
-        if self.release >= Release::V0_1_2 {
+        if self.broker.dir().join("pki").exists() {
             config
                 .push_str(&format!("[listener.tls]\nbind = ['{{ip}}']\nport = {TLS_PORT}\nsecure = true\n"));
             config.push_str("[tls]\ncert = '{dir}/pki/localhost.pem'\nkey = '{dir}/pki/localhost.key'\n");

@@ -1,5 +1,6 @@
 //! Data, names and cluster formats of earlier releases.
 
+mod connector_output;
 mod contents;
 mod fixture;
 mod format_levels;
