@@ -156,7 +156,7 @@ impl Connection {
         }
         let (dispatcher, pending) = session.dispatch();
         for delivery in pending.range(dispatcher.len()..) {
-            let key = delivery.publish().topic.bytes().map(u32::from).sum();
+            let key = delivery.publish().topic.bytes().fold(0, |key, byte| 31 * key + u32::from(byte));
             dispatcher.push(Message::new(delivery.id(), key, delivery.size()), None);
         }
         while let Some(request) = dispatcher.next_request(now) {

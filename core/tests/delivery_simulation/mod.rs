@@ -138,6 +138,11 @@ fn a_target_that_rejects_everything_gets_the_whole_backlog_after_its_repair() {
     assert_passes(rules::everything_is_rejected, 10);
 }
 
+#[test]
+fn the_delays_of_several_failing_topics_do_not_add_up() {
+    assert_passes(rules::bursts_fail_in_turn, 250);
+}
+
 fn assert_passes(scenario: Scenario, seed_step: usize) {
     let failures = Vec::from_iter(
         seeds().step_by(seed_step).filter_map(|seed| Some((seed, scenario(seed, None).err()?))),

@@ -98,3 +98,22 @@ pub fn everything_is_rejected(seed: u64, bug: Option<DeliveryBug>) -> Result<(),
         count => Err(format!("an outage of a {:?} caused {count} dead letters", target.kind)),
     }
 }
+
+/// Several topics each send a failing burst that fills the window, and then another topic sends a message.
+pub fn bursts_fail_in_turn(seed: u64, bug: Option<DeliveryBug>) -> Result<(), String> {
+    let rng = &mut Rng::new(seed);
+    let mut target = Target::healthy(Kind::Webhook);
+    let topics = 2 + rng.below(29);
+    let mut published = Vec::from_iter((0..30 * topics).map(|n| Published { at_ms: 0, topic: n / 30 }));
+    target.poison = (0..published.len()).map(|number| (number, Fault::Fail)).collect();
+    published.push(Published { at_ms: 2000, topic: topics });
+    let mut connector = Connector::new(&published, 20, policy(bug));
+    connector.use_side_queue();
+    while target.stored.is_empty() {
+        connector.step(&mut target, rng);
+        if connector.now_ms > 2000 + MAX_DELAY_MS {
+            return Err(format!("a message was delayed by {topics} failing topics"));
+        }
+    }
+    Ok(())
+}

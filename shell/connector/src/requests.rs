@@ -149,7 +149,7 @@ fn step(
         requests,
         encoded_bytes,
         wake_at: dispatcher.wake_at(now),
-        is_working: dispatcher.failures() == 0,
+        is_working: dispatcher.failures() == 0 && !dispatcher.has_unproven_holds(),
     })
 }
 

@@ -167,7 +167,8 @@ impl Dispatcher {
                 self.hold(now, key, false)
             }
             Some(suspicion) if is_on_trial && suspicion.is_witnessed() => self.hold(now, key, true),
-            Some(suspicion) if is_on_trial && suspicion.is_lasting(now) => {
+            // The waits for several failing keys must not add up.
+            Some(suspicion) if is_on_trial && (suspicion.is_lasting(now) || self.has_unproven_holds()) => {
                 self.may_hold_unproven(1) && self.hold(now, key, false)
             }
             Some(_) | None => false,
