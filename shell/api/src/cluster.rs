@@ -14,7 +14,7 @@ use mast_nats::NatsClient;
 use mast_nats::log::{GrowError, Log, UpgradeError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use utoipa_axum::routes;
@@ -177,6 +177,26 @@ async fn nodes(admin: &Admin, edge: &Edge) -> Vec<NodeStatus> {
     nodes.into_values().collect()
 }
 
+/// Adds the core nodes that have a replica, but that failed before this edge started or too long ago to be remembered.
+fn add_unseen_cores(nodes: &mut Vec<NodeStatus>, streams: &[StreamView]) {
+    let cores = nodes.iter().filter(|node| node.view.role == Part::Core);
+    let mut known = BTreeSet::from_iter(cores.map(|node| mast_cluster::members::token_of(&node.view.name)));
+    // The servers of an external NATS are not members.
+    if known.is_empty() {
+        return;
+    }
+    for replica in streams.iter().flat_map(|stream| &stream.replicas) {
+        if !replica.current && known.insert(replica.name.clone()) {
+            let view = NodeView {
+                version: None,
+                problems: vec!["it has a replica, but does not respond".to_owned()],
+                ..NodeView::new(&replica.name, Part::Core, NodeState::CutOff)
+            };
+            nodes.push(NodeStatus { view, health: NodeHealth::default() });
+        }
+    }
+}
+
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(status))
@@ -207,8 +227,7 @@ async fn view_with_nodes(caller: &Caller) -> Result<(ClusterView, Vec<NodeStatus
     caller.is_global()?;
     let edge = edge_of(caller)?;
     let log = log_of(caller)?;
-    let (statuses, infos) = tokio::join!(nodes(&caller.admin, edge), log.stream_infos());
-    let nodes = Vec::from_iter(statuses.iter().map(|status| status.view.clone()));
+    let (mut statuses, infos) = tokio::join!(nodes(&caller.admin, edge), log.stream_infos());
     let (mut streams, mut problems) = (Vec::new(), Vec::new());
     for (name, info) in &infos {
         match info {
@@ -218,6 +237,8 @@ async fn view_with_nodes(caller: &Caller) -> Result<(ClusterView, Vec<NodeStatus
             )),
         }
     }
+    add_unseen_cores(&mut statuses, &streams);
+    let nodes = Vec::from_iter(statuses.iter().map(|status| status.view.clone()));
     let (messages, bytes) =
         (streams.iter().map(|stream| stream.messages).sum(), streams.iter().map(|stream| stream.bytes).sum());
     let stream = streams.iter().find(|stream| stream.name == infos[0].0).map(|state| StreamView {

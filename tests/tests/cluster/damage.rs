@@ -1,6 +1,6 @@
 //! Damaged and lost files of core nodes.
 
-use super::fleet::{Fleet, files, kill, make_leader, status};
+use super::fleet::{Fleet, files, kill, make_leader, status, wait_for_problem};
 use crate::support::{assert_contains, edge, rounds};
 use mast_core::rng::Rng;
 use mast_tests::Broker;
@@ -222,4 +222,16 @@ fn damage_to_any_one_file_loses_nothing() {
             "seed {seed}: damage was missed at the start, or a healthy replica was rebuilt"
         );
     }
+}
+
+#[test]
+fn an_edge_reports_a_core_node_that_died_before_it_started() {
+    let mut cluster = Cluster::start();
+    make_leader(&cluster, 0);
+    kill(&mut cluster.cores[2]);
+    cluster.edges[0].restart();
+    wait_for_problem(&cluster, &["it has a replica, but does not respond"]);
+    let (has_passed, _, errors) = cluster.apis()[0].command(&["cluster", "verify"], "");
+    assert!(!has_passed);
+    assert_contains(&errors, &["is not verified: it does not respond"]);
 }
