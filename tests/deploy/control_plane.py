@@ -81,7 +81,9 @@ class ControlPlane:
 
 
 @contextmanager
-def control_plane(directory: Path) -> Iterator[ControlPlane]:
+def control_plane(
+    directory: Path, controllers: str = "statefulset,deployment,replicaset,serviceaccount,pvc-protection"
+) -> Iterator[ControlPlane]:
     address, token = f"{NETWORK}.1", secrets.token_hex(16)
     etcd, peer, api = f"http://{address}:22379", f"http://{address}:22380", f"https://{address}:26443"
     create_certificate(directory, [address])
@@ -133,7 +135,7 @@ def control_plane(directory: Path) -> Iterator[ControlPlane]:
         start(
             "kube-controller-manager",
             f"--kubeconfig={kubeconfig}",
-            "--controllers=statefulset,deployment,replicaset,serviceaccount,pvc-protection",
+            f"--controllers={controllers}",
             "--leader-elect=false",
             "--secure-port=0",
         )
