@@ -347,8 +347,6 @@ fn unacknowledged_messages_are_resent_only_on_resume_with_dup_and_the_same_id() 
             assert_eq!((again.id, again.text(), again.qos, again.retain), (first.id, "x", qos, false));
             session.acknowledge(&again);
             session.assert_quiet();
-            // Another edge may miss acknowledgements that are not stored yet. A subscription stores them.
-            session.subscribe("other", 1);
             session.disconnect();
             let mut session = connect.open(&broker);
             session.assert_quiet();
