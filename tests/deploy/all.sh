@@ -12,6 +12,7 @@ export MAST_BIN
 
 # This also builds the binary.
 cargo test --workspace --locked --tests -- backups:: format_levels:: one_binary::
+bash tests/deploy/cross.sh --check
 MAST_AARCH64_BIN="$(bash tests/deploy/cross.sh)"
 export MAST_AARCH64_BIN
 bash tests/deploy/packages.sh

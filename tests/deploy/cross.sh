@@ -3,6 +3,7 @@
 # built from conda-forge's rust-src. Tools are installed into <target directory>/deploy-tools.
 #
 #   bash tests/deploy/cross.sh
+#   bash tests/deploy/cross.sh --check    only checks the types for armv7 and macOS
 set -euo pipefail
 shopt -s inherit_errexit
 
@@ -30,7 +31,22 @@ if [[ ! -f "$tools/installed-$version" ]]; then
   touch "$tools/installed-$version"
 fi
 
-PATH="$tools/toolchain/bin:$tools/zig/bin:$PATH" RUSTC_BOOTSTRAP=1 RUSTFLAGS="-C link-self-contained=no" \
-  CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=0 \
+export PATH="$tools/toolchain/bin:$tools/zig/bin:$PATH" RUSTC_BOOTSTRAP=1 CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=0
+
+if [[ "${1:-}" == --check ]]; then
+  # The dependencies' C code needs Apple's SDK. Nothing is linked, so an empty object takes the place of each file.
+  cat >"$tools/empty-cc" <<'END'
+#!/bin/sh
+while [ $# -gt 1 ] && [ "$1" != -o ]; do shift; done
+[ "$1" != -o ] || exec cc -c -x c /dev/null -o "$2"
+END
+  chmod +x "$tools/empty-cc"
+  exec env RUSTFLAGS= "CC_aarch64-apple-darwin=$tools/empty-cc" \
+    cargo-zigbuild check -Zbuild-std --locked --keep-going --package mast --bin mast \
+    --config profile.dev.package.aws-lc-sys.opt-level=0 --target-dir "$target/cross" \
+    --target armv7-unknown-linux-musleabihf --target aarch64-apple-darwin
+fi
+
+RUSTFLAGS="-C link-self-contained=no" \
   cargo zigbuild -Zbuild-std --locked --package mast --bin mast --target "$TARGET" --target-dir "$target/cross" >&2
 echo "$target/cross/$TARGET/debug/mast"

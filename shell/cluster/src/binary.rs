@@ -12,6 +12,9 @@ const INSTALL_HINT: &str = "run `mast install-nats-server`, or get it from https
 
 /// Finds the binary for this configuration: `cluster.server`, else the embedded one, else as [`find`] does.
 pub fn find_for(config: &Config) -> Result<PathBuf, String> {
+    if !cfg!(target_os = "linux") {
+        return Err("the core and edge roles need Linux; on this system, run a single node".to_owned());
+    }
     let configured = config.cluster.server.as_deref();
     let Some(embedded) = Embedded::find().filter(|_| configured.is_none()) else { return find(configured) };
     let checked = |unpacked: std::io::Result<PathBuf>| {

@@ -2,7 +2,7 @@
 //! parent-death signal and then executes nats-server. The signal setting survives the `exec`.
 
 use clap::Args;
-use rustix::process::{Signal, getppid, set_parent_process_death_signal};
+use rustix::process::getppid;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -33,10 +33,20 @@ pub fn command(program: &Path, config: &Path) -> Command {
 /// Name of the hidden command.
 const NAME: &str = "nats-server";
 
+#[cfg(target_os = "linux")]
+fn end_with_parent() -> std::io::Result<()> {
+    Ok(rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn end_with_parent() -> std::io::Result<()> {
+    Err(std::io::ErrorKind::Unsupported.into())
+}
+
 /// Replaces this process with nats-server. Returns only on failure, with the reason.
 #[must_use]
 pub fn become_server(args: &ChildArgs) -> String {
-    if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
+    if let Err(error) = end_with_parent() {
         return format!("failed to tie nats-server's lifetime to mast: {error}");
     }
     // The parent may have exited before the signal was set.

@@ -1,10 +1,8 @@
 //! The nats-server that a release appends to mast's executable: gzip data, its length as 16 hexadecimal digits, and a
 //! marker. Appending keeps the build independent of the download, and works for any target.
 
-use rustix::fs::{MemfdFlags, SealFlags};
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::fd::IntoRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -36,7 +34,10 @@ impl Embedded {
     }
 
     /// Unpacks the server into a memory file. The returned path is valid in this process and its children.
+    #[cfg(target_os = "linux")]
     pub fn to_memory(&self) -> io::Result<PathBuf> {
+        use rustix::fs::{MemfdFlags, SealFlags};
+        use std::os::fd::IntoRawFd;
         let file = File::from(rustix::fs::memfd_create("nats-server", MemfdFlags::ALLOW_SEALING)?);
         self.unpack(&file)?;
         rustix::fs::fcntl_add_seals(
@@ -45,6 +46,11 @@ impl Embedded {
         )?;
         // The file stays open, because the server is restarted from it.
         Ok(format!("/proc/self/fd/{}", file.into_raw_fd()).into())
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub fn to_memory(&self) -> io::Result<PathBuf> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Unpacks the server into `dir`.

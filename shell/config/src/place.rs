@@ -12,12 +12,11 @@ pub struct Place {
 impl Place {
     /// Reads the environment of the running process.
     pub fn current() -> Self {
-        use std::os::unix::fs::MetadataExt;
         // Skip variables that are not valid Unicode.
         let variables = std::env::vars_os()
             .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
             .collect();
-        let is_root = std::fs::metadata("/proc/self").is_ok_and(|m| m.uid() == 0);
+        let is_root = rustix::process::geteuid().is_root();
         Self { variables, is_root }
     }
 
@@ -41,8 +40,8 @@ impl Place {
 
     /// The default node name: the host name.
     pub fn node_name(&self) -> String {
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let host = host.trim();
+        let system = rustix::system::uname();
+        let host = system.nodename().to_str().unwrap_or_default().trim();
         if host.is_empty() { "mast".into() } else { host.into() }
     }
 }

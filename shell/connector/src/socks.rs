@@ -216,6 +216,7 @@ impl Shared {
             // The size, and then the API key, the version, the correlation ID and the client ID with its length.
             let size = client.read_u32().await? as usize;
             // The client leaves Nagle's algorithm on, so the rest would wait 40 ms for a delayed acknowledgement.
+            #[cfg(target_os = "linux")]
             client.as_ref().set_quickack(true)?;
             let header = read_bytes(&mut client, 10 + identity.len() + self.secret.len()).await?;
             let body = size.checked_sub(header.len()).filter(|_| header.ends_with(self.secret.as_bytes()));

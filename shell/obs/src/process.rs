@@ -117,9 +117,7 @@ fn start_time() -> Option<u64> {
 
 /// The soft limit on open files.
 pub fn open_file_limit() -> Option<u64> {
-    let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
-    let line = limits.lines().find_map(|l| l.strip_prefix("Max open files"))?;
-    line.split_whitespace().next()?.parse().ok()
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }
 
 /// The memory that this process may use, in bytes: the tightest limit of its control groups (version 2 or 1),

@@ -5,6 +5,11 @@
 use mimalloc as _;
 use rustix::mm::{Advice, madvise};
 
+#[cfg(target_os = "linux")]
+const DISCARD: Advice = Advice::LinuxDontNeed;
+#[cfg(not(target_os = "linux"))]
+const DISCARD: Advice = Advice::DontNeed;
+
 /// Returns the memory that this thread has freed to the operating system.
 pub fn release_free_memory() {
     unsafe extern "C" {
@@ -18,7 +23,7 @@ pub fn release_free_memory() {
 pub fn release_code() {
     let Some(code) = super::process::mapping_of(release_code as *const () as usize) else { return };
     // SAFETY: the mapping is read-only and comes from a file, so every page returns with the same content.
-    let released = unsafe { madvise(code.start as *mut _, code.len(), Advice::LinuxDontNeed) };
+    let released = unsafe { madvise(code.start as *mut _, code.len(), DISCARD) };
     // It fails for locked memory, which is meant to stay.
     released.unwrap_or_default();
 }

@@ -1,7 +1,7 @@
 //! A private output file that gets its name only when it is complete.
 
 use super::interrupt::on_interrupt;
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat};
+use rustix::fs::{AtFlags, CWD, linkat};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -21,11 +21,21 @@ fn proc_path(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
+#[cfg(target_os = "linux")]
+fn open_unnamed(directory: &Path) -> Option<File> {
+    use rustix::fs::{Mode, OFlags};
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR).map(File::from).ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn open_unnamed(_: &Path) -> Option<File> {
+    None
+}
+
 impl Partial {
     pub fn create(directory: &Path) -> io::Result<Partial> {
-        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-        let unnamed = rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR).map(File::from);
-        if let Some(file) = unnamed.ok().filter(|file| proc_path(file).exists()) {
+        if let Some(file) = open_unnamed(directory).filter(|file| proc_path(file).exists()) {
             return Ok(Partial::Unnamed(file));
         }
         let hidden = Builder::new().prefix(PREFIX).tempfile_in(directory)?;

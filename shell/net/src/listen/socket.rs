@@ -10,6 +10,12 @@ use std::task::{Context, Poll};
 use tokio::io::Interest;
 use tokio::net::{TcpStream, UnixStream};
 
+#[cfg(not(target_vendor = "apple"))]
+const NO_SIGPIPE: rustix::net::SendFlags = rustix::net::SendFlags::NOSIGNAL;
+/// Accepted sockets have `SO_NOSIGPIPE` instead.
+#[cfg(target_vendor = "apple")]
+const NO_SIGPIPE: rustix::net::SendFlags = rustix::net::SendFlags::empty();
+
 /// A socket that is not registered with any runtime, so it can move between threads.
 #[derive(Debug)]
 pub enum Socket {
@@ -203,7 +209,7 @@ impl Registered {
     pub fn write(&self, chunks: &[IoSlice<'_>]) -> io::Result<usize> {
         // A new socket is writable before the runtime has reported that.
         if let (Registered::Tcp(s), [one]) = (self, chunks)
-            && let Ok(written) = rustix::net::send(s, one, rustix::net::SendFlags::NOSIGNAL)
+            && let Ok(written) = rustix::net::send(s, one, NO_SIGPIPE)
         {
             return Ok(written);
         }

@@ -2,28 +2,31 @@
 //! deadline and a size limit.
 
 use crate::accept::authenticate::ClientCertificate;
+use crate::accept::error::{HandshakeError, certificate_problem, classify_tls_error};
 use crate::accept::failures::Failure;
+use crate::accept::handover::Handover;
 use crate::accept::prefixed::Prefixed;
 use crate::accept::socket::{NewSocket, READ_BYTES};
 use crate::accept::{Accepted, Acceptor, ActiveConfig};
+use futures_util::future::poll_immediate;
 use mast_config::{Authenticator, Config, Endpoint, Listener, TlsFiles, UsernameFrom};
 use mast_core::codec::{Reason, Violation};
 use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Handshake, Progress, shard_of};
 use mast_core::rng::Rng;
 use mast_core::tenant::memory::OVER_SHARE;
-use mast_mailbox::{Arrival, FinalCheck, Permit, ShardMessage};
+use mast_mailbox::{Arrival, FinalCheck, Permit};
 use mast_net::auth::tenant_identity::TlsPeer;
 use mast_net::auth::{CertificateNameError, CertificateNames};
-use mast_net::listen::admission::{Admitted, Refusal};
+use mast_net::listen::admission::Admitted;
 use mast_net::listen::proxy::{self, Parsed};
 use mast_net::listen::socket::Registered;
-use mast_net::listen::tls::{self, TlsListener};
+use mast_net::listen::tls::TlsListener;
 use mast_net::listen::transport::{Flow, Transport};
 use mast_net::listen::ws::{Handshake as WsHandshake, Upgrade};
 use mast_net::listen::ws_codec::WsCodec;
 use mast_obs::log::ClientText;
-use std::io;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -41,57 +44,10 @@ const AUTH_TIMEOUT: Duration = Duration::from_secs(600);
 pub struct Handshaker {
     pub(super) acceptor: Arc<Acceptor>,
     pub(super) name: Arc<str>,
+    pub(super) shards: Vec<Arc<Handover>>,
     /// The settings with which the listener was opened.
     pub(super) opened: Arc<Listener>,
     pub(super) tls: Option<Arc<TlsListener>>,
-}
-
-/// Why a client's certificate was refused, if that is what ended a TLS handshake.
-fn certificate_problem(error: &io::Error) -> Option<&'static str> {
-    use rustls::CertificateError::{
-        Expired, ExpiredContext, Revoked, UnknownIssuer, UnknownRevocationStatus,
-    };
-    Some(match error.get_ref()?.downcast_ref()? {
-        rustls::Error::InvalidCertificate(Revoked) => "it is revoked",
-        rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. }) => "it has expired",
-        rustls::Error::InvalidCertificate(UnknownIssuer) => "its issuer is not trusted",
-        rustls::Error::InvalidCertificate(UnknownRevocationStatus) => "there is no valid CRL for it",
-        rustls::Error::InvalidCertificate(_) => "it is invalid; the node's log has the cause",
-        rustls::Error::NoCertificatesPresented => "the client sent none",
-        _ => return None,
-    })
-}
-
-/// Classifies a TLS error. A refused certificate or an incompatible client is logged as a warning, like a wrong password;
-/// other failures are routine.
-fn classify_tls_error(error: io::Error) -> HandshakeError {
-    match error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()) {
-        Some(why @ (rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)) => {
-            HandshakeError::Refused(format!("client certificate: {}", tls::explain(why)))
-        }
-        Some(why @ rustls::Error::PeerIncompatible(_)) => {
-            HandshakeError::Refused(format!("TLS: {}", tls::explain(why)))
-        }
-        Some(_) | None => HandshakeError::Io(error),
-    }
-}
-
-/// Why a connection ended before it was admitted.
-#[derive(Debug, thiserror::Error)]
-enum HandshakeError {
-    #[error("{0}")]
-    Io(#[from] io::Error),
-    #[error("{0} timed out")]
-    TimedOut(&'static str),
-    #[error("the peer closed the connection")]
-    PeerClosed,
-    #[error("{0}")]
-    Refused(String),
-    /// A connection limit was reached after the accept.
-    #[error("{}", .0.reason())]
-    Limit(Refusal),
-    #[error("{}", .0.why)]
-    Violation(Violation),
 }
 
 /// A connection whose handshake is in progress.
@@ -236,8 +192,13 @@ impl Handshaker {
         if let Some(prefix) = clients.and_then(|clients| clients.mount_point.as_ref()) {
             pending.transport.set_mount_point(prefix, &mut pending.mqtt)?;
         }
-        let connect = self.connect(&mut pending, early, Instant::now() + connect_timeout);
-        let admission = timed("authentication", connect_timeout + AUTH_TIMEOUT, connect).await?;
+        let deadline = Instant::now() + connect_timeout;
+        let admission = until(
+            "authentication",
+            deadline + AUTH_TIMEOUT,
+            pin!(self.connect(&mut pending, early, deadline)),
+        )
+        .await?;
         self.hand_over(pending, admission)
     }
 
@@ -411,14 +372,13 @@ impl Handshaker {
     ) -> Result<Box<Admission>, HandshakeError> {
         let acceptor = &self.acceptor;
         let mut machine = Handshake::new(Arc::clone(&pending.in_force.handshake), acceptor.clock.mono());
-        let mut rng = Rng::new(random()?);
+        let mut rng = Rng::new(mast_base::entropy::entropy()?);
         let mut mqtt = std::mem::take(&mut pending.mqtt);
-        let left = || deadline.saturating_duration_since(Instant::now());
         let (mut raw, mut exchange) = (early, None);
         loop {
             let mut layer_out = Vec::new();
             let flow = pending.transport.receive(&raw, &mut mqtt, &mut layer_out);
-            timed("CONNECT", left(), send(&mut pending.socket, &layer_out)).await?;
+            until("CONNECT", deadline, pin!(send(&mut pending.socket, &layer_out))).await?;
             let flow = flow?;
             if !mqtt.is_empty() {
                 let mut out = Vec::new();
@@ -461,10 +421,10 @@ impl Handshaker {
                 return Err(HandshakeError::PeerClosed);
             }
             raw.clear();
-            if left().is_zero() {
+            if Instant::now() >= deadline {
                 return Err(HandshakeError::TimedOut("CONNECT"));
             }
-            timed("CONNECT", left(), receive(&mut pending.socket, &mut raw)).await?;
+            until("CONNECT", deadline, pin!(receive(&mut pending.socket, &mut raw))).await?;
         }
     }
 
@@ -541,7 +501,7 @@ impl Handshaker {
         let client = ClientText::new(&admission.client_id, in_force.config.limits.max_log_text);
         let peer = format!("{peer} ({client})");
         admitted.established();
-        let shards = &self.acceptor.shards;
+        let shards = &self.shards;
         let tenant = admission.identity.tenant;
         let spread = self.acceptor.authenticator.is_spread(tenant);
         let shard = shard_of(tenant, &admission.client_id, shards.len() as u16, spread);
@@ -557,8 +517,8 @@ impl Handshaker {
                 acceptor.authenticator.may_stay(admission, acceptor.clock.now())
             })),
         };
-        if let Some(mailbox) = shards.get(shard.0 as usize) {
-            mailbox.push(ShardMessage::Arrival(Box::new(arrival)));
+        if let Some(handover) = shards.get(shard.0 as usize) {
+            handover.push(arrival);
         }
         Ok(())
     }
@@ -590,9 +550,21 @@ fn decrypt(
 async fn timed<T>(
     what: &'static str,
     limit: Duration,
-    step: impl Future<Output = Result<T, HandshakeError>>,
+    step: impl Future<Output = Result<T, HandshakeError>> + Unpin,
 ) -> Result<T, HandshakeError> {
-    tokio::time::timeout(limit, step).await.unwrap_or(Err(HandshakeError::TimedOut(what)))
+    until(what, Instant::now() + limit, step).await
+}
+
+/// Most steps complete at once, and then need no timer.
+async fn until<T>(
+    what: &'static str,
+    deadline: Instant,
+    mut step: impl Future<Output = Result<T, HandshakeError>> + Unpin,
+) -> Result<T, HandshakeError> {
+    match poll_immediate(&mut step).await {
+        Some(result) => result,
+        None => tokio::time::timeout_at(deadline, step).await.unwrap_or(Err(HandshakeError::TimedOut(what))),
+    }
 }
 
 async fn receive(socket: &mut NewSocket, into: &mut Vec<u8>) -> Result<(), HandshakeError> {
@@ -601,9 +573,4 @@ async fn receive(socket: &mut NewSocket, into: &mut Vec<u8>) -> Result<(), Hands
 
 async fn send(socket: &mut NewSocket, bytes: &[u8]) -> Result<(), HandshakeError> {
     Ok(socket.send(bytes).await?)
-}
-
-/// 64 bits from the operating system.
-fn random() -> io::Result<u64> {
-    mast_base::entropy::entropy()
 }

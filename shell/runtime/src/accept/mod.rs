@@ -2,7 +2,9 @@
 //! shard.
 
 pub mod authenticate;
+mod error;
 pub mod failures;
+mod handover;
 pub mod handshake;
 pub mod local;
 mod prefixed;
@@ -25,7 +27,7 @@ use mast_net::listen::admission::{Admission, Refusal};
 use mast_net::listen::bind::{self, Bound};
 use mast_net::listen::socket::Socket;
 use mast_obs::log::RateLimited;
-use rustix::net::{SocketFlags, acceptfrom_with};
+
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
@@ -87,8 +89,14 @@ impl Acceptor {
             task::spawn(Arc::clone(tls).watch());
         }
         let name = Arc::from(settings.name.as_str());
-        let handshaker =
-            Arc::new(Handshaker { acceptor: Arc::clone(self), name, opened: Arc::new(settings), tls });
+        let shards = self.shards.iter().map(handover::Handover::new).collect();
+        let handshaker = Arc::new(Handshaker {
+            acceptor: Arc::clone(self),
+            name,
+            shards,
+            opened: Arc::new(settings),
+            tls,
+        });
         let mut loops = Vec::new();
         match sockets {
             Bound::Tcp(sockets) => {
@@ -167,7 +175,11 @@ impl Acceptor {
         let source = accepted.ip.filter(|ip| !behind_proxy(ip));
         match self.admission.admit(&handshaker.name, listener.max_connections, source, now) {
             Ok(admitted) => {
-                task::spawn(Arc::clone(handshaker).run(accepted, admitted, listener, in_force));
+                // The large future is created when it runs, so a burst of handshakes that finish at once reuses its memory.
+                let handshaker = Arc::clone(handshaker);
+                task::spawn(
+                    async move { Box::pin(handshaker.run(accepted, admitted, listener, in_force)).await },
+                );
             }
             Err(refusal) => self.log_refusal(&accepted.peer, refusal),
         }
@@ -202,10 +214,23 @@ impl AcceptSocket {
 
     /// Accepts a non-blocking socket, without registering it with the runtime.
     async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
-        let accept = || Ok(acceptfrom_with(&self.0, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?);
+        let accept = || accept_nonblocking(&socket2::SockRef::from(&self.0));
         let (socket, address) = self.0.async_io(Interest::READABLE, accept).await?;
-        Ok((socket.into(), address.ok_or(io::ErrorKind::NotConnected)?.try_into()?))
+        Ok((socket.into(), address.as_socket().ok_or(io::ErrorKind::NotConnected)?))
     }
+}
+
+#[cfg(target_os = "linux")]
+fn accept_nonblocking(listener: &socket2::Socket) -> io::Result<(socket2::Socket, socket2::SockAddr)> {
+    use rustix::net::SocketFlags;
+    listener.accept4((SocketFlags::NONBLOCK | SocketFlags::CLOEXEC).bits().cast_signed())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn accept_nonblocking(listener: &socket2::Socket) -> io::Result<(socket2::Socket, socket2::SockAddr)> {
+    let (socket, address) = listener.accept()?;
+    socket.set_nonblocking(true)?;
+    Ok((socket, address))
 }
 
 fn unix_peer(listener: &Listener) -> String {

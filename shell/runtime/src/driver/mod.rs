@@ -45,7 +45,7 @@ const ACTIVITY_BATCH: usize = 512;
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// A socket with this much output is written immediately instead of at the end of the turn. This bounds the memory and the
 /// delay that batching adds.
-const EARLY_FLUSH_BYTES: usize = 128 * 1024;
+const EARLY_FLUSH_BYTES: usize = 32 * 1024;
 /// Consecutive polls of the shard before the sockets get their turn, unless its slice of time ends first.
 const POLLS_PER_TURN: usize = 256;
 /// With several tenants, a shard is congested above this many waiting deliveries: a few milliseconds of work.

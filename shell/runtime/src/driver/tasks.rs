@@ -72,7 +72,8 @@ impl Tasks {
         T: FnMut(&mut Context<'_>, Place) -> Poll<()> + Send + 'static,
     {
         let mut task = Some(task);
-        poll_fn(move |cx| {
+        // Tokio rounds a task up to a multiple of 128 bytes, and only a pointer fits into the smallest size.
+        poll_fn(Box::new(move |cx: &mut Context<'_>| {
             if let Some((thread, runtime)) =
                 self.threads.as_ref().and_then(|threads| threads.destination(self.shard, place.thread))
                 && let Some(task) = task.take()
@@ -90,7 +91,7 @@ impl Tasks {
                 self.supervisor.notify_one();
                 Poll::Ready(())
             })
-        })
+        }))
     }
 
     fn resume<T>(self: Arc<Self>, runtime: &tokio::runtime::Handle, place: Place, task: T)

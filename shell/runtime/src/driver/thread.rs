@@ -36,6 +36,8 @@ use tokio::sync::oneshot;
 
 /// Mailbox messages that the shard handles before its effects are executed. This bounds the memory of one turn.
 const MESSAGES_PER_TURN: usize = 256;
+/// Tables for up to this many connections are too small to be worth returning to the system.
+const MIN_RELEASED_SLOTS: usize = 256;
 
 /// Starts the re-authentication of a connected client.
 pub type Reauthenticate = Box<dyn Fn(OpId, AuthQuestion) + Send + Sync>;
@@ -334,10 +336,16 @@ fn spawn_publisher(tasks: &Arc<Tasks>, driver: Shared, setup: Arc<ShardSetup>) {
 
 /// Once a second: updates the heartbeat, closes reset connections, writes out the recording and publishes the counters.
 async fn publish_task(driver: Shared, setup: Arc<ShardSetup>) {
+    let mut slot_capacity = MIN_RELEASED_SLOTS;
     loop {
         setup.beat.store(setup.clock.mono().0, Ordering::Relaxed);
         {
             let mut driver = driver.lock();
+            // The tables of connections and sessions have doubled. An idle allocator would keep their old copies resident.
+            if driver.slots.capacity() > slot_capacity {
+                slot_capacity = driver.slots.capacity();
+                release_free_memory();
+            }
             driver.close_reset_connections();
             driver.flush_recording();
             let tenants = driver.shard.tenant_counters().map(|(n, c)| (n.to_owned(), c.clone())).collect();

@@ -1,0 +1,54 @@
+//! Why a handshake failed.
+
+use mast_core::codec::Violation;
+use mast_net::listen::admission::Refusal;
+use mast_net::listen::tls;
+use std::io;
+
+/// Why a client's certificate was refused, if that is what ended a TLS handshake.
+pub(super) fn certificate_problem(error: &io::Error) -> Option<&'static str> {
+    use rustls::CertificateError::{
+        Expired, ExpiredContext, Revoked, UnknownIssuer, UnknownRevocationStatus,
+    };
+    Some(match error.get_ref()?.downcast_ref()? {
+        rustls::Error::InvalidCertificate(Revoked) => "it is revoked",
+        rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. }) => "it has expired",
+        rustls::Error::InvalidCertificate(UnknownIssuer) => "its issuer is not trusted",
+        rustls::Error::InvalidCertificate(UnknownRevocationStatus) => "there is no valid CRL for it",
+        rustls::Error::InvalidCertificate(_) => "it is invalid; the node's log has the cause",
+        rustls::Error::NoCertificatesPresented => "the client sent none",
+        _ => return None,
+    })
+}
+
+/// Classifies a TLS error. A refused certificate or an incompatible client is logged as a warning, like a wrong password;
+/// other failures are routine.
+pub(super) fn classify_tls_error(error: io::Error) -> HandshakeError {
+    match error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()) {
+        Some(why @ (rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)) => {
+            HandshakeError::Refused(format!("client certificate: {}", tls::explain(why)))
+        }
+        Some(why @ rustls::Error::PeerIncompatible(_)) => {
+            HandshakeError::Refused(format!("TLS: {}", tls::explain(why)))
+        }
+        Some(_) | None => HandshakeError::Io(error),
+    }
+}
+
+/// Why a connection ended before it was admitted.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HandshakeError {
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    #[error("{0} timed out")]
+    TimedOut(&'static str),
+    #[error("the peer closed the connection")]
+    PeerClosed,
+    #[error("{0}")]
+    Refused(String),
+    /// A connection limit was reached after the accept.
+    #[error("{}", .0.reason())]
+    Limit(Refusal),
+    #[error("{}", .0.why)]
+    Violation(Violation),
+}
