@@ -23,6 +23,8 @@ use tokio::sync::{Notify, watch};
 
 /// The pause before a change that could not be applied is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// A node that cannot catch up within this time tries its change anyway.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Admin records that the store has announced, and that this node has yet to process.
@@ -68,6 +70,18 @@ impl PendingChanges {
 }
 
 impl Admin {
+    /// Reads what other nodes have stored so far. An action such as a disconnect takes an audit number without waiting for
+    /// this node, so the operator's next change would otherwise conflict with it.
+    pub(super) async fn catch_up(&self) {
+        let Some(store) = self.control.shared_store() else { return };
+        if store.log().is_some_and(|log| log.other_edges().is_empty()) {
+            return;
+        }
+        if tokio::time::timeout(CATCH_UP_TIMEOUT, store.barrier()).await.is_ok() {
+            self.process_announced(None);
+        }
+    }
+
     /// Waits until every change up to `seq` is active on this node.
     pub(super) async fn applied(&self, seq: u64) -> Result<(), Problem> {
         self.pending

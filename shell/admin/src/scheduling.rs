@@ -90,6 +90,7 @@ impl Requester {
     async fn run_change(self, work: BoxFuture<'static, AnyResult>) -> AnyResult {
         let Requester { admin, account } = self;
         let deadline = Instant::now() + super::CHANGE_TIMEOUT;
+        admin.catch_up().await;
         let turn = timeout_at(deadline, admin.scheduler.changes.wait(&account)).await;
         let turn = turn.map_err(|_| Problem::slow())?.map_err(throttled)?;
         let task = task::spawn(async move {

@@ -198,3 +198,19 @@ fn a_tenant_recreated_while_an_edge_is_partitioned_shares_no_data_with_the_old_o
     early.assert_quiet();
     new.assert_quiet();
 }
+
+#[test]
+fn a_change_does_not_conflict_with_an_action_that_has_finished_on_another_edge() {
+    let cluster = Cluster::start();
+    let [first, second] = cluster.apis();
+    let _device = cluster.edges[1].client("device");
+    // The first edge cannot learn of the action before its own request begins.
+    cluster.edges[0].freeze_children(Signal::STOP);
+    second.post("/api/v1/tenants/default/sessions/device/disconnect", &json!({})).ok();
+    std::thread::scope(|scope| {
+        let change = scope.spawn(|| first.post("/api/v1/tenants", &json!({ "name": "acme" })));
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        cluster.edges[0].freeze_children(Signal::CONT);
+        change.join().expect("a response").ok();
+    });
+}
