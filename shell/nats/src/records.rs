@@ -87,11 +87,15 @@ async fn read_at_least(shared: &Shared, request: &Value, min_seq: u64) -> Result
 pub async fn client(shared: &Shared, tenant: &str, client: &str, at_least: u64) -> ReadResult {
     // Every commit that completed before this read is below the fence.
     let Some(fence) = shared.barrier().await else { return ReadResult::Failed(Refusal::Unavailable) };
+    client_at(shared, tenant, client, fence.max(at_least)).await
+}
+
+/// Like [`client`], from a replica that has reached `min_seq`.
+pub(crate) async fn client_at(shared: &Shared, tenant: &str, client: &str, min_seq: u64) -> ReadResult {
     let Some(subjects) = shared.subjects.client(tenant, client) else {
         // The client ID is too long for a subject, so it cannot have stored keys.
         return ReadResult::Client { records: Vec::new() };
     };
-    let min_seq = fence.max(at_least);
     let [session, others] = &subjects;
     let fence_subject = shared.subjects.fence(&shared.options.node);
     let request = json!({ "multi_last": [session, others, fence_subject], "batch": 1024 });

@@ -288,13 +288,15 @@ impl World {
                 return Some(ReadResult::Page(LogPage { entries, ..LogPage::default() }));
             }
             Query::Owned { node, after } => {
-                let owned = state.keys.iter().filter_map(|(key, (value, revision))| {
+                let owned = state.keys.iter().filter_map(|(key, (_, revision))| {
                     let (tenant, _, client) = parse_owner_key(key).filter(|(_, owner, _)| owner == node)?;
+                    let (record, _) = &state.keys[&Key::new(Space::Session, tenant, &[client.as_bytes()])];
+                    let (_, presence) = mast_core::cluster::records::owner(record)?;
                     Some((
                         *revision,
                         (
                             (TenantId(tenant.strip_prefix("tenant")?.parse().ok()?), client.into()),
-                            *value == OFFLINE,
+                            presence == OFFLINE,
                         ),
                     ))
                 });

@@ -104,3 +104,40 @@ fn a_bridges_own_messages_are_not_queued_for_it() {
         Api::bootstrap(&broker).get("/api/v1/tenants/default/usage").ok()["log_messages"] == 0
     });
 }
+
+#[test]
+fn each_trim_sees_the_subscriptions_that_changed_since_the_last() {
+    let broker = cluster("");
+    let mut writer = broker.client("writer");
+    let mut publish_and_trim = || {
+        publish_many(&mut writer, 100, |n, id| publish(&format!("t/{}", n % 5), id, &n.to_string()));
+        wait_until_trimmed(&broker);
+    };
+    let resume = |client| Connect::v5(client).persistent().open(&broker);
+    // With enough unchanged sessions, the janitor reads the changed ones individually.
+    (0..30).for_each(|n| subscribe_and_leave(&broker, &format!("idle{n}"), &format!("idle/{n}")));
+    subscribe_and_leave(&broker, "unsubscribes", "t/#");
+    subscribe_and_leave(&broker, "ends", "+/#");
+    let mut upgraded = resume("upgraded");
+    upgraded.subscribe("+/+", 0);
+    upgraded.disconnect();
+    publish_and_trim();
+
+    let mut leaving = resume("unsubscribes");
+    expect_all(&mut leaving, 100);
+    leaving.unsubscribe(&["t/#"]);
+    leaving.disconnect();
+    broker.client("ends").disconnect();
+    subscribe_and_leave(&broker, "upgraded", "+/+");
+    subscribe_and_leave(&broker, "new", "t/+");
+    publish_and_trim();
+
+    let _online = ["upgraded", "new"].map(|client| {
+        let mut client = resume(client);
+        expect_all(&mut client, 100);
+        client
+    });
+    broker.until("empty queues", || {
+        Api::bootstrap(&broker).get("/api/v1/tenants/default/usage").ok()["log_messages"] == 0
+    });
+}

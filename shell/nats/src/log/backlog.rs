@@ -11,6 +11,7 @@
 
 use super::chunk::{self, Chunk};
 use super::history::Selection;
+use super::lookups::Lookup;
 use super::scan::{Concurrency, Scan, retry};
 use super::{Log, pack};
 use crate::api::ApiError;
@@ -158,6 +159,38 @@ impl Reader {
         }
     }
 
+    /// Starts a scan of the subjects that have unread messages.
+    async fn open_scan(&self, log: &Log, upto: Seq) -> Scan {
+        let api = &log.reads.partition(upto.partition());
+        let anchor = &log.names().marker(upto.partition(), log.node(), "fence");
+        let starts = self.subjects(log, self.covered);
+        let subjects = &Vec::from_iter(starts.keys().cloned());
+        let mut scan = Scan::new(api, starts, upto.in_stream());
+        let lookup = Lookup {
+            api,
+            tenant: &self.token,
+            subjects,
+            anchor,
+            after: scan.covered(),
+            min_seq: upto.in_stream(),
+        };
+        // A wildcard may match more subjects than a combined response holds.
+        let is_literal =
+            self.filters.iter().all(|(filter, _)| **filter != *ALL_TOPICS && !filter.contains(['+', '#']));
+        let is_closed = upto == upto.partition().end();
+        if is_literal
+            && !is_closed
+            && !scan.is_done()
+            && !api.has_unverified_replicas()
+            && let Some(found) = log.combined(lookup).await
+        {
+            scan.restrict_to(found.into_values());
+        } else {
+            scan.narrow(anchor).await;
+        }
+        scan
+    }
+
     /// Takes one step towards `upto`: opens a source, or reads the next chunks or page from the open one.
     async fn fill(&mut self, log: &Log, upto: Seq) -> Result<(), ApiError> {
         let partition = upto.partition();
@@ -197,15 +230,7 @@ impl Reader {
             }
             // After the migrated messages, partition 0 has only keys.
             _ if partition == Partition(0) => self.covered = upto,
-            Source::None => {
-                let mut scan = Scan::new(
-                    &log.reads.partition(partition),
-                    self.subjects(log, self.covered),
-                    upto.in_stream(),
-                );
-                scan.narrow(&log.names().marker(partition, log.node(), "fence")).await;
-                self.source = Source::Stream(Box::new(scan));
-            }
+            Source::None => self.source = Source::Stream(Box::new(self.open_scan(log, upto).await)),
             Source::Stream(mut scan) => {
                 if let Some(count) = scan.long_page() {
                     tokio::time::sleep_until(log.state.pace.page(count)).await;

@@ -6,6 +6,7 @@
 //!
 //! A tenant's *token* stands for it in subjects: its name, plus a suffix if that name was deleted before.
 
+use super::lookups::Lookup;
 use super::names::Names;
 use super::records::{Amount, parse, position};
 use super::scan::latest;
@@ -213,7 +214,17 @@ pub(super) async fn list(
         .keys()
         .map(|queue| log.names().in_queues(&format!("{queue}.index.{}.*", partition.0)))
         .collect();
-    let found = latest(&log.reads.queues, &subjects, &log.names().queue_writer(), revision).await?;
+    let anchor = &log.names().queue_writer();
+    let found = log
+        .latest(Lookup {
+            api: &log.reads.queues,
+            tenant: token,
+            subjects: &subjects,
+            anchor,
+            after: 0,
+            min_seq: revision,
+        })
+        .await?;
     let mut chunks = BTreeMap::new();
     for entry in found.values().filter_map(parse::<IndexEntry>) {
         if let Some(after) =

@@ -20,6 +20,7 @@ use super::queues::{Queues, Transfer};
 use super::records::{Trim, largest, numbers, position};
 use super::scan::retry;
 use super::slice::Slice;
+use super::subscriber_table::SubscriberTable;
 use super::subscribers::{self, Subscribers};
 use super::{
     Log, archive, backlog, copier, generations, outbox, placement, readers, retained_usage, sessions, space,
@@ -151,15 +152,13 @@ fn choose(log: &Log, trimmed: &Position, share: f64) -> Vec<(Seq, Seq)> {
 }
 
 /// A slice's subscribers by token, and the lagging ones that the edges have reported.
-async fn find_subscribers(log: &Log, slice: &mut Slice) -> Result<Subscribers, ApiError> {
+async fn find_subscribers(
+    log: &Log,
+    table: &mut SubscriberTable,
+    slice: &mut Slice,
+) -> Result<Subscribers, ApiError> {
     let reports = log.readers.all();
-    let stored = subscribers::load(
-        &log.reads,
-        (&log.names().state.fence(log.node()), log.state.announced()),
-        &log.settings.load_full().applications,
-        slice,
-    )
-    .await?;
+    let stored = table.load(log, slice).await?;
     let mut all: Subscribers =
         stored.into_iter().map(|(name, filters)| (lock(&log.tenants).current(&name), filters)).collect();
     for (key, floor) in
@@ -225,7 +224,12 @@ async fn purge(log: &Log, trimmed: &Position, waited: &mut Waited) -> Result<(),
 }
 
 /// One trim. The order of its steps matters, because another node may take over after any of them.
-async fn trim(log: &Log, may_divide: bool, waited: &mut Waited) -> Result<(), TrimError> {
+async fn trim(
+    log: &Log,
+    table: &mut SubscriberTable,
+    may_divide: bool,
+    waited: &mut Waited,
+) -> Result<(), TrimError> {
     // The bucket's fence is read before the trim record is replaced, so the writer of the older record cannot fence that of
     // the newer one.
     let mut bucket = Fenced::open(&log.writes.queues, log.names().queue_writer()).await?;
@@ -263,7 +267,7 @@ async fn trim(log: &Log, may_divide: bool, waited: &mut Waited) -> Result<(), Tr
         Division::default()
     };
     while let Some(mut slice) = next {
-        let mut subscribers = find_subscribers(log, &mut slice).await?;
+        let mut subscribers = find_subscribers(log, table, &mut slice).await?;
         queues.open(&mut slice, &mut subscribers, &trimmed).await?;
         let mut transfers = Vec::new();
         for range in ranges.iter().copied() {
@@ -323,6 +327,7 @@ async fn trim(log: &Log, may_divide: bool, waited: &mut Waited) -> Result<(), Tr
 async fn trim_when_due(log: &Log) {
     let (mut ended, mut worked, mut was_janitor) = (Instant::now(), Duration::ZERO, false);
     let mut undivided_until = Instant::now();
+    let mut table = SubscriberTable::new(log);
     loop {
         sleep(MIN_PAUSE).await;
         timeout(TICK, log.triggers.measured.notified()).await.unwrap_or_default();
@@ -331,6 +336,10 @@ async fn trim_when_due(log: &Log) {
             // The previous janitor may have left hints unhandled.
             log.copier.request();
         }
+        if is_janitor != was_janitor {
+            table = SubscriberTable::new(log);
+        }
+        table.keep_current(log).await;
         was_janitor = is_janitor;
         // Unless space runs out, trimming takes a bounded share of the time: the pause lasts 4 times as long as the
         // previous trim worked (up to 4 minutes), or 9 times for a trim that only a tenant's limit calls for.
@@ -347,11 +356,11 @@ async fn trim_when_due(log: &Log) {
         }
         log.triggers.requested.store(false, Ordering::Relaxed);
         let (started, mut waited) = (Instant::now(), Waited::default());
-        let mut result = trim(log, started >= undivided_until, &mut waited).await;
+        let mut result = trim(log, &mut table, started >= undivided_until, &mut waited).await;
         if let Err(TrimError::Worker(error)) = &result {
             mast_base::warn!(%error, "store: another node failed to copy a partition; trimming without it");
             undivided_until = Instant::now() + UNDIVIDED_TIME;
-            result = trim(log, false, &mut waited).await;
+            result = trim(log, &mut table, false, &mut waited).await;
         }
         worked = started.elapsed().saturating_sub(waited.0);
         match result {

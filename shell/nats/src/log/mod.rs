@@ -67,6 +67,7 @@ mod intake;
 mod interest;
 mod janitor;
 mod level;
+mod lookups;
 mod migrate;
 mod names;
 mod outbox;
@@ -87,6 +88,7 @@ mod sessions;
 pub(super) mod setup;
 mod slice;
 mod space;
+mod subscriber_table;
 mod subscribers;
 mod tenants;
 mod transit;
@@ -162,6 +164,7 @@ pub struct Log {
     intake: intake::Intake,
     progress: progress::Progress,
     searches: searches::Searches,
+    lookups: lookups::Lookups,
     /// The messages that wait to be appended to each partition.
     writers: writer::Writers,
     /// Tracks messages that are committed together with keys, and so reach the log by way of the state bucket.
@@ -203,6 +206,7 @@ impl Log {
             intake: intake::Intake::default(),
             progress: progress::Progress::default(),
             searches: searches::Searches::default(),
+            lookups: lookups::Lookups::default(),
             writers: writer::Writers::default(),
             outbox: outbox::Outbox::default(),
             readers: readers::Readers::new(!duty.is_core()),

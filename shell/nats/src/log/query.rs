@@ -80,12 +80,9 @@ impl Log {
                 let catch_up = async {
                     if at_least > Seq(0) { self.catch_up(self.barriers.wait()).await } else { Ok(()) }
                 };
-                let (records, lookup, caught_up) = tokio::join!(
-                    crate::records::client(&self.state, &name, &client, at_least.0),
-                    sessions::lookup(self, &name, &client),
-                    catch_up
-                );
-                return lookup.and(caught_up).map(|()| records);
+                let (records, caught_up) =
+                    tokio::join!(sessions::records(self, &name, &client, at_least.0), catch_up);
+                return caught_up.and(records);
             }
             Read::Partitioned(query) => *query,
             Read::Log(_) | Read::At { .. } | Read::Bound { .. } => return Err(single_node_only()),
@@ -128,7 +125,7 @@ impl Log {
                 let (at, stored) = sessions::lookup(self, &self.name_of(tenant)?, &client).await?;
                 Response::Session { at, stored }
             }
-            Query::Owned { node, after } => sessions::owned(self, node, after).await?,
+            Query::Owned { node, after } => sessions::owned(self, shard, node, after).await?,
             Query::Retained { tenant, filter, after } => {
                 let read = retained_pages::read(self, tenant, &filter, after);
                 if searches::is_search(&filter) && !self.state.is_paced() && lock(&self.tenants).are_several()

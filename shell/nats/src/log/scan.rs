@@ -254,8 +254,14 @@ impl Scan {
             && page.upto >= self.upto
         {
             let found = page.messages.into_iter().filter(|message| message.subject != anchor);
-            self.sources = found.map(|message| Source::new(message.subject, covered, message.seq)).collect();
+            self.restrict_to(found);
         }
+    }
+
+    /// Reads only the subjects of these messages, each of which is the last of its subject.
+    pub fn restrict_to(&mut self, last: impl Iterator<Item = Stored>) {
+        let covered = self.covered();
+        self.sources = last.map(|message| Source::new(message.subject, covered, message.seq)).collect();
     }
 
     fn add_credit(&mut self, bytes: i64) {

@@ -6,15 +6,20 @@
 //! A *barrier* waits until the node's shards have been sent everything that was stored earlier.
 
 use super::batch::Put;
+use super::lookups::Lookup;
 use super::scan::Scan;
 use super::{Log, outbox};
 use crate::api::ApiError;
 use crate::plan::LONG_TOMBSTONE;
 use crate::subjects::{Named, Subjects};
 use crate::wire::Stored;
+use mast_core::cluster::records::owner;
+use mast_core::conn::handshake::shard_of;
 use mast_core::ids::NodeId;
+use mast_core::ids::ShardIx;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::partitioned::{OFFLINE, Response, parse_owner_key};
+use mast_core::store::port::ReadResult;
 use mast_core::store::port::Restored;
 use mast_core::store::position::Seq;
 
@@ -27,10 +32,48 @@ pub(super) async fn lookup(log: &Log, tenant: &str, client: &str) -> Result<(Seq
     else {
         return Ok((Seq(at), false));
     };
-    let found = log.keys(&[session.clone(), entries], at).await?;
+    let anchor = &subjects.fence(log.node());
+    let subjects = &[session.clone(), entries];
+    let found =
+        log.latest(Lookup { api: &log.reads.state, tenant, subjects, anchor, after: 0, min_seq: at }).await?;
     let stored = found.get(&session).is_some_and(|record| !record.is_removal());
     outbox::forward(log, found.into_values().collect()).await?;
     Ok((Seq(at), stored))
+}
+
+/// All records of a client, as of the revision `at_least` or later. Its outbox is forwarded, as in [`lookup`].
+pub(super) async fn records(
+    log: &Log,
+    tenant: &str,
+    client: &str,
+    at_least: u64,
+) -> Result<ReadResult, ApiError> {
+    let min_seq = log.state_barrier().await?.max(at_least);
+    let names = &log.names().state;
+    let Some([session, others]) = names.client(tenant, client) else {
+        return Ok(ReadResult::Client { records: Vec::new() });
+    };
+    let subjects = &Vec::from_iter([session, others].into_iter().chain(names.outbox(tenant, client)));
+    let anchor = &names.fence(log.node());
+    let Some(found) =
+        log.combined(Lookup { api: &log.reads.state, tenant, subjects, anchor, after: 0, min_seq }).await
+    else {
+        let (records, entries) = tokio::join!(
+            crate::records::client_at(&log.state, tenant, client, min_seq),
+            log.keys(&subjects[2..], min_seq)
+        );
+        outbox::forward(log, entries?.into_values().collect()).await?;
+        return Ok(records);
+    };
+    // The shard relies on these revisions, so later reads must be at least as recent.
+    log.state.advance_known(found.values().map(|stored| stored.seq).fold(min_seq, u64::max));
+    let record = |stored: &Stored| {
+        let key = key_of(names, stored).filter(|key| key.space() != Some(Space::Outbox))?;
+        (!stored.is_removal()).then(|| (key, stored.body.clone(), Seq(stored.seq)))
+    };
+    let records = found.values().filter_map(record).collect();
+    outbox::forward(log, found.into_values().collect()).await?;
+    Ok(ReadResult::Client { records })
 }
 
 fn owner_keys(log: &Log, node: NodeId, after: u64) -> Scan {
@@ -50,13 +93,26 @@ pub(super) fn key_of(subjects: &Subjects, stored: &Stored) -> Option<Key> {
 }
 
 /// Responds to [`Query::Owned`].
-pub(super) async fn owned(log: &Log, node: NodeId, after: Seq) -> Result<Response, ApiError> {
+pub(super) async fn owned(log: &Log, shard: ShardIx, node: NodeId, after: Seq) -> Result<Response, ApiError> {
     let mut scan = owner_keys(log, node, after.0);
-    let (page, registry) = (scan.next().await?.unwrap_or_default(), log.state.registry.load());
-    let sessions = page.iter().filter(|stored| !stored.is_removal()).filter_map(|stored| {
+    let page = scan.next().await?.unwrap_or_default();
+    let registry = log.state.registry.load_full();
+    let shards = log.settings.load().shards as u16;
+    let listed = Vec::from_iter(page.iter().filter(|stored| !stored.is_removal()).filter_map(|stored| {
         let key = key_of(&log.names().state, stored)?;
         let (tenant, _, client) = parse_owner_key(&key)?;
-        Some(((registry.id(tenant)?, client.into()), stored.body == OFFLINE))
+        let [record, _] = log.names().state.client(tenant, client)?;
+        Some((registry.id(tenant)?, Box::<str>::from(client), record))
+    }));
+    // Only a session's record says whether it is offline, and a shard ignores the sessions of the others.
+    let own = listed.iter().filter(|(tenant, client, _)| {
+        shard_of(*tenant, client, shards, registry.is_spread(*tenant)) == shard
+    });
+    let subjects = Vec::from_iter(own.map(|(.., record)| record.clone()));
+    let records = log.keys(&subjects, log.state.announced()).await?;
+    let sessions = listed.into_iter().map(|(tenant, client, record)| {
+        let found = records.get(&record).and_then(|record| owner(&record.body));
+        ((tenant, client), found.is_some_and(|(_, presence)| presence == OFFLINE))
     });
     Ok(Response::Owned { sessions: sessions.collect(), next: (!scan.is_done()).then(|| Seq(scan.covered())) })
 }

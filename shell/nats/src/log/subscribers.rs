@@ -8,6 +8,7 @@ use super::scan::{Scan, latest};
 use super::sessions::key_of;
 use super::slice::Slice;
 use crate::api::ApiError;
+use crate::wire::Stored;
 use bytes::Bytes;
 use mast_core::cluster::records::{Owed, StoredSubscription};
 use mast_core::store::key::{Key, Space};
@@ -26,77 +27,135 @@ pub(super) fn add(subscribers: &mut Subscribers, tenant: &str, filter: &str, owe
     }
 }
 
-/// Reads the subscriptions of a slice's tenants, by name. The slice ends earlier if they are too many. `anchor` is any
-/// existing key of the state bucket, and sessions are read as of `revision` or later.
-pub(super) async fn load(
-    streams: &Streams,
-    (anchor, revision): (&str, u64),
-    applications: &[Box<str>],
-    slice: &mut Slice,
-) -> Result<Subscribers, ApiError> {
-    let (names, mut subscribers) = (&streams.names, Subscribers::new());
-    // Groups come first: a delivery leaves a group's cursor only after it has entered the member's.
-    let mut scan = Scan::keys(&streams.state, names.in_state("meta.*.*.group.*"));
-    let (mut groups, mut newest) = (BTreeMap::<String, BTreeMap<Key, Bytes>>::new(), revision);
-    while let Some(page) = scan.next().await? {
-        for stored in page {
-            newest = newest.max(stored.seq);
-            if let Some(key) = key_of(&names.state, &stored)
-                && let Some((_, tenant, _)) = key.split().filter(|(_, tenant, _)| slice.contains(tenant))
-            {
-                groups.entry(tenant.to_owned()).or_default().insert(key.clone(), stored.body);
-            }
-        }
-        slice.fit(&mut groups);
+/// The subjects of all subscriptions in the state bucket.
+pub(super) const FILTER_KEYS: &str = "clients.*.*.filter.*";
+
+/// The key of a stored subscription.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SubscriptionKey {
+    pub tenant: Box<str>,
+    pub client: Box<str>,
+    pub filter: Box<str>,
+}
+
+impl SubscriptionKey {
+    /// Parses any key of a client. The filter is empty for its session and its cursor.
+    pub fn of(streams: &Streams, stored: &Stored) -> Option<SubscriptionKey> {
+        let key = key_of(&streams.names.state, stored)?;
+        let (_, tenant, rest) = key.split()?;
+        let rest = std::str::from_utf8(rest).ok()?;
+        let (client, filter) = rest.split_once('\0').unwrap_or((rest, ""));
+        Some(SubscriptionKey { tenant: tenant.into(), client: client.into(), filter: filter.into() })
     }
-    let mut scan = Scan::keys(&streams.state, names.in_state("clients.*.*.filter.*"));
-    while let Some(page) = scan.next().await? {
-        // For each subscription in the page: its tenant, client and filter, the subjects of its session and cursor
-        // records, and its own record.
-        let mut filters = Vec::new();
-        for stored in page.iter().filter(|stored| !stored.is_removal()) {
-            let key = key_of(&names.state, stored);
-            let parts = key.as_ref().and_then(Key::split).filter(|(_, tenant, _)| slice.contains(tenant));
-            let Some((_, tenant, rest)) = parts else { continue };
-            let Some((client, filter)) =
-                std::str::from_utf8(rest).ok().and_then(|rest| rest.split_once('\0'))
-            else {
-                continue;
-            };
-            let subjects = [Space::Session, Space::Cursor].map(|space| {
-                names
-                    .state
-                    .key(&Key::new(space, tenant, &[client.as_bytes()]))
-                    .unwrap_or_else(|| anchor.to_owned())
-            });
-            filters.push(([tenant, client, filter].map(str::to_owned), subjects, &stored.body));
+
+    /// The filter without the prefix of a shared subscription.
+    pub fn topic_filter(&self) -> &str {
+        split_share(&self.filter).ok().flatten().map_or(&self.filter, |shared| shared.filter)
+    }
+}
+
+/// Reads how far the sessions and groups of a slice have got.
+pub(super) struct Cursors<'a> {
+    streams: &'a Streams,
+    anchor: &'a str,
+    applications: &'a [Box<str>],
+    groups: BTreeMap<String, BTreeMap<Key, Bytes>>,
+    revision: u64,
+}
+
+impl<'a> Cursors<'a> {
+    /// Reads the groups. They come first, because a delivery leaves a group's cursor only after it has entered the member's.
+    /// `anchor` is any existing key of the state bucket, and sessions are read as of `revision` or later.
+    pub async fn open(
+        streams: &'a Streams,
+        (anchor, mut revision): (&'a str, u64),
+        applications: &'a [Box<str>],
+        slice: &mut Slice,
+    ) -> Result<Cursors<'a>, ApiError> {
+        let mut scan = Scan::keys(&streams.state, streams.names.in_state("meta.*.*.group.*"));
+        let mut groups = BTreeMap::<String, BTreeMap<Key, Bytes>>::new();
+        while let Some(page) = scan.next().await? {
+            for stored in page {
+                revision = revision.max(stored.seq);
+                if let Some(key) = key_of(&streams.names.state, &stored)
+                    && let Some((_, tenant, _)) = key.split().filter(|(_, tenant, _)| slice.contains(tenant))
+                {
+                    groups.entry(tenant.to_owned()).or_default().insert(key.clone(), stored.body);
+                }
+            }
+            slice.fit(&mut groups);
         }
-        let subjects: BTreeSet<String> =
-            filters.iter().flat_map(|(_, subjects, _)| subjects.clone()).collect();
-        let records = latest(
-            &streams.state,
-            &Vec::from_iter(subjects),
-            anchor,
-            page.last().map_or(0, |stored| stored.seq).max(newest),
-        )
-        .await?;
+        Ok(Cursors { streams, anchor, applications, groups, revision })
+    }
+
+    fn subject(&self, space: Space, key: &SubscriptionKey) -> String {
+        let subject = self.streams.names.state.key(&Key::new(space, &key.tenant, &[key.client.as_bytes()]));
+        subject.unwrap_or_else(|| self.anchor.to_owned())
+    }
+
+    /// What each subscription is owed, given its record. None of the records is newer than `revision`.
+    pub async fn owed(
+        &self,
+        subscriptions: &[(SubscriptionKey, Bytes)],
+        revision: u64,
+    ) -> Result<Vec<Option<Owed>>, ApiError> {
+        let subjects = Vec::from_iter(
+            subscriptions
+                .iter()
+                .map(|(key, _)| [Space::Session, Space::Cursor].map(|space| self.subject(space, key))),
+        );
+        let distinct = Vec::from_iter(BTreeSet::from_iter(subjects.iter().flatten().cloned()));
+        let records =
+            latest(&self.streams.state, &distinct, self.anchor, revision.max(self.revision)).await?;
         let value = |subject: &String| {
             records.get(subject).filter(|stored| !stored.is_removal()).map(|stored| &stored.body[..])
         };
-        for ([tenant, client, filter], [session, cursor], record) in &filters {
-            let (Some(session), shared) = (value(session), split_share(filter).ok().flatten()) else {
-                continue;
-            };
-            let group = shared.map(|shared| {
-                let key =
-                    Key::new(Space::Group, tenant, &[shared.group.as_bytes(), shared.filter.as_bytes()]);
-                groups.get(tenant).and_then(|groups| groups.get(&key)).map_or(&[][..], |record| record)
+        let owed = subscriptions.iter().zip(&subjects).map(|((key, filter), [session, cursor])| {
+            let group = split_share(&key.filter).ok().flatten().map(|shared| {
+                let group =
+                    Key::new(Space::Group, &key.tenant, &[shared.group.as_bytes(), shared.filter.as_bytes()]);
+                self.groups
+                    .get(&*key.tenant)
+                    .and_then(|groups| groups.get(&group))
+                    .map_or(&[][..], |record| record)
             });
-            if let Some(owed) =
-                (StoredSubscription { client, session, filter: record, cursor: value(cursor), group })
-                    .owed(applications)
-            {
-                add(&mut subscribers, tenant, shared.map_or(filter, |shared| shared.filter), owed);
+            StoredSubscription {
+                client: &key.client,
+                session: value(session)?,
+                filter,
+                cursor: value(cursor),
+                group,
+            }
+            .owed(self.applications)
+        });
+        Ok(owed.collect())
+    }
+}
+
+/// Reads the subscriptions of a slice's tenants, by name. The slice ends earlier if they are too many. See [`Cursors::open`]
+/// for the other arguments.
+pub(super) async fn load(
+    streams: &Streams,
+    since: (&str, u64),
+    applications: &[Box<str>],
+    slice: &mut Slice,
+) -> Result<Subscribers, ApiError> {
+    let cursors = Cursors::open(streams, since, applications, slice).await?;
+    let mut subscribers = Subscribers::new();
+    let mut scan = Scan::keys(&streams.state, streams.names.in_state(FILTER_KEYS));
+    while let Some(page) = scan.next().await? {
+        let revision = page.last().map_or(0, |stored| stored.seq);
+        let subscriptions =
+            Vec::from_iter(page.into_iter().filter(|stored| !stored.is_removal()).filter_map(|stored| {
+                Some((
+                    SubscriptionKey::of(streams, &stored).filter(|key| slice.contains(&key.tenant))?,
+                    stored.body,
+                ))
+            }));
+        let owed = cursors.owed(&subscriptions, revision).await?;
+        for ((key, _), owed) in subscriptions.iter().zip(owed) {
+            if let Some(owed) = owed {
+                add(&mut subscribers, &key.tenant, key.topic_filter(), owed);
             }
         }
         slice.fit(&mut subscribers);
