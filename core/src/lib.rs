@@ -67,6 +67,7 @@ mod retained;
 mod route_cache;
 mod session;
 mod slab;
+mod sparse;
 mod tenant_state;
 
 #[doc(hidden)]

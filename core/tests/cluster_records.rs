@@ -160,3 +160,30 @@ fn an_orphaned_group_membership_is_removed_after_its_session_moves_to_another_no
     }
     assert_eq!(node.census()[0].groups, 0);
 }
+
+/// A claim would make the other node's last cursor write fail, and the client would get acknowledged messages again.
+#[test]
+fn a_session_that_another_node_lists_as_connected_is_claimed_once_that_node_has_finished_or_stays_silent() {
+    for finishes in [true, false] {
+        let mut node = Node::in_cluster(1, Settings::default(), Some(CLUSTER));
+        renew_other_lease(&mut node);
+        let client = node.connect(Version::V5, "wanderer", 1000);
+        node.drop_socket(client);
+        transfer_to_other(&mut node, Space::Session, "wanderer");
+        let (key, offline) = node.records(Space::Session).remove(0);
+        node.connect(Version::V5, "wanderer", 1000);
+        transfer_to_other(&mut node, Space::Session, "wanderer");
+        let online = node.records(Space::Session);
+
+        let client = node.try_connect(Version::V5, "wanderer", 1000);
+        node.advance_ms(100);
+        assert_eq!(node.records(Space::Session), online);
+        if finishes {
+            node.write_elsewhere(key, offline);
+        } else {
+            node.advance_ms(300);
+        }
+        let connack = node.take(client).remove(0);
+        assert_eq!(connack[2..4], [1, 0], "the session is resumed");
+    }
+}

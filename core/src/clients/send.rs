@@ -566,7 +566,7 @@ fn put_publish_with_props(
     now: Now,
 ) -> bool {
     let v5 = conn.version() == Version::V5;
-    let mut alias = if v5 { conn.aliases_out_mut().lookup(parts.topic) } else { AliasOut::None };
+    let mut alias = if v5 { conn.aliases_out().lookup(parts.topic) } else { AliasOut::None };
     let (topic, alias_number) = match alias {
         AliasOut::None => (parts.topic, None),
         AliasOut::New(alias) => (parts.topic, Some(alias)),

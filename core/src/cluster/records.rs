@@ -8,6 +8,7 @@ use crate::identity::ClientType;
 use crate::ids::NodeId;
 use crate::message::QoS;
 use crate::planted::ClusterBug;
+use crate::session::downgrade::Downgrade;
 use crate::session::record::{CursorRecord, FilterRecord, GroupRecord, SessionRecord};
 use crate::store::key::Space;
 use crate::store::partitioned::{OFFLINE, ONLINE, owner_key};
@@ -20,22 +21,33 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The node that a session record names as its owner, and the value for its entry in the owner index: online
-/// or offline. `None` if the record is unreadable.
+/// The node that a session record names as its owner, and whether its client is [`ONLINE`] or
+/// [`OFFLINE`]. `None` if the record is unreadable.
 pub fn owner(record: &[u8]) -> Option<(NodeId, Bytes)> {
     let record = SessionRecord::decode(record)?;
     Some((record.node, Bytes::from_static(if record.away_since.is_some() { OFFLINE } else { ONLINE })))
 }
 
-/// Makes a commit that writes a session record update the owner index too.
+/// Lists a session under its owner. The key is not rewritten when the client disconnects, so it says "online", which makes
+/// nodes that do not read the record wait for the grace period.
+pub(crate) fn owner_put(tenant: &str, node: NodeId, client: &[u8]) -> Write {
+    Write::Put {
+        key: owner_key(tenant, node, client),
+        value: Bytes::from_static(ONLINE),
+        expect: Expect::Any,
+    }
+}
+
+/// Makes a commit that creates or deletes a session record update the owner index too.
 pub(crate) fn index_owner(node: NodeId, writes: &mut Vec<Write>) {
     let index = writes.iter().find_map(|write| {
-        let (Write::Put { key, .. } | Write::Delete { key, .. }) = write else { return None };
+        let (Write::Put { key, expect: Expect::Absent, .. } | Write::Delete { key, .. }) = write else {
+            return None;
+        };
         let (Space::Session, tenant, client) = key.split()? else { return None };
-        let (key, expect) = (owner_key(tenant, node, client), Expect::Any);
         Some(match write {
-            Write::Put { value, .. } => Write::Put { key, value: owner(value)?.1, expect },
-            _ => Write::Delete { key, expect },
+            Write::Put { .. } => owner_put(tenant, node, client),
+            _ => Write::Delete { key: owner_key(tenant, node, client), expect: Expect::Any },
         })
     });
     // The last write determines the record's revision.
@@ -70,7 +82,7 @@ pub struct Owed {
 
 impl StoredSubscription<'_> {
     /// The messages that this subscription is owed. `None` if it has no offline queue: its session is not
-    /// persistent, its QoS is 0, or an earlier session left it behind. `applications` are the client ID
+    /// persistent, it is owed nothing at QoS 0, or an earlier session left it behind. `applications` are the client ID
     /// patterns that identify applications.
     pub fn owed(&self, applications: &[Box<str>]) -> Option<Owed> {
         let (Some(session), Some(filter)) =
@@ -80,10 +92,7 @@ impl StoredSubscription<'_> {
             return Some(Owed::default());
         };
         let is_removed = filter.is_removed_by(session.uid);
-        if !session.persistent
-            || filter.owner != session.uid && !is_removed
-            || filter.options.qos == QoS::AtMostOnce
-        {
+        if !session.persistent || filter.owner != session.uid && !is_removed {
             return None;
         }
         let own = self
@@ -91,6 +100,11 @@ impl StoredSubscription<'_> {
             .and_then(CursorRecord::decode)
             .filter(|cursor| cursor.owner == session.uid)
             .unwrap_or_default();
+        if filter.options.qos == QoS::AtMostOnce
+            && Downgrade::of(&filter).is_none_or(|downgrade| downgrade.is_passed_by(&own))
+        {
+            return None;
+        }
         let mut inflight: BTreeSet<Seq> = own.inflight.iter().map(|entry| entry.pos.1).collect();
         let mut floor = filter.start;
         match self

@@ -43,6 +43,10 @@ pub(crate) struct AckQueue {
 
 crate::field::fields! { AckQueue { waiting, next } }
 
+impl crate::sparse::Empty for AckQueue {
+    const EMPTY: &'static Self = &AckQueue { waiting: VecDeque::new(), next: 0 };
+}
+
 impl AckQueue {
     pub fn len(&self) -> usize {
         self.waiting.len()

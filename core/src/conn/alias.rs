@@ -1,5 +1,6 @@
 //! The topic aliases of one connection, in both directions. They end with the connection [MQTT-3.3.2-7].
 
+use crate::sparse::{Empty, Sparse};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use hashbrown::HashMap;
@@ -8,7 +9,7 @@ use hashbrown::HashMap;
 #[derive(Debug, Default)]
 pub(crate) struct AliasesIn {
     max: u16,
-    topics: Vec<Option<Box<str>>>,
+    topics: Sparse<Vec<Option<Box<str>>>>,
 }
 
 crate::field::fields! { AliasesIn { max, topics } }
@@ -29,7 +30,7 @@ impl AliasesIn {
     }
 
     pub fn new(max: u16) -> AliasesIn {
-        AliasesIn { max, topics: Vec::new() }
+        AliasesIn { max, topics: Sparse::default() }
     }
 
     /// Sets `alias` to `topic`.
@@ -79,6 +80,11 @@ pub(crate) enum AliasOut {
     New(u16),
     /// The alias instead of the topic.
     Known(u16),
+}
+
+impl Empty for AliasesOut {
+    const EMPTY: &'static Self =
+        &AliasesOut { max: 0, topics: HashMap::with_hasher(foldhash::fast::FixedState::with_seed(0)) };
 }
 
 impl AliasesOut {

@@ -1,6 +1,7 @@
 //! Counts a connection's unfinished inbound publishes, for Receive Maximum and for ordering.
 
 use crate::invariant::DebugExpect;
+use crate::sparse::Sparse;
 use crate::time::Mono;
 use alloc::vec::Vec;
 
@@ -25,7 +26,7 @@ pub(crate) struct Publishes {
     receive_maximum: u16,
     /// Number of appends in flight per ordering key, which is a hash of topic and QoS. No count is 0. Also holds
     /// the [`RECENT`] entries.
-    appends: Vec<(u64, u32)>,
+    appends: Sparse<Vec<(u64, u32)>>,
     /// The sum of the counts in `appends`.
     appends_total: u32,
 }
@@ -33,8 +34,8 @@ pub(crate) struct Publishes {
 crate::field::fields! { Publishes { open, receive_maximum, appends, appends_total } }
 
 impl Publishes {
-    pub(super) const fn new(receive_maximum: u16) -> Publishes {
-        Publishes { open: 0, receive_maximum, appends: Vec::new(), appends_total: 0 }
+    pub(super) fn new(receive_maximum: u16) -> Publishes {
+        Publishes { open: 0, receive_maximum, appends: Sparse::default(), appends_total: 0 }
     }
 
     pub const fn receive_maximum(&self) -> u16 {
@@ -66,7 +67,7 @@ impl Publishes {
     }
 
     /// Whether [`Publishes::must_be_stored`] can be true for any key.
-    pub const fn has_stored_keys(&self) -> bool {
+    pub fn has_stored_keys(&self) -> bool {
         !self.appends.is_empty()
     }
 

@@ -19,6 +19,7 @@ use crate::message::Message;
 use crate::redaction::parser::Stream;
 use crate::redaction::{put_stream, take_stream};
 use crate::route_cache::RouteCache;
+use crate::sparse::Sparse;
 use crate::store::position::Seq;
 use crate::sys::Cut;
 use crate::sys::traffic::Traffic;
@@ -111,10 +112,10 @@ pub(crate) struct Conn {
     /// The client accepts Reason Strings and User Properties [MQTT-3.1.2-29].
     problem_info: bool,
     aliases_in: AliasesIn,
-    aliases_out: AliasesOut,
+    aliases_out: Sparse<AliasesOut>,
     /// Cached results for the topic of its last PUBLISH.
     route: Option<Box<RouteCache>>,
-    acks: AckQueue,
+    acks: Sparse<AckQueue>,
     publishes: Publishes,
     username: Option<Box<str>>,
     /// Client ID and address, kept until CONNACK to log a refusal.
@@ -208,11 +209,11 @@ impl Conn {
         &mut self.aliases_in
     }
 
-    pub const fn acks(&self) -> &AckQueue {
+    pub fn acks(&self) -> &AckQueue {
         &self.acks
     }
 
-    pub const fn acks_mut(&mut self) -> &mut AckQueue {
+    pub fn acks_mut(&mut self) -> &mut AckQueue {
         &mut self.acks
     }
 
@@ -244,7 +245,11 @@ impl Conn {
         &mut self.pipeline
     }
 
-    pub const fn aliases_out_mut(&mut self) -> &mut AliasesOut {
+    pub fn aliases_out(&self) -> &AliasesOut {
+        &self.aliases_out
+    }
+
+    pub fn aliases_out_mut(&mut self) -> &mut AliasesOut {
         &mut self.aliases_out
     }
 
@@ -307,9 +312,9 @@ impl Conn {
             origin: Added::default(),
             problem_info: true,
             aliases_in: AliasesIn::default(),
-            aliases_out: AliasesOut::default(),
+            aliases_out: Sparse::default(),
             route: None,
-            acks: AckQueue::default(),
+            acks: Sparse::default(),
             publishes: Publishes::new(u16::MAX),
             username: None,
             applicant: None,
@@ -334,7 +339,10 @@ impl Conn {
         self.max_packet_out = connect.props.maximum_packet_size().unwrap_or(u32::MAX);
         self.max_packet_in = terms.max_packet;
         self.problem_info = connect.props.request_problem_info().unwrap_or(true);
-        (self.aliases_in, self.aliases_out) = (terms.aliases_in, terms.aliases_out);
+        self.aliases_in = terms.aliases_in;
+        if !terms.aliases_out.is_off() {
+            self.aliases_out = terms.aliases_out.into();
+        }
         self.username.clone_from(&admission.identity.principal);
         self.expires = admission.identity.expires;
         self.applicant = Some(Box::new((admission.client_id.clone(), admission.identity.claims.source)));

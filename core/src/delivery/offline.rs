@@ -33,7 +33,11 @@ const MEASURE_INTERVAL_MS: u64 = 5_000;
 
 /// The session's durable filters, excluding shared subscriptions.
 fn durable_filters(session: &Session) -> Vec<(Box<str>, SubOptions)> {
-    session.durable_subscriptions().map(|(filter, s)| (filter.clone(), s.options())).collect()
+    session
+        .durable_subscriptions()
+        .filter(|(_, s)| s.is_durable())
+        .map(|(filter, s)| (filter.clone(), s.options()))
+        .collect()
 }
 
 fn refuses_new(settings: &Settings) -> bool {

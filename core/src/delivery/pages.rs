@@ -354,7 +354,7 @@ fn grant_of(
             if ignores_start || !s.start().covers(pos.0, pos.1) {
                 let no_local =
                     s.options().no_local || s.own_from().is_some_and(|from| from.covers(pos.0, pos.1));
-                add(s.options().qos, no_local, s.options().retain_as_published, s.id());
+                add(s.qos_at(pos), no_local, s.options().retain_as_published, s.id());
             }
         };
         if session.subscriptions().len() <= MATCH_ONE_BY_ONE {

@@ -15,7 +15,7 @@ pub enum Cast {
     /// An unlogged (QoS 0) message for all matching subscribers.
     Route(Arc<Message>),
     /// A client with an unstored session has connected to the sender. A node with an older session for it
-    /// drops that session.
+    /// drops that session. For a stored session, it announces a takeover, and the owner stores its cursor.
     Claim {
         /// The client's tenant.
         tenant: TenantId,

@@ -60,6 +60,8 @@ pub(crate) enum Op {
     Release { conn: ConnId, session: SessionId, packet_id: u16 },
     /// A commit that a pending SUBACK or UNSUBACK waits for.
     Subscription { idx: u32, generation: u32 },
+    /// Asks whether the scan with this index in a pending SUBACK would find a retained message.
+    RetainedProbe { ack: (u32, u32), index: usize },
     /// Writes a session's cursor and window as of `version`. With `flush`, the watermark waits for it.
     Cursor { session: SessionId, version: u64, flush: bool },
     /// Appends a spilled message for a session.

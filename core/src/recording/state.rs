@@ -168,7 +168,8 @@ variants! {
         35 Payloads(page),
         36 CatchUp { conn },
         37 GroupRead { id, purpose },
-        38 Presence { session, is_online, has_record }
+        38 Presence { session, is_online, has_record },
+        39 RetainedProbe { ack, index }
     }
     Timer {
         0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

@@ -3,6 +3,7 @@
 pub(crate) mod cache;
 mod early;
 pub(crate) mod payloads;
+pub(crate) mod probe;
 mod read_queue;
 pub(crate) mod scan;
 #[cfg(test)]

@@ -343,8 +343,7 @@ impl Scans {
             return;
         }
         let Some(cursor) = scan.cursor.take().debug_expect("a ready scan has its cursor") else { return };
-        // The home shard must have seen every update that was announced to this shard.
-        let fence = self.last_announced.unwrap_or((EMBEDDED, cx.clients.head.get(EMBEDDED)));
+        let fence = self.page_fence(&cx.clients);
         self.racing.begin(token);
         let home = cx.home(tenant);
         let max = PAGE_MESSAGES.min(room as u32);
@@ -353,6 +352,11 @@ impl Scans {
         } else {
             cx.send(home, PeerMsg::RetainedRead { tenant, cursor, fence, max, token });
         }
+    }
+
+    /// The home shard must have seen every update that was announced to this shard.
+    pub(super) fn page_fence(&self, clients: &Clients) -> (Partition, Seq) {
+        self.last_announced.unwrap_or((EMBEDDED, clients.head.get(EMBEDDED)))
     }
 
     /// Accepts a page request on the tenant's home shard. A later step serves it.

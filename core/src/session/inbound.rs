@@ -13,6 +13,10 @@ pub(crate) struct InboundIds {
 
 crate::field::fields! { InboundIds { accepted, unsure } }
 
+impl crate::sparse::Empty for InboundIds {
+    const EMPTY: &'static Self = &InboundIds { accepted: BTreeSet::new(), unsure: BTreeSet::new() };
+}
+
 impl InboundIds {
     pub fn is_accepted(&self, packet_id: u16) -> bool {
         self.accepted.contains(&packet_id)

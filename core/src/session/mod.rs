@@ -11,6 +11,7 @@ pub mod transfer;
 
 pub(crate) mod backlog;
 pub(crate) mod deadlines;
+pub(crate) mod downgrade;
 pub(crate) mod feed;
 pub(crate) mod outgoing;
 pub(crate) mod presence;
@@ -198,8 +199,8 @@ mod tests {
     fn per_client_structs_stay_small() {
         // An idle client holds one of each; a fan-out reads one `Sub` per delivery.
         assert_eq!(size_of::<Sub>(), 16);
-        assert!(size_of::<Conn>() <= 552, "Conn is {} bytes", size_of::<Conn>());
-        assert!(size_of::<Session>() <= 640, "Session is {} bytes", size_of::<Session>());
+        assert!(size_of::<Conn>() <= 448, "Conn is {} bytes", size_of::<Conn>());
+        assert!(size_of::<Session>() <= 600, "Session is {} bytes", size_of::<Session>());
         assert!(size_of::<Inflight>() <= 112, "Inflight is {} bytes", size_of::<Inflight>());
     }
 }

@@ -69,7 +69,8 @@ pub(crate) struct FilterRecord {
     pub id: u32,
     /// The log position at which the subscription began. It receives only later messages.
     pub start: Position,
-    /// The number of the retained replay that its SUBSCRIBE started; 0 if none.
+    /// The number of the retained replay that its SUBSCRIBE started; 0 if none. At QoS 0, it can hold a
+    /// [downgrade](super::downgrade) instead.
     pub replay: u64,
     /// The log position at which a later SUBSCRIBE turned No Local off, if one did. The client receives its
     /// own messages only after this position.

@@ -27,6 +27,7 @@ use crate::session::will::Will;
 use crate::session::window::{DeliveryWindow, Stage};
 use crate::session::{ClientKey, OfflinePeriod, Subscription, client_type};
 use crate::settings::Settings;
+use crate::sparse::Sparse;
 use crate::store::port::LogFilter;
 use crate::store::position::{Partition, Position, Seq};
 use crate::sys::drops::{Party, Role};
@@ -75,7 +76,7 @@ pub(crate) struct Session {
     subscription_bytes: u32,
     shared_index: SharedIndex,
     /// The packet IDs of inbound QoS 2 messages that await PUBREL.
-    inbound: InboundIds,
+    inbound: Sparse<InboundIds>,
     will: Option<Box<Will>>,
     /// Set while the session is offline.
     away: Option<OfflinePeriod>,
@@ -201,11 +202,11 @@ impl Session {
         &mut self.stored
     }
 
-    pub const fn inbound(&self) -> &InboundIds {
+    pub fn inbound(&self) -> &InboundIds {
         &self.inbound
     }
 
-    pub const fn inbound_mut(&mut self) -> &mut InboundIds {
+    pub fn inbound_mut(&mut self) -> &mut InboundIds {
         &mut self.inbound
     }
 
@@ -275,7 +276,7 @@ impl Session {
             subscriptions: BTreeMap::new(),
             subscription_bytes: 0,
             shared_index: SharedIndex::default(),
-            inbound: InboundIds::default(),
+            inbound: Sparse::default(),
             will: None,
             away: None,
             presence: Added::default(),
@@ -425,6 +426,7 @@ impl Session {
     /// lost. `head` is the log position offered to all sessions.
     pub fn suspend_deliveries(&mut self, head: &Position) -> u64 {
         debug_assert!(self.conn.is_none());
+        self.end_downgrades(head);
         self.replays.park();
         self.window.mark_all_unsent();
         self.feed.cancel_read();
@@ -569,6 +571,9 @@ impl Session {
             self.log_filters = None;
         }
         self.newest_start.raise_to(subscription.start());
+        if let Some(downgrade) = subscription.downgrade() {
+            self.newest_start.raise_to(downgrade.until());
+        }
         if let Some(own_from) = subscription.own_from() {
             self.newest_start.raise_to(own_from);
         }
@@ -597,11 +602,21 @@ impl Session {
         Some(subscription)
     }
 
-    /// The durable subscriptions, excluding shared ones.
+    /// Stops reading the log for the QoS 0 subscriptions whose backlog is delivered.
+    pub fn end_downgrades(&mut self, head: &Position) {
+        let finished = self.inflight_floor(&self.feed.floor(head));
+        for subscription in self.subscriptions.values_mut() {
+            if subscription.end_downgrade(&finished) {
+                self.log_filters = None;
+            }
+        }
+    }
+
+    /// The subscriptions for which the session reads the log, which excludes shared ones.
     pub fn durable_subscriptions(&self) -> impl Iterator<Item = (&Box<str>, &Subscription)> {
-        self.subscriptions
-            .iter()
-            .filter(|(filter, s)| s.is_durable() && matches!(topic::split_share(filter), Ok(None)))
+        self.subscriptions.iter().filter(|(filter, s)| {
+            s.durable_start().is_some() && matches!(topic::split_share(filter), Ok(None))
+        })
     }
 
     /// The subscription through which it is a member of `group`.

@@ -6,6 +6,7 @@ use crate::field::Added;
 use crate::ids::SessionUid;
 use crate::message::QoS;
 use crate::peer::GroupRef;
+use crate::session::downgrade::Downgrade;
 use crate::session::record::FilterRecord;
 use crate::store::position::{Partition, Position, Seq};
 use alloc::boxed::Box;
@@ -21,6 +22,8 @@ pub(crate) struct Subscription {
     /// Log position at which No Local was turned off. The client's own messages up to here are still
     /// excluded.
     own_from: Option<Box<Position>>,
+    /// Set while it is owed messages from before it was lowered to QoS 0.
+    downgrade: Added<Option<Box<Downgrade>>>,
     /// Set for a `$share` filter once the group's leader has responded.
     group: Option<GroupRef>,
     /// For a replay of a stream: the session has accepted its messages up to here.
@@ -31,6 +34,8 @@ pub(crate) struct Subscription {
     is_in_order: Added<bool>,
     /// It has been granted at least once, so a failed change does not remove it.
     confirmed: bool,
+    /// The store is known to hold it with its current options and identifier.
+    is_saved: Added<bool>,
     /// The commit of an UNSUBSCRIBE for it is in flight.
     leaving: bool,
     /// A write of it timed out, so the store may hold it even though it was not granted.
@@ -38,7 +43,7 @@ pub(crate) struct Subscription {
 }
 
 crate::field::fields! {
-    Subscription { options, id, start, own_from, group, received, serial, is_in_order, confirmed, leaving, doubtful }
+    Subscription { options, id, start, own_from, downgrade, group, received, serial, is_in_order, confirmed, is_saved, leaving, doubtful }
 }
 
 impl Subscription {
@@ -53,6 +58,13 @@ impl Subscription {
         stored: bool,
     ) -> Subscription {
         let start = existing.and_then(Subscription::durable_start).unwrap_or(head).clone();
+        let downgrade = match existing {
+            Some(e) if options.qos == QoS::AtMostOnce && e.is_durable() => {
+                Some(Box::new(Downgrade::new(e.options.qos, head)))
+            }
+            Some(e) if options.qos == QoS::AtMostOnce => (*e.downgrade).clone(),
+            Some(_) | None => None,
+        };
         let own_from = match existing {
             Some(e) if e.options.no_local && !options.no_local => Some(Box::new(head.clone())),
             Some(e) => e.own_from.clone(),
@@ -63,28 +75,33 @@ impl Subscription {
             id,
             start,
             own_from,
+            downgrade: downgrade.into(),
             group: existing.and_then(|e| e.group),
             received: existing.and_then(|e| e.received.clone()),
             serial,
             is_in_order: existing.map(|e| e.is_in_order.clone()).unwrap_or_default(),
             confirmed: !stored || existing.is_some_and(|e| e.confirmed),
+            is_saved: existing.is_some_and(|e| *e.is_saved && e.options == options && e.id == id).into(),
             leaving: false,
             doubtful: existing.is_some_and(|e| e.doubtful),
         }
     }
 
     pub fn restored(record: FilterRecord) -> Subscription {
+        let downgrade = Downgrade::of(&record).map(Box::new).into();
         let FilterRecord { options, id, start, own_from, .. } = record;
         Subscription {
             options,
             id,
             start,
             own_from,
+            downgrade,
             group: None,
             received: None,
             serial: 0,
             is_in_order: Added::default(),
             confirmed: true,
+            is_saved: true.into(),
             leaving: false,
             doubtful: false,
         }
@@ -94,7 +111,12 @@ impl Subscription {
     /// replay or 0, and `written` is the current end of the log if that is partitioned.
     pub fn to_record(&self, owner: SessionUid, replay: u64, written: Option<Position>) -> FilterRecord {
         let (start, own_from) = (self.start.clone(), self.own_from.clone());
-        FilterRecord { owner, options: self.options, id: self.id, start, replay, own_from, written }
+        let mut record =
+            FilterRecord { owner, options: self.options, id: self.id, start, replay, own_from, written };
+        if let Some(downgrade) = self.downgrade() {
+            downgrade.write_to(&mut record);
+        }
+        record
     }
 
     pub const fn options(&self) -> SubOptions {
@@ -121,6 +143,10 @@ impl Subscription {
         self.confirmed
     }
 
+    pub fn is_saved(&self) -> bool {
+        *self.is_saved
+    }
+
     pub const fn is_leaving(&self) -> bool {
         self.leaving
     }
@@ -138,13 +164,28 @@ impl Subscription {
         self.options.qos > QoS::AtMostOnce
     }
 
-    /// The position after which log reads include its messages; `None` if it is not durable.
+    /// The position after which log reads include its messages; `None` if it is owed none.
     pub fn durable_start(&self) -> Option<&Position> {
-        self.is_durable().then_some(&self.start)
+        (self.is_durable() || self.downgrade.is_some()).then_some(&self.start)
     }
 
-    /// Records that it has been stored.
-    pub const fn confirm(&mut self) {
+    pub fn downgrade(&self) -> Option<&Downgrade> {
+        self.downgrade.as_deref()
+    }
+
+    /// Its QoS for the logged message at this position.
+    pub fn qos_at(&self, pos: (Partition, Seq)) -> QoS {
+        self.downgrade().map_or(self.options.qos, |downgrade| downgrade.qos_at(pos))
+    }
+
+    /// Ends a downgrade if the session has finished the log up to its end. Returns true if it did.
+    pub fn end_downgrade(&mut self, finished: &Position) -> bool {
+        self.downgrade.take_if(|downgrade| finished.covers_all(downgrade.until())).is_some()
+    }
+
+    /// Records that the SUBSCRIBE with this serial number has been stored.
+    pub fn confirm(&mut self, serial: u64) {
+        *self.is_saved |= serial == self.serial && !self.leaving;
         self.confirmed = true;
     }
 
@@ -195,7 +236,8 @@ impl Subscription {
     }
 
     /// Records that an UNSUBSCRIBE is being stored. Returns the serial number of the SUBSCRIBE that it ends.
-    pub const fn begin_leaving(&mut self) -> u64 {
+    pub fn begin_leaving(&mut self) -> u64 {
+        *self.is_saved = false;
         self.leaving = true;
         self.serial
     }

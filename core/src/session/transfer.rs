@@ -16,6 +16,7 @@ mod times;
 #[doc(hidden)]
 pub use tally::Tally;
 
+use super::downgrade::Downgrade;
 use super::record::{
     CursorRecord, FilterRecord, GroupRecord, SessionRecord, StoredInflight, decode_watermark, inbound_tail,
     parse_inbound_tail,
@@ -76,6 +77,7 @@ struct Feed {
     /// The session's own messages up to here are not owed.
     own_from: Position,
     no_local: bool,
+    downgrade: Option<Downgrade>,
     /// A replay is not owed earlier messages.
     since: crate::time::Wall,
     rewinds: Rewinds,
@@ -92,6 +94,7 @@ impl Feed {
         (unread || self.unfinished.contains(&seq))
             && only.is_none_or(|readers| readers.contains(&self.reader))
             && !self.held.contains(&seq)
+            && self.downgrade.as_ref().is_none_or(|downgrade| covered(downgrade.until()))
             && history::is_since(message, self.since)
             && !self.rewinds.skip(seq, message, only.is_some(), self.unfinished.contains(&seq))
             && !(message.publisher == self.reader && covered(&self.own_from))
@@ -252,7 +255,8 @@ impl Transfer {
             .collect();
         let progress = BTreeMap::from_iter(replay_progress::stored_in(&cursor));
         for (filter, stored) in own.into_iter().filter(|f| f.1.owner == uid) {
-            let durable = record.persistent && stored.options.qos > QoS::AtMostOnce;
+            let downgrade = Downgrade::of(&stored).filter(|downgrade| !downgrade.is_passed_by(&cursor));
+            let durable = record.persistent && (stored.options.qos > QoS::AtMostOnce || downgrade.is_some());
             let feed = durable.then(|| match topic::split_share(filter) {
                 Ok(Some(shared)) => self.join(shared, &stored.start, &cursor, records),
                 _ => {
@@ -266,6 +270,7 @@ impl Transfer {
                         held: sequences(cursor.inflight.iter().filter(|entry| !entry.apart)),
                         own_from: stored.own_from.as_deref().cloned().unwrap_or_default(),
                         no_local: stored.options.no_local,
+                        downgrade,
                         ..Feed::default()
                     })
                 }
@@ -490,7 +495,13 @@ impl Transfer {
                 cursor.base.lower_to(&start);
             }
             let written = node.map(|_| head.clone());
-            let value = FilterRecord { start, own_from: None, written, ..stored.clone() }.encode();
+            let mut moved = FilterRecord { start, own_from: None, written, ..stored.clone() };
+            match feed.and_then(|feed| feed.downgrade.as_ref()) {
+                Some(downgrade) => downgrade.moved_to(head).write_to(&mut moved),
+                None if Downgrade::of(stored).is_some() => moved.replay = 0,
+                None => {}
+            }
+            let value = moved.encode();
             records.push((key(Space::Filter, &[client, filter.as_bytes()]), value));
         }
         cursor.inflight.retain_mut(|entry| {

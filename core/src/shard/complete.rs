@@ -77,7 +77,9 @@ impl Shard {
             Op::Release { conn, session, packet_id } => {
                 self.release_stored(conn, session, packet_id, &result)
             }
-            Op::Subscription { idx, generation } => self.subscription_stored((idx, generation), &result),
+            Op::Subscription { idx, generation } | Op::RetainedProbe { ack: (idx, generation), .. } => {
+                self.subscription_stored((idx, generation), &result)
+            }
             Op::Cursor { session, version, flush } => {
                 if self.persistence.cursor_stored(&mut self.cx, session, version, flush, &result)
                     == Err(Fenced)
@@ -229,7 +231,10 @@ impl Shard {
             }
             Op::Fence { conn } => self.fence_reached(conn),
             Op::CatchUp { conn } => self.caught_up(conn),
-            Op::Takeover { client } => self.takeover_read(client, result),
+            Op::Takeover { client } => {
+                self.takeover_read(client, result);
+                self.start_waiting_takeovers();
+            }
             Op::Owned { node } => self.owned_read(node, result),
             Op::Verify { client } => self.verification_read(client, result),
             Op::Retained { tenant, filter, token } => {
@@ -243,6 +248,7 @@ impl Shard {
             | Op::Publish { .. }
             | Op::Release { .. }
             | Op::Subscription { .. }
+            | Op::RetainedProbe { .. }
             | Op::Cursor { .. }
             | Op::RewriteFilters { .. }
             | Op::Spill { .. }
@@ -342,7 +348,10 @@ impl Shard {
             }
             PeerMsg::RetainedPage { token, cursor, entries, done } => {
                 self.cx.meter.charge(entries.len());
-                self.scans.retained_page(&mut self.cx.clients, token, cursor, entries, done);
+                match crate::retained::probe::operation_of(token) {
+                    Some(op) => self.retained_probed(op, done && entries.is_empty()),
+                    None => self.scans.retained_page(&mut self.cx.clients, token, cursor, entries, done),
+                }
             }
             PeerMsg::RetainedGet { tenant, session, fence, names } => {
                 self.scans.retained_get(&mut self.cx, from, tenant, session, fence, names);
@@ -432,7 +441,7 @@ fn name(op: &Op) -> &'static str {
         Op::Connect(_) => "session at connect",
         Op::Publish { .. } => "publish",
         Op::Release { .. } => "release of a QoS 2 id",
-        Op::Subscription { .. } => "subscription",
+        Op::Subscription { .. } | Op::RetainedProbe { .. } => "subscription",
         Op::Cursor { .. } => "cursor",
         Op::Spill { .. } | Op::GroupSpill { .. } => "overflow of a slow consumer",
         Op::Page { .. } | Op::GroupPage { .. } | Op::GroupRead { .. } => "replay",

@@ -61,6 +61,7 @@ use crate::session::deadlines::Deadlines;
 use crate::settings::Settings;
 use crate::shard::cluster::Cluster;
 use crate::shard::cluster::claims::ClaimSweep;
+use crate::shard::cluster::takeover_turns::TakeoverTurns;
 use crate::shard::event::Event;
 use crate::shard::fence::Commits;
 use crate::shard::input::{Input, Outbox, Step};
@@ -101,6 +102,7 @@ pub struct Shard {
     pub(crate) redirects: Redirects,
     ended_replays: Added<EndedReplays, 3>,
     claims: Added<ClaimSweep>,
+    takeover_turns: Added<TakeoverTurns, 5>,
     /// `None` on a single node.
     pub(crate) cluster: Option<Box<Cluster>>,
     /// Pending SUBACKs and UNSUBACKs.
@@ -126,7 +128,7 @@ pub struct Shard {
 
 crate::field::fields! {
     Shard {
-        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, ended_replays, claims, cluster, pending_acks, tokens, work, commits,
+        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, ended_replays, takeover_turns, claims, cluster, pending_acks, tokens, work, commits,
         restored, parts, schedule, publisher_cache, routes, started;
         fired(put_skipped, take_default), fanout_load(put_skipped, take_default)
     }
@@ -147,6 +149,7 @@ impl Shard {
             redirects: Redirects::default(),
             ended_replays: Added::default(),
             claims: Added::default(),
+            takeover_turns: Added::default(),
             cluster: cx.is_clustered().then(Box::default),
             pending_acks: Slab::default(),
             tokens: hashbrown::HashMap::with_hasher(foldhash::fast::FixedState::with_seed(cx.hash_seed)),

@@ -10,6 +10,7 @@ use crate::peer::{GroupJoin, InterestChange, MemberRef, PeerMsg};
 use crate::pending::ops::Op;
 use crate::planted::{Planted, is_planted};
 use crate::report::client_events;
+use crate::session::downgrade::Downgrade;
 use crate::session::feed::{Feed, Source};
 use crate::session::record::{
     CursorRecord, FilterRecord, SessionRecord, decode_watermark, inbound_tail, parse_inbound_tail,
@@ -252,12 +253,13 @@ impl Shard {
             parts.inbound.into_iter().for_each(|(packet_id, _)| session.inbound_mut().accept(packet_id));
         }
         for (filter, record, revision) in parts.filters {
-            let (number, revision) =
-                (record.replay, record.written.clone().unwrap_or_else(|| Position::at(EMBEDDED, revision)));
+            let number = if Downgrade::of(&record).is_some() { 0 } else { record.replay };
+            let revision = record.written.clone().unwrap_or_else(|| Position::at(EMBEDDED, revision));
             self.restore_filter(id, filter.clone(), record, changes);
             self.restore_replay(id, &filter, number, &cursor, revision);
         }
         let session = self.cx.clients.live_session(id)?;
+        session.end_downgrades(&cursor.base);
         for (filter, received) in crate::session::replay_progress::stored_in(&cursor) {
             if let Some(subscription) = session.subscription_mut(filter) {
                 received.iter().for_each(|at| _ = subscription.receive(at));

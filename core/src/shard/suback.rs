@@ -1,12 +1,16 @@
 //! Holds back a SUBACK or UNSUBACK until the change is stored and in effect on every shard. The operations that it waits
 //! for have deadlines.
 
+use crate::clients::Clients;
 use crate::codec::{Packet, PropsBuf, Reason, SubAck, Version};
 use crate::context::meter::FILTER_WORK;
 use crate::delivery::{permissions, sharing};
+use crate::ids::OpId;
 use crate::ids::{ConnId, SessionId};
 use crate::invariant::DebugExpect;
 use crate::peer::{GroupRef, PeerMsg};
+use crate::pending::ops::Op;
+use crate::persistence;
 use crate::persistence::filters;
 use crate::retained::scan::ScanRequest;
 use crate::shard::Shard;
@@ -18,11 +22,14 @@ use crate::sys::FilterRefused;
 use crate::tenant::memory::{OVER_SHARE, SESSION_TOO_LARGE};
 use crate::topic;
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 /// A Reason String of this size gets no further parts.
 const MAX_REASON_BYTES: usize = 8 << 10;
+/// A SUBSCRIBE with more filters is always written, because its filters are probed one after the other.
+const MAX_PROBED_FILTERS: usize = 64;
 
 /// The request that is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +72,19 @@ pub(crate) struct PendingSubAck {
 }
 
 impl PendingSubAck {
+    /// Whether the store already holds all subscriptions of this SUBSCRIBE as they are.
+    pub fn repeats_stored(&self, clients: &mut Clients) -> bool {
+        let Some(session) = clients.session(self.session) else { return false };
+        // Groups and connectors depend on the write itself.
+        let is_saved = |FilterWrite { filter, .. }: &FilterWrite| {
+            !filter.starts_with('$')
+                && session.subscriptions().get(filter).is_some_and(|known| known.is_saved())
+        };
+        (1..=MAX_PROBED_FILTERS).contains(&self.stored.len())
+            && session.stored().uncertain_filters().next().is_none()
+            && self.stored.iter().all(is_saved)
+    }
+
     /// Adds to the Reason String.
     pub fn explain(&mut self, why: &str) {
         // Each part of a large packet can name the same limit.
@@ -136,6 +156,73 @@ impl Shard {
             .debug_expect("a packet's acknowledgement outlives its parts")
     }
 
+    /// A repeated SUBSCRIBE needs a write only to guarantee its retained messages. This asks whether one of its filters has
+    /// any, from the scan with the index `first` on, and acknowledges the packet if none is left.
+    pub(super) fn probe_retained(&mut self, ack_id: AckId, first: usize) {
+        let Some(ack) = self
+            .pending_acks
+            .get_mut(ack_id.0, ack_id.1)
+            .debug_expect("an acknowledgement waits for its probe")
+        else {
+            return;
+        };
+        if let Some(session) = self.cx.clients.session(ack.session) {
+            if let Some((index, scan)) =
+                ack.scans.iter().enumerate().skip(first).find(|(_, scan)| scan.replay > 0)
+            {
+                let tenant = session.tenant();
+                let op = self.cx.begin(Op::RetainedProbe { ack: ack_id, index });
+                return crate::retained::probe::send(&mut self.cx, &self.scans, tenant, &scan.filter, op);
+            }
+            // A message that is retained from now on arrives through the subscription.
+            for scan in ack.scans.extract_if(.., |scan| scan.replay > 0) {
+                session.replays_mut().end(scan.replay);
+            }
+        }
+        ack.pending -= 1;
+        self.send_ack_if_ready(ack_id);
+    }
+
+    pub(super) fn retained_probed(&mut self, op: OpId, is_empty: bool) {
+        match self.cx.ops.end(op) {
+            Some(Op::RetainedProbe { ack, index }) if is_empty => self.probe_retained(ack, index + 1),
+            Some(Op::RetainedProbe { ack, .. }) => self.store_replays(ack),
+            _ => {}
+        }
+    }
+
+    /// Writes the filters of a repeated SUBSCRIBE after all, except for those that were unsubscribed during the probe.
+    fn store_replays(&mut self, (idx, generation): AckId) {
+        let Some(ack) =
+            self.pending_acks.get_mut(idx, generation).debug_expect("an acknowledgement waits for its probe")
+        else {
+            return;
+        };
+        let mut replays = BTreeMap::new();
+        if let Some(session) = self.cx.clients.session(ack.session) {
+            ack.stored.retain(|stored| {
+                session
+                    .subscriptions()
+                    .get(&stored.filter)
+                    .is_some_and(|known| known.is_confirmed() && !known.is_leaving())
+            });
+            replays.extend(
+                ack.stored
+                    .iter()
+                    .map(|stored| (&*stored.filter, session.replays().latest_of(&stored.filter))),
+            );
+        }
+        let put = |(filter, replay)| {
+            filters::filter_put(&mut self.cx.clients, &self.cx.tenants, ack.session, filter, replay)
+        };
+        let writes = Vec::from_iter(replays.into_iter().filter_map(put));
+        if writes.is_empty() {
+            ack.pending -= 1;
+            return self.send_ack_if_ready((idx, generation));
+        }
+        persistence::commit_for(&mut self.cx, ack.session, Op::Subscription { idx, generation }, writes);
+    }
+
     /// Handles the result of the commit for a SUBSCRIBE or UNSUBSCRIBE.
     pub(crate) fn subscription_stored(&mut self, ack_id: (u32, u32), result: &CommitResult) {
         let Some(ack) = self
@@ -151,10 +238,10 @@ impl Shard {
         let reason = reason_of(result);
         match (kind, reason.is_error()) {
             (RequestKind::Subscribe, false) => {
-                for FilterWrite { filter, index, .. } in stored {
+                for FilterWrite { filter, index, serial, .. } in stored {
                     let present = self.cx.clients.session(session).and_then(|s| s.subscription_mut(&filter));
                     let Some(subscription) = present else { continue };
-                    subscription.confirm();
+                    subscription.confirm(serial);
                     let qos = subscription.options().qos;
                     if let Ok(Some(shared)) = topic::split_share(&filter) {
                         let token = self.groups.request_join(&mut self.cx, session, shared, qos, None);

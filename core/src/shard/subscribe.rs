@@ -145,6 +145,7 @@ impl Shard {
     /// Announces the interest changes and commits the writes. The SUBACK is sent once both are confirmed.
     fn commit_subscribe(&mut self, session: SessionId, batch: SubscribeBatch) {
         let SubscribeBatch { mut ack, writes, changes } = batch;
+        let is_repeated = self.cx.is_partitioned() && ack.repeats_stored(&mut self.cx.clients);
         let announced = self.cx.announce(changes);
         ack.pending = u32::from(!writes.is_empty())
             + announced.map_or(0, |_| u32::from(self.cx.shards) - 1)
@@ -153,6 +154,9 @@ impl Shard {
         let ack_id = self.add_pending_ack(ack);
         for token in tokens {
             self.tokens.insert(token, ack_id);
+        }
+        if is_repeated {
+            return self.probe_retained(ack_id, 0);
         }
         if !writes.is_empty() {
             persistence::commit_for(
@@ -214,7 +218,10 @@ impl Shard {
             self.deny_filter(id, history::filter_as_sent(raw).as_deref().unwrap_or(raw), verdict, batch);
             return Reason::NOT_AUTHORIZED;
         }
-        let existing = session.subscriptions().get(raw).cloned();
+        let mut existing = session.subscriptions().get(raw).cloned();
+        if let Some(lowered) = existing.as_mut().filter(|existing| existing.downgrade().is_some()) {
+            lowered.end_downgrade(&session.inflight_floor(&session.feed().floor(&head)));
+        }
         if existing.is_none() && session.subscriptions().len() >= max_filters as usize {
             return Reason::QUOTA_EXCEEDED;
         }
@@ -239,8 +246,12 @@ impl Shard {
             return Reason::QUOTA_EXCEEDED;
         }
         let Some(session) = self.cx.clients.live_session(id) else { return Reason::UNSPECIFIED_ERROR };
-        let subscription =
+        let mut subscription =
             Subscription::new(options, sub_id, serial, &head, existing.as_ref(), session.is_stored());
+        if shared.is_some() {
+            // The backlog is the group's.
+            subscription.end_downgrade(&head);
+        }
         let (persistent, client_id) = (session.is_persistent(), Box::<str>::from(session.client_id()));
         let (tenant, stored) = (session.tenant(), session.stored().revision());
         session.subscribe(Box::from(raw), subscription.clone());

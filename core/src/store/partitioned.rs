@@ -19,7 +19,7 @@ use crate::time::Wall;
 pub const ALL_TOPICS: &str = "";
 /// The value of an owner key whose client is disconnected.
 pub const OFFLINE: &[u8] = b"offline";
-/// The value of an owner key whose client is connected.
+/// The value of an owner key whose client may be connected. The session record says whether it is.
 pub const ONLINE: &[u8] = b"online";
 
 /// A bit in the `next` of [`Response::Retained`], whose other bits are opaque. It marks a *current* page: each of its topics

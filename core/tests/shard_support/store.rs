@@ -170,10 +170,19 @@ impl Node {
                 }
             }
             Read::Barrier if self.cluster.is_some() => ReadResult::Barrier { at: Seq(self.head) },
-            // There is no other node whose session could be taken over.
-            Read::Client { .. } | Read::Barrier | Read::Partitioned(_) => {
-                ReadResult::Failed(Refusal::Unavailable)
+            Read::Client { client, .. } => {
+                let own = self.keys.iter().filter(|(key, _)| {
+                    key.split().is_some_and(|(.., rest)| {
+                        rest.split(|byte| *byte == 0).next() == Some(client.as_bytes())
+                    })
+                });
+                ReadResult::Client {
+                    records: own
+                        .map(|(key, (value, revision))| (key.clone(), value.clone(), Seq(*revision)))
+                        .collect(),
+                }
             }
+            Read::Barrier | Read::Partitioned(_) => ReadResult::Failed(Refusal::Unavailable),
         }
     }
 }

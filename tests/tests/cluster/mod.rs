@@ -15,6 +15,7 @@ mod listeners;
 mod log;
 mod members;
 mod pressure;
+mod reconnects;
 mod recovery;
 mod roles;
 mod short_outages;

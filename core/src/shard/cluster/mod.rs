@@ -16,6 +16,7 @@ pub(super) mod claims;
 mod lease;
 mod owner_index;
 mod takeover;
+pub(super) mod takeover_turns;
 pub(super) mod trimming;
 
 use crate::cluster::membership::Membership;
@@ -131,7 +132,9 @@ impl Shard {
                         }
                     },
                 };
-                self.owner_seen((tenant, Box::from(client)), owner, record.seq);
+                let client = (tenant, Box::from(client));
+                self.end_handover_wait(&client);
+                self.owner_seen(client, owner, record.seq);
             }
             Space::Owner => {
                 if let (Some(cluster), Some((_, node, _))) = (&mut self.cluster, parse_owner_key(&record.key))
@@ -440,9 +443,14 @@ impl Shard {
             Cast::Claim { tenant, client, principal, at } => {
                 let Some(id) = self.cx.tenants.session_of(&(tenant, client)) else { return };
                 let Some(me) = self.cx.node() else { return };
-                let Some(session) = self.cx.clients.session(id).filter(|s| !s.is_stored()) else {
+                let Some(session) = self.cx.clients.session(id) else { return };
+                if session.is_stored() {
+                    if session.stored().has_moved() && !session.is_busy() {
+                        session.stored_mut().want_cursor();
+                        crate::persistence::store_cursor(&mut self.cx, id);
+                    }
                     return;
-                };
+                }
                 let online: Option<ConnId> = session.conn();
                 let is_older = (session.stored().since(), me) < (at, from);
                 // Only the user that owns a session may take it over (MQTT 5, 5.4.2). If the users differ,

@@ -3,11 +3,14 @@
 //! The record is read and then rewritten with this node as the owner, conditional on the revision that was
 //! read. The previous owner can then no longer write, so a second read returns the session's final state.
 
+use crate::cluster::records::owner_put;
 use crate::codec::{Connect, Reason};
 use crate::conn::handshake::Admission;
-use crate::effect::LogEvent;
+use crate::effect::{Effect, LogEvent};
+use crate::field::Added;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
+use crate::peer::cast::Cast;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::report::client_events;
@@ -18,6 +21,7 @@ use crate::store::key::{Key, Space};
 use crate::store::partitioned::{Query, owner_key};
 use crate::store::port::{CommitResult, Expect, Read, ReadResult, Refusal, Write};
 use crate::store::position::Seq;
+use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -29,16 +33,23 @@ pub(crate) struct Takeover {
     waiting: Option<(ConnId, Box<Admission>)>,
     /// The revision at which this node claimed the record.
     claimed: Option<Seq>,
+    /// Until then, a node that still lists the client as connected may finish with it.
+    handover_ends: Added<Mono, 3>,
+    /// It waits for `handover_ends`, or for a change of the record.
+    awaits_owner: Added<bool>,
     /// A store operation is in flight.
     in_flight: bool,
     /// The client was connected to the other node until now or very recently.
     moves: bool,
 }
 
-crate::field::fields! { Takeover { waiting, claimed, in_flight, moves } }
+crate::field::fields! { Takeover { waiting, claimed, handover_ends, awaits_owner, in_flight, moves } }
 
 /// Time for a change in a tenant's connection count to reach the other nodes, in ms.
 const USAGE_REPORT_DELAY_MS: u64 = 500;
+/// Time for the previous node to store a client's last acknowledgements and its DISCONNECT, in ms. A claim makes those
+/// writes fail, so the client would receive the messages again.
+const HANDOVER_MS: u64 = 200;
 
 impl Shard {
     /// Locates the session for an admitted CONNECT. In a cluster, the owner is certain only once this shard
@@ -171,12 +182,19 @@ impl Shard {
         else {
             return;
         };
+        let is_new = !cluster.takeovers.contains_key(&client);
         let takeover = cluster.takeovers.entry(client.clone()).or_default();
-        let begins = !takeover.in_flight;
+        if is_new && let Some((_, admission)) = &waiting {
+            self.takeover_turns.request(&client, self.cx.shards);
+            if admission.packet().is_ok_and(|connect| !connect.clean_start) {
+                *takeover.handover_ends = self.cx.clients.now.mono.after_millis(HANDOVER_MS);
+            }
+        }
+        let begins = !takeover.in_flight && !self.takeover_turns.is_waiting(&client);
         if let Some(waiting) = waiting
             && let Some((displaced, _)) = takeover.waiting.replace(waiting)
         {
-            // Only the latest CONNECT waits; it displaces an earlier one.
+            // Only the latest CONNECT waits; it displaces an earlier one, and keeps its place in the queue.
             self.refuse_admission(displaced, Reason::SERVER_BUSY);
         }
         if begins {
@@ -201,12 +219,60 @@ impl Shard {
         let idle: Vec<ClientKey> = cluster
             .takeovers
             .iter()
-            .filter(|(_, b)| !b.in_flight)
+            .filter(|(client, takeover)| !takeover.in_flight && !self.takeover_turns.is_waiting(client))
             .map(|(client, _)| client.clone())
             .collect();
         for client in idle {
             self.read_session_records(client);
         }
+        self.start_waiting_takeovers();
+    }
+
+    /// Starts the takeovers whose turn has come.
+    pub(crate) fn start_waiting_takeovers(&mut self) {
+        while let Some(client) = self.takeover_turns.start_next(self.cx.shards) {
+            if self.cx.is_cut_off() || *self.cx.lacks_quorum {
+                self.takeover_failed(&client);
+                continue;
+            }
+            // A client that has given up needs no claim.
+            let waiting = self.takeover_mut(&client).and_then(|takeover| takeover.waiting.take());
+            let waiting = waiting.filter(|(conn, _)| self.is_still_connecting(*conn));
+            self.take_over(client, waiting);
+        }
+    }
+
+    /// Continues a takeover that waits for the previous node, after the session's record has changed.
+    pub(super) fn end_handover_wait(&mut self, client: &ClientKey) {
+        if self.takeover_mut(client).is_some_and(|takeover| *takeover.awaits_owner) {
+            self.read_session_records(client.clone());
+        }
+    }
+
+    /// Delays a claim briefly if another running node lists the client as connected, and asks that node to store its
+    /// cursor. Returns true if it does.
+    fn waits_for_handover(&mut self, client: &ClientKey, record: &SessionRecord, revision: Seq) -> bool {
+        let is_connected_elsewhere = record.away_since.is_none()
+            && Some(record.node) != self.cx.node()
+            && self.cx.is_live(record.node);
+        let Some(cluster) = &mut self.cluster else { return false };
+        let has_changed = cluster.remote_sessions.get(client).is_some_and(|seen| seen.revision > revision);
+        let Some(takeover) = cluster.takeovers.get_mut(client) else { return false };
+        *takeover.awaits_owner = is_connected_elsewhere
+            && record.persistent
+            && !has_changed
+            && self.cx.clients.now.mono < *takeover.handover_ends;
+        if *takeover.awaits_owner {
+            self.cx.arm_retry();
+            let (tenant, client) = client.clone();
+            self.cx.effects.push(Effect::Cast(Cast::Claim {
+                tenant,
+                client,
+                principal: record.principal.clone(),
+                at: revision,
+            }));
+        }
+        *takeover.awaits_owner
     }
 
     /// Cancels the takeovers of a tenant that is being deleted. Those with an operation in flight end when it
@@ -217,6 +283,8 @@ impl Shard {
         for client in idle.map(|(client, _)| client.clone()).collect::<Vec<_>>() {
             self.refuse_takeover(&client, Reason::NOT_AUTHORIZED);
         }
+        self.takeover_turns.forget_tenant(tenant);
+        self.start_waiting_takeovers();
     }
 
     fn read_session_records(&mut self, client: ClientKey) {
@@ -233,6 +301,7 @@ impl Shard {
             return;
         };
         takeover.in_flight = true;
+        *takeover.awaits_owner = false;
         let at_least = takeover.claimed.unwrap_or_default();
         let read = Read::Client { tenant: client.0, client: client.1.clone(), at_least };
         self.cx.read(Op::Takeover { client }, read);
@@ -343,28 +412,35 @@ impl Shard {
             self.finish_takeover(&client, None);
             return;
         }
+        if self.waits_for_handover(&client, &record, revision) {
+            return;
+        }
         if !self.cx.is_live(record.node) {
             client_events::emit_owed(&mut self.cx, (client.0, &client.1), &record);
         }
         crate::shard::presence::mark_if_connected(&self.cx, (client.0, &client.1), &mut record);
         // A redirected client can arrive before its old node has recorded the disconnect.
         record.moved |= record.away_since.is_none() && self.cx.is_leaving(record.node);
-        let previous =
-            key.split().filter(|_| self.cx.is_partitioned() && record.node != me).map(|(_, tenant, name)| {
-                Write::Delete { key: owner_key(tenant, record.node, name), expect: Expect::Any }
-            });
+        let mut writes = Vec::new();
+        if self.cx.is_partitioned()
+            && record.node != me
+            && let Some((_, tenant, name)) = key.split()
+        {
+            writes.push(owner_put(tenant, me, name));
+            writes.push(Write::Delete { key: owner_key(tenant, record.node, name), expect: Expect::Any });
+        }
         record.node = me;
         record.owner = shard;
         record.epoch += 1;
         let away_since = *record.away_since.get_or_insert(wall);
-        let put = Write::Put { key, value: record.encode(), expect: Expect::Revision(revision) };
+        writes.push(Write::Put { key, value: record.encode(), expect: Expect::Revision(revision) });
         if let Some(takeover) = self.takeover_mut(&client) {
             takeover.in_flight = true;
             // If the wall clock was set back, the time offline is unknown.
             takeover.moves = wall >= away_since && wall.millis_since(away_since) < USAGE_REPORT_DELAY_MS;
         }
         let durability = self.cx.durability();
-        self.cx.commit(Op::Takeover { client }, previous.into_iter().chain([put]).collect(), durability);
+        self.cx.commit(Op::Takeover { client }, writes, durability);
     }
 
     /// Handles the result of claiming a session record.
@@ -383,6 +459,7 @@ impl Shard {
 
     /// Refuses the waiting client after a store failure, and schedules a retry of the takeover.
     fn takeover_failed(&mut self, client: &ClientKey) {
+        self.takeover_turns.end(client);
         let waiting = self.takeover_mut(client).and_then(|b| b.waiting.take());
         if let Some((conn, _)) = waiting {
             self.refuse_admission(conn, Reason::SERVER_UNAVAILABLE);
@@ -391,6 +468,7 @@ impl Shard {
     }
 
     fn refuse_takeover(&mut self, client: &ClientKey, reason: Reason) {
+        self.takeover_turns.end(client);
         let Some(takeover) = self.cluster.as_mut().and_then(|c| c.takeovers.remove(client)) else { return };
         if let Some((conn, _)) = takeover.waiting {
             self.refuse_admission(conn, reason);
@@ -399,6 +477,7 @@ impl Shard {
 
     /// Finishes a takeover. `id` is the loaded session, or `None` if there was none to load.
     fn finish_takeover(&mut self, client: &ClientKey, id: Option<SessionId>) {
+        self.takeover_turns.end(client);
         let Some(cluster) = self.cluster.as_mut().debug_expect("only a cluster node takes sessions over")
         else {
             return;

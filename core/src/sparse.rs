@@ -1,0 +1,48 @@
+//! State that an idle connection does not use. It takes one pointer until it is first changed.
+
+use crate::field::{Field, Sink, Source};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+/// A type whose default value exists as a constant.
+pub(crate) trait Empty: Default + 'static {
+    const EMPTY: &'static Self;
+}
+
+impl<T: 'static> Empty for Vec<T> {
+    const EMPTY: &'static Self = &Vec::new();
+}
+
+/// A `T` that is allocated at the first mutable access. It is recorded like a plain `T`.
+#[derive(Debug, Default)]
+pub(crate) struct Sparse<T>(Option<Box<T>>);
+
+impl<T> From<T> for Sparse<T> {
+    fn from(value: T) -> Self {
+        Sparse(Some(Box::new(value)))
+    }
+}
+
+impl<T: Empty> core::ops::Deref for Sparse<T> {
+    type Target = T;
+    #[inline]
+    fn deref(&self) -> &T {
+        self.0.as_deref().unwrap_or(T::EMPTY)
+    }
+}
+
+impl<T: Empty> core::ops::DerefMut for Sparse<T> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut T {
+        self.0.get_or_insert_default()
+    }
+}
+
+impl<T: Empty + Field> Field for Sparse<T> {
+    fn put(&self, out: &mut Sink) {
+        T::put(self, out);
+    }
+    fn take(from: &mut Source<'_>) -> Option<Self> {
+        T::take(from).map(Sparse::from)
+    }
+}

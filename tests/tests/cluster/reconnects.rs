@@ -1,0 +1,89 @@
+//! Devices that reconnect: what that writes, and a whole fleet at once.
+
+use crate::support::{publish, publish_many};
+use mast_core::codec::PacketType;
+use mast_tests::cluster::Cluster;
+use mast_tests::nats_client::NatsClient;
+use mast_tests::{Broker, Client, Connect, Property, SubOptions};
+use serde_json::{Value, json};
+
+/// The revision of the latest matching key in the state bucket.
+fn revision(core: &Broker, keys: &str) -> u64 {
+    let request = json!({ "last_by_subj": format!("$KV.mast_state.{keys}") }).to_string();
+    let response =
+        NatsClient::to(core).expect("a server").request("$JS.API.STREAM.MSG.GET.KV_mast_state", &request);
+    let response: Value = serde_json::from_str(&response.expect("a response")).expect("JSON");
+    response["message"]["seq"].as_u64().expect("a key")
+}
+
+#[test]
+fn a_device_that_returns_rewrites_neither_its_owner_nor_an_unchanged_subscription() {
+    let cluster = Cluster::start();
+    let visit = |qos| {
+        let mut device = Connect::v5("device").persistent().open(&cluster.edges[0]);
+        assert_eq!(device.subscribe("command", qos), qos);
+        device.disconnect();
+        ["owners.>", "clients.default.device.filter.*"].map(|keys| revision(&cluster.cores[0], keys))
+    };
+    let first = visit(1);
+    assert_eq!(visit(1), first);
+    assert!(visit(2)[1] > first[1]);
+}
+
+#[test]
+fn a_repeated_subscription_still_guarantees_its_retained_messages_across_a_crash() {
+    let mut broker = Broker::of_cluster("");
+    let mut publisher = broker.client("publisher");
+    for topic in ["config/1", "config/2"] {
+        publisher.retain(topic, topic, 1);
+    }
+    let connect = Connect::v5("device").persistent().prop(Property::ReceiveMaximum(1));
+    let options = SubOptions::new(mast_tests::client::qos(1));
+    let filters = [("command", options), ("config/+", options)];
+    let mut device = connect.open(&broker);
+    device.subscribe_all(&filters, &[]);
+    device.messages(2);
+    device.disconnect();
+    let mut device = connect.open(&broker);
+    device.subscribe_all(&filters, &[]);
+    broker.crash();
+    let received = connect.open(&broker).messages(2);
+    assert_eq!(Vec::from_iter(received.iter().map(|message| message.text())), ["config/1", "config/2"]);
+}
+
+/// More than an edge takes over at a time.
+const FLEET: usize = 900;
+
+fn connect_all(edge: &Broker, is_resumed: bool) -> Vec<Client> {
+    let start = |n| Connect::v5(&format!("device{n}")).persistent().start_on(edge.tcp());
+    let mut devices = Vec::from_iter((0..FLEET).map(start));
+    for device in &mut devices {
+        let connack = device.expect(PacketType::ConnAck);
+        assert_eq!(connack.reason(), 0);
+        assert_eq!(connack.session_present(), is_resumed);
+    }
+    devices
+}
+
+#[test]
+fn the_fleet_of_a_killed_edge_resumes_elsewhere_at_once_and_each_device_gets_its_own_commands() {
+    let mut cluster = Cluster::start();
+    let mut devices = connect_all(&cluster.edges[0], false);
+    let options = SubOptions::new(mast_tests::client::qos(1));
+    for (n, device) in devices.iter_mut().enumerate() {
+        device.send_subscribe(&[(&format!("command/{n}"), options)], &[]);
+    }
+    for device in &mut devices {
+        device.expect(PacketType::SubAck);
+    }
+    cluster.edges[0].kill();
+    drop(devices);
+    publish_many(&mut cluster.edges[1].client("service"), 2 * FLEET, |n, id| {
+        publish(&format!("command/{}", n % FLEET), id, &n.to_string())
+    });
+    for (n, device) in connect_all(&cluster.edges[1], true).iter_mut().enumerate() {
+        for expected in [n, n + FLEET] {
+            assert_eq!(device.message().text(), expected.to_string());
+        }
+    }
+}
