@@ -109,6 +109,14 @@ def subscribe(world, client, to, qos):
     require(reason == qos, "refused", f"SUBACK {reason:#x} for {to}")
 
 
+@step("devices", weight=1, client=DEVICES)
+def downgrade(world, client):
+    """Lowers a subscription to QoS 0. Its backlog stays owed."""
+    session = world.tenant.sessions.get(client)
+    only_if(world.clients[client].connection and session.filters and session.is_persistent)
+    subscribe(world, client, next(iter(session.filters)), 0)
+
+
 @step("groups", weight=5, client=list(WORKERS), qos=[1, 2])
 def join(world, client, qos=1):
     subscribe(world, client, f"$share/{WORKERS[client]}/{GROUP_FILTERS[WORKERS[client]]}", qos)

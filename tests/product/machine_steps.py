@@ -33,6 +33,9 @@ def interrupt(world, edges, is_abrupt):
 
 
 def resume(world, has_statistics):
+    if sum(not edge.child for edge in world.deployment.edges) > 1:
+        # Edges that start together each claim the connector, and one takes it over from the other.
+        interrupt_connector(world)
     world.deployment.start()
     world.forget_drops([CONNECTOR] if has_statistics else world.tenant.accounts)
     if world.tenant.route:
@@ -111,12 +114,14 @@ def leave_sleeper(world):
 
 @step("space", weight=0)
 def check_space(world):
-    """Once everything is delivered, the log holds only the history and the sleeper's message."""
+    """Once everything is delivered, the log holds only the history, dead letters and the sleeper's message."""
     only_if(world.topology == "node" and "space" in world.features)
 
     def excess():
         history = sum(stream["messages"] for stream in world.api("GET", f"{TENANT}/streams")["items"])
         logged = world.api("GET", f"{TENANT}/usage")["log_messages"]
-        return logged > history + 1 and f"{logged} messages are stored, with a history of {history}"
+        # Nothing waits for a QoS 0 message, so it can become a dead letter after the others were resent.
+        letters = world.api("GET", f"{TENANT}/connectors/hook")["dead_letters"] if world.tenant.route else 0
+        return logged > history + letters + 1 and f"{logged} messages are stored, with a history of {history}"
 
     wait_while("space", excess)

@@ -56,6 +56,8 @@ class Account:
         self.optional = Counter()
         # The QoS at which each message was delivered.
         self.delivered = {}
+        # How many more copies of each message rewinds have added.
+        self.rewound = Counter()
         self.causes = defaultdict(set)
         self.reasons = set()
         # How many drops may be counted for messages that are not owed.
@@ -96,7 +98,7 @@ class Account:
     def end(self):
         """The consumer has ceased to exist. Its successor inherits nothing."""
         self.release(self.owed)
-        for table in (self.optional, self.delivered, self.causes, self.newest):
+        for table in (self.optional, self.delivered, self.rewound, self.causes, self.newest):
             table.clear()
 
     def may_drop(self, reason, messages):
@@ -215,8 +217,11 @@ class Tenant:
             if name in WORKERS or (session.no_local and message.publisher == name):
                 continue
             if matched := {own for own in session.filters if matches(own[own.index("m/") :], message.topic)}:
-                session.matched[message] = matched
-                self.accounts[name].owe(message)
+                if durable := {own for own in matched if session.filters[own]}:
+                    session.matched[message] = durable
+                    self.accounts[name].owe(message)
+                else:
+                    self.accounts[name].allow([message])
         for group, topic_filter in GROUP_FILTERS.items():
             if matches(topic_filter, message.topic):
                 self.publish_to_group(group, message)
@@ -242,6 +247,7 @@ class Tenant:
         account = self.accounts[name]
         replayed = self.replayed[name]
         for message in messages:
+            account.rewound[message] += 1
             if message.qos == 0 or message.expires:
                 account.allow([message])
             else:

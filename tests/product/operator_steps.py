@@ -139,7 +139,7 @@ def interrupt_connector(world):
     """A connector repeats the messages whose response it has not seen."""
     with world:
         account = world.tenant.accounts[CONNECTOR]
-        account.allow([*account.delivered, *account.owed.elements(), *account.optional])
+        account.allow([*account.delivered, *account.rewound.elements(), *account.owed, *account.optional])
 
 
 @step("connector", weight=4, routes=["PUT connectors/{name}", "PATCH connectors/{name}"], route=FILTERS)
