@@ -1,0 +1,154 @@
+"""Runs three core nodes and three edges on loopback, and reads what they have spent."""
+
+import contextlib
+import http.client
+import json
+import re
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+CORES = 3
+EDGES = 3
+START_TIMEOUT_S = 120
+
+
+@dataclass(frozen=True)
+class Usage:
+    """Messages and bytes are those that the core nodes have received, including replication."""
+
+    writes: int
+    messages: int
+    received_bytes: int
+    core_cpu_s: float
+    edge_cpu_s: float
+
+
+def cpu_seconds(pid: int) -> float:
+    """The CPU time of a process and its children."""
+    total = 0.0
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            total += int((task / "schedstat").read_text().split()[0]) / 1e9
+            total += sum(cpu_seconds(int(child)) for child in (task / "children").read_text().split())
+    return total
+
+
+class Cluster:
+    """Nodes 0 to 2 are the core nodes."""
+
+    def __init__(self, binary: Path, directory: Path, first_port: int, settings: list[str]) -> None:
+        self._binary = binary
+        self._directory = directory
+        self._first_port = first_port
+        self._settings = settings
+        self._processes: dict[int, subprocess.Popen[bytes]] = {}
+
+    def _port(self, kind: str, node: int) -> int:
+        return self._first_port + 10 * ["route", "leaf", "nats", "admin", "mqtt"].index(kind) + node
+
+    def mqtt_port(self, edge: int) -> int:
+        return self._port("mqtt", CORES + edge)
+
+    def _configuration(self, node: int) -> str:
+        def cores(kind: str) -> list[str]:
+            return [f"127.0.0.1:{self._port(kind, core)}" for core in range(CORES)]
+
+        values: dict[str, object] = {
+            "node.name": f"n{node}",
+            "node.data_dir": str(self._directory / f"n{node}"),
+            "admin.bind": [f"127.0.0.1:{self._port('admin', node)}"],
+            "cluster.client_port": self._port("nats", node),
+        }
+        if node < CORES:
+            values["cluster.role"] = "core"
+            values["cluster.cores"] = cores("route")
+            values["cluster.route_port"] = self._port("route", node)
+            values["cluster.leaf_port"] = self._port("leaf", node)
+        else:
+            values["cluster.role"] = "edge"
+            values["cluster.join"] = cores("leaf")
+            values["listener.main.bind"] = ["127.0.0.1"]
+            values["listener.main.port"] = self._port("mqtt", node)
+        lines = [f"{key} = {json.dumps(value)}" for key, value in values.items()]
+        return "\n".join(lines if node < CORES else lines + self._settings)
+
+    def start(self, nodes: range) -> None:
+        for node in nodes:
+            file = self._directory / f"n{node}.toml"
+            file.write_text(self._configuration(node))
+            with file.with_suffix(".log").open("ab") as log:
+                self._processes[node] = subprocess.Popen([self._binary, "-c", file], stdout=log, stderr=log)
+        deadline = time.monotonic() + START_TIMEOUT_S
+        for node in nodes:
+            while not self._is_ready(node):
+                if time.monotonic() > deadline or self._processes[node].poll() is not None:
+                    output = (self._directory / f"n{node}.log").read_text()
+                    raise SystemExit(f"node {node} did not start: {output[-1000:]}")
+                time.sleep(0.1)
+
+    def _is_ready(self, node: int) -> bool:
+        connection = http.client.HTTPConnection("127.0.0.1", self._port("admin", node), timeout=5)
+        with contextlib.closing(connection), contextlib.suppress(OSError):
+            connection.request("GET", "/readyz")
+            return connection.getresponse().status == 200
+        return False
+
+    def restart_edge(self, edge: int) -> None:
+        node = CORES + edge
+        self._processes[node].terminate()
+        self._processes[node].wait(START_TIMEOUT_S)
+        self.start(range(node, node + 1))
+
+    def kill(self) -> None:
+        for process in self._processes.values():
+            process.kill()
+            process.wait()
+
+    def _request(self, core: int, account: str, subject: str) -> Any:
+        """Sends a NATS request to a core node. `{id}` in the subject stands for that server."""
+        configuration = (self._directory / f"n{core}/nats/nats-server.conf").read_text()
+        [(user, password)] = re.findall(account + r' \{.*user: (\w+), password: "(.*?)"', configuration)
+        with socket.create_connection(("127.0.0.1", self._port("nats", core)), 30) as server:
+            lines = server.makefile("rb")
+            subject = subject.format(id=json.loads(lines.readline().removeprefix(b"INFO"))["server_id"])
+            login = json.dumps({"user": user, "pass": password, "verbose": False})
+            inbox = f"_INBOX.{time.monotonic_ns()}"
+            server.sendall(f"CONNECT {login}\r\nSUB {inbox} 1\r\nPUB {subject} {inbox} 0\r\n\r\n".encode())
+            header = next(line for line in lines if line.startswith(b"MSG"))
+            return json.loads(lines.read(int(header.split()[-1])))
+
+    def cpu(self, nodes: range) -> float:
+        return sum(cpu_seconds(self._processes[node].pid) for node in nodes)
+
+    def log_start(self) -> int:
+        """Rises with each trim."""
+        return int(self._request(0, "MAST", "$JS.API.STREAM.INFO.MAST_LOG_1")["state"]["first_seq"])
+
+    def usage(self) -> Usage:
+        streams = self._request(0, "MAST", "$JS.API.STREAM.LIST")["streams"]
+        servers = [self._request(core, "SYS", "$SYS.REQ.SERVER.{id}.VARZ")["data"] for core in range(CORES)]
+        return Usage(
+            writes=sum(stream["state"]["last_seq"] for stream in streams),
+            messages=sum(server["in_msgs"] for server in servers),
+            received_bytes=sum(server["in_bytes"] for server in servers),
+            core_cpu_s=self.cpu(range(CORES)),
+            edge_cpu_s=self.cpu(range(CORES, CORES + EDGES)),
+        )
+
+
+@contextlib.contextmanager
+def running_cluster(binary: Path, first_port: int, settings: list[str]) -> Iterator[Cluster]:
+    """`settings` are further lines of the edges' configuration, with dotted keys."""
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = Cluster(binary, Path(directory), first_port, settings)
+        try:
+            cluster.start(range(CORES + EDGES))
+            yield cluster
+        finally:
+            cluster.kill()
