@@ -69,6 +69,13 @@ impl NatsClient {
         self.send(format!("SUB {subject} 1\r\n").as_bytes());
     }
 
+    /// Waits until the server has processed everything sent so far. Messages that arrive meanwhile are discarded.
+    pub fn flush(&mut self) {
+        self.send(b"PING\r\n");
+        let is_answered = (&mut self.reader).split(b'\n').map_while(Result::ok).any(|line| line == b"PONG\r");
+        assert!(is_answered, "no PONG from nats-server");
+    }
+
     /// Returns the next message, or `None` after a timeout or a closed connection.
     pub fn receive(&mut self) -> Option<Message> {
         let began = Instant::now();

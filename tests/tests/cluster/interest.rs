@@ -11,6 +11,7 @@ fn tap(cluster: &Cluster) -> [NatsClient; 2] {
     ["mast.node.*", "_INBOX.*"].map(|subject| {
         let mut tap = NatsClient::to(&cluster.edges[1]).expect("the leaf server");
         tap.subscribe(subject);
+        tap.flush();
         tap
     })
 }
