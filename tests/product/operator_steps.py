@@ -4,7 +4,7 @@ from client_steps import CLIENTS, FILTERS
 from model import CONNECTOR, DEVICES, GROUP_FILTERS, RETAINED_TOPICS, RULES, matches
 from steps import only_if, step
 from waiting import instant, wait_while
-from world import TENANT
+from world import FAILING_TOPIC, TENANT
 
 GROUPS = list(GROUP_FILTERS)
 LIMITS = {
@@ -139,7 +139,10 @@ def interrupt_connector(world):
     """A connector repeats the messages whose response it has not seen."""
     with world:
         account = world.tenant.accounts[CONNECTOR]
-        account.allow([*account.delivered, *account.rewound.elements(), *account.owed, *account.optional])
+        copies = [*account.delivered, *account.rewound.elements(), *account.owed, *account.optional]
+        account.allow(copies)
+        if world.may_have_side_queue:
+            account.allow([message for message in copies if message.topic == FAILING_TOPIC])
 
 
 @step("connector", weight=4, routes=["PUT connectors/{name}", "PATCH connectors/{name}"], route=FILTERS)

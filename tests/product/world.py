@@ -141,6 +141,7 @@ class World:
         # The status with which the target answers any request that has a message on `FAILING_TOPIC`.
         self.topic_status = 200
         self.has_failures = False
+        self.may_have_side_queue = False
         self.are_drops_exact = topology == "node"
 
     def __enter__(self):
@@ -227,6 +228,7 @@ class World:
                 return 503
             if self.topic_status != 200 and any(each["topic"] == FAILING_TOPIC for each in envelopes):
                 self.has_failures = True
+                self.may_have_side_queue |= self.topic_status >= 500
                 return self.topic_status
             account = self.tenant.accounts[CONNECTOR]
             for envelope in filter(lambda each: each["payload"], envelopes):

@@ -514,7 +514,11 @@ impl Session {
         check_publish(&self.options.broker, &publish, publish.topic, true)
             .map_err(|violation| violation.why)?;
         let packet = Packet::Publish(publish);
-        if packet.encoded_len(Version::V5) > self.max_packet as usize {
+        // A dead letter or a message for the side queue has passed its tenant's limit already.
+        let is_copy = publish.topic.starts_with(crate::identity::RESERVED_PREFIX);
+        let max_packet =
+            if is_copy { self.max_packet.max(self.options.broker.max_packet) } else { self.max_packet };
+        if packet.encoded_len(Version::V5) > max_packet as usize {
             return Err("it exceeds this broker's maximum packet size");
         }
         packet.encode(Version::V5, &mut self.output).map_err(|_| "it cannot be encoded")?;

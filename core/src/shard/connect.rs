@@ -82,7 +82,12 @@ impl Shard {
         let aliases_out = connect.props.topic_alias_maximum().unwrap_or(0).min(settings.topic_alias_out_max);
         let terms = Terms {
             receive_maximum: caps.receive_maximum,
-            max_packet: if is_returning_messages(&admission.client_id) { u32::MAX } else { caps.max_packet },
+            // A connector applies the limit of its CONNACK itself, except to the copies of messages that were accepted once.
+            max_packet: if admission.client_id.starts_with(CONNECTOR_PREFIX) {
+                u32::MAX
+            } else {
+                caps.max_packet
+            },
             keep_alive_secs: caps.keep_alive(connect.version, connect.keep_alive),
             aliases_in: AliasesIn::new(caps.aliases),
             aliases_out: AliasesOut::new(aliases_out, self.cx.hash_seed),
@@ -490,6 +495,9 @@ impl Shard {
             let s = &self.cx.clients.settings;
             let caps = self.quotas.caps(&self.cx.clients.settings, admission.identity.tenant);
             let keep_alive = caps.keep_alive(connect.version, connect.keep_alive);
+            let is_connector = admission.client_id.starts_with(CONNECTOR_PREFIX)
+                && !is_returning_messages(&admission.client_id);
+            let max_packet = if is_connector { caps.max_packet } else { max_packet };
             let mut list: Vec<Property<'_>> = Vec::new();
             if connect.props.session_expiry().unwrap_or(0) != expiry {
                 list.push(Property::SessionExpiry(expiry));
