@@ -132,7 +132,8 @@ impl Clients {
         }
         // Fast path: the window has room, the queue is empty and no packet ID has to be stored first.
         let direct = qos == QoS::AtLeastOnce || qos == QoS::ExactlyOnce && !session.is_persistent();
-        let overtakes = item.parts.retain && session.window().is_reserving(item.parts.topic);
+        let is_lowered = item.parts.qos == QoS::ExactlyOnce && direct && session.stored().awaits_cursor();
+        let overtakes = (item.parts.retain || is_lowered) && session.window().is_reserving(item.parts.topic);
         if queue_empty
             && direct
             && !is_denied
@@ -298,6 +299,7 @@ impl Clients {
             if !conn.is_online() || session.is_reloading() || session.window().has_unsent() {
                 return;
             }
+            let awaits_cursor = session.stored().awaits_cursor();
             if session.permissions().is_some()
                 && let Some(next) = session.feed().pending().front()
                 && next.source == Source::Log
@@ -320,7 +322,10 @@ impl Clients {
                 continue;
             }
             let (shared, parts) = (&next.message, next.message.parts());
-            if parts.retain && next.qos < QoS::ExactlyOnce && window.is_reserving(parts.topic) {
+            // The topic's earlier messages may have been queued while the subscription had QoS 2.
+            let is_lowered = parts.qos == QoS::ExactlyOnce && awaits_cursor;
+            if (parts.retain || is_lowered) && next.qos < QoS::ExactlyOnce && window.is_reserving(parts.topic)
+            {
                 return;
             }
             if next.qos > QoS::AtMostOnce && !window.has_room() {

@@ -158,6 +158,11 @@ impl Stored {
         !core::mem::replace(&mut self.wanted, true)
     }
 
+    /// Whether a packet may be waiting for a cursor write.
+    pub const fn awaits_cursor(&self) -> bool {
+        self.wanted || self.writing
+    }
+
     /// Whether no cursor write is in flight or waiting for its retry.
     pub const fn may_write_cursor(&self) -> bool {
         !self.writing && self.retry_at.is_none()
