@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import json
 import re
+import resource
 import socket
 import subprocess
 import tempfile
@@ -36,6 +37,15 @@ def cpu_seconds(pid: int) -> float:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             total += int((task / "schedstat").read_text().split()[0]) / 1e9
             total += sum(cpu_seconds(int(child)) for child in (task / "children").read_text().split())
+    return total
+
+
+def resident_bytes(pid: int) -> int:
+    """The memory of a process and its children."""
+    total = int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * resource.getpagesize()
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            total += sum(resident_bytes(int(child)) for child in (task / "children").read_text().split())
     return total
 
 
@@ -129,6 +139,15 @@ class Cluster:
     def log_start(self) -> int:
         """Rises with each trim."""
         return int(self._request(0, "MAST", "$JS.API.STREAM.INFO.MAST_LOG_1")["state"]["first_seq"])
+
+    def sent_to_edge(self, edge: int) -> int:
+        """The bytes of headers and payloads that the core nodes have sent to an edge."""
+        servers = [self._request(core, "SYS", "$SYS.REQ.SERVER.{id}.LEAFZ")["data"] for core in range(CORES)]
+        leaves = [leaf for server in servers for leaf in server["leafs"] or []]
+        return sum(leaf["out_bytes"] for leaf in leaves if leaf["name"].startswith(f"n{CORES + edge}"))
+
+    def memory(self, node: int) -> int:
+        return resident_bytes(self._processes[node].pid)
 
     def usage(self) -> Usage:
         streams = self._request(0, "MAST", "$JS.API.STREAM.LIST")["streams"]

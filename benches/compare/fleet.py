@@ -8,12 +8,14 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from cluster import CORES, Cluster, Usage, running_cluster
+from cluster import CORES, EDGES, Cluster, Usage, running_cluster
 from device import Device
 
 JOB_TIMEOUT_S = 600
 BROADCASTS = 5
 TRIMS = 4
+# Enough for their filters to be widened to `dev/+/cmd`.
+NEIGHBOURS = 50
 TRIM_SETTING = 'cluster.trim_interval = "3s"'
 COMMAND_BURST = 64
 # Longer than the interval at which delivery progress is saved.
@@ -79,6 +81,19 @@ class Fleet:
         for _ in range(BROADCASTS):
             await asyncio.gather(self._service.publish(["all"]), self._each(Device.receive), asyncio.sleep(1))
 
+    async def _command_online(self) -> str:
+        """The fleet is on the second edge, and the first has other devices."""
+        neighbours = [Device(f"n{number}") for number in range(NEIGHBOURS)]
+        for device in neighbours:
+            await device.connect(self._cluster.mqtt_port(0), resumes=False)
+            await device.subscribe(f"dev/{device.name}/cmd")
+        before = [self._cluster.sent_to_edge(edge) for edge in (0, 1)]
+        await asyncio.gather(self._queue_commands(), self._each(Device.receive))
+        await neighbours[0].subscribe("dev/n0/cmd")
+        other, own = (self._cluster.sent_to_edge(edge) - before[edge] for edge in (0, 1))
+        await asyncio.gather(*map(Device.disconnect, neighbours))
+        return f"another edge received {other / own:.0%} of the bytes"
+
     async def _storm(self, edge: int) -> str:
         """Moves the devices to an edge on which another client keeps publishing."""
         port = self._cluster.mqtt_port(edge)
@@ -122,6 +137,24 @@ class Fleet:
         costs = [await asyncio.wait_for(self._trim_cpu(), JOB_TIMEOUT_S) for _ in range(2 + TRIMS)][2:]
         print(f"A trim beside {len(self._devices)} unchanged sessions: {statistics.median(costs) * 1000:.0f} CPU ms")
 
+    async def run_turns(self, stored: int) -> None:
+        """Creates sessions on each edge in turn, and then moves the first ones."""
+        first = self._devices
+        size = len(first)
+        for turn, start in enumerate(range(0, stored, size)):
+            self._devices = [Device(f"d{number}") for number in range(start, start + size)]
+            await self._measure(f"Create, beside {start}", self._create(turn % EDGES))
+        self._devices = first
+        await self._service.connect(self._cluster.mqtt_port(2), resumes=False)
+        await self._measure("Queue a command", self._queue_commands())
+        await self._measure("Resume on another edge", self._storm(1))
+
+    async def _create(self, edge: int) -> str:
+        await self._connect(edge, resumes=False)
+        await self._subscribe()
+        await self._each(Device.disconnect)
+        return f"MiB by node: {[self._cluster.memory(node) >> 20 for node in range(CORES + EDGES)]}"
+
     async def run(self, *, storm_only: bool) -> None:
         print(f"| Per device, of {len(self._devices)} | Writes | Messages | kB | Core ms | Edge ms | Seconds | |")
         print("| --- | ---: | ---: | ---: | ---: | ---: | ---: | --- |")
@@ -134,6 +167,7 @@ class Fleet:
         if storm_only:
             return
         await self._measure("Unchanged subscribe", self._subscribe())
+        await self._measure("Command while connected", self._command_online())
         await self._measure("QoS 1 publish", self._report(retain=False))
         await self._measure("Retained update", self._report(retain=True))
         await self._measure("Subscribe to a broadcast", self._each(lambda device: device.subscribe("all")))
@@ -151,6 +185,7 @@ def main() -> None:
     parser.add_argument("--devices", type=int, nargs="+", default=[1000, 10_000], help="the sizes of the fleet")
     parser.add_argument("--storm-only", action="store_true", help="stop after the move to another edge")
     parser.add_argument("--trims", action="store_true", help="measure only the trim of one message")
+    parser.add_argument("--stored", type=int, help="create this many sessions, with --devices connected at a time")
     parser.add_argument("--setting", action="append", default=[], help="a line of the edges' configuration")
     parser.add_argument("--port", type=int, default=28400, help="the first of 50 loopback ports")
     arguments = parser.parse_args()
@@ -162,7 +197,12 @@ def main() -> None:
     for size in arguments.devices:
         with running_cluster(arguments.mast.resolve(), arguments.port, settings) as cluster:
             fleet = Fleet(cluster, size)
-            asyncio.run(fleet.run_trims() if arguments.trims else fleet.run(storm_only=arguments.storm_only))
+            if arguments.trims:
+                asyncio.run(fleet.run_trims())
+            elif arguments.stored:
+                asyncio.run(fleet.run_turns(arguments.stored))
+            else:
+                asyncio.run(fleet.run(storm_only=arguments.storm_only))
 
 
 if __name__ == "__main__":

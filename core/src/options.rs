@@ -17,6 +17,7 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    cursor_pages: Added<bool, 4>,
     timeline: Added<Timeline, 3>,
     /// By tenant and filter.
     identities: Added<BTreeMap<TenantId, BTreeMap<Box<str>, StreamIdentity>>>,
@@ -29,7 +30,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Makes ages follow steady time. Set it before the first record is restored.
@@ -39,6 +40,16 @@ impl ShardOptions {
 
     pub(crate) fn timeline(&self) -> &Timeline {
         &self.timeline
+    }
+
+    /// Whether the store reads cursor pages. It must not be turned off again.
+    #[doc(hidden)]
+    pub fn set_cursor_pages(&mut self, on: bool) {
+        *self.cursor_pages = on;
+    }
+
+    pub(crate) fn has_cursor_pages(&self) -> bool {
+        *self.cursor_pages
     }
 
     /// Whether new messages get an origin. Every node that may read them must understand it.

@@ -88,6 +88,7 @@ pub const JOINT: &[&str] = &[
     "a link was disconnected",
     "a link was slow",
     "the log was purged",
+    "several cursors shared a write",
     "the log got more partitions",
     "the log was trimmed without an edge",
     "the store was full",

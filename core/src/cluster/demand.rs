@@ -2,10 +2,12 @@
 //! *shapes*: topic filters that each cover one or more subscriptions. A new filter widens the set at once,
 //! and shapes that are no longer needed are removed periodically.
 
+use crate::field::{put_skipped, take_default};
 use crate::ids::TenantId;
 use crate::sys::is_local;
 use crate::time::Mono;
 use crate::topic::Shapes;
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -13,6 +15,16 @@ use alloc::vec::Vec;
 /// The interval between removals of unused shapes, in ms. It is longer than a SUBSCRIBE normally waits for
 /// the store, so that a shape is not removed before its subscription exists.
 const NARROW_INTERVAL_MS: u64 = 30_000;
+
+/// The exact filters that a shard has requested, for a store that can be more selective than shapes.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct FilterReport {
+    /// They may repeat earlier ones.
+    pub filters: Vec<(TenantId, Box<str>)>,
+    /// The filters that were not reported since the previous period ended are no longer needed.
+    pub ends_period: bool,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Demand {
@@ -23,9 +35,15 @@ pub(crate) struct Demand {
     changed: BTreeSet<TenantId>,
     /// When unused shapes were last removed.
     narrowed: Mono,
+    /// The report of the next poll.
+    unreported: FilterReport,
+    /// The report of the last poll.
+    reported: FilterReport,
 }
 
-crate::field::fields! { Demand { shapes, recent, changed, narrowed } }
+crate::field::fields! {
+    Demand { shapes, recent, changed, narrowed; unreported(put_skipped, take_default), reported(put_skipped, take_default) }
+}
 
 impl Demand {
     /// Makes the shapes cover `filter`, unless its topics never leave a node.
@@ -33,6 +51,7 @@ impl Demand {
         if is_local(filter) {
             return;
         }
+        self.unreported.filters.push((tenant, filter.into()));
         self.recent.entry(tenant).or_default().add(filter);
         if self.shapes.entry(tenant).or_default().add(filter) {
             self.changed.insert(tenant);
@@ -50,8 +69,10 @@ impl Demand {
             return;
         }
         self.narrowed = now;
+        self.unreported.ends_period = true;
         let mut needed = core::mem::take(&mut self.recent);
         for (tenant, filter) in in_use.filter(|(_, filter)| !is_local(filter)) {
+            self.unreported.filters.push((tenant, filter.into()));
             needed.entry(tenant).or_default().add(filter);
         }
         self.shapes.retain(|tenant, shapes| {
@@ -64,11 +85,17 @@ impl Demand {
         });
     }
 
+    #[inline]
+    pub fn report(&self) -> Option<&FilterReport> {
+        (self.reported.ends_period || !self.reported.filters.is_empty()).then_some(&self.reported)
+    }
+
     /// Replaces the contents of `changes` with the shapes of each tenant that has changed since the last
     /// call.
     #[inline]
     pub fn take_changes(&mut self, changes: &mut Vec<(TenantId, Shapes)>) {
         changes.clear();
+        self.reported = core::mem::take(&mut self.unreported);
         while let Some(tenant) = self.changed.pop_first() {
             changes.push((tenant, self.shapes.get(&tenant).cloned().unwrap_or_default()));
         }

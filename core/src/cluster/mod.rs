@@ -6,6 +6,8 @@ pub mod moving;
 pub mod records;
 pub mod wire;
 
+#[doc(hidden)]
+pub mod cursor_page;
 pub(crate) mod demand;
 pub(crate) mod links;
 pub(crate) mod membership;
@@ -13,6 +15,9 @@ pub(crate) mod membership;
 use crate::ids::NodeId;
 use crate::store::key::{Key, Space};
 use crate::tenant::registry::OWN;
+
+#[doc(hidden)]
+pub use demand::FilterReport;
 
 /// Broadcasts between nodes.
 pub mod cast {

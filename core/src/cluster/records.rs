@@ -161,6 +161,7 @@ mod tests {
 
     fn session(persistent: bool) -> Bytes {
         let record = SessionRecord {
+            cursor_page: None.into(),
             uid: UID,
             epoch: 1,
             owner: 0,

@@ -64,6 +64,8 @@ pub(crate) enum Op {
     RetainedProbe { ack: (u32, u32), index: usize },
     /// Writes a session's cursor and window as of `version`. With `flush`, the watermark waits for it.
     Cursor { session: SessionId, version: u64, flush: bool },
+    /// Writes the cursors of several sessions for a flush, each as of its version.
+    CursorPage { members: Vec<(SessionId, u64)> },
     /// Appends a spilled message for a session.
     Spill { session: SessionId },
     /// Reads a page of the log for a session.

@@ -9,11 +9,13 @@
 //! began. After a restart, sessions that were connected and caught up resume from there. The watermark is
 //! therefore written only after every cursor of its flush is stored.
 
+pub(crate) mod cursor_pages;
 pub(crate) mod filters;
 
 use crate::clients::Followup;
 use crate::codec::{AckKind, Reason};
 use crate::context::Context;
+use crate::field::Added;
 use crate::ids::SessionId;
 use crate::message::QoS;
 use crate::pending::ops::Op;
@@ -28,7 +30,9 @@ use crate::store::port::{CommitResult, Durability, Expect, Refusal, Write};
 use crate::store::position::{EMBEDDED, Position, Seq};
 use crate::tenant::registry::OWN;
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use cursor_pages::CursorPages;
 
 /// Delay before retrying a failed cursor write, in ms.
 const RETRY_MS: u64 = 1000;
@@ -65,11 +69,12 @@ pub(crate) struct Persistence {
     /// Sessions whose cursor has moved since the last flush began.
     moved: Vec<SessionId>,
     flushing: Flushing,
+    pages: Added<CursorPages>,
     /// The last watermark written.
     watermark: Option<Position>,
 }
 
-crate::field::fields! { Persistence { moved, flushing, watermark } }
+crate::field::fields! { Persistence { moved, flushing, pages, watermark } }
 
 /// A write failed because the session's record has changed: another owner may have the session.
 #[derive(Debug, PartialEq, Eq)]
@@ -80,6 +85,10 @@ impl Persistence {
     pub(crate) fn cursor_moved(&mut self, cx: &mut Context, id: SessionId) {
         self.moved.push(id);
         cx.arm_flush();
+    }
+
+    pub(crate) fn pages(&mut self) -> &mut CursorPages {
+        &mut self.pages
     }
 
     /// Whether a flush has sessions left to write.
@@ -154,6 +163,9 @@ impl Persistence {
                 let version = cx.clients.session(id).map_or(0, |s| s.stored().version());
                 self.flushing.todo.push((id, version));
             }
+            if cx.options.has_cursor_pages() {
+                self.flushing.todo.sort_by_key(|(id, _)| id.idx);
+            }
             on_start(cx);
         } else {
             self.flushing.todo = deferred;
@@ -166,8 +178,23 @@ impl Persistence {
     /// Runs one step of the current flush.
     pub(crate) fn step_flush(&mut self, cx: &mut Context, budget: &mut u32) {
         let from = self.flushing.todo.len().saturating_sub(FLUSH_STEP as usize);
+        let mut by_page = BTreeMap::<_, Vec<SessionId>>::new();
         for (id, version) in self.flushing.todo.split_off(from) {
-            self.flush_session(cx, id, version);
+            if !self.prepare_flush(cx, id, version) {
+                continue;
+            }
+            self.flushing.pending += 1;
+            match cx.clients.session(id).filter(|session| cursor_pages::may_use_page(session)) {
+                Some(session) => {
+                    by_page.entry((session.tenant(), cursor_pages::number_of(id))).or_default().push(id)
+                }
+                None => write_cursor(cx, id, true),
+            }
+        }
+        for (page, moved) in by_page {
+            for id in self.pages.write(cx, page, moved) {
+                write_cursor(cx, id, true);
+            }
         }
         *budget = budget.saturating_sub(FLUSH_STEP);
         if self.flushing.has_todo() {
@@ -180,40 +207,38 @@ impl Persistence {
     }
 
     /// Ensures that a session's stored state is no older than the start of the flush. `version` is the number of cursor
-    /// writes it had issued by then.
-    fn flush_session(&mut self, cx: &mut Context, id: SessionId, version: u64) {
+    /// writes it had issued by then. Returns true if the flush has to write its cursor.
+    fn prepare_flush(&mut self, cx: &mut Context, id: SessionId, version: u64) -> bool {
         let attached = cx.clients.is_attached(id);
-        let Some(session) = cx.clients.session(id) else { return };
+        let Some(session) = cx.clients.session(id) else { return false };
         let busy = session.is_busy();
         let stored = session.stored_mut();
         if !stored.has_moved() {
-            return;
+            return false;
         }
         if stored.revision().is_none() {
             stored.clear_moved();
-            return;
+            return false;
         }
         if stored.reached() > version {
             // Stored since the flush began, but the cursor may have moved again.
             self.moved.push(id);
-            return;
+            return false;
         }
         if busy || !stored.may_write_cursor() {
             // Defer the session, which also delays the watermark.
             self.flushing.deferred.push((id, version));
-            return;
+            return false;
         }
-        if attached {
-            self.flushing.pending += 1;
-            write_cursor(cx, id, true);
-        } else if stored.is_leaving() {
+        if !attached && stored.is_leaving() {
             // The write at disconnect failed.
             self.flushing.deferred.push((id, version));
             self.store_offline(cx, id);
         } else {
-            // The disconnect already stored the cursor, marked as lagging.
+            // If it is offline, the disconnect has stored the cursor, marked as lagging.
             stored.clear_moved();
         }
+        attached
     }
 
     /// Writes the current flush's watermark once all writes it depends on are stored.
@@ -283,15 +308,12 @@ impl Persistence {
     }
 }
 
-/// Builds the writes for a session's current cursor. Empty if the session is not stored.
-fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
+fn cursor_record(cx: &mut Context, id: SessionId) -> Option<CursorRecord> {
     let head = cx.clients.head.clone();
     // Identifies this run of the shard, as in the watermark. It is never 0, which marks a session that is not
     // caught up.
     let run = cx.hash_seed | 1;
-    let Some(session) = cx.clients.live_session(id) else { return Vec::new() };
-    let Some(revision) = session.stored().revision() else { return Vec::new() };
-    session.stored_mut().clear_moved();
+    let session = cx.clients.live_session(id)?;
 
     let retained_topic_of = |entry: &Inflight| {
         let retained = matches!(entry.source, Source::Retained { .. });
@@ -325,11 +347,25 @@ fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
             })
         })
         .collect();
-    let live = if session.feed().is_idle() { run } else { 0 };
+    let live = if cx.options.has_cursor_pages() {
+        session.stored().version()
+    } else if session.feed().is_idle() {
+        run
+    } else {
+        0
+    };
     let (replays_upto, mut replays) = session.replays().to_stored();
     replays.extend(session.replay_progress());
     let base = session.feed().floor(&head);
-    let record = CursorRecord { owner: session.uid(), base, live, inflight, replays_upto, replays };
+    Some(CursorRecord { owner: session.uid(), base, live, inflight, replays_upto, replays })
+}
+
+/// Builds the writes for a session's current cursor. Empty if the session is not stored.
+fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
+    let Some(record) = cursor_record(cx, id) else { return Vec::new() };
+    let Some(session) = cx.clients.live_session(id) else { return Vec::new() };
+    let Some(revision) = session.stored().revision() else { return Vec::new() };
+    session.stored_mut().clear_moved();
     let (tenant, client_id) = session.client_key();
     let client = client_id.as_bytes();
     let injected_bug = is_planted(Planted::EpochUnchecked);
@@ -348,7 +384,7 @@ fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
 pub(crate) fn started_deliveries_write(cx: &mut Context, id: SessionId) -> Option<Write> {
     let session = cx.clients.session(id)?;
     let has_moved = session.stored().has_moved();
-    let is_stored = !has_moved && session.stored().may_write_cursor();
+    let is_stored = !has_moved && session.stored().may_write_cursor() && !session.stored().names_page();
     if is_stored || !session.window().inflight().iter().any(|entry| entry.source == Source::Log) {
         return None;
     }
@@ -363,6 +399,13 @@ pub(crate) fn extra_cursor_write(cx: &mut Context, id: SessionId) -> Option<Writ
         cx.clients.session(id)?.stored_mut().mark_moved();
     }
     write
+}
+
+/// The cursor that has to accompany a write of the record, which voids the entry in its page. That is needed only after
+/// the write at the disconnect has failed.
+pub(crate) fn unsaved_cursor_write(cx: &mut Context, id: SessionId) -> Option<Write> {
+    let stored = cx.clients.session(id)?.stored();
+    if stored.names_page() && stored.is_leaving() { extra_cursor_write(cx, id) } else { None }
 }
 
 /// Writes a cursor that a packet is waiting for: now, or directly after the write in flight.
@@ -496,6 +539,10 @@ pub(crate) fn session_write(cx: &mut Context, id: SessionId) -> Write {
         return Write::Check { key: Key::new(Space::Session, "-", &[]), expect: Expect::Any };
     };
     let mut record = session.to_record(owner, node);
+    if cx.options.has_cursor_pages() && record.persistent && record.away_since.is_none() {
+        *record.cursor_page = Some(cursor_pages::number_of(id));
+        session.stored_mut().name_page();
+    }
     let expect = session.stored().revision().map_or(absent, Expect::Revision);
     let (tenant, client_id) = session.client_key();
     if record.away_since.is_none()

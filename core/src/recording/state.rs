@@ -58,7 +58,7 @@ fields! {
     Replay { filter, number, fence, after, queued, scanned }
     Will { qos, retain, delay_secs, expiry_secs, topic, props; payload(put_will, take_will) }
     SessionRecord {
-        uid, epoch, owner, node, persistent, expiry_secs, away_since, moved, principal, claims, will, kind,
+        uid, epoch, owner, node, cursor_page, persistent, expiry_secs, away_since, moved, principal, claims, will, kind,
     }
     FilterRecord { owner, options, id, start, replay, own_from, written }
     StoredInflight { packet_id, pos, qos, retain, released, apart, sub_ids, name }
@@ -169,7 +169,8 @@ variants! {
         36 CatchUp { conn },
         37 GroupRead { id, purpose },
         38 Presence { session, is_online, has_record },
-        39 RetainedProbe { ack, index }
+        39 RetainedProbe { ack, index },
+        40 CursorPage { members }
     }
     Timer {
         0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

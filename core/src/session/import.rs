@@ -67,6 +67,7 @@ impl ImportedSession {
             Owner::Unknown => (None, Claims::default().unowned()),
         };
         let session = SessionRecord {
+            cursor_page: None.into(),
             uid: self.uid,
             epoch: 1,
             owner: 0,

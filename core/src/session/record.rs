@@ -7,6 +7,7 @@
 //! point in the log, and a *replay* is the delivery of retained messages after a SUBSCRIBE.
 
 use crate::codec::SubOptions;
+use crate::field::Added;
 use crate::identity::Claims;
 use crate::ids::{NodeId, SessionUid, ShardIx};
 use crate::message::QoS;
@@ -42,6 +43,8 @@ pub(crate) struct SessionRecord {
     pub owner: u16,
     /// The node that serves the session; 0 on a single node.
     pub node: NodeId,
+    /// The number of its [cursor page](crate::cluster::cursor_page), while it is connected to a cluster of level 5.
+    pub cursor_page: Added<Option<u32>>,
     pub persistent: bool,
     pub expiry_secs: u32,
     /// When it went offline; `None` while connected.
@@ -132,6 +135,8 @@ pub(crate) struct CursorRecord {
     /// shard's run (its lifetime until a restart); otherwise 0. The cursor of such a session is not rewritten
     /// while it is idle. Instead, the shard stores one position for all of them, the watermark, and a restore
     /// advances `base` to the watermark that has the same run ID.
+    ///
+    /// With cursor pages there are no watermarks, and this is the version of the write.
     pub live: u64,
     pub inflight: Vec<StoredInflight>,
     /// Every replay up to this number is either listed in `replays` or finished.
@@ -218,7 +223,8 @@ impl SessionRecord {
             | u8::from(self.away_since.is_some()) << 1
             | u8::from(self.principal.is_some()) << 2
             | u8::from(self.will.is_some()) << 3
-            | u8::from(self.moved) << 4);
+            | u8::from(self.moved) << 4
+            | u8::from(self.cursor_page.is_some()) << 5);
         out.u8(self.kind);
         out.u32(self.expiry_secs);
         if let Some(at) = self.away_since {
@@ -237,6 +243,9 @@ impl SessionRecord {
         }
         if claims {
             out.claims(&self.claims);
+        }
+        if let Some(page) = *self.cursor_page {
+            out.u32(page);
         }
         Bytes::from(out.0)
     }
@@ -271,7 +280,9 @@ impl SessionRecord {
         };
         let (persistent, moved) = (flags & 1 != 0, flags & 16 != 0);
         let claims = if format != FORMAT { input.claims()? } else { Claims::default() };
+        let cursor_page = Added::from(if flags & 32 != 0 { Some(input.u32()?) } else { None });
         input.end(SessionRecord {
+            cursor_page,
             uid,
             epoch,
             owner,
@@ -487,6 +498,7 @@ mod tests {
     #[test]
     fn session_records_round_trip_and_truncated_ones_are_rejected() {
         let session = SessionRecord {
+            cursor_page: None.into(),
             uid: SessionUid(7),
             epoch: 3,
             owner: 1,

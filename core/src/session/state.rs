@@ -323,6 +323,7 @@ impl Session {
             epoch: self.epoch,
             owner: owner.0,
             node,
+            cursor_page: None.into(),
             persistent: self.persistent,
             expiry_secs: self.expiry_secs,
             away_since: self.away.map(|away| away.since),

@@ -7,6 +7,7 @@
 //! 2 packet has to wait for it; these writes are numbered by a *version*. Each subscription has a *filter*
 //! record, which becomes *uncertain* if a write of it times out.
 
+use crate::field::Added;
 use crate::invariant::DebugExpect;
 use crate::store::port::{CommitResult, Refusal};
 use crate::store::position::Seq;
@@ -22,6 +23,8 @@ pub(crate) struct Stored {
     revision: Option<Seq>,
     /// In a cluster, the position of the session's last CONNECT in the store's order.
     since: Seq,
+    /// The record names a cursor page, or has done so since the session was loaded.
+    names_page: Added<bool>,
     /// A write of the record timed out, so the actual revision may be newer than `revision`.
     unsure: bool,
     /// Number of cursor writes issued. A packet that needs durable state waits for the next one.
@@ -64,7 +67,7 @@ struct UncertainFilters {
 }
 
 crate::field::fields! {
-    Stored { revision, since, unsure, version, reached, wanted, writing, moved, leaving, swept, retry_at, uncertain, removed }
+    Stored { revision, since, names_page, unsure, version, reached, wanted, writing, moved, leaving, swept, retry_at, uncertain, removed }
     RemovedFilters { filters }
     UncertainFilters { filters, writing }
 }
@@ -77,6 +80,14 @@ impl Stored {
 
     pub const fn since(&self) -> Seq {
         self.since
+    }
+
+    pub fn names_page(&self) -> bool {
+        *self.names_page
+    }
+
+    pub fn name_page(&mut self) {
+        *self.names_page = true;
     }
 
     pub const fn is_unsure(&self) -> bool {

@@ -479,6 +479,7 @@ impl Transfer {
         let (client, uid) = (session.client.as_bytes(), session.record.uid);
         let key = |space, parts: &[&[u8]]| Key::new(space, &self.tenant, parts);
         let record = SessionRecord {
+            cursor_page: None.into(),
             owner: 0,
             node: node.unwrap_or_default(),
             moved: false,

@@ -80,11 +80,10 @@ impl Shard {
             Op::Subscription { idx, generation } | Op::RetainedProbe { ack: (idx, generation), .. } => {
                 self.subscription_stored((idx, generation), &result)
             }
-            Op::Cursor { session, version, flush } => {
-                if self.persistence.cursor_stored(&mut self.cx, session, version, flush, &result)
-                    == Err(Fenced)
-                {
-                    self.session_fenced(session);
+            Op::Cursor { session, version, flush } => self.cursor_stored(session, version, flush, &result),
+            Op::CursorPage { members } => {
+                for (session, version) in members {
+                    self.cursor_stored(session, version, true, &result);
                 }
             }
             Op::RewriteFilters { session, filters } => {
@@ -173,6 +172,12 @@ impl Shard {
         }
     }
 
+    fn cursor_stored(&mut self, id: SessionId, version: u64, flush: bool, result: &CommitResult) {
+        if self.persistence.cursor_stored(&mut self.cx, id, version, flush, result) == Err(Fenced) {
+            self.session_fenced(id);
+        }
+    }
+
     /// Stops serving a session whose record was written by another owner.
     fn session_fenced(&mut self, id: SessionId) {
         if self.cx.is_clustered() {
@@ -250,6 +255,7 @@ impl Shard {
             | Op::Subscription { .. }
             | Op::RetainedProbe { .. }
             | Op::Cursor { .. }
+            | Op::CursorPage { .. }
             | Op::RewriteFilters { .. }
             | Op::Spill { .. }
             | Op::GroupSpill { .. }
@@ -442,7 +448,7 @@ fn name(op: &Op) -> &'static str {
         Op::Publish { .. } => "publish",
         Op::Release { .. } => "release of a QoS 2 id",
         Op::Subscription { .. } | Op::RetainedProbe { .. } => "subscription",
-        Op::Cursor { .. } => "cursor",
+        Op::Cursor { .. } | Op::CursorPage { .. } => "cursor",
         Op::Spill { .. } | Op::GroupSpill { .. } => "overflow of a slow consumer",
         Op::Page { .. } | Op::GroupPage { .. } | Op::GroupRead { .. } => "replay",
         Op::Bound { .. } | Op::Backlog { .. } | Op::Expire { .. } | Op::Count { .. } | Op::Inspect { .. } => {

@@ -130,7 +130,10 @@ impl Shard {
             session.begin_record_write();
         }
         let mut writes = Vec::from_iter(self.presence_append(id, is_online));
-        writes.extend(has_record.then(|| persistence::session_write(&mut self.cx, id)));
+        if has_record {
+            writes.extend(persistence::unsaved_cursor_write(&mut self.cx, id));
+            writes.push(persistence::session_write(&mut self.cx, id));
+        }
         persistence::commit_for(
             &mut self.cx,
             id,

@@ -93,9 +93,10 @@ impl Shard {
             // Write the record alone first. Until its revision is known, a conflict on the will's commit is
             // ambiguous.
             session.begin_record_write();
-            let write = persistence::session_write(&mut self.cx, id);
+            let mut writes = Vec::from_iter(persistence::unsaved_cursor_write(&mut self.cx, id));
+            writes.push(persistence::session_write(&mut self.cx, id));
             let durability = self.cx.durability();
-            self.cx.commit(Op::Offline { session: id, cursor: false }, alloc::vec![write], durability);
+            self.cx.commit(Op::Offline { session: id, cursor: false }, writes, durability);
             self.deadlines.set(id, Due::Will, now.mono.after_millis(RETRY_MS));
             return;
         }
@@ -110,6 +111,7 @@ impl Shard {
         let Some(session) = self.cx.clients.live_session(id) else { return };
         if session.is_stored() {
             session.begin_record_write();
+            writes.extend(persistence::unsaved_cursor_write(&mut self.cx, id));
             // One commit publishes the will and removes it from the record, so it is published once.
             writes.push(persistence::session_write(&mut self.cx, id));
         }

@@ -278,6 +278,9 @@ fn log_of(caller: &Caller) -> Result<&Log, Problem> {
 pub(crate) struct PartitionCount {
     #[schema(minimum = 1, maximum = 64)]
     count: u16,
+    /// How many topic levels select a partition. A new cluster uses 2. If omitted, it stays as it is.
+    #[schema(minimum = 2, maximum = 16)]
+    levels: Option<u8>,
 }
 
 /// Raises the number of log partitions while clients continue. The request can be repeated.
@@ -285,14 +288,18 @@ pub(crate) struct PartitionCount {
     responses((status = 204), (status = "4XX", body = Problem)))]
 async fn set_partitions(
     caller: Caller,
-    Body(PartitionCount { count }): Body<PartitionCount>,
+    Body(PartitionCount { count, levels }): Body<PartitionCount>,
 ) -> Result<Response, Problem> {
     caller.is_global()?;
     caller.may_write()?;
     if !(1..=64).contains(&count) {
         return Err(Problem::invalid("count must be 1 to 64", "send a number in that range"));
     }
-    log_of(&caller)?.set_partitions(count).await.map_err(|error| match error {
+    if levels.is_some_and(|levels| !(2..=16).contains(&levels)) {
+        return Err(Problem::invalid("levels must be 2 to 16", "send a number in that range"));
+    }
+    log_of(&caller)?.set_partitions(count, levels).await.map_err(|error| match error {
+        GrowError::FormatLevel => Problem::invalid(error.to_string(), "run `mast cluster upgrade`"),
         GrowError::Lower(_) | GrowError::Exhausted(_) => {
             Problem::invalid(error.to_string(), "choose another number")
         }

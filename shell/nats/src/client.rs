@@ -89,7 +89,7 @@ impl NatsClient {
     #[doc(hidden)]
     pub async fn set_partitions(&self, count: u16) -> bool {
         match self.log() {
-            Some(log) => log.set_partitions(count).await.is_ok(),
+            Some(log) => log.set_partitions(count, None).await.is_ok(),
             None => false,
         }
     }

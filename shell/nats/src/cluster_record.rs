@@ -22,7 +22,9 @@ pub(crate) const SHARED_CHUNKS: u64 = 4;
 pub const ORIGIN: u64 = 4;
 /// The format level at which tenants can declare groups and streams.
 pub const DECLARATIONS: u64 = 4;
-pub(crate) const NEWEST: u64 = SHARED_CHUNKS;
+/// The format level with cursor pages, deeper partition keys and feeds that the relay filters.
+pub const LARGE_FLEETS: u64 = 5;
+pub(crate) const NEWEST: u64 = LARGE_FLEETS;
 
 /// The stream was written by a newer version.
 #[derive(Debug, thiserror::Error)]

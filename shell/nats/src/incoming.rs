@@ -5,11 +5,14 @@ use super::connection::Subscription;
 use super::link::current_group;
 use super::link::operation::Source;
 use super::link::session::Tapped;
+use super::link::subscriptions::Subscriptions;
 use super::replies::Responses;
 use async_nats::{HeaderMap, Message};
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _};
 use mast_base::fair::Flow;
+use mast_base::sync::lock;
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// How often a timeout starts again because the link was clogged.
@@ -19,7 +22,7 @@ const MAX_EXTENSIONS: usize = 8;
 pub(super) enum Incoming {
     Subscription(Subscription),
     Responses(Responses),
-    /// The relay applies the timeout, because only it can tell a silent server from a busy link.
+    /// On a paced link, the relay applies the timeout, because only it can tell a silent server from a busy link.
     Relayed(Tapped),
 }
 
@@ -43,7 +46,11 @@ impl Incoming {
 
     /// Like [`Self::next_in_time`], but waits `at_least` this long.
     pub async fn next_within(&mut self, api: &Api, at_least: Duration) -> Option<Message> {
-        if self.is_relayed() { self.next().await } else { api.within(at_least, self.next()).await? }
+        if self.is_relayed() && api.relays_reads() {
+            self.next().await
+        } else {
+            api.within(at_least, self.next()).await?
+        }
     }
 
     /// The next message or the end, if it has arrived.
@@ -94,6 +101,18 @@ impl Api {
             return self.tap(subject, Source::Subscription, timeout).await;
         }
         self.connection().subscribe(subject).await.map(Incoming::Subscription).map_err(|_| ApiError::Silence)
+    }
+
+    /// Like [`Api::subscribe`], through a relay that omits the logged messages that are not `wanted`.
+    pub(super) async fn subscribe_matching(
+        &self,
+        subject: String,
+        timeout: Duration,
+        wanted: &Mutex<Subscriptions>,
+    ) -> Result<Incoming, ApiError> {
+        let session = self.link().ok_or(ApiError::Silence)?.session().await?;
+        let tapped = lock(wanted).tap(&session, current_group(self.stream()), timeout, subject);
+        tapped.map(Incoming::Relayed).map_err(|_| ApiError::Silence)
     }
 
     /// Sends a request whose responses may be large.

@@ -4,14 +4,18 @@
 use super::api::{Api, ApiError, Backoff, header, number};
 use super::connection::Subscription;
 use super::incoming::Incoming;
+use super::link::digest::{OMITTED, omitted_subjects};
+use super::link::subscriptions::Subscriptions;
 use super::wire::{HEAD, OFFSET, Stored};
 use async_nats::Message;
 use async_nats::jetstream::consumer::{AckPolicy, Config, DeliverPolicy};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use mast_base::sync::lock;
 use mast_base::task;
 use serde_json::{Value, json};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -73,6 +77,8 @@ pub struct Ordered {
     /// Start with the last message of each subject, skipping older ones.
     latest: bool,
     running: Option<Running>,
+    /// Set while the relay omits what these do not match. Any failure clears it.
+    wanted: Option<Arc<Mutex<Subscriptions>>>,
     /// When the last message or heartbeat arrived.
     last_activity: Instant,
     longest_gap: Duration,
@@ -113,6 +119,7 @@ impl Ordered {
             next,
             latest: false,
             running: None,
+            wanted: None,
             last_activity,
             longest_gap,
             idle_timeout: IDLE_TIMEOUT,
@@ -126,11 +133,19 @@ impl Ordered {
         Ordered { latest: true, ..Ordered::new(api, subjects, 1) }
     }
 
+    /// Sets the relay's filter for the next [`Ordered::follow`]. Returns whether there was one.
+    pub(super) fn filter_on_relay(&mut self, wanted: Option<Arc<Mutex<Subscriptions>>>) -> bool {
+        std::mem::replace(&mut self.wanted, wanted).is_some()
+    }
+
     /// Replaces the consumer with one for other subjects, starting at `next`. Returns false if that failed;
     /// [`Ordered::next`] then retries.
     pub(super) async fn follow(&mut self, subjects: Vec<String>, next: u64) -> bool {
         self.end();
         (self.subjects, self.next) = (subjects, next);
+        self.wanted.take_if(|wanted| {
+            !self.api.link().is_some_and(|link| link.can_filter(lock(wanted).encoded_bytes()))
+        });
         self.running = self.create_consumer_hedged(Subscribe::BeforeRequest).await.ok();
         self.running.is_some()
     }
@@ -157,7 +172,14 @@ impl Ordered {
     async fn create_consumer(&self, when: Subscribe) -> Result<Running, ApiError> {
         let inbox = self.api.connection().new_inbox();
         let name = inbox.rsplit('.').next().unwrap_or_default().to_owned();
-        let subscribe = || self.api.subscribe(inbox.clone(), self.current_idle_timeout());
+        let subscribe = || async {
+            match &self.wanted {
+                Some(wanted) => {
+                    self.api.subscribe_matching(inbox.clone(), self.current_idle_timeout(), wanted).await
+                }
+                None => self.api.subscribe(inbox.clone(), self.current_idle_timeout()).await,
+            }
+        };
         let early = if when == Subscribe::BeforeRequest { Some(subscribe().await?) } else { None };
         let config = Config {
             name: Some(name.clone()),
@@ -212,7 +234,9 @@ impl Ordered {
             return no_gap.then_some(None);
         }
         let (seq, number) = parse_ack_subject(message.reply.as_deref()?)?;
-        if number != running.delivered + 1 {
+        let count =
+            if message.subject.as_str() == OMITTED { omitted_subjects(&message.payload).count() } else { 1 };
+        if number != running.delivered + count as u64 {
             return None;
         }
         running.delivered = number;
@@ -237,12 +261,15 @@ impl Ordered {
         let mut backoff = Backoff::default();
         loop {
             // The link has become slow, or fast again.
-            let has_changed = |running: &Running| running.messages.is_relayed() != self.api.relays_reads();
+            let has_changed = |running: &Running| {
+                running.messages.is_relayed() != (self.api.relays_reads() || self.wanted.is_some())
+            };
             if out.is_empty() && self.running.as_ref().is_some_and(has_changed) {
                 self.end();
             }
             let timeout = self.idle_timeout;
             let Some(running) = &mut self.running else {
+                self.wanted = None;
                 match self.create_consumer_hedged(Subscribe::AfterResponse).await {
                     Ok(running) => {
                         self.running = Some(running);

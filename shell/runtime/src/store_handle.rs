@@ -55,6 +55,11 @@ impl StoreHandle {
         }
     }
 
+    /// Whether every reader of this store understands cursor pages.
+    pub(crate) fn reads_cursor_pages(&self) -> bool {
+        matches!(self, StoreHandle::Shared(store) if store.log().is_some_and(|log| log.supports(mast_nats::cluster_record::LARGE_FLEETS)))
+    }
+
     /// This node's refusals of tenants that have used their share of the store. Format 1 of a cluster has no shares.
     #[doc(hidden)]
     pub fn share_refusals(&self) -> Option<&RecentRefusals> {
@@ -97,6 +102,14 @@ impl StoreHandle {
     pub fn set_floor(&self, shard: ShardIx, tenant: TenantId, floor: Option<Position>) {
         if let StoreHandle::Own(store) = self {
             store.set_floor(shard, tenant, floor);
+        }
+    }
+
+    pub(crate) fn report_filters(&self, shard: ShardIx, report: &mast_core::cluster::FilterReport) {
+        if let StoreHandle::Shared(store) = self
+            && let Some(log) = store.log()
+        {
+            log.report_filters(shard, report);
         }
     }
 

@@ -136,6 +136,7 @@ impl World {
             let (mut shard, mut options) =
                 (Recorded::new(config, now, record), mast_core::options::ShardOptions::default());
             options.set_origin(true);
+            options.set_cursor_pages(self.joint.is_some());
             self.scenario.declare(&mut options);
             self.scenario.declare_presence(&mut options);
             shard.apply(now, mast_core::shard::event::Event::Options(options));
@@ -220,8 +221,8 @@ impl World {
             let step = node.shards[at].poll(now, &mut out);
             if !is_joint {
                 node.interest[at].update(out.interest);
-            } else if !out.interest.is_empty() {
-                self.set_store_interest(shard, out.interest);
+            } else if let Some(report) = node.shards[at].requested_filters().cloned() {
+                self.set_store_interest(shard, &report, out.interest);
             }
             let no_output = out.effects.is_empty() && out.dirty.is_empty();
             for effect in out.effects {

@@ -1,6 +1,6 @@
 //! An edge receives only the topics that its clients need, and misses none of those.
 
-use crate::support::rounds;
+use crate::support::{publish, publish_many, rounds};
 use mast_tests::Connect;
 use mast_tests::client::Out;
 use mast_tests::cluster::Cluster;
@@ -67,5 +67,30 @@ fn a_new_filter_is_active_at_suback_and_after_the_session_moves_to_another_edge(
             near.publish(&topic, "moved", qos);
             assert_eq!(reader.message().text(), "moved");
         }
+    }
+}
+
+#[test]
+fn a_device_that_arrives_gets_the_commands_that_its_new_edge_had_not_received() {
+    let cluster = Cluster::start();
+    let connect = Connect::v5("roamer").persistent();
+    let mut roamer = connect.open(&cluster.edges[0]);
+    roamer.subscribe("dev/roamer/cmd", 1);
+    roamer.disconnect();
+    let mut gateway = cluster.edges[1].client("gateway");
+    for n in 0..20 {
+        gateway.subscribe(&format!("dev/{n}/cmd"), 1);
+    }
+    let mut service = cluster.edges[0].client("service");
+    for round in 0..10 {
+        publish_many(&mut service, 100, |n, id| publish(&format!("dev/other{n}/cmd"), id, "foreign"));
+        service.publish("dev/roamer/cmd", round.to_string(), 1);
+        service.publish("dev/0/cmd", round.to_string(), 1);
+        assert_eq!(gateway.message().text(), round.to_string());
+    }
+    let mut roamer = connect.open(&cluster.edges[1]);
+    service.publish("dev/roamer/cmd", "10", 1);
+    for round in 0..=10 {
+        assert_eq!(roamer.message().text(), round.to_string());
     }
 }

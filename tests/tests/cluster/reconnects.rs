@@ -87,3 +87,80 @@ fn the_fleet_of_a_killed_edge_resumes_elsewhere_at_once_and_each_device_gets_its
         }
     }
 }
+
+/// The number of messages in a stream, by matching subject.
+fn subjects(core: &Broker, stream: &str, filter: &str) -> serde_json::Map<String, Value> {
+    let request = json!({ "subjects_filter": filter }).to_string();
+    let response =
+        NatsClient::to(core).expect("a server").request(&format!("$JS.API.STREAM.INFO.{stream}"), &request);
+    let response: Value = serde_json::from_str(&response.expect("a response")).expect("JSON");
+    response["state"]["subjects"].as_object().cloned().unwrap_or_default()
+}
+
+#[test]
+fn the_progress_of_a_broadcast_takes_few_writes_and_survives_its_edge() {
+    let mut cluster = Cluster::start();
+    let mut devices = connect_all(&cluster.edges[0], false);
+    for device in &mut devices {
+        device.send_subscribe(&[("all", SubOptions::new(mast_tests::client::qos(1)))], &[]);
+    }
+    for device in &mut devices {
+        device.expect(PacketType::SubAck);
+    }
+    let mut service = cluster.edges[1].client("service");
+    let keys =
+        |filter| subjects(&cluster.cores[0], "KV_mast_state", &format!("$KV.mast_state.{filter}")).len();
+    // A shard ends one flush before it begins the next, so later rounds show that the first is stored.
+    let rounds = 6;
+    for round in 0..rounds {
+        let before = revision(&cluster.cores[0], "owners.>");
+        service.publish("all", round.to_string(), 1);
+        for device in &mut devices {
+            assert_eq!(device.message().text(), round.to_string());
+        }
+        cluster.edges[0].until("a page is written", || revision(&cluster.cores[0], "owners.>") > before);
+        std::thread::sleep(std::time::Duration::from_secs(1));
+    }
+    assert!(keys("clients.*.*.cursor") + keys("owners.*.cursors.>") < FLEET / 2);
+    cluster.edges[0].kill();
+    drop(devices);
+    service.publish("all", "last", 1);
+    for device in &mut connect_all(&cluster.edges[1], true) {
+        loop {
+            match device.message().text() {
+                "0" => panic!("the first broadcast is repeated"),
+                "last" => break,
+                _ => {}
+            }
+        }
+    }
+}
+
+#[test]
+fn a_deeper_partition_key_spreads_a_fleet_and_keeps_each_backlog() {
+    let cluster = Cluster::start();
+    let [api, _] = cluster.apis();
+    let filters = [("acme/dev/7/state", 1), ("acme/dev/7/#", 1), ("acme/dev/#", 200)];
+    for (filter, _) in filters {
+        let mut reader = Connect::v5(filter).persistent().open(&cluster.edges[1]);
+        reader.subscribe(filter, 1);
+        reader.disconnect();
+    }
+    let mut fleet = cluster.edges[0].client("fleet");
+    api.put("/api/v1/cluster/partitions", &json!({ "count": 4, "levels": 1 })).is(422, "invalid");
+    for levels in ["2", "3"] {
+        api.run(&["cluster", "partitions", "4", "--levels", levels]);
+        publish_many(&mut fleet, 200, |n, id| publish(&format!("acme/dev/{n}/state"), id, levels));
+    }
+    let streams = api.get("/api/v1/cluster").ok()["streams"].take();
+    for stream in streams.as_array().unwrap().iter().rev().take(4) {
+        let topics = subjects(&cluster.cores[0], stream["name"].as_str().unwrap(), "mast.part.*.msg.>").len();
+        assert!((1..100).contains(&topics), "{topics} in {stream}");
+    }
+    for (filter, count) in filters {
+        let mut reader = Connect::v5(filter).persistent().open(&cluster.edges[1]);
+        for levels in ["2", "3"] {
+            assert!(reader.messages(count).iter().all(|message| message.text() == levels));
+        }
+    }
+}

@@ -4,6 +4,7 @@ mod admission;
 mod bad_responses;
 mod contract;
 mod failures;
+mod filtered_feed;
 mod janitor;
 mod model_cluster;
 mod queue_costs;

@@ -77,8 +77,9 @@ impl Cluster {
         sinks.truncate(1);
         let opened = open_in_memory(transports, options, settings, |_| Ok(registry()), sinks).await;
         let (store, (sender, results)) = (opened.expect("the store opens").0, mpsc::channel(1 << 16));
-        tokio::spawn(run_shard(store.clone(), collector, sender));
-        Edge { store, link, results }
+        let announced = Arc::default();
+        tokio::spawn(run_shard(store.clone(), collector, sender, Arc::clone(&announced)));
+        Edge { store, link, results, announced }
     }
 
     /// The links over which subjects with this prefix were written, since the last call.
@@ -93,13 +94,21 @@ impl Cluster {
     }
 }
 
-async fn run_shard(store: NatsClient, collector: EventCollector, results: mpsc::Sender<CommitResult>) {
+async fn run_shard(
+    store: NatsClient,
+    collector: EventCollector,
+    results: mpsc::Sender<CommitResult>,
+    announced: Arc<Mutex<Vec<String>>>,
+) {
     loop {
         sleep(Duration::from_millis(2)).await;
         for event in collector.take(SHARD) {
             match event {
                 StoreEvent::Commit(_, result) => drop(results.try_send(result)),
                 StoreEvent::Committed(committed) => {
+                    let topics =
+                        committed.entries.iter().map(|entry| entry.append.message.topic().to_owned());
+                    announced.lock().unwrap().extend(topics);
                     for notice in committed.records.iter().filter_map(Notice::parse) {
                         let Notice::ReportLowWater(request) = notice else { continue };
                         let floors = [((ACME, "".into()), Position::start())].into_iter().collect();
@@ -118,9 +127,15 @@ pub struct Edge {
     pub store: NatsClient,
     pub link: LinkId,
     results: mpsc::Receiver<CommitResult>,
+    announced: Arc<Mutex<Vec<String>>>,
 }
 
 impl Edge {
+    /// The topics of the messages that have reached the shard.
+    pub fn take_announced(&self) -> Vec<String> {
+        std::mem::take(&mut self.announced.lock().unwrap())
+    }
+
     /// Queues a commit without waiting for its result.
     pub fn submit(&self, write: Write) -> Result<(), Refusal> {
         self.store.commit(SHARD, OP, vec![write], Durability::Synced)

@@ -106,6 +106,13 @@ impl Cluster {
 }
 
 impl Shard {
+    /// The filters that the last poll requested. The store must have them before that poll's effects.
+    #[doc(hidden)]
+    #[inline]
+    pub fn requested_filters(&self) -> Option<&crate::cluster::FilterReport> {
+        self.cx.demand.report()
+    }
+
     /// Applies a shared record that this or another node has committed.
     pub(crate) fn record_seen(&mut self, record: &CommittedRecord) {
         let Some((space, tenant, rest)) = record.key.split() else { return };
@@ -219,6 +226,7 @@ impl Shard {
         cluster.remote_sessions.retain(|client, session| {
             now < session.seen.after_millis(keep_ms) || self.groups.has_orphans(client)
         });
+        self.persistence.pages().sweep(&mut self.cx, |client| cluster.takeovers.contains_key(client));
         cluster.unverified.retain(|client| self.cx.tenants.session_of(client).is_some());
         while !self.cx.is_cut_off()
             && !*self.cx.lacks_quorum

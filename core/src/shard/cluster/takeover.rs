@@ -13,6 +13,7 @@ use crate::invariant::DebugExpect;
 use crate::peer::cast::Cast;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
+use crate::persistence::cursor_pages::copy_from_page;
 use crate::report::client_events;
 use crate::session::ClientKey;
 use crate::session::record::SessionRecord;
@@ -344,7 +345,9 @@ impl Shard {
         let record = records.iter().find(|(k, ..)| *k == key).map(|(_, value, revision)| (value, *revision));
         match (record, claimed) {
             (None, _) => self.finish_takeover(&client, None),
-            (Some((value, revision)), None) => self.claim(client, key, value, revision),
+            (Some((value, revision)), None) => {
+                self.claim(client, key, value, revision, copy_from_page(&records))
+            }
             (Some((_, revision)), Some(claimed)) if revision == claimed => {
                 // Another node may have claimed it while the response waited for its barrier.
                 if self
@@ -363,7 +366,7 @@ impl Shard {
                 if let Some(takeover) = self.takeover_mut(&client) {
                     takeover.claimed = None;
                 }
-                self.claim(client, key, value, revision);
+                self.claim(client, key, value, revision, copy_from_page(&records));
             }
         }
     }
@@ -391,7 +394,7 @@ impl Shard {
     }
 
     /// Rewrites the session record with this node as its owner.
-    fn claim(&mut self, client: ClientKey, key: Key, value: &Bytes, revision: Seq) {
+    fn claim(&mut self, client: ClientKey, key: Key, value: &Bytes, revision: Seq, cursor: Option<Write>) {
         let (wall, shard) = (self.cx.clients.now.wall, self.cx.me.0);
         let Some(me) = self.cx.node().debug_expect("only a cluster node takes sessions over") else { return };
         let Some(mut record) = SessionRecord::decode(value) else {
@@ -421,7 +424,7 @@ impl Shard {
         crate::shard::presence::mark_if_connected(&self.cx, (client.0, &client.1), &mut record);
         // A redirected client can arrive before its old node has recorded the disconnect.
         record.moved |= record.away_since.is_none() && self.cx.is_leaving(record.node);
-        let mut writes = Vec::new();
+        let mut writes = Vec::from_iter(cursor);
         if self.cx.is_partitioned()
             && record.node != me
             && let Some((_, tenant, name)) = key.split()
@@ -431,6 +434,7 @@ impl Shard {
         }
         record.node = me;
         record.owner = shard;
+        *record.cursor_page = None;
         record.epoch += 1;
         let away_since = *record.away_since.get_or_insert(wall);
         writes.push(Write::Put { key, value: record.encode(), expect: Expect::Revision(revision) });

@@ -9,10 +9,12 @@
 
 pub(super) mod blobs;
 pub(super) mod channel;
+pub(super) mod digest;
 mod monitor;
 pub(super) mod operation;
 pub(super) mod relay;
 pub(super) mod session;
+pub(super) mod subscriptions;
 mod tunnel;
 pub(super) mod window;
 
@@ -33,6 +35,8 @@ use tokio::time::{Instant, timeout};
 const SMALL_BATCH_BYTES: usize = 8 << 10;
 /// A payload of this size is sent in pieces even on a fast link, which may have become slow since its last test.
 const HUGE_BYTES: usize = 1 << 20;
+/// Digests cross ahead of all other relayed traffic, so a paced link carries only this much.
+const MAX_PACED_DIGEST_BYTES: usize = 64 << 10;
 /// A probe that takes this long has waited in a queue.
 const QUEUED_PROBE: Duration = Duration::from_millis(500);
 /// How long a request waits for a relay to be found.
@@ -154,6 +158,12 @@ impl Link {
     /// Whether reads go through the relay.
     pub fn relays_reads(&self) -> bool {
         self.is_paced() && *self.relay.borrow() != Relay::Absent
+    }
+
+    /// Whether the relay may filter a feed, given the size of the digests that it needs. With external NATS, it is another edge.
+    pub fn can_filter(&self, digest_bytes: usize) -> bool {
+        matches!(*self.relay.borrow(), Relay::At(_))
+            && if self.is_paced() { digest_bytes <= MAX_PACED_DIGEST_BYTES } else { !self.is_external }
     }
 
     /// Whether a payload is sent to the relay ahead of its batch.

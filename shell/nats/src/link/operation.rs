@@ -25,6 +25,8 @@ pub(super) enum Operation {
     Open(u64, Tap),
     /// Closes a tap, from either end.
     Close(u64),
+    /// Adds digests to a tap of [`Source::Matching`].
+    Widen(u64, Bytes),
 }
 
 #[derive(Debug)]
@@ -46,6 +48,8 @@ pub(crate) enum Source {
     Request(Bytes),
     /// The same for a `STREAM.MSG.GET`. Of the message in its response, only the sequence crosses the link.
     Lookup(Bytes),
+    /// Like `Subscription`, without the logged messages that match none of these [digests](super::digest).
+    Matching(Bytes),
 }
 
 fn put(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
@@ -113,6 +117,7 @@ impl Operation {
                     Source::Subscription => (3, &[]),
                     Source::Request(body) => (4, body),
                     Source::Lookup(body) => (7, body),
+                    Source::Matching(digests) => (8, digests),
                 };
                 out = start(kind, tap);
                 [flow.group, flow.member, idle_timeout.as_millis() as u64]
@@ -120,6 +125,10 @@ impl Operation {
                     .for_each(|n| out.put_u64(n));
                 put(&mut out, subject);
                 out.put_slice(body);
+            }
+            Operation::Widen(tap, digests) => {
+                out = start(9, tap);
+                out.put_slice(digests);
             }
             Operation::Close(tap) => out = start(5, tap),
             Operation::Released(blob) => out = start(6, blob),
@@ -139,19 +148,21 @@ impl Operation {
                 }
                 Operation::Messages(number, messages)
             }
-            3 | 4 | 7 => {
+            3 | 4 | 7 | 8 => {
                 let flow = Flow { group: rest.try_get_u64().ok()?, member: rest.try_get_u64().ok()? };
                 let (idle_timeout, subject) =
                     (Duration::from_millis(rest.try_get_u64().ok()?), take_text(&mut rest)?);
                 let source = match kind {
                     3 => Source::Subscription,
                     4 => Source::Request(rest),
-                    _ => Source::Lookup(rest),
+                    7 => Source::Lookup(rest),
+                    _ => Source::Matching(rest),
                 };
                 Operation::Open(number, Tap { flow, idle_timeout, subject, source })
             }
             5 => Operation::Close(number),
             6 => Operation::Released(number),
+            9 => Operation::Widen(number, rest),
             _ => return None,
         })
     }

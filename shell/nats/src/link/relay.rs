@@ -5,6 +5,7 @@
 
 use super::blobs::BLOB_BYTES;
 use super::channel::Packet;
+use super::digest::{DigestSet, Omissions};
 use super::operation::{Operation, PUBLISH, Source, Tap};
 use super::tunnel::{Closed, Handler, Tunnel};
 use crate::api::{Api, parse_response};
@@ -15,10 +16,11 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, poll_fn};
+use mast_base::sync::lock;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -75,10 +77,22 @@ struct Peer {
 
 impl Peer {
     /// Reads a tap's source until it falls silent or too much waits for the link.
-    async fn collect(&self, tap: &Tap, buffer: mpsc::Sender<(Message, Buffered)>) -> Option<()> {
+    async fn collect(
+        &self,
+        tap: &Tap,
+        wanted: &Mutex<DigestSet>,
+        buffer: mpsc::Sender<(Message, Buffered)>,
+    ) -> Option<()> {
         let subject = tap.subject.clone();
         let mut source: BoxStream<'_, Message> = match &tap.source {
             Source::Subscription => self.api.connection().subscribe(subject).await.ok()?.boxed(),
+            Source::Matching(_) => {
+                let mut omissions = Omissions::default();
+                let pass = move |message| {
+                    futures_util::stream::iter(omissions.pass(&lock(wanted), message).into_iter().flatten())
+                };
+                self.api.connection().subscribe(subject).await.ok()?.flat_map(pass).boxed()
+            }
             Source::Request(body) => self.api.ask_directly(subject, body.clone()).await.ok()?.boxed(),
             Source::Lookup(body) => {
                 self.api.ask_directly(subject, body.clone()).await.ok()?.map(sequence_only).boxed()
@@ -86,7 +100,7 @@ impl Peer {
         };
         // A response that is cut short is useless, so lagging feeds must not use up the room for it.
         let (limit, budget) = match tap.source {
-            Source::Subscription => (MAX_SUBSCRIPTION_BYTES, MAX_BUFFERED_BYTES),
+            Source::Subscription | Source::Matching(_) => (MAX_SUBSCRIPTION_BYTES, MAX_BUFFERED_BYTES),
             Source::Request(_) | Source::Lookup(_) => (usize::MAX, 2 * MAX_BUFFERED_BYTES),
         };
         let totals = [Arc::default(), Arc::clone(&self.buffered)];
@@ -101,7 +115,7 @@ impl Peer {
         }
     }
 
-    async fn run_tap(self, number: u64, tap: Tap) -> Result<(), Closed> {
+    async fn run_tap(self, number: u64, tap: Tap, wanted: Arc<Mutex<DigestSet>>) -> Result<(), Closed> {
         let (buffer, mut waiting) = mpsc::channel(MAX_BUFFERED_BYTES / MESSAGE_OVERHEAD);
         let forward = async {
             while let Some(first) = waiting.recv().await {
@@ -123,7 +137,7 @@ impl Peer {
             }
             self.tunnel.post(&Operation::Close(number))
         };
-        tokio::join!(self.collect(&tap, buffer), forward).1
+        tokio::join!(self.collect(&tap, &wanted, buffer), forward).1
     }
 }
 
@@ -131,7 +145,7 @@ struct Taps {
     peer: Peer,
     /// Dropping this ends the taps.
     tasks: JoinSet<Result<(), Closed>>,
-    open: BTreeMap<u64, AbortHandle>,
+    open: BTreeMap<u64, (AbortHandle, Arc<Mutex<DigestSet>>)>,
 }
 
 impl Handler for Taps {
@@ -148,10 +162,20 @@ impl Handler for Taps {
             Operation::Open(number, _) if self.open.len() >= MAX_TAPS => {
                 self.peer.tunnel.post(&Operation::Close(number))?;
             }
-            Operation::Open(number, tap) => {
-                self.open.insert(number, self.tasks.spawn(self.peer.clone().run_tap(number, tap)));
+            Operation::Open(number, mut tap) => {
+                let wanted = Arc::<Mutex<DigestSet>>::default();
+                if let Source::Matching(digests) = &mut tap.source {
+                    lock(&wanted).insert_encoded(&std::mem::take(digests));
+                }
+                let task = self.tasks.spawn(self.peer.clone().run_tap(number, tap, Arc::clone(&wanted)));
+                self.open.insert(number, (task, wanted));
             }
-            Operation::Close(number) => self.open.remove(&number).iter().for_each(AbortHandle::abort),
+            Operation::Widen(number, digests) => {
+                if let Some((_, wanted)) = self.open.get(&number) {
+                    lock(wanted).insert_encoded(&digests);
+                }
+            }
+            Operation::Close(number) => self.open.remove(&number).iter().for_each(|(task, _)| task.abort()),
             Operation::Messages(..) | Operation::Keep(..) | Operation::Forget(_) | Operation::Released(_) => {
                 return Err(Closed);
             }
@@ -161,7 +185,7 @@ impl Handler for Taps {
 
     fn is_needed(&mut self) -> bool {
         while self.tasks.try_join_next().is_some() {}
-        self.open.retain(|_, task| !task.is_finished());
+        self.open.retain(|_, (task, _)| !task.is_finished());
         true
     }
 }

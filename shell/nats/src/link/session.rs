@@ -38,6 +38,12 @@ pub(crate) struct Tapped {
     messages: mpsc::Receiver<Message>,
 }
 
+impl Tapped {
+    pub(super) const fn number(&self) -> u64 {
+        self.tap
+    }
+}
+
 impl Stream for Tapped {
     type Item = Message;
 
@@ -70,7 +76,11 @@ impl Handler for Dispatcher {
                 }
             }
             Operation::Close(tap) => drop(taps.remove(&tap)),
-            Operation::Open(..) | Operation::Keep(..) | Operation::Forget(_) | Operation::Released(_) => {
+            Operation::Open(..)
+            | Operation::Widen(..)
+            | Operation::Keep(..)
+            | Operation::Forget(_)
+            | Operation::Released(_) => {
                 return Err(Closed);
             }
         }
@@ -121,6 +131,15 @@ impl Session {
     /// Has the relay publish messages, all or none. Completes when their last piece is on the link.
     pub async fn publish(&self, flow: Flow, messages: Vec<Message>) -> Result<(), Closed> {
         self.tunnel.send(flow, PUBLISH, messages).await
+    }
+
+    pub(super) fn has_tap(&self, tap: u64) -> bool {
+        lock(&self.taps).contains_key(&tap)
+    }
+
+    /// Adds digests to a tap. Returns false if it is closed.
+    pub(super) fn widen(&self, tap: u64, digests: &Bytes) -> bool {
+        self.has_tap(tap) && self.tunnel.post(&Operation::Widen(tap, digests.clone())).is_ok()
     }
 
     /// Opens a tap for a subject, or for the responses to a request.

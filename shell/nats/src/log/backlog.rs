@@ -200,7 +200,8 @@ impl Reader {
         let is_trimmed = self.covered < log.trimmed().get(partition);
         if !is_trimmed
             && self.read.spill_of.is_some()
-            && let Some((entries, covered)) = log.feeds.recent(&self.token, &self.read, self.covered, upto)
+            && let Some((entries, covered)) =
+                log.feeds.recent(log.names(), &self.token, &self.read, self.covered, upto)
         {
             self.found.extend(
                 entries

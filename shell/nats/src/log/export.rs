@@ -119,7 +119,10 @@ impl Log {
             let subjects = Vec::from_iter(
                 clients.filter_map(|client| self.names().state.client(tenant, client)).flatten(),
             );
-            self.apply_keys(&mut records, step(self.keys(&subjects, revision)).await?.into_values());
+            let mut found = step(self.keys(&subjects, revision)).await?;
+            let anchor = self.names().state.fence(self.node());
+            step(super::cursor_pages::apply(&self.reads, &mut found, &anchor, revision)).await?;
+            self.apply_keys(&mut records, found.into_values());
         }
         // A stored QoS 2 packet ID must not come without its message.
         step(async { outbox::sweep(self, 0, self.state_barrier().await?).await }).await?;

@@ -14,14 +14,20 @@
 
 use super::commit::Completion;
 use super::feed_filter::FeedFilter;
+use super::feed_waste::{Change, FeedWaste};
 use super::interest::{Interest, Selection};
+use super::names::Names;
 use super::records::{Epoch, Generation};
 use super::{Log, pack};
+use crate::cluster_record::LARGE_FLEETS;
+use crate::link::digest::{Digest, OMITTED, omitted_subjects};
+use crate::link::subscriptions::Subscriptions;
 use crate::ordered::Ordered;
 use crate::ring::{CachedMessage, Ring};
 use crate::wire::Stored;
 use mast_base::sync::lock;
 use mast_base::task;
+use mast_core::cluster::FilterReport;
 use mast_core::ids::{ShardIx, TenantId};
 use mast_core::store::partitioned::Notice;
 use mast_core::store::port::{Committed, LogEntry, LogRead};
@@ -45,6 +51,8 @@ struct Progress {
     announced: Position,
     /// The highest sequences that this edge has written.
     written: Position,
+    /// The last messages that the relay has omitted.
+    omitted: Position,
     interest: Interest,
     epochs: BTreeMap<Partition, Arc<Epoch>>,
     rings: BTreeMap<Partition, Ring>,
@@ -57,19 +65,36 @@ struct Progress {
 /// One lock orders all announcements and changes of interest.
 pub(super) struct Feeds {
     progress: Mutex<Progress>,
+    /// It changes only while `progress` is locked.
+    subscriptions: Arc<Mutex<Subscriptions>>,
     /// Signals that the announced position has advanced.
     advanced: watch::Sender<()>,
     /// Signals that `Progress::version` has increased.
     changed: watch::Sender<()>,
 }
 
+/// A filter that is too long for a subject counts as the whole tenant.
+fn digest_of(names: &Names, retained: Option<bool>, token: &str, filter: &str) -> Digest {
+    let subject = |filter| names.messages(Partition(1), retained, token, filter);
+    Digest::of(&subject(filter).or_else(|| subject("#")).unwrap_or_default())
+}
+
 impl Feeds {
     pub fn new() -> Feeds {
         let (announced, written, epochs, rings, stored) = Default::default();
-        let progress =
-            Progress { announced, written, interest: Interest::new(), epochs, rings, stored, version: 0 };
+        let progress = Progress {
+            announced,
+            written,
+            omitted: Position::start(),
+            interest: Interest::new(),
+            epochs,
+            rings,
+            stored,
+            version: 0,
+        };
         Feeds {
             progress: Mutex::new(progress),
+            subscriptions: Arc::default(),
             advanced: watch::Sender::default(),
             changed: watch::Sender::default(),
         }
@@ -110,19 +135,36 @@ impl Feeds {
     }
 
     /// Makes the feeds carry all retained updates of a tenant, even those without a subscriber here.
-    pub fn follow_retained(&self, token: &str) {
+    pub fn follow_retained(&self, names: &Names, token: &str) {
         let mut progress = lock(&self.progress);
         if progress.interest.follow_retained(token) {
+            lock(&self.subscriptions).add(
+                None,
+                &[digest_of(names, Some(true), token, "#")],
+                &progress.announced,
+            );
             self.change(&mut progress);
         }
     }
 
     /// The next messages after `after` and the last sequence examined, if the in-memory ring holds them.
-    pub fn recent(&self, token: &str, read: &LogRead, after: Seq, upto: Seq) -> Option<(Vec<LogEntry>, Seq)> {
+    pub fn recent(
+        &self,
+        names: &Names,
+        token: &str,
+        read: &LogRead,
+        after: Seq,
+        upto: Seq,
+    ) -> Option<(Vec<LogEntry>, Seq)> {
         let (progress, partition) = (lock(&self.progress), after.partition());
         let followed = read.filters.iter().all(|f| {
+            let after = after.max(f.start.get(partition));
+            let is_complete = || {
+                progress.omitted.get(partition) <= after
+                    || lock(&self.subscriptions).has_followed(digest_of(names, None, token, &f.filter), after)
+            };
             f.filter.starts_with("$SYS/")
-                || progress.interest.has_followed(token, &f.filter, after.max(f.start.get(partition)))
+                || progress.interest.has_followed(token, &f.filter, after) && is_complete()
         });
         let (entries, covered) =
             progress.rings.get(&partition).filter(|_| followed)?.page(read, after.0, upto.0)?;
@@ -140,6 +182,19 @@ impl Progress {
 }
 
 impl Log {
+    /// Notes the exact filters of a shard. Once one shard reports them, all must.
+    pub fn report_filters(&self, shard: ShardIx, report: &FilterReport) {
+        let digests = Vec::from_iter(report.filters.iter().filter_map(|(tenant, filter)| {
+            Some(digest_of(self.names(), None, &self.token(*tenant).ok()?, filter))
+        }));
+        let progress = lock(&self.feeds.progress);
+        let mut subscriptions = lock(&self.feeds.subscriptions);
+        subscriptions.add(Some(shard), &digests, &progress.announced);
+        if report.ends_period {
+            subscriptions.end_period(shard);
+        }
+    }
+
     pub(super) fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
         let (token, progress) = (self.token(tenant).ok(), &mut *lock(&self.feeds.progress));
         if progress.interest.set(shard, tenant, token.as_deref(), shapes, &progress.announced) {
@@ -150,8 +205,7 @@ impl Log {
 
     /// Sends the interest to the peers, which route QoS 0 by it.
     fn advertise(&self, interest: &Interest) {
-        let (version, selection) = interest.current();
-        let filters = selection.filters();
+        let (version, filters) = interest.routes();
         let fits = json!(filters).to_string().len() < self.state.api.connection().max_payload() / 2;
         lock(&self.state.peers).set_own(version, if fits { filters } else { vec!["#".to_owned()] });
         self.state.notices_due.notify_one();
@@ -219,6 +273,7 @@ struct Feed {
     subjects: (BTreeSet<String>, u64),
     /// The last sequence that this task has announced or skipped.
     position: Seq,
+    waste: FeedWaste,
 }
 
 impl Feed {
@@ -248,15 +303,20 @@ impl Feed {
     }
 
     /// Announces the next messages. Returns false if the consumer has to be replaced.
-    fn announce(&mut self, messages: &mut std::vec::IntoIter<Stored>) -> bool {
+    fn announce(&mut self, consumer: &mut Ordered, messages: &mut std::vec::IntoIter<Stored>) -> bool {
         let (log, partition) = (Arc::clone(&self.log), self.partition);
         let (mut entries, mut upto, mut unknown_tenant) = (Vec::new(), self.position, false);
         let epoch_subject = log.names().epoch(partition);
+        let mut omitted = Vec::new();
         while entries.len() < BATCH
             && upto < partition.end()
             && let Some(stored) = messages.next()
         {
             upto = Seq::through(partition, stored.seq);
+            if stored.subject == OMITTED {
+                omitted.push((upto, stored.body));
+                continue;
+            }
             if stored.subject == epoch_subject
                 && let Ok(epoch) = Epoch::read(Some(&stored))
             {
@@ -276,6 +336,15 @@ impl Feed {
         if !self.is_current(&progress) {
             return false;
         }
+        for (last, list) in omitted {
+            let wanted = lock(&log.feeds.subscriptions);
+            // A subscription was added while its message passed the relay.
+            if omitted_subjects(&list).any(|subject| wanted.may_match(&subject)) {
+                consumer.filter_on_relay(None);
+                return false;
+            }
+            progress.omitted.raise(partition, last);
+        }
         // The ring must have no gap for a tenant that is registered later.
         if unknown_tenant || upto == partition.end() {
             progress.rings.remove(&partition);
@@ -292,6 +361,24 @@ impl Feed {
         log.state.broadcast(Committed { partition, entries, records: Vec::new(), upto });
         progress.complete(&log, upto);
         upto < partition.end()
+    }
+
+    /// Starts or stops filtering on the relay. Returns true if that needs a new consumer.
+    fn choose_path(&mut self, consumer: &mut Ordered, messages: &[Stored]) -> bool {
+        let subscriptions = &self.log.feeds.subscriptions;
+        let wanted = lock(subscriptions);
+        let is_possible = || {
+            self.log.level() >= LARGE_FLEETS
+                && self.log.reads.state.link().is_some_and(|link| link.can_filter(wanted.encoded_bytes()))
+        };
+        match self.waste.observe(messages, &wanted, Instant::now()) {
+            Some(Change::StartRelay) if is_possible() => {
+                consumer.filter_on_relay(Some(Arc::clone(subscriptions)));
+                true
+            }
+            Some(Change::StopRelay) => consumer.filter_on_relay(None),
+            Some(Change::StartRelay) | None => false,
+        }
     }
 
     /// Announces what one consumer delivers, until it has to be replaced.
@@ -313,13 +400,17 @@ impl Feed {
             }
             let mut messages = tokio::select! { messages = consumer.next(BATCH, report_fault) => messages, () = self.outdated() => return };
             let written = lock(&self.log.feeds.progress).written.get(self.partition).in_stream();
+            let next = messages.last().map(|last| last.seq + 1);
             restart = filter.apply(&mut messages, written, Instant::now());
+            if self.choose_path(consumer, &messages) {
+                restart = next;
+            }
             let mut messages = messages.into_iter();
             while messages.len() > 0 {
                 // Flow control pauses the consumer meanwhile.
                 self.log.state.wait_for_sinks().await;
                 self.log.readers.registered().await;
-                if !self.announce(&mut messages) {
+                if !self.announce(consumer, &mut messages) {
                     return;
                 }
             }
@@ -336,6 +427,7 @@ pub(super) async fn run(log: Arc<Log>, generation: Generation, partition: Partit
         partition,
         subjects: Default::default(),
         position: partition.start(),
+        waste: FeedWaste::new(Instant::now()),
     };
     let mut consumer = Ordered::new(log.reads.partition(partition), Vec::new(), 1);
     let mut filter = FeedFilter::new(Instant::now(), log.feeds.announced().get(partition).in_stream());

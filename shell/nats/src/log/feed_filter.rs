@@ -6,6 +6,7 @@
 //!
 //! A *feed* consumes a stream and *announces* its writes, that is, delivers them to the node's shards in order.
 
+use crate::link::digest::{OMITTED, omitted_subjects};
 use crate::wire::Stored;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -67,9 +68,14 @@ impl FeedFilter {
     pub fn apply(&mut self, messages: &mut Vec<Stored>, head: u64, now: Instant) -> Option<u64> {
         let (last, was_unfiltered) = (messages.last()?.seq, self.unfiltered.is_some());
         if was_unfiltered {
-            messages.retain(|message| self.wants(&message.subject));
+            messages.retain(|message| message.subject == OMITTED || self.wants(&message.subject));
         }
         self.wanted += messages.len() as u64;
+        for list in messages.iter().filter(|message| message.subject == OMITTED) {
+            let matching =
+                omitted_subjects(&list.body).filter(|subject| !was_unfiltered || self.wants(subject)).count();
+            self.wanted += matching as u64;
+        }
         let total = last.saturating_sub(self.sample_start.1);
         if total < SAMPLE_SEQUENCES && now - self.sample_start.0 < SAMPLE_TIME {
             return None;

@@ -6,10 +6,11 @@
 
 use super::barriers::fence;
 use super::batch::{Put, is_conflict};
-use super::records::{Epoch, Generation, Layout, parse};
+use super::records::{DEFAULT_KEY_LEVELS, Epoch, Generation, Layout, parse};
 use super::scan::{last_of, retry};
 use super::{Log, feed, placement, setup, writer};
 use crate::api::ApiError;
+use crate::cluster_record::LARGE_FLEETS;
 use futures_util::future::try_join_all;
 use mast_core::store::position::Partition;
 use std::sync::Arc;
@@ -23,6 +24,8 @@ pub enum GrowError {
     Lower(u16),
     #[error("only {0} more partitions can be created in this cluster")]
     Exhausted(u16),
+    #[error("the number of topic levels can be changed only at format level 5")]
+    FormatLevel,
     #[error(transparent)]
     Store(#[from] ApiError),
 }
@@ -110,26 +113,34 @@ pub(super) async fn run(log: Arc<Log>, mut generation: Generation) {
         log.insist("partitions", || close(&log, generation.partitions())).await;
         log.writers.wake_all();
         tasks.join_all().await;
-        mast_base::info!(partitions = next.count, "store: switched to new log partitions");
+        mast_base::info!(
+            partitions = next.count,
+            levels = next.key_levels(),
+            "store: switched to new log partitions"
+        );
         log.writers.switch(next);
         generation = next;
     }
 }
 
 impl Log {
-    /// Raises the number of partitions. The request can be repeated.
-    pub async fn set_partitions(&self, count: u16) -> Result<(), GrowError> {
-        loop {
+    /// Raises the number of partitions, or changes how many topic levels select one. The request can be repeated.
+    pub async fn set_partitions(&self, count: u16, levels: Option<u8>) -> Result<(), GrowError> {
+        if levels.is_some_and(|levels| levels != DEFAULT_KEY_LEVELS) && !self.supports(LARGE_FLEETS) {
+            return Err(GrowError::FormatLevel);
+        }
+        let newest = loop {
             let subject = self.names().control("layout");
             let stored = last_of(&self.reads.state, &subject).await?.unwrap_or_default();
             let mut layout: Layout =
                 parse(&stored).ok_or_else(|| ApiError::local("the layout record is unreadable"))?;
             let (current, first) = (layout.newest().count, layout.newest().first + layout.newest().count);
+            let levels = levels.or(layout.newest().levels).filter(|levels| *levels != DEFAULT_KEY_LEVELS);
             match Partition::LAST.0 + 1 - first {
-                _ if count == current => break,
+                _ if count == current && levels == layout.newest().levels => break layout.newest(),
                 _ if count < current => return Err(GrowError::Lower(current)),
                 left if count > left => return Err(GrowError::Exhausted(left)),
-                _ => layout.generations.push(Generation { first, count }),
+                _ => layout.generations.push(Generation { first, count, levels }),
             }
             setup::create_partitions(&self.writes, layout.newest()).await?;
             placement::spread_leaders(&self.writes, layout.newest()).await;
@@ -137,8 +148,8 @@ impl Log {
                 Err(error) if !is_conflict(&error) => return Err(error.into()),
                 _ => {}
             }
-        }
-        while self.writers.generation().count < count {
+        };
+        while self.writers.generation().first < newest.first {
             sleep(Duration::from_millis(10)).await;
         }
         Ok(())

@@ -17,6 +17,8 @@ use std::sync::Arc;
 
 /// Beyond this many shapes the edge follows whole tenants, and beyond this many tenants everything.
 const MAX_FILTERS: usize = 256;
+/// Beyond this many tenants, the peers also send the edge all QoS 0 messages.
+const MAX_ROUTED_TENANTS: usize = 8192;
 /// The number of past selections that are remembered. Reads from before them go to the stream.
 const HISTORY: usize = 256;
 
@@ -77,6 +79,15 @@ impl Interest {
         (self.version, self.history.back().map(|(_, selection)| Arc::clone(selection)).unwrap_or_default())
     }
 
+    /// The filters by which the peers route QoS 0 messages, and their version.
+    pub fn routes(&self) -> (u64, Vec<String>) {
+        let (version, selection) = self.current();
+        if selection.0.is_some() || self.tenants.len() > MAX_ROUTED_TENANTS {
+            return (version, selection.filters());
+        }
+        (version, self.tenants.values().map(|tenant| format!("{}/#", tenant_name(&tenant.name))).collect())
+    }
+
     /// Replaces a shard's shapes; `name` is `None` for a deleted tenant. Returns true if the selection changed.
     pub fn set(
         &mut self,
@@ -86,6 +97,7 @@ impl Interest {
         shapes: Shapes,
         position: &Position,
     ) -> bool {
+        let count = self.tenants.len();
         let tenant = self.tenants.entry(id).or_default();
         // The union stays the same if the shard has dropped nothing and the union already covers its new shapes.
         let widened = tenant.shards.get(&shard).is_none_or(|before| shapes.covers_all(before));
@@ -99,7 +111,13 @@ impl Interest {
             Some(name) => name.clone_into(&mut tenant.name),
             None => drop(self.tenants.remove(&id)),
         }
-        self.select(position)
+        let routes_changed =
+            self.tenants.len() != count && count.min(self.tenants.len()) <= MAX_ROUTED_TENANTS;
+        if self.select(position) {
+            return true;
+        }
+        self.version += u64::from(routes_changed);
+        routes_changed
     }
 
     /// Selects what the shards need. Returns true if that is a change.

@@ -140,10 +140,15 @@ impl Log {
             Entry { subject, stored: Arc::default(), verified: (partition, self.feeds.epoch(partition).seq) };
         let mut message = Vec::new();
         pack::push(&mut message, None, &item.append);
+        // The key is unique. Without a condition of its own, the entry can carry the check of the session's record.
+        let checks_record = request
+            .writes
+            .iter()
+            .any(|write| matches!(write, Write::Check { expect: Expect::Revision(_), .. }));
         request.writes[at] = Write::Put {
             key,
             value: [item.token.as_bytes(), b" ", &message].concat().into(),
-            expect: Expect::Absent,
+            expect: if checks_record { Expect::Any } else { Expect::Absent },
         };
         let commit = (request.asker.shard, request.asker.op);
         lock(&self.outbox.staged).insert(commit, Arc::clone(&entry.stored));

@@ -82,7 +82,12 @@ impl Log {
                 };
                 let (records, caught_up) =
                     tokio::join!(sessions::records(self, &name, &client, at_least.0), catch_up);
-                return caught_up.and(records);
+                let mut result = caught_up.and(records)?;
+                if let ReadResult::Client { records } = &mut result {
+                    let page = super::cursor_pages::of_client(self, &name, records).await?;
+                    records.extend(page);
+                }
+                return Ok(result);
             }
             Read::Partitioned(query) => *query,
             Read::Log(_) | Read::At { .. } | Read::Bound { .. } => return Err(single_node_only()),

@@ -33,14 +33,24 @@ pub(super) struct Generation {
     /// The number of the first partition. The others follow consecutively.
     pub first: u16,
     pub count: u16,
+    /// How many topic levels select the partition, if not [`DEFAULT_KEY_LEVELS`]. Requires format level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub levels: Option<u8>,
 }
 
-/// A topic's first two levels, which select its partition.
-fn partition_key(topic: &str) -> &str {
-    topic.match_indices('/').nth(1).map_or(topic, |(end, _)| &topic[..end])
-}
+pub(super) const DEFAULT_KEY_LEVELS: u8 = 2;
 
 impl Generation {
+    pub fn key_levels(self) -> u8 {
+        self.levels.unwrap_or(DEFAULT_KEY_LEVELS)
+    }
+
+    /// The first levels of a topic, which select its partition.
+    fn partition_key(self, topic: &str) -> &str {
+        let last = usize::from(self.key_levels().saturating_sub(1));
+        topic.match_indices('/').nth(last).map_or(topic, |(end, _)| &topic[..end])
+    }
+
     pub fn partitions(self) -> impl Iterator<Item = Partition> + Clone {
         (self.first..self.first + self.count).map(Partition)
     }
@@ -51,7 +61,7 @@ impl Generation {
         }
         let mut hash = crc32fast::Hasher::new();
         hash.update(token.as_bytes());
-        hash.update(partition_key(topic).as_bytes());
+        hash.update(self.partition_key(topic).as_bytes());
         // CRC-32 is linear, so its low bits spread similar names badly. Multiply by 2^32 divided by the golden ratio,
         // and scale the top 16 bits to the partition count.
         let mixed = hash.finalize().wrapping_mul(0x9E37_79B1) >> 16;
@@ -61,7 +71,7 @@ impl Generation {
     /// Whether a partition can hold topics of a filter.
     pub fn may_hold(self, partition: Partition, token: &str, filter: &str) -> bool {
         filter == ALL_TOPICS
-            || partition_key(filter).contains(['+', '#'])
+            || self.partition_key(filter).contains(['+', '#'])
             || self.partition_of(token, filter) == partition
     }
 
@@ -88,7 +98,7 @@ impl Layout {
             .iter()
             .copied()
             .rfind(|generation| generation.first <= partition.0)
-            .unwrap_or(Generation { first: 0, count: 1 })
+            .unwrap_or(Generation { first: 0, count: 1, levels: None })
     }
 
     pub fn partitions(&self) -> impl Iterator<Item = Partition> + use<> {
@@ -245,7 +255,7 @@ mod tests {
 
     #[test]
     fn one_device_maps_to_one_partition_and_many_devices_spread_evenly() {
-        let generation = Generation { first: 2, count: 8 };
+        let generation = Generation { first: 2, count: 8, levels: None };
         let holding = |filter| {
             generation
                 .partitions()

@@ -145,7 +145,7 @@ pub(super) async fn read(
         return Ok(Response::Retained { entries: Vec::new(), next: None });
     };
     if filter == ALL_TOPICS && after.is_none() {
-        log.feeds.follow_retained(token);
+        log.feeds.follow_retained(log.names(), token);
     }
     let (place, size) = after.map(Place::decode).unzip();
     let (head, size) = (log.feeds.announced(), size.unwrap_or_default());

@@ -153,6 +153,7 @@ pub(super) async fn departed_owners(log: &Log, records: &[Stored]) -> Result<Vec
 
 /// Lets the deleted leases of nodes without sessions expire.
 pub(super) async fn forget_departed(log: &Log) -> Result<(), ApiError> {
+    let revision = log.state.announced();
     for lease in Scan::new(&log.reads.state, log.names().state.leases().map(|subject| (subject, 0)), u64::MAX)
         .collect()
         .await?
@@ -160,6 +161,7 @@ pub(super) async fn forget_departed(log: &Log) -> Result<(), ApiError> {
         if let Some(node) = departed(log, &lease)
             && first_owned(log, node).await?.is_none()
         {
+            super::cursor_pages::delete(log, node, revision).await?;
             Put::tombstone(lease.subject, "no sessions")
                 .expiring(LONG_TOMBSTONE.as_secs())
                 .after(lease.seq)

@@ -154,7 +154,9 @@ async fn prepare_once(
     }
     let migrated = unless_complete(streams, old.seal(settings.lease)).await?;
     create_buckets(streams, options, settings.supported_level(), migrated.unwrap_or(0)).await?;
-    let layout = Layout { generations: vec![Generation { first: 1, count: settings.partitions.max(1) }] };
+    let layout = Layout {
+        generations: vec![Generation { first: 1, count: settings.partitions.max(1), levels: None }],
+    };
     create_partitions(streams, layout.newest()).await?;
     // The layout record marks the cluster as complete.
     let complete = Put::json(streams.names.control("layout"), &layout).after(0);

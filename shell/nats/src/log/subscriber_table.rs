@@ -4,14 +4,15 @@
 //! its tenant is purged. That would keep messages for too long, so the table is then read again.
 
 use super::Log;
+use super::cursor_pages;
 use super::scan::Scan;
 use super::slice::Slice;
 use super::subscribers::{self, Cursors, FILTER_KEYS, Subscribers, SubscriptionKey};
 use crate::api::ApiError;
 use crate::plan::SHORT_TOMBSTONE;
-use crate::wire::Stored;
 use bytes::Bytes;
 use mast_base::sync::lock;
+use mast_core::cluster::cursor_page;
 use mast_core::cluster::records::Owed;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -132,12 +133,21 @@ impl SubscriberTable {
     /// Marks the subscriptions whose session or cursor has changed.
     async fn read_sessions(&mut self, log: &Log) -> Result<(), ApiError> {
         let revision = log.state.announced();
-        for keys in ["sessions.>", "clients.*.*.cursor"] {
+        for keys in ["sessions.>", "clients.*.*.cursor", cursor_pages::KEYS] {
             let mut scan =
                 Scan::new(&log.reads.state, [(log.names().in_state(keys), self.sessions_read)], u64::MAX);
             let mut count = 0;
             while let Some(page) = scan.next().await? {
-                page.iter().for_each(|stored| self.mark_changed(log, stored));
+                for stored in &page {
+                    self.newest = self.newest.max(stored.seq);
+                    let Some(key) = SubscriptionKey::of(&log.reads, stored) else { continue };
+                    if keys == cursor_pages::KEYS {
+                        cursor_page::clients(&stored.body)
+                            .for_each(|client| self.mark_changed(&key.tenant, client));
+                    } else {
+                        self.mark_changed(&key.tenant, &key.client);
+                    }
+                }
                 count += page.len();
                 // Sessions keep changing, so the scan may never reach its end.
                 if count > self.entries.len() {
@@ -153,9 +163,8 @@ impl SubscriberTable {
         Ok(())
     }
 
-    fn mark_changed(&mut self, log: &Log, stored: &Stored) {
-        self.newest = self.newest.max(stored.seq);
-        let Some(first) = SubscriptionKey::of(&log.reads, stored) else { return };
+    fn mark_changed(&mut self, tenant: &str, client: &str) {
+        let first = SubscriptionKey { tenant: tenant.into(), client: client.into(), filter: "".into() };
         let own = self
             .entries
             .range_mut(&first..)

@@ -105,8 +105,9 @@ impl<'a> Cursors<'a> {
                 .map(|(key, _)| [Space::Session, Space::Cursor].map(|space| self.subject(space, key))),
         );
         let distinct = Vec::from_iter(BTreeSet::from_iter(subjects.iter().flatten().cloned()));
-        let records =
-            latest(&self.streams.state, &distinct, self.anchor, revision.max(self.revision)).await?;
+        let revision = revision.max(self.revision);
+        let mut records = latest(&self.streams.state, &distinct, self.anchor, revision).await?;
+        super::cursor_pages::apply(self.streams, &mut records, self.anchor, revision).await?;
         let value = |subject: &String| {
             records.get(subject).filter(|stored| !stored.is_removal()).map(|stored| &stored.body[..])
         };

@@ -16,6 +16,9 @@ impl Driver {
         while let Some(id) = self.outbox.dirty.pop() {
             self.mark_dirty(id);
         }
+        if let Some(report) = self.shard.requested_filters() {
+            self.store.report_filters(self.setup.shard, report);
+        }
         while let Some((tenant, shapes)) = self.outbox.interest.pop() {
             self.store.set_interest(self.setup.shard, tenant, shapes);
         }

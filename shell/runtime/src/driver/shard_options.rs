@@ -11,6 +11,7 @@ use std::sync::Arc;
 pub(super) struct Applied {
     settings: Arc<ShardOptions>,
     adds_origin: bool,
+    cursor_pages: bool,
     timeline: Arc<Timeline>,
 }
 
@@ -19,18 +20,21 @@ impl Driver {
     pub(super) fn apply_shard_options(&mut self) {
         let settings = self.setup.mailboxes[usize::from(self.setup.shard.0)].shard_options();
         let adds_origin = self.shard_options.adds_origin || self.store.accepts_origin();
+        let cursor_pages = self.shard_options.cursor_pages || self.store.reads_cursor_pages();
         let timeline = self.store.timeline();
         if timeline == self.shard_options.timeline
             && Arc::ptr_eq(&settings, &self.shard_options.settings)
             && adds_origin == self.shard_options.adds_origin
+            && cursor_pages == self.shard_options.cursor_pages
         {
             return;
         }
         let now = self.now();
         let mut options = ShardOptions::clone(&settings);
         options.set_origin(adds_origin);
+        options.set_cursor_pages(cursor_pages);
         options.set_timeline(Timeline::clone(&timeline));
         self.shard.apply(now, Event::Options(options));
-        self.shard_options = Applied { settings, adds_origin, timeline };
+        self.shard_options = Applied { settings, adds_origin, cursor_pages, timeline };
     }
 }

@@ -35,6 +35,9 @@ enum ClusterCommand {
         /// The new number. It cannot be lowered again.
         #[arg(value_parser = clap::value_parser!(u16).range(1..=64))]
         count: u16,
+        /// How many topic levels select a partition, such as 3 for `acme/dev/<id>/state`. A new cluster uses 2.
+        #[arg(long, value_parser = clap::value_parser!(u8).range(2..=16))]
+        levels: Option<u8>,
     },
     /// Spread replicas and leaders evenly over the cores, for example after adding one, and wait until they are current.
     Rebalance,
@@ -75,8 +78,12 @@ pub fn cluster(args: ClusterArgs) -> Result<(), Failure> {
         ClusterCommand::Remove { core } => {
             job.send("DELETE", &format!("/api/v1/cluster/nodes/{}", escape(core)), None)
         }
-        ClusterCommand::Partitions { count } => {
-            job.send("PUT", "/api/v1/cluster/partitions", Some(&json!({ "count": count })))?;
+        ClusterCommand::Partitions { count, levels } => {
+            let mut body = json!({ "count": count });
+            if let Some(levels) = levels {
+                body["levels"] = json!(levels);
+            }
+            job.send("PUT", "/api/v1/cluster/partitions", Some(&body))?;
             if job.json { Ok(()) } else { print(format!("the log has {count} partitions\n").as_bytes()) }
         }
         ClusterCommand::Verify => verify(&job),

@@ -12,6 +12,7 @@ use crate::world::node::LEASE_MS;
 use crate::world::store::ShardInput;
 use futures_util::FutureExt as _;
 use mast_core::ask::{Answer, Ask};
+use mast_core::cluster::FilterReport;
 use mast_core::cluster::wire;
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::shard::input::{Effect, Input};
@@ -166,9 +167,15 @@ impl World {
         (self.edge(usize::from(shard / per_node)), ShardIx(shard % per_node))
     }
 
-    pub(in crate::world) fn set_store_interest(&mut self, shard: u16, changes: Vec<(TenantId, Shapes)>) {
+    pub(in crate::world) fn set_store_interest(
+        &mut self,
+        shard: u16,
+        report: &FilterReport,
+        changes: Vec<(TenantId, Shapes)>,
+    ) {
         let (edge, local) = self.edge_of(shard);
         let store = edge.store().expect("shards run on an open store");
+        store.log().expect("the log is partitioned").report_filters(local, report);
         changes.into_iter().for_each(|(tenant, shapes)| store.set_interest(local, tenant, shapes));
     }
 

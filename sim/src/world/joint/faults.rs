@@ -7,6 +7,7 @@ use crate::scenario::{Fault, LinkFault};
 use crate::world::World;
 use crate::world::event::Event;
 use crate::world::node::LEASE_MS;
+use mast_core::options::ShardOptions;
 
 /// While the cores lose messages, one in this many is lost.
 const LOSE_ONE_IN: u64 = 30;
@@ -61,6 +62,7 @@ pub(super) enum Write {
     LeaseDeleted,
     /// A commit of an edge's shards has reached the state bucket.
     Commit,
+    CursorPage,
 }
 
 impl Write {
@@ -76,6 +78,7 @@ impl Write {
         match message.subject.strip_prefix("$KV.mast_state.")? {
             "cluster._sys.trim" => Some(Write::TrimStep),
             key if key.starts_with("sessions.") || key.starts_with("clients.") => Some(Write::Commit),
+            key if key.contains(".cursors.owner.") && !message.is_tombstone() => Some(Write::CursorPage),
             _ if !message.is_tombstone() => None,
             key if key.starts_with("cluster._sys.reader.") => Some(Write::ReaderRemoved),
             key => (key.starts_with("meta._sys.") && key.contains(".node") && message.body.is_empty())
@@ -135,7 +138,13 @@ impl World {
                     self.joint().edges.iter().flatten().find_map(|edge| edge.store().cloned())
                 {
                     self.marks.hit("the log got more partitions");
-                    tokio::spawn(async move { store.set_partitions(count.into()).await });
+                    // Declared groups keep their order only within a partition key.
+                    let mut declared = ShardOptions::default();
+                    self.scenario.declare(&mut declared);
+                    let levels = if declared == ShardOptions::default() { 3 } else { 2 };
+                    tokio::spawn(async move {
+                        store.log()?.set_partitions(count.into(), Some(levels)).await.ok()
+                    });
                 }
             }
             Fault::EndTenant { .. } => self.joint().deletion.request(),
@@ -225,6 +234,10 @@ impl World {
     pub(super) fn write_seen(&mut self, node: usize, write: Write) {
         match write {
             Write::Commit => self.trigger_pending_crash(self.scenario.world.store_delay_us),
+            Write::CursorPage => {
+                self.marks.hit("several cursors shared a write");
+                self.trigger_pending_crash(self.scenario.world.store_delay_us);
+            }
             Write::Eviction => self.ledger.log_was_cut = true,
             Write::ReaderRemoved => {
                 self.marks.hit("the log was trimmed without an edge");
