@@ -11,6 +11,12 @@ use core::net::IpAddr;
 pub const CONNECTOR_PREFIX: &str = "$connector/";
 /// Only connectors can publish or subscribe under this prefix.
 pub(crate) const RESERVED_PREFIX: &str = "$SYS-connector/";
+/// The topic on which the broker publishes raised and cleared alarms.
+#[doc(hidden)]
+pub const ALARM_TOPIC: &str = "$SYS-alarms";
+/// Begins the ID of the client that publishes them. No connector has an empty name, so a bridge cannot forge an alarm.
+#[doc(hidden)]
+pub const ALARM_CLIENT: &str = "$connector//alarms/";
 /// Ends the reserved topic of a connector's side queue.
 pub(crate) const SIDE_QUEUE_SUFFIX: &str = "/waiting";
 

@@ -60,8 +60,30 @@ def crash(world, edge):
     resume(world, has_statistics=False)
 
 
-@step("restores", weight=3, routes=["POST /backup"], into=["same", "node"], live=[0, 1])
-def restore(world, into, live):
+def requested_backup(world):
+    status, backup = world.deployment.edge(0).request("POST", "/api/v1/backup", token=world.deployment.token)
+    require(status == 200, "API", f"the backup has status {status}")
+    return backup
+
+
+def scheduled_backup(world):
+    directory = world.deployment.edge(0).directory
+    with open(directory / "mast.toml", "a") as settings:
+        settings.write(f'backup.dir = "{directory}"\n')
+    world.api("POST", "/reload")
+    wait_while("backup", lambda: not world.api("GET", "/backups", edge=1)["items"] and "none is written")
+    return next(directory.glob("*.backup")).read_bytes()
+
+
+@step(
+    "restores",
+    weight=3,
+    routes=["POST /backup", "POST /reload"],
+    into=["same", "node"],
+    live=[0, 1],
+    scheduled=[0, 0, 0, 0, 0, 1],
+)
+def restore(world, into, live, scheduled):
     """Moves to a new deployment: one of the run's topology, or a single node. A `live` backup acts like a crash."""
     was_up = world.is_target_up
     world.is_target_up = False
@@ -70,8 +92,7 @@ def restore(world, into, live):
     else:
         restart(world)
     source = world.deployment
-    status, backup = source.edge(0).request("POST", "/api/v1/backup", token=source.token)
-    require(status == 200, "API", f"the backup has status {status}")
+    backup = scheduled_backup(world) if scheduled else requested_backup(world)
     source.close()
     (world.root / "backup").write_bytes(backup)
     world.deployment = Deployment(world.root, world.topology if into == "same" else into, world.features)

@@ -1,9 +1,13 @@
 """What operators do to a tenant, through the admin API."""
 
+import base64
+from concurrent.futures import ThreadPoolExecutor
+
+import mqtt
 from client_steps import CLIENTS, FILTERS
 from model import CONNECTOR, DEVICES, GROUP_FILTERS, RETAINED_TOPICS, RULES, matches
 from steps import only_if, step
-from waiting import instant, wait_while
+from waiting import instant, require, wait_while
 from world import FAILING_TOPIC, TENANT
 
 GROUPS = list(GROUP_FILTERS)
@@ -133,6 +137,21 @@ def delete_retained(world):
 def publish_over_http(world, edge):
     [message] = world.new_messages("http", ["m/3/v"], 1)
     world.api("POST", f"{TENANT}/publish", {"topic": message.topic, "payload": message.payload, "qos": 1}, edge=edge)
+
+
+@step(weight=1, routes=["POST request"], edge=[0, 1])
+def request_over_http(world, edge):
+    """The command also goes to every consumer of its topic."""
+    device = world.connect("responder")
+    device.subscribe("m/3/v", 1)
+    [message] = world.new_messages("http", ["m/3/v"], 1)
+    body = {"topic": message.topic, "payload": message.payload, "response_topic": "reply", "expires_in": 3600}
+    with ThreadPoolExecutor() as pool:
+        reply = pool.submit(world.api, "POST", f"{TENANT}/request", body, edge=edge, uncorrelated="true", timeout=25)
+        wait_while("request", lambda: all(each.payload != message.payload for each in device.deliveries) and message)
+        device.publish([mqtt.publish_packet("reply", "done", 1, 1)], 1)
+        require(base64.b64decode(reply.result()["payload"]) == b"done", "request", reply.result())
+    device.close()
 
 
 def interrupt_connector(world):

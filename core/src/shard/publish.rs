@@ -13,7 +13,7 @@ use crate::conn::acks::AckState;
 use crate::conn::alias::AliasError;
 use crate::delivery::offline;
 use crate::delivery::permissions::{self, Requester};
-use crate::identity::{CONNECTOR_PREFIX, RESERVED_PREFIX};
+use crate::identity::{ALARM_CLIENT, ALARM_TOPIC, CONNECTOR_PREFIX, RESERVED_PREFIX};
 use crate::ids::{ConnId, SessionId};
 use crate::message::{Message, MessageParts, QoS};
 use crate::origin::Origin;
@@ -99,6 +99,15 @@ fn check_props(settings: &Settings, publish: &Publish<'_>, topic: &str) -> Resul
     Ok(())
 }
 
+/// Whether one of the broker's own clients may use this reserved topic.
+fn is_broker_publish(client_id: &str, topic: &str) -> bool {
+    if topic == ALARM_TOPIC {
+        return client_id.starts_with(ALARM_CLIENT);
+    }
+    client_id.starts_with(CONNECTOR_PREFIX)
+        && (topic.starts_with("$SYS/broker/connection/") || topic.starts_with(RESERVED_PREFIX))
+}
+
 impl Shard {
     pub(crate) fn handle_publish(
         &mut self,
@@ -182,10 +191,11 @@ impl Shard {
         if !known_topic || self.publisher_cache.as_ref().is_some_and(|c| c.per_publish) {
             self.cx.meter.charge(session.rule_work());
             let request = Request::publish(topic, publish.qos, publish.retain);
-            let reserved = Verdict::before_rules(&request).filter(|_| {
-                !((topic.starts_with("$SYS/broker/connection/") || topic.starts_with(RESERVED_PREFIX))
-                    && session.client_id().starts_with(CONNECTOR_PREFIX))
-            });
+            let reserved = if is_broker_publish(session.client_id(), topic) {
+                None
+            } else {
+                Verdict::before_rules(&request)
+            };
             let reserved = reserved.or(super::presence::protect(&self.cx.options, mount.tenant(), topic));
             let (denied, per_publish) = match (reserved, session.permissions()) {
                 (None, Some(permissions)) => {

@@ -22,8 +22,8 @@ const RECORDS_PER_COMMIT: usize = 16;
 /// Something that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Alarm {
-    /// `certificate`, `crl`, `tls`, `listener`, `metrics`, `disk`, `storage`, `memory`, `health`, `cluster`, `limit` or
-    /// `connector`.
+    /// `certificate`, `crl`, `tls`, `listener`, `metrics`, `disk`, `storage`, `memory`, `health`, `cluster`, `limit`,
+    /// `connector` or `backup`.
     pub kind: String,
     /// Clients are or may be affected now. Otherwise it is a warning.
     pub critical: bool,
@@ -106,8 +106,9 @@ impl AlarmHistory {
         records.unsaved.remove(&tenant);
     }
 
-    /// Opens an entry for each new alarm, and closes those of the alarms that have ended.
-    pub fn follow(&self, current: Vec<Alarm>, now: u64) {
+    /// Opens an entry for each new alarm, and closes those of the alarms that have ended. Returns the entries that changed.
+    pub fn follow(&self, current: Vec<Alarm>, now: u64) -> Vec<PastAlarm> {
+        let mut changed = Vec::new();
         let Records { by_tenant, unsaved } = &mut *lock(&self.records);
         let mut active = BTreeMap::<Option<String>, Vec<Alarm>>::new();
         current.into_iter().for_each(|alarm| active.entry(alarm.tenant.clone()).or_default().push(alarm));
@@ -134,7 +135,11 @@ impl AlarmHistory {
                 entries.push(PastAlarm { alarm, since: now, until: None });
             }
             unsaved.extend((*entries != before).then(|| tenant.clone()));
+            changed.extend(entries.iter().filter(|entry| !before.contains(entry)).cloned());
         }
+        // An alarm that changes its severity must not end with being cleared.
+        changed.sort_by_key(|entry| entry.until.is_none());
+        changed
     }
 
     /// The entries of all nodes, each with its node.

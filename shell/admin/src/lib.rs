@@ -8,11 +8,14 @@
 //! This crate commits to the store, and reaches shards only through their mailboxes. It serves no HTTP route.
 
 pub mod activity;
+pub mod alarm_events;
 pub mod alarm_history;
 pub mod audit;
 pub mod authenticators;
 pub mod backlogs;
 pub mod backup;
+mod backup_directory;
+mod backup_schedule;
 pub mod bans;
 mod catalog;
 mod closed_listeners;
@@ -121,6 +124,8 @@ pub struct Admin {
     activity: activity::Collection,
     #[doc(hidden)]
     pub past_alarms: alarm_history::AlarmHistory,
+    #[doc(hidden)]
+    pub backups: backup_schedule::BackupSchedule,
     login_throttle: identity::Throttle,
     #[doc(hidden)]
     pub traces: traces::Traces,
@@ -322,6 +327,7 @@ impl Admin {
             history: history::History::default(),
             shard_options: shard_options::Sources::default(),
             activity: activity::Collection::default(),
+            backups: backup_schedule::BackupSchedule::default(),
             login_throttle: identity::Throttle::new(),
             traces: traces::Traces::default(),
             usage: OnceLock::new(),

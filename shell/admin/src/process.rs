@@ -43,6 +43,7 @@ impl Process {
         let admin = Arc::downgrade(admin);
         task::spawn(super::history::record(admin.clone()));
         task::spawn(super::activity::follow(admin.clone()));
+        task::spawn(super::backup_schedule::run(admin.clone()));
         metrics.register(move |out| {
             let Some(admin) = admin.upgrade() else { return };
             let registry = admin.control.registry();

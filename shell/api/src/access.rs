@@ -29,6 +29,7 @@ pub(super) fn required_role(method: &str, path: &str) -> Role {
             | "/groups/{name}/rewind"
             | "/traces/{client}"
             | "/publish"
+            | "/request"
             | "/connectors/{name}/test"
             | "/retained/message"
             | "/bans"

@@ -6,6 +6,7 @@ use super::{Routes, nodes};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
+use mast_admin::alarm_events::AlarmEvents;
 use mast_admin::alarm_history::{self, Alarm, PastAlarm};
 use mast_admin::{Admin, history, usage};
 use mast_base::model::problem::Problem;
@@ -45,7 +46,11 @@ pub(super) fn routes(handle: &AdminHandle) -> Routes {
         .routes(routes!(alarm_history))
 }
 
-async fn of_all_edges(State(handle): State<AdminHandle>, request: Request, next: Next) -> Response {
+pub(super) async fn of_all_edges(
+    State(handle): State<AdminHandle>,
+    request: Request,
+    next: Next,
+) -> Response {
     nodes::gather_from_edges(&handle, request, next, add_new_alarms).await
 }
 
@@ -117,6 +122,18 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
         }
     }
     admin.listeners().closed_messages().for_each(|message| raise("listener", true, message));
+    if let Some((critical, message)) = admin.backups.alarm(config.settings().backup.interval, admin.now()) {
+        raise("backup", critical, message);
+    }
+    if let Some(tenant) =
+        config.settings().alarms.tenant.as_ref().filter(|name| admin.control.tenant(name).is_none())
+    {
+        raise(
+            "connector",
+            false,
+            format!("the tenant {tenant} of alarms.tenant does not exist, so the node's alarms are not sent"),
+        );
+    }
     if admin.exposes_tenants() {
         let message = "/metrics needs no token, so tenants with access to the admin port can read the names and \
                        counters of all tenants; to close it, set admin.token, restart, and give that token to Prometheus";
@@ -248,7 +265,7 @@ async fn alarms(
 }
 
 /// Brings this node's history up to date. One edge records the alarms of the cluster.
-async fn record(admin: &Arc<Admin>) -> Result<(), Problem> {
+async fn record(admin: &Arc<Admin>, events: &mut AlarmEvents) -> Result<(), Problem> {
     let caller = Caller::of_broker(Arc::clone(admin));
     let mut alarms =
         [node_alarms(admin), connector_alarms(admin, None), storage_alarms(admin, None)].concat();
@@ -256,16 +273,17 @@ async fn record(admin: &Arc<Admin>) -> Result<(), Problem> {
         alarms.extend(cluster_alarms(&caller).await);
     }
     alarms.extend(limit_alarms(&caller, history::busiest(admin, CHECKED_TENANTS).await?).await);
-    admin.past_alarms.follow(alarms, admin.now());
+    events.publish(admin, &admin.past_alarms.follow(alarms, admin.now())).await;
     alarm_history::save(admin).await
 }
 
 /// Records the alarms for as long as the broker runs.
 pub async fn watch(admin: Weak<Admin>) {
+    let mut events = AlarmEvents::default();
     loop {
         tokio::time::sleep(until_tick(WATCH_INTERVAL)).await;
         let Some(admin) = admin.upgrade() else { return };
-        if let Err(problem) = record(&admin).await {
+        if let Err(problem) = record(&admin, &mut events).await {
             mast_base::debug!(problem = problem.what, "failed to record the alarms; will retry");
         }
     }

@@ -1,7 +1,8 @@
 //! Streams a backup.
 
 use super::Routes;
-use super::wire::{Body, Caller};
+use super::wire::{AdminHandle, Body, Caller, Page, answer};
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use mast_base::model::problem::Problem;
@@ -11,6 +12,7 @@ use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::{Sender, channel, error::TrySendError};
+use utoipa_axum::router::UtoipaMethodRouterExt as _;
 use utoipa_axum::routes;
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -27,8 +29,36 @@ struct BackupRequest {
     tenant: Option<String>,
 }
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(backup))
+/// A scheduled backup. It was verified when it was written.
+#[derive(serde::Serialize, utoipa::ToSchema)]
+struct BackupView {
+    /// Its path on the node.
+    file: String,
+    bytes: u64,
+    /// Milliseconds since the epoch.
+    created: u64,
+    /// In a cluster: the edge that has it.
+    node: Option<String>,
+}
+
+pub(super) fn routes(handle: &AdminHandle) -> Routes {
+    Routes::new()
+        .routes(routes!(backup))
+        .routes(routes!(list_backups).layer(from_fn_with_state(handle.clone(), super::alarms::of_all_edges)))
+}
+
+/// Lists the scheduled backups in each node's `backup.dir`, newest first.
+#[utoipa::path(get, path = "/api/v1/backups", tag = "node",
+    responses((status = 200, body = Page<BackupView>), (status = "4XX", body = Problem)))]
+async fn list_backups(caller: Caller) -> Result<Response, Problem> {
+    caller.is_global()?;
+    let views = caller.admin.backups.files().into_iter().map(|file| BackupView {
+        file: file.path.display().to_string(),
+        bytes: file.bytes,
+        created: file.created,
+        node: caller.admin.control.node(),
+    });
+    Ok(answer(200, &Page::whole(views.collect())))
 }
 
 /// The writing end of a response body.
@@ -75,11 +105,7 @@ async fn backup(caller: Caller, Body(request): Body<Option<BackupRequest>>) -> R
         );
     }
     let failed = |error: io::Error| Problem::new(503, "backup_failed", error.to_string(), "try again");
-    let tenants = Vec::from_iter(
-        control.tenant_names().into_iter().filter_map(|name| Some((control.tenant(&name)?, name))),
-    );
-    let contents =
-        mast_admin::backup::contents(&caller.admin.state(), tenants.into_iter(), only).map_err(failed)?;
+    let contents = mast_admin::backup::of_running(&caller.admin, only).map_err(failed)?;
     let (store, (chunks, mut body), running) =
         (control.store().clone(), channel(BUFFERED_CHUNKS), Arc::new(()));
     let streaming = Streaming(Arc::downgrade(&running));

@@ -13,6 +13,7 @@ use mast_admin::Admin;
 use mast_base::model::declared::StreamObject;
 use mast_base::model::problem::Problem;
 use mast_base::timestamp::rfc3339;
+use mast_core::codec::Publish;
 use mast_core::codec::{Place, Props};
 use mast_core::history::is_log_start;
 use mast_core::history::{Start, StartError, parse_time};
@@ -64,7 +65,7 @@ struct HistoryView {
 }
 
 #[derive(Serialize, ToSchema)]
-struct StoredMessage {
+pub(super) struct StoredMessage {
     topic: String,
     qos: u8,
     /// In base64.
@@ -78,16 +79,29 @@ struct StoredMessage {
 impl StoredMessage {
     fn of(message: &Message) -> StoredMessage {
         let props = Props::parse(message.props(), Place::Publish).unwrap_or(Props::EMPTY);
+        let packet = Publish {
+            dup: false,
+            qos: message.qos,
+            retain: false,
+            topic: message.topic(),
+            packet_id: 0,
+            props,
+            payload: message.payload(),
+        };
+        StoredMessage { origin: message.origin().map(OriginView::from), ..StoredMessage::of_packet(&packet) }
+    }
+
+    pub(super) fn of_packet(Publish { topic, qos, payload, props, .. }: &Publish<'_>) -> StoredMessage {
         StoredMessage {
-            topic: message.topic().to_owned(),
-            qos: message.qos as u8,
-            payload: STANDARD.encode(message.payload()),
+            topic: (*topic).to_owned(),
+            qos: *qos as u8,
+            payload: STANDARD.encode(payload),
             content_type: props.content_type().map(str::to_owned),
             user_properties: props
                 .user_properties()
                 .map(|(name, value)| vec![name.to_owned(), value.to_owned()])
                 .collect(),
-            origin: message.origin().map(OriginView::from),
+            origin: None,
         }
     }
 }

@@ -50,6 +50,7 @@ mod ranking;
 pub mod recordings;
 mod released;
 mod reload;
+mod request;
 pub mod retained;
 pub mod rules;
 pub mod sessions;
@@ -108,7 +109,7 @@ fn routes(handle: &AdminHandle) -> Routes {
     Routes::with_openapi(Document::openapi())
         .merge(audit::routes())
         .merge(authenticators::routes())
-        .merge(backup::routes())
+        .merge(backup::routes(handle))
         .merge(bans::routes())
         .merge(cluster::routes())
         .merge(drops::routes())
@@ -146,6 +147,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(operators::routes())
         .merge(overview::routes(handle))
         .merge(publish::routes())
+        .merge(request::routes())
         .merge(queue::routes(handle))
         .merge(reload::routes(handle))
         .merge(subscribers::routes(handle))

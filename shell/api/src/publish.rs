@@ -18,9 +18,11 @@ use std::collections::BTreeMap;
 use std::io;
 use utoipa_axum::routes;
 
+const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+
 #[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
-struct NewMessage {
+pub(super) struct NewMessage {
     topic: String,
     #[serde(default)]
     payload: String,
@@ -56,55 +58,98 @@ pub(super) fn connect(caller: &Caller, tenant: TenantId, keep_alive: u16) -> io:
     LocalClient::connect(caller.admin.control.acceptor(), identity(caller, tenant), keep_alive)
 }
 
-fn packet_of(message: &NewMessage, qos: QoS) -> Result<Vec<u8>, Problem> {
-    super::topics::check_topic(&message.topic, "topic")?;
-    let payload = if message.base64 {
-        STANDARD.decode(&message.payload)
-    } else {
-        Ok(message.payload.clone().into_bytes())
-    };
-    let payload = &payload.map_err(|_| {
-        Problem::invalid("the payload is not base64", "encode it, or omit base64").at("payload")
-    })?;
-    let properties = [
-        message.expires_in.map(Property::MessageExpiry),
-        message.content_type.as_deref().map(Property::ContentType),
-        message.response_topic.as_deref().map(Property::ResponseTopic),
-    ];
-    let (mut props, invalid) = (PropsBuf::new(), || {
-        Problem::invalid(
-            "the topic or a property is not valid in MQTT",
-            "use shorter text without control characters",
-        )
-    });
-    for property in properties
-        .into_iter()
-        .flatten()
-        .chain(message.user_properties.iter().map(|(name, value)| Property::UserProperty(name, value)))
-    {
-        props.push(&property).map_err(|_| invalid())?;
+impl NewMessage {
+    fn qos(&self) -> Result<QoS, Problem> {
+        QoS::from_bits(self.qos.unwrap_or(1))
+            .ok_or_else(|| Problem::invalid("invalid QoS", "use 0, 1 or 2").at("qos"))
     }
-    encode(&Packet::Publish(Publish {
-        dup: false,
-        qos,
-        retain: message.retain,
-        topic: &message.topic,
-        packet_id: (qos > QoS::AtMostOnce).into(),
-        props: props.as_props(),
-        payload,
-    }))
-    .map_err(|_| invalid())
+
+    /// Applies the defaults of a command that waits for its reply, and returns the Response Topic.
+    pub(super) fn prepare_request(&mut self, timeout_secs: u32) -> Result<String, Problem> {
+        if self.retain {
+            return Err(Problem::invalid("a request cannot be retained", "omit retain").at("retain"));
+        }
+        super::topics::check_topic(&self.topic, "topic")?;
+        self.expires_in.get_or_insert(timeout_secs);
+        let topic = self.response_topic.get_or_insert_with(|| format!("{}/reply", self.topic));
+        super::topics::check_topic(topic, "response_topic")?;
+        // A subscription with such a prefix would join a group or replay a history.
+        if ["$share/", "$since/"].iter().any(|prefix| topic.starts_with(prefix)) {
+            return Err(Problem::invalid(
+                "a Response Topic cannot start with $share/ or $since/",
+                "choose another topic",
+            )
+            .at("response_topic"));
+        }
+        Ok(topic.clone())
+    }
+
+    pub(super) fn packet(&self, correlation: Option<&[u8]>) -> Result<Vec<u8>, Problem> {
+        let qos = self.qos()?;
+        super::topics::check_topic(&self.topic, "topic")?;
+        let payload =
+            if self.base64 { STANDARD.decode(&self.payload) } else { Ok(self.payload.clone().into_bytes()) };
+        let payload = &payload.map_err(|_| {
+            Problem::invalid("the payload is not base64", "encode it, or omit base64").at("payload")
+        })?;
+        let properties = [
+            correlation.map(Property::CorrelationData),
+            self.expires_in.map(Property::MessageExpiry),
+            self.content_type.as_deref().map(Property::ContentType),
+            self.response_topic.as_deref().map(Property::ResponseTopic),
+        ];
+        let (mut props, invalid) = (PropsBuf::new(), || {
+            Problem::invalid(
+                "the topic or a property is not valid in MQTT",
+                "use shorter text without control characters",
+            )
+        });
+        for property in properties
+            .into_iter()
+            .flatten()
+            .chain(self.user_properties.iter().map(|(name, value)| Property::UserProperty(name, value)))
+        {
+            props.push(&property).map_err(|_| invalid())?;
+        }
+        encode(&Packet::Publish(Publish {
+            dup: false,
+            qos,
+            retain: self.retain,
+            topic: &self.topic,
+            packet_id: (qos > QoS::AtMostOnce).into(),
+            props: props.as_props(),
+            payload,
+        }))
+        .map_err(|_| invalid())
+    }
+}
+
+pub(super) fn reason_in(packet: &Packet<'_>) -> Option<Reason> {
+    Some(match packet {
+        Packet::ConnAck(ack) => ack.code,
+        Packet::SubAck(ack) => Reason(*ack.codes.first()?),
+        Packet::PubAck(ack) | Packet::PubRec(ack) => ack.reason,
+        Packet::Disconnect(packet) => packet.reason,
+        Packet::PingResp => Reason::SUCCESS,
+        _ => return None,
+    })
 }
 
 /// The reason code in the broker's next packet.
 async fn outcome(client: &mut LocalClient) -> io::Result<Reason> {
-    Ok(match decode(&client.receive().await?) {
-        Some(Packet::ConnAck(ack)) => ack.code,
-        Some(Packet::PubAck(ack) | Packet::PubRec(ack)) => ack.reason,
-        Some(Packet::Disconnect(packet)) => packet.reason,
-        Some(Packet::PingResp) => Reason::SUCCESS,
-        _ => return Err(io::ErrorKind::InvalidData.into()),
-    })
+    Ok(decode(&client.receive().await?).as_ref().and_then(reason_in).ok_or(io::ErrorKind::InvalidData)?)
+}
+
+/// Waiting for the close frees the tenant's connection before the next request.
+pub(super) async fn disconnect(mut client: LocalClient) {
+    let close = async {
+        client
+            .send(&encode(&Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, props: Props::EMPTY }))?)
+            .await?;
+        while client.receive().await.is_ok() {}
+        io::Result::Ok(())
+    };
+    drop(tokio::time::timeout(CLOSE_TIMEOUT, close).await);
 }
 
 async fn send(mut client: LocalClient, mut packet: Vec<u8>, qos: QoS) -> io::Result<Reason> {
@@ -117,14 +162,7 @@ async fn send(mut client: LocalClient, mut packet: Vec<u8>, qos: QoS) -> io::Res
     }
     client.send(&packet).await?;
     let reason = outcome(&mut client).await?;
-    // Waiting for the close frees the tenant's connection before the next request.
-    if client
-        .send(&encode(&Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, props: Props::EMPTY }))?)
-        .await
-        .is_ok()
-    {
-        drop(client.receive().await);
-    }
+    disconnect(client).await;
     Ok(reason)
 }
 
@@ -138,15 +176,19 @@ async fn publish(
     Body(message): Body<NewMessage>,
 ) -> Result<Response, Problem> {
     let tenant = caller.tenant(&tenant)?;
-    let qos = QoS::from_bits(message.qos.unwrap_or(1))
-        .ok_or_else(|| Problem::invalid("invalid QoS", "use 0, 1 or 2").at("qos"))?;
-    let packet = packet_of(&message, qos)?;
+    let qos = message.qos()?;
+    let packet = message.packet(None)?;
     let reason = async { send(connect(&caller, tenant, 0)?, packet, qos).await }.await;
-    let reason = reason.map_err(|error| {
-        Problem::new(503, "not_published", format!("the message was not acknowledged: {error}"), "try again")
-    })?;
+    let reason = reason.map_err(|error| interrupted(&error))?;
+    if reason.is_error() { Err(refused(reason)) } else { Ok(done()) }
+}
+
+pub(super) fn interrupted(error: &io::Error) -> Problem {
+    Problem::new(503, "not_published", format!("the message was not acknowledged: {error}"), "try again")
+}
+
+pub(super) fn refused(reason: Reason) -> Problem {
     let (status, hint) = match reason {
-        _ if !reason.is_error() => return Ok(done()),
         Reason::NOT_AUTHORIZED => (403, "check the topic and the node's rules"),
         Reason::PACKET_TOO_LARGE => (413, "send a smaller message"),
         Reason::QUOTA_EXCEEDED => (429, "check the tenant's limits and the store's free space"),
@@ -157,10 +199,10 @@ async fn publish(
         | Reason::IMPLEMENTATION_SPECIFIC_ERROR => (503, "try again, or use another edge"),
         _ => (422, "check the message against the tenant's limits"),
     };
-    Err(Problem::new(
+    Problem::new(
         status,
         "not_published",
         format!("the message was refused: {} ({:#04x})", reason.name(), reason.0),
         hint,
-    ))
+    )
 }

@@ -1,6 +1,7 @@
 //! The general configuration sections, and [`SECTIONS`], which also lists those defined in other files.
 //! `docs/configuration.md` is generated from that list.
 
+use crate::operations::{Alarms, Backup};
 use std::{path::PathBuf, time::Duration};
 
 use super::console::Oidc;
@@ -372,6 +373,8 @@ pub const SECTIONS: &[SectionDef] = &[
     table!(["record"], Record::DOC, Record::KEYS),
     table!(["messages"], Messages::DOC),
     table!(["usage"], Usage::DOC),
+    table!(["backup"], Backup::DOC),
+    table!(["alarms"], Alarms::DOC),
     table!(["tenants"], Tenants::DOC, Tenants::KEYS),
     table!(["tenant_limits"], tenant_limits::DOC_ALL, &tenant_limits::DEFAULT_KEYS),
     table!(["tenant", "*"], Tenant::DOC, Tenant::KEYS),

@@ -28,6 +28,7 @@ pub mod listeners;
 pub mod mapping;
 pub(crate) mod messages;
 pub mod nearest;
+pub(crate) mod operations;
 pub mod place;
 pub mod reference;
 mod released;

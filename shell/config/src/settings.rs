@@ -9,6 +9,7 @@ use crate::layers::Layers;
 use crate::limit_table::LimitValues;
 use crate::listener_clients::ListenerClients;
 use crate::messages::Messages;
+use crate::operations::{Alarms, Backup};
 use crate::rules::RuleKeys;
 use crate::table::{Key, SectionValues};
 use crate::usage::Usage;
@@ -52,6 +53,8 @@ settings! {
     tables {
         messages: Messages = ["messages"],
         usage: Usage = ["usage"],
+        backup: Backup = ["backup"],
+        alarms: Alarms = ["alarms"],
         connectors: Connectors = ["connectors"],
     }
     named_tables {

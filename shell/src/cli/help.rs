@@ -14,11 +14,14 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Tenants and access",
         &["tenant", "user", "rule", "limit", "ban", "identity", "host", "authenticator", "authz", "passwd"],
     ),
-    ("Messages and data", &["pub", "sub", "publish", "retained", "history", "stream", "group", "connector"]),
+    (
+        "Messages and data",
+        &["pub", "sub", "publish", "request", "retained", "history", "stream", "group", "connector"],
+    ),
     ("Configuration", &["apply", "export", "listener", "config", "reload", "limits", "import"]),
     (
         "Administration",
-        &["context", "token", "operator", "branding", "cluster", "drain", "backup", "restore"],
+        &["context", "token", "operator", "branding", "cluster", "drain", "backup", "backups", "restore"],
     ),
     ("Troubleshooting", &["doctor", "bench", "record", "replay", "salvage"]),
     ("Installation", &["install-nats-server", "man", "completion"]),

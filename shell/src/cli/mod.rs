@@ -168,6 +168,10 @@ enum Command {
     Trace(admin::TraceArgs),
     /// Publish a message with an admin token instead of MQTT credentials.
     Publish(admin::PublishArgs),
+    /// Send a command to a device and print its reply.
+    Request(admin::RequestArgs),
+    /// List the scheduled backups.
+    Backups(admin::BackupsArgs),
     /// Manage the web console's accounts.
     Operator(admin::OperatorArgs),
     /// Show or set the web console's name, logo and colour.
@@ -385,6 +389,8 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Status(args) => admin::status(args),
         Command::Trace(args) => admin::trace(args),
         Command::Publish(args) => admin::publish(args),
+        Command::Request(args) => admin::request(args),
+        Command::Backups(args) => admin::backups(args),
         Command::Operator(args) => admin::operator(args),
         Command::Branding(args) => admin::branding(args),
         Command::NatsServer(args) => Err(Failure::new(mast_cluster::child::become_server(&args))),

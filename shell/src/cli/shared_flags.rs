@@ -10,7 +10,7 @@ const WITH_VALUE: [&str; 4] = ["--tenant", "--context", "--address", "--token-fi
 const WITHOUT_VALUE: [&str; 2] = ["--json", "--watch"];
 
 /// The commands and subcommands that change nothing.
-const WATCHABLE: [&str; 17] = [
+const WATCHABLE: [&str; 18] = [
     "list",
     "show",
     "status",
@@ -21,6 +21,7 @@ const WATCHABLE: [&str; 17] = [
     "busiest",
     "device",
     "alarms",
+    "backups",
     "refused",
     "denied",
     "groups",

@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// POST routes that create a new object or perform an action, and never change a stored one.
-const NOT_UPDATES: [&str; 26] = [
+const NOT_UPDATES: [&str; 27] = [
     // These two have their own tests.
     "/apply",
     "/tenants/{tenant}/user-batch",
@@ -34,6 +34,7 @@ const NOT_UPDATES: [&str; 26] = [
     "/tenants/{tenant}/explain",
     "/tenants/{tenant}/groups/{name}/rewind",
     "/tenants/{tenant}/publish",
+    "/tenants/{tenant}/request",
     "/tenants/{tenant}/sessions/{client}/disconnect",
     "/tenants/{tenant}/traces/{client}",
     "/tenants/{tenant}/user-import",

@@ -10,7 +10,7 @@ use std::net::TcpStream;
 const ROLES: [&str; 3] = ["viewer", "operator", "admin"];
 /// The changes that need less than an admin, by the end of their paths.
 const FOR_VIEWERS: &str = "/explain /password /preview";
-const FOR_OPERATORS: &str = "/{client} /disconnect /queue /publish /retained/message /bans /bans/{id} /drain /test /groups/{name}/rewind";
+const FOR_OPERATORS: &str = "/{client} /disconnect /queue /publish /request /retained/message /bans /bans/{id} /drain /test /groups/{name}/rewind";
 /// Routes that need no role.
 const PUBLIC: [&str; 5] = ["/console", "/login", "/oidc-login", "/oidc-callback", "/token-reset"];
 /// The other paths outside a tenant that its accounts may use.
@@ -37,6 +37,7 @@ fn body(path: &str) -> &'static str {
         "password" => r#"{"current": "password", "password": ""}"#,
         "explain" => r#"{"client_id": "c", "action": "publish", "topic": "t"}"#,
         "publish" | "preview" => r#"{"topic": "t"}"#,
+        "request" => r#"{"topic": "t", "retain": true}"#,
         "user-import" => r#"{"csv": ""}"#,
         "rules" => r#"{"rules": []}"#,
         "limits" => r#"{"value": 1}"#,

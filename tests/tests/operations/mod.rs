@@ -1,5 +1,6 @@
 //! Installing, configuring, observing and backing up a broker.
 
+mod alarm_events;
 pub mod backups;
 mod devices;
 mod file_limits;
@@ -12,5 +13,7 @@ mod one_binary;
 mod open_metrics;
 mod recording;
 mod recording_while_running;
+mod requests;
+mod scheduled_backups;
 mod service_manager;
 mod troubleshooting;

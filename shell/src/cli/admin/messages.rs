@@ -1,7 +1,9 @@
-//! `mast trace` and `mast publish`: a tenant's traffic, through the admin API.
+//! `mast trace`, `mast publish` and `mast request`: a tenant's traffic, through the admin API.
 
 use super::{Access, TenantArg, escape, print, show};
 use crate::cli::Failure;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -88,4 +90,46 @@ pub fn publish(args: PublishArgs) -> Result<(), Failure> {
     let body =
         json!({ "topic": args.topic, "payload": args.payload, "qos": args.qos, "retain": args.retain });
     job.send("POST", &format!("{}/publish", args.scope.base(&job)?), Some(&body))
+}
+
+#[derive(Debug, Args)]
+pub struct RequestArgs {
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    scope: TenantArg,
+    /// The command's topic.
+    topic: String,
+    /// The payload.
+    #[arg(allow_negative_numbers = true)]
+    payload: String,
+    /// The topic of the reply. Default: TOPIC/reply.
+    #[arg(long, value_name = "TOPIC")]
+    response_topic: Option<String>,
+    /// How long to wait, up to 25s. The command expires after the same time.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = super::args::seconds)]
+    timeout: u64,
+    /// Also accept a reply without Correlation Data, such as that of an MQTT 3 device.
+    #[arg(long)]
+    uncorrelated: bool,
+}
+
+pub fn request(args: RequestArgs) -> Result<(), Failure> {
+    let job = args.access.job()?;
+    let path = format!(
+        "{}/request?timeout={}&uncorrelated={}",
+        args.scope.base(&job)?,
+        args.timeout,
+        args.uncorrelated
+    );
+    let body = json!({ "topic": args.topic, "payload": args.payload, "response_topic": args.response_topic });
+    let reply = job.client.send("POST", &path, Some(&body))?;
+    if job.json {
+        return job.show(&reply);
+    }
+    let payload = STANDARD.decode(reply["payload"].as_str().unwrap_or_default());
+    let mut payload =
+        payload.map_err(|error| Failure::new(format!("invalid payload in the response: {error}")))?;
+    payload.push(b'\n');
+    print(&payload)
 }

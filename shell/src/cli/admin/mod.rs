@@ -2,6 +2,7 @@
 
 mod args;
 mod authenticators;
+mod backups;
 mod bans;
 mod cluster;
 mod connectors;
@@ -32,6 +33,7 @@ pub use args::{
 };
 use args::{RetainedCommand, SessionCommand, TenantArg, TenantCommand, TokenCommand};
 pub use authenticators::{AuthenticatorArgs, run as authenticator};
+pub use backups::{BackupsArgs, backups};
 pub use bans::{BanArgs, run as ban};
 pub use cluster::{ClusterArgs, DrainArgs, cluster, drain};
 pub use connectors::{ConnectorArgs, run as connector};
@@ -46,7 +48,7 @@ pub use listeners::{ListenerArgs, run as listener};
 pub use manifest::{ApplyArgs, ExportArgs, apply, export};
 use mast_admin::recovery::{self, DirectoryKey};
 use mast_base::user_file::Limit;
-pub use messages::{PublishArgs, TraceArgs, publish, trace};
+pub use messages::{PublishArgs, RequestArgs, TraceArgs, publish, request, trace};
 pub use operators::{BrandingArgs, OperatorArgs, branding, operator};
 pub use recordings::{RecordArgs, run as record};
 pub use rules::rule;

@@ -1,0 +1,101 @@
+//! Publishes raised and cleared alarms to the tenants that have a connector for them.
+
+use super::Admin;
+use super::alarm_history::PastAlarm;
+use super::internal_client::{self, ClientError, InternalClient};
+use futures_util::StreamExt as _;
+use mast_core::codec::{Packet, Property, PropsBuf, Publish};
+use mast_core::connector::Session;
+use mast_core::identity::{ALARM_CLIENT, ALARM_TOPIC, ClientType};
+use mast_core::ids::TenantId;
+use mast_core::message::QoS;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The most events of one tenant that wait while the store refuses them.
+const MAX_WAITING: usize = 256;
+const CONCURRENT_TENANTS: usize = 16;
+/// What a tenant has not taken in this time waits for the next round.
+const TENANT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+
+/// The payloads that are not stored yet.
+#[derive(Default)]
+pub struct AlarmEvents {
+    waiting: BTreeMap<TenantId, VecDeque<String>>,
+}
+
+/// Chat services show the field `text`.
+fn payload(past: &PastAlarm, node: Option<&str>) -> String {
+    let (event, label) = match past.until {
+        Some(_) => ("cleared", "Cleared"),
+        None if past.alarm.critical => ("raised", "Critical"),
+        None => ("raised", "Warning"),
+    };
+    let mut fields = json!(past);
+    fields["event"] = json!(event);
+    fields["node"] = json!(node);
+    fields["text"] = json!(format!("{label}: {}: {}", past.alarm.subject, past.alarm.message));
+    fields.to_string()
+}
+
+impl AlarmEvents {
+    /// Publishes these changes, after those that failed earlier.
+    pub async fn publish(&mut self, admin: &Admin, changes: &[PastAlarm]) {
+        if changes.is_empty() && self.waiting.is_empty() {
+            return;
+        }
+        let mut connectors = admin.connectors.list(|_| true);
+        connectors.retain(|(target, _)| target.connector.routes.to_remote(ALARM_TOPIC).is_some());
+        let recipients = BTreeSet::from_iter(
+            connectors.iter().filter_map(|(target, _)| admin.control.tenant(&target.connector.tenant)),
+        );
+        let config = admin.control.config();
+        for past in changes {
+            let names = BTreeSet::from_iter(past.alarm.tenant.iter().chain(&config.settings().alarms.tenant));
+            for tenant in names.into_iter().filter_map(|name| admin.control.tenant(name)) {
+                self.waiting
+                    .entry(tenant)
+                    .or_default()
+                    .push_back(payload(past, admin.control.node().as_deref()));
+            }
+        }
+        self.waiting.retain(|tenant, _| recipients.contains(tenant));
+        let tenants =
+            Vec::from_iter(self.waiting.iter_mut().map(|(tenant, events)| flush(admin, *tenant, events)));
+        futures_util::stream::iter(tenants).buffer_unordered(CONCURRENT_TENANTS).count().await;
+        self.waiting.retain(|_, events| !events.is_empty());
+    }
+}
+
+async fn flush(admin: &Admin, id: TenantId, events: &mut VecDeque<String>) {
+    let sent = tokio::time::timeout(TENANT_TIMEOUT, send(admin, id, events)).await;
+    if let Err(error) = sent.unwrap_or_else(|elapsed| Err(ClientError::Io(elapsed.into()))) {
+        let dropped = events.drain(..events.len().saturating_sub(MAX_WAITING)).count();
+        let registry = admin.control.registry();
+        mast_base::warn!(tenant = registry.name(id), %error, waiting = events.len(), dropped, "failed to publish alarm events; will retry");
+    }
+}
+
+async fn send(admin: &Admin, tenant: TenantId, events: &mut VecDeque<String>) -> Result<(), ClientError> {
+    let client_id = format!("{ALARM_CLIENT}{}", admin.control.node().unwrap_or_default());
+    let identity = internal_client::identity(tenant, ClientType::Application);
+    let mut client = InternalClient::open(admin, identity, &Session::connect_packet(&client_id, 1, true))?;
+    client.receive().await?;
+    let mut props = PropsBuf::new();
+    props.push(&Property::ContentType("application/json")).unwrap_or_default();
+    while let Some(event) = events.front() {
+        let publish = Publish {
+            dup: false,
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            topic: ALARM_TOPIC,
+            packet_id: 1,
+            props: props.as_props(),
+            payload: event.as_bytes(),
+        };
+        client.send(Packet::Publish(publish)).await?;
+        client.receive().await?;
+        events.pop_front();
+    }
+    Ok(())
+}

@@ -1,0 +1,66 @@
+//! Backups that the broker writes by itself.
+
+use crate::support::{assert_contains, sh};
+use mast_tests::{Api, Broker};
+use std::collections::BTreeSet;
+use std::fs;
+
+fn keeps_the_newest_backups(start: fn(&str) -> Broker) {
+    let directory = tempfile::tempdir().unwrap();
+    let from_the_future = directory.path().join("mast-000007-9999999999999.backup");
+    let foreign = directory.path().join("mast-20261231-0300.backup");
+    for file in [&from_the_future, &foreign, &directory.path().join(".mast-backup.partial")] {
+        fs::write(file, "earlier").unwrap();
+    }
+    let mut broker = start(&format!("[backup]\ndir = {:?}\ninterval = \"1s\"\nkeep = 2\n", directory.path()));
+    let api = Api::bootstrap(&broker);
+    broker.client("device").retain("state", "saved", 1);
+    // Both edges of a cluster share the directory.
+    let files = || BTreeSet::from_iter(api.get("/api/v1/backups").items("file"));
+    for _ in 0..3 {
+        let before = files().pop_last();
+        broker.until("another backup", || files().pop_last() > before);
+    }
+    broker.until("only two backups", || files().len() == 2 && !from_the_future.exists());
+    assert!(foreign.exists());
+    assert_contains(&api.run(&["backups"]), &[".backup"]);
+    broker.kill();
+
+    let mut restored = Broker::prepared();
+    restored.configure("");
+    sh(
+        &broker,
+        &format!(
+            "mast restore --data-dir {:?} $(ls {:?}/mast-0*.backup | tail -1)",
+            restored.data_dir(),
+            directory.path()
+        ),
+    );
+    restored.launch();
+    let mut reader = restored.client("reader");
+    reader.subscribe("state", 1);
+    assert_eq!(reader.message().text(), "saved");
+}
+
+#[test]
+fn a_node_keeps_its_newest_backups_and_they_can_be_restored() {
+    keeps_the_newest_backups(Broker::with);
+}
+
+#[test]
+fn a_cluster_keeps_its_newest_backups_and_they_can_be_restored() {
+    keeps_the_newest_backups(Broker::of_cluster);
+}
+
+#[test]
+fn a_missing_directory_raises_an_alarm_until_a_backup_succeeds() {
+    let parent = tempfile::tempdir().unwrap();
+    let directory = parent.path().join("unmounted");
+    let broker = Broker::with(&format!("[backup]\ndir = {directory:?}\ninterval = \"1s\"\n"));
+    let api = Api::bootstrap(&broker);
+    let alarms = || api.get("/api/v1/alarms").text;
+    broker.until("the alarm", || alarms().contains("no scheduled backup has succeeded"));
+    assert_contains(&alarms(), &["unmounted"]);
+    fs::create_dir(directory).unwrap();
+    broker.until("its end", || !alarms().contains("backup"));
+}
