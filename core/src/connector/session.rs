@@ -477,6 +477,13 @@ impl Session {
     pub fn publish(&mut self, publish: Publish<'_>, tag: u32) {
         let props = forwarded(publish.props, publish.props.message_expiry());
         let qos = publish.qos.min(QoS::AtLeastOnce);
+        if publish.topic.starts_with(crate::identity::RESERVED_PREFIX) {
+            return self.drop_inbound(
+                qos,
+                tag,
+                "a message for a topic of the connectors' own queues was dropped",
+            );
+        }
         match self.send(Publish { props: props.as_props(), ..publish }, qos, Awaited::Inbound(tag)) {
             Ok(()) => self.counts.received += u64::from(qos == QoS::AtMostOnce),
             Err(why) => {

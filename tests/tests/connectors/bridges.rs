@@ -204,3 +204,16 @@ fn a_stock_mosquitto_bridge_into_a_cluster_has_no_echo_and_no_loss_across_a_fail
         client.assert_quiet();
     }
 }
+
+#[test]
+fn a_remote_broker_cannot_forge_dead_letters_or_alarms() {
+    let hub = Broker::start();
+    let mut remote = hub.client("remote");
+    for topic in ["down/$SYS-connector/link/dead", "down/$SYS-alarms", "down/ordinary"] {
+        remote.retain(topic, "text", 1);
+    }
+    let site = site(&[format!("mqtt://{}", hub.address())], "topics = ['# in 1 \"\" down/']");
+    let dropped = RECEIVED.replace("received", "dropped");
+    site.until("all three messages", || site.metric(RECEIVED) + site.metric(&dropped) >= 3.0);
+    assert_eq!(site.metric(RECEIVED), 1.0);
+}
