@@ -1,4 +1,4 @@
-import { writeFileSync } from "node:fs";
+import { mkdirSync, writeFileSync } from "node:fs";
 import { expect } from "@playwright/test";
 import { runMast } from "../scripts/broker.js";
 import { test } from "./fixtures";
@@ -13,12 +13,22 @@ test("downloads a backup in three steps", async ({ page, ui, broker }) => {
   await page.addInitScript(WITHOUT_PICKER);
   await ui.logIn(broker.consoleUrl, broker.token());
   await ui.open("Settings");
+  await expect(page.getByText("Set backup.dir in the configuration file")).toBeVisible();
   await ui.press("Download backup");
   await ui.expectAccessible();
   const [download] = await Promise.all([page.waitForEvent("download"), ui.submit()]);
   await ui.dismiss("Backup downloaded");
   expect(download.suggestedFilename()).toMatch(/^mast-.*\.backup$/);
   expect(runMast("restore", await download.path(), "--check")).toMatch(/retained messages: 1,/);
+});
+
+test("lists scheduled backups", async ({ page, ui, start }, testInfo) => {
+  const directory = testInfo.outputPath("backups");
+  mkdirSync(directory);
+  const broker = await start("single", `[backup]\ndir = "${directory}"`);
+  await expect.poll(async () => (await broker.api("GET", "/backups")).items).toHaveLength(1);
+  await ui.logIn(`${broker.consoleUrl}#/settings`, broker.token());
+  await expect(page.getByRole("region", { name: "Scheduled backups" })).toContainText(`${directory}/mast-`);
 });
 
 test("streams the selected tenant's backup into a file", async ({ page, ui, broker }, testInfo) => {

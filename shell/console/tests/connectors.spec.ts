@@ -260,3 +260,19 @@ test("offers only the connector actions that the role and the file permit", asyn
   await ui.press("Use the dark theme");
   await ui.expectAccessible();
 });
+
+test("creates an alarm webhook in the chosen tenant", async ({ page, ui, broker, defer }) => {
+  const target = await startTarget();
+  defer(target.stop);
+  await broker.api("POST", "/tenants", { name: "ops" });
+  await ui.logIn(`${broker.consoleUrl}#/alarms`, broker.token());
+  await ui.press("Send alarms to a webhook");
+  await ui.dialog.getByLabel("Tenant").selectOption("ops");
+  await ui.submit({ URL: target.url.replace("http", "mqtt") });
+  await ui.expectFieldError("URL", /must start with http/);
+  await ui.submit({ URL: target.url });
+  await ui.dialog.getByRole("link", { name: "Connectors" }).click();
+  await expect(page.getByRole("button", { name: "alarms", exact: true })).toBeVisible();
+  const { settings } = await broker.api("GET", "/tenants/ops/connectors/alarms");
+  expect(settings).toEqual({ url: [target.url], format: "raw", topics: ["$SYS-alarms"] });
+});

@@ -69,3 +69,23 @@ test("the topic tree pages through live and retained topics together", async ({ 
   await expect(leaves).toHaveCount(70);
   await expect(page.getByRole("button", { name: "View" })).toHaveCount(10);
 });
+
+test("an operator sends a command and sees its reply or a timeout", async ({ page, ui, broker }) => {
+  const pump = await broker.connect({ clientId: "pump" });
+  pump.on("message", (_topic, payload, { properties: { responseTopic, correlationData } }) =>
+    pump.publish(responseTopic, `${payload}: running`, { properties: { correlationData } }),
+  );
+  await pump.subscribeAsync("pump/cmd");
+  await broker.api("POST", "/operators", { name: "vic", role: "operator", password: "long enough" });
+  await page.goto(`${broker.consoleUrl}#/mqtt`);
+  await ui.logInAs("vic", "long enough");
+  await ui.press("Send a command");
+  await ui.submit({ "Command topic": "pump/#", Payload: "status" });
+  await ui.expectFieldError("Command topic", /topic/);
+  await ui.submit({ "Command topic": "pump/cmd" });
+  const reply = page.getByRole("region", { name: "Reply" });
+  await expect(reply).toContainText("status: running");
+  await ui.submit({ "Command topic": "valve/cmd", Timeout: "1" });
+  await expect(ui.dialog.getByRole("alert")).toContainText(/no reply arrived on valve.cmd.reply.*may have received/);
+  await expect(reply).toBeHidden();
+});

@@ -1,4 +1,5 @@
-import { expect } from "@playwright/test";
+import { expect, type Route } from "@playwright/test";
+import { Buckets } from "../src/pages/topics/Buckets";
 import { test } from "./fixtures";
 import { startTarget } from "./target";
 
@@ -33,24 +34,56 @@ test("plots a reading in two steps, and another field in a third", async ({ page
   await expect(ui.row("site/level")).toContainText("Never");
 });
 
-test("loads the newest messages of a range that has too many", async ({ page, ui, broker }) => {
+test("buckets bound the points and keep the extremes and both ends", () => {
+  const spikes: Record<number, number> = { 777: -50, 99_990: 900 };
+  const buckets = new Buckets({ at: 0, value: 3 });
+  for (let at = 1; at <= 100_000; at++) buckets.add({ at, value: spikes[at] ?? at % 7 });
+  const times = buckets.points().map(({ at }) => at);
+  expect(times.length).toBeLessThanOrEqual(1002);
+  expect(times).toEqual(expect.arrayContaining([0, 777, 99_990, 100_000]));
+});
+
+test("plots a whole long range, and reports a read that ends early", async ({ page, ui, broker }) => {
   await broker.api("PUT", `${TENANT}/streams/site`, STREAM);
   const meter = await broker.connect({ clientId: "meter" });
+  const spikes: Record<number, number> = { 30: -50, 10_450: 900, 10_500: 3.5 };
   let sent = 0;
-  async function publishUpTo(count: number) {
-    while (sent < count) {
-      await Promise.all(Array.from({ length: 20 }, () => meter.publishAsync("site/count", `${++sent}`, { qos: 1 })));
-    }
-  }
-  await publishUpTo(1500);
+  const publish = () => meter.publishAsync("site/count", `${spikes[++sent] ?? sent % 7}`, { qos: 1 });
+  await Promise.all(
+    Array.from({ length: 20 }, async () => {
+      while (sent < 10_500) await publish();
+    }),
+  );
   await ui.logIn(`${broker.consoleUrl}#/topics?topic=site/count`, broker.token());
-  await expect(page.getByText("Messages: 1,500")).toBeVisible();
-  await expect(page.getByText("The range was cut short")).toBeHidden();
+  const incomplete = page.getByText("This view is incomplete");
+  await expect(page.getByText("Messages: 10,500")).toBeVisible();
+  await expect(page.getByText("Minimum -50, maximum 900.")).toBeVisible();
+  await expect(page.getByRole("figure")).toContainText("site/count3.5");
+  await expect(page.locator('[data-label="Payload"]').first()).toHaveText("3.5");
+  await expect(incomplete).toBeHidden();
 
-  await publishUpTo(7000);
-  await ui.press("Refresh");
-  await expect(page.getByText("The range was cut short")).toBeVisible();
-  await expect(page.locator('[data-label="Payload"]').first()).toHaveText("7000");
+  // Each read now waits at its second page.
+  const held: Route[] = [];
+  await page.route(/history.*after=/, (route) => void held.push(route));
+  async function read(range: string) {
+    const index = held.length;
+    await page.getByLabel("Range").selectOption(range);
+    await expect(page.getByText("Messages read so far: 1,000")).toBeVisible();
+    await expect.poll(() => held.length).toBe(index + 1);
+    return held[index];
+  }
+  const cancelled = await read("Last hour");
+  const stopped = await read("Last day");
+  await Promise.all([page.waitForResponse(/history/), cancelled.continue()]);
+  await ui.press("Stop");
+  await stopped.continue();
+  await expect(page.getByText("Messages: 2,000")).toBeVisible();
+  await expect(incomplete).toBeVisible();
+
+  await (await read("Last week")).abort();
+  await expect(page.getByText("The broker did not respond.")).toBeVisible();
+  await expect(incomplete).toBeVisible();
+  expect(held).toHaveLength(3);
 });
 
 test("offers a stream for a topic without one, then edits and deletes it", async ({ page, ui, broker }) => {

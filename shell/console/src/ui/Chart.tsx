@@ -37,7 +37,7 @@ function formatTimeTick(plot: uPlot, seconds: number) {
   return (time.getHours() === 0 && time.getMinutes() === 0 ? day : minute).format(time);
 }
 
-function formatMeasurement(value: number) {
+export function formatMeasurement(value: number) {
   const size = Math.abs(value);
   return size >= 1e15 || (size > 0 && size < 1e-6) ? value.toExponential(3) : precise.format(value);
 }

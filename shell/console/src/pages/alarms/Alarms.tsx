@@ -1,16 +1,26 @@
 import { api } from "../../api/client";
 import { describeTenants, useTenantFilter } from "../../app/scope";
+import { DialogButton } from "../../ui/dialog";
 import { formatAge, formatDuration } from "../../ui/format";
 import { Heading, Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Detail, Status, Time } from "../../ui/values";
 import { ActiveAlarms } from "./ActiveAlarms";
 import { AlarmText } from "./AlarmText";
+import { WebhookForm } from "./WebhookForm";
 
 export function Alarms() {
   const tenant = useTenantFilter();
   return (
-    <Page title="Alarms" summary={`Active and past alarms of ${describeTenants(tenant)}.`}>
+    <Page
+      title="Alarms"
+      summary={`Active and past alarms of ${describeTenants(tenant)}.`}
+      actions={
+        <DialogButton label="Send alarms to a webhook" variant="default">
+          <WebhookForm />
+        </DialogButton>
+      }
+    >
       <ActiveAlarms tenant={tenant} none={<Status color="green">No active alarms</Status>} />
       <Heading>Last 30 days</Heading>
       <PagedTable

@@ -16,7 +16,7 @@ const TYPE_CHOICES = Object.entries(TYPES).map(([value, { label }]) => ({ value,
 const UNUSED_NAME = `unsaved-${Math.random().toString(36).slice(2)}`;
 
 /** The broker derives the type from the scheme, so another scheme would not fit the form's keys. */
-function checkSchemes(type: ConnectorType, urls: string[]) {
+export function checkSchemes(type: ConnectorType, urls: string[]) {
   const prefixes = TYPES[type].schemes.map((scheme) => `${scheme}://`);
   const fits = (url: string) => !url || prefixes.some((prefix) => url.startsWith(prefix));
   if (!urls.every((url) => fits(url.trim().toLowerCase()))) {
@@ -24,7 +24,7 @@ function checkSchemes(type: ConnectorType, urls: string[]) {
   }
 }
 
-async function create(tenant: string, name: string, settings: Connector["settings"]) {
+export async function createConnector(tenant: string, name: string, settings: Connector["settings"]) {
   const params = { path: { tenant, name } };
   try {
     // Revision 0 keeps the request from replacing a connector.
@@ -57,7 +57,9 @@ export function ConnectorForm({ connector }: { connector?: Connector }) {
 
   async function save(form: FormValues) {
     const settings = readChanges(form);
-    const saved = await (connector ? update(tenant, connector, settings) : create(tenant, form.text("name"), settings));
+    const saved = await (connector
+      ? update(tenant, connector, settings)
+      : createConnector(tenant, form.text("name"), settings));
     return warningsDialog(saved.warnings);
   }
 

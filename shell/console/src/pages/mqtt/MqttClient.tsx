@@ -3,10 +3,12 @@ import { useEffect, useState, useSyncExternalStore } from "react";
 import { useScope } from "../../app/scope";
 import { ErrorAlert, Warning } from "../../ui/alerts";
 import { DataTable } from "../../ui/DataTable";
+import { DialogButton } from "../../ui/dialog";
 import { formatBytes, formatClock, formatCount } from "../../ui/format";
 import { Heading, Note, Page } from "../../ui/Page";
 import { PayloadButton, PayloadPreview } from "../../ui/Payload";
 import { Literal, Status } from "../../ui/values";
+import { CommandForm } from "./CommandForm";
 import { Connection, MAX_MESSAGES } from "./Connection";
 import { PublishForm, SubscribeForm } from "./forms";
 
@@ -33,6 +35,9 @@ export function MqttClient() {
           >
             {closed ? "Connect" : "Disconnect"}
           </Button>
+          <DialogButton label="Send a command" needs="operator" variant="default">
+            <CommandForm />
+          </DialogButton>
         </>
       }
     >

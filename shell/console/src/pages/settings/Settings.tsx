@@ -8,6 +8,7 @@ import { Heading, Note, Page } from "../../ui/Page";
 import { Facts, Locked } from "../../ui/values";
 import { BackupForm } from "./BackupForm";
 import { BrandingForm } from "./BrandingForm";
+import { ScheduledBackups } from "./ScheduledBackups";
 
 async function reload() {
   const { items, missing }: Schemas["Page_Reloaded"] & { missing?: string[] | null } = await bodyOf(
@@ -74,6 +75,8 @@ export function Settings() {
         </DialogButton>
       </Group>
       <Note>An admin can save the whole broker or one tenant to a file while clients stay connected.</Note>
+      <Heading>Scheduled backups</Heading>
+      <ScheduledBackups />
     </Page>
   );
 }

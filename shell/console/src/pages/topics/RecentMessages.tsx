@@ -1,6 +1,6 @@
-import { Alert, Button, Group } from "@mantine/core";
+import { Alert, Button, Group, Loader } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
-import { useState } from "react";
+import { useRef, useState } from "react";
 import { ON_DEMAND } from "../../api/cache";
 import { hasCode } from "../../api/client";
 import { useRoute } from "../../app/route";
@@ -10,14 +10,14 @@ import { DataTable } from "../../ui/DataTable";
 import { DialogButton } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 import { SenderCell } from "../../ui/Origin";
-import { Loading, Note } from "../../ui/Page";
+import { Note } from "../../ui/Page";
 import { fromBase64, PayloadButton, PayloadPreview } from "../../ui/Payload";
 import { chosen, UrlChoice, type Menu } from "../../ui/UrlChoice";
 import { Literal, Time } from "../../ui/values";
 import { StreamForm } from "../streams/StreamForm";
-import { loadHistory, timeOf, type History, type StoredMessage } from "./history";
+import { loadHistory, timeOf, type History, type Progress, type StoredMessage } from "./history";
 import { Plot } from "./Plot";
-import { readingsOf } from "./readings";
+import { MAX_FIELDS } from "./readings";
 
 const ROWS_PER_STEP = 50;
 const RANGES: Menu = {
@@ -48,18 +48,46 @@ function NoStream({ filter }: { filter: string }) {
   );
 }
 
-function Coverage({ history: { messages, isCut, begins } }: { history: History }) {
+function ReadProgress({ count, reached, onStop }: Progress & { onStop: () => void }) {
+  return (
+    <Group gap="xs">
+      <Loader size="xs" />
+      <Button variant="default" size="xs" onClick={onStop}>
+        Stop
+      </Button>
+      <div role="status" aria-label="Loading">
+        <Note>
+          Messages read so far: {formatCount(count)}
+          {reached && (
+            <>
+              , up to <Time ms={reached} />
+            </>
+          )}
+        </Note>
+      </div>
+    </Group>
+  );
+}
+
+function Coverage({ history: { isCut, reached, hasGap, withheld, readings, begins } }: { history: History }) {
   return (
     <>
       {isCut && (
         <Warning>
-          The range was cut short, because it has too many messages to load.{" "}
-          {messages.length > 0 && (
+          This view is incomplete: the read ended early.{" "}
+          {reached && (
             <>
-              These are from <Time ms={timeOf(messages[0])} /> to <Time ms={timeOf(messages.at(-1))} />.
+              Messages after <Time ms={reached} /> are missing.
             </>
           )}
         </Warning>
+      )}
+      {hasGap && <Warning>This view is incomplete: messages were evicted during the read.</Warning>}
+      {withheld > 0 && (
+        <Warning>This view is incomplete: a node rule hides {formatCount(withheld)} of the messages.</Warning>
+      )}
+      {readings.hasMoreFields && (
+        <Note>Only the first {MAX_FIELDS} fields can be plotted. Narrow the filter to see the others.</Note>
       )}
       {begins !== undefined && (
         <Note>
@@ -91,7 +119,7 @@ function MessageTable({ messages }: { messages: StoredMessage[] }) {
       />
       {messages.length > rows && (
         <Button variant="default" size="xs" mr="auto" onClick={() => setRows(rows + ROWS_PER_STEP)}>
-          Show more ({formatCount(rows)} of {formatCount(messages.length)})
+          Show more ({formatCount(rows)} of the last {formatCount(messages.length)})
         </Button>
       )}
     </>
@@ -103,32 +131,35 @@ export function RecentMessages({ filter }: { filter: string }) {
   const { tenant } = useScope();
   const { params } = useRoute();
   const range = chosen(RANGES, params).value;
-  const { data, error, isPending } = useQuery({
+  const [progress, setProgress] = useState<Progress>({ count: 0 });
+  const stopped = useRef(false);
+  const { data, error, isFetching } = useQuery({
     ...ON_DEMAND,
     gcTime: 0,
     structuralSharing: false,
     queryKey: ["history", tenant, filter, range],
-    async queryFn({ signal }) {
-      const history = await loadHistory(tenant, filter, range, signal);
-      return { ...history, ...readingsOf(history.messages) };
+    queryFn({ signal }) {
+      stopped.current = false;
+      return loadHistory(tenant, filter, range, { signal, isStopped: () => stopped.current, onProgress: setProgress });
     },
   });
   if (hasCode(error, "no_stream")) return <NoStream filter={filter} />;
-  const [first, ...others] = data?.fields.map((field) => ({ value: field, label: field })) ?? [];
+  const [first, ...others] = data?.readings.names().map((field) => ({ value: field, label: field })) ?? [];
   const fields: Menu | undefined = first && { label: "Field to plot", param: "field", options: [first, ...others] };
+  const field = fields && data?.readings.fields.get(chosen(fields, params).value);
   return (
     <>
       <Group gap="xs">
         <UrlChoice menu={RANGES} params={params} />
         {fields && others.length > 0 && <UrlChoice menu={fields} params={params} />}
-        {data && <Note>Messages: {formatCount(data.messages.length)}</Note>}
+        {data && <Note>Messages: {formatCount(data.count)}</Note>}
       </Group>
-      <ErrorAlert error={error} />
-      {isPending && <Loading />}
+      <ErrorAlert error={error ?? data?.error ?? null} />
+      {isFetching && <ReadProgress {...progress} onStop={() => (stopped.current = true)} />}
       {data && (
         <>
           <Coverage history={data} />
-          {fields && <Plot readings={data.readings} field={chosen(fields, params).value} />}
+          {field && <Plot field={field} />}
           <MessageTable messages={data.messages} />
         </>
       )}

@@ -1,80 +1,96 @@
-// Loads the newest messages of a range of time. The API reads oldest first.
-import { api, bodyOf, type Schemas } from "../../api/client";
+// Reads a whole range of time, oldest first, in bounded memory.
+import { api, ApiError, bodyOf, type Schemas } from "../../api/client";
+import { Readings } from "./readings";
 
 export type StoredMessage = Schemas["StoredMessage"];
 
-/** A slice is one read of a period. It ends early at any of these limits. */
-const SLICE = { messages: 1000, base64Bytes: 4 << 20, requests: 20 };
-/** No further slice is read beyond any of these limits. */
-const TOTAL = { messages: 5000, base64Bytes: 16 << 20, slices: 80, ms: 10_000 };
+const PAGE_SIZE = 1000;
+const MAX_LISTED_MESSAGES = 5000;
+const MAX_LISTED_CHARACTERS = 16 << 20;
 
-export interface History {
-  /** Oldest first. */
+export interface Progress {
+  count: number;
+  /** The time of the last message that was read. */
+  reached?: number;
+}
+
+export interface History extends Progress {
+  /** The last messages that were read, oldest first. */
   messages: StoredMessage[];
-  /** The range has messages that were not loaded, or was not searched completely. */
+  readings: Readings;
+  /** The read was stopped, or failed with `error`, before the end of the range. */
   isCut: boolean;
+  error?: ApiError;
+  /** Messages were evicted during the read. */
+  hasGap: boolean;
+  /** The number of messages that a node rule denies to the caller. */
+  withheld: number;
   /** Set if the range starts before the history: the time from which that is complete. */
   begins?: number;
 }
 
-type ReadSlice = (since: string, until?: string) => Promise<History>;
-
-export const timeOf = (message?: StoredMessage) => message?.origin?.time;
-const sizeOf = (messages: StoredMessage[]) => messages.reduce((sum, { payload }) => sum + payload.length, 0);
-
-function sliceReader(tenant: string, filter: string, deadline: number, signal: AbortSignal): ReadSlice {
-  return async (since, until) => {
-    const slice: History = { messages: [], isCut: true };
-    let after: string | undefined;
-    for (let requests = 0; requests < SLICE.requests; requests++) {
-      signal.throwIfAborted();
-      const query = {
-        filter,
-        limit: SLICE.messages - slice.messages.length,
-        ...(after ? { after } : { since, until }),
-      };
-      const page = await bodyOf(api.GET("/tenants/{tenant}/history", { params: { path: { tenant }, query } }));
-      slice.messages.push(...page.items);
-      if (page.incomplete) slice.begins = page.begins;
-      after = page.next ?? undefined;
-      if (!after) return { ...slice, isCut: false };
-      const isFull = slice.messages.length >= SLICE.messages || sizeOf(slice.messages) >= SLICE.base64Bytes;
-      if (isFull || Date.now() > deadline) break;
-    }
-    return slice;
-  };
+interface Control {
+  /** Discards the read. */
+  signal: AbortSignal;
+  /** Ends the read and keeps its result so far. */
+  isStopped: () => boolean;
+  onProgress: (progress: Progress) => void;
 }
 
-/** Reads slices from now back to `start`. It shortens a slice that does not fit, and lengthens a sparse one. */
-async function readBackwards(read: ReadSlice, start: number, initialSpan: number, deadline: number): Promise<History> {
-  let messages: StoredMessage[] = [];
-  let span = initialSpan;
-  // The first slice has no end, because the broker's clock can be ahead of the browser's.
-  let until: number | undefined;
-  for (let slices = 0; slices < TOTAL.slices && span >= 1 && Date.now() < deadline; slices++) {
-    const end = until ?? Date.now();
-    const since = Math.max(start, Math.ceil(end - span));
-    const slice = await read(String(since), until?.toString());
-    if (slice.isCut) {
-      span = (end - since) / 3;
-      continue;
-    }
-    messages = [...slice.messages, ...messages];
-    if (since === start) return { messages, isCut: false };
-    if (messages.length >= TOTAL.messages || sizeOf(messages) >= TOTAL.base64Bytes) break;
-    until = since - 1;
-    if (slice.messages.length < SLICE.messages / 3) span *= 2;
+export const timeOf = (message?: StoredMessage) => message?.origin?.time;
+
+const sizeOf = ({ topic, payload, user_properties }: StoredMessage) =>
+  topic.length + payload.length + user_properties.join().length;
+
+function newest(messages: StoredMessage[]) {
+  const listed = [];
+  let characters = 0;
+  for (const message of messages.toReversed()) {
+    if (listed.length >= MAX_LISTED_MESSAGES || characters >= MAX_LISTED_CHARACTERS) break;
+    listed.push(message);
+    characters += sizeOf(message);
   }
-  return { messages, isCut: true };
+  return listed.reverse();
+}
+
+function addPage(history: History, page: Schemas["HistoryView"], isFirst: boolean) {
+  for (const message of page.items) {
+    const at = timeOf(message);
+    if (!at) continue;
+    history.readings.add(at, message.topic, message.payload);
+    history.reached = at;
+  }
+  history.messages = newest([...history.messages, ...page.items]);
+  history.count += page.items.length;
+  history.withheld += page.withheld;
+  if (!page.incomplete) return;
+  if (isFirst) history.begins = page.begins;
+  else history.hasGap = true;
 }
 
 /** `age` is the length of the range, such as `15m`. */
-export async function loadHistory(tenant: string, filter: string, age: string, signal: AbortSignal): Promise<History> {
-  const deadline = Date.now() + TOTAL.ms;
-  const read = sliceReader(tenant, filter, deadline, signal);
-  const oldest = await read(age);
-  const [start, end] = [timeOf(oldest.messages[0]), timeOf(oldest.messages.at(-1))];
-  if (!oldest.isCut || !start || !end) return oldest;
-  const newest = await readBackwards(read, start, Math.max(1000, 0.8 * (end - start)), deadline);
-  return newest.messages.length > 0 ? { ...newest, begins: oldest.begins } : oldest;
+export async function loadHistory(tenant: string, filter: string, age: string, control: Control): Promise<History> {
+  const history: History = {
+    count: 0,
+    messages: [],
+    readings: new Readings(),
+    isCut: false,
+    hasGap: false,
+    withheld: 0,
+  };
+  let after: string | undefined;
+  do {
+    control.signal.throwIfAborted();
+    control.onProgress({ count: history.count, reached: history.reached });
+    const query = { filter, limit: PAGE_SIZE, ...(after ? { after } : { since: age }) };
+    try {
+      const page = await bodyOf(api.GET("/tenants/{tenant}/history", { params: { path: { tenant }, query } }));
+      addPage(history, page, !after);
+      after = page.next ?? undefined;
+    } catch (error) {
+      if (!after || !(error instanceof ApiError) || error.status === 401) throw error;
+      return { ...history, isCut: true, error };
+    }
+  } while (after && !control.isStopped());
+  return { ...history, isCut: after !== undefined };
 }

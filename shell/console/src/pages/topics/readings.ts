@@ -1,19 +1,23 @@
 // Finds the numbers in payloads.
 import { fromBase64 } from "../../ui/Payload";
-import { timeOf, type StoredMessage } from "./history";
+import { Buckets, type Point } from "./Buckets";
 
 const MAX_DEPTH = 4;
-const MAX_FIELDS = 100;
+export const MAX_FIELDS = 100;
+const MAX_TOPICS = 6;
 const DECIMAL = /^[+-]?(\d+(\.\d*)?|\.\d+)(e[+-]?\d+)?$/i;
 
 /** The field name of a payload that is a number. */
 export const WHOLE_PAYLOAD = "Payload";
 
-export interface Reading {
-  at: number;
-  topic: string;
-  /** By JSON path, such as `motor.rpm`. */
-  values: Map<string, number>;
+export interface Field {
+  /** A JSON path, such as `motor.rpm`. */
+  name: string;
+  /** The time of its newest value. */
+  updated: number;
+  /** By topic. */
+  lines: Map<string, Buckets>;
+  hasMoreTopics: boolean;
 }
 
 function collect(value: unknown, path: string[], values: Map<string, number>) {
@@ -35,12 +39,35 @@ function numbersIn(payload: string) {
   return values;
 }
 
-/** The messages that have numbers, in order of time, and their fields, starting with those of the newest. */
-export function readingsOf(messages: StoredMessage[]) {
-  const readings: Reading[] = messages
-    .map((message) => ({ at: timeOf(message) ?? 0, topic: message.topic, values: numbersIn(message.payload) }))
-    .filter(({ at, values }) => at > 0 && values.size > 0)
-    .sort((a, b) => a.at - b.at);
-  const fields = new Set(readings.toReversed().flatMap(({ values }) => [...values.keys()]));
-  return { readings, fields: [...fields].slice(0, MAX_FIELDS) };
+/** Keeps the topics that sort first. A removed topic can never return, so each remaining line is complete. */
+function addPoint(field: Field, topic: string, point: Point) {
+  field.updated = Math.max(field.updated, point.at);
+  const line = field.lines.get(topic);
+  if (line) return line.add(point);
+  field.lines.set(topic, new Buckets(point));
+  if (field.lines.size <= MAX_TOPICS) return;
+  field.lines.delete([...field.lines.keys()].reduce((a, b) => (a > b ? a : b)));
+  field.hasMoreTopics = true;
+}
+
+/** The numbers of many messages, with a bound on fields, topics and points. */
+export class Readings {
+  hasMoreFields = false;
+  readonly fields = new Map<string, Field>();
+
+  add(at: number, topic: string, payload: string) {
+    for (const [name, value] of numbersIn(payload)) {
+      if (!this.fields.has(name) && this.fields.size < MAX_FIELDS) {
+        this.fields.set(name, { name, updated: at, lines: new Map(), hasMoreTopics: false });
+      }
+      const field = this.fields.get(name);
+      if (field) addPoint(field, topic, { at, value });
+      else this.hasMoreFields = true;
+    }
+  }
+
+  /** Starts with the fields of the newest message. */
+  names() {
+    return [...this.fields.values()].sort((a, b) => b.updated - a.updated).map(({ name }) => name);
+  }
 }
