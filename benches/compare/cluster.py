@@ -144,7 +144,7 @@ class Cluster:
         """The bytes of headers and payloads that the core nodes have sent to an edge."""
         servers = [self._request(core, "SYS", "$SYS.REQ.SERVER.{id}.LEAFZ")["data"] for core in range(CORES)]
         leaves = [leaf for server in servers for leaf in server["leafs"] or []]
-        return sum(leaf["out_bytes"] for leaf in leaves if leaf["name"].startswith(f"n{CORES + edge}"))
+        return sum(leaf["out_bytes"] for leaf in leaves if leaf["name"].startswith(f"edge-n{CORES + edge}-"))
 
     def memory(self, node: int) -> int:
         return resident_bytes(self._processes[node].pid)

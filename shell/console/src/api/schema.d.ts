@@ -6239,14 +6239,6 @@ export interface operations {
                     "application/json": components["schemas"]["StoredMessage"];
                 };
             };
-            504: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Problem"];
-                };
-            };
         };
     };
     retained_list: {
