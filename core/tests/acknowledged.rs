@@ -199,3 +199,24 @@ fn a_stored_qos_0_message_is_delivered_once_and_in_order() {
         assert_eq!(node.messages(receiver), (0..10).map(|n| n.to_string()).collect::<Vec<_>>());
     }
 }
+
+#[test]
+fn a_drain_stores_a_groups_progress_even_if_a_flush_is_unfinished() {
+    let mut node = Node::new(1, Settings::default());
+    let worker = node.connect(Version::V5, "worker", 1000);
+    node.subscribe(worker, "$share/g/t", 1);
+    let other = node.connect(Version::V5, "other", 1000);
+    node.subscribe(other, "u", 1);
+    node.advance_ms(3000);
+    let sender = node.connect(Version::V5, "s", 0);
+    node.publish(sender, "u", b"x", 1);
+    node.store_unresponsive = true;
+    node.advance_ms(1500);
+    node.store_unresponsive = false;
+    node.publish(sender, "t", b"job", 1);
+    assert_eq!(node.messages(worker), ["job"]);
+    node.drain();
+    node.crash();
+    let worker = node.connect(Version::V5, "worker", 1000);
+    assert_eq!(node.messages(worker), Vec::<String>::new());
+}

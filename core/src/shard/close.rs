@@ -274,6 +274,8 @@ impl Shard {
         }
         crate::delivery::sharing::keep_started(&mut self.cx);
         self.groups.begin_drain(&mut self.cx);
+        // An unfinished flush would leave the groups to the next one, which never comes.
+        self.groups.flush_cursors(&mut self.cx);
         self.flush_cursors();
     }
 

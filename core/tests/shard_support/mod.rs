@@ -407,6 +407,12 @@ impl Node {
         self.shards.iter_mut().for_each(|shard| shard.restrict(restrictions.clone()));
     }
 
+    pub fn drain(&mut self) {
+        for shard in 0..self.shards.len() as u16 {
+            self.feed(shard, Input::Drain { reason: mast_core::codec::Reason::SERVER_SHUTTING_DOWN });
+        }
+    }
+
     /// Tells all shards that memory is low.
     pub fn shed_load(&mut self) {
         for shard in 0..self.shards.len() as u16 {
