@@ -177,3 +177,24 @@ fn the_janitor_replaces_a_silent_worker_whose_late_job_then_writes_nothing() {
         assert_eq!((cluster.take_writers(ACME_QUEUES), queued(&cluster)), ([worker.0].into(), 48));
     });
 }
+
+/// A rewound group reads such a queue beside the history.
+#[test]
+fn a_queue_that_is_released_during_a_read_is_not_reported_as_lost() {
+    simulate(async |mut cluster| {
+        cluster.trim_interval = SECOND;
+        let mut edge = cluster.edge("a", FAST).await;
+        for _ in 0..30 {
+            assert!(edge.stores(logged(message(ACME, "t", &[7; 32 << 10]))).await);
+        }
+        sleep(5 * SECOND).await;
+        let mut position = mast_core::store::position::Position::start();
+        assert_eq!(edge.read_one(&mut position).await, (true, 0));
+        edge.release_queue();
+        sleep(4 * SECOND).await;
+        assert!(cluster.bytes_of("queues") < 32 << 10);
+        for _ in 0..30 {
+            assert_eq!(edge.read_one(&mut position).await.1, 0);
+        }
+    });
+}

@@ -1,9 +1,9 @@
 //! Edges' stores on the JetStream model, in simulated time.
 
 use mast_core::ids::{OpId, ShardIx, TenantId};
-use mast_core::store::partitioned::{Notice, Query};
-use mast_core::store::port::{CommitResult, Durability, Refusal, Write};
-use mast_core::store::position::Position;
+use mast_core::store::partitioned::{Notice, Query, Response};
+use mast_core::store::port::{CommitResult, Durability, LogFilter, LogRead, ReadResult, Refusal, Write};
+use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::time::Wall;
 use mast_nats::{LogSettings, NatsClient, NatsOptions, open_in_memory};
 use mast_sim::jetstream::{Change, LinkId, LinkState, Model};
@@ -77,9 +77,9 @@ impl Cluster {
         sinks.truncate(1);
         let opened = open_in_memory(transports, options, settings, |_| Ok(registry()), sinks).await;
         let (store, (sender, results)) = (opened.expect("the store opens").0, mpsc::channel(1 << 16));
-        let announced = Arc::default();
-        tokio::spawn(run_shard(store.clone(), collector, sender, Arc::clone(&announced)));
-        Edge { store, link, results, announced }
+        let shard = Arc::default();
+        tokio::spawn(run_shard(store.clone(), collector, sender, Arc::clone(&shard)));
+        Edge { store, link, results, shard }
     }
 
     /// The links over which subjects with this prefix were written, since the last call.
@@ -94,11 +94,18 @@ impl Cluster {
     }
 }
 
+#[derive(Default)]
+struct ShardState {
+    announced: Vec<String>,
+    needs_nothing: bool,
+    page: Option<Response>,
+}
+
 async fn run_shard(
     store: NatsClient,
     collector: EventCollector,
     results: mpsc::Sender<CommitResult>,
-    announced: Arc<Mutex<Vec<String>>>,
+    shard: Arc<Mutex<ShardState>>,
 ) {
     loop {
         sleep(Duration::from_millis(2)).await;
@@ -108,14 +115,23 @@ async fn run_shard(
                 StoreEvent::Committed(committed) => {
                     let topics =
                         committed.entries.iter().map(|entry| entry.append.message.topic().to_owned());
-                    announced.lock().unwrap().extend(topics);
+                    shard.lock().unwrap().announced.extend(topics);
                     for notice in committed.records.iter().filter_map(Notice::parse) {
                         let Notice::ReportLowWater(request) = notice else { continue };
-                        let floors = [((ACME, "".into()), Position::start())].into_iter().collect();
+                        let floors = if shard.lock().unwrap().needs_nothing {
+                            Vec::new()
+                        } else {
+                            vec![((ACME, "".into()), Position::start())]
+                        };
                         store
                             .read(SHARD, OP, Query::LowWater { request, floors }.into())
                             .expect("the store is open");
                     }
+                }
+                StoreEvent::Read(_, ReadResult::Partitioned(response))
+                    if matches!(*response, Response::Log { .. }) =>
+                {
+                    shard.lock().unwrap().page = Some(*response);
                 }
                 StoreEvent::Read(..) => {}
             }
@@ -127,13 +143,41 @@ pub struct Edge {
     pub store: NatsClient,
     pub link: LinkId,
     results: mpsc::Receiver<CommitResult>,
-    announced: Arc<Mutex<Vec<String>>>,
+    shard: Arc<Mutex<ShardState>>,
 }
 
 impl Edge {
     /// The topics of the messages that have reached the shard.
     pub fn take_announced(&self) -> Vec<String> {
-        std::mem::take(&mut self.announced.lock().unwrap())
+        std::mem::take(&mut self.shard.lock().unwrap().announced)
+    }
+
+    /// Lets the next trim delete the tenant-wide queue.
+    pub fn release_queue(&self) {
+        self.shard.lock().unwrap().needs_nothing = true;
+    }
+
+    /// Reads the next message of [`ACME`]. Returns whether there was one, and how many are reported as lost.
+    pub async fn read_one(&self, from: &mut Position) -> (bool, u64) {
+        let read = LogRead {
+            tenant: ACME,
+            filters: [LogFilter { filter: "#".into(), start: Position::start() }].into(),
+            spill_of: None,
+            partition: Partition(0),
+            after: Seq(0),
+            max_entries: 1,
+            max_bytes: 1,
+            now: Wall(0),
+        };
+        self.store
+            .read(SHARD, OP, Query::Log { read, from: from.clone(), stored: false }.into())
+            .expect("the store is open");
+        sleep(Duration::from_secs(1)).await;
+        let Some(Response::Log { entries, upto, trimmed }) = self.shard.lock().unwrap().page.take() else {
+            panic!("no page")
+        };
+        *from = upto;
+        (!entries.is_empty(), trimmed)
     }
 
     /// Queues a commit without waiting for its result.

@@ -43,6 +43,10 @@ const PAUSED_TIME: Duration = Duration::from_secs(10);
 
 /// The most concurrent requests for single messages.
 const MAX_SINGLE_REQUESTS: usize = 16;
+/// How often in a row the chunks are listed again. After that, a missing one counts as lost.
+const MAX_RELISTS: u32 = 4;
+/// The pause before the next listing grows by this, because its replica may lag.
+const RELIST_PAUSE: Duration = Duration::from_millis(100);
 
 /// One step of a read: a message, a count of lost messages, or both.
 #[derive(Default)]
@@ -79,6 +83,7 @@ pub(super) struct Reader {
     /// What has been read but not returned. Overlapping queues can add entries beyond `covered`, which have to wait.
     found: BTreeMap<Seq, Found>,
     source: Source,
+    relists: u32,
 }
 
 impl Reader {
@@ -100,6 +105,7 @@ impl Reader {
             covered,
             found: BTreeMap::new(),
             source: Source::None,
+            relists: 0,
         })
     }
 
@@ -213,7 +219,17 @@ impl Reader {
         }
         match source {
             Source::Queues(mut chunks, end) => {
-                for (chunk, body) in chunk::load_next(log, &mut chunks).await? {
+                let loaded = chunk::load_next(log, &mut chunks).await?;
+                // Only the index says whether a limit has deleted a chunk since it was listed, or nobody was owed it any more.
+                if self.relists < MAX_RELISTS
+                    && loaded.iter().any(|(chunk, body)| chunk.amount().is_some() && body.is_none())
+                {
+                    tokio::time::sleep(RELIST_PAUSE * self.relists).await;
+                    self.relists += 1;
+                    return Ok(());
+                }
+                self.relists = 0;
+                for (chunk, body) in loaded {
                     match body {
                         Some(body) => self.add(pack::unpack(&body, self.read.tenant, Seq(0)).collect()),
                         None => self.found.entry(chunk.last()).or_default().trimmed += chunk.lost(),
