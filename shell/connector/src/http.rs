@@ -19,6 +19,7 @@ use mast_base::clock::Clock;
 use mast_config::connector::{Address, Format};
 use mast_config::mapping::Layout;
 use mast_core::connector::dispatch::{Channel, Reply};
+use mast_core::identity::ALARM_TOPIC;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::Mutex;
@@ -47,6 +48,8 @@ struct Response {
 pub(super) struct Webhook {
     /// The dispatcher gives each one request at a time.
     senders: Vec<Mutex<Sender>>,
+    /// Any sender uses these before it opens another, because an idle connection blocks a server with one thread.
+    idle: Mutex<Vec<Connection>>,
     records_per_request: usize,
     _connections: Connections,
 }
@@ -87,12 +90,14 @@ impl Webhook {
         target.timed(token.header(target, None)).await?;
         target.timed(senders[0].get_mut().connect()).await?;
         let records_per_request = if is_encoded(&target.connector) { keys.batch } else { 1 };
-        Ok(Webhook { senders, records_per_request, _connections: connections })
+        let idle = Mutex::new(Vec::from_iter(senders[0].get_mut().connection.take()));
+        Ok(Webhook { senders, idle, records_per_request, _connections: connections })
     }
 
     /// Sends InfluxDB a request without points, which shows a wrong database or login.
     pub async fn test(mut self) -> Result<(), Failure> {
         let sender = self.senders[0].get_mut();
+        sender.connection = self.idle.get_mut().pop();
         if sender.target.connector.keys.format != Format::Influx {
             return Ok(());
         }
@@ -113,7 +118,13 @@ impl Sink for Webhook {
         for Request { id, lane, records } in requests {
             let send = async move {
                 let records = Vec::from_iter(records.iter().map(|(record, _)| &**record));
-                vec![(id, self.senders[lane].lock().await.post(&records).await)]
+                let mut sender = self.senders[lane].lock().await;
+                if sender.connection.is_none() {
+                    sender.connection = self.idle.lock().await.pop();
+                }
+                let reply = sender.post(&records).await;
+                self.idle.lock().await.extend(sender.connection.take());
+                vec![(id, reply)]
             };
             replies.push(send.boxed());
         }
@@ -154,7 +165,9 @@ impl Sender {
                 for (name, value) in record.escaped_headers() {
                     headers.try_append(HeaderName::try_from(name)?, HeaderValue::try_from(value)?)?;
                 }
-                let is_json = record.client.is_some() || connector.layout == Layout::Object;
+                let is_json = record.client.is_some()
+                    || record.topic == ALARM_TOPIC
+                    || connector.layout == Layout::Object;
                 (record.body.clone(), if is_json { "application/json" } else { "application/octet-stream" })
             }
             (_, [record]) => (record.array.clone(), "application/json"),

@@ -12,5 +12,6 @@ mod recipes;
 mod rejections;
 mod shares;
 mod side_queue;
+mod simple_servers;
 mod target_settings;
 mod values;
