@@ -25,8 +25,15 @@ pub struct AlarmEvents {
 }
 
 /// Chat services show the field `text`.
-fn payload(past: &PastAlarm, node: Option<&str>) -> String {
+fn payload(past: &PastAlarm, changes: &[PastAlarm], node: Option<&str>) -> String {
+    let is_successor = |other: &PastAlarm| {
+        other.until.is_none()
+            && other.alarm.critical != past.alarm.critical
+            && other.alarm.kind == past.alarm.kind
+            && other.alarm.subject == past.alarm.subject
+    };
     let (event, label) = match past.until {
+        Some(_) if changes.iter().any(is_successor) => ("cleared", "Superseded"),
         Some(_) => ("cleared", "Cleared"),
         None if past.alarm.critical => ("raised", "Critical"),
         None => ("raised", "Warning"),
@@ -53,10 +60,11 @@ impl AlarmEvents {
         for past in changes {
             let names = BTreeSet::from_iter(past.alarm.tenant.iter().chain(&config.settings().alarms.tenant));
             for tenant in names.into_iter().filter_map(|name| admin.control.tenant(name)) {
-                self.waiting
-                    .entry(tenant)
-                    .or_default()
-                    .push_back(payload(past, admin.control.node().as_deref()));
+                self.waiting.entry(tenant).or_default().push_back(payload(
+                    past,
+                    changes,
+                    admin.control.node().as_deref(),
+                ));
             }
         }
         self.waiting.retain(|tenant, _| recipients.contains(tenant));

@@ -18,10 +18,16 @@ const RETRY_PAUSE: Duration = Duration::from_secs(600);
 #[derive(Default)]
 struct Status {
     files: Vec<BackupFile>,
-    /// When the schedule began, in milliseconds since the epoch.
+    /// When the schedule began, or the time of the last backup that could be listed, in milliseconds since the epoch.
     since: Option<u64>,
     error: Option<String>,
     retry_at: Option<(PathBuf, Instant)>,
+}
+
+impl Status {
+    fn forget_files(&mut self) {
+        self.since = self.files.drain(..).next().map(|newest| newest.created).or(self.since);
+    }
 }
 
 /// What the last check found. Requests read this, because a network file system can hang.
@@ -48,7 +54,7 @@ impl BackupSchedule {
 
 /// Lists the directory, and returns whether a backup is due. One from the future counts as old, because the clock was set back.
 fn refresh(admin: &Admin, directory: &Path, interval: Duration) -> io::Result<bool> {
-    let files = backup_directory::list(directory)?;
+    let files = backup_directory::list(directory).inspect_err(|_| lock(&admin.backups.0).forget_files())?;
     let is_due = files
         .first()
         .is_none_or(|newest| Duration::from_millis(admin.now().abs_diff(newest.created)) >= interval);

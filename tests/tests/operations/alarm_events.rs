@@ -32,6 +32,7 @@ fn each_tenant_gets_only_its_own_alarms(start: fn(&str) -> Broker) {
         }
     }
     assert!(events("other").is_empty());
+    assert!(chat.seen().iter().all(|request| request.head.contains("\ncontent-type: application/json")));
 }
 
 #[test]

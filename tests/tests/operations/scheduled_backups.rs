@@ -61,6 +61,8 @@ fn a_missing_directory_raises_an_alarm_until_a_backup_succeeds() {
     let alarms = || api.get("/api/v1/alarms").text;
     broker.until("the alarm", || alarms().contains("no scheduled backup has succeeded"));
     assert_contains(&alarms(), &["unmounted"]);
-    fs::create_dir(directory).unwrap();
+    fs::create_dir(&directory).unwrap();
     broker.until("its end", || !alarms().contains("backup"));
+    fs::rename(directory, parent.path().join("elsewhere")).unwrap();
+    broker.until("an empty list", || api.get("/api/v1/backups").items("file").is_empty());
 }
