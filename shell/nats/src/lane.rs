@@ -25,6 +25,7 @@
 use super::api::{ApiError, Backoff, parse_response};
 use super::connection::{self, Subscription};
 use super::fault::Fault;
+use super::missed_groups::MissedGroups;
 use super::plan::{BatchFormat, Commit, Context, Group, MAX_MESSAGES, Marker, Publish, portions};
 use super::records::last_of;
 use super::refusal::{classify, needs_space};
@@ -449,6 +450,7 @@ impl Lane {
         // Sorted, so that a simulation sends the same request in every run.
         subjects.sort_unstable();
         subjects.push(&self.marker.subject);
+        let mut missed = MissedGroups::new(&self.shared);
         let found = last_of(&self.shared, &subjects).await;
         if self.adopt_marker(found.get(&self.marker.subject)) {
             return Some(self.marker.last);
@@ -456,7 +458,10 @@ impl Lane {
         let (mut remaining, mut refused) = (Vec::new(), Vec::new());
         for commit in std::mem::take(&mut group.commits) {
             match failed_condition(&commit, &found) {
-                Some(conflict) => refused.push(refused_response(commit.asker, conflict)),
+                Some(conflict) => {
+                    missed.add(&self.shared, &commit, &found);
+                    refused.push(refused_response(commit.asker, conflict));
+                }
                 None => remaining.push(commit),
             }
         }
@@ -473,6 +478,7 @@ impl Lane {
         }
         *group = Group::of(remaining);
         self.report(refused);
+        missed.announce(&self.shared);
         None
     }
 

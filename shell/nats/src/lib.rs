@@ -36,6 +36,7 @@ pub mod lane;
 mod linger;
 mod link;
 pub mod log;
+mod missed_groups;
 pub mod open;
 pub mod options;
 pub mod ordered;
