@@ -26,6 +26,9 @@ const MAX_BACKLOG: u64 = 20_000;
 /// A message counts once for each of these that it has begun.
 const BYTES_PER_MESSAGE: usize = 1024;
 const FULL_BACKLOG_PAUSE: Duration = Duration::from_millis(200);
+/// How long a request waits for a connector that is moving to another edge.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
+const RESUME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -61,6 +64,18 @@ fn interrupted(error: ClientError) -> Problem {
         error.to_string(),
         "check that the connector runs, and repeat the request",
     )
+}
+
+/// A connector's backlog is unknown until the edge that runs it has resumed its sessions.
+async fn backlog_once_resumed(caller: &Caller, tenant: &str, name: &str) -> Result<u64, Problem> {
+    let deadline = Instant::now() + RESUME_TIMEOUT;
+    while Instant::now() < deadline {
+        if let Some(backlog) = backlog_of(caller, tenant, name).await? {
+            return Ok(backlog);
+        }
+        tokio::time::sleep(RESUME_POLL_INTERVAL).await;
+    }
+    Err(interrupted(ClientError::NoRecipient))
 }
 
 /// The streams that share topics with a connector's filters, by name, each with the filter to read from it.
@@ -111,8 +126,7 @@ async fn rewind_connector(
             (0, Cursor::new(since, admin.timeline().latest(Wall(admin.now()))))
         }
     };
-    let backlog =
-        backlog_of(&caller, &tenant, &name).await?.ok_or_else(|| interrupted(ClientError::NoRecipient))?;
+    let backlog = backlog_once_resumed(&caller, &tenant, &name).await?;
     let (mut room, deadline) = (MAX_BACKLOG.saturating_sub(backlog), Instant::now() + MAX_SEND_TIME);
     if room < MAX_BACKLOG / 4 {
         tokio::time::sleep(FULL_BACKLOG_PAUSE).await;
