@@ -140,7 +140,7 @@ impl Shard {
                     },
                 };
                 let client = (tenant, Box::from(client));
-                self.end_handover_wait(&client);
+                self.takeover_record_changed(&client);
                 self.owner_seen(client, owner, record.seq);
             }
             Space::Owner => {

@@ -38,13 +38,15 @@ pub(crate) struct Takeover {
     handover_ends: Added<Mono, 3>,
     /// It waits for `handover_ends`, or for a change of the record.
     awaits_owner: Added<bool>,
+    /// The record has changed since the last read began.
+    has_changed: Added<bool, 4>,
     /// A store operation is in flight.
     in_flight: bool,
     /// The client was connected to the other node until now or very recently.
     moves: bool,
 }
 
-crate::field::fields! { Takeover { waiting, claimed, handover_ends, awaits_owner, in_flight, moves } }
+crate::field::fields! { Takeover { waiting, claimed, handover_ends, awaits_owner, has_changed, in_flight, moves } }
 
 /// Time for a change in a tenant's connection count to reach the other nodes, in ms.
 const USAGE_REPORT_DELAY_MS: u64 = 500;
@@ -243,9 +245,11 @@ impl Shard {
         }
     }
 
-    /// Continues a takeover that waits for the previous node, after the session's record has changed.
-    pub(super) fn end_handover_wait(&mut self, client: &ClientKey) {
-        if self.takeover_mut(client).is_some_and(|takeover| *takeover.awaits_owner) {
+    /// Notes that a session's record has changed, and continues a takeover that waits for the previous node.
+    pub(super) fn takeover_record_changed(&mut self, client: &ClientKey) {
+        let Some(takeover) = self.takeover_mut(client) else { return };
+        *takeover.has_changed = true;
+        if *takeover.awaits_owner {
             self.read_session_records(client.clone());
         }
     }
@@ -303,6 +307,7 @@ impl Shard {
         };
         takeover.in_flight = true;
         *takeover.awaits_owner = false;
+        *takeover.has_changed = false;
         let at_least = takeover.claimed.unwrap_or_default();
         let read = Read::Client { tenant: client.0, client: client.1.clone(), at_least };
         self.cx.read(Op::Takeover { client }, read);
@@ -319,6 +324,7 @@ impl Shard {
         let Some(takeover) = self.takeover_mut(&client) else { return };
         takeover.in_flight = false;
         let claimed = takeover.claimed;
+        let has_changed = *takeover.has_changed;
         if !self.cx.serves(client.0) {
             self.refuse_takeover(&client, Reason::NOT_AUTHORIZED);
             return;
@@ -344,6 +350,8 @@ impl Shard {
         let key = self.cx.tenants.key(client.0, Space::Session, &[client.1.as_bytes()]);
         let record = records.iter().find(|(k, ..)| *k == key).map(|(_, value, revision)| (value, *revision));
         match (record, claimed) {
+            // Another node may have created the session while the response waited for its barrier.
+            (None, _) if has_changed => self.read_session_records(client),
             (None, _) => self.finish_takeover(&client, None),
             (Some((value, revision)), None) => {
                 self.claim(client, key, value, revision, copy_from_page(&records))
