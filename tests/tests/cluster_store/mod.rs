@@ -9,5 +9,6 @@ mod janitor;
 mod model_cluster;
 mod queue_costs;
 mod retained_pages;
+mod retained_updates;
 mod simulation;
 mod stream;

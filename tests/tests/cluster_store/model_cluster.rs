@@ -1,6 +1,7 @@
 //! Edges' stores on the JetStream model, in simulated time.
 
 use mast_core::ids::{OpId, ShardIx, TenantId};
+use mast_core::message::Message;
 use mast_core::store::partitioned::{Notice, Query, Response};
 use mast_core::store::port::{CommitResult, Durability, LogFilter, LogRead, ReadResult, Refusal, Write};
 use mast_core::store::position::{Partition, Position, Seq};
@@ -96,7 +97,7 @@ impl Cluster {
 
 #[derive(Default)]
 struct ShardState {
-    announced: Vec<String>,
+    announced: Vec<Arc<Message>>,
     needs_nothing: bool,
     page: Option<Response>,
 }
@@ -113,9 +114,8 @@ async fn run_shard(
             match event {
                 StoreEvent::Commit(_, result) => drop(results.try_send(result)),
                 StoreEvent::Committed(committed) => {
-                    let topics =
-                        committed.entries.iter().map(|entry| entry.append.message.topic().to_owned());
-                    shard.lock().unwrap().announced.extend(topics);
+                    let messages = committed.entries.iter().map(|entry| Arc::clone(&entry.append.message));
+                    shard.lock().unwrap().announced.extend(messages);
                     for notice in committed.records.iter().filter_map(Notice::parse) {
                         let Notice::ReportLowWater(request) = notice else { continue };
                         let floors = if shard.lock().unwrap().needs_nothing {
@@ -149,7 +149,25 @@ pub struct Edge {
 impl Edge {
     /// The topics of the messages that have reached the shard.
     pub fn take_announced(&self) -> Vec<String> {
-        std::mem::take(&mut self.shard.lock().unwrap().announced)
+        self.shard.lock().unwrap().announced.drain(..).map(|message| message.topic().to_owned()).collect()
+    }
+
+    /// The payloads of the messages that have reached the shard.
+    pub fn take_payloads(&self) -> Vec<String> {
+        self.shard
+            .lock()
+            .unwrap()
+            .announced
+            .drain(..)
+            .map(|message| String::from_utf8_lossy(message.payload()).into_owned())
+            .collect()
+    }
+
+    pub async fn commit(&mut self, writes: Vec<Write>) -> CommitResult {
+        match self.store.commit(SHARD, OP, writes, Durability::Synced) {
+            Ok(()) => self.results.recv().await.expect("the shard runs"),
+            Err(refusal) => CommitResult::Refused(refusal),
+        }
     }
 
     /// Lets the next trim delete the tenant-wide queue.
@@ -187,11 +205,7 @@ impl Edge {
 
     /// Commits and waits. Returns false if the store has no room.
     pub async fn stores(&mut self, write: Write) -> bool {
-        let result = match self.submit(write) {
-            Ok(()) => self.results.recv().await.expect("the shard runs"),
-            Err(refusal) => CommitResult::Refused(refusal),
-        };
-        match result {
+        match self.commit(vec![write]).await {
             CommitResult::Done { .. } => true,
             CommitResult::Refused(Refusal::Full) => false,
             other => panic!("{other:?}"),

@@ -99,8 +99,15 @@ impl Log {
         // Forwarding its outbox entry must then not overtake an unstored message of the same publisher and topic.
         let dependent = only_checks && self.outbox.has_unstored(&append.message);
         let _unstored = (dependent || !only_checks).then(|| self.outbox.track(&append.message));
-        let mut item =
-            Item { token, append, reply: Reply::Shard(asker), entry: None, _unstored, _admitted: admitted };
+        let mut item = Item {
+            token,
+            append,
+            reply: Reply::Shard(asker),
+            entry: None,
+            condition: None,
+            _unstored,
+            _admitted: admitted,
+        };
         if writes.len() > 1 {
             item.entry = Some(
                 self.stage(&item, at, dependent, Request { asker, writes })

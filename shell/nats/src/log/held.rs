@@ -139,6 +139,12 @@ impl<T> Held<T> {
         self.entries.get_mut(self.ready.front()?.1).map(|entry| &mut entry.commit)
     }
 
+    /// Whether other commits wait for the front one.
+    pub fn has_followers(&mut self) -> bool {
+        let front = self.ready.front().and_then(|(_, number)| self.entries.get(number));
+        front.is_some_and(|entry| !entry.followers.is_empty())
+    }
+
     /// Passes over the front commit until [`Held::resume`]. It still holds up those that follow it.
     pub fn set_aside(&mut self) -> Option<Ticket> {
         let (flow, _) = self.ready.front()?;

@@ -10,14 +10,15 @@ use super::Log;
 use super::admission::{Admission, Charge};
 use super::commit::Admitted;
 use super::held::{Held, OrderKey, Ticket};
+use super::replacement::Replacement;
 use super::transit::{Path, Transit};
 use crate::lane::MESSAGE_OVERHEAD;
 use crate::link::blobs::Blob;
 use crate::link::group_of;
 use crate::shared::CommitOrigin;
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
 use mast_base::fair::Flow;
 use mast_base::sync::lock;
 use mast_core::ids::{SessionUid, TenantId};
@@ -59,6 +60,15 @@ impl Payload {
     }
 }
 
+/// The progress of storing a commit as a [`Replacement`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    NotMade,
+    InProgress,
+    Failed,
+    Finished,
+}
+
 struct Commit {
     origin: CommitOrigin,
     writes: Vec<Write>,
@@ -68,6 +78,21 @@ struct Commit {
     charge: Option<Charge>,
     /// How often it has waited for a trim.
     waits: u32,
+    attempt: Attempt,
+}
+
+impl Commit {
+    const fn new(origin: CommitOrigin, writes: Vec<Write>, tenant: TenantId) -> Commit {
+        Commit {
+            origin,
+            writes,
+            tenant,
+            payload: Payload::Inline,
+            charge: None,
+            waits: 0,
+            attempt: Attempt::NotMade,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -163,6 +188,8 @@ enum Reason {
     Stage(Flow, Bytes),
     /// Its tenant needs the space that a trim is about to free.
     Trim,
+    /// It is being stored without the outbox, which may fail.
+    Replace(Box<Replacement>, Admitted),
 }
 
 /// What to do with the commit whose turn it is.
@@ -191,8 +218,8 @@ impl Log {
         };
         let (tenant, publisher) = (message.tenant, message.publisher);
         self.check_message(&writes)?;
-        let mut commit = Commit { origin, writes, tenant, payload: Payload::Inline, charge: None, waits: 0 };
-        if held.is_empty() {
+        let mut commit = Commit::new(origin, writes, tenant);
+        if held.is_empty() && Replacement::of(self, origin, &commit.writes).is_none() {
             match self.step(&mut commit) {
                 Step::Release(admitted) => return self.accept(origin, commit.writes, admitted),
                 Step::Refuse(refusal) => return Err(refusal),
@@ -225,7 +252,7 @@ impl Log {
         if is_barrier(&writes)
             && let Some(tenant) = held.find(stores_filters).map(|earlier| earlier.tenant)
         {
-            let commit = Commit { origin, writes, tenant, payload: Payload::Inline, charge: None, waits: 0 };
+            let commit = Commit::new(origin, writes, tenant);
             held.push_after(Flow::default(), origin.bytes, stores_filters, commit);
             return Ok(());
         }
@@ -236,12 +263,7 @@ impl Log {
         if held.len() >= 3 * self.state.options.queue_count {
             return Err(Refusal::Full);
         }
-        self.intake.hold(
-            held,
-            SessionUid(u64::MAX),
-            keys,
-            Commit { origin, writes, tenant, payload: Payload::Inline, charge: None, waits: 0 },
-        );
+        self.intake.hold(held, SessionUid(u64::MAX), keys, Commit::new(origin, writes, tenant));
         Ok(())
     }
 
@@ -299,16 +321,36 @@ impl Log {
         let (held, mut aside, mut steps) = (&mut *lock(&self.intake.held), Vec::new(), 0);
         while steps < MAX_RELEASED
             && !self.state.is_congested()
+            && let has_followers = held.has_followers()
             && let Some(commit) = held.front()
         {
             steps += 1;
+            if commit.attempt == Attempt::Finished {
+                let cost = commit.origin.bytes + MESSAGE_OVERHEAD;
+                held.pop(cost);
+                continue;
+            }
             let result = match self.step(commit) {
                 Step::Stop => break,
                 Step::SetAside(reason) => {
                     aside.extend(held.set_aside().map(|ticket| (ticket, reason)));
                     continue;
                 }
-                Step::Release(admitted) => Ok(admitted),
+                Step::Release(admitted) => {
+                    // The outbox lets a client's commits overlap.
+                    if commit.attempt == Attempt::NotMade
+                        && !has_followers
+                        && let Some(update) = Replacement::of(self, commit.origin, &commit.writes)
+                    {
+                        commit.attempt = Attempt::InProgress;
+                        aside.extend(
+                            held.set_aside()
+                                .map(|ticket| (ticket, Reason::Replace(Box::new(update), admitted))),
+                        );
+                        continue;
+                    }
+                    Ok(admitted)
+                }
                 Step::Refuse(refusal) => Err(refusal),
             };
             let cost = if commit.payload.is_charged(self.path()) { commit.origin.bytes } else { 0 };
@@ -332,7 +374,36 @@ impl Log {
     /// Refuses the held commits. The store must have been closed.
     pub(super) fn close_intake(&self) {
         let held = lock(&self.intake.held).take_all();
-        held.for_each(|commit| self.fail(commit.origin, CommitResult::Refused(Refusal::Unavailable)));
+        for commit in held {
+            match commit.attempt {
+                Attempt::NotMade | Attempt::Failed => {
+                    self.fail(commit.origin, CommitResult::Refused(Refusal::Unavailable))
+                }
+                Attempt::InProgress => self.fail(commit.origin, CommitResult::Unknown),
+                Attempt::Finished => {}
+            }
+        }
+    }
+
+    /// Returns a commit to its queue once the reason for setting it aside has ended.
+    async fn resume_after(&self, ticket: Ticket, reason: Reason) {
+        let mut payload = Payload::Inline;
+        let mut attempt = None;
+        match reason {
+            Reason::Stage(flow, bytes) => payload = Payload::Staged(self.stage_payload(flow, bytes).await),
+            Reason::Trim => sleep(POLL_INTERVAL).await,
+            Reason::Replace(update, admitted) => {
+                attempt = Some(if update.store(self, admitted).await {
+                    Attempt::Finished
+                } else {
+                    Attempt::Failed
+                });
+            }
+        }
+        if let Some(commit) = lock(&self.intake.held).resume(ticket) {
+            commit.payload = payload;
+            commit.attempt = attempt.unwrap_or(commit.attempt);
+        }
     }
 
     async fn stage_payload(&self, flow: Flow, payload: Bytes) -> Option<Arc<Blob>> {
@@ -355,20 +426,9 @@ pub(super) async fn run(log: Arc<Log>) {
     let (log, mut waiting) = (&*log, FuturesUnordered::new());
     loop {
         let (aside, has_more) = log.release_held();
-        waiting.extend(aside.into_iter().map(|(ticket, reason)| async move {
-            match reason {
-                Reason::Stage(flow, payload) => {
-                    (ticket, Payload::Staged(log.stage_payload(flow, payload).await))
-                }
-                Reason::Trim => (sleep(POLL_INTERVAL).map(|()| ticket).await, Payload::Inline),
-            }
-        }));
+        waiting.extend(aside.into_iter().map(|(ticket, reason)| log.resume_after(ticket, reason)));
         tokio::select! {
-            Some((ticket, payload)) = waiting.next() => {
-                if let Some(commit) = lock(&log.intake.held).resume(ticket) {
-                    commit.payload = payload;
-                }
-            }
+            Some(()) = waiting.next() => {}
             () = std::future::ready(()), if has_more => tokio::task::yield_now().await,
             () = log.intake.added.notified() => {}
             () = log.intake.transit.room() => {}

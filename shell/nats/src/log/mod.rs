@@ -81,6 +81,7 @@ mod queues;
 mod quorum;
 mod readers;
 mod records;
+mod replacement;
 mod retained;
 mod retained_pages;
 mod retained_usage;
@@ -171,6 +172,8 @@ pub struct Log {
     writers: writer::Writers,
     /// Tracks messages that are committed together with keys, and so reach the log by way of the state bucket.
     outbox: outbox::Outbox,
+    /// Pauses the retained updates that bypass the outbox.
+    conflicts: replacement::Conflicts,
     /// Every edge's report of what it still needs from the log. A trim waits for these reports.
     readers: readers::Readers,
     /// Triggers the copying of retained messages from the log to the retained bucket, one copy at a time.
@@ -211,6 +214,7 @@ impl Log {
             lookups: lookups::Lookups::default(),
             writers: writer::Writers::default(),
             outbox: outbox::Outbox::default(),
+            conflicts: replacement::Conflicts::default(),
             readers: readers::Readers::new(!duty.is_core()),
             copier: copier::Copier::default(),
             paused: backlog::Paused::default(),

@@ -240,6 +240,7 @@ pub(super) async fn forward(log: &Log, mut keys: Vec<Stored>) -> Result<(), ApiE
             append,
             reply: Reply::Helper(sender),
             entry: Some(entry),
+            condition: None,
             _unstored: None,
             _admitted: Admitted::default(),
         });

@@ -1,4 +1,4 @@
-//! Appends an edge's messages to a partition, one atomic batch at a time. A batch has three kinds of condition:
+//! Appends an edge's messages to a partition, one atomic batch at a time. A batch has these conditions:
 //!
 //! - The edge's *guard* must be unchanged. It is an empty message that is rewritten with the partition's epoch record,
 //!   so a batch cannot apply after the epoch has changed, for example because the partition was closed.
@@ -6,6 +6,7 @@
 //!   apply twice, and an abandoned batch cannot apply late.
 //! - A message that comes from the [`outbox`] is written with a *receipt*, which must not exist yet, so only one edge
 //!   stores it.
+//! - A retained update that [bypasses the outbox](super::replacement) must still replace the update that was read before.
 //!
 //! After a conflict, the writer reads the epoch, the marker and the receipts to learn which condition failed. Messages
 //! that match a configured telemetry filter are combined into *packs*, many to one stream message.
@@ -17,6 +18,7 @@ use super::batch::{self, INCOMPLETE, MAX_BYTES, MAX_PUTS, Put, is_conflict, is_t
 use super::commit::{Admitted, Completion, Reply};
 use super::names::tenant_name;
 use super::records::{Epoch, Generation};
+use super::replacement::Condition;
 use super::scan::{last_of, latest};
 use super::{Log, LogSettings, generations, outbox, pack};
 use crate::api::{Api, ApiError, Backoff};
@@ -52,6 +54,7 @@ pub(super) struct Item {
     pub reply: Reply,
     /// The message's outbox entry, if its commit also has keys.
     pub entry: Option<outbox::Entry>,
+    pub condition: Option<Condition>,
     /// Held while later outbox entries must not overtake this message.
     pub _unstored: Option<outbox::Unstored>,
     pub _admitted: Admitted,
@@ -152,6 +155,8 @@ struct Batch {
     places: Vec<(usize, usize)>,
     /// The subjects of the receipts that the batch writes.
     receipts: Vec<String>,
+    /// The subjects of the conditional retained updates, with the sequences that they replace.
+    replaced: BTreeMap<String, u64>,
     /// The marker's body, which identifies this batch.
     id: String,
     /// A fence precedes the marker, because this edge's shards have to see the messages before their commits complete.
@@ -220,6 +225,10 @@ impl Writer {
         generations::change_epoch(&self.log, self.partition, add).await
     }
 
+    fn placeholder(&self) -> Part {
+        Part::Single(Put::new(self.log.names().in_partition(self.partition, "cancelled"), ""))
+    }
+
     /// Builds a batch of as many items as fit.
     fn compose(&self, epoch: &Epoch, guard: u64, items: &[Item]) -> Batch {
         let (names, settings, max_pack) =
@@ -232,7 +241,17 @@ impl Writer {
         let mut latest = std::collections::HashMap::new();
         // A conflict is resolved with one request that names all receipts, so they must fit: allow 128 bytes for each.
         let max_receipts = (max_pack / 128).min(400);
-        for item @ Item { token, append, entry, .. } in items {
+        let has_conditions = items.iter().any(|item| item.condition.is_some());
+        let mut retained_topics = HashSet::new();
+        for item @ Item { token, append, entry, condition, .. } in items {
+            // The server refuses a condition on a subject that the batch has already written.
+            if has_conditions
+                && append.retain
+                && !retained_topics.insert((token, append.message.topic()))
+                && condition.is_some()
+            {
+                break;
+            }
             let receipt = entry.as_ref().map(|entry| entry.receipt(names, self.partition));
             if parts.len() + batch.receipts.len() >= MAX_PUTS
                 || bytes >= MAX_BYTES
@@ -243,9 +262,13 @@ impl Writer {
                 break;
             }
             batch.receipts.extend(receipt);
+            if condition.is_some() && parts.is_empty() {
+                // A message can have only one condition, and the first has the guard.
+                parts.push(self.placeholder());
+            }
             if item.is_cancelled() {
                 batch.places.push((parts.len(), 0));
-                parts.push(Part::Single(Put::new(names.in_partition(self.partition, "cancelled"), "")));
+                parts.push(self.placeholder());
                 continue;
             }
             bytes += append.message.stored_size();
@@ -273,7 +296,14 @@ impl Writer {
                 batch.places.push((parts.len(), 0));
                 let subject =
                     names.messages(self.partition, Some(append.retain), token, append.message.topic());
-                parts.push(Part::Single(Put::message(subject.unwrap_or_default(), append)));
+                let subject = subject.unwrap_or_default();
+                parts.push(Part::Single(match condition {
+                    Some(condition) => {
+                        batch.replaced.insert(subject.clone(), condition.previous());
+                        Put::message(subject, append).after(condition.previous())
+                    }
+                    None => Put::message(subject, append),
+                }));
                 continue;
             };
             let at = *open.entry(key).or_insert_with(|| {
@@ -291,7 +321,7 @@ impl Writer {
                 *count += 1;
             }
         }
-        // Three kinds of condition: the guard on the first message, the absence of each receipt, and the previous marker.
+        // The other conditions: the guard on the first message, the absence of each receipt, and the previous marker.
         let mut puts = parts.into_iter().map(|part| match part {
             Part::Single(put) => put,
             Part::Pack { subject, body, .. } => Put::new(subject, body),
@@ -357,11 +387,23 @@ impl Writer {
     /// Finds the condition that failed, which may show that an earlier attempt was stored. Returns `None` if the read
     /// fails or the replica does not show the cause yet; the batch is then sent again.
     async fn resolve(&mut self, epoch: &Epoch, batch: &Batch, uncertain: bool) -> Option<Outcome> {
-        let (subjects, anchor) = (
-            [&batch.receipts[..], std::slice::from_ref(&self.marker)].concat(),
-            self.log.names().epoch(self.partition),
-        );
-        let found = latest(&self.api, &subjects, &anchor, self.last.max(epoch.seq)).await.ok()?;
+        let anchor = self.log.names().epoch(self.partition);
+        let min_seq =
+            batch.replaced.values().fold(self.last.max(epoch.seq), |highest, seq| highest.max(*seq));
+        // The marker is read after these, so it shows whether an earlier attempt has changed them.
+        let updates = latest(&self.api, &Vec::from_iter(batch.replaced.keys().cloned()), &anchor, min_seq)
+            .await
+            .ok()?;
+        let is_outdated = batch
+            .replaced
+            .iter()
+            .any(|(subject, seq)| updates.get(subject).map_or(0, |update| update.seq) != *seq);
+        if is_outdated {
+            self.log.conflicts.record();
+        }
+        let subjects = [&batch.receipts[..], std::slice::from_ref(&self.marker)].concat();
+        let min_seq = updates.values().fold(min_seq, |highest, update| highest.max(update.seq));
+        let found = latest(&self.api, &subjects, &anchor, min_seq).await.ok()?;
         let current = Epoch::read(found.get(&anchor)).ok()?;
         // A lagging replica could hide that an earlier attempt was stored.
         let marker = if uncertain {
@@ -379,6 +421,7 @@ impl Writer {
             // The batch may have been stored and trimmed since.
             None if uncertain && new_epoch && trimmed => Some(Outcome::Failed(CommitResult::Unknown)),
             _ => (new_epoch
+                || is_outdated
                 || previous != self.last
                 || batch.receipts.iter().any(|receipt| found.contains_key(receipt)))
             .then_some(Outcome::Conflict(found)),
@@ -422,6 +465,10 @@ impl Writer {
             outbox::verify(&self.log, (self.partition, epoch.seq), items).await?,
             &CommitResult::Unknown,
         );
+        let is_outdated = |condition: &mut Condition| {
+            !condition.holds_in((self.partition, epoch.seq)) || self.log.conflicts.is_recent()
+        };
+        items.retain_mut(|item| item.condition.take_if(is_outdated).map(Condition::fail).is_none());
         if items.is_empty() || epoch.closed {
             return Ok(());
         }
