@@ -31,6 +31,19 @@ test("lists scheduled backups", async ({ page, ui, start }, testInfo) => {
   await expect(page.getByRole("region", { name: "Scheduled backups" })).toContainText(`${directory}/mast-`);
 });
 
+test("follows the alarm of a failed scheduled backup to its status", async ({ page, ui, start }, testInfo) => {
+  const directory = testInfo.outputPath("backups");
+  writeFileSync(directory, "not a directory");
+  const broker = await start("single", `[backup]\ndir = "${directory}"`);
+  await expect
+    .poll(async () => (await broker.api("GET", "/alarms")).items)
+    .toContainEqual(expect.objectContaining({ kind: "backup" }));
+  await ui.logIn(broker.consoleUrl, broker.token());
+  await page.getByRole("link", { name: "See settings" }).click();
+  await expect(page.getByText("No scheduled backups.", { exact: true })).toBeVisible();
+  await expect(page.getByRole("alert")).toContainText("the scheduled backup failed");
+});
+
 test("streams the selected tenant's backup into a file", async ({ page, ui, broker }, testInfo) => {
   await broker.api("POST", "/tenants", { name: "acme" });
   await page.addInitScript(WITH_PICKER);

@@ -2,6 +2,7 @@ import { expect } from "@playwright/test";
 import { createHmac } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { test } from "./fixtures";
+import { startTarget } from "./target";
 
 const SECRET = "0123456789abcdef0123456789abcdef";
 
@@ -55,4 +56,20 @@ test("a tenant sets up its identity, and the operator approves its host name", a
   await ui.press("Approve");
   await ui.save();
   await expect(ui.row("mqtt.acme.test")).toContainText(["Active", "Approved"]);
+});
+
+test("sets up an authorization service in three steps", async ({ ui, broker, defer }) => {
+  // In the status format, 404 means ignore.
+  const service = await startTarget((body) => (body.includes("secret") ? 403 : 404));
+  defer(service.stop);
+  await ui.logIn(broker.consoleUrl, broker.token());
+  await ui.open("Identity");
+  await ui.press("Set up", ui.row("HTTP authorization"));
+  await ui.dialog.getByLabel("Format").selectOption("status");
+  await ui.dialog.getByLabel("responds with ignore").selectOption("allow");
+  await ui.save({ URL: service.url });
+  await expect(ui.row("HTTP authorization")).toContainText("Active");
+  const meter = await broker.connect({ clientId: "meter" });
+  await meter.publishAsync("state", "on", { qos: 1 });
+  await expect(meter.publishAsync("secret", "on", { qos: 1 })).rejects.toThrow("Not authorized");
 });

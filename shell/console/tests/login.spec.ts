@@ -137,7 +137,7 @@ test("offers only what the role permits", async ({ page, ui, broker }) => {
   await broker.api("PATCH", "/operators/vic", { role: "operator" });
   await page.reload();
   await ui.tab("Queue");
-  await expect(changes).toHaveText(["Disconnect", "Ban", "Purge"]);
+  await expect(changes).toHaveText(["Disconnect", "Ban", "Revoke", "Purge"]);
   await ui.open("Users");
   await expect(changes).toHaveText([]);
 });

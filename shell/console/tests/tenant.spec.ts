@@ -28,10 +28,21 @@ test("follows an alarm to its limit, and turns presence on", async ({ page, ui, 
   await expect(ui.row("Node default").first()).toBeVisible();
 
   await ui.open("Presence");
-  await page.getByRole("switch").click();
+  await page.getByRole("switch", { name: "presence" }).click();
   await expect
     .poll(() => broker.api("GET", "/tenants/default/retained?filter=$presence/%23"))
     .toMatchObject({ items: [{}] });
   await page.getByRole("link", { name: "See the presence messages" }).click();
   await expect(ui.row("$presence/meter")).toBeVisible();
+});
+
+test("turns Sparkplug certificates on in two steps", async ({ page, ui, broker }) => {
+  await ui.logIn(broker.consoleUrl, broker.token());
+  await ui.open("Presence");
+  await page.getByRole("switch", { name: "Sparkplug" }).click();
+  const link = page.getByRole("link", { name: "See the birth certificates" });
+  await expect(link).toBeVisible();
+  await (await broker.connect({})).publishAsync("spBv1.0/plant/NBIRTH/edge", "birth", { qos: 1 });
+  await link.click();
+  await expect(ui.row("$sparkplug/certificates/spBv1.0/plant/NBIRTH/edge")).toBeVisible();
 });

@@ -80,6 +80,6 @@ topics = ["secret/#"]`,
   await expect(page.getByText("topic read plant/#")).toBeVisible();
   await expect(page.getByRole("button", { name: "New rule" })).toBeHidden();
   await ui.open("Presence");
-  await expect(page.getByRole("switch")).toBeChecked();
-  await expect(page.getByRole("switch")).toBeDisabled();
+  await expect(page.getByRole("switch", { name: "presence" })).toBeChecked();
+  await expect(page.getByRole("switch", { name: "presence" })).toBeDisabled();
 });

@@ -352,6 +352,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/drift": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_for_drift"];
+        put?: never;
+        post: operations["check_drift"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/export": {
         parameters: {
             query?: never;
@@ -880,6 +896,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/tenants/{tenant}/devices/{client}/revoke": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["revoke_device"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/tenants/{tenant}/drops": {
         parameters: {
             query?: never;
@@ -890,6 +922,22 @@ export interface paths {
         get: operations["drops_list"];
         put?: never;
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/erasures": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_erasures"];
+        put?: never;
+        post: operations["erase"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1200,6 +1248,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/tenants/{tenant}/rotations": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_rotations"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/tenants/{tenant}/rules": {
         parameters: {
             query?: never;
@@ -1296,6 +1360,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/tenants/{tenant}/sparkplug": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["read_sparkplug"];
+        put: operations["put_sparkplug"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/tenants/{tenant}/streams": {
         parameters: {
             query?: never;
@@ -1355,6 +1435,22 @@ export interface paths {
         put?: never;
         post?: never;
         delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/suspension": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put: operations["suspend_tenant"];
+        post?: never;
+        delete: operations["resume_tenant"];
         options?: never;
         head?: never;
         patch?: never;
@@ -1470,6 +1566,22 @@ export interface paths {
         options?: never;
         head?: never;
         patch: operations["users_change"];
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/users/{user}/rotation": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["rotate_password"];
+        delete: operations["end_rotation"];
+        options?: never;
+        head?: never;
+        patch?: never;
         trace?: never;
     };
     "/api/v1/token-reset": {
@@ -1856,6 +1968,26 @@ export interface components {
                 [key: string]: number;
             };
         };
+        Erasure: {
+            client?: string | null;
+            filter?: string | null;
+            finished?: number | null;
+            id: string;
+            requested: number;
+            tenant: string;
+        };
+        ErasureCounts: {
+            history: number;
+            incomplete: boolean;
+            retained: number;
+        };
+        ErasureResult: {
+            erasure?: null | components["schemas"]["Erasure"];
+            found?: null | components["schemas"]["ErasureCounts"];
+            leaves_disk_in_seconds: number;
+            not_reached: string[];
+            session: boolean;
+        };
         Explanation: {
             allowed: boolean;
             why: string;
@@ -2033,6 +2165,12 @@ export interface components {
         NewChain: {
             authenticators: string[];
         };
+        NewErasure: {
+            client?: string | null;
+            dry_run?: boolean;
+            everything?: boolean;
+            filter?: string | null;
+        };
         NewLimit: {
             observe?: boolean | null;
             source?: null | components["schemas"]["Source"];
@@ -2064,6 +2202,11 @@ export interface components {
             ring?: boolean | null;
             seconds?: number | null;
             tenant?: string | null;
+        };
+        NewRotation: {
+            expires_in: number;
+            hash?: string | null;
+            password?: string | null;
         };
         NewRules: {
             revision?: number | null;
@@ -2266,6 +2409,18 @@ export interface components {
                 last: number;
                 topic: string;
                 why: string;
+            }[];
+            next?: string | null;
+            total?: number | null;
+        };
+        Page_Erasure: {
+            items: {
+                client?: string | null;
+                filter?: string | null;
+                finished?: number | null;
+                id: string;
+                requested: number;
+                tenant: string;
             }[];
             next?: string | null;
             total?: number | null;
@@ -2682,7 +2837,7 @@ export interface components {
             tenant?: string | null;
         };
         ResourceAction: "none" | "create" | "update" | "delete";
-        ResourceKind: "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector";
+        ResourceKind: "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug";
         ResourceOutcome: {
             action: components["schemas"]["ResourceAction"];
             changes: components["schemas"]["KeyChange"][];
@@ -2703,6 +2858,15 @@ export interface components {
             size: number;
             topic: string;
         };
+        Revocation: {
+            ban_user?: boolean | null;
+            reason?: string;
+        };
+        Revoked: {
+            bans: string[];
+            user?: string | null;
+            warnings: string[];
+        };
         Rewound: {
             count: number;
             incomplete: boolean;
@@ -2710,6 +2874,23 @@ export interface components {
             withheld: number;
         };
         Role: "viewer" | "operator" | "admin";
+        RotatingClient: {
+            address?: string | null;
+            at: number;
+            client: string;
+            user: string;
+            uses_old: boolean;
+        };
+        Rotations: {
+            clients: components["schemas"]["RotatingClient"][];
+            incomplete: boolean;
+            rotations: components["schemas"]["RotationView"][];
+        };
+        RotationView: {
+            started: number;
+            until: number;
+            user: string;
+        };
         RuleAction: "publish" | "subscribe" | "receive" | "all" | "subscribe-pattern" | "subscribe-literal";
         RuleEffect: "allow" | "deny";
         RuleSpec: {
@@ -2778,6 +2959,9 @@ export interface components {
             warnings: string[];
         };
         Source: "none" | "all_tenants" | "file" | "api";
+        Sparkplug: {
+            enabled: boolean;
+        };
         StoredMessage: {
             content_type?: string | null;
             origin?: null | components["schemas"]["OriginView"];
@@ -2812,6 +2996,9 @@ export interface components {
             qos: number;
             retain_as_published: boolean;
             retain_handling: number;
+        };
+        Suspension: {
+            reason?: string;
         };
         TenantChange: {
             description?: string | null;
@@ -3775,11 +3962,73 @@ export interface operations {
             };
         };
     };
+    list_for_drift: {
+        parameters: {
+            query: {
+                after?: string;
+                kind: "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug";
+                tenant?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Resource"];
+                };
+            };
+        };
+    };
+    check_drift: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ApplyRequest"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Applied"];
+                };
+            };
+        };
+    };
     export: {
         parameters: {
             query: {
                 after?: string;
-                kind: "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector";
+                kind: "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug";
                 tenant?: string;
             };
             header?: never;
@@ -5319,6 +5568,40 @@ export interface operations {
             };
         };
     };
+    revoke_device: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                client: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Revocation"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Revoked"];
+                };
+            };
+        };
+    };
     drops_list: {
         parameters: {
             query?: {
@@ -5351,6 +5634,71 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["DropsView"];
+                };
+            };
+        };
+    };
+    list_erasures: {
+        parameters: {
+            query?: {
+                after?: string;
+                limit?: number;
+            };
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Erasure"];
+                };
+            };
+        };
+    };
+    erase: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewErasure"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ErasureResult"];
                 };
             };
         };
@@ -6334,6 +6682,37 @@ export interface operations {
             };
         };
     };
+    list_rotations: {
+        parameters: {
+            query?: {
+                user?: string;
+            };
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rotations"];
+                };
+            };
+        };
+    };
     rules_read: {
         parameters: {
             query?: never;
@@ -6637,6 +7016,68 @@ export interface operations {
             };
         };
     };
+    read_sparkplug: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Sparkplug"];
+                };
+            };
+        };
+    };
+    put_sparkplug: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Sparkplug"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Sparkplug"];
+                };
+            };
+        };
+    };
     list_streams: {
         parameters: {
             query?: {
@@ -6859,6 +7300,64 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["Page_SubscriptionView"];
                 };
+            };
+        };
+    };
+    suspend_tenant: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Suspension"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    resume_tenant: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
         };
     };
@@ -7245,6 +7744,68 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["UserView"];
                 };
+            };
+        };
+    };
+    rotate_password: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                tenant: string;
+                user: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewRotation"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RotationView"];
+                };
+            };
+        };
+    };
+    end_rotation: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                tenant: string;
+                user: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
         };
     };

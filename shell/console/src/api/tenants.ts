@@ -1,15 +1,17 @@
 import { useQuery } from "@tanstack/react-query";
-import { api } from "./client";
+import { api, type Schemas } from "./client";
 import { loadPage } from "./paging";
 
-/** Names of the tenants that the caller can see, except those being deleted. */
-export function useTenantNames() {
+function useNamesWhere(matches: (tenant: Schemas["TenantView"]) => boolean) {
   return useQuery({
     queryKey: ["tenant-names"],
     refetchInterval: 60_000,
-    async queryFn() {
-      const { items } = await loadPage((query) => api.GET("/tenants", { params: { query } }), Infinity);
-      return items.filter((tenant) => tenant.state === "serving").map((tenant) => tenant.name);
-    },
+    queryFn: () => loadPage((query) => api.GET("/tenants", { params: { query } }), Infinity),
+    select: ({ items }) => items.filter(matches).map((tenant) => tenant.name),
   });
 }
+
+/** Names of the tenants that the caller can see, except those being deleted. */
+export const useTenantNames = () => useNamesWhere((tenant) => tenant.state !== "ending");
+
+export const useSuspendedTenants = () => new Set(useNamesWhere((tenant) => tenant.state === "suspended").data);

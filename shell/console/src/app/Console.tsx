@@ -1,7 +1,8 @@
 import type { Schemas } from "../api/client";
-import { useTenantNames } from "../api/tenants";
+import { useSuspendedTenants, useTenantNames } from "../api/tenants";
 import { FirstAccount } from "../pages/accounts/FirstAccount";
 import { Profile } from "../pages/accounts/Profile";
+import { SuspensionNotice } from "../pages/tenants/suspension";
 import { DialogHost } from "../ui/dialog";
 import { Loading, Page } from "../ui/Page";
 import { Frame } from "./Frame";
@@ -15,18 +16,21 @@ const NotFound = () => <Page title="Page not found" summary="This page does not 
 export function Console({ caller }: { caller: Schemas["Scope"] }) {
   const route = useRoute();
   const { data: names = [], isFetched } = useTenantNames();
+  const suspended = useSuspendedTenants();
   if (!isFetched) return <Loading />;
 
   const isGlobal = !caller.tenant;
   const chosen = caller.tenant ?? route.params.get("tenant");
   const tenant = chosen || (names.includes("default") ? "default" : (names[0] ?? "default"));
   const selectedTenant = chosen || needsTenant(route.page, route.params) ? tenant : "";
+  const role = !isGlobal && suspended.has(tenant) ? "viewer" : caller.role;
   const pages = PAGES.filter((page) => isGlobal || !page.globalOnly);
   const View = route.page === "profile" ? Profile : (pages.find((page) => page.path === route.page)?.View ?? NotFound);
   return (
-    <ScopeContext value={{ tenant, tenantChosen: Boolean(chosen), selectedTenant, isGlobal, caller }}>
-      <Frame pages={pages} tenants={names}>
+    <ScopeContext value={{ tenant, tenantChosen: Boolean(chosen), selectedTenant, isGlobal, role, caller }}>
+      <Frame pages={pages} tenants={names} suspended={suspended}>
         <DialogHost key={route.visit}>
+          {suspended.has(selectedTenant) && <SuspensionNotice tenant={selectedTenant} />}
           {caller.bootstrap && ["overview", "accounts", "profile"].includes(route.page) && <FirstAccount />}
           <View />
         </DialogHost>

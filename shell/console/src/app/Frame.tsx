@@ -33,13 +33,24 @@ function ThemeSwitch() {
   );
 }
 
+interface Props {
+  pages: PageEntry[];
+  tenants: string[];
+  suspended: ReadonlySet<string>;
+  children: ReactNode;
+}
+
 /** The top bar and navigation around a page. */
-export function Frame({ pages, tenants, children }: { pages: PageEntry[]; tenants: string[]; children: ReactNode }) {
+export function Frame({ pages, tenants, suspended, children }: Props) {
   const { page, params } = useRoute();
   const subject = params.get("client") ?? params.get("group");
   const { tenant, tenantChosen, selectedTenant, isGlobal, caller } = useScope();
   const linkTo = (path: string) => href(path, tenantChosen ? { tenant } : {});
   const offersAll = !needsTenant(page, params);
+  const choices = [...new Set([...tenants, tenant])].map((value) => ({
+    value,
+    label: suspended.has(value) ? `${value} (suspended)` : value,
+  }));
   const { name } = describeCaller(caller.who);
   const logout = useMutation({ mutationFn: logOut });
   const [menuOpen, setMenuOpen] = useState(false);
@@ -66,7 +77,7 @@ export function Frame({ pages, tenants, children }: { pages: PageEntry[]; tenant
             aria-label="Current tenant"
             className="tenant-select"
             leftSection={<Building2 size={16} />}
-            data={[...(offersAll ? [{ value: "", label: "All tenants" }] : []), ...new Set([...tenants, tenant])]}
+            data={[...(offersAll ? [{ value: "", label: "All tenants" }] : []), ...choices]}
             value={selectedTenant}
             onChange={(event) => navigate(page, { tenant: event.target.value })}
           />

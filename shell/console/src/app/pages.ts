@@ -6,6 +6,7 @@ import {
   Building2,
   Cable,
   CircleHelp,
+  Eraser,
   Fingerprint,
   Flame,
   Gauge,
@@ -37,6 +38,7 @@ import { Busiest } from "../pages/Busiest";
 import { Clients } from "../pages/clients/Clients";
 import { Cluster } from "../pages/Cluster";
 import { Connectors } from "../pages/connectors/Connectors";
+import { Erasures } from "../pages/erasures/Erasures";
 import { Groups } from "../pages/groups/Groups";
 import { Identity } from "../pages/identity/Identity";
 import { Listeners } from "../pages/listeners/Listeners";
@@ -91,6 +93,7 @@ export const PAGES: PageEntry[] = [
   { path: "streams", label: "Streams", section: "Tenant settings", Icon: History, View: Streams },
   { path: "presence", label: "Presence", section: "Tenant settings", Icon: Radio, View: Presence },
   { path: "limits", label: "Limits", section: "Tenant settings", Icon: Gauge, View: Limits },
+  { path: "erasures", label: "Erasures", section: "Tenant settings", Icon: Eraser, View: Erasures },
   { path: "tenants", label: "Tenants", section: "Administration", Icon: Building2, View: Tenants, globalOnly: true },
   {
     path: "authenticators",

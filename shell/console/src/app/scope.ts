@@ -15,6 +15,8 @@ interface Scope {
   selectedTenant: string;
   /** Whether the login covers all tenants and the broker itself. */
   isGlobal: boolean;
+  /** The caller's role, or `viewer` while the caller's own tenant is suspended. */
+  role: Role;
   caller: Schemas["Scope"];
 }
 
@@ -27,7 +29,7 @@ export function useScope() {
 }
 
 /** Whether the login has at least this role. An operation's role is its `x-role` in the OpenAPI document. */
-export const useHasRole = (role: Role) => ROLES.indexOf(useScope().caller.role) >= ROLES.indexOf(role);
+export const useHasRole = (role: Role) => ROLES.indexOf(useScope().role) >= ROLES.indexOf(role);
 
 /** The `tenant` parameter of a list that follows the top bar. Undefined for "All tenants". */
 export const useTenantFilter = (): string | undefined => useScope().selectedTenant || undefined;

@@ -8,29 +8,39 @@ import { Loading, Note, Page } from "../ui/Page";
 import { PageLink } from "../ui/PageLink";
 import { Locked } from "../ui/values";
 
-export function Presence() {
+interface FeatureProps {
+  name: "presence" | "sparkplug";
+  label: string;
+  description: string;
+  /** Matches the retained messages that the feature publishes. */
+  filter: string;
+  linkText: string;
+}
+
+function FeatureSwitch({ name, label, description, filter, linkText }: FeatureProps) {
   const { tenant } = useScope();
   const mayChange = useHasRole("admin");
   const params = { path: { tenant } };
-  const queryKey = ["presence", tenant];
-  const { data, error, isPending } = useQuery({
+  const route = `/tenants/{tenant}/${name}` as const;
+  const queryKey = [name, tenant];
+  const { data, error, isPending } = useQuery<{ enabled: boolean; owner?: string }>({
     queryKey,
-    queryFn: () => bodyOf(api.GET("/tenants/{tenant}/presence", { params })),
+    queryFn: () => bodyOf(api.GET(route, { params })),
   });
   const change = useMutation({
-    mutationFn: (enabled: boolean) => api.PUT("/tenants/{tenant}/presence", { params, body: { enabled } }),
+    mutationFn: (enabled: boolean) => api.PUT(route, { params, body: { enabled } }),
     onSettled: () => cache.invalidateQueries({ queryKey }),
   });
   return (
-    <Page title="Presence" summary={`Lets applications of tenant ${tenant} see which clients are online.`}>
+    <>
       <ErrorAlert error={change.error ?? error} />
       {isPending && <Loading />}
       {data && (
         <Paper withBorder p="md">
           <Group justify="space-between">
             <Switch
-              label="Publish presence messages"
-              description="The broker updates a retained message at $presence/CLIENT_ID when a client connects or disconnects."
+              label={label}
+              description={description}
               checked={change.isPending ? change.variables : data.enabled}
               disabled={!mayChange || data.owner === "file"}
               onChange={(event) => change.isPending || change.mutate(event.target.checked)}
@@ -41,11 +51,33 @@ export function Presence() {
       )}
       {data?.enabled && (
         <Note>
-          <PageLink page="topics" params={{ tenant, topic: "$presence/#", tab: "Retained messages" }}>
-            See the presence messages
+          <PageLink page="topics" params={{ tenant, topic: filter, tab: "Retained messages" }}>
+            {linkText}
           </PageLink>
         </Note>
       )}
+    </>
+  );
+}
+
+export function Presence() {
+  const { tenant } = useScope();
+  return (
+    <Page title="Presence" summary={`Lets applications of tenant ${tenant} see which clients are online.`}>
+      <FeatureSwitch
+        name="presence"
+        label="Publish presence messages"
+        description="The broker updates a retained message at $presence/CLIENT_ID when a client connects or disconnects."
+        filter="$presence/#"
+        linkText="See the presence messages"
+      />
+      <FeatureSwitch
+        name="sparkplug"
+        label="Retain Sparkplug birth certificates"
+        description="The broker retains each NBIRTH and DBIRTH under $sparkplug/certificates/. They stay if you turn this off."
+        filter="$sparkplug/certificates/#"
+        linkText="See the birth certificates"
+      />
     </Page>
   );
 }

@@ -7,13 +7,19 @@ import { NativeSelect, TextInput } from "./inputs";
 
 const DAY_SECONDS = 86_400;
 const LIFETIMES = [
-  { value: "", label: "Never" },
   { value: "3600", label: "In 1 hour" },
   { value: String(DAY_SECONDS), label: "In 1 day" },
   ...[7, 30, 90, 365].map((days) => ({ value: String(days * DAY_SECONDS), label: `In ${days} days` })),
 ];
 
-export const ExpiryField = () => <NativeSelect name="expires_in" label="Expires" data={LIFETIMES} />;
+export const ExpiryField = () => (
+  <NativeSelect name="expires_in" label="Expires" data={[{ value: "", label: "Never" }, ...LIFETIMES]} />
+);
+
+/** Like `ExpiryField`, for something that must expire. */
+export const DeadlineField = ({ label }: { label: string }) => (
+  <NativeSelect name="expires_in" label={label} data={LIFETIMES} defaultValue={7 * DAY_SECONDS} />
+);
 
 /** Hidden for a tenant's login, whose tenant the server fills in. */
 export function TenantField({ initial = "" }: { initial?: string }) {

@@ -6,13 +6,16 @@ import { api, bodyOf } from "../../api/client";
 import { ErrorAlert } from "../../ui/alerts";
 import { AlarmText } from "./AlarmText";
 
-/** `none` is shown if no alarm is active. */
-export function ActiveAlarms({ tenant, none }: { tenant?: string; none?: ReactNode }) {
-  const { data, error } = useQuery({
+export const useActiveAlarms = (tenant?: string) =>
+  useQuery({
     queryKey: ["alarms", tenant],
     queryFn: () => bodyOf(api.GET("/alarms", { params: { query: { tenant } } })),
     refetchInterval: 20_000,
   });
+
+/** `none` is shown if no alarm is active. */
+export function ActiveAlarms({ tenant, none }: { tenant?: string; none?: ReactNode }) {
+  const { data, error } = useActiveAlarms(tenant);
   return (
     <>
       <ErrorAlert error={error} />

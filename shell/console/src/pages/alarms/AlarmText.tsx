@@ -15,6 +15,8 @@ const PAGE_BY_KIND: Record<string, string> = {
   disk: "usage",
   storage: "usage",
   memory: "clients",
+  backup: "settings",
+  erasure: "erasures",
   health: "settings",
   metrics: "settings",
 };

@@ -5,9 +5,13 @@ import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { PageLink } from "../../ui/PageLink";
 import { Literal, Locked, Status, Time } from "../../ui/values";
+import { ResumeButton } from "../tenants/suspension";
 import { BanForm } from "./BanForm";
 
 const subjectOf = (ban: Schemas["BanView"]) => ban.client_id ?? ban.user ?? ban.address;
+
+/** The broker stores a suspension as a ban, which only resuming the tenant removes. */
+const isSuspension = (ban: Schemas["BanView"]) => ban.id === `suspended-${ban.tenant}`;
 
 export function Bans() {
   const tenant = useTenantFilter();
@@ -35,6 +39,7 @@ export function Bans() {
           Reason: (ban) => (
             <>
               {ban.reason || "–"} {ban.source === "flapping" && <Status color="yellow">Automatic</Status>}
+              {isSuspension(ban) && <Status color="yellow">Suspension</Status>}
             </>
           ),
           Expires: (ban) => <Time ms={ban.until} absent="Never" />,
@@ -42,6 +47,8 @@ export function Bans() {
         actions={(ban) =>
           ban.source === "file" ? (
             <Locked />
+          ) : ban.tenant && isSuspension(ban) ? (
+            <ResumeButton tenant={ban.tenant} />
           ) : (
             <ConfirmButton
               verb="Remove"

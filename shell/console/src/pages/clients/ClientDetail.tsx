@@ -9,11 +9,13 @@ import { Loading, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { TabSet } from "../../ui/TabSet";
 import { BanForm } from "../bans/BanForm";
+import { EraseForm } from "../erasures/EraseForm";
 import { SUBSCRIPTION_COLUMNS } from "../subscriptions/SubscriberTable";
 import { DropTable } from "../why/Drops";
 import { Diagnosis } from "./Diagnosis";
 import { SessionFacts, TrafficFacts } from "./facts";
 import { Queue } from "./Queue";
+import { RevokeForm } from "./RevokeForm";
 import { Timeline } from "./Timeline";
 import { Trace } from "./Trace";
 
@@ -57,6 +59,12 @@ export function ClientDetail({ client }: { client: string }) {
       )}
       <DialogButton label="Ban" needs="operator" color="red" variant="light">
         <BanForm client={client} />
+      </DialogButton>
+      <DialogButton label="Revoke" needs="operator" color="red" variant="light">
+        <RevokeForm client={client} user={session?.user ?? undefined} />
+      </DialogButton>
+      <DialogButton label="Erase" color="red" variant="light">
+        <EraseForm client={client} />
       </DialogButton>
     </>
   );

@@ -68,7 +68,7 @@ export function Identity() {
   return (
     <Page
       title="Identity"
-      summary={`Host name and authenticators of tenant ${tenant}. They admit clients to this tenant only.`}
+      summary={`Host name, authenticators and authorization of tenant ${tenant}. They apply to this tenant only.`}
     >
       <ErrorAlert error={error} />
       {isPending && <Loading />}

@@ -17,6 +17,22 @@ export interface Part {
 
 const SERVER_CA: Key = { name: "ca", label: "Server CA", input: "block", help: "PEM. Default: the system's CAs." };
 
+const HTTP_KEYS: Pick<Part, "common" | "advanced"> = {
+  common: [
+    { name: "url", label: "URL", required: true, help: "The operator must allow this destination." },
+    { name: "wire", label: "Format", input: ["mast", "emqx", "status"] },
+    { name: "headers", label: "Headers", input: "lines", secret: true, help: "One name: value per line." },
+  ],
+  advanced: [
+    SERVER_CA,
+    { name: "method", label: "Method", input: ["post", "get"] },
+    { name: "body_format", label: "Body encoding", input: ["json", "form"] },
+    { name: "body", label: "Body fields", input: "lines", help: "One per line, such as user=${username}." },
+    { name: "timeout", label: "Timeout", fallback: "5s" },
+    { name: "cache_ttl", label: "Cache lifetime", fallback: "30s" },
+  ],
+};
+
 export const PARTS: Part[] = [
   {
     name: "host",
@@ -89,18 +105,22 @@ export const PARTS: Part[] = [
     label: "HTTP authenticator",
     purpose: "Asks your server about each login",
     consequence: "Its users can no longer log in. Open connections stay.",
+    ...HTTP_KEYS,
+  },
+  {
+    name: "authorization",
+    label: "HTTP authorization",
+    purpose: "Asks your server about operations that the rules allow",
+    consequence: "Your server is no longer asked, so clients can do everything that the rules allow.",
     common: [
-      { name: "url", label: "URL", required: true, help: "The operator must allow this destination." },
-      { name: "wire", label: "Format", input: ["mast", "emqx", "status"] },
-      { name: "headers", label: "Headers", input: "lines", secret: true, help: "One name: value per line." },
+      ...HTTP_KEYS.common,
+      {
+        name: "no_match",
+        label: "If the server responds with ignore",
+        input: ["deny", "allow"],
+        help: "A failed request always denies.",
+      },
     ],
-    advanced: [
-      SERVER_CA,
-      { name: "method", label: "Method", input: ["post", "get"] },
-      { name: "body_format", label: "Body encoding", input: ["json", "form"] },
-      { name: "body", label: "Body fields", input: "lines", help: "One per line, such as user=${username}." },
-      { name: "timeout", label: "Timeout", fallback: "5s" },
-      { name: "cache_ttl", label: "Cache lifetime", fallback: "30s" },
-    ],
+    advanced: HTTP_KEYS.advanced,
   },
 ];

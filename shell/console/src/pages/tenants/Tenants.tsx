@@ -9,6 +9,7 @@ import { TextInput } from "../../ui/inputs";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Locked, Meter, Status } from "../../ui/values";
+import { ResumeButton, SuspendButton } from "./suspension";
 
 type Tenant = Schemas["TenantView"];
 
@@ -16,7 +17,7 @@ function Usage({ tenant, limit }: { tenant: Tenant; limit: string }) {
   const { data } = useQuery({
     queryKey: ["limits", tenant.name],
     queryFn: () => bodyOf(api.GET("/tenants/{tenant}/limits", { params: { path: { tenant: tenant.name } } })),
-    enabled: tenant.state === "serving",
+    enabled: tenant.state !== "ending",
     refetchInterval: 15_000,
   });
   const row = data?.items.find(({ name }) => name === limit);
@@ -40,8 +41,17 @@ function CreateTenant() {
 
 function TenantActions({ tenant }: { tenant: Tenant }) {
   const selected = useScope().tenant;
-  if (tenant.owner === "file") return <Locked />;
   if (tenant.state === "ending") return <Status color="yellow">Deleting</Status>;
+  const suspension =
+    tenant.state === "suspended" ? <ResumeButton tenant={tenant.name} /> : <SuspendButton tenant={tenant.name} />;
+  if (tenant.owner === "file") {
+    return (
+      <>
+        <Locked />
+        {suspension}
+      </>
+    );
+  }
   const target = { params: { path: { tenant: tenant.name } }, headers: ifMatch(tenant) };
   async function remove(form: FormValues) {
     if (form.text("name") !== tenant.name) throw fieldError("name", "The name does not match.");
@@ -60,6 +70,7 @@ function TenantActions({ tenant }: { tenant: Tenant }) {
           <TextInput name="description" label="Description" defaultValue={tenant.description} data-autofocus />
         </FormDialog>
       </RowButton>
+      {suspension}
       <ConfirmButton verb="Delete" subject={tenant.name} submit={remove}>
         Its clients are disconnected. Its sessions, messages, users, rules, accounts and tokens are permanently deleted.
         <TextInput name="name" label="Type the tenant's name to confirm" required data-autofocus />
@@ -85,10 +96,13 @@ export function Tenants() {
         load={(query) => api.GET("/tenants", { params: { query } })}
         rowKey={(tenant) => tenant.name}
         columns={{
-          Name: ({ name }) => (
-            <Anchor inherit fw={600} href={href("limits", { tenant: name })}>
-              {name}
-            </Anchor>
+          Name: ({ name, state }) => (
+            <>
+              <Anchor inherit fw={600} href={href("limits", { tenant: name })}>
+                {name}
+              </Anchor>{" "}
+              {state === "suspended" && <Status color="yellow">Suspended</Status>}
+            </>
           ),
           Description: (tenant) => tenant.description || "–",
           Connections: (tenant) => <Usage tenant={tenant} limit="connections" />,

@@ -10,20 +10,18 @@ import { SearchField } from "../../ui/fields";
 import { pairLines } from "../../ui/format";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
+import { TabSet } from "../../ui/TabSet";
 import { Literal, Literals, Locked, Status } from "../../ui/values";
 import { BulkActions } from "./BulkActions";
 import { FileUsers } from "./FileUsers";
 import { ImportForm } from "./ImportForm";
 import { OnboardForm } from "./OnboardForm";
+import { RotationForm, ROTATIONS_TAB } from "./RotationForm";
+import { Rotations } from "./Rotations";
 import { UserForm } from "./UserForm";
 
-export function Users() {
+function UserList({ locked }: { locked?: boolean }) {
   const { tenant } = useScope();
-  const { data: locked } = useQuery({
-    queryKey: ["users-locked", tenant],
-    queryFn: async () =>
-      (await api.GET("/tenants/{tenant}", { params: { path: { tenant } } })).data?.users_locked ?? false,
-  });
   const search = useRoute().params.get("search") ?? undefined;
   const maySelect = useHasRole("admin") && !locked;
   const [selected, setSelected] = useState<ReadonlySet<string>>(new Set());
@@ -44,27 +42,8 @@ export function Users() {
   }
 
   return (
-    <Page
-      title="Users"
-      summary={`MQTT clients log in as ${tenant}:NAME. Changes apply from the next login.`}
-      actions={
-        locked ? (
-          <Locked />
-        ) : (
-          <>
-            <DialogButton label="Import CSV" variant="default">
-              <ImportForm />
-            </DialogButton>
-            <DialogButton label="Onboard devices" variant="default">
-              <OnboardForm />
-            </DialogButton>
-            <DialogButton label="New user">
-              <UserForm />
-            </DialogButton>
-          </>
-        )
-      }
-    >
+    <>
+      {" "}
       <Group gap="xs">
         <SearchField label="Name, group or attribute" initial={search} onSearch={changeSearch} />
         {selected.size > 0 && <BulkActions selected={selected} load={load} select={setSelected} deselect={deselect} />}
@@ -94,6 +73,9 @@ export function Users() {
             <RowButton label="Edit">
               <UserForm user={user} />
             </RowButton>
+            <RowButton label="Rotate">
+              <RotationForm user={user.name} />
+            </RowButton>
             <ConfirmButton
               verb="Delete"
               subject={user.name}
@@ -112,6 +94,45 @@ export function Users() {
         )}
       />
       <FileUsers search={search} />
+    </>
+  );
+}
+
+export function Users() {
+  const { tenant } = useScope();
+  const { params } = useRoute();
+  const { data: locked } = useQuery({
+    queryKey: ["users-locked", tenant],
+    queryFn: async () =>
+      (await api.GET("/tenants/{tenant}", { params: { path: { tenant } } })).data?.users_locked ?? false,
+  });
+  return (
+    <Page
+      title="Users"
+      summary={`MQTT clients log in as ${tenant}:NAME. Changes apply from the next login.`}
+      actions={
+        locked ? (
+          <Locked />
+        ) : (
+          <>
+            <DialogButton label="Import CSV" variant="default">
+              <ImportForm />
+            </DialogButton>
+            <DialogButton label="Onboard devices" variant="default">
+              <OnboardForm />
+            </DialogButton>
+            <DialogButton label="New user">
+              <UserForm />
+            </DialogButton>
+          </>
+        )
+      }
+    >
+      <TabSet
+        initial={params.get("tab")}
+        onChange={(tab) => replaceParams({ tab })}
+        tabs={{ Users: <UserList locked={locked} />, [ROTATIONS_TAB]: <Rotations /> }}
+      />
     </Page>
   );
 }

@@ -1,0 +1,94 @@
+import { Radio, Stack } from "@mantine/core";
+import { useQuery } from "@tanstack/react-query";
+import { useState } from "react";
+import { ON_DEMAND } from "../../api/cache";
+import { api, ApiError, bodyOf, hasCode, type Schemas } from "../../api/client";
+import { loadPage } from "../../api/paging";
+import { useScope } from "../../app/scope";
+import { Warning } from "../../ui/alerts";
+import { Dialog, FormDialog } from "../../ui/dialog";
+import type { FormValues } from "../../ui/form";
+import { TextInput } from "../../ui/inputs";
+import { PageLink } from "../../ui/PageLink";
+import { Literal } from "../../ui/values";
+
+function Revoked({ result: { user, warnings } }: { result: Schemas["Revoked"] }) {
+  const { tenant } = useScope();
+  return (
+    <Dialog title="Device revoked">
+      {warnings.map((warning) => (
+        <Warning key={warning}>{warning}</Warning>
+      ))}
+      <span>
+        {user && (
+          <>
+            User <Literal>{user}</Literal> is banned too.{" "}
+          </>
+        )}
+        To undo this, remove the entries under{" "}
+        <PageLink page="bans" params={{ tenant }}>
+          Bans
+        </PageLink>
+        .
+      </span>
+    </Dialog>
+  );
+}
+
+/** `user` is that of the device's session, if it has one. */
+export function RevokeForm({ client, user }: { client: string; user?: string }) {
+  const { tenant } = useScope();
+  // This only saves a step: the broker checks again, even for a device without a session.
+  const { data: sessions } = useQuery({
+    queryKey: ["user-sessions", tenant, user],
+    queryFn: () =>
+      loadPage(
+        (page) => api.GET("/tenants/{tenant}/sessions", { params: { path: { tenant }, query: { ...page, user } } }),
+        2,
+      ),
+    enabled: Boolean(user),
+    ...ON_DEMAND,
+    gcTime: 0,
+  });
+  const [wasRefused, setWasRefused] = useState(false);
+  const isShared = wasRefused || sessions?.items.some((session) => session.client !== client);
+
+  async function revoke(form: FormValues) {
+    const body = { reason: form.text("reason"), ban_user: isShared ? form.text("ban") === "user" : undefined };
+    const params = { path: { tenant, client } };
+    const result = await bodyOf(api.POST("/tenants/{tenant}/devices/{client}/revoke", { params, body })).catch(
+      (error: Error) => {
+        if (!hasCode(error, "shared_user")) throw error;
+        setWasRefused(true);
+        // The broker's hint names command-line flags.
+        throw new ApiError("shared_user", error.message, "Choose what to ban, then revoke again.");
+      },
+    );
+    return <Revoked result={result} />;
+  }
+
+  return (
+    <FormDialog danger title={`Revoke ${client}?`} verb="Revoke" submit={revoke}>
+      The device is disconnected and permanently banned{isShared ? "" : ", along with its user"}. Its data stays.
+      <TextInput name="reason" label="Reason" data-autofocus />
+      {isShared && (
+        <Radio.Group name="ban" label="Other clients share its user" required>
+          <Stack gap="xs" mt="xs">
+            <Radio
+              required
+              value="client"
+              label="Ban only this client ID"
+              description="Its credentials still work with another client ID, so rotate the password next."
+            />
+            <Radio
+              required
+              value="user"
+              label="Ban the user and all its clients"
+              description="The other clients are disconnected and refused too."
+            />
+          </Stack>
+        </Radio.Group>
+      )}
+    </FormDialog>
+  );
+}
