@@ -23,6 +23,8 @@ pub(super) struct Deletions {
     ids: BTreeSet<TenantId>,
     /// For each deleted name, the sequence at which it was created again.
     recreated: BTreeMap<String, Option<u64>>,
+    /// The names whose deletion is in progress.
+    ending: BTreeSet<String>,
 }
 
 impl Deletions {
@@ -30,6 +32,19 @@ impl Deletions {
     pub fn deleted(&mut self, name: &str, id: Option<TenantId>) {
         self.ids.extend(id);
         self.recreated.insert(name.to_owned(), None);
+    }
+
+    pub fn set_ending(&mut self, name: &str, is_ending: bool) {
+        if is_ending {
+            self.ending.insert(name.to_owned());
+        } else {
+            self.ending.remove(name);
+        }
+    }
+
+    /// Whether the tenant's data is being purged. It keeps its token until that has finished.
+    pub fn is_ending(&self, name: &str) -> bool {
+        self.ending.contains(name)
     }
 
     /// Records that a tenant exists at `seq`.

@@ -170,7 +170,9 @@ pub(super) fn note_pending_deletion(shared: &Shared, key: &Key, value: &[u8]) {
     if let Some(tenant) =
         tenant_of(key).filter(|_| decode(value).is_ok_and(|object: TenantObject| object.ending))
     {
-        lock(&shared.deletions).deleted(&tenant, shared.registry.load().id(&tenant));
+        let mut deletions = lock(&shared.deletions);
+        deletions.deleted(&tenant, shared.registry.load().id(&tenant));
+        deletions.set_ending(&tenant, true);
     }
 }
 
@@ -178,6 +180,7 @@ pub(super) fn note_pending_deletion(shared: &Shared, key: &Key, value: &[u8]) {
 fn note_deletion(shared: &Shared, tenant: &str, record: &Stored, removed: bool) {
     let ending = decode(&record.body).ok().map(|object: TenantObject| object.ending);
     let mut deletions = lock(&shared.deletions);
+    deletions.set_ending(tenant, ending == Some(true));
     if removed || ending == Some(true) {
         deletions.deleted(tenant, shared.registry.load().id(tenant));
     }
@@ -214,12 +217,20 @@ pub async fn fences(shared: Arc<Shared>) {
             }
             // The fence may have been stored even if the write timed out.
             let read_back = passed.wait_for(|(last, _)| *last >= number);
-            let was_refused = matches!(written, Err(ApiError::Nobody | ApiError::Busy(_)));
-            let wait = if was_refused { FENCE_RETRY_PAUSE } else { shared.api.timeout().current() };
-            match tokio::time::timeout(wait, read_back).await {
-                Ok(Ok(read_back)) => break read_back.1,
-                Ok(Err(_)) => return,
-                Err(_) => {}
+            let pause = async {
+                if written.is_ok() {
+                    shared.api.timeout().expiry(FENCE_RETRY_PAUSE).await
+                } else {
+                    tokio::time::sleep(FENCE_RETRY_PAUSE).await
+                }
+            };
+            tokio::select! {
+                biased;
+                read_back = read_back => match read_back {
+                    Ok(read_back) => break read_back.1,
+                    Err(_) => return,
+                },
+                () = pause => {}
             }
         };
         shared.trouble("fence", None);

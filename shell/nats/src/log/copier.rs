@@ -50,7 +50,11 @@ async fn store_page(
         let Content::Single { token, topic } = Names::content(&stored.subject) else { continue };
         let append =
             stored.head.as_deref().and_then(|head| append_of(head, ANY_TENANT, &topic, &stored.body));
-        let subject = log.names().retained(token, &topic).filter(|_| lock(&log.tenants).is_current(token));
+        let is_ending = lock(&log.state.deletions).is_ending(tenant_name(token));
+        if is_ending || !lock(&log.tenants).is_current(token) {
+            continue;
+        }
+        let subject = log.names().retained(token, &topic);
         let (Some(append), Some(subject)) = (append, subject) else { continue };
         if bucket.is_full() {
             bucket.set_value(json!(numbers(copied)));
