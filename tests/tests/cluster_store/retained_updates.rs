@@ -4,7 +4,7 @@ use super::model_cluster::{Edge, FAST, simulate};
 use mast_core::ids::ShardIx;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{Append, CommitResult, Expect, Refusal, Write};
-use mast_core::store::position::{EMBEDDED, Seq};
+use mast_core::store::position::{Partition, Seq};
 use mast_core::topic::Shapes;
 use mast_sim::jetstream::LinkState;
 use mast_tests::contract::{ACME, message};
@@ -27,8 +27,16 @@ fn update(client: &str, revision: Seq, payload: &str) -> Vec<Write> {
     let message = message(ACME, "state", payload.as_bytes());
     vec![
         Write::Check { key: record(client), expect: Expect::Revision(revision) },
-        Write::Append(Append { message, partition: EMBEDDED, log: true, retain: true, spill: None }),
+        Write::Append(Append { message, partition: Partition(0), log: true, retain: true, spill: None }),
     ]
+}
+
+/// An edge's first write to a partition starts a new epoch, so it needs the outbox.
+async fn register_as_writer(edge: &mut Edge) {
+    let revision = claim(edge, "earlier").await;
+    edge.commit(update("earlier", revision, "earlier")).await;
+    sleep(Duration::from_secs(1)).await;
+    edge.take_payloads();
 }
 
 #[test]
@@ -37,6 +45,8 @@ fn an_uncontested_update_bypasses_the_outbox() {
         let mut edge = cluster.edge("edge", FAST).await;
         edge.store.set_interest(ShardIx(0), ACME, Shapes::from_iter(["#"]));
         let revision = claim(&mut edge, "device").await;
+        register_as_writer(&mut edge).await;
+        cluster.take_writers(OUTBOX);
         for payload in ["1", "2", "3"] {
             assert!(matches!(
                 edge.commit(update("device", revision, payload)).await,
@@ -53,14 +63,15 @@ fn an_uncontested_update_bypasses_the_outbox() {
 fn a_contested_update_is_stored_once_unless_its_session_has_moved() {
     for client in ["device", "other"] {
         let mut results = Vec::new();
-        for delay_ms in (0..200).step_by(10) {
+        for delay_ms in (0..400).step_by(16) {
             simulate(async |cluster| {
                 let mut first = cluster.edge("first", FAST).await;
                 let mut second =
                     cluster.edge("second", LinkState::Up { delay_us: 10, kbit_per_sec: 0 }).await;
                 second.store.set_interest(ShardIx(0), ACME, Shapes::from_iter(["#"]));
                 let revision = claim(&mut first, "device").await;
-                sleep(Duration::from_secs(1)).await;
+                register_as_writer(&mut first).await;
+                register_as_writer(&mut second).await;
                 cluster
                     .model
                     .edit()
