@@ -3,7 +3,7 @@
 use super::Admin;
 use super::alarm_history::PastAlarm;
 use super::internal_client::{self, ClientError, InternalClient};
-use futures_util::StreamExt as _;
+
 use mast_core::codec::{Packet, Property, PropsBuf, Publish};
 use mast_core::connector::Session;
 use mast_core::identity::{ALARM_CLIENT, ALARM_TOPIC, ClientType};
@@ -14,8 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The most events of one tenant that wait while the store refuses them.
 const MAX_WAITING: usize = 256;
-const CONCURRENT_TENANTS: usize = 16;
-/// What a tenant has not taken in this time waits for the next round.
+/// What a tenant has not taken in this time waits for the next round. It is shorter than a round, so no other tenant waits.
 const TENANT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// The payloads that are not stored yet.
@@ -70,7 +69,7 @@ impl AlarmEvents {
         self.waiting.retain(|tenant, _| recipients.contains(tenant));
         let tenants =
             Vec::from_iter(self.waiting.iter_mut().map(|(tenant, events)| flush(admin, *tenant, events)));
-        futures_util::stream::iter(tenants).buffer_unordered(CONCURRENT_TENANTS).count().await;
+        futures_util::future::join_all(tenants).await;
         self.waiting.retain(|_, events| !events.is_empty());
     }
 }
