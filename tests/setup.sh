@@ -125,6 +125,14 @@ if ! "$place/schemathesis/bin/python" -c 'import schemathesis' 2>/dev/null; then
   "$place/schemathesis/bin/pip" install --quiet --disable-pip-version-check 'schemathesis==4.*'
 fi
 
+# It needs an older paho-mqtt.
+if ! "$place/sparkplug/bin/python" -c 'import pysparkplug' 2>/dev/null; then
+  echo "setup: pysparkplug into $place/sparkplug"
+  rm -rf "$place/sparkplug"
+  python3 -m venv "$place/sparkplug"
+  "$place/sparkplug/bin/pip" install --quiet --disable-pip-version-check 'pysparkplug==0.6.*'
+fi
+
 if ! "$place/chdb/bin/python" -c 'import chdb.session' 2>/dev/null; then
   echo "setup: the ClickHouse engine into $place/chdb"
   rm -rf "$place/chdb"

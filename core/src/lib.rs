@@ -24,6 +24,8 @@ pub mod connector;
 #[doc(hidden)]
 pub mod declared;
 #[doc(hidden)]
+pub mod erasure;
+#[doc(hidden)]
 pub mod history;
 pub mod identity;
 pub mod ids;
@@ -49,6 +51,7 @@ pub mod topic;
 mod admin;
 mod clients;
 mod context;
+mod dead_letter;
 mod delivery;
 mod effect;
 mod field;
@@ -67,6 +70,7 @@ mod retained;
 mod route_cache;
 mod session;
 mod slab;
+mod sparkplug;
 mod sparse;
 mod tenant_state;
 

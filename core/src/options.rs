@@ -2,6 +2,7 @@
 //! setting goes here, because programs can construct the released [`Settings`](crate::settings::Settings).
 
 use crate::declared::{Declared, GroupPolicy, StreamPolicy};
+use crate::erasure::Erasure;
 use crate::field::Added;
 use crate::history::StreamIdentity;
 use crate::ids::TenantId;
@@ -9,6 +10,18 @@ use crate::timeline::Timeline;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+/// How a tenant's authorization service is used.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ServicePolicy {
+    /// Decisions are valid only for one revision of the settings.
+    pub revision: u64,
+    pub cache_ttl_ms: u64,
+}
+
+crate::field::fields! { ServicePolicy { revision, cache_ttl_ms } }
 
 /// Up to this many filters are compared one by one.
 const MATCH_ONE_BY_ONE: usize = 16;
@@ -17,6 +30,10 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    erasures: Added<BTreeMap<TenantId, Arc<Vec<Erasure>>>, 7>,
+    services: Added<BTreeMap<TenantId, ServicePolicy>, 6>,
+    /// The tenants with Sparkplug birth certificates. The values are unused.
+    sparkplug: Added<BTreeMap<TenantId, bool>, 5>,
     cursor_pages: Added<bool, 4>,
     timeline: Added<Timeline, 3>,
     /// By tenant and filter.
@@ -30,7 +47,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Makes ages follow steady time. Set it before the first record is restored.
@@ -90,6 +107,59 @@ impl ShardOptions {
 
     pub(crate) fn has_same_presence(&self, other: &ShardOptions) -> bool {
         self.presence == other.presence
+    }
+
+    /// Makes the messages that an erasure covers unreadable.
+    #[doc(hidden)]
+    pub fn add_erasure(&mut self, tenant: TenantId, erasure: Erasure) {
+        Arc::make_mut(self.erasures.entry(tenant).or_default()).push(erasure);
+    }
+
+    pub(crate) fn erasures(&self, tenant: TenantId) -> Option<&Arc<Vec<Erasure>>> {
+        self.erasures.get(&tenant)
+    }
+
+    /// The erasures that have begun or ended since `former`.
+    pub(crate) fn changed_erasures(&self, former: &ShardOptions) -> BTreeMap<TenantId, Vec<Erasure>> {
+        let mut changed = BTreeMap::<_, Vec<_>>::new();
+        for (one, other) in [(self, former), (former, self)] {
+            for (tenant, erasures) in one.erasures.iter() {
+                let is_common = |erasure| other.erasures(*tenant).is_some_and(|all| all.contains(erasure));
+                for erasure in erasures.iter().filter(|erasure| !is_common(erasure)) {
+                    changed.entry(*tenant).or_default().push(erasure.clone());
+                }
+            }
+        }
+        changed
+    }
+
+    /// Sends a tenant's publishes and subscriptions to its authorization service. A new `revision` discards the cached decisions.
+    #[doc(hidden)]
+    pub fn use_service(&mut self, tenant: TenantId, revision: u64, cache_ttl_ms: u64) {
+        self.services.insert(tenant, ServicePolicy { revision, cache_ttl_ms });
+    }
+
+    pub(crate) fn service(&self, tenant: TenantId) -> Option<ServicePolicy> {
+        self.services.get(&tenant).copied()
+    }
+
+    pub(crate) fn has_same_services(&self, other: &ShardOptions) -> bool {
+        self.services == other.services
+    }
+
+    /// Keeps a tenant's Sparkplug birth certificates.
+    #[doc(hidden)]
+    pub fn keep_births(&mut self, tenant: TenantId) {
+        self.sparkplug.insert(tenant, true);
+    }
+
+    #[inline]
+    pub(crate) fn keeps_births(&self, tenant: TenantId) -> bool {
+        !self.sparkplug.is_empty() && self.sparkplug.contains_key(&tenant)
+    }
+
+    pub(crate) fn has_same_sparkplug(&self, other: &ShardOptions) -> bool {
+        self.sparkplug == other.sparkplug
     }
 
     /// Declares a group of a tenant.

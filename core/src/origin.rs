@@ -120,7 +120,7 @@ impl PropsScratch {
 }
 
 #[inline]
-fn shortened(name: &str) -> (&str, &str) {
+pub(crate) fn shortened(name: &str) -> (&str, &str) {
     if name.len() <= MAX_NAME_BYTES {
         (name, "")
     } else {

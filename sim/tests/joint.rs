@@ -33,9 +33,10 @@ fn fixed_seeds_keep_every_guarantee_and_reach_all_coverage_points() {
 const EXTRA_SEEDS: [u64; 4] = [27, 51, 72, 1651];
 
 fn seeds_that_exposed_bugs_pass(part: Part) {
-    run_all(
-        part.of([144, 175, 182, 407, 627, 726, 763, 1012, 1293, 1739, 540_485, 550_383, 800_340, 800_478]),
-    );
+    run_all(part.of([
+        144, 175, 182, 407, 627, 726, 763, 1012, 1293, 1739, 540_485, 550_383, 560_870, 561_011, 561_643,
+        800_340, 800_478,
+    ]));
 }
 test_in_parts!(seeds_that_exposed_bugs_pass);
 

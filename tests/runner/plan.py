@@ -38,6 +38,7 @@ SHARED_THREADS = 3
 LONGEST_FIRST = (
     # Later, each of these would have to wait until all slots are free.
     *EXCLUSIVE_TESTS,
+    "erased_data_leaves_the_files_of_three_core_nodes",
     "browser_tests",
     "reach_all_coverage_points",
     "nodes_cause_no_loss_duplication_or_reordering",

@@ -22,6 +22,7 @@ mod policy;
 mod principal;
 #[doc(hidden)]
 pub mod reading;
+
 mod shadowing;
 mod shared;
 pub mod template;

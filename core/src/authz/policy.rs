@@ -115,6 +115,7 @@ impl Policy<'_> {
                     debug_assert!(written.is_ok());
                 }
             }
+            Layer::Credential if verdict == Verdict::BY_SERVICE => out.push_str("the authorization service"),
             Layer::Credential => out.push_str("the ACL of the credential"),
             Layer::Listener => out.push_str("the listener's access control list"),
             Layer::Superuser => out.push_str("superuser"),

@@ -2,11 +2,14 @@
 
 use super::ordered::{Action, Effect, QosSet};
 use super::shared::SharedRules;
+use crate::erasure::Erasure;
+use crate::field::Added;
 use crate::field::{Field, Sink, Source};
 use crate::message::QoS;
 use crate::topic::matches;
 use crate::topic::{covers, overlap};
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 /// What a client wants to do.
@@ -116,6 +119,8 @@ impl Verdict {
         reserved.then_some(Verdict::RESERVED)
     }
 
+    /// A denial by the tenant's authorization service.
+    pub(crate) const BY_SERVICE: Verdict = Verdict { allowed: false, layer: Layer::Credential, rule: None };
     /// The verdict when there are no rules.
     pub const OPEN: Verdict = Verdict { allowed: true, layer: Layer::Open, rule: None };
     /// The verdict for a topic that no client may publish to, regardless of the rules.
@@ -130,6 +135,8 @@ pub struct Principal {
     shared: Box<[SharedRules]>,
     /// See [`Principal::rule_count`].
     count: u32,
+    /// The active erasures of its tenant.
+    erasures: Added<Option<Arc<Vec<Erasure>>>>,
     reads_all: bool,
     /// Whether any rule depends on QoS or RETAIN.
     by_quality: bool,
@@ -140,7 +147,7 @@ pub struct Principal {
 /// Shared lists are written as if the client had its own copy.
 impl Field for Principal {
     fn put(&self, out: &mut Sink) {
-        let Principal { rules, shared, count: _, reads_all, by_quality, otherwise } = self;
+        let Principal { rules, shared, count: _, erasures, reads_all, by_quality, otherwise } = self;
         let (mut all, mut copied) = (Vec::new(), 0);
         for list in shared {
             all.extend_from_slice(&rules[copied..list.after()]);
@@ -149,14 +156,16 @@ impl Field for Principal {
         }
         all.extend_from_slice(&rules[copied..]);
         all.put(out);
+        erasures.put(out);
         (*reads_all, *by_quality, *otherwise).put(out);
     }
 
     fn take(from: &mut Source<'_>) -> Option<Principal> {
         let rules: Box<[ResolvedRule]> = Field::take(from)?;
         let count = u32::try_from(rules.len()).ok()?;
+        let erasures = Field::take(from)?;
         let (reads_all, by_quality, otherwise) = Field::take(from)?;
-        Some(Principal { rules, shared: Box::default(), count, reads_all, by_quality, otherwise })
+        Some(Principal { rules, shared: Box::default(), count, erasures, reads_all, by_quality, otherwise })
     }
 }
 
@@ -222,7 +231,15 @@ impl Principal {
             qualities.chain(rules.iter().map(|r| (r.qos, r.retain))).any(|q| q != (QosSet::ANY, None));
         let count = rules.len() + shared.iter().map(SharedRules::count).sum::<usize>();
         let count = u32::try_from(count).unwrap_or(u32::MAX);
-        Principal { rules: rules.into(), shared: shared.into(), count, reads_all, by_quality, otherwise }
+        Principal {
+            rules: rules.into(),
+            shared: shared.into(),
+            count,
+            erasures: Added::default(),
+            reads_all,
+            by_quality,
+            otherwise,
+        }
     }
 
     /// Whether the client may do this.
@@ -265,7 +282,26 @@ impl Principal {
     /// Whether there is nothing to check.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.rules.is_empty() && self.shared.is_empty() && self.otherwise.allowed
+        self.rules.is_empty() && self.shared.is_empty() && self.otherwise.allowed && self.erasures.is_none()
+    }
+
+    /// Denies reading the messages that these erasures cover.
+    #[doc(hidden)]
+    pub fn withhold(&mut self, erasures: Arc<Vec<Erasure>>) {
+        self.reads_all &= erasures.is_empty();
+        *self.erasures = Some(erasures);
+    }
+
+    pub(super) fn erasures(&self) -> &[Erasure] {
+        self.erasures.as_deref().map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether the first of the credential's rules that matches allows all topics of the request.
+    pub(crate) fn is_granted_by_credential(&self, request: &Request<'_>) -> bool {
+        let rule = self.rules.iter().find(|rule| rule.layer == Layer::Credential && rule.matches(request));
+        rule.is_some_and(|rule| {
+            rule.allow && rule.filter.as_ref().is_none_or(|filter| covers(filter, request.topic))
+        })
     }
 }
 

@@ -2,28 +2,9 @@
 
 use super::principal::{Principal, Request, Verdict};
 use crate::codec::{Place, Props};
+use crate::dead_letter::fields_of;
 use crate::identity::RESERVED_PREFIX;
-use crate::origin;
-use alloc::vec::Vec;
-
-/// The User Properties that follow a dead letter's own.
-pub(crate) const FIELDS: [&str; 8] = [
-    "mast-topic",
-    "mast-error",
-    "mast-id",
-    "mast-time",
-    "mast-retain",
-    "mast-received",
-    "mast-client-id",
-    "mast-username",
-];
-
-/// The values of [`FIELDS`]. `None` if it is not a dead letter.
-pub(crate) fn fields_of(props: Props<'_>) -> Option<[&str; 8]> {
-    let all = Vec::from_iter(props.user_properties());
-    let fields = all.last_chunk::<8>().filter(|fields| fields.map(|(name, _)| name) == FIELDS)?;
-    Some(fields.map(|(_, value)| value))
-}
+use crate::{erasure, origin, sparkplug};
 
 /// The topic whose rules apply to a message. A dead letter or a rewound message travels on a reserved topic, and has its own
 /// in its properties.
@@ -40,6 +21,25 @@ impl Principal {
     /// Whether it may read a message with this topic and these properties.
     #[doc(hidden)]
     pub fn check_read(&self, topic: &str, stored_props: &[u8]) -> Verdict {
-        self.check(&Request::receive(ruled_topic(topic, stored_props)))
+        if self.is_erased(topic, stored_props) {
+            return Verdict::RESERVED;
+        }
+        self.check_topic(ruled_topic(topic, stored_props))
+    }
+
+    /// Whether the rules let it read a topic.
+    #[doc(hidden)]
+    pub fn check_topic(&self, topic: &str) -> Verdict {
+        // A rule that denies a birth message also denies its certificate.
+        let of_birth = sparkplug::birth_topic(topic).map(|birth| self.check(&Request::receive(birth)));
+        of_birth
+            .filter(|verdict| !verdict.allowed && verdict.rule.is_some())
+            .unwrap_or_else(|| self.check(&Request::receive(topic)))
+    }
+
+    /// Whether a message has been erased, or is being erased.
+    #[doc(hidden)]
+    pub fn is_erased(&self, topic: &str, stored_props: &[u8]) -> bool {
+        erasure::is_blank(stored_props) || erasure::is_covered(self.erasures(), topic, stored_props)
     }
 }

@@ -5,6 +5,7 @@ use crate::codec::{self, PublishHead, Version};
 use crate::conn::alias::AliasOut;
 use crate::conn::outbuf::SHARE_FROM;
 use crate::conn::{Conn, message_id};
+use crate::erasure::is_blank;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::{Message, MessageParts, QoS};
@@ -300,13 +301,13 @@ impl Clients {
                 return;
             }
             let awaits_cursor = session.stored().awaits_cursor();
-            if session.permissions().is_some()
-                && let Some(next) = session.feed().pending().front()
-                && next.source == Source::Log
+            if let Some(next) = session.feed().pending().front()
+                && (session.permissions().is_some() && next.source == Source::Log
+                    || is_blank(next.message.stored_props()))
                 && (next.qos == QoS::AtMostOnce || session.window().has_room())
             {
                 self.rule_work += session.rule_work();
-                if !session.may_receive(next.message.topic(), next.message.props()) {
+                if !session.may_receive(next.message.topic(), next.message.stored_props()) {
                     self.finish_front(id, Some(Drop::NotAuthorized));
                     continue;
                 }
@@ -473,6 +474,8 @@ impl Clients {
         let failed = if !dup && message.is_expired(self.now.wall) {
             // It expired while its packet ID was being stored, before delivery had started [MQTT-3.3.2-5].
             Some(Drop::Expired)
+        } else if is_blank(parts.props) {
+            Some(Drop::NotAuthorized)
         } else if put_publish(conn, &parts, Some(&message), &head, self.now) {
             Clients::mark_sent(&mut self.dirty, &mut self.sent, conn);
             None

@@ -22,6 +22,8 @@ pub(crate) enum AckState {
     TooLargeToStore,
     /// The tenant is above its share of the memory budget.
     OverMemoryShare,
+    /// No reason code can report the outcome, so the connection closes in place of this acknowledgement.
+    Disconnect(Reason),
 }
 
 /// A PUBACK or PUBREC that has not been sent yet.
@@ -56,6 +58,11 @@ impl AckQueue {
         self.waiting.is_empty()
     }
 
+    /// Whether the connection closes once the earlier acknowledgements have been sent.
+    pub fn is_closing(&self) -> bool {
+        self.waiting.back().is_some_and(|ack| matches!(ack.state, AckState::Disconnect(_)))
+    }
+
     /// Whether an acknowledgement of this kind and packet ID is pending.
     pub fn contains(&self, kind: AckKind, packet_id: u16) -> bool {
         self.waiting.iter().any(|a| a.kind == kind && a.packet_id == packet_id)
@@ -75,6 +82,9 @@ impl AckQueue {
         let Some(index) = number.checked_sub(first.number) else { return };
         if let Some(ack) = self.waiting.get_mut(index as usize) {
             ack.state = state;
+            if matches!(state, AckState::Disconnect(_)) {
+                self.waiting.truncate(index as usize + 1);
+            }
         }
     }
 
@@ -87,7 +97,8 @@ impl AckQueue {
             | AckState::Denied(_)
             | AckState::StoreFull
             | AckState::TooLargeToStore
-            | AckState::OverMemoryShare => self.waiting.pop_front(),
+            | AckState::OverMemoryShare
+            | AckState::Disconnect(_) => self.waiting.pop_front(),
         }
     }
 }

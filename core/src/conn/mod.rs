@@ -3,9 +3,12 @@
 pub(crate) mod flow_control;
 pub mod handshake;
 pub mod outbuf;
+#[doc(hidden)]
+pub mod service;
 
 pub(crate) mod acks;
 pub(crate) mod alias;
+pub(crate) mod decisions;
 pub(crate) mod disconnected;
 pub(crate) mod message_id;
 pub(crate) mod origin;

@@ -64,7 +64,7 @@ impl Pipeline {
     }
 
     /// Makes the next packet wait for an earlier one.
-    pub(super) const fn block(&mut self) {
+    pub const fn block(&mut self) {
         self.blocked = true;
     }
 

@@ -13,6 +13,7 @@ use crate::cluster::demand::Demand;
 use crate::cluster::links::{self, Links};
 use crate::cluster::membership::Membership;
 use crate::codec::{self, AckKind, Reason};
+use crate::conn::decisions::DecisionTable;
 use crate::conn::handshake::Admission;
 use crate::context::meter::Meter;
 use crate::effect::{Effect, LogEvent};
@@ -93,6 +94,7 @@ pub(crate) struct Context {
     pub options: Added<ShardOptions, 3>,
     /// How often [`Context::first_serial`] was called.
     serials: Added<u64, 4>,
+    pub decisions: Added<DecisionTable, 7>,
     /// Set while declared groups shorten the lease: the configured period in ms, and when the next renewal is due.
     pub short_lease: Added<Option<(u64, Mono)>, 5>,
     /// A drain waits for this shard's groups until this time at most.
@@ -123,7 +125,7 @@ pub(crate) struct Context {
 crate::field::fields! {
     Context {
         me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, meter, membership, links, demand,
-        restoring, restoring_shards, restrictions, options, serials, short_lease, drain_ends, lacks_quorum, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
+        restoring, restoring_shards, restrictions, options, serials, decisions, short_lease, drain_ends, lacks_quorum, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
         activity(put_skipped, take_default), effects(put_skipped, take_default), lists(put_skipped, take_default), props(put_skipped, take_default)
     }
 }
@@ -172,6 +174,7 @@ impl Context {
             drain_ends: Added::default(),
             lacks_quorum: Added::default(),
             serials: Added::default(),
+            decisions: Added::default(),
             props: None,
             resumable: Vec::new(),
             readmit: Vec::new(),

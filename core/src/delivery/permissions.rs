@@ -17,38 +17,42 @@ use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use crate::tenant::Tenancy;
 use crate::tenant::rules::Rules;
-use crate::tenant_state::Tenants;
+
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 /// Resolves a client's permissions; `None` if everything is allowed.
 pub(crate) fn resolve(
-    tenants: &Tenants,
-    tenancy: &Tenancy,
+    cx: &Context,
     tenant: TenantId,
     user: Option<&str>,
     client_id: &str,
     claims: &Claims,
 ) -> Option<Box<Principal>> {
-    let policy = tenancy.rules.of_client(tenant, claims);
-    let name = tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
-    let principal = policy.resolve(&Who { tenant: name, user, client_id, claims });
+    let policy = cx.tenancy.rules.of_client(tenant, claims);
+    let name = cx.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
+    let mut principal = policy.resolve(&Who { tenant: name, user, client_id, claims });
+    if let Some(erasures) = cx.options.erasures(tenant) {
+        principal.withhold(erasures.clone());
+    }
     (!principal.is_open()).then(|| Box::new(principal))
 }
 
 /// Resolves the permissions again for all sessions whose tenant's rules differ from `former`.
 pub(crate) fn refresh(cx: &mut Context, former: &Rules) {
     let tenants = cx.tenancy.rules.changed_since(former);
-    if tenants.is_none() {
-        return;
+    if !tenants.is_none() {
+        refresh_tenants(cx, |tenant| tenants.has(tenant));
     }
+}
+
+pub(crate) fn refresh_tenants(cx: &mut Context, is_changed: impl Fn(TenantId) -> bool) {
     let mut changed = Vec::new();
     let sessions = cx.clients.sessions.iter();
-    for (idx, generation, session) in sessions.filter(|(_, _, s)| tenants.has(s.tenant())) {
+    for (idx, generation, session) in sessions.filter(|(_, _, s)| is_changed(s.tenant())) {
         let (tenant, user) = (session.tenant(), session.principal());
-        let permissions =
-            resolve(&cx.tenants, &cx.tenancy, tenant, user, session.client_id(), session.claims());
+        let permissions = resolve(cx, tenant, user, session.client_id(), session.claims());
         if permissions.is_some() || session.permissions().is_some() {
             changed.push((SessionId { idx, generation }, permissions));
         }
@@ -107,7 +111,7 @@ fn withhold(clients: &mut Clients, id: SessionId) {
 pub(crate) fn may_receive(clients: &mut Clients, session: SessionId, message: &Message, qos: QoS) -> bool {
     clients.rule_work += clients.session(session).map_or(0, |s| s.rule_work());
     let allowed = !presence::is_unescaped(message.topic())
-        && clients.session(session).is_none_or(|s| s.may_receive(message.topic(), message.props()));
+        && clients.session(session).is_none_or(|s| s.may_receive(message.topic(), message.stored_props()));
     if !allowed {
         let lost = Lost::message(message, qos);
         clients.dropped_of(session, Role::Receiver, Drop::NotAuthorized, &lost);

@@ -148,7 +148,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
             return;
         }
         let denied = entry.stage == Stage::Sent
-            && entry.message.as_ref().is_some_and(|m| !session.may_receive(m.topic(), m.props()));
+            && entry.message.as_ref().is_some_and(|m| !session.may_receive(m.topic(), m.stored_props()));
         if denied {
             // The permission was revoked after the first send, so the message is not resent.
             if let Some(message) = &entry.message {

@@ -98,8 +98,9 @@ pub(crate) fn deliver(
 /// The flags with which a session returns a message that it may not receive; `None` if it may.
 fn refusal(cx: &mut Context, id: SessionId, group: GroupRef, message: &Message) -> Option<u64> {
     let session = cx.clients.session(id)?;
-    let verdict = session.permissions()?.check_read(message.topic(), message.props());
-    if verdict.allowed {
+    let verdict = session.permissions()?.check_read(message.topic(), message.stored_props());
+    // No other member may receive an erased message either.
+    if verdict.allowed || verdict == crate::authz::Verdict::RESERVED {
         return None;
     }
     cx.meter.charge(session.rule_work());
@@ -121,7 +122,7 @@ pub(crate) fn permissions_changed(cx: &mut Context, id: SessionId) {
         .feed()
         .pending()
         .iter()
-        .any(|queued| !session.may_receive(queued.message.topic(), queued.message.props()));
+        .any(|queued| !session.may_receive(queued.message.topic(), queued.message.stored_props()));
     for group in Vec::from_iter(session.subscriptions().values().filter_map(|s| s.group())) {
         cx.send(group.leader, PeerMsg::GroupPresence { group, member, window: 0 });
     }
@@ -144,7 +145,7 @@ pub(crate) fn return_denied(cx: &mut Context, id: SessionId) {
         .iter()
         .filter(|entry| is_refusable(entry))
         .flat_map(|entry| &entry.message);
-    if messages.any(|message| !session.may_receive(message.topic(), message.props())) {
+    if messages.any(|message| !session.may_receive(message.topic(), message.stored_props())) {
         // The others would overtake it.
         return_matching(cx, id, Settled::Returned, |entry, _| is_refusable(entry));
     }

@@ -72,6 +72,10 @@ impl Group {
         self.managed.as_ref()?.keys.as_ref()
     }
 
+    pub(super) fn keys_mut(&mut self) -> Option<&mut Keys> {
+        self.managed.as_mut()?.keys.as_mut()
+    }
+
     /// The messages that have left the feed and wait for their key's holder, or for a member that may receive them.
     pub(super) fn parked(&self) -> impl Iterator<Item = &Queued> {
         self.keys().into_iter().flat_map(Keys::waiting).map(|(_, queued)| queued).chain(self.withheld.iter())

@@ -26,6 +26,7 @@ mod refusals;
 mod rejoin;
 
 use crate::context::Context;
+use crate::erasure::{Erasure, erase};
 use crate::field::Added;
 use crate::ids::{NodeId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
@@ -280,6 +281,21 @@ pub(crate) struct Groups {
 crate::field::fields! { Groups { slab, by_name, waiting, restored, rejoining, records, candidacies, resigning, joins, orphans } }
 
 impl Groups {
+    /// Replaces the messages that their tenant's erasures cover with blanks.
+    pub(crate) fn erase(&mut self, erasures: &BTreeMap<TenantId, Vec<Erasure>>) {
+        for group in self.slab.values_mut() {
+            let Some(erasures) = erasures.get(&group.tenant) else { continue };
+            group.feed.erase(erasures);
+            group.withheld.erase(erasures);
+            if let Some(keys) = group.keys_mut() {
+                keys.erase(erasures);
+            }
+            for sent in group.outstanding.values_mut() {
+                erase(erasures, &mut sent.queued.message);
+            }
+        }
+    }
+
     /// The index, tenant, filter, queue and parked bytes of each group, from the index `from` on.
     pub(crate) fn queues_from(&self, from: u32) -> impl Iterator<Item = (u32, TenantId, &str, &Feed, usize)> {
         self.slab.iter_from(from).map(|(index, _, group)| {

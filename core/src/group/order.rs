@@ -5,6 +5,7 @@
 
 use super::refusals::{self, Obstacle};
 use crate::declared::{GroupPolicy, OrderKey};
+use crate::erasure::{Erasure, erase};
 use crate::group::Member;
 use crate::ids::SessionUid;
 use crate::message::Message;
@@ -111,6 +112,15 @@ impl Keys {
             let messages = key.returned.values().chain(key.parked.iter().map(|(_, queued)| queued));
             messages.map(move |queued| (holder, queued))
         })
+    }
+
+    pub fn erase(&mut self, erasures: &[Erasure]) {
+        for key in self.waiting.values_mut() {
+            for queued in key.returned.values_mut().chain(key.parked.iter_mut().map(|(_, queued)| queued)) {
+                erase(erasures, &mut queued.message);
+            }
+        }
+        self.parked.1 = self.waiting().map(|(_, queued)| queued.message.size()).sum();
     }
 
     /// Records that a member has a message.

@@ -2,6 +2,7 @@
 //! *refuses*. A message that no connected member may receive is *withheld*, and later ones pass it.
 
 use super::{Group, Member, hash};
+use crate::erasure::{Erasure, erase};
 use crate::message::Message;
 use crate::session::feed::{Feed, Queued};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -89,6 +90,13 @@ impl Withheld {
             self.messages.push_back(queued);
         }
         has_room
+    }
+
+    pub(super) fn erase(&mut self, erasures: &[Erasure]) {
+        for queued in &mut self.messages {
+            erase(erasures, &mut queued.message);
+        }
+        self.bytes = self.messages.iter().map(|queued| queued.message.size()).sum();
     }
 
     pub(super) fn return_to(&mut self, feed: &mut Feed) {

@@ -126,6 +126,10 @@ pub(crate) enum Op {
     Admin { token: u64, purpose: AdminCommit },
     /// Re-authenticates a connection.
     Auth { conn: ConnId },
+    /// A request to the authorization service with this revision of its settings.
+    Authorize { conn: ConnId, revision: u64 },
+    /// The same for the will of a CONNECT.
+    AuthorizeWill { conn: ConnId, admission: Box<Admission> },
     /// Reads a page of a departed node's sessions.
     Owned { node: NodeId },
     /// Checks for a stored session of a client that was accepted without the store.
@@ -192,6 +196,8 @@ impl Ops {
                 op,
                 Op::Lease
                     | Op::Auth { .. }
+                    | Op::Authorize { .. }
+                    | Op::AuthorizeWill { .. }
                     | Op::Fence { .. }
                     | Op::CatchUp { .. }
                     | Op::ConnectBarrier { .. }

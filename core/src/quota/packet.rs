@@ -12,6 +12,7 @@ use crate::message::QoS;
 use crate::peer::quota::{Ask, QuotaMsg, Wants};
 use crate::quota::{PendingRequest, Quota, Quotas};
 use crate::rate::Rate;
+use crate::sparkplug;
 use crate::tenant::limits::Row;
 use crate::time::Mono;
 use crate::topic;
@@ -75,8 +76,11 @@ impl Quotas {
     /// Requests quota for a retained publish from the home shard if necessary. Returns true while that is
     /// pending.
     fn awaits_retained_quota(&mut self, cx: &mut Context, id: ConnId, frame: &codec::Frame<'_>) -> bool {
-        let Some(conn) = cx.clients.conn(id).filter(|_| frame.first & 1 == 1) else { return false };
+        let Some(conn) = cx.clients.conn(id) else { return false };
         let (tenant, version) = (conn.tenant(), conn.version());
+        if frame.first & 1 == 0 && !cx.options.keeps_births(tenant) {
+            return false;
+        }
         let Ok(Packet::Publish(publish)) = codec::decode(frame, version) else { return false };
         let name: String = match publish.props.topic_alias() {
             Some(alias) if publish.topic.is_empty() => match conn.aliases_in().get(alias) {
@@ -85,9 +89,10 @@ impl Quotas {
             },
             Some(_) | None => String::from(publish.topic),
         };
-        if publish.payload.is_empty() {
+        if publish.payload.is_empty() || !publish.retain && !sparkplug::is_birth(&name) {
             return false;
         }
+        let name = if publish.retain { name } else { [sparkplug::PREFIX, &name].concat() };
         let size = size_of_publish(&publish, &name);
         self.request_retained(cx, id, tenant, &name, size)
     }

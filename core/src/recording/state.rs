@@ -107,7 +107,10 @@ variants! {
     Stage { 0 Reserving, 1 Sent, 2 Releasing, 3 Released }
 
     AckKind { 0 PubAck, 1 PubRec, 2 PubRel, 3 PubComp }
-    AckState { 0 Waiting, 1 Ready(reason), 2 Refused(why), 3 Denied(verdict), 4 StoreFull, 5 TooLargeToStore, 6 OverMemoryShare }
+    AckState {
+        0 Waiting, 1 Ready(reason), 2 Refused(why), 3 Denied(verdict), 4 StoreFull, 5 TooLargeToStore, 6 OverMemoryShare,
+        7 Disconnect(reason)
+    }
     Access { 0 Publish, 1 Receive, 2 Subscribe }
     Layer { 0 Open, 1 Reserved, 2 Node, 3 Tenant, 4 List, 5 Superuser, 6 NoRule, 7 Credential, 8 Listener }
     Role { 0 Receiver, 1 Publisher, 2 Group }
@@ -170,7 +173,9 @@ variants! {
         37 GroupRead { id, purpose },
         38 Presence { session, is_online, has_record },
         39 RetainedProbe { ack, index },
-        40 CursorPage { members }
+        40 CursorPage { members },
+        41 Authorize { conn, revision },
+        42 AuthorizeWill { conn, admission }
     }
     Timer {
         0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

@@ -59,7 +59,7 @@ impl MemorySweep {
             }
         }
         for conn in cx.clients.conns.iter().take(to as usize).skip(from as usize).flatten() {
-            self.add_conn(conn);
+            self.add_conn(cx, conn);
         }
         let mut sessions = cx.clients.sessions.iter_from(from).peekable();
         while let Some((_, _, session)) = sessions.next_if(|(index, ..)| *index < to) {
@@ -79,12 +79,13 @@ impl MemorySweep {
         self.footprints.entry(tenant).or_default()
     }
 
-    fn add_conn(&mut self, conn: &Conn) {
+    fn add_conn(&mut self, cx: &Context, conn: &Conn) {
         let new_blocks = conn.out().shared_blocks().filter(|block| self.blocks.insert(block.as_ptr().addr()));
         let output = conn.out().capacity() + new_blocks.map(<[u8]>::len).sum::<usize>();
         let footprint = self.of(conn.tenant());
         footprint.clients +=
             (size_of::<Conn>() + TRANSPORT_BYTES + conn.aliases_in().heap_bytes(ALIAS_BYTES)) as u64;
+        footprint.clients += cx.decisions.bytes_of(conn.id()) as u64;
         footprint.input += conn.unprocessed().len() as u64;
         footprint.output += output as u64;
     }

@@ -7,6 +7,7 @@
 //! If it arrives while the receiver is behind, it can be *spilled*: appended to the log for this receiver
 //! only, which then reads it in turn.
 
+use crate::erasure::{Erasure, erase};
 use crate::ids::OpId;
 use crate::message::{Message, QoS};
 use crate::peer::GroupRef;
@@ -128,6 +129,14 @@ impl Feed {
         self.pending.retain(keep);
         self.recount();
         before - self.pending.len()
+    }
+
+    /// Replaces the queued messages that the erasures cover with blanks.
+    pub fn erase(&mut self, erasures: &[Erasure]) {
+        for queued in &mut self.pending {
+            erase(erasures, &mut queued.message);
+        }
+        self.recount();
     }
 
     fn recount(&mut self) {

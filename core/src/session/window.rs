@@ -109,6 +109,10 @@ impl DeliveryWindow {
         self.inflight.push_back(entry);
     }
 
+    pub fn bodies_mut(&mut self) -> impl Iterator<Item = &mut Arc<Message>> {
+        self.inflight.iter_mut().filter_map(|entry| entry.message.as_mut())
+    }
+
     pub fn get_mut(&mut self, index: usize) -> Option<&mut Inflight> {
         self.inflight.get_mut(index)
     }

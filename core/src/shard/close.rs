@@ -172,6 +172,7 @@ impl Shard {
             self.mark_closing(id, session, true, Disconnected::Lost);
         }
         self.cx.clients.counters.disconnects += 1;
+        self.cx.decisions.set(id, None);
         if let Some(mut conn) = self.cx.clients.conns[id.idx as usize].take()
             && let Some(tenant) = self.cx.tenants.state_mut(conn.tenant())
         {
@@ -297,6 +298,7 @@ impl Shard {
     pub(crate) fn put_publish_ack(&mut self, id: ConnId, kind: AckKind, packet_id: u16, state: AckState) {
         match state {
             AckState::Waiting => {}
+            AckState::Disconnect(reason) => self.disconnect(id, reason),
             AckState::Ready(reason) => self.cx.put_ack(id, kind, packet_id, reason),
             AckState::Refused(refused) => self.put_quota_ack(id, kind, packet_id, refused.why()),
             AckState::StoreFull => {

@@ -5,6 +5,7 @@ use crate::admin::{queue, read};
 use crate::clients::Followup;
 use crate::codec::Reason;
 use crate::conn::handshake::AuthAnswer;
+use crate::conn::service::Decision;
 use crate::delivery::{offline, pages, sharing};
 use crate::effect::{Effect, LogEvent};
 use crate::ids::{OpId, SessionId, ShardIx};
@@ -17,6 +18,7 @@ use crate::retained::cache::Waiter;
 use crate::retained::scan::PageRequest;
 use crate::session::outgoing::Outgoing;
 use crate::shard::Shard;
+use crate::shard::service_checks;
 use crate::store::partitioned::Response;
 use crate::store::port::{CommitResult, ReadResult, Refusal};
 use crate::sys::Drop;
@@ -168,7 +170,9 @@ impl Shard {
             | Op::ConnectBarrier { .. }
             | Op::Fence { .. }
             | Op::CatchUp { .. }
-            | Op::Auth { .. } => {}
+            | Op::Auth { .. }
+            | Op::Authorize { .. }
+            | Op::AuthorizeWill { .. } => {}
         }
     }
 
@@ -271,7 +275,9 @@ impl Shard {
             | Op::Resign { .. }
             | Op::LeaderCursor { .. }
             | Op::Admin { .. }
-            | Op::Auth { .. } => {}
+            | Op::Auth { .. }
+            | Op::Authorize { .. }
+            | Op::AuthorizeWill { .. } => {}
         }
     }
 
@@ -297,6 +303,12 @@ impl Shard {
                 self.complete_read(id, op, ReadResult::Failed(Refusal::Unavailable));
             }
             Op::CatchUp { conn } => self.caught_up(conn),
+            Op::Authorize { conn, revision } => {
+                service_checks::packet_decided(&mut self.cx, conn, revision, Decision::Failed)
+            }
+            Op::AuthorizeWill { conn, admission } => {
+                service_checks::will_decided(self, conn, admission, Decision::Failed)
+            }
             Op::Auth { conn } => {
                 self.reauthenticated(conn, AuthAnswer::Refuse { reason: Reason::SERVER_BUSY });
             }
@@ -317,8 +329,16 @@ impl Shard {
     }
 
     pub(crate) fn auth_done(&mut self, id: OpId, answer: AuthAnswer) {
-        if let Some(Op::Auth { conn }) = self.cx.ops.end(id) {
-            self.reauthenticated(conn, answer);
+        let Some(op) = self.cx.ops.end(id) else { return };
+        match op {
+            Op::Auth { conn } => self.reauthenticated(conn, answer),
+            Op::Authorize { conn, revision } => {
+                service_checks::packet_decided(&mut self.cx, conn, revision, Decision::of(&answer))
+            }
+            Op::AuthorizeWill { conn, admission } => {
+                service_checks::will_decided(self, conn, admission, Decision::of(&answer))
+            }
+            _ => {}
         }
     }
 
@@ -472,5 +492,6 @@ fn name(op: &Op) -> &'static str {
         Op::Lease => "lease",
         Op::Admin { .. } => "admin change",
         Op::Auth { .. } => "authentication",
+        Op::Authorize { .. } | Op::AuthorizeWill { .. } => "authorization",
     }
 }

@@ -72,7 +72,7 @@ impl Shard {
         if self.refuse_if_redirecting(id) {
             return;
         }
-        self.locate_session(id, admission);
+        super::service_checks::check_will(self, id, admission);
     }
 
     /// Applies the node's settings and the tenant's limits to a new connection.
@@ -105,14 +105,7 @@ impl Shard {
         let client_id = &admission.client_id;
         let identity = &admission.identity;
         let user = identity.principal.as_deref();
-        let permissions = permissions::resolve(
-            &self.cx.tenants,
-            &self.cx.tenancy,
-            mount.tenant(),
-            user,
-            client_id,
-            &identity.claims,
-        );
+        let permissions = permissions::resolve(&self.cx, mount.tenant(), user, client_id, &identity.claims);
         if let (Some(permissions), Some(will)) = (&permissions, &connect.will) {
             let verdict = permissions.check(&Request::publish(will.topic, will.qos, will.retain));
             if !verdict.allowed {

@@ -13,8 +13,10 @@
 use crate::authz::Request;
 use crate::codec;
 use crate::conn::handshake::Admission;
+use crate::conn::service::Decision;
 use crate::effect::Effect;
 use crate::ids::{ConnId, TenantId};
+use crate::message::QoS;
 use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
 use crate::shard::Shard;
@@ -81,14 +83,14 @@ impl Shard {
         if shared {
             let (filters, uses_log) =
                 (self.permitted_filters(id, frame), !cut_off && self.cx.is_partitioned());
-            let is_new = |(filter, _): &(Cow<'_, str>, bool)| !self.cx.demand.covers(tenant, filter);
+            let is_new = |(filter, ..): &(Cow<'_, str>, QoS, bool)| !self.cx.demand.covers(tenant, filter);
             if uses_log && !has_caught_up && filters.iter().any(is_new) {
                 self.catch_up(id);
                 return false;
             }
             self.want_filters((id, tenant), &filters, uses_log);
             if uses_log {
-                let filters = filters.into_iter().map(|(filter, _)| filter.into()).collect();
+                let filters = filters.into_iter().map(|(filter, ..)| filter.into()).collect();
                 barrier = Query::Barrier { tenant, filters }.into();
             }
         }
@@ -125,8 +127,12 @@ impl Shard {
         }
     }
 
-    /// The topic filters of a SUBSCRIBE that are valid and permitted, each with whether it wants retained messages.
-    fn permitted_filters<'a>(&mut self, id: ConnId, frame: &codec::Frame<'a>) -> Vec<(Cow<'a, str>, bool)> {
+    /// The topic filters of a SUBSCRIBE that are valid and permitted, each with its QoS and whether it wants retained messages.
+    pub(super) fn permitted_filters<'a>(
+        &mut self,
+        id: ConnId,
+        frame: &codec::Frame<'a>,
+    ) -> Vec<(Cow<'a, str>, QoS, bool)> {
         let mut filters = Vec::new();
         let Some((session, version, tenant)) =
             self.cx.clients.live_conn(id).map(|conn| (conn.session(), conn.version(), conn.tenant()))
@@ -142,12 +148,13 @@ impl Shard {
                 shared.map(Cow::from).or_else(|| Some(self.split_since(tenant, filter)?.filter.into()));
             let retained = inner.is_none() && options.retain_handling < 2;
             let filter = inner.unwrap_or(filter.into());
-            let valid = topic::check_filter(&filter, &self.cx.clients.settings.topic_limits).is_ok();
+            let valid = topic::check_filter(&filter, &self.cx.clients.settings.topic_limits).is_ok()
+                && self.cx.decisions.of_topic(id, &filter) == Decision::Allowed;
             let Some(session) = self.cx.clients.session(session).filter(|_| valid) else { continue };
             if session.permissions().is_none_or(|permissions| {
                 permissions.check(&Request::subscribe(&filter, options.qos)).allowed
             }) {
-                filters.push((filter, retained));
+                filters.push((filter, options.qos, retained));
             }
         }
         filters
@@ -158,12 +165,12 @@ impl Shard {
     fn want_filters(
         &mut self,
         (id, tenant): (ConnId, TenantId),
-        filters: &[(Cow<'_, str>, bool)],
+        filters: &[(Cow<'_, str>, QoS, bool)],
         preload: bool,
     ) {
-        filters.iter().for_each(|(filter, _)| self.cx.add_demand(tenant, filter));
-        let retained = filters.iter().filter(|(_, retained)| preload && *retained);
-        let filters = Vec::from_iter(retained.map(|(filter, _)| Box::from(&**filter)));
+        filters.iter().for_each(|(filter, ..)| self.cx.add_demand(tenant, filter));
+        let retained = filters.iter().filter(|(.., retained)| preload && *retained);
+        let filters = Vec::from_iter(retained.map(|(filter, ..)| Box::from(&**filter)));
         if !filters.is_empty() {
             self.commits.loading.push(id);
             self.cx.send(self.cx.home(tenant), PeerMsg::RetainedLoad { tenant, filters, conn: id });

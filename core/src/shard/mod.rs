@@ -13,6 +13,7 @@ pub(crate) mod cluster;
 mod complete;
 mod connect;
 mod delete_tenant;
+mod erasures;
 pub(crate) mod fanout;
 mod fanout_queue;
 pub(crate) mod fence;
@@ -25,6 +26,7 @@ mod receive;
 mod replay;
 mod restore;
 mod schedule;
+mod service_checks;
 mod stats;
 pub(crate) mod suback;
 mod subscribe;
@@ -190,6 +192,11 @@ impl Shard {
             Event::Options(options) => {
                 self.cx.clients.system_now = now;
                 let former = core::mem::replace(&mut *self.cx.options, options);
+                if !self.cx.options.has_same_sparkplug(&former) {
+                    self.cx.rules_version += 1;
+                }
+                erasures::follow_options(self, &former);
+                service_checks::follow_options(&mut self.cx, &former);
                 self.follow_presence(&former);
                 self.adapt_lease();
                 self.groups.follow_declarations(&mut self.cx);

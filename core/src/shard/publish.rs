@@ -11,6 +11,7 @@ use crate::codec::{AckKind, Publish, Reason, Version, Violation};
 use crate::conn::Conn;
 use crate::conn::acks::AckState;
 use crate::conn::alias::AliasError;
+use crate::conn::service::Decision;
 use crate::delivery::offline;
 use crate::delivery::permissions::{self, Requester};
 use crate::identity::{ALARM_CLIENT, ALARM_TOPIC, CONNECTOR_PREFIX, RESERVED_PREFIX};
@@ -211,7 +212,9 @@ impl Shard {
                 cache.reset_for(topic, rules, denied, per_publish);
             }
         }
-        let denied = self.publisher_cache.as_ref().and_then(|c| c.denied);
+        let decision = self.cx.decisions.of_topic(id, topic);
+        let by_service = (decision != Decision::Allowed).then_some(Verdict::BY_SERVICE);
+        let denied = self.publisher_cache.as_ref().and_then(|c| c.denied).or(by_service);
         let Some(conn) = self.cx.clients.live_conn(id) else { return Ok(()) };
         let version = conn.version();
         if let Some(count) = conn.traffic_mut().count_publish() {
@@ -221,6 +224,10 @@ impl Shard {
         let pending =
             publish.qos == QoS::ExactlyOnce && conn.acks().contains(AckKind::PubRec, publish.packet_id);
         if publish.qos > QoS::AtMostOnce {
+            if conn.acks().is_closing() {
+                // The client sends it again, after the one that was refused.
+                return Ok(());
+            }
             // QoS 1 counts until PUBACK and QoS 2 until PUBCOMP, on this connection only (MQTT 5, 4.9).
             let over_window = version == Version::V5 && conn.publishes().is_window_full();
             if over_window || stores_id && unreleased >= conn.max_unreleased() {
@@ -248,6 +255,12 @@ impl Shard {
             tenant.counters.publish_bytes_in += publish.payload.len() as u64;
         }
         if let Some(verdict) = denied {
+            if decision == Decision::Failed && version != Version::V5 && publish.qos > QoS::AtMostOnce {
+                // An acknowledgement would lose a message that the service may allow once it works again.
+                let kind = if publish.qos == QoS::ExactlyOnce { AckKind::PubRec } else { AckKind::PubAck };
+                self.ack_in_order(id, kind, publish.packet_id, AckState::Disconnect(Reason::SERVER_BUSY));
+                return Ok(());
+            }
             permissions::note_denial(
                 &mut self.cx,
                 Requester::Session(session_id),
@@ -335,7 +348,7 @@ impl Shard {
         if self.cx.clients.conn(id).is_some_and(|c| c.version() == Version::V5) {
             self.ack_in_order(id, kind, packet_id, state);
         } else {
-            self.disconnect(id, Reason::QUOTA_EXCEEDED);
+            self.ack_in_order(id, kind, packet_id, AckState::Disconnect(Reason::QUOTA_EXCEEDED));
         }
     }
 
@@ -423,6 +436,9 @@ impl Shard {
                     return self.refuse((id, session_id), packet_id, kind, &parts, refusal);
                 }
             }
+        }
+        if self.cx.options.keeps_births(parts.tenant) {
+            super::presence::store_birth(self, id, session_id, &parts);
         }
         let has_stored_keys = self.cx.clients.conn(id).is_some_and(|c| c.publishes().has_stored_keys());
         let follows_append = has_stored_keys && {
@@ -573,13 +589,15 @@ impl Shard {
                 }
             }
             // No reason code means "unknown", so disconnect and let the client's retry with the same ID
-            // decide. MQTT 3.x has no failure codes at all, so disconnect rather than report success.
-            Some(_) if (unknown && inbound.is_some()) || (reason.is_error() && !v5) => {
+            // decide.
+            Some(_) if unknown && inbound.is_some() => {
                 self.disconnect(id, Reason::UNSPECIFIED_ERROR);
                 return;
             }
             Some(number) => {
                 let state = match result {
+                    // MQTT 3.x has no failure codes.
+                    _ if reason.is_error() && !v5 => AckState::Disconnect(Reason::UNSPECIFIED_ERROR),
                     CommitResult::Refused(Refusal::Full) => AckState::StoreFull,
                     CommitResult::Refused(Refusal::TooLarge) => AckState::TooLargeToStore,
                     _ => AckState::Ready(reason),

@@ -137,7 +137,7 @@ impl Shard {
                 self.schedule.add_connection(tenant, id);
                 return at;
             }
-            if conn.defer(frame.first) {
+            if conn.defer(frame.first) || !super::service_checks::is_decided(self, id, &frame) {
                 return at;
             }
             let is_subscribe = frame.first >> 4 == PacketType::Subscribe as u8;
@@ -148,6 +148,7 @@ impl Shard {
                     Ok(Part::Waits) => return at,
                     Ok(Part::More) => continue,
                     Ok(Part::Last) => {
+                        self.cx.decisions.end_packet(id);
                         self.count_packet(id, limited.then_some(tenant), frame.total);
                         at += frame.total;
                         continue;
@@ -183,6 +184,7 @@ impl Shard {
                     Err(violation) => Err(*violation),
                 }
             };
+            self.cx.decisions.end_packet(id);
             if let Err(violation) = outcome {
                 // Errors inside a second CONNECT are irrelevant, and DISCONNECT has no reason codes for them.
                 let second = frame.first >> 4 == PacketType::Connect as u8;
@@ -379,6 +381,9 @@ impl Shard {
         if !session.renew_claims(claims) {
             return;
         }
+        if let Some(decisions) = self.cx.decisions.get_mut(id) {
+            decisions.clear_cache();
+        }
         let Some(session) = self
             .cx
             .clients
@@ -389,8 +394,7 @@ impl Shard {
             return;
         };
         let permissions = permissions::resolve(
-            &self.cx.tenants,
-            &self.cx.tenancy,
+            &self.cx,
             session.tenant(),
             session.principal(),
             session.client_id(),

@@ -321,14 +321,8 @@ impl Shard {
         cursor: &CursorRecord,
     ) -> SessionId {
         let now = self.cx.clients.now;
-        let permissions = permissions::resolve(
-            &self.cx.tenants,
-            &self.cx.tenancy,
-            tenant,
-            record.principal.as_deref(),
-            &client_id,
-            &record.claims,
-        );
+        let permissions =
+            permissions::resolve(&self.cx, tenant, record.principal.as_deref(), &client_id, &record.claims);
         let was_online = record.away_since.is_none();
         super::presence::mark_if_connected(&self.cx, (tenant, &client_id), &mut record);
         let mut session = Session::restored(Mount::new(tenant), client_id, record, revision, now);

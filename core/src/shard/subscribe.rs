@@ -4,6 +4,7 @@
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::{Reason, SubOptions, Subscribe, Unsubscribe, Version, Violation};
 use crate::conn::protocol_error;
+use crate::conn::service::Decision;
 use crate::context::meter::FILTER_WORK;
 use crate::delivery::permissions::{self, Requester};
 use crate::delivery::{offline, sharing};
@@ -214,6 +215,8 @@ impl Shard {
         } else {
             session.permissions().map_or(Verdict::OPEN, |r| r.check(&Request::subscribe(filter, options.qos)))
         };
+        let is_refused = verdict.allowed && self.cx.decisions.of_topic(conn, filter) != Decision::Allowed;
+        let verdict = if is_refused { Verdict::BY_SERVICE } else { verdict };
         if !verdict.allowed {
             self.deny_filter(id, history::filter_as_sent(raw).as_deref().unwrap_or(raw), verdict, batch);
             return Reason::NOT_AUTHORIZED;

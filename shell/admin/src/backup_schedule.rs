@@ -67,9 +67,10 @@ fn back_up_if_due(admin: &Admin, directory: &Path, interval: Duration, keep: usi
         && let Some(_lock) = backup_directory::lock(directory)?
         && refresh(admin, directory, interval)?
     {
-        let contents = super::backup::of_running(admin, None)?;
-        let written = backup_directory::add(directory, admin.now(), keep, |out| {
-            mast_runtime::backup::write(admin.control.store(), contents, out)
+        let written = super::backup::of_running(admin, None).and_then(|contents| {
+            backup_directory::add(directory, admin.now(), keep, |out| {
+                mast_runtime::backup::write(admin.control.store(), contents, out)
+            })
         });
         lock(&admin.backups.0).retry_at =
             written.is_err().then(|| (directory.to_owned(), Instant::now() + interval.min(RETRY_PAUSE)));

@@ -22,6 +22,11 @@ const RETRY_PAUSE: Duration = Duration::from_secs(60);
 /// The most bans that one change removes.
 const MAX_REMOVALS_PER_CHANGE: usize = 1000;
 
+/// Followed by a tenant's name, this is the ID of the ban that suspends it.
+pub const SUSPENSION_PREFIX: &str = "suspended-";
+/// Begins the IDs of a revoked device's bans.
+pub const REVOCATION_PREFIX: &str = "revoked-";
+
 /// A stored ban. Exactly one of `client_id`, `user` and `address` is set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BanObject {
@@ -111,6 +116,14 @@ impl Resource for BanObject {
 }
 
 impl Admin {
+    /// The ban that suspends a tenant.
+    #[doc(hidden)]
+    pub fn suspension_of(&self, tenant: &str) -> Option<BanObject> {
+        self.state()
+            .get::<BanObject>(&[&format!("{SUSPENSION_PREFIX}{tenant}")])
+            .map(|stored| stored.value.clone())
+    }
+
     /// Applies all stored bans.
     pub fn apply_bans(&self) {
         self.control

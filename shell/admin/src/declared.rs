@@ -5,6 +5,7 @@ use super::internal_client::{ClientError, InternalClient, identity};
 use super::reconcile::{Cause, Resource};
 use super::state::{Kind, State};
 use super::{Admin, SELF};
+use mast_base::model::declared::SparkplugObject;
 use mast_base::model::declared::{GroupObject, PresenceObject, StreamObject};
 use mast_base::model::problem::Problem;
 use mast_base::ticks::until_tick;
@@ -158,6 +159,12 @@ impl Resource for GroupObject {
 }
 
 impl Resource for PresenceObject {
+    async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
+        admin.apply_shard_options().await
+    }
+}
+
+impl Resource for SparkplugObject {
     async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
         admin.apply_shard_options().await
     }

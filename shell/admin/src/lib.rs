@@ -24,6 +24,7 @@ pub mod control;
 pub mod declared;
 pub mod drops;
 pub mod edge;
+pub mod erasures;
 pub mod eviction;
 pub mod handover;
 mod hashing;
@@ -42,6 +43,7 @@ pub mod recovery;
 mod released;
 pub mod remote_changes;
 pub mod request_pools;
+pub mod rotations;
 pub mod rules;
 pub mod scheduling;
 pub mod shard_options;
@@ -126,6 +128,8 @@ pub struct Admin {
     pub past_alarms: alarm_history::AlarmHistory,
     #[doc(hidden)]
     pub backups: backup_schedule::BackupSchedule,
+    #[doc(hidden)]
+    pub erasures: erasures::Progress,
     login_throttle: identity::Throttle,
     #[doc(hidden)]
     pub traces: traces::Traces,
@@ -328,6 +332,7 @@ impl Admin {
             shard_options: shard_options::Sources::default(),
             activity: activity::Collection::default(),
             backups: backup_schedule::BackupSchedule::default(),
+            erasures: erasures::Progress::default(),
             login_throttle: identity::Throttle::new(),
             traces: traces::Traces::default(),
             usage: OnceLock::new(),
@@ -371,6 +376,11 @@ impl Admin {
     /// Milliseconds since the epoch.
     pub fn now(&self) -> u64 {
         self.clock.now().wall.0
+    }
+
+    /// When this node started, in milliseconds since the epoch.
+    pub const fn started(&self) -> u64 {
+        self.clock.started().0
     }
 
     /// Runs a change under the change lock, on behalf of the global operator. Once it has the lock it gets a task of its
@@ -493,6 +503,8 @@ impl Admin {
     pub async fn begin(self: &Arc<Admin>) -> Result<(), Problem> {
         self.reconcile(Cause::Startup).await?;
         task::spawn(bans::remove_expired(Arc::clone(self)));
+        task::spawn(rotations::remove_ended(Arc::clone(self)));
+        task::spawn(erasures::run(Arc::clone(self)));
         if self.is_shared() {
             task::spawn(remote_changes::receive_changes(Arc::clone(self)));
             task::spawn(remote_changes::apply_changes(Arc::clone(self)));

@@ -1,7 +1,9 @@
 //! Builds the shards' [`ShardOptions`] from the configuration, the connectors, and the tenants' groups, streams and presence.
 
 use super::Admin;
+use super::state::Kind;
 use super::state::State;
+use mast_base::model::declared::SparkplugObject;
 use mast_base::model::declared::StreamObject;
 use mast_base::model::problem::Problem;
 use mast_config::Config;
@@ -13,6 +15,7 @@ use mast_core::timeline::Timeline;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// The inputs that are neither configured nor stored.
@@ -29,6 +32,8 @@ struct Inputs {
     connector_filters: Vec<(String, String)>,
     /// By stream ID: the receive time of the newest message that was deleted before its time.
     evicted: BTreeMap<String, Wall>,
+    /// By tenant: the revision of its authorization service's settings, and how long decisions are cached.
+    services: BTreeMap<String, (u64, Duration)>,
 }
 
 impl Sources {
@@ -42,6 +47,14 @@ impl Sources {
 
     pub fn policy_of(&self, stream: &StreamObject) -> StreamPolicy {
         self.inputs().policy_of(stream)
+    }
+
+    pub(super) fn set_service(&self, tenant: &str, service: Option<(u64, Duration)>) {
+        let services = &mut self.inputs().services;
+        match service {
+            Some(service) => services.insert(tenant.to_owned(), service),
+            None => services.remove(tenant),
+        };
     }
 
     pub(super) fn note_streams_changed(&self) {
@@ -84,6 +97,16 @@ impl Inputs {
         }
         let presence = config.settings().declared.presence.iter().chain(state.presence.keys().flatten());
         presence.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| options.show_presence(tenant));
+        let sparkplug = SparkplugObject::table(state).keys().flatten();
+        sparkplug.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| options.keep_births(tenant));
+        for (tenant, (revision, cache_ttl)) in &self.services {
+            let Some(tenant) = registry.id(tenant) else { continue };
+            options.use_service(tenant, *revision, cache_ttl.as_millis() as u64);
+        }
+        for object in super::erasures::unfinished(state) {
+            let Some(tenant) = registry.id(&object.tenant) else { continue };
+            options.add_erasure(tenant, object.erasure());
+        }
         options
     }
 }

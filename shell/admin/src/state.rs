@@ -8,11 +8,14 @@ use super::connectors::ConnectorObject;
 use super::drops::DropsObject;
 use super::listeners::ListenerObject;
 use super::reconcile::{Cause, Resource};
+use super::rotations::RotationObject;
 use super::rules::RulesObject;
 use super::tenant_identity::{ClaimObject, IdentityObject};
 use super::{Admin, Batch};
 use futures_util::future::BoxFuture;
+use mast_base::model::declared::SparkplugObject;
 use mast_base::model::declared::{GroupObject, PresenceObject, StreamObject};
+use mast_base::model::erasure::ErasureObject;
 use mast_base::model::kinds::ResourceKind;
 use mast_base::model::operators::{BrandingObject, LoginObject, OperatorObject};
 use mast_base::model::problem::Problem;
@@ -65,14 +68,81 @@ pub fn is_named_by_tenant(kind: &str) -> bool {
     ResourceKind::named(kind).is_some_and(|kind| kind.is_named_by_tenant)
 }
 
-macro_rules! kinds {
-    ($($kind:ident in $table:ident $properties:tt)*) => {
+/// Programs can construct a [`State`], so it cannot gain fields. The tables of later kinds are therefore attached to the claim with
+/// this name, which is not stored.
+const CARRIER: &str = "\0";
+
+macro_rules! tables {
+    (released { $($table:ident: $kind:ident,)* } later { $($later_table:ident: $later_kind:ident,)* }) => {
         /// The stored objects, one table per kind.
         #[derive(Debug, Default)]
         pub struct State {
             $(pub $table: Table<$kind>,)*
         }
 
+        #[derive(Clone, Debug, Default)]
+        pub(super) struct LaterTables {
+            $($later_table: Table<$later_kind>,)*
+        }
+
+        $(impl Kind for $kind {
+            fn table(state: &State) -> &Table<Self> {
+                &state.$table
+            }
+
+            fn table_mut(state: &mut State) -> &mut Table<Self> {
+                &mut state.$table
+            }
+        })*
+
+        $(impl Kind for $later_kind {
+            fn table(state: &State) -> &Table<Self> {
+                // The carrier sorts first, and the tables of any other claim are empty.
+                state.claims.values().next().map_or(const { &Table::new() }, |first| &first.value.later.$later_table)
+            }
+
+            fn table_mut(state: &mut State) -> &mut Table<Self> {
+                let carrier = state.claims.entry(vec![CARRIER.to_owned()]);
+                &mut carrier.or_insert_with(|| Stored { value: ClaimObject::carrier(), revision: 0 }).value.later.$later_table
+            }
+        })*
+    };
+}
+
+tables! {
+    released {
+        bans: BanObject,
+        users: UserObject,
+        tenants: TenantObject,
+        rules: RulesObject,
+        limits: LimitObject,
+        authenticators: AuthenticatorObject,
+        identities: IdentityObject,
+        claims: ClaimObject,
+        streams: StreamObject,
+        groups: GroupObject,
+        presence: PresenceObject,
+        listeners: ListenerObject,
+        chains: ChainObject,
+        connectors: ConnectorObject,
+        tokens: TokenObject,
+        operators: OperatorObject,
+        logins: LoginObject,
+        branding: BrandingObject,
+        marks: MarkObject,
+        audit: AuditObject,
+        drops: DropsObject,
+        alarms: AlarmsObject,
+    }
+    later {
+        rotations: RotationObject,
+        sparkplug: SparkplugObject,
+        erasures: ErasureObject,
+    }
+}
+
+macro_rules! kinds {
+    ($($kind:ident $properties:tt)*) => {
         /// The name of each kind, in reconcile order.
         pub const KINDS: &[&str] = &[$(<$kind>::KIND),*];
 
@@ -102,22 +172,12 @@ macro_rules! kinds {
             }
         }
 
-        $(impl Kind for $kind {
-            fn table(state: &State) -> &Table<Self> {
-                &state.$table
-            }
-
-            fn table_mut(state: &mut State) -> &mut Table<Self> {
-                &mut state.$table
-            }
-        })*
-
         /// Decodes a record and inserts it into the table of its kind.
         fn insert_record(state: &mut State, record: &AdminRecord) -> Result<(), String> {
             let kind = kind_of(&record.key).unwrap_or_default();
             $(if kind == <$kind>::KIND {
                 let value: $kind = decode(&record.value)?;
-                state.$table.insert(value.name(), Stored { value, revision: record.revision.0 });
+                <$kind>::table_mut(state).insert(value.name(), Stored { value, revision: record.revision.0 });
                 return Ok(());
             })*
             if kind == UNFINISHED_RESTORE {
@@ -131,7 +191,7 @@ macro_rules! kinds {
             #[doc(hidden)]
             pub fn stored(&self) -> Result<Vec<StoredObject>, serde_json::Error> {
                 let mut all = Vec::new();
-                $(for Stored { value, .. } in self.$table.values() {
+                $(for Stored { value, .. } in self.all::<$kind>() {
                     let tenant = value.tenant().map(str::to_owned);
                     all.push(StoredObject { kind: <$kind>::KIND, key: key(value), value: encode(value)?, tenant });
                 })*
@@ -139,13 +199,13 @@ macro_rules! kinds {
             }
 
             pub(super) fn visit_all(&self, visitor: &mut impl Visitor) {
-                $(self.$table.values().for_each(|stored| visitor.visit(&stored.value));)*
+                $(self.all::<$kind>().for_each(|stored| visitor.visit(&stored.value));)*
             }
 
             /// Visits the object with this key, if it exists.
             pub(super) fn visit(&self, key: &Key, visitor: &mut impl Visitor) {
                 let Some((kind, name)) = parts_of(key) else { return };
-                $(if kind == <$kind>::KIND && let Some(stored) = self.$table.get(&name) {
+                $(if kind == <$kind>::KIND && let Some(stored) = <$kind>::table(self).get(&name) {
                     visitor.visit(&stored.value);
                 })*
             }
@@ -153,7 +213,7 @@ macro_rules! kinds {
             fn remove(&mut self, key: &Key) {
                 let Some((kind, name)) = parts_of(key) else { return };
                 $(if kind == <$kind>::KIND {
-                    self.$table.remove(&name);
+                    <$kind>::table_mut(self).remove(&name);
                 })*
             }
         }
@@ -184,6 +244,10 @@ impl State {
                 Ok(())
             }
         }
+    }
+
+    fn all<'a, T: Kind + 'a>(&'a self) -> impl Iterator<Item = &'a Stored<T>> {
+        T::table(self).iter().filter(|(name, _)| **name != [CARRIER]).map(|(_, stored)| stored)
     }
 
     /// An object by name.

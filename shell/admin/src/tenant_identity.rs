@@ -2,6 +2,7 @@
 
 use super::Admin;
 use super::reconcile::{Cause, Resource};
+use super::state::LaterTables;
 use aws_lc_rs::digest::{SHA256, digest};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
@@ -105,6 +106,20 @@ pub struct ClaimObject {
     pub value: String,
     #[doc(hidden)]
     pub tenant: String,
+    #[serde(skip)]
+    pub(super) later: LaterTables,
+}
+
+impl ClaimObject {
+    /// A claim on nothing, which only holds [`LaterTables`].
+    pub(super) fn carrier() -> ClaimObject {
+        ClaimObject {
+            part: Part::Http,
+            value: String::new(),
+            tenant: String::new(),
+            later: LaterTables::default(),
+        }
+    }
 }
 
 impl Object for ClaimObject {
@@ -124,7 +139,7 @@ pub fn claims_of(prepared: &Prepared) -> Vec<String> {
     let mut claims = match prepared {
         Prepared::Ca(ca) => ca.tls.key_digests().map(|digest| hex(&digest)).collect(),
         Prepared::Host(host) => vec![host.name.clone()],
-        Prepared::Http(_) => Vec::new(),
+        Prepared::Authorization(_) | Prepared::Http(_) => Vec::new(),
         Prepared::Jwt(issuer) => vec![sha256(issuer.name().as_bytes())],
     };
     claims.sort_unstable();
@@ -149,14 +164,17 @@ impl Admin {
                     .map(|name| sha256(name.as_bytes()))
                     .collect()
             }
-            Part::Host | Part::Http => Vec::new(),
+            Part::Authorization | Part::Host | Part::Http => Vec::new(),
         }
     }
 
     /// Activates a stored part, or deactivates it if it is gone, invalid or not approved. Call it where it may block.
     fn apply_identity(self: &Arc<Admin>, tenant: &str, part: Part) {
-        let stored =
-            self.state().get::<IdentityObject>(&[tenant, part.name()]).map(|stored| stored.value.clone());
+        let (stored, revision) = self
+            .state()
+            .get::<IdentityObject>(&[tenant, part.name()])
+            .map(|stored| (stored.value.clone(), stored.revision))
+            .unzip();
         let prepared = stored.filter(|object| !object.is_pending()).and_then(|object| {
             let log = |error: &InvalidSetting| {
                 mast_base::error!(tenant, part = part.name(), %error, "invalid stored identity settings; not using them");
@@ -164,6 +182,13 @@ impl Admin {
             object.prepare(self).inspect_err(log).ok()
         });
         self.control.auth.identities().set(tenant, part, prepared);
+        if part == Part::Authorization {
+            // With invalid settings, every request fails.
+            let cache_ttl =
+                self.control.auth.identities().authorization(tenant).map(|service| service.cache_ttl());
+            self.shard_options
+                .set_service(tenant, revision.map(|revision| (revision, cache_ttl.unwrap_or_default())));
+        }
     }
 }
 
@@ -179,17 +204,20 @@ impl Resource for IdentityObject {
         if names.is_empty() {
             return Ok(());
         }
-        let admin = Arc::clone(admin);
+        let has_service =
+            names.iter().any(|name| name.last().is_some_and(|part| part == Part::Authorization.name()));
+        let shared = Arc::clone(admin);
         let apply = move || {
             for name in names {
                 if let [tenant, part] = &name[..]
                     && let Some(part) = Part::parse(part)
                 {
-                    admin.apply_identity(tenant, part);
+                    shared.apply_identity(tenant, part);
                 }
             }
         };
-        task::spawn_blocking(apply).await.map_err(|_| Problem::slow())
+        task::spawn_blocking(apply).await.map_err(|_| Problem::slow())?;
+        if has_service { admin.apply_shard_options().await } else { Ok(()) }
     }
 }
 
@@ -213,7 +241,14 @@ impl super::Batch {
         let held = former.map_or(&[][..], |former| &former.claims);
         self.release(part, held.iter().filter(|value| !claims.contains(value)));
         let mut new = claims.into_iter().filter(|value| !held.contains(value));
-        new.try_for_each(|value| self.put_unaudited(ClaimObject { part, value, tenant: tenant.clone() }))
+        new.try_for_each(|value| {
+            self.put_unaudited(ClaimObject {
+                part,
+                value,
+                tenant: tenant.clone(),
+                later: LaterTables::default(),
+            })
+        })
     }
 
     /// Deletes a part with its claims.

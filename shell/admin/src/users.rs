@@ -64,6 +64,8 @@ impl Admin {
                 let holder = self.catalog().namesakes(name).next().map(|(_, tenant)| tenant.to_owned());
                 (state.users.get(&key).and_then(|stored| login_of(&stored.value)), holder)
             };
+            // First, so that the previous password works without a gap.
+            self.apply_rotation(tenant, name);
             self.control.auth.set_stored_user(tenant, name, user, holder.as_deref());
         }
     }

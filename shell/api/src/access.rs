@@ -17,9 +17,8 @@ pub(super) fn required_role(method: &str, path: &str) -> Role {
     match (method, path.trim_start_matches("/tenants/{tenant}")) {
         // It includes password hashes.
         (_, "/export") => Role::Admin,
-        ("GET" | "HEAD", _) | (_, "/explain" | "/connectors/{name}/preview" | "/login" | "/password") => {
-            Role::Viewer
-        }
+        ("GET" | "HEAD", _)
+        | (_, "/explain" | "/drift" | "/connectors/{name}/preview" | "/login" | "/password") => Role::Viewer,
         (
             _,
             "/sessions/{client}"
@@ -32,6 +31,7 @@ pub(super) fn required_role(method: &str, path: &str) -> Role {
             | "/request"
             | "/connectors/{name}/test"
             | "/retained/message"
+            | "/devices/{client}/revoke"
             | "/bans"
             | "/bans/{id}"
             | "/cluster/nodes/{node}/drain",

@@ -122,6 +122,9 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
         }
     }
     admin.listeners().closed_messages().for_each(|message| raise("listener", true, message));
+    if let Some(cause) = admin.erasures.failure() {
+        raise("erasure", true, format!("erased data is still on the disk: {cause}"));
+    }
     if let Some((critical, message)) = admin.backups.alarm(config.settings().backup.interval, admin.now()) {
         raise("backup", critical, message);
     }
@@ -196,6 +199,17 @@ fn storage_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
     alarms.collect()
 }
 
+fn authorization_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
+    let mut failures = admin.control.auth.identities().authorization_failures();
+    failures.retain(|(tenant, _)| only.is_none_or(|only| only == tenant));
+    let alarms = failures.into_iter().map(|(tenant, cause)| {
+        let message =
+            format!("the authorization service failed, so publishes and subscriptions are denied: {cause}");
+        of_tenant("authorization", true, (&tenant, tenant.clone()), message)
+    });
+    alarms.collect()
+}
+
 /// None unless the caller is global and the broker is a cluster.
 async fn cluster_alarms(caller: &Caller) -> Vec<Alarm> {
     let Ok(cluster) = super::cluster::cluster_view(caller).await else { return Vec::new() };
@@ -253,6 +267,7 @@ async fn alarms(
     }
     alarms.extend(connector_alarms(admin, only.as_deref()));
     alarms.extend(storage_alarms(admin, only.as_deref()));
+    alarms.extend(authorization_alarms(admin, only.as_deref()));
     if forwarded.is_none() {
         let tenants = match only {
             Some(name) => vec![name],
@@ -267,8 +282,13 @@ async fn alarms(
 /// Brings this node's history up to date. One edge records the alarms of the cluster.
 async fn record(admin: &Arc<Admin>, events: &mut AlarmEvents) -> Result<(), Problem> {
     let caller = Caller::of_broker(Arc::clone(admin));
-    let mut alarms =
-        [node_alarms(admin), connector_alarms(admin, None), storage_alarms(admin, None)].concat();
+    let mut alarms = [
+        node_alarms(admin),
+        connector_alarms(admin, None),
+        storage_alarms(admin, None),
+        authorization_alarms(admin, None),
+    ]
+    .concat();
     if admin.is_shared() && usage::is_leader(admin).await != Ok(false) {
         alarms.extend(cluster_alarms(&caller).await);
     }

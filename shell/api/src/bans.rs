@@ -195,28 +195,27 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
             Ok(view(BanSource::Administration, wanted, revision))
         })
         .await?;
-    // A separate task, so that the eviction completes even if the request is cancelled.
-    let evicted = task::spawn(async move {
-        let new_ban_only = Bans::default();
-        let tenant = ban.tenant.clone();
-        new_ban_only.replace(BanSource::Administration, vec![ban]);
-        evict(&admin, &new_ban_only, tenant.as_deref()).await
-    });
-    let Ok(Ok(disconnected)) = evicted.await else {
-        return Err(Problem::new(
-            503,
-            "slow",
-            format!(
-                "ban {} is active, but some shards timed out: banned clients may still be connected",
-                created.id
-            ),
-            "list the sessions and disconnect the remaining clients",
-        ));
-    };
+    let disconnected = disconnect_banned(admin, vec![ban]).await?;
     Ok(answer_of(201, created.revision, &MadeBan { disconnected, about: created }))
 }
 
-fn check_new(admin: &Admin, wanted: &Ban) -> Result<(), Problem> {
+/// Disconnects this node's clients that match new bans of one tenant, and returns their number.
+pub(super) async fn disconnect_banned(admin: Arc<Admin>, bans: Vec<Ban>) -> Result<usize, Problem> {
+    let Some(Ban { id, tenant, .. }) = bans.first().cloned() else { return Ok(0) };
+    // A separate task, so that the eviction completes even if the request is cancelled.
+    let evicted = task::spawn(async move {
+        let new_only = Bans::default();
+        new_only.replace(BanSource::Administration, bans);
+        evict(&admin, &new_only, tenant.as_deref()).await
+    });
+    evicted.await.ok().and_then(Result::ok).ok_or_else(|| {
+        let what =
+            format!("ban {id} is active, but some shards timed out: banned clients may still be connected");
+        Problem::new(503, "slow", what, "list the sessions and disconnect the remaining clients")
+    })
+}
+
+pub(super) fn check_new(admin: &Admin, wanted: &Ban) -> Result<(), Problem> {
     let (count, same) = admin.control.auth.bans.stored_like(wanted, Wall(admin.now()));
     if let Some(ban) = same {
         return Err(Problem::exists("ban", format!("its ID is {}; remove that ban first", ban.id)));
@@ -235,6 +234,14 @@ fn check_new(admin: &Admin, wanted: &Ban) -> Result<(), Problem> {
 pub async fn delete(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
     caller.may_write()?;
     let view = find(&caller, &id)?;
+    if id.starts_with(mast_admin::bans::SUSPENSION_PREFIX) {
+        return Err(Problem::new(
+            409,
+            "suspended",
+            "this ban suspends a tenant",
+            "resume the tenant instead",
+        ));
+    }
     match view.source {
         "file" => {
             let file = caller.admin.control.file_for(caller.reader());

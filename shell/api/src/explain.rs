@@ -4,6 +4,7 @@ use super::Routes;
 use super::wire::{Body, Caller, Names, answer};
 use axum::response::Response;
 use mast_base::model::problem::Problem;
+use mast_config::tenant_identity::Part;
 use mast_core::authz::{Access, Who};
 use mast_core::conn::identity::Claims;
 use mast_core::message::QoS;
@@ -117,6 +118,10 @@ fn evaluate(caller: &Caller, tenant: &str, query: Question) -> Result<Response, 
     let who = Who { tenant, user: query.user.as_deref(), client_id: &query.client_id, claims: &claims };
     let reader = caller.reader();
     let judged = caller.admin.control.judge(&who, &request, reader);
-    let (verdict, why) = judged.ok_or_else(|| Problem::missing("tenant"))?;
+    let (verdict, mut why) = judged.ok_or_else(|| Problem::missing("tenant"))?;
+    let has_service = caller.admin.control.auth.identities().get(tenant, Part::Authorization).is_some();
+    if has_service && verdict.allowed && !claims.superuser && access != Access::Receive {
+        why += "; the tenant's authorization service must allow it too, and was not asked";
+    }
     Ok(answer(200, &Explanation { allowed: verdict.allowed, why }))
 }

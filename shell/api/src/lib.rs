@@ -24,6 +24,7 @@ mod dead_letters;
 mod declared;
 mod devices;
 pub mod drops;
+mod erasures;
 pub mod explain;
 pub(crate) mod fair_use;
 mod groups;
@@ -32,6 +33,7 @@ mod history_cursor;
 mod hosts;
 pub mod limits;
 pub mod listeners;
+mod lockout;
 mod login;
 pub mod logins;
 pub mod manifest;
@@ -52,8 +54,11 @@ mod released;
 mod reload;
 mod request;
 pub mod retained;
+mod rotations;
 pub mod rules;
+mod session_requests;
 pub mod sessions;
+mod sparkplug;
 mod streams;
 mod subscribers;
 mod tenant_identity;
@@ -138,6 +143,10 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(configured::routes())
         .merge(devices::routes(handle))
         .merge(presence::routes())
+        .merge(sparkplug::routes())
+        .merge(erasures::routes())
+        .merge(lockout::routes())
+        .merge(rotations::routes(handle))
         .merge(user_batch::routes())
         .merge(manifest::routes())
         .merge(hosts::routes())

@@ -27,32 +27,45 @@ fn denied(action: &str) -> Problem {
 }
 
 impl MessageAccess {
+    fn new(
+        caller: &Caller,
+        tenant: TenantId,
+        principal: Option<Principal>,
+    ) -> Result<MessageAccess, Problem> {
+        let registry = caller.admin.control.registry();
+        let (mut principal, name) =
+            principal.zip(registry.name(tenant)).ok_or_else(|| Problem::missing("tenant"))?;
+        principal.withhold(mast_admin::erasures::active_in(&caller.admin.state(), name).into());
+        Ok(MessageAccess(principal))
+    }
+
     pub fn of(caller: &Caller, tenant: TenantId) -> Result<MessageAccess, Problem> {
         let principal =
             caller.admin.control.permissions_of(&crate::publish::identity(caller, tenant), CLIENT_ID);
-        principal.map(MessageAccess).ok_or_else(|| Problem::missing("tenant"))
+        MessageAccess::new(caller, tenant, principal)
     }
 
     /// The messages that a connector may be sent.
     pub fn of_connector(caller: &Caller, tenant: TenantId, name: &str) -> Result<MessageAccess, Problem> {
         let principal = mast_admin::connectors::permissions(&caller.admin, tenant, name);
-        principal.map(MessageAccess).ok_or_else(|| Problem::missing("tenant"))
+        MessageAccess::new(caller, tenant, principal)
     }
 
     pub fn may_read(&self, message: &Message) -> bool {
-        self.0.check_read(message.topic(), message.props()).allowed
+        self.0.check_read(message.topic(), message.stored_props()).allowed
     }
 
     pub fn may_read_topic(&self, topic: &str) -> bool {
-        self.0.check_read(topic, &[]).allowed
+        self.0.check_topic(topic).allowed
     }
 
     pub fn may_read_everything(&self) -> bool {
         self.0.reads_everything()
     }
 
-    /// Removes the messages that may not be read, and returns their number.
+    /// Removes the messages that may not be read, and returns the number of those that rules deny.
     pub fn withhold(&self, messages: &mut Vec<Arc<Message>>) -> u64 {
+        messages.retain(|message| !self.0.is_erased(message.topic(), message.stored_props()));
         messages.extract_if(.., |message| !self.may_read(message)).count() as u64
     }
 

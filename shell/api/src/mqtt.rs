@@ -93,6 +93,7 @@ fn required_role(packet: &[u8]) -> Role {
 async fn relay(caller: &Caller, tenant: &str, browser: &mut Browser) -> io::Result<()> {
     let permits = |role| {
         Principal::find(&caller.admin, &caller.credential).is_some_and(|principal| principal.role >= role)
+            && (role == Role::Viewer || crate::lockout::check_not_suspended(caller).is_ok())
     };
     let mut broker = match (decode(&timeout(IO_TIMEOUT, browser.receive()).await??), caller.tenant(tenant)) {
         (Some(Packet::Connect(connect)), Ok(id))

@@ -64,7 +64,7 @@ fn reply_of(problem: &Problem) -> Reply {
     Reply { status: problem.status, body: json!(problem) }
 }
 
-async fn read(response: Response) -> Reply {
+pub(super) async fn read(response: Response) -> Reply {
     let status = response.status().as_u16();
     let body = to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
     Reply { status, body: serde_json::from_slice(&body).unwrap_or_default() }

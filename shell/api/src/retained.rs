@@ -183,8 +183,12 @@ pub async fn read(
     Params(query): Params<TopicQuery>,
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
-    MessageAccess::of(&caller, id)?.check_read(&query.topic)?;
+    let access = MessageAccess::of(&caller, id)?;
+    access.check_read(&query.topic)?;
     let message = find(&caller.admin, id, &query.topic).await?;
+    if !access.may_read(&message) {
+        return Err(Problem::missing("retained message"));
+    }
     let about = view(&message, caller.admin.timeline().current());
     crate::fair_use::encode_payloads(message.size(), move || {
         let payload = STANDARD.encode(message.payload());

@@ -12,6 +12,7 @@ use mast_base::task;
 use mast_config::given::Settings;
 use mast_config::secret;
 use mast_config::tenant_identity::{InvalidSetting, Part};
+use mast_nats::cluster_record::LARGE_FLEETS;
 use mast_nats::cluster_record::TENANT_IDENTITY;
 use mast_net::auth::tenant_identity::{Prepared, RequestError};
 use serde::{Deserialize, Serialize};
@@ -23,7 +24,7 @@ use utoipa_axum::routes;
 
 #[derive(Serialize, ToSchema)]
 struct IdentityView {
-    /// `ca`, `host`, `http` or `jwt`.
+    /// `authorization`, `ca`, `host`, `http` or `jwt`.
     name: &'static str,
     /// The keys that are set. Each secret is shown as `********`.
     settings: BTreeMap<String, Value>,
@@ -54,7 +55,12 @@ pub(super) fn routes() -> Routes {
 }
 
 fn missing() -> Problem {
-    Problem::new(404, "missing", "there are no such identity settings", "set ca, host, http or jwt with PUT")
+    Problem::new(
+        404,
+        "missing",
+        "there are no such identity settings",
+        "set authorization, ca, host, http or jwt with PUT",
+    )
 }
 
 pub(super) fn stored(admin: &Admin, tenant: &str, part: Part) -> Option<Stored<IdentityObject>> {
@@ -74,7 +80,14 @@ fn view(admin: &Admin, Stored { value: object, revision }: &Stored<IdentityObjec
         (expires.is_some_and(|at| at <= now), "the certificate has expired"),
         (object.is_pending(), "the host name is not served until the operator runs `mast host approve`"),
     ];
+    let failure;
     match &active {
+        Some(Prepared::Authorization(service)) => {
+            failure = service
+                .failure()
+                .map(|cause| format!("the latest request failed, so its operation was denied: {cause}"));
+            warnings.extend(failure.iter().map(|text| (true, text.as_str())));
+        }
         Some(Prepared::Ca(ca)) => warnings.extend([
             (
                 ca.tls.crl_expires().is_some_and(|at| at.0 <= now),
@@ -129,7 +142,7 @@ async fn list_identity(
 
 /// Shows a tenant's client CA, host name, HTTP authenticator or token issuer.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/identity/{name}", tag = "identity",
-    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`ca`, `host`, `http` or `jwt`")),
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`authorization`, `ca`, `host`, `http` or `jwt`")),
     responses((status = 200, body = IdentityView), (status = "4XX", body = Problem)))]
 async fn read_identity(
     caller: Caller,
@@ -141,7 +154,7 @@ async fn read_identity(
 
 /// Creates or replaces a part. A new host name is served only after the global operator approves it.
 #[utoipa::path(put, path = "/api/v1/tenants/{tenant}/identity/{name}", tag = "identity", request_body = IdentitySettings,
-    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`ca`, `host`, `http` or `jwt`")),
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`authorization`, `ca`, `host`, `http` or `jwt`")),
     responses((status = 200, body = IdentityView), (status = "4XX", body = Problem)))]
 async fn put_identity(
     caller: Caller,
@@ -153,7 +166,7 @@ async fn put_identity(
 
 /// Changes only the keys that it names, and creates the part if it is not set.
 #[utoipa::path(patch, path = "/api/v1/tenants/{tenant}/identity/{name}", tag = "identity", request_body = IdentitySettings,
-    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`ca`, `host`, `http` or `jwt`")),
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`authorization`, `ca`, `host`, `http` or `jwt`")),
     responses((status = 200, body = IdentityView), (status = "4XX", body = Problem)))]
 async fn patch_identity(
     caller: Caller,
@@ -165,7 +178,7 @@ async fn patch_identity(
 
 /// Deletes a part. Connections that it authenticated stay open.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/identity/{name}", tag = "identity",
-    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`ca`, `host`, `http` or `jwt`")),
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`authorization`, `ca`, `host`, `http` or `jwt`")),
     responses((status = 204), (status = "4XX", body = Problem)))]
 pub(super) async fn delete_identity(
     caller: Caller,
@@ -248,6 +261,7 @@ async fn check_changes(
             });
         }
         _ if destination(settings) == destination(former) => return Ok(()),
+        Prepared::Authorization(service) => ("url", service.endpoint().check().await),
         Prepared::Http(http) => ("url", http.endpoint().check().await),
         Prepared::Jwt(issuer) => ("jwks_url", issuer.check().await),
     };
@@ -269,7 +283,7 @@ pub(super) fn check_claims(caller: &Caller, object: &IdentityObject) -> Result<(
         Part::Ca => ("ca", "CA"),
         Part::Host => ("name", "host name"),
         Part::Jwt => ("issuer", "issuer"),
-        Part::Http => return Ok(()),
+        Part::Authorization | Part::Http => return Ok(()),
     };
     let of_node = caller.admin.own_claims(object.part);
     let state = caller.admin.state();
@@ -298,13 +312,16 @@ pub(super) async fn prepare(
     approval: Option<bool>,
 ) -> Result<IdentityObject, Problem> {
     check_format_level(&caller.admin)?;
+    if part == Part::Authorization {
+        caller.admin.require_format_level(LARGE_FLEETS, "authorization services")?;
+    }
     let before = former.map(|former| former.settings.expose().clone()).unwrap_or_default();
     let settings = changed(part, &before, change, merge)?;
     let approved = match (part, approval, former) {
         (Part::Ca | Part::Host, ..) => false,
         (_, Some(approved), _) => approved,
         (_, None, Some(former)) if destination(&before) == destination(&settings) => former.approved,
-        (Part::Http | Part::Jwt, None, _) => caller.tenant.is_none(),
+        (Part::Authorization | Part::Http | Part::Jwt, None, _) => caller.tenant.is_none(),
     };
     let (draft, admin) = (
         IdentityObject { tenant, part, settings: settings.into(), approved, claims: Vec::new() },

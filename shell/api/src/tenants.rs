@@ -24,7 +24,7 @@ use utoipa_axum::routes;
 pub struct TenantView {
     pub name: String,
     pub description: String,
-    /// `serving`, or `ending` while it is being deleted.
+    /// `serving`, `suspended`, or `ending` while it is being deleted.
     pub state: &'static str,
     /// `store`: created through the API. `file`: defined in the configuration file, and changed only there.
     pub owner: &'static str,
@@ -93,9 +93,12 @@ fn find_tenant(admin: &Admin, name: &str) -> Option<TenantView> {
         .tenant_sections
         .get(name)
         .is_some_and(|section| section.password_file.is_some());
+    let is_suspended = admin.suspension_of(name).is_some();
     let state = admin.state();
     let record = state.get::<TenantObject>(&[name]).map(|stored| (&stored.value, stored.revision));
-    (of_file || record.is_some()).then(|| TenantView { users_locked, ..view(name, record, of_file) })
+    let view = (of_file || record.is_some()).then(|| view(name, record, of_file))?;
+    let state = if is_suspended && view.state == "serving" { "suspended" } else { view.state };
+    Some(TenantView { state, users_locked, ..view })
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {

@@ -255,7 +255,7 @@ pub(super) async fn hash_of(
     created.map(|hash| Some(hash.to_string())).map_err(|_| Problem::slow())
 }
 
-fn is_scram(hash: &str) -> bool {
+pub(super) fn is_scram(hash: &str) -> bool {
     matches!(StoredHash::parse(hash), Ok(StoredHash::Scram(_)))
 }
 
@@ -358,7 +358,7 @@ fn check_can_create(caller: &Caller, tenant: &str, name: &str) -> Result<(), Pro
 }
 
 /// The user that a request changes.
-fn find_changeable(caller: &Caller, tenant: &str, name: &str) -> Result<UserObject, Problem> {
+pub(super) fn find_changeable(caller: &Caller, tenant: &str, name: &str) -> Result<UserObject, Problem> {
     caller.tenant(tenant)?;
     owned_by_file(&caller.admin, tenant, caller.reader())?;
     let stored = caller.admin.state().get::<UserObject>(&[tenant, name]).cloned();

@@ -119,6 +119,9 @@ impl FromRequestParts<AdminHandle> for Caller {
         // The query is checked here because every route extracts a caller, but not every route parses its query.
         check_query(parts)?;
         let required = access::check(parts, caller.role)?;
+        if required > Role::Viewer && !parts.method.is_safe() {
+            crate::lockout::check_not_suspended(&caller)?;
+        }
         let charges = parts.extensions.get().cloned();
         Ok(Caller { read_only: caller.read_only && required != Role::Operator, charges, ..caller })
     }

@@ -28,6 +28,13 @@ impl Clock {
         Clock { origin: Instant::now(), start: Clock::wall(), is_simulated: false }
     }
 
+    /// The wall time at which it was created.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn started(&self) -> Wall {
+        self.start
+    }
+
     /// A clock that starts now, with the wall time `wall`. Both times then follow the runtime's clock, which a simulation
     /// controls.
     #[must_use]

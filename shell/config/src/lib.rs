@@ -3,6 +3,7 @@
 //!
 //! This crate reads files and the environment. It starts nothing, and holds no state of a running broker.
 
+pub mod authorization;
 pub mod ban_match;
 pub mod bans;
 pub mod certificate_rule;

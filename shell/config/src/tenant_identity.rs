@@ -20,11 +20,25 @@ const MAX_RULES: usize = 64;
 const MAX_PLACEHOLDERS: usize = 16;
 const MAX_HTTP_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_JWKS_PAUSE: Duration = Duration::from_secs(1);
+/// Only an authorization service has the last one.
+const HTTP_KEYS: &[(&str, usize)] = &[
+    ("url", TEXT),
+    ("ca", 64 * KIB),
+    ("wire", TEXT),
+    ("method", TEXT),
+    ("body", TEXT),
+    ("body_format", TEXT),
+    ("headers", 8 * KIB),
+    ("timeout", TEXT),
+    ("cache_ttl", TEXT),
+    ("no_match", TEXT),
+];
 
 /// A part of a tenant's identity settings. A tenant has at most one of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Part {
+    Authorization,
     Ca,
     Host,
     Http,
@@ -32,7 +46,7 @@ pub enum Part {
 }
 
 impl Part {
-    pub const ALL: [Part; 4] = [Part::Ca, Part::Host, Part::Http, Part::Jwt];
+    pub const ALL: [Part; 5] = [Part::Authorization, Part::Ca, Part::Host, Part::Http, Part::Jwt];
 
     pub fn parse(name: &str) -> Option<Part> {
         Part::ALL.into_iter().find(|part| part.name() == name)
@@ -40,6 +54,7 @@ impl Part {
 
     pub const fn name(self) -> &'static str {
         match self {
+            Part::Authorization => "authorization",
             Part::Ca => "ca",
             Part::Host => "host",
             Part::Http => "http",
@@ -52,17 +67,8 @@ impl Part {
         match self {
             Part::Ca => &[("ca", 64 * KIB), ("crl", 256 * KIB), ("username_from", TEXT), ("rules", 16 * KIB)],
             Part::Host => &[("name", 253), ("cert", 16 * KIB), ("key", 16 * KIB)],
-            Part::Http => &[
-                ("url", TEXT),
-                ("ca", 64 * KIB),
-                ("wire", TEXT),
-                ("method", TEXT),
-                ("body", TEXT),
-                ("body_format", TEXT),
-                ("headers", 8 * KIB),
-                ("timeout", TEXT),
-                ("cache_ttl", TEXT),
-            ],
+            Part::Authorization => HTTP_KEYS,
+            Part::Http => HTTP_KEYS.split_at(HTTP_KEYS.len() - 1).0,
             Part::Jwt => &[
                 ("issuer", TEXT),
                 ("algorithms", TEXT),
@@ -94,7 +100,7 @@ impl Part {
     }
 
     /// Checks that every key is known and within its size limit, and that no readable one holds a private key.
-    fn check(self, settings: &Settings) -> Result<(), InvalidSetting> {
+    pub(super) fn check(self, settings: &Settings) -> Result<(), InvalidSetting> {
         for (name, value) in settings {
             let Some((key, max)) = self.keys().iter().find(|(key, _)| key == name) else {
                 let known = Vec::from_iter(self.keys().iter().map(|(key, _)| *key)).join(", ");
@@ -118,7 +124,7 @@ impl Part {
         Ok(())
     }
 
-    fn explain(self, errors: &ConfigErrors) -> InvalidSetting {
+    pub(super) fn explain(self, errors: &ConfigErrors) -> InvalidSetting {
         let (path, problem) = match errors.0.first() {
             Some(ConfigError::Invalid { key, problem, .. }) => (key.as_str(), problem.clone()),
             Some(ConfigError::WrongValue { key, accepts, .. }) => {
@@ -152,7 +158,7 @@ impl InvalidSetting {
     }
 }
 
-fn text<'a>(settings: &'a Settings, key: &'static str) -> Result<Option<&'a str>, InvalidSetting> {
+pub(super) fn text<'a>(settings: &'a Settings, key: &'static str) -> Result<Option<&'a str>, InvalidSetting> {
     match settings.get(key) {
         None => Ok(None),
         Some(Value::String(text)) if !text.is_empty() => Ok(Some(text)),
@@ -164,7 +170,7 @@ fn required<'a>(settings: &'a Settings, key: &'static str) -> Result<&'a str, In
     text(settings, key)?.ok_or_else(|| InvalidSetting::new(key, "it is required"))
 }
 
-fn without(settings: &Settings, keys: &[&str]) -> Settings {
+pub(super) fn without(settings: &Settings, keys: &[&str]) -> Settings {
     let others = settings.iter().filter(|(key, _)| !keys.contains(&key.as_str()));
     others.map(|(key, value)| (key.clone(), value.clone())).collect()
 }

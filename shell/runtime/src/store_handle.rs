@@ -120,6 +120,18 @@ impl StoreHandle {
         }
     }
 
+    /// Removes erased messages from the disk. Their sessions and retained messages must have been deleted.
+    #[doc(hidden)]
+    pub async fn erase(&self, objects: &[mast_base::model::erasure::ErasureObject]) -> Result<(), String> {
+        match self {
+            StoreHandle::Own(store) => store.erase(objects).await,
+            StoreHandle::Shared(store) => {
+                let log = store.log().ok_or("format level 1 cannot erase messages")?;
+                log.erase(objects).await.map_err(|error| error.to_string())
+            }
+        }
+    }
+
     /// Replaces the set of tenants.
     pub fn set_tenants(&self, registry: &Registry) {
         match self {

@@ -12,7 +12,20 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
     (
         "Tenants and access",
-        &["tenant", "user", "rule", "limit", "ban", "identity", "host", "authenticator", "authz", "passwd"],
+        &[
+            "tenant",
+            "user",
+            "rule",
+            "limit",
+            "ban",
+            "revoke",
+            "erase",
+            "identity",
+            "host",
+            "authenticator",
+            "authz",
+            "passwd",
+        ],
     ),
     (
         "Messages and data",

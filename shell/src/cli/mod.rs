@@ -108,6 +108,10 @@ enum Command {
     Context(admin::ContextArgs),
     /// Show what has happened to a device: connects, disconnects, refusals, drops and traffic.
     Device(admin::DeviceArgs),
+    /// Lock a stolen device out: ban its client ID and its user, and disconnect it.
+    Revoke(admin::RevokeArgs),
+    /// Erase a device's session and stored messages.
+    Erase(admin::EraseArgs),
     /// Show the clients and topics with the most traffic in the last minutes.
     Busiest(admin::BusiestArgs),
     /// List current and past alarms.
@@ -360,6 +364,8 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Apply(args) => admin::apply(args),
         Command::Context(args) => admin::context(args),
         Command::Device(args) => admin::device(args),
+        Command::Revoke(args) => admin::revoke(args),
+        Command::Erase(args) => admin::erase(args),
         Command::Busiest(args) => admin::busiest(args),
         Command::Alarms(args) => admin::alarms(args),
         Command::Tenant(args) => admin::tenant(args),

@@ -6,11 +6,16 @@ use super::offline::Offline;
 use bytes::Bytes;
 use mast_admin::alarm_history::AlarmsObject;
 use mast_admin::drops::DropsObject;
+use mast_admin::rotations::RotationObject;
 use mast_admin::state::{State, Stored, StoredObject, UNFINISHED_RESTORE};
+use mast_admin::tenant_identity::IdentityObject;
 use mast_base::model::declared::PresenceObject;
+use mast_base::model::declared::SparkplugObject;
 use mast_base::model::declared::{GroupObject, StreamObject};
+use mast_base::model::erasure::ErasureObject;
 use mast_base::model::records::{AuditObject, MarkObject, Object, TenantObject, encode, key, key_of};
 use mast_base::model::usage::RecordId;
+use mast_config::tenant_identity::Part;
 use mast_config::{Config, Role};
 use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
@@ -195,14 +200,20 @@ impl Backup {
     ) -> io::Result<()> {
         let refuse = |text: String| Err(io::Error::other(text));
         target.check_cluster()?;
-        if plan.objects.iter().any(|object| object.kind == mast_admin::tenant_identity::IdentityObject::KIND)
-        {
+        if plan.objects.iter().any(|object| object.kind == IdentityObject::KIND) {
             target.check_level(mast_nats::cluster_record::TENANT_IDENTITY)?;
         }
         if plan.objects.iter().any(|object| {
             [GroupObject::KIND, StreamObject::KIND, PresenceObject::KIND].contains(&object.kind)
         }) {
             target.check_level(mast_nats::cluster_record::DECLARATIONS)?;
+        }
+        if plan.objects.iter().any(|object| {
+            [RotationObject::KIND, SparkplugObject::KIND, ErasureObject::KIND].contains(&object.kind)
+                || object.kind == IdentityObject::KIND
+                    && object.key.as_bytes().ends_with(Part::Authorization.name().as_bytes())
+        }) {
+            target.check_level(mast_nats::cluster_record::LARGE_FLEETS)?;
         }
         if self.has_origins {
             target.check_level(mast_nats::cluster_record::ORIGIN)?;

@@ -58,6 +58,14 @@ impl StoreClient {
         StoreClient { shared }
     }
 
+    /// Removes erased messages from all files. Their sessions and retained messages must have been deleted.
+    #[doc(hidden)]
+    pub async fn erase(&self, objects: &[mast_base::model::erasure::ErasureObject]) -> Result<(), String> {
+        let result = self.shared.erasing.add(objects);
+        self.shared.maintenance_signal.ring();
+        result.await.map_err(|_| "the store has stopped")?
+    }
+
     /// Queues a commit. The result is delivered to the sink of `shard`, tagged with `op`.
     ///
     /// # Errors

@@ -522,6 +522,10 @@ impl Engine {
         if !self.journal.failed {
             self.flush();
         }
+        if self.shared.erasing.take_segment_request() {
+            // The requester checks the result.
+            self.make_room(0).unwrap_or_default();
+        }
         if !self.journal.failed {
             match self.journal.write(true) {
                 Ok(()) => self.journal.mark_synced(),

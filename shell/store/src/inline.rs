@@ -92,6 +92,7 @@ pub(super) fn open_parts(
         checkpoint_failure: ArcSwap::default(),
         clock: Mutex::new(clock),
         needs: Default::default(),
+        erasing: Default::default(),
         options,
         files: files.clone(),
         registry: ArcSwap::from_pointee(registry),

@@ -35,6 +35,7 @@ mod checkpoint_schedule;
 pub mod client;
 mod damage;
 pub mod engine;
+mod erasing;
 pub mod error;
 pub mod export;
 pub mod files;

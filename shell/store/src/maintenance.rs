@@ -7,6 +7,7 @@
 //! the writer copy them to the end of the journal.
 
 use super::checkpoint_schedule::{CheckpointSchedule, Due, due};
+use super::erasing::Pass;
 use super::files::is_full;
 use super::index::trim::TrimRules;
 use super::journal::make_spare;
@@ -79,6 +80,8 @@ pub struct Maintenance {
     spare_counter: u64,
     /// Less than half of the space is left, so it is reclaimed early.
     is_tight: bool,
+    /// The erasure in progress, and whether a round of trimming has released the unneeded messages since it began.
+    erasing: Option<(Pass, bool)>,
 }
 
 impl Maintenance {
@@ -97,6 +100,7 @@ impl Maintenance {
             compaction_budget_bytes: 0,
             spare_counter: 0,
             is_tight: false,
+            erasing: None,
         }
     }
 
@@ -155,7 +159,40 @@ impl Maintenance {
             self.compact(now, writer);
             self.shared.update_gauges();
         }
+        if let Err(error) = self.erase(writer)
+            && let Some((pass, _)) = self.erasing.take()
+        {
+            pass.finish(Err(error.to_string()));
+        }
         add(&self.shared.counters.keeper_rounds, 1);
+    }
+
+    /// Takes the next step of an erasure.
+    fn erase(&mut self, writer: &mut dyn WriterRequests) -> io::Result<()> {
+        let shared = self.shared.clone();
+        let Some((pass, is_trimmed)) = &mut self.erasing else {
+            let Some(pass) = shared.erasing.take_pass() else { return Ok(()) };
+            // These reports may still list the erased sessions.
+            shared.needs.take_round(0);
+            let active = shared.index().segments.keys().next_back().copied().unwrap_or_default();
+            self.erasing.insert((pass, false)).0.begin(&shared)?;
+            writer.recover();
+            self.checkpoint(writer);
+            return self.erasing.as_mut().map_or(Ok(()), |(pass, _)| pass.list_segments(&shared, active));
+        };
+        if !*is_trimmed {
+            return Ok(());
+        }
+        if !pass.step(&shared)? {
+            shared.maintenance_signal.ring();
+            return Ok(());
+        }
+        shared.index().ring.clear();
+        self.state.rewrite().map_err(io::Error::other)?;
+        if let Some((pass, _)) = self.erasing.take() {
+            pass.finish(Ok(()));
+        }
+        Ok(())
     }
 
     /// Whether a sealed segment cannot be freed until the next checkpoint.
@@ -276,6 +313,7 @@ impl Maintenance {
         let sealed_bytes: u64 = self.shared.index().segments.values().map(|segment| segment.end).sum();
         let index_on_disk = self.shared.index().has_spilled();
         let hurry = index_on_disk
+            || self.erasing.is_some()
             || self.is_tight
             || sealed_bytes + self.shared.options.segment_bytes > rules.retention_bytes
             || self.shared.low_space.load(Ordering::Relaxed);
@@ -286,6 +324,9 @@ impl Maintenance {
         }
         if let Some(round) = self.shared.needs.take_round(self.shared.options.shards) {
             super::release::run(&self.shared, &round, now, hurry);
+            if let Some((_, is_trimmed)) = &mut self.erasing {
+                *is_trimmed = true;
+            }
         }
         if self.shared.index().raise_marks(rules, now, head, hurry) {
             self.sweep();
@@ -359,8 +400,9 @@ impl Maintenance {
         let shared = &*self.shared;
         let bytes = shared.options.segment_bytes;
         let mut spare = shared.spare();
-        // Do not reuse a file that a reader still has open.
-        if spare.is_none() && Arc::strong_count(&file) == 1 && file.len()? == bytes {
+        // Do not reuse a file that a reader still has open, or that may hold erased messages.
+        if spare.is_none() && self.erasing.is_none() && Arc::strong_count(&file) == 1 && file.len()? == bytes
+        {
             let spare_name = format!("spare-of-{id}");
             shared.files.rename(&name(id), &spare_name)?;
             // The rename must be durable before the header is overwritten.
@@ -455,6 +497,8 @@ impl Maintenance {
         if body.is_none() {
             self.shared.report_damage(id, offset, "a record does not match its checksum");
         }
-        Ok(body.map(<[u8]>::to_vec))
+        // An erasure does not visit the segment to which the record moves.
+        let blanked = |body| self.erasing.as_ref().and_then(|(pass, _)| pass.blanked(body, || true));
+        Ok(body.map(|body| blanked(body).unwrap_or_else(|| body.to_vec())))
     }
 }

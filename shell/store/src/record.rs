@@ -236,6 +236,13 @@ impl<'a> GroupWriter<'a> {
         self.end_record(at)
     }
 
+    /// Adds a record with this body.
+    pub(super) fn copy(&mut self, body: &[u8]) {
+        let at = self.begin_record();
+        self.out.extend_from_slice(body);
+        self.end_record(at);
+    }
+
     /// Adds a put.
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
         let at = self.begin_record();
@@ -380,6 +387,16 @@ fn decode_append(raw: &[u8], moved: Option<u64>) -> Option<AppendView<'_>> {
         },
         kind: head[1],
     })
+}
+
+/// The body of an append, with the properties and payload of another message.
+pub(super) fn with_content(body: &[u8], view: &AppendView<'_>, content: &Message) -> Vec<u8> {
+    let kept = &body[..body.len() - view.message.props.len() - view.message.payload.len()];
+    let mut result = [kept, content.stored_props(), content.payload()].concat();
+    let props_len_at = if view.moved.is_some() { 14 } else { 6 };
+    result[props_len_at..props_len_at + 4]
+        .copy_from_slice(&(content.stored_props().len() as u32).to_le_bytes());
+    result
 }
 
 /// A complete, verified group.

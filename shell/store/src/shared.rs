@@ -352,6 +352,7 @@ pub struct Shared {
     pub(super) checkpoint_failure: ArcSwap<String>,
     pub(super) clock: Mutex<SteadyClock>,
     pub(super) needs: super::release::Reports,
+    pub(super) erasing: super::erasing::Requests,
 }
 
 impl Shared {

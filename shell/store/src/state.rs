@@ -293,6 +293,31 @@ impl State {
         self.check_write(written)
     }
 
+    /// Replaces the file with a copy, which has none of the former values. Readers are not interrupted.
+    pub(super) fn rewrite(&mut self) -> Result<(), StoreError> {
+        if self.needs_replacement {
+            return self.replace();
+        }
+        let new = self.open_file(NEW_FILE, true)?;
+        let copied = self.db.with(|old| {
+            let from = old.begin_read()?;
+            let to = begin(&new)?;
+            copy_table(&from, &to, KEYS)?;
+            copy_table(&from, &to, RETAINED)?;
+            copy_table(&from, &to, META)?;
+            copy_table(&from, &to, SEGMENTS)?;
+            copy_table(&from, &to, TRIMMED)?;
+            Ok(to.commit()?)
+        });
+        copied
+            .map_err(|error| self.state_error(NEW_FILE, error))
+            .inspect_err(|_| self.files.remove(NEW_FILE).unwrap_or_default())?;
+        // After a failure, either file may be the one that a restart finds.
+        self.install_new_file().inspect_err(|_| self.needs_replacement = true)?;
+        self.db.set(Some(new));
+        Ok(())
+    }
+
     /// Converts a write's result. After a failure, closes the file and marks it for replacement.
     fn check_write(&mut self, written: Result<Result<(), redb::Error>, String>) -> Result<(), StoreError> {
         let error = match written {
@@ -332,6 +357,19 @@ fn begin(db: &Database) -> Result<redb::WriteTransaction, redb::Error> {
     // Keeps opening after a crash from reading the whole file.
     tx.set_quick_repair(true);
     Ok(tx)
+}
+
+fn copy_table<K: redb::Key + 'static, V: redb::Value + 'static>(
+    from: &redb::ReadTransaction,
+    to: &redb::WriteTransaction,
+    table: TableDefinition<'_, K, V>,
+) -> Result<(), redb::Error> {
+    let mut copy = to.open_table(table)?;
+    for entry in from.open_table(table)?.iter()? {
+        let (key, value) = entry?;
+        copy.insert(key.value(), value.value())?;
+    }
+    Ok(())
 }
 
 /// Writes the segment list, tagged with its checkpoint. If an older version later writes a checkpoint, the stale list

@@ -9,6 +9,7 @@ mod bans;
 mod bounds;
 mod cli;
 mod commands;
+mod drift;
 mod endpoint;
 mod listener_updates;
 mod logins;

@@ -11,8 +11,9 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// POST routes that create a new object or perform an action, and never change a stored one.
-const NOT_UPDATES: [&str; 27] = [
-    // These two have their own tests.
+const NOT_UPDATES: [&str; 31] = [
+    // These three have their own tests.
+    "/tenants/{tenant}/users/{user}/rotation",
     "/apply",
     "/tenants/{tenant}/user-batch",
     "/backup",
@@ -20,6 +21,7 @@ const NOT_UPDATES: [&str; 27] = [
     "/cluster/rebalance",
     "/cluster/verify",
     "/cluster/upgrade",
+    "/drift",
     "/hosts/{name}/approve",
     "/listeners",
     "/login",
@@ -31,6 +33,8 @@ const NOT_UPDATES: [&str; 27] = [
     "/tenants/{tenant}/connectors/{name}/preview",
     "/tenants/{tenant}/connectors/{name}/rewind",
     "/tenants/{tenant}/connectors/{name}/test",
+    "/tenants/{tenant}/devices/{client}/revoke",
+    "/tenants/{tenant}/erasures",
     "/tenants/{tenant}/explain",
     "/tenants/{tenant}/groups/{name}/rewind",
     "/tenants/{tenant}/publish",
@@ -263,6 +267,21 @@ fn table() -> Vec<Row> {
             "mast stream create s 'kept/#' --keep 30d",
             &[change(json!({ "settings": { "keep_qos0": false } })), put(), patch()],
         ),
+        row(
+            "sparkplug",
+            ("/tenants/{tenant}/sparkplug", &["default"]),
+            "",
+            &[Partial("PUT", json!({ "enabled": true }))],
+        ),
+        Row {
+            read: Some(("/tenants/paused", "")),
+            ..row(
+                "suspension",
+                ("/tenants/{tenant}/suspension", &["paused"]),
+                "mast tenant create paused; mast tenant suspend paused",
+                &[Partial("PUT", json!({}))],
+            )
+        },
         row(
             "presence",
             ("/tenants/{tenant}/presence", &["default"]),

@@ -180,3 +180,16 @@ fn messages_pipelined_after_a_superseded_connect_are_delivered_or_counted_as_dro
         });
     }
 }
+
+/// Otherwise it would send the stored ones again after each reconnect, and never get further.
+#[test]
+fn a_refused_mqtt_3_publisher_first_gets_its_earlier_acknowledgements() {
+    let broker = Broker::with("[tenant_limits]\nretained_messages = 1\n");
+    let mut client = Connect::v311("device").open(&broker);
+    let retain = |topic: u8, id: u8| [0x33, 6, 0, 1, topic, 0, id, b'0' + id];
+    client.send_bytes(&[retain(b'a', 1), retain(b'a', 2), retain(b'b', 3), retain(b'a', 4)].concat());
+    assert_eq!(client.expect_closed().len(), 2);
+    let mut reader = broker.client("");
+    reader.subscribe("#", 1);
+    assert_eq!(reader.message().text(), "2");
+}

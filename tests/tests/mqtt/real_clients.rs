@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::support::{node_and_cluster, sh};
 use mast_tests::{
     Broker, Client, Connect,
     broker::{DEADLINE, target_dir, workspace},
@@ -327,4 +328,32 @@ fn a_mosquitto_bridge_over_mqtt31_forwards_every_message_once() {
 #[test]
 fn a_mosquitto_bridge_over_mqtt5_forwards_every_message_once() {
     assert_bridge_forwards_once("mqttv50", "");
+}
+
+#[test]
+fn pysparkplug_births_become_certificates_only_in_a_tenant_that_asks_for_them() {
+    runs_once("it changes the default tenant");
+    for mut broker in node_and_cluster("") {
+        let mut client = broker.client("");
+        client.publish("spBv1.0/plant/NBIRTH/early", "birth", 1);
+        sh(&broker, "mast tenant set default --sparkplug on");
+        assert_eq!(client.retain("$sparkplug/certificates/spBv1.0/plant/NBIRTH/forged", "birth", 1), 0x87);
+        let host = broker.address().ip().to_string();
+        run(Command::new("timeout")
+            .arg("60")
+            .arg(installed("sparkplug/bin/python"))
+            .arg(script("sparkplug_births.py"))
+            .arg(host));
+        broker.crash();
+        let mut reader = broker.client("");
+        reader.subscribe("spBv1.0/+/NBIRTH/#", 1);
+        reader.subscribe("$sparkplug/#", 1);
+        assert!(
+            reader
+                .messages(2)
+                .iter()
+                .all(|message| message.retain && message.topic.contains("BIRTH/gateway"))
+        );
+        reader.assert_quiet();
+    }
 }

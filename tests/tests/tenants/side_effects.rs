@@ -95,3 +95,16 @@ fn a_declared_group_does_not_shorten_the_lease_of_connected_clients() {
     assert_eq!(device.publish("wills", "alive", 1), 0);
     assert_eq!(watcher.message().text(), "alive");
 }
+
+#[test]
+fn sparkplug_certificates_count_towards_the_retained_limit_on_every_shard() {
+    let broker = Broker::with("[node]\nshards = 8\n[tenant_limits]\nretained_messages = 3\n");
+    crate::support::sh(&broker, "mast tenant set default --sparkplug on");
+    for node in 0..16 {
+        assert!(
+            broker.client(&format!("n{node}")).publish(&format!("spBv1.0/plant/NBIRTH/{node}"), "birth", 1)
+                < 0x80
+        );
+    }
+    broker.until("the drops", || broker.dropped("retained_limit") == 13.0);
+}

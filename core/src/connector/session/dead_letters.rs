@@ -4,9 +4,9 @@
 //! them. To send one again, that session publishes it to a second reserved topic, to which the connector subscribes.
 
 use super::{Awaited, Delivery, Session, SessionError, forwarded, subscription_options};
-use crate::authz::reading::{FIELDS, fields_of};
 use crate::codec::{Packet, Place, Property, Props, PropsBuf, Publish, Reason, Version};
 use crate::conn::message_id;
+use crate::dead_letter::{FIELDS, fields_of};
 use crate::identity::{RESERVED_PREFIX, SIDE_QUEUE_SUFFIX};
 use crate::message::{Message, QoS};
 use crate::origin::Origin;

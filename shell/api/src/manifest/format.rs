@@ -15,7 +15,7 @@ pub const MAX_RESOURCES: usize = 100;
 pub type Spec = BTreeMap<String, Value>;
 
 macro_rules! kinds {
-    ($($object:ident in $table:ident {
+    ($($object:ident {
         stored: $stored:expr,
         $(apply: $kind:ident { order: $order:literal, layout: $layout:ident, owner: $owner:ident, is_slow: $is_slow:literal },)?
     })*) => {

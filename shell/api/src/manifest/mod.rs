@@ -3,6 +3,7 @@
 mod broker;
 mod credentials;
 mod declarable;
+mod drift;
 pub mod format;
 mod policies;
 pub mod schema;
@@ -21,7 +22,8 @@ use mast_admin::listeners::ListenerObject;
 use mast_admin::rules::RulesObject;
 use mast_admin::state::is_named_by_tenant;
 use mast_admin::tenant_identity::IdentityObject;
-use mast_base::model::declared::{GroupObject, PresenceObject, StreamObject};
+use mast_base::model::declared::{GroupObject, PresenceObject, SparkplugObject, StreamObject};
+use mast_base::model::operators::Role;
 use mast_base::model::operators::{BrandingObject, OperatorObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, TenantObject, TokenObject, UserObject};
@@ -34,11 +36,11 @@ use std::ops::Bound;
 use utoipa_axum::routes;
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(export)).routes(routes!(apply))
+    Routes::new().routes(routes!(export)).routes(routes!(apply)).routes(routes!(list_for_drift, check_drift))
 }
 
 macro_rules! define_of_kind {
-    ($($object:ident in $table:ident { stored: $stored:expr, $(apply: $variant:ident $properties:tt,)? })*) => {
+    ($($object:ident { stored: $stored:expr, $(apply: $variant:ident $properties:tt,)? })*) => {
         /// Calls a generic function for the objects of a kind.
         macro_rules! of_kind {
             ($kind:expr, $function:ident $arguments:tt) => {
@@ -77,6 +79,20 @@ async fn export(caller: Caller, Params(query): Params<ExportQuery>) -> Result<Re
         .await
 }
 
+/// Like `export`, for any role. Only an admin gets the hashes.
+#[utoipa::path(get, path = "/api/v1/drift", tag = "apply", params(ExportQuery),
+    responses((status = 200, body = Page<Resource>), (status = "4XX", body = Problem)))]
+async fn list_for_drift(caller: Caller, query: Params<ExportQuery>) -> Result<Response, Problem> {
+    export(caller, query).await
+}
+
+/// The dry run of `apply`, for any role. Only for an admin does it compare secrets and validate all settings.
+#[utoipa::path(post, path = "/api/v1/drift", tag = "apply", request_body = ApplyRequest,
+    responses((status = 200, body = Applied), (status = "4XX", body = Problem)))]
+async fn check_drift(caller: Caller, Body(request): Body<ApplyRequest>) -> Result<Response, Problem> {
+    apply(caller, Body(ApplyRequest { dry_run: true, ..request })).await
+}
+
 fn page<T: Declarable>(
     caller: &Caller,
     kind: Kind,
@@ -101,6 +117,7 @@ fn page<T: Declarable>(
         spec.iter_mut()
             .filter(|(key, value)| kind.has_settings() && secret::holds_secret(key, value))
             .for_each(|(_, value)| *value = json!(HIDDEN));
+        spec.retain(|key, _| caller.role == Role::Admin || kind.hash_key() != Some(key));
         Resource { tenant, name, spec: Some(spec), keep: Vec::new() }
     };
     let items =
@@ -206,11 +223,19 @@ impl<T: Declarable> Step<T> {
         self.outcome.name =
             self.former.as_ref().map_or_else(|| resource.name.clone(), |former| former.id().1);
         let before = self.former.as_ref().map(T::spec);
+        let is_reader = caller.role < Role::Admin;
+        let resource = match &before {
+            Some(stored) if is_reader => &drift::with_stored_secrets(kind, resource, stored),
+            Some(_) | None => resource,
+        };
         let after = match &resource.spec {
-            Some(spec) => {
+            Some(spec) => 'built: {
                 let (spec, mistakes) = complete(kind, spec, &resource.keep, before.as_ref());
                 let is_complete = resource.keep.is_empty() || mistakes.0.is_empty();
                 self.outcome.mistakes = mistakes.0;
+                if is_reader && let Some(keys) = drift::unvalidated(kind, &spec, before.as_ref()) {
+                    break 'built Some(keys);
+                }
                 let wanted = Wanted { caller, resource, spec, dry_run: request.dry_run };
                 match T::build(&wanted, self.former.as_ref()).await {
                     Ok(object) => self.object = Some(object).filter(|object| !object.is_void(admin)),

@@ -2,12 +2,14 @@
 
 use super::declarable::{Change, Declarable, Mistakes, Wanted, commit, spec_of, typed};
 use super::format::{RULES, Resource, Spec, ban_name};
+use crate::sparkplug::Sparkplug;
 use crate::wire::{Body, Caller, Names, check_description, check_label};
 use crate::{bans, limits, presence, tenants};
 use mast_admin::Admin;
 use mast_admin::bans::BanObject;
+use mast_admin::bans::{REVOCATION_PREFIX, SUSPENSION_PREFIX};
 use mast_admin::rules::{self, NODE, RuleSpec, RulesObject};
-use mast_base::model::declared::PresenceObject;
+use mast_base::model::declared::{PresenceObject, SparkplugObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, TenantObject};
 use mast_base::timestamp::rfc3339;
@@ -170,6 +172,23 @@ impl Declarable for PresenceObject {
     }
 }
 
+/// As for presence, the tenant is empty if it is off.
+impl Declarable for SparkplugObject {
+    fn spec(&self) -> Spec {
+        spec_of(&Sparkplug { enabled: true })
+    }
+
+    async fn build(wanted: &Wanted<'_>, _: Option<&Self>) -> Result<Self, Mistakes> {
+        let keys: Sparkplug = typed(&wanted.spec, &json!({ "enabled": true }))?;
+        keys.check(&wanted.caller.admin)?;
+        Ok(SparkplugObject { tenant: if keys.enabled { wanted.tenant() } else { String::new() } })
+    }
+
+    fn is_void(&self, _: &Admin) -> bool {
+        self.tenant.is_empty()
+    }
+}
+
 fn check_rules(of: &str, tables: Vec<Spec>) -> Result<Vec<RuleSpec>, Mistakes> {
     let (mut list, mut mistakes) = (Vec::new(), Mistakes::default());
     let sample = json!({ "effect": "allow" });
@@ -274,7 +293,10 @@ impl Declarable for BanObject {
     }
 
     fn is_exported(&self, admin: &Admin) -> bool {
+        // Pruning must not let a stolen device or a suspended tenant back in.
         !self.is_void(admin)
+            && !self.id.starts_with(REVOCATION_PREFIX)
+            && !self.id.starts_with(SUSPENSION_PREFIX)
     }
 
     fn is_void(&self, admin: &Admin) -> bool {

@@ -61,6 +61,7 @@ fn properties(kind: Kind) -> Properties {
         Kind::Tenant => of_type::<TenantKeys>(),
         Kind::Limit => of_type::<LimitKeys>(),
         Kind::Presence => of_type::<PresenceKeys>(),
+        Kind::Sparkplug => of_type::<crate::sparkplug::Sparkplug>(),
         Kind::Branding => of_type::<BrandingObject>(),
         Kind::Rule => {
             let mut keys = of_type::<RuleSpec>();

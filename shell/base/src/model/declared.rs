@@ -125,3 +125,21 @@ impl Object for PresenceObject {
         Some(&self.tenant)
     }
 }
+
+/// Turns Sparkplug birth certificates on for a tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SparkplugObject {
+    pub tenant: String,
+}
+
+impl Object for SparkplugObject {
+    const KIND: &'static str = "sparkplug";
+
+    fn name(&self) -> Vec<String> {
+        vec![self.tenant.clone()]
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        Some(&self.tenant)
+    }
+}

@@ -2,7 +2,7 @@
 
 /// Passes the list to another macro, in whose module the names of the types must resolve.
 ///
-/// An entry names the stored type and its table in the admin state. With `apply`, it can be written in the files of
+/// An entry names the stored type. With `apply`, it can be written in the files of
 /// `mast apply`, which `manifest/format.rs` in `mast-api` describes.
 ///
 /// The entries are in reconcile order. Access control precedes listeners. Users precede tenants, or a failed login could
@@ -11,105 +11,117 @@
 macro_rules! with_resource_kinds {
     ($consumer:ident) => {
         $consumer! {
-            BanObject in bans {
+            BanObject {
                 stored: ResourceKind::new("ban").restricting().routes(&["/api/v1/bans"]),
                 apply: Ban { order: 5, layout: Ban, owner: Either, is_slow: false },
             }
-            UserObject in users {
+            UserObject {
                 stored: ResourceKind::new("user")
                     .named_by_tenant()
                     .restricting()
                     .routes(&["/api/v1/tenants/{tenant}/users", "/api/v1/tenants/{tenant}/users/{user}"]),
                 apply: User { order: 6, layout: Named, owner: Tenant, is_slow: false },
             }
-            TenantObject in tenants {
+            RotationObject {
+                stored: ResourceKind::new("rotation").named_by_tenant(),
+            }
+            TenantObject {
                 stored: ResourceKind::new("tenant")
                     .named_by_tenant()
                     .restricting()
                     .routes(&["/api/v1/tenants", "/api/v1/tenants/{tenant}"]),
                 apply: Tenant { order: 0, layout: Root, owner: Tenant, is_slow: false },
             }
-            RulesObject in rules {
+            RulesObject {
                 stored: ResourceKind::new("rules")
                     .named_by_tenant()
                     .restricting()
                     .routes(&["/api/v1/rules", "/api/v1/tenants/{tenant}/rules"]),
                 apply: Rule { order: 4, layout: Rules, owner: Either, is_slow: false },
             }
-            LimitObject in limits {
+            LimitObject {
                 stored: ResourceKind::new("limit")
                     .named_by_tenant()
                     .routes(&["/api/v1/tenants/{tenant}/limits/{name}"]),
                 apply: Limit { order: 1, layout: Limit, owner: Tenant, is_slow: false },
             }
-            AuthenticatorObject in authenticators {
+            AuthenticatorObject {
                 stored: ResourceKind::new("authenticator").restricting().routes(&["/api/v1/authenticators/{name}"]),
                 apply: Authenticator { order: 9, layout: Named, owner: Broker, is_slow: true },
             }
-            IdentityObject in identities {
-                stored: ResourceKind::new("identity").routes(&["/api/v1/tenants/{tenant}/identity/{name}"]),
+            IdentityObject {
+                stored: ResourceKind::new("identity")
+                    .restricting()
+                    .routes(&["/api/v1/tenants/{tenant}/identity/{name}"]),
                 apply: Identity { order: 10, layout: Named, owner: Tenant, is_slow: true },
             }
-            ClaimObject in claims {
+            ClaimObject {
                 stored: ResourceKind::new("claim"),
             }
-            StreamObject in streams {
+            StreamObject {
                 stored: ResourceKind::new("stream")
                     .named_by_tenant()
                     .routes(&["/api/v1/tenants/{tenant}/streams/{name}"]),
                 apply: Stream { order: 11, layout: Named, owner: Tenant, is_slow: false },
             }
-            GroupObject in groups {
+            GroupObject {
                 stored: ResourceKind::new("group")
                     .named_by_tenant()
                     .routes(&["/api/v1/tenants/{tenant}/groups/{name}"]),
                 apply: Group { order: 12, layout: Named, owner: Tenant, is_slow: true },
             }
-            PresenceObject in presence {
+            PresenceObject {
                 stored: ResourceKind::new("presence").named_by_tenant(),
                 apply: Presence { order: 2, layout: Table, owner: Tenant, is_slow: false },
             }
-            ListenerObject in listeners {
+            SparkplugObject {
+                stored: ResourceKind::new("sparkplug").named_by_tenant(),
+                apply: Sparkplug { order: 16, layout: Table, owner: Tenant, is_slow: false },
+            }
+            ErasureObject {
+                stored: ResourceKind::new("erasure").named_by_tenant().restricting(),
+            }
+            ListenerObject {
                 stored: ResourceKind::new("listener"),
                 apply: Listener { order: 13, layout: Named, owner: Broker, is_slow: true },
             }
-            ChainObject in chains {
+            ChainObject {
                 stored: ResourceKind::new("chain")
                     .restricting()
                     .routes(&["/api/v1/listeners/{name}/authenticators"]),
                 apply: Chain { order: 14, layout: Named, owner: Broker, is_slow: false },
             }
-            ConnectorObject in connectors {
+            ConnectorObject {
                 stored: ResourceKind::new("connector")
                     .named_by_tenant()
                     .routes(&["/api/v1/tenants/{tenant}/connectors/{name}"]),
                 apply: Connector { order: 15, layout: Named, owner: Tenant, is_slow: true },
             }
-            TokenObject in tokens {
+            TokenObject {
                 stored: ResourceKind::new("token").admin_credential(),
                 apply: Token { order: 8, layout: Named, owner: Either, is_slow: false },
             }
-            OperatorObject in operators {
+            OperatorObject {
                 stored: ResourceKind::new("operator").admin_credential().routes(&["/api/v1/operators/{id}"]),
                 apply: Operator { order: 7, layout: Named, owner: Either, is_slow: false },
             }
-            LoginObject in logins {
+            LoginObject {
                 stored: ResourceKind::new("login").admin_credential(),
             }
-            BrandingObject in branding {
+            BrandingObject {
                 stored: ResourceKind::new("branding"),
                 apply: Branding { order: 3, layout: Table, owner: Broker, is_slow: false },
             }
-            MarkObject in marks {
+            MarkObject {
                 stored: ResourceKind::new("mark"),
             }
-            AuditObject in audit {
+            AuditObject {
                 stored: ResourceKind::new("audit"),
             }
-            DropsObject in drops {
+            DropsObject {
                 stored: ResourceKind::new("drops").named_by_tenant(),
             }
-            AlarmsObject in alarms {
+            AlarmsObject {
                 stored: ResourceKind::new("alarms"),
             }
         }
@@ -117,7 +129,7 @@ macro_rules! with_resource_kinds {
 }
 
 macro_rules! all_kinds {
-    ($($object:ident in $table:ident { stored: $stored:expr, $($apply:tt)* })*) => {
+    ($($object:ident { stored: $stored:expr, $($apply:tt)* })*) => {
         pub static RESOURCE_KINDS: &[ResourceKind] = &[$($stored),*];
     };
 }

@@ -2,6 +2,7 @@
 
 pub mod client_type;
 pub mod declared;
+pub mod erasure;
 pub mod excerpt;
 pub mod kinds;
 pub mod operators;

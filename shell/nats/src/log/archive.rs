@@ -207,11 +207,15 @@ pub(super) async fn run(
             history.copy(log, bucket, *range).await?;
         }
     }
-    bucket.flush().await?;
+    let written = bucket.flush().await?;
     share(log, &mut histories, queued, budget / 100 * BUDGET_PERCENT);
     let mut purges = Vec::new();
     for (history, before) in histories.iter_mut().zip(before) {
         for (partition, revision) in history.evict(log).await? {
+            // An erasure gives the chunks that it rewrites later revisions.
+            let is_empty =
+                history.state.parts.get(&partition).is_some_and(|part| part.evicted == part.written);
+            let revision = if is_empty { written } else { revision };
             purges
                 .push(json!({ "filter": history.keys.all(Some(Partition(partition))), "seq": revision + 1 }));
         }

@@ -100,6 +100,10 @@ impl Feeds {
         }
     }
 
+    pub fn clear_rings(&self) {
+        lock(&self.progress).rings.clear();
+    }
+
     pub fn announced(&self) -> Position {
         lock(&self.progress).announced.clone()
     }

@@ -55,6 +55,7 @@ mod cover;
 mod cursor_pages;
 mod division;
 mod duty;
+mod erasing;
 mod eviction;
 mod export;
 mod feed;

@@ -1,6 +1,7 @@
 //! Authenticates a CONNECT: runs the listener's authenticator chain, decides on anonymous access and limits the rate of
 //! failed logins.
 
+use super::rotations::PasswordLogin;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
@@ -226,7 +227,7 @@ impl LoginGate {
                         .logins_at(credentials.circumstances.listener)
                         .filter(|logins| logins.applies_to(credentials.tenant));
                     has_credentials |= credentials.user.is_some() && logins.is_some();
-                    match (self.password(auth, logins, credentials, permit, trail).await, &trail.owner) {
+                    match (self.password(auth, logins, credentials, now, permit, trail).await, &trail.owner) {
                         // A later authenticator may know a user of the same name in another tenant.
                         (Some(Err(Denial::BadUserNameOrPassword)), Some(Owner::Tenant(tenant)))
                             if credentials.tenant.is_none() =>
@@ -370,6 +371,7 @@ impl LoginGate {
         auth: &AuthState,
         logins: Option<Arc<super::Logins>>,
         credentials: Credentials<'_>,
+        now: Now,
         permit: &mut Permit<'_>,
         trail: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
@@ -387,7 +389,14 @@ impl LoginGate {
             trail.owner = credential.owner.map(|tenant| Owner::Tenant(tenant.to_string()));
             return credential.known.then_some(Err(Denial::BadUserNameOrPassword));
         };
-        match auth.verifier().verify_among(&logins, tenant, user, password, || permit.take()).await {
+        let attempt = PasswordLogin {
+            tenant,
+            user,
+            password,
+            client_id: credentials.circumstances.client_id,
+            address: credentials.source,
+        };
+        match attempt.verify(auth, &logins, now.wall, permit).await {
             Login::Accepted(tenant) => Some(Ok(auth.user(tenant.as_deref(), user))),
             Login::Refused(owner) => {
                 trail.say(PASSWORD, "wrong password");

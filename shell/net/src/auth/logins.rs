@@ -107,6 +107,10 @@ impl Logins {
         })
     }
 
+    pub(super) fn has_file_of(&self, credential: &Credential) -> bool {
+        credential.owner.as_ref().is_some_and(|tenant| self.tenants.contains_key(tenant))
+    }
+
     /// `None` if the tenant has neither a file nor stored users.
     fn find_in_tenant(&self, tenant: &str, user: &str) -> Option<Credential> {
         match self.tenants.get_key_value(tenant) {

@@ -19,6 +19,7 @@ pub mod logins;
 pub mod password_file;
 pub mod permissions;
 pub mod refused;
+pub mod rotations;
 pub mod scram;
 pub mod state;
 mod stored_bans;

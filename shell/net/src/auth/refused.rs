@@ -43,9 +43,10 @@ impl RefusalReason {
             }
             Reason::SERVER_BUSY => ("session", "a newer connection uses the same client id"),
             Reason::USE_ANOTHER_SERVER => ("node", "this edge is draining"),
-            Reason::SERVER_UNAVAILABLE | Reason::IMPLEMENTATION_SPECIFIC_ERROR => {
-                ("node", "the session could not be stored or loaded, or the node is stopping")
-            }
+            Reason::SERVER_UNAVAILABLE | Reason::IMPLEMENTATION_SPECIFIC_ERROR => (
+                "node",
+                "the session could not be stored or loaded, the will could not be checked, or the node is stopping",
+            ),
             _ => ("limit", "the CONNECT asks for more than the tenant's limits allow"),
         };
         RefusalReason { by, why }

@@ -1,6 +1,7 @@
 //! The active authentication state: password files, JWT keys, the HTTP authenticator, bans and authorization rules. A
 //! reload validates every file first, so it applies completely or not at all.
 
+use super::rotations::Rotations;
 use mast_base::ticks::until_tick;
 use mast_obs::activity::ActivityLog;
 use std::{
@@ -100,6 +101,7 @@ pub struct AuthState {
     pub flapping: FlapDetector,
     shares: Arc<Shares>,
     identities: OnceLock<TenantIdentities>,
+    rotations: Rotations,
 }
 
 /// Authenticators and listener chains set through the admin API. An authenticator in the configuration takes precedence
@@ -233,6 +235,7 @@ impl AuthState {
             http: ArcSwapOption::from_pointee(checked.http),
             http_counts,
             identities: OnceLock::new(),
+            rotations: Rotations::default(),
             from_admin: AdminSettings::default(),
             rights: ArcSwap::from_pointee(checked.rights),
             bans,
@@ -337,6 +340,11 @@ impl AuthState {
     #[doc(hidden)]
     pub const fn verifier(&self) -> &Arc<PasswordVerifier> {
         &self.verifier
+    }
+
+    #[doc(hidden)]
+    pub const fn rotations(&self) -> &Rotations {
+        &self.rotations
     }
 
     /// Whether any password file or stored user exists.

@@ -92,6 +92,19 @@ struct Checks {
     in_progress: HashMap<Digest, watch::Sender<Option<bool>>>,
 }
 
+impl Checks {
+    fn digest(&self, credential: &Credential, user: &str, password: &[u8]) -> Digest {
+        let hash = credential.hash.as_ref().map(|hash| hash.to_string()).unwrap_or_default();
+        // The empty string is not a valid tenant name, so it cannot collide with one.
+        let owner = credential.owner.as_deref().unwrap_or_default();
+        // The key includes whether the user is known. An unknown user's decoy hash may be that same user's real hash on
+        // another listener, and a success cached there must not apply here.
+        let known = [u8::from(credential.known)];
+        let parts = [&known[..], owner.as_bytes(), hash.as_bytes(), user.as_bytes(), password];
+        self.successes.digest(parts)
+    }
+}
+
 /// The operating system's random number generator failed.
 #[derive(Debug, thiserror::Error)]
 #[error("the operating system's random number generator failed")]
@@ -190,19 +203,18 @@ impl PasswordVerifier {
         password: &[u8],
         permitted: impl FnOnce() -> bool,
     ) -> Login {
-        self.verify_among(&self.logins(), tenant, user, password, permitted).await
+        self.verify_against(self.logins().find(tenant, user), tenant, user, password, permitted).await
     }
 
-    /// Like [`PasswordVerifier::verify`], but looks the user up in `logins`.
-    pub(crate) async fn verify_among(
+    /// Like [`PasswordVerifier::verify`], for a credential that has been looked up.
+    pub(crate) async fn verify_against(
         self: &Arc<Self>,
-        logins: &Logins,
+        credential: Credential,
         tenant: Option<&str>,
         user: &str,
         password: &[u8],
         permitted: impl FnOnce() -> bool,
     ) -> Login {
-        let credential = logins.find(tenant, user);
         let (correct, shared) = loop {
             match self.begin(tenant, &credential, user, password) {
                 Lookup::Cached => break (true, true),
@@ -226,6 +238,12 @@ impl PasswordVerifier {
         Login::Accepted(credential.owner)
     }
 
+    /// Whether this password has matched the credential before.
+    pub(super) fn has_accepted(&self, credential: &Credential, user: &str, password: &[u8]) -> bool {
+        let checks = self.checks();
+        checks.successes.had(&checks.digest(credential, user, password))
+    }
+
     /// Looks for a cached result or an identical check in progress, and otherwise starts a new check.
     fn begin(
         self: &Arc<Self>,
@@ -234,15 +252,8 @@ impl PasswordVerifier {
         user: &str,
         password: &[u8],
     ) -> Lookup {
-        let hash = credential.hash.as_ref().map(|hash| hash.to_string()).unwrap_or_default();
-        // The empty string is not a valid tenant name, so it cannot collide with one.
-        let owner = credential.owner.as_deref().unwrap_or_default();
-        // The key includes whether the user is known. An unknown user's decoy hash may be that same user's real hash on
-        // another listener, and a success cached there must not apply here.
-        let known = [u8::from(credential.known)];
         let mut checks = self.checks();
-        let parts = [&known[..], owner.as_bytes(), hash.as_bytes(), user.as_bytes(), password];
-        let digest = checks.successes.digest(parts);
+        let digest = checks.digest(credential, user, password);
         if checks.successes.get(&digest, Instant::now()).is_some() {
             return Lookup::Cached;
         }

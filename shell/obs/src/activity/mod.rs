@@ -224,6 +224,17 @@ impl ActivityLog {
         read(&tenants.tables)
     }
 
+    /// Forgets a client, and the topics that match a filter.
+    pub fn erase(&self, tenant: TenantId, client: Option<&str>, filter: Option<&str>) {
+        self.read(|_| ());
+        let tenants = &mut *lock(&self.tenants);
+        let Some(Tables { devices, topics }) = tenants.tables.get_mut(&tenant) else { return };
+        tenants.bytes -= devices.bytes() + topics.bytes();
+        devices.remove_if(|name| client.is_some_and(|client| name == short_name(client)));
+        topics.remove_if(|topic| filter.is_some_and(|filter| mast_core::topic::matches(filter, topic)));
+        tenants.bytes += devices.bytes() + topics.bytes();
+    }
+
     pub fn forget(&self, tenant: TenantId) {
         self.read(|_| ());
         let mut tenants = lock(&self.tenants);

@@ -42,6 +42,12 @@ impl<T: Entry> Table<T> {
         self.bytes += entry.heap_bytes();
     }
 
+    pub fn remove_if(&mut self, is_selected: impl Fn(&str) -> bool) {
+        for (name, entry) in self.entries.extract_if(.., |name, _| is_selected(name)) {
+            self.bytes -= size_of_entry(&name, &entry);
+        }
+    }
+
     /// Returns the remaining size.
     pub fn shrink_to(&mut self, max_bytes: usize) -> usize {
         if self.bytes <= max_bytes {

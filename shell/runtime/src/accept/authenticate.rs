@@ -9,6 +9,7 @@ use mast_config::bans::{Ban, Banned};
 use mast_config::{Authenticator as Link, Config, Listener};
 use mast_core::codec::Reason;
 use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Claims, Identity};
+use mast_core::conn::service::{Decision, ServiceRequest};
 use mast_core::identity::CONNECTOR_PREFIX;
 use mast_core::ids::TenantId;
 use mast_core::tenant::registry::Registry;
@@ -320,6 +321,13 @@ impl Authenticator {
     ) -> AuthAnswer {
         let registry = self.registry.load_full();
         let tenant = tenant.and_then(|id| registry.name(id));
+        if let Some(request) = ServiceRequest::of(&question) {
+            let tenant = tenant.unwrap_or_default();
+            let Some(service) = self.state.identities().authorization(tenant) else {
+                return Decision::Failed.into_answer();
+            };
+            return service.decide(tenant, &request).await.into_answer();
+        }
         let AuthQuestion::Step { client_id, method, data } = question else {
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         };

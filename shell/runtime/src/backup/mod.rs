@@ -10,7 +10,10 @@ use bytes::Bytes;
 use file::{Frame, Manifest, Writer};
 use mast_base::clock::Clock;
 use mast_base::model::declared::StreamObject;
+use mast_base::model::erasure::ErasureObject;
+use mast_base::model::records::{Object, decode, kind_of};
 use mast_base::model::records::{encode, key};
+use mast_core::erasure::{is_blank, is_covered};
 use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
 use mast_core::time::Wall;
@@ -62,11 +65,26 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
         )),
         _ => error,
     })?;
+    let erasures = contents.objects.iter().filter(|(key, _)| kind_of(key) == Some(ErasureObject::KIND));
+    let erasures = Vec::from_iter(erasures.filter_map(|(_, value)| decode::<ErasureObject>(value).ok()));
     contents.objects.into_iter().try_for_each(|(key, value)| write(Frame::Object(key, value)))?;
     if is_full {
         store.all_usage(&mut |key, value| write(Frame::Object(key, value)).map(|()| true))?;
     }
     for (tenant, name) in contents.tenants {
+        let active = erasures.iter().filter(|object| object.tenant == name && object.finished.is_none());
+        let active = Vec::from_iter(active.map(ErasureObject::erasure));
+        let mut write = |frame: Frame| match &frame {
+            Frame::History(message)
+            | Frame::Retained(_, message)
+            | Frame::Logged(Logged::Message(_, message, _))
+                if is_blank(message.stored_props())
+                    || is_covered(&active, message.topic(), message.stored_props()) =>
+            {
+                Ok(())
+            }
+            _ => write(frame),
+        };
         let (records, head) = store.sessions(tenant)?;
         let sessions = read_sessions(&name, &records)?;
         write(Frame::Tenant(name.clone()))?;

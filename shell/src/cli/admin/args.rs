@@ -73,6 +73,22 @@ pub enum TenantCommand {
         /// Keep a retained `$presence/CLIENT` message for each client.
         #[arg(long, group = "change", value_parser = ["on", "off"])]
         presence: Option<String>,
+        /// Keep Sparkplug birth certificates under `$sparkplug/certificates/`.
+        #[arg(long, group = "change", value_parser = ["on", "off"])]
+        sparkplug: Option<String>,
+    },
+    /// Disconnect and refuse a tenant's clients, and make its tokens read-only. Its data stays.
+    Suspend {
+        /// Tenant name.
+        name: String,
+        /// A note that the tenant can see.
+        #[arg(long)]
+        reason: Option<String>,
+    },
+    /// End a tenant's suspension.
+    Resume {
+        /// Tenant name.
+        name: String,
     },
     /// Delete a tenant and all its stored data.
     Delete {
@@ -194,6 +210,25 @@ pub enum UserCommand {
         /// Generate the passwords of the rows that have none, and write them to this new CSV file. They cannot be read later.
         #[arg(long, value_name = "OUTPUT")]
         generate_passwords: Option<PathBuf>,
+    },
+    /// Change a password, which is read from standard input. The old one works too until a deadline.
+    Rotate {
+        /// User name.
+        name: String,
+        /// How long the old password still works, such as 7d or 12h.
+        #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = seconds)]
+        expires_in: u64,
+        /// Only move the deadline of the rotation in progress.
+        #[arg(long)]
+        extend: bool,
+        /// Make the old password stop working now.
+        #[arg(long, conflicts_with_all = ["extend", "expires_in"])]
+        finish: bool,
+    },
+    /// List the users whose old password still works, and which clients use it.
+    Rotations {
+        /// Only this user.
+        name: Option<String>,
     },
 }
 

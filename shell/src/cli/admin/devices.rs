@@ -44,11 +44,11 @@ pub struct AlarmsArgs {
     limit: u64,
 }
 
-fn items(list: &Value) -> &[Value] {
+pub(super) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
-fn get(job: &Job, path: &str) -> Result<Value, Failure> {
+pub(super) fn get(job: &Job, path: &str) -> Result<Value, Failure> {
     let response = job.client.send("GET", path, None)?;
     warn_missing(&items(&response["missing"]).iter().filter_map(Value::as_str).map(str::to_owned).collect());
     Ok(response)

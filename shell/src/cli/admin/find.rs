@@ -12,7 +12,7 @@ const COUNTING_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 fn tenants_to_search(job: &Job, text: &str) -> Result<Vec<String>, Failure> {
     let all = job.all("/api/v1/tenants", MAX_TENANTS as u64 + 1)?;
-    let serving = all.iter().filter(|tenant| tenant["state"] == "serving");
+    let serving = all.iter().filter(|tenant| tenant["state"] != "ending");
     match all.len() {
         0..=MAX_TENANTS => {
             Ok(serving.filter_map(|tenant| tenant["name"].as_str()).map(str::to_owned).collect())

@@ -36,6 +36,12 @@ impl Client {
         Ok(self.send_once("GET", "/api/v1/scope", None)?.1["tenant"].as_str().map(str::to_owned))
     }
 
+    pub(super) fn is_admin(&self) -> Result<bool, Failure> {
+        Ok(self.send_once("GET", "/api/v1/scope", None)?.1["role"]
+            .as_str()
+            .is_none_or(|role| role == "admin"))
+    }
+
     /// Sends a request, and returns the body of a successful response. A write conflict with another edge changes
     /// nothing, so the request is then retried.
     pub fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Failure> {

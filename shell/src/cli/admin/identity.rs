@@ -25,8 +25,8 @@ pub struct IdentityArgs {
 
 #[derive(Debug, Args)]
 struct Named {
-    /// The client CA, host name, HTTP authenticator or token issuer.
-    #[arg(value_parser = ["ca", "host", "http", "jwt"])]
+    /// The authorization service, client CA, host name, HTTP authenticator or token issuer.
+    #[arg(value_parser = ["authorization", "ca", "host", "http", "jwt"])]
     name: String,
 }
 

@@ -20,6 +20,7 @@ mod messages;
 mod operators;
 mod progress;
 mod recordings;
+mod retire;
 mod rules;
 mod show;
 mod status;
@@ -51,6 +52,7 @@ use mast_base::user_file::Limit;
 pub use messages::{PublishArgs, RequestArgs, TraceArgs, publish, request, trace};
 pub use operators::{BrandingArgs, OperatorArgs, branding, operator};
 pub use recordings::{RecordArgs, run as record};
+pub use retire::{EraseArgs, RevokeArgs, erase, revoke};
 pub use rules::rule;
 use serde_json::{Value, json};
 pub use status::{StatusArgs, health, reload, status};
@@ -323,14 +325,26 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
             let body = json!({ "name": name, "description": description });
             job.send("POST", "/api/v1/tenants", Some(&body))
         }
-        TenantCommand::Set { name, description, presence } => {
+        TenantCommand::Set { name, description, presence, sparkplug } => {
             if let Some(description) = description {
                 job.send("PATCH", &at(&name), Some(&json!({ "description": description })))?;
             }
-            let path = format!("{}/presence", at(&name));
-            presence
-                .map_or(Ok(()), |state| job.send("PUT", &path, Some(&json!({ "enabled": state == "on" }))))
+            for (setting, state) in [("presence", presence), ("sparkplug", sparkplug)] {
+                let Some(state) = state else { continue };
+                job.send(
+                    "PUT",
+                    &format!("{}/{setting}", at(&name)),
+                    Some(&json!({ "enabled": state == "on" })),
+                )?;
+            }
+            Ok(())
         }
+        TenantCommand::Suspend { name, reason } => job.send(
+            "PUT",
+            &format!("{}/suspension", at(&name)),
+            Some(&json!({ "reason": reason.unwrap_or_default() })),
+        ),
+        TenantCommand::Resume { name } => job.send("DELETE", &format!("{}/suspension", at(&name)), None),
         TenantCommand::Delete { name, wait, yes } => {
             if !yes && job.client.exists(&at(&name))? {
                 confirm(&format!("Delete the tenant {name} with its users, sessions and messages?"))?;

@@ -16,7 +16,7 @@ pub fn table(items: &[Value], columns: &[&str]) -> String {
 }
 
 /// Columns with times, which the API gives in milliseconds since 1970.
-const TIME_COLUMNS: [&str; 12] = [
+const TIME_COLUMNS: [&str; 15] = [
     "created",
     "first",
     "since",
@@ -24,6 +24,9 @@ const TIME_COLUMNS: [&str; 12] = [
     "at",
     "last",
     "until",
+    "requested",
+    "finished",
+    "started",
     "expires",
     "oldest",
     "last_error_at",

@@ -1,8 +1,10 @@
 //! `mast user`: a tenant's users.
 
 use super::args::{UserArgs, UserCommand, UserFields};
+use super::devices::{get, items};
 use super::http::escape;
 use super::{Failure, Job, read_password};
+use super::{print, show};
 use mast_base::user_file::{self, Limit};
 use serde_json::{Map, Value, json};
 use std::io::Write;
@@ -117,6 +119,24 @@ fn change_all(job: &Job, base: &str, action: &str, names: &[String]) -> Result<(
     job.show(&json!({ "changed": changed }))
 }
 
+fn rotations(job: &Job, base: &str, user: Option<String>) -> Result<(), Failure> {
+    let query = user.map(|name| format!("?user={}", escape(&name))).unwrap_or_default();
+    let found = get(job, &format!("{base}/rotations{query}"))?;
+    if job.json {
+        return job.show(&found);
+    }
+    if found["incomplete"] == true {
+        eprintln!(
+            "mast: more clients may use an old password: the list is full, or a node has restarted since the rotation began"
+        );
+    }
+    let tables = [
+        show::table(items(&found["rotations"]), &["user", "started", "until"]),
+        show::table(items(&found["clients"]), &["user", "client", "uses_old", "at", "address"]),
+    ];
+    print(tables.join("\n").as_bytes())
+}
+
 pub fn user(args: UserArgs) -> Result<(), Failure> {
     let mut job = args.access.job()?;
     let base = args.scope.base(&job)?;
@@ -148,6 +168,18 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
                 None => job.send("POST", &path, Some(&body)),
             }
         }
+        UserCommand::Rotate { name, finish: true, .. } => {
+            job.send("DELETE", &format!("{}/rotation", at(&name)), None)
+        }
+        UserCommand::Rotate { name, expires_in, extend, .. } => {
+            let password = if extend { None } else { Some(read_password()?) };
+            job.send(
+                "POST",
+                &format!("{}/rotation", at(&name)),
+                Some(&json!({ "password": password, "expires_in": expires_in })),
+            )
+        }
+        UserCommand::Rotations { name } => rotations(&job, &base, name),
         UserCommand::Show { name } => job.get(&at(&name)),
         UserCommand::Create { name, fields } => {
             let (scram, mut body) = (fields.scram, fields.body()?);

@@ -16,6 +16,10 @@ pub struct TailRing {
 }
 
 impl TailRing {
+    pub(crate) fn clear(&mut self) {
+        *self = TailRing::new(self.limit);
+    }
+
     /// A ring of at most `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> TailRing {

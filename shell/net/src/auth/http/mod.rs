@@ -1,6 +1,7 @@
 //! Authenticates clients against an HTTP server. Only a valid response that allows the client accepts it, and only such
 //! responses are cached. Any failure, from a refused connection to a malformed response, refuses the client.
 
+pub mod authorization;
 pub mod client;
 pub(crate) mod template;
 pub mod tenant;

@@ -58,11 +58,22 @@ impl Template {
         headers: &[(HeaderName, HeaderValue)],
         standard: impl FnOnce() -> Option<Vec<u8>>,
     ) -> Option<Request<Full<Bytes>>> {
-        let plain = |template: &str| expand(template, |name| value(name, client).map(Cow::into_owned));
+        self.fill(|name| value(name, client), |text| sample(text).is_some(), headers, standard)
+    }
+
+    /// Like [`Template::request`], with the placeholders that `value` knows. A header is sent as it is unless it `is_template`.
+    pub fn fill<'a>(
+        &self,
+        value: impl Fn(&str) -> Option<Cow<'a, str>>,
+        is_template: fn(&str) -> bool,
+        headers: &[(HeaderName, HeaderValue)],
+        standard: impl FnOnce() -> Option<Vec<u8>>,
+    ) -> Option<Request<Full<Bytes>>> {
+        let plain = |template: &str| expand(template, |name| value(name).map(Cow::into_owned));
         // A server would resolve `.` and `..` as path segments, however they are encoded.
         let is_relative = |text: &Cow<'_, str>| matches!(&**text, "." | "..");
         let mut url =
-            expand(&self.url, |name| Some(escape(&value(name, client).filter(|text| !is_relative(text))?)))?;
+            expand(&self.url, |name| Some(escape(&value(name).filter(|text| !is_relative(text))?)))?;
         let fields: Vec<(&String, String)> = self
             .fields
             .iter()
@@ -101,7 +112,7 @@ impl Template {
         for (name, template) in headers {
             let value = match template.to_str() {
                 // `HeaderValue` rejects line breaks, which prevents header injection.
-                Ok(text) if text.contains("${") && sample(text).is_some() => {
+                Ok(text) if text.contains("${") && is_template(text) => {
                     HeaderValue::try_from(plain(text)?).ok()?
                 }
                 Ok(_) | Err(_) => template.clone(),

@@ -116,7 +116,14 @@ pub fn answer(
             .map_err(|e| format!("the response is not valid JSON (line {})", e.line()))?,
     };
     let Value::Object(body) = body else { return Err("the response is not a JSON object".to_owned()) };
-    match body.get("result").and_then(Value::as_str) {
+    let result = match (body.get("result"), body.get("allow")) {
+        // The form of the Go implementation.
+        (None, Some(Value::Bool(allow))) if wire == HttpWire::Mast => {
+            Some(if *allow { "allow" } else { "deny" })
+        }
+        (result, _) => result.and_then(Value::as_str),
+    };
+    match result {
         Some("allow") => match wire {
             HttpWire::Mast | HttpWire::Status => mast_user(&body, name, now),
             HttpWire::Emqx => emqx_user(&body, name, now),

@@ -12,10 +12,12 @@ pub use tls_peer::TlsPeer;
 
 use super::certificate::{self, CertificateNames};
 use super::chain::{Denial, User};
+use super::http::authorization::AuthorizationService;
 use super::http::tenant::TenantHttp;
 use crate::listen::tenant_tls::{CertifiedConnections, ClientCa, HostCertificate};
 use mast_base::shares::{Pool, Shares};
 use mast_config::UsernameFrom;
+use mast_config::authorization::AuthorizationSettings;
 use mast_config::certificate_rule::CertificateRule;
 use mast_config::given::Settings;
 use mast_config::tenant_identity::{
@@ -56,6 +58,7 @@ pub struct Host {
 /// One validated part of a tenant's identity settings.
 #[derive(Clone)]
 pub enum Prepared {
+    Authorization(Arc<AuthorizationService>),
     Ca(Arc<TenantCa>),
     Host(Arc<Host>),
     Http(Arc<TenantHttp>),
@@ -71,6 +74,10 @@ impl Prepared {
         now: Wall,
     ) -> Result<Prepared, InvalidSetting> {
         Ok(match part {
+            Part::Authorization => Prepared::Authorization(Arc::new(AuthorizationService::new(
+                &AuthorizationSettings::parse(settings)?,
+                egress,
+            )?)),
             Part::Ca => {
                 let CaSettings { ca, crl, rules, username_from } = CaSettings::parse(settings)?;
                 let tls = Arc::new(ClientCa::load(ca, crl, now)?);
@@ -92,13 +99,14 @@ impl Prepared {
         match self {
             Prepared::Ca(ca) => Some(ca.tls.expires()),
             Prepared::Host(host) => host.certificate.as_ref().map(|certificate| certificate.expires()),
-            Prepared::Http(_) | Prepared::Jwt(_) => None,
+            Prepared::Authorization(_) | Prepared::Http(_) | Prepared::Jwt(_) => None,
         }
     }
 }
 
 #[derive(Default)]
 struct Tenant {
+    authorization: Option<Arc<AuthorizationService>>,
     ca: Option<Arc<TenantCa>>,
     host: Option<Arc<Host>>,
     http: Option<Arc<TenantHttp>>,
@@ -159,6 +167,7 @@ impl TenantIdentities {
         let tenant = tenants.entry(name.to_owned()).or_default();
         let (old_host, old_issuer) = (tenant.host.clone(), tenant.issuer.clone());
         match (prepared, part) {
+            (Some(Prepared::Authorization(service)), _) => tenant.authorization = Some(service),
             (Some(Prepared::Ca(ca)), _) => tenant.ca = Some(ca),
             (Some(Prepared::Host(host)), _) => tenant.host = Some(host),
             (Some(Prepared::Http(http)), _) => tenant.http = Some(http),
@@ -166,12 +175,13 @@ impl TenantIdentities {
                 old_issuer.iter().for_each(|old| issuer.adopt(old));
                 tenant.issuer = Some(issuer);
             }
+            (None, Part::Authorization) => tenant.authorization = None,
             (None, Part::Ca) => tenant.ca = None,
             (None, Part::Host) => tenant.host = None,
             (None, Part::Http) => tenant.http = None,
             (None, Part::Jwt) => tenant.issuer = None,
         }
-        let Tenant { ca, host, http, issuer, connections } = &*tenant;
+        let Tenant { authorization, ca, host, http, issuer, connections } = &*tenant;
         reindex(
             hosts,
             name,
@@ -180,7 +190,13 @@ impl TenantIdentities {
         );
         reindex(issuers, name, old_issuer.as_deref().map(Issuer::name), issuer.as_deref().map(Issuer::name));
         let revoking = ca.clone().filter(|_| part == Part::Ca).map(|ca| (ca, connections.clone()));
-        if ca.is_none() && host.is_none() && http.is_none() && issuer.is_none() && connections.is_empty() {
+        if authorization.is_none()
+            && ca.is_none()
+            && host.is_none()
+            && http.is_none()
+            && issuer.is_none()
+            && connections.is_empty()
+        {
             tenants.remove(name);
         }
         drop(directory);
@@ -189,11 +205,20 @@ impl TenantIdentities {
         }
     }
 
+    /// The tenants whose latest authorization request on this node failed, each with the cause.
+    pub fn authorization_failures(&self) -> Vec<(String, String)> {
+        let failure = |(name, tenant): (&String, &Tenant)| {
+            Some((name.clone(), tenant.authorization.as_ref()?.failure()?))
+        };
+        self.read().tenants.iter().filter_map(failure).collect()
+    }
+
     /// An active part.
     pub fn get(&self, tenant: &str, part: Part) -> Option<Prepared> {
         let directory = self.read();
         let tenant = directory.tenants.get(tenant)?;
         match part {
+            Part::Authorization => tenant.authorization.clone().map(Prepared::Authorization),
             Part::Ca => tenant.ca.clone().map(Prepared::Ca),
             Part::Host => tenant.host.clone().map(Prepared::Host),
             Part::Http => tenant.http.clone().map(Prepared::Http),
@@ -215,6 +240,10 @@ impl TenantIdentities {
     /// The tenant whose issuer a token names.
     pub fn issuing_tenant(&self, token: &[u8]) -> Option<String> {
         self.issuer_of(token).map(|(tenant, _)| tenant)
+    }
+
+    pub fn authorization(&self, tenant: &str) -> Option<Arc<AuthorizationService>> {
+        self.read().tenants.get(tenant)?.authorization.clone()
     }
 
     pub fn http(&self, tenant: &str) -> Option<Arc<TenantHttp>> {

@@ -1,28 +1,35 @@
-//! HTTP requests to a server that a tenant chose. Each request has its own connection, so a tenant holds no socket that is
-//! not charged to it. Redirects are not followed.
+//! HTTP requests to a server that a tenant chose. A connection is reused only briefly and keeps its charge meanwhile, so a
+//! tenant holds no socket that is not charged to it. Redirects are not followed.
 
 use crate::listen::outbound::{self, HostCheck, Io};
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Fuse, FusedFuture as _, FutureExt as _};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper::header::{HOST, HeaderValue, USER_AGENT};
 use hyper::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use mast_base::shares::{Charge, Pool};
+use mast_base::sync::lock;
 use mast_base::task;
 use mast_base::user_file::pki::Pem;
 use mast_config::tenant_identity::InvalidSetting;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 const MAX_REQUESTS_PER_ENDPOINT: usize = 16;
 const MAX_HEAD_BYTES: usize = 16 << 10;
 const MAX_BODY_BYTES: usize = 64 << 10;
+/// Enough that a busy endpoint does not use up the local ports.
+const MAX_IDLE_TIME: Duration = Duration::from_millis(20);
+/// After this, the connection's charge returns to the pool that all tenants share.
+const MAX_CONNECTION_AGE: Duration = Duration::from_secs(1);
 
 /// Returns the addresses of a host and port that may be reached, or why there are none.
 pub type Resolver =
@@ -76,7 +83,20 @@ impl Egress {
 /// The right to send one request.
 pub(in crate::auth) struct Slot {
     _own: OwnedSemaphorePermit,
-    _shared: Charge,
+    shared: Charge,
+    connection: Option<Connection>,
+}
+
+struct Connection {
+    sender: SendRequest<Full<Bytes>>,
+    driver: Fuse<BoxFuture<'static, hyper::Result<()>>>,
+    opened: Instant,
+}
+
+struct Idle {
+    connection: Connection,
+    charge: Charge,
+    since: Instant,
 }
 
 /// One server.
@@ -87,6 +107,7 @@ pub struct Endpoint {
     tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     timeout: Duration,
     slots: Arc<Semaphore>,
+    idle: Arc<Mutex<Vec<Idle>>>,
 }
 
 /// Shared by all tenants, because the system's CAs take hundreds of kilobytes.
@@ -128,7 +149,7 @@ impl Endpoint {
         };
         let port = uri.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 });
         let slots = Arc::new(Semaphore::new(MAX_REQUESTS_PER_ENDPOINT));
-        Ok(Endpoint { egress, host, port, tls, timeout, slots })
+        Ok(Endpoint { egress, host, port, tls, timeout, slots, idle: Arc::default() })
     }
 
     /// Checks that the server may be reached, without contacting it.
@@ -140,15 +161,18 @@ impl Endpoint {
     /// Waits for a slot, at most for the timeout.
     pub(in crate::auth) async fn slot(&self) -> Result<Slot, RequestError> {
         let Egress { tenant, pool, .. } = &self.egress;
-        let deadline = tokio::time::Instant::now() + self.timeout;
+        let deadline = Instant::now() + self.timeout;
         let own = tokio::time::timeout_at(deadline, Arc::clone(&self.slots).acquire_owned()).await;
         let own = own.ok().and_then(Result::ok).ok_or(RequestError::Busy)?;
+        if let Some(Idle { connection, charge, .. }) = lock(&self.idle).pop() {
+            return Ok(Slot { _own: own, shared: charge, connection: Some(connection) });
+        }
         let shared = match tokio::time::timeout_at(deadline, pool.charge(tenant, 1)).await {
             Ok(charge) => charge,
             // The last attempt counts the refusal.
             Err(_) => pool.try_charge(tenant, 1).map_err(|_| RequestError::Busy)?,
         };
-        Ok(Slot { _own: own, _shared: shared })
+        Ok(Slot { _own: own, shared, connection: None })
     }
 
     /// A name lookup occupies a thread and cannot be cancelled, so it keeps the slot even after a timeout.
@@ -161,14 +185,38 @@ impl Endpoint {
     /// Sends a request to this server, whatever host its URI names, and reads the whole response.
     pub(in crate::auth) async fn send(
         &self,
-        slot: Slot,
+        mut slot: Slot,
         request: Request<Full<Bytes>>,
     ) -> Result<(StatusCode, Bytes), RequestError> {
         let exchange = async {
-            let (addresses, _slot) = self.resolve(slot).await?;
-            exchange(self.connect(&addresses).await.map_err(RequestError::failed)?, request).await
+            // If this fails, the server has probably closed the connection.
+            if let Some(mut connection) = slot.connection.take()
+                && let Ok(response) = exchange(&mut connection, request.clone()).await
+            {
+                self.keep(connection, slot);
+                return Ok(response);
+            }
+            let (addresses, slot) = self.resolve(slot).await?;
+            let mut connection =
+                handshake(self.connect(&addresses).await.map_err(RequestError::failed)?).await?;
+            let response = exchange(&mut connection, request).await?;
+            self.keep(connection, slot);
+            Ok(response)
         };
         tokio::time::timeout(self.timeout, exchange).await.map_err(|_| RequestError::TimedOut)?
+    }
+
+    /// Offers a connection to the next request.
+    fn keep(&self, connection: Connection, slot: Slot) {
+        if connection.driver.is_terminated() || connection.opened.elapsed() >= MAX_CONNECTION_AGE {
+            return;
+        }
+        lock(&self.idle).push(Idle { connection, charge: slot.shared, since: Instant::now() });
+        let idle = Arc::clone(&self.idle);
+        task::spawn(async move {
+            tokio::time::sleep(MAX_IDLE_TIME).await;
+            lock(&idle).retain(|entry| entry.since.elapsed() < MAX_IDLE_TIME);
+        });
     }
 
     async fn connect(&self, addresses: &[SocketAddr]) -> std::io::Result<Box<dyn Io>> {
@@ -179,8 +227,14 @@ impl Endpoint {
     }
 }
 
+async fn handshake(io: Box<dyn Io>) -> Result<Connection, RequestError> {
+    let handshake = Builder::new().max_buf_size(MAX_HEAD_BYTES).handshake(TokioIo::new(io));
+    let (sender, driver) = handshake.await.map_err(RequestError::failed)?;
+    Ok(Connection { sender, driver: driver.boxed().fuse(), opened: Instant::now() })
+}
+
 async fn exchange(
-    io: Box<dyn Io>,
+    connection: &mut Connection,
     mut request: Request<Full<Bytes>>,
 ) -> Result<(StatusCode, Bytes), RequestError> {
     let uri = request.uri().clone();
@@ -190,10 +244,9 @@ async fn exchange(
     request.headers_mut().entry(USER_AGENT).or_insert(agent);
     let target = uri.query().map_or_else(|| uri.path().to_owned(), |query| format!("{}?{query}", uri.path()));
     *request.uri_mut() = target.parse().map_err(RequestError::failed)?;
-    let mut builder = hyper::client::conn::http1::Builder::new();
-    let handshake = builder.max_buf_size(MAX_HEAD_BYTES).handshake(TokioIo::new(io));
-    let (mut sender, connection) = handshake.await.map_err(RequestError::failed)?;
+    let Connection { sender, driver, .. } = connection;
     let response = async {
+        sender.ready().await.map_err(RequestError::failed)?;
         let (head, body) = sender.send_request(request).await.map_err(RequestError::failed)?.into_parts();
         match Limited::new(body, MAX_BODY_BYTES).collect().await {
             Ok(body) => Ok((head.status, body.to_bytes())),
@@ -205,7 +258,7 @@ async fn exchange(
     tokio::select! {
         result = &mut response => return result,
         // Its failure also ends the response.
-        _ = connection => {}
+        _ = driver => {}
     }
     response.await
 }
@@ -214,6 +267,37 @@ async fn exchange(
 mod tests {
     use super::*;
     use mast_base::shares::Shares;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn requests_share_a_connection_until_the_server_closes_it() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        task::spawn(async move {
+            while let Ok((mut socket, _)) = listener.accept().await {
+                for number in 1..=3 {
+                    if socket.read(&mut [0; 1024]).await.unwrap() == 0 {
+                        break;
+                    }
+                    socket
+                        .write_all(format!("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n{number}").as_bytes())
+                        .await
+                        .unwrap();
+                }
+            }
+        });
+        let pool = Arc::new(Shares::default()).pool("requests", 64);
+        let egress =
+            Egress::new("acme", pool, Arc::new(move |_, _| async move { Ok(vec![address]) }.boxed()));
+        let endpoint =
+            Endpoint::new(("url", "http://service"), None, Duration::from_secs(60), egress).unwrap();
+        let mut bodies = Vec::new();
+        for _ in 0..12 {
+            let request = Request::get("http://service/").body(Full::default()).unwrap();
+            bodies.extend(endpoint.send(endpoint.slot().await.unwrap(), request).await.unwrap().1);
+        }
+        assert!(bodies.windows(4).any(|bodies| bodies == b"1231"), "{bodies:?}");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn lookups_that_never_end_use_up_only_their_tenants_slots() {

@@ -64,9 +64,18 @@ fn requests(resources: Vec<Resource>, max: usize) -> Vec<Vec<Resource>> {
     all
 }
 
-fn send(job: &Job, kind: Kind, resources: Vec<Resource>, dry_run: bool) -> Result<Vec<Outcome>, Failure> {
-    let response =
-        job.client.send("POST", "/api/v1/apply", Some(&json!(ApplyRequest { kind, resources, dry_run })))?;
+fn send(
+    job: &Job,
+    route: &str,
+    kind: Kind,
+    resources: Vec<Resource>,
+    dry_run: bool,
+) -> Result<Vec<Outcome>, Failure> {
+    let response = job.client.send(
+        "POST",
+        &format!("/api/v1/{route}"),
+        Some(&json!(ApplyRequest { kind, resources, dry_run })),
+    )?;
     Ok(serde_json::from_value::<Applied>(response).map_err(unexpected)?.items)
 }
 
@@ -79,6 +88,8 @@ fn id(kind: Kind, resource: &Resource) -> Id {
 /// Compares the files with the broker.
 struct Planner<'a> {
     job: &'a Job,
+    /// The route of the dry runs.
+    route: &'static str,
     report: Report,
     declared: BTreeMap<Id, Declared>,
     /// The stored resources that the files have not been seen to declare.
@@ -92,6 +103,13 @@ struct Planner<'a> {
 impl<'a> Planner<'a> {
     fn load(job: &'a Job, args: &ApplyArgs) -> Result<Planner<'a>, Failure> {
         let dir = &args.dir;
+        let is_reader = args.dry_run && !job.client.is_admin()?;
+        let (list_route, route) = if is_reader { ("drift", "drift") } else { ("export", "apply") };
+        if is_reader {
+            eprintln!(
+                "mast: passwords and other secrets are not compared, because this token is not an admin's"
+            );
+        }
         let tenant = job.tenant(args.tenant.clone())?;
         let is_one_file = tenant.is_some();
         if !dir.is_dir() {
@@ -116,10 +134,10 @@ impl<'a> Planner<'a> {
                 }
             }
         }
-        let mut all = if is_whole { stored(job, None)? } else { Vec::new() };
+        let mut all = if is_whole { stored(job, list_route, None)? } else { Vec::new() };
         for name in tenants.iter().filter(|_| !is_whole) {
             if job.client.exists(&format!("/api/v1/tenants/{}", escape(name)))? {
-                all.extend(stored(job, Some(name))?);
+                all.extend(stored(job, list_route, Some(name))?);
             }
         }
         let undeclared = all
@@ -128,7 +146,16 @@ impl<'a> Planner<'a> {
         let undeclared = Vec::from_iter(undeclared.filter_map(|(_, resource)| resource.tenant.as_deref()));
         let unread = if is_one_file { Vec::new() } else { unread::find(dir, &resolver, &undeclared)? };
         let extra = all.into_iter().map(|(kind, resource)| (id(kind, &resource), resource)).collect();
-        Ok(Planner { job, report, declared, extra, claims: BTreeMap::new(), changes: Vec::new(), unread })
+        Ok(Planner {
+            job,
+            route,
+            report,
+            declared,
+            extra,
+            claims: BTreeMap::new(),
+            changes: Vec::new(),
+            unread,
+        })
     }
 
     fn note(&mut self, kind: Kind, resource: Resource, mut outcome: Outcome) {
@@ -170,7 +197,7 @@ impl<'a> Planner<'a> {
             resources.sort_by(|a, b| a.tenant.cmp(&b.tenant));
             let max = if matches!(kind, Kind::Identity | Kind::Connector) { 4 } else { MAX_RESOURCES };
             for request in requests(resources, max) {
-                let outcomes = send(self.job, kind, request.clone(), true)?;
+                let outcomes = send(self.job, self.route, kind, request.clone(), true)?;
                 done += request.len();
                 request
                     .into_iter()
@@ -244,7 +271,7 @@ impl<'a> Planner<'a> {
                 Vec::from_iter(extra.map(|(_, resource)| Resource { spec: None, ..resource.clone() }));
             for request in requests(deletions, MAX_RESOURCES) {
                 for (resource, outcome) in
-                    request.clone().into_iter().zip(send(self.job, kind, request, true)?)
+                    request.clone().into_iter().zip(send(self.job, self.route, kind, request, true)?)
                 {
                     let cannot =
                         |message: &str| format!("{} cannot be deleted: {message}", label(kind, &resource));
@@ -292,7 +319,7 @@ fn make(job: &Job, changes: &[&Change]) -> Result<(), Failure> {
                     "{name}: {cause}\nmast: stopped after {done} of {total} changes; apply again to make the rest"
                 ))
             };
-            let outcomes = send(job, kind, request.clone(), false)
+            let outcomes = send(job, "apply", kind, request.clone(), false)
                 .map_err(|failure| stopped(&request[0], &failure.message))?;
             for (resource, outcome) in request.iter().zip(outcomes) {
                 outcome

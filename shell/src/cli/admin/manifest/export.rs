@@ -167,7 +167,7 @@ pub fn run(args: ExportArgs) -> Result<(), Failure> {
 
     let widens_prune = tenant.is_none() && !earlier.is_empty() && !file_of(&dir, None).exists();
 
-    let (resources, mut secrets) = (stored(&job, tenant.as_deref())?, Secrets::default());
+    let (resources, mut secrets) = (stored(&job, "export", tenant.as_deref())?, Secrets::default());
     let (count, mut documents) = (resources.len(), BTreeMap::from([(tenant, Document::default())]));
     for (kind, mut resource) in resources {
         secrets.extract(kind, &mut resource);

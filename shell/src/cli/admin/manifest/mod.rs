@@ -53,7 +53,7 @@ fn tenants_in(dir: &Path) -> Result<Vec<String>, Failure> {
 }
 
 /// The broker's resources, or those of one tenant, in the order of their kinds.
-fn stored(job: &Job, tenant: Option<&str>) -> Result<Vec<(Kind, Resource)>, Failure> {
+fn stored(job: &Job, route: &str, tenant: Option<&str>) -> Result<Vec<(Kind, Resource)>, Failure> {
     let (mut all, mut progress) = (Vec::new(), Progress::start());
     let scope = tenant.map(|name| format!("&tenant={}", escape(name))).unwrap_or_default();
     for kind in Kind::ALL.into_iter().filter(|kind| tenant.is_none() || kind.exists_in(true)) {
@@ -61,7 +61,7 @@ fn stored(job: &Job, tenant: Option<&str>) -> Result<Vec<(Kind, Resource)>, Fail
         loop {
             let mut page = job.client.send(
                 "GET",
-                &format!("/api/v1/export?kind={}{scope}{after}", kind.name()),
+                &format!("/api/v1/{route}?kind={}{scope}{after}", kind.name()),
                 None,
             )?;
             let items: Vec<Resource> = serde_json::from_value(page["items"].take()).map_err(unexpected)?;

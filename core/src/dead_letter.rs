@@ -1,0 +1,23 @@
+//! The properties in which a dead letter or a rewound message describes its original.
+
+use crate::codec::Props;
+use alloc::vec::Vec;
+
+/// The User Properties that follow a dead letter's own.
+pub(crate) const FIELDS: [&str; 8] = [
+    "mast-topic",
+    "mast-error",
+    "mast-id",
+    "mast-time",
+    "mast-retain",
+    "mast-received",
+    "mast-client-id",
+    "mast-username",
+];
+
+/// The values of [`FIELDS`]. `None` if it is not a dead letter.
+pub(crate) fn fields_of(props: Props<'_>) -> Option<[&str; 8]> {
+    let all = Vec::from_iter(props.user_properties());
+    let fields = all.last_chunk::<8>().filter(|fields| fields.map(|(name, _)| name) == FIELDS)?;
+    Some(fields.map(|(_, value)| value))
+}

@@ -1,0 +1,164 @@
+//! Holds packets and wills until their tenant's [authorization service](crate::conn::service) has decided.
+
+use crate::authz::{Access, Principal, Request, Verdict};
+use crate::codec::{self, Frame, PacketType, Reason};
+use crate::conn::decisions::Need;
+use crate::conn::handshake::Admission;
+use crate::conn::service::{Decision, Operation, ServiceRequest};
+use crate::context::Context;
+use crate::delivery::permissions::{self, Requester};
+use crate::effect::Effect;
+use crate::identity::{Claims, Identity};
+use crate::ids::ConnId;
+use crate::options::ShardOptions;
+use crate::pending::ops::Op;
+use crate::shard::Shard;
+use crate::topic;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+/// The verdict if the service need not be asked: the rules deny the operation, or the credential grants it.
+fn local_verdict(claims: &Claims, permissions: Option<&Principal>, operation: &Operation) -> Option<bool> {
+    let request = match operation.is_subscribe {
+        true => Request::subscribe(&operation.topic, operation.qos),
+        false => Request::publish(&operation.topic, operation.qos, operation.retain),
+    };
+    if permissions.is_some_and(|permissions| !permissions.check(&request).allowed) {
+        return Some(false);
+    }
+    (claims.superuser
+        || permissions.is_some_and(|permissions| permissions.is_granted_by_credential(&request)))
+    .then_some(true)
+}
+
+/// Applies changed services to the open connections.
+pub(super) fn follow_options(cx: &mut Context, former: &ShardOptions) {
+    if cx.options.has_same_services(former) {
+        return;
+    }
+    let conns = cx.clients.conns.iter().flatten().filter(|conn| !conn.is_connector());
+    let changed = conns.filter(|conn| cx.options.service(conn.tenant()) != former.service(conn.tenant()));
+    for (id, tenant) in Vec::from_iter(changed.map(|conn| (conn.id(), conn.tenant()))) {
+        cx.decisions.set(id, cx.options.service(tenant));
+        cx.resume_input(id);
+    }
+}
+
+/// The operation of a PUBLISH. `None` if the packet is invalid.
+fn publish_of(cx: &mut Context, id: ConnId, frame: &Frame<'_>) -> Option<Operation> {
+    let limits = cx.clients.settings.topic_limits;
+    let conn = cx.clients.conn(id)?;
+    let publish = codec::decode_publish(frame, conn.version()).ok()?;
+    let topic = match publish.topic {
+        "" => conn.aliases_in().get(publish.props.topic_alias()?).ok()?,
+        topic => topic,
+    };
+    topic::check_name(topic, &limits).ok()?;
+    Some(Operation { topic: topic.into(), is_subscribe: false, qos: publish.qos, retain: publish.retain })
+}
+
+/// Whether the packet at the front of a connection's buffer may be handled now. If not, the connection resumes later.
+#[inline]
+pub(super) fn is_decided(shard: &mut Shard, id: ConnId, frame: &Frame<'_>) -> bool {
+    let Some(decisions) = shard.cx.decisions.get(id) else { return true };
+    let is_subscribe = frame.first >> 4 == PacketType::Subscribe as u8;
+    let is_uncached = frame.first >> 4 == PacketType::Publish as u8
+        && !decisions.allows_publish(frame, shard.cx.clients.now.mono);
+    !(is_subscribe || is_uncached) || must_wait(shard, id, frame, is_subscribe) != Some(true)
+}
+
+/// `None` if the connection is gone.
+#[inline(never)]
+fn must_wait(shard: &mut Shard, id: ConnId, frame: &Frame<'_>, is_subscribe: bool) -> Option<bool> {
+    let session_id = shard.cx.clients.live_conn(id)?.session();
+    if !shard.cx.decisions.get(id)?.has_packet() {
+        if shard.cx.clients.live_session(session_id)?.claims().superuser {
+            return Some(false);
+        }
+        let mut operations = if is_subscribe {
+            let filters = shard.permitted_filters(id, frame).into_iter();
+            filters
+                .map(|(filter, qos, _)| Operation { topic: filter.into(), is_subscribe, qos, retain: false })
+                .collect()
+        } else {
+            Vec::from_iter(publish_of(&mut shard.cx, id, frame))
+        };
+        let session = shard.cx.clients.live_session(session_id)?;
+        shard.cx.meter.charge(operations.len() * (1 + session.rule_work()));
+        let verdict =
+            |operation: &Operation| local_verdict(session.claims(), session.permissions(), operation);
+        operations.retain(|operation| verdict(operation) != Some(false));
+        let (granted, undecided) = operations.into_iter().partition(|operation| verdict(operation).is_some());
+        shard.cx.decisions.get_mut(id)?.begin_packet(granted, undecided);
+    }
+    let cx = &mut shard.cx;
+    match cx.decisions.get_mut(id)?.advance(cx.clients.now.mono) {
+        Need::Nothing => return Some(false),
+        Need::Response => {}
+        Need::Request(operation) => {
+            let session = cx.clients.live_session(session_id)?;
+            let request = ServiceRequest {
+                client_id: session.client_id().into(),
+                user: session.principal().map(Box::from),
+                claims: session.claims().clone(),
+                operation,
+            };
+            let revision = cx.decisions.get(id)?.revision();
+            send(cx, id, Op::Authorize { conn: id, revision }, request);
+        }
+    }
+    cx.clients.live_conn(id)?.pipeline_mut().block();
+    Some(true)
+}
+
+fn send(cx: &mut Context, conn: ConnId, op: Op, request: ServiceRequest) {
+    let op = cx.begin(op);
+    cx.effects.push(Effect::Auth { op, conn, question: request.into_question() });
+}
+
+pub(super) fn packet_decided(cx: &mut Context, id: ConnId, revision: u64, decision: Decision) {
+    if cx.clients.conn(id).is_some()
+        && let Some(decisions) = cx.decisions.get_mut(id).filter(|decisions| decisions.revision() == revision)
+    {
+        decisions.responded(decision, cx.clients.now.mono);
+        cx.resume_input(id);
+    }
+}
+
+/// Continues a CONNECT, after the service has allowed its will.
+pub(super) fn check_will(shard: &mut Shard, id: ConnId, admission: Box<Admission>) {
+    let Identity { tenant, principal, claims, .. } = &admission.identity;
+    let cx = &mut shard.cx;
+    let service = cx.options.service(*tenant);
+    cx.decisions.set(id, service);
+    if service.is_some()
+        && let Some(will) = admission.packet().ok().and_then(|connect| connect.will)
+    {
+        let operation =
+            Operation { topic: will.topic.into(), is_subscribe: false, qos: will.qos, retain: will.retain };
+        let permissions =
+            permissions::resolve(cx, *tenant, principal.as_deref(), &admission.client_id, claims);
+        if local_verdict(claims, permissions.as_deref(), &operation).is_none() {
+            let client_id = admission.client_id.clone();
+            let request =
+                ServiceRequest { client_id, user: principal.clone(), claims: claims.clone(), operation };
+            return send(cx, id, Op::AuthorizeWill { conn: id, admission }, request);
+        }
+    }
+    shard.locate_session(id, admission);
+}
+
+pub(super) fn will_decided(shard: &mut Shard, id: ConnId, admission: Box<Admission>, decision: Decision) {
+    match decision {
+        _ if !shard.is_still_connecting(id) => {}
+        Decision::Allowed => shard.locate_session(id, admission),
+        Decision::Failed => shard.refuse_admission(id, Reason::SERVER_UNAVAILABLE),
+        Decision::Denied => {
+            let topic =
+                admission.packet().ok().and_then(|connect| connect.will).map_or("", |will| will.topic);
+            let requester = Requester::Connecting(admission.identity.tenant, &admission.client_id);
+            permissions::note_denial(&mut shard.cx, requester, Access::Publish, topic, Verdict::BY_SERVICE);
+            shard.refuse_admission(id, Reason::NOT_AUTHORIZED);
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Carries out [erasures](mast_core::erasure). A stored erasure makes its messages unreadable on every node. One node then
+//! deletes the retained ones, has the store blank the others, and marks the erasure as finished. Each step can be repeated.
+
+use super::reconcile::{Cause, Resource};
+use super::state::{Kind, State};
+use super::{Admin, SELF};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use mast_base::model::erasure::ErasureObject;
+use mast_base::model::problem::Problem;
+use mast_base::model::records::Object;
+use mast_base::sync::lock;
+use mast_base::task;
+use mast_core::ask::{Answer, Ask};
+use mast_core::erasure::{Erasure, is_covered};
+use mast_core::ids::TenantId;
+use mast_core::topic::RetainedCursor;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+/// The pause after each round. Erasures that arrive meanwhile share the next one, which bounds the work that they cause.
+const PAUSE: Duration = Duration::from_secs(20);
+const MAX_PER_ROUND: usize = 200;
+/// The most retained topics that one scan collects.
+const MAX_TOPICS: usize = 10_000;
+const CONCURRENT_DELETIONS: usize = 16;
+
+#[derive(Default)]
+pub struct Progress {
+    changed: Notify,
+    failure: Mutex<Option<String>>,
+}
+
+impl Progress {
+    /// Why this node's latest round failed, if it did.
+    pub fn failure(&self) -> Option<String> {
+        lock(&self.failure).clone()
+    }
+}
+
+pub(super) fn unfinished(state: &State) -> impl Iterator<Item = &ErasureObject> {
+    ErasureObject::table(state)
+        .values()
+        .map(|stored| &stored.value)
+        .filter(|object| object.finished.is_none())
+}
+
+/// The erasures that withhold a tenant's messages now.
+pub fn active_in(state: &State, tenant: &str) -> Vec<Erasure> {
+    let all = state.of_tenant::<ErasureObject>(tenant).map(|stored| &stored.value);
+    all.filter(|object| object.finished.is_none()).map(ErasureObject::erasure).collect()
+}
+
+impl Resource for ErasureObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        let changed = cause.changed::<Self>();
+        if !changed.is_empty()
+            && let Some(store) = admin.control.shared_store()
+            && let Some(log) = store.log()
+        {
+            log.clear_cache();
+        }
+        admin.apply_shard_options().await?;
+        for name in changed {
+            let object = ErasureObject::table(&admin.state()).get(&name).map(|stored| stored.value.clone());
+            if let Some(ErasureObject { tenant, client, filter, finished: None, .. }) = object
+                && let Some(tenant) = admin.control.tenant(&tenant)
+            {
+                admin.control.auth.activity().erase(tenant, client.as_deref(), filter.as_deref());
+            }
+        }
+        if cause != Cause::Startup {
+            admin.erasures.changed.notify_one();
+        }
+        Ok(())
+    }
+}
+
+/// Up to `max` topics whose retained messages the erasures cover. It blocks.
+pub fn retained_topics(
+    admin: &Admin,
+    tenant: TenantId,
+    erasures: &[Erasure],
+    max: usize,
+) -> std::io::Result<BTreeSet<String>> {
+    let store = admin.control.store();
+    let mut topics = BTreeSet::new();
+    store.export().begin()?;
+    store.export().retained(tenant, &mut |(_, message)| {
+        if message.payload().is_empty() || !is_covered(erasures, message.topic(), message.stored_props()) {
+            topics.remove(message.topic());
+        } else if topics.len() < max {
+            topics.insert(message.topic().to_owned());
+        }
+        Ok(())
+    })?;
+    Ok(topics)
+}
+
+/// Deletes a topic's retained message, unless a newer one has replaced it.
+async fn delete_retained(
+    admin: &Admin,
+    tenant: TenantId,
+    erasures: &[Erasure],
+    topic: &str,
+) -> Result<(), String> {
+    let failed = || "a retained message could not be deleted".to_owned();
+    let ask = |request| admin.shard_rpc().ask_home(tenant, request);
+    let read = Ask::Retained { tenant, cursor: Box::new(RetainedCursor::new(topic)), max: 1 };
+    let Ok((Answer::Retained { messages, .. }, _)) = ask(read).await else { return Err(failed()) };
+    if !messages.iter().all(|message| is_covered(erasures, topic, message.stored_props())) {
+        return Ok(());
+    }
+    match ask(Ask::RemoveRetained { tenant, topic: topic.into() }).await {
+        Ok((Answer::Done | Answer::Missing, _)) => Ok(()),
+        Ok(_) | Err(_) => Err(failed()),
+    }
+}
+
+async fn delete_all_retained(admin: &Arc<Admin>, name: &str) -> Result<(), String> {
+    let Some(tenant) = admin.control.tenant(name) else { return Ok(()) };
+    let erasures = &active_in(&admin.state(), name);
+    let mut previous = BTreeSet::new();
+    loop {
+        let scan = {
+            let admin = Arc::clone(admin);
+            let erasures = erasures.clone();
+            move || retained_topics(&admin, tenant, &erasures, MAX_TOPICS).map_err(|error| error.to_string())
+        };
+        let topics = task::spawn_blocking(scan).await.map_err(|error| error.to_string())??;
+        let delete = |topic: String| async move { delete_retained(admin, tenant, erasures, &topic).await };
+        futures_util::stream::iter(topics.clone())
+            .map(Ok)
+            .try_for_each_concurrent(CONCURRENT_DELETIONS, delete)
+            .await?;
+        if topics.len() < MAX_TOPICS {
+            return Ok(());
+        }
+        if topics == previous {
+            return Err("the retained messages are still stored".to_owned());
+        }
+        previous = topics;
+    }
+}
+
+async fn round(admin: &Arc<Admin>, objects: Vec<ErasureObject>) -> Result<(), String> {
+    for tenant in BTreeSet::from_iter(objects.iter().map(|object| object.tenant.clone())) {
+        delete_all_retained(admin, &tenant).await?;
+    }
+    admin.control.store().erase(&objects).await?;
+    let marked = admin.change(|admin| async move {
+        let mut batch = admin.batch(SELF);
+        for object in objects {
+            let state = admin.state();
+            if ErasureObject::table(&state).contains_key(&object.name())
+                && admin.control.tenant(&object.tenant).is_some()
+            {
+                batch.put(&state, ErasureObject { finished: Some(admin.now()), ..object })?;
+            }
+        }
+        admin.commit(batch).await
+    });
+    marked.await.map(drop).map_err(|problem| problem.what)
+}
+
+/// In a cluster, the first edge by name does the work.
+fn is_responsible(admin: &Admin) -> bool {
+    let first = admin.edge.get().and_then(|edge| edge.members.edges().into_iter().min());
+    first.is_none() || admin.control.node() <= first
+}
+
+/// Never returns.
+pub(super) async fn run(admin: Arc<Admin>) {
+    loop {
+        admin.erasures.changed.notified().await;
+        loop {
+            let mut objects = Vec::from_iter(unfinished(&admin.state()).cloned());
+            objects.sort_by_key(|object| object.requested);
+            objects.truncate(MAX_PER_ROUND);
+            let is_idle = objects.is_empty();
+            let result =
+                if !is_idle && is_responsible(&admin) { round(&admin, objects).await } else { Ok(()) };
+            if let Err(error) = &result {
+                mast_base::warn!(error, "failed to remove erased data from the disk; will retry");
+            }
+            *lock(&admin.erasures.failure) = result.err();
+            if is_idle {
+                break;
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Routes that revoke a device and suspend a tenant. Both are bans, which `mast apply` leaves alone.
+
+use super::session_requests::SessionRequests;
+use super::wire::{AdminHandle, Body, Caller, Names, answer, check_description, check_label, done};
+use super::{Routes, bans};
+use axum::extract::State;
+use axum::response::Response;
+use mast_admin::bans::{BanObject, REVOCATION_PREFIX, SUSPENSION_PREFIX};
+use mast_admin::tokens;
+use mast_base::model::problem::Problem;
+use mast_core::time::Wall;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Revocation {
+    /// Whether to ban its user too, so that its credentials are useless under another client ID. By default the user is banned,
+    /// and the request fails with `shared_user` if another client is known to use it.
+    ban_user: Option<bool>,
+    #[serde(default)]
+    reason: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Revoked {
+    /// Remove these bans to undo it.
+    bans: Vec<String>,
+    /// The user that was banned, if any.
+    user: Option<String>,
+    warnings: Vec<&'static str>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Suspension {
+    #[serde(default)]
+    reason: String,
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(revoke_device)).routes(routes!(suspend_tenant, resume_tenant))
+}
+
+fn ban_in(tenant: &str, id: String, reason: &str) -> BanObject {
+    BanObject {
+        id,
+        tenant: Some(tenant.to_owned()),
+        client_id: None,
+        user: None,
+        address: None,
+        until: None,
+        reason: reason.to_owned(),
+    }
+}
+
+/// Fails if the caller belongs to a suspended tenant.
+pub(super) fn check_not_suspended(caller: &Caller) -> Result<(), Problem> {
+    match caller.tenant.as_ref().and_then(|tenant| caller.admin.suspension_of(tenant)) {
+        Some(_) => Err(Problem::new(
+            403,
+            "suspended",
+            "this tenant is suspended, so it can only read",
+            "ask the operator to resume it",
+        )),
+        None => Ok(()),
+    }
+}
+
+async fn user_to_ban(
+    sessions: &SessionRequests,
+    client: &str,
+    ban_user: Option<bool>,
+) -> Result<Option<String>, Problem> {
+    if ban_user == Some(false) {
+        return Ok(None);
+    }
+    let Some(user) = sessions.user_of(client).await? else { return Ok(None) };
+    if ban_user.is_none()
+        && let Some(other) = sessions.other_client_of(&user, client).await?
+    {
+        let what = format!("nothing was revoked: its user {user:?} also serves the client {other:?}");
+        let hint = "ban the user and all its clients (--ban-user), or only this client ID (--keep-user) and then rotate the password";
+        return Err(Problem::new(409, "shared_user", what, hint).at("ban_user"));
+    }
+    Ok(Some(user))
+}
+
+/// Permanently bans a device's client ID and its user, and disconnects it. Its data stays.
+#[utoipa::path(post, path = "/api/v1/tenants/{tenant}/devices/{client}/revoke", tag = "sessions", request_body = Revocation,
+    params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client ID")),
+    responses((status = 200, body = Revoked), (status = "4XX", body = Problem)))]
+async fn revoke_device(
+    State(handle): State<AdminHandle>,
+    caller: Caller,
+    Names((tenant, client)): Names<(String, String)>,
+    Body(request): Body<Revocation>,
+) -> Result<Response, Problem> {
+    caller.tenant(&tenant)?;
+    check_description(&request.reason)?;
+    check_label("the client ID", &client, 1024)?;
+    super::erasures::check_is_device(&client)?;
+    let user =
+        user_to_ban(&SessionRequests::new(&handle, &caller, &tenant), &client, request.ban_user).await?;
+    let reason = if request.reason.is_empty() { "revoked" } else { &request.reason };
+    let id = tokens::generate_id().map_err(|_| Problem::no_random())?;
+    let ban = |suffix: &str| ban_in(&tenant, format!("{REVOCATION_PREFIX}{id}{suffix}"), reason);
+    let mut objects = Vec::from_iter(user.clone().map(|user| BanObject { user: Some(user), ..ban("-user") }));
+    // In a ban, `*` would also match other clients.
+    if !client.contains('*') {
+        objects.push(BanObject { client_id: Some(client), ..ban("") });
+    } else if objects.is_empty() {
+        return Err(Problem::invalid(
+            "a client ID with * cannot be banned alone",
+            "ban its user or its address",
+        ));
+    }
+    let ids = store(caller, tenant, objects).await?;
+    let warning = user
+        .is_none()
+        .then_some("no user was banned, so its credentials may still work with another client ID");
+    Ok(answer(200, &Revoked { bans: ids, user, warnings: warning.into_iter().collect() }))
+}
+
+/// Stores the bans in one commit, and disconnects their clients. Returns their IDs.
+async fn store(caller: Caller, tenant: String, objects: Vec<BanObject>) -> Result<Vec<String>, Problem> {
+    let admin = caller.admin.clone();
+    let stored = caller.requester().change(|admin| async move {
+        caller.tenant(&tenant)?;
+        let mut batch = admin.batch(&caller.who);
+        let mut stored = Vec::new();
+        for mut object in objects {
+            // A tenant's own bans must not prevent its suspension.
+            if object.id.starts_with(REVOCATION_PREFIX) {
+                match admin.control.auth.bans.stored_like(&object.ban()?, Wall(admin.now())).1 {
+                    Some(same) if same.id.starts_with(REVOCATION_PREFIX) => object.id.clone_from(&same.id),
+                    Some(same) => admin
+                        .state()
+                        .get::<BanObject>(&[&same.id])
+                        .into_iter()
+                        .for_each(|same| batch.delete(&same.value)),
+                    None => bans::check_new(&admin, &object.ban()?)?,
+                }
+            }
+            stored.push(object.ban()?);
+            batch.put(&admin.state(), object)?;
+        }
+        admin.commit(batch).await.map(|_| stored)
+    });
+    let stored = stored.await?;
+    let ids = stored.iter().map(|ban| ban.id.clone()).collect();
+    bans::disconnect_banned(admin, stored).await.map(|_| ids)
+}
+
+/// Suspends a tenant: its clients are disconnected and refused, and its tokens and accounts can only read. Its data stays.
+#[utoipa::path(put, path = "/api/v1/tenants/{tenant}/suspension", tag = "tenants", request_body = Suspension,
+    params(("tenant" = String, Path, description = "The tenant")), responses((status = 204), (status = "4XX", body = Problem)))]
+async fn suspend_tenant(
+    caller: Caller,
+    Names(tenant): Names<String>,
+    Body(request): Body<Suspension>,
+) -> Result<Response, Problem> {
+    caller.tenant(&tenant)?;
+    caller.is_global()?;
+    check_description(&request.reason)?;
+    let reason = if request.reason.is_empty() { "the tenant is suspended" } else { &request.reason };
+    let ban = BanObject {
+        client_id: Some("*".to_owned()),
+        ..ban_in(&tenant, format!("{SUSPENSION_PREFIX}{tenant}"), reason)
+    };
+    store(caller, tenant, vec![ban]).await.map(|_| done())
+}
+
+/// Resumes a suspended tenant.
+#[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/suspension", tag = "tenants",
+    params(("tenant" = String, Path, description = "The tenant")), responses((status = 204), (status = "4XX", body = Problem)))]
+async fn resume_tenant(caller: Caller, Names(tenant): Names<String>) -> Result<Response, Problem> {
+    caller.tenant(&tenant)?;
+    caller.is_global()?;
+    caller.remove::<BanObject>("suspension", &[&format!("{SUSPENSION_PREFIX}{tenant}")], |_, _| Ok(())).await
+}

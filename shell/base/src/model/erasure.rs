@@ -1,0 +1,40 @@
+//! The stored form of an [erasure](mast_core::erasure).
+
+use super::records::Object;
+use mast_core::erasure::Erasure;
+use mast_core::time::Wall;
+use serde::{Deserialize, Serialize};
+
+/// A request to erase a device. Times are in milliseconds since the epoch.
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = Erasure)]
+pub struct ErasureObject {
+    pub tenant: String,
+    pub id: String,
+    /// Selects this client's session, and the messages that it has published.
+    pub client: Option<String>,
+    /// Selects the messages that match this filter.
+    pub filter: Option<String>,
+    /// Later messages are not erased.
+    pub requested: u64,
+    /// When the data had left the disk; null until then.
+    pub finished: Option<u64>,
+}
+
+impl ErasureObject {
+    pub fn erasure(&self) -> Erasure {
+        Erasure::new(self.client.as_deref(), self.filter.as_deref(), Wall(self.requested))
+    }
+}
+
+impl Object for ErasureObject {
+    const KIND: &'static str = "erasure";
+
+    fn name(&self) -> Vec<String> {
+        vec![self.tenant.clone(), self.id.clone()]
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        Some(&self.tenant)
+    }
+}

@@ -1,0 +1,122 @@
+//! Removes the content of [erased messages](mast_core::erasure) from a cluster's store.
+//!
+//! A trim moves them out of the log, and their chunks are then rewritten with blanks. nats-server keeps a removed message's bytes
+//! until it compacts their file, which it does not do while it appends to that file. Writing *filler* makes it start a new
+//! one, and also shorten its Raft log.
+
+use super::Log;
+use super::batch::{Put, is_conflict};
+use super::pack::{self, ANY_TENANT};
+use super::scan::{Scan, retry};
+use crate::api::{Api, ApiError};
+use mast_base::model::erasure::ErasureObject;
+use mast_base::sync::lock;
+use mast_core::erasure::{Erasure, erase};
+use mast_core::store::position::Seq;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Exceeds nats-server's block size, and the size at which it compacts a Raft log.
+const FILLER_BYTES: u64 = (8 << 20) + (256 << 10);
+const FILLER_MESSAGE_BYTES: usize = 64 << 10;
+/// Filler takes at most this part of the store's size limit.
+const FILLER_DIVISOR: u64 = 8;
+/// nats-server compacts files and Raft logs at least every three minutes.
+const COMPACTION_TIME: Duration = Duration::from_secs(200);
+const TRIM_TIMEOUT: Duration = Duration::from_secs(3600);
+
+async fn write_filler(api: &Api, subject: &str, bytes: u64) -> Result<(), ApiError> {
+    // Zeros would be compressed.
+    let mut body = vec![0; FILLER_MESSAGE_BYTES.min(pack::max_bytes(api))];
+    aws_lc_rs::rand::fill(&mut body).map_err(ApiError::local)?;
+    for _ in 0..bytes / body.len() as u64 {
+        Put::new(subject.to_owned(), body.clone()).store(api).await?;
+    }
+    Ok(())
+}
+
+/// A chunk with blanks in place of the erased messages. `None` if it has none.
+fn blanked(chunk: &[u8], erasures: &[Erasure]) -> Option<Vec<u8>> {
+    let mut result = Vec::new();
+    let mut has_erased = false;
+    for mut entry in pack::unpack(chunk, ANY_TENANT, Seq(0)) {
+        has_erased |= erase(erasures, &mut entry.append.message);
+        pack::push(&mut result, Some(entry.seq), &entry.append);
+    }
+    has_erased.then_some(result)
+}
+
+impl Log {
+    /// Drops the messages that this edge has cached, because some are being erased.
+    pub fn clear_cache(&self) {
+        self.feeds.clear_rings();
+    }
+
+    /// Their sessions and retained messages must have been deleted. Any edge may run this, even beside another.
+    pub async fn erase(&self, objects: &[ErasureObject]) -> Result<(), ApiError> {
+        let generation = self.writers.generation();
+        let share = self.state.options.max_bytes / FILLER_DIVISOR / u64::from(generation.count);
+        for partition in generation.partitions() {
+            let subject = self.names().in_partition(partition, "filler");
+            write_filler(&self.writes.partition(partition), &subject, FILLER_BYTES.min(share)).await?;
+        }
+        self.barriers.wait().await?;
+        let head = self.feeds.announced();
+        let mut trims = self.trim.subscribe();
+        while !head.iter().all(|(partition, seq)| partition.0 == 0 || self.trimmed().covers(partition, seq)) {
+            let changed = timeout(TRIM_TIMEOUT, trims.changed()).await;
+            changed.map_err(|_| ApiError::local("the log is not being trimmed"))?.map_err(ApiError::local)?;
+        }
+        let mut erasures = BTreeMap::<_, Vec<_>>::new();
+        for object in objects {
+            erasures.entry(lock(&self.tenants).current(&object.tenant)).or_default().push(object.erasure());
+        }
+        for (token, erasures) in erasures {
+            self.blank_chunks(&token, &erasures).await?;
+        }
+        let buckets = [
+            (&self.writes.queues, self.names().in_queues("_sys.filler")),
+            (&self.writes.retained, self.names().checkpoint() + "-filler"),
+            (&self.writes.state, self.names().in_state("filler._sys")),
+        ];
+        for (api, key) in buckets {
+            write_filler(api, &key, FILLER_BYTES).await?;
+            let request = json!({ "filter": key });
+            retry(|| api.stream_request("STREAM.PURGE", &request)).await?;
+        }
+        sleep(COMPACTION_TIME).await;
+        Ok(())
+    }
+
+    async fn blank_chunks(&self, token: &str, erasures: &[Erasure]) -> Result<(), ApiError> {
+        let revision = self.trim.borrow().queues_revision;
+        let keys = ["*.data.>", "history.*.*.*.data"]
+            .map(|keys| (self.names().in_queues(&format!("{token}.{keys}")), 0));
+        for source in keys {
+            // Later chunks have only later messages.
+            let upto = revision
+                .max(super::scan::last_of(&self.writes.queues, &source.0).await?.map_or(0, |last| last.seq));
+            let mut scan = Scan::new(&self.reads.queues, [source], upto);
+            while let Some(page) = scan.next().await? {
+                for stored in page {
+                    let Some(chunk) = blanked(&stored.body, erasures) else { continue };
+                    let result = Put::new(stored.subject.clone(), chunk)
+                        .after(stored.seq)
+                        .store(&self.writes.queues)
+                        .await;
+                    let Err(error) = result else { continue };
+                    // The chunk may have been deleted meanwhile.
+                    let current = super::scan::last_of(&self.writes.queues, &stored.subject).await?;
+                    if !is_conflict(&error)
+                        || current.is_some_and(|current| blanked(&current.body, erasures).is_some())
+                    {
+                        return Err(error);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,187 @@
+//! Asks a tenant's HTTP service whether a client may publish or subscribe. The shards cache its decisions.
+
+use super::template::Template;
+use crate::auth::tenant_identity::{Egress, Endpoint, RequestError};
+use hyper::StatusCode;
+use hyper::header::{HeaderName, HeaderValue};
+use mast_base::sync::lock;
+use mast_config::HttpWire;
+use mast_config::authorization::{AuthorizationSettings, Placeholder};
+use mast_config::http_request::{expand, header};
+use mast_config::tenant_identity::{HttpSettings, InvalidSetting};
+use mast_core::conn::service::{Decision, ServiceRequest};
+use serde_json::{Value, json};
+use std::borrow::Cow;
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use std::time::Duration;
+
+pub struct AuthorizationService {
+    endpoint: Endpoint,
+    template: Template,
+    wire: HttpWire,
+    headers: Vec<(HeaderName, HeaderValue)>,
+    allows_ignored: bool,
+    cache_ttl: Duration,
+    /// Why the latest request failed, if it did.
+    failure: Mutex<Option<String>>,
+}
+
+fn value<'a>(placeholder: Placeholder<'_>, tenant: &'a str, request: &'a ServiceRequest) -> Cow<'a, str> {
+    let operation = &request.operation;
+    match placeholder {
+        Placeholder::ClientId => Cow::Borrowed(&request.client_id),
+        Placeholder::Username => request.user.as_deref().unwrap_or_default().into(),
+        Placeholder::PeerHost => {
+            request.claims.source.map(|address| address.to_string()).unwrap_or_default().into()
+        }
+        Placeholder::Tenant => tenant.into(),
+        Placeholder::Topic => Cow::Borrowed(&operation.topic),
+        Placeholder::Action => if operation.is_subscribe { "subscribe" } else { "publish" }.into(),
+        Placeholder::Access => if operation.is_subscribe { "1" } else { "2" }.into(),
+        Placeholder::Qos => (operation.qos as u8).to_string().into(),
+        Placeholder::Retain => operation.retain.to_string().into(),
+        Placeholder::Attribute(name) => request.claims.attribute(name).unwrap_or_default().into(),
+        Placeholder::Constant(text) => text.into(),
+    }
+}
+
+fn standard_body(wire: HttpWire, tenant: &str, request: &ServiceRequest) -> Value {
+    let text = |placeholder| value(placeholder, tenant, request);
+    match wire {
+        HttpWire::Mast | HttpWire::Status => json!({
+            "tenant": tenant,
+            "client_id": text(Placeholder::ClientId),
+            "username": text(Placeholder::Username),
+            // Services of the Go implementation expect a port, which a session does not keep.
+            "remote_addr": request.claims.source.map(|ip| SocketAddr::new(ip, 0).to_string()).unwrap_or_default(),
+            "topic": text(Placeholder::Topic),
+            "action": text(Placeholder::Action),
+        }),
+        // `token` and `password` are for services of the Go implementation.
+        HttpWire::Emqx => json!({
+            "clientid": text(Placeholder::ClientId),
+            "username": text(Placeholder::Username),
+            "token": text(Placeholder::Username),
+            "password": "",
+            "peerhost": text(Placeholder::PeerHost),
+            "topic": text(Placeholder::Topic),
+            "action": text(Placeholder::Action),
+            "qos": text(Placeholder::Qos),
+            "retain": text(Placeholder::Retain),
+        }),
+    }
+}
+
+/// Whether a response allows the operation; `None` for `ignore`.
+fn read_response(wire: HttpWire, status: StatusCode, body: &[u8]) -> Result<Option<bool>, String> {
+    match (wire, status.as_u16()) {
+        (HttpWire::Status, 200..300) | (HttpWire::Emqx, 204) => return Ok(Some(true)),
+        (HttpWire::Status, 400 | 401) | (_, 403) => return Ok(Some(false)),
+        (HttpWire::Status, 404) => return Ok(None),
+        (_, 200..300) => {}
+        (_, other) => return Err(format!("status {other}")),
+    }
+    let fields = serde_json::from_slice::<Value>(body);
+    let result = match &fields {
+        Ok(Value::Object(fields)) if wire == HttpWire::Mast && !fields.contains_key("result") => {
+            return Ok(Some(fields.get("allow") == Some(&Value::Bool(true))));
+        }
+        Ok(fields) => fields["result"].as_str().map(str::as_bytes),
+        // EMQX also reads a form.
+        Err(_) if wire == HttpWire::Emqx => {
+            body.split(|byte| *byte == b'&').find_map(|field| field.strip_prefix(b"result="))
+        }
+        Err(_) => None,
+    };
+    match result {
+        Some(b"allow") => Ok(Some(true)),
+        Some(b"deny") => Ok(Some(false)),
+        Some(b"ignore") => Ok(None),
+        Some(_) | None => Err("its result is not allow, deny or ignore".to_owned()),
+    }
+}
+
+impl AuthorizationService {
+    pub fn new(
+        settings: &AuthorizationSettings<'_>,
+        egress: Egress,
+    ) -> Result<AuthorizationService, InvalidSetting> {
+        let HttpSettings { url, http, ca } = &settings.request;
+        let sample = expand(url, |_| Some("x".to_owned())).unwrap_or_default();
+        Ok(AuthorizationService {
+            endpoint: Endpoint::new(("url", &sample), *ca, http.timeout, egress)?,
+            template: Template::new(url, http),
+            wire: http.wire,
+            headers: http.headers.iter().filter_map(|line| header(line)).collect(),
+            allows_ignored: settings.allows_ignored,
+            cache_ttl: http.cache_ttl,
+            failure: Mutex::default(),
+        })
+    }
+
+    pub const fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    pub const fn cache_ttl(&self) -> Duration {
+        self.cache_ttl
+    }
+
+    /// Why this node's latest request failed, if it did.
+    pub fn failure(&self) -> Option<String> {
+        lock(&self.failure).clone()
+    }
+
+    async fn allows(&self, tenant: &str, request: &ServiceRequest) -> Result<bool, RequestError> {
+        let slot = self.endpoint.slot().await?;
+        let values = |name: &str| Some(value(Placeholder::parse(name)?, tenant, request));
+        let standard = || Some(standard_body(self.wire, tenant, request).to_string().into_bytes());
+        let Some(request) = self.template.fill(values, |_| true, &self.headers, standard) else {
+            return Ok(false);
+        };
+        let (status, body) = self.endpoint.send(slot, request).await?;
+        Ok(read_response(self.wire, status, &body)
+            .map_err(RequestError::Failed)?
+            .unwrap_or(self.allows_ignored))
+    }
+
+    pub async fn decide(&self, tenant: &str, request: &ServiceRequest) -> Decision {
+        let result = self.allows(tenant, request).await;
+        *lock(&self.failure) = result.as_ref().err().map(ToString::to_string);
+        match result {
+            Ok(true) => Decision::Allowed,
+            Ok(false) => Decision::Denied,
+            Err(_) => Decision::Failed,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_explicit_allow_allows() {
+        use HttpWire::{Emqx, Mast, Status};
+        for (wire, status, body, expected) in [
+            (Mast, 200, r#"{"allow":true}"#, Ok(Some(true))),
+            (Mast, 200, r#"{"allow":"true"}"#, Ok(Some(false))),
+            (Mast, 200, r#"{"allow":true,"result":"deny"}"#, Ok(Some(false))),
+            (Mast, 200, "{}", Ok(Some(false))),
+            (Mast, 204, "", Err(())),
+            (Mast, 500, r#"{"allow":true}"#, Err(())),
+            (Emqx, 204, "", Ok(Some(true))),
+            (Emqx, 200, "", Err(())),
+            (Emqx, 200, "a=1&result=allow", Ok(Some(true))),
+            (Emqx, 200, r#"{"result":"ignore"}"#, Ok(None)),
+            (Emqx, 200, r#"["allow"]"#, Err(())),
+            (Emqx, 403, r#"{"result":"allow"}"#, Ok(Some(false))),
+            (Status, 200, "", Ok(Some(true))),
+            (Status, 302, "", Err(())),
+        ] {
+            let found = read_response(wire, StatusCode::from_u16(status).unwrap(), body.as_bytes());
+            assert_eq!(found.map_err(drop), expected, "{wire:?} {status} {body}");
+        }
+    }
+}

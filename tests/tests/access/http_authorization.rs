@@ -1,0 +1,156 @@
+//! A tenant's HTTP service that authorizes publishes and subscriptions.
+
+use crate::support::*;
+use mast_core::codec::PacketType;
+use mast_tests::http::{Request, Response, Server};
+use mast_tests::{Api, Broker, Connect};
+use serde_json::{Value, json};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, RwLock};
+use std::time::Duration;
+
+fn use_service(broker: &Broker, service: &Server, settings: &str) {
+    sh(
+        broker,
+        &format!(
+            "mast tenant create acme; echo pw | mast user create -t acme ann
+         mast identity set -t acme authorization url={} {settings}",
+            service.url("/acl")
+        ),
+    );
+}
+
+fn ann(connect: Connect) -> Connect {
+    connect.login("acme:ann", "pw")
+}
+
+fn body(request: &Request) -> Value {
+    serde_json::from_str(&request.body).expect("JSON")
+}
+
+/// Responds in EMQX's format with the first level of the topic. It is slow for topics that contain `slow`.
+fn emqx_service() -> Server {
+    Server::start(|request| {
+        let topic = body(request)["topic"].as_str().expect("a topic").to_owned();
+        let after = Duration::from_millis(if topic.contains("slow") { 200 } else { 0 });
+        Response { after, ..Response::ok(json!({ "result": topic.split('/').next() })) }
+    })
+}
+
+#[test]
+fn pipelined_packets_keep_their_order_and_each_decision_is_requested_once() {
+    for broker in node_and_cluster("") {
+        let service = emqx_service();
+        use_service(&broker, &service, "wire=emqx");
+        let mut client = ann(Connect::v5("device")).open(&broker);
+        let steps = [
+            ("allow/slow", 0),
+            ("deny/a", 0x87),
+            ("allow/a", 0),
+            ("ignore", 0x87),
+            ("allow/slow", 0),
+            ("deny/a", 0x87),
+        ];
+        let publishes = (2..).zip(steps).flat_map(|(id, (topic, _))| publish(topic, id, &id.to_string()));
+        client.send_bytes(&Vec::from_iter(subscribe("allow/slow", 1, 0).into_iter().chain(publishes)));
+        client.expect(PacketType::SubAck);
+        for (id, (_, reason)) in (2..).zip(steps) {
+            // 0x10 says that nobody has subscribed.
+            assert_eq!(client.finish_publish(id, 1) & !0x10, reason, "packet {id}");
+        }
+        assert_eq!([client.message().text(), client.message().text()], ["2", "6"]);
+        assert_eq!(service.seen().len(), 5);
+        let request = body(&service.seen()[1]);
+        assert_eq!(
+            ["clientid", "username", "action", "qos", "retain"].map(|key| &request[key]),
+            ["device", "ann", "publish", "1", "false"]
+        );
+        sh(&broker, "mast stream create -t acme s '#'");
+        for filter in ["deny/#", "$share/allow/deny/#", "$since/earliest/deny/#"] {
+            assert_eq!(client.subscribe(filter, 1), 0x87, "{filter}");
+        }
+        assert_eq!(client.subscribe("$share/g/allow/#", 1), 1);
+        ann(Connect::v5("")).will("deny/will", "", 0, false).expect_refusal(&broker, 0x87);
+        ann(Connect::v5("")).will("allow/will", "", 0, false).open(&broker).ping();
+    }
+}
+
+#[test]
+fn a_client_that_publishes_and_disconnects_at_once_loses_nothing() {
+    let broker = Broker::with("");
+    let service = emqx_service();
+    use_service(&broker, &service, "wire=emqx");
+    let mut reader = ann(Connect::v5("reader")).open(&broker);
+    reader.subscribe("allow/#", 0);
+    let mut writer = ann(Connect::v311("writer")).open(&broker);
+    writer.publish("allow/slow", "first", 0);
+    writer.publish("allow/other", "second", 0);
+    writer.send_bytes(&[0xE0, 0]);
+    drop(writer);
+    assert_eq!([reader.message().text(), reader.message().text()], ["first", "second"]);
+}
+
+#[test]
+fn a_decision_expires_and_a_failure_denies() {
+    let broker = Broker::with("");
+    let is_down = Arc::new(AtomicBool::new(false));
+    let service = Server::start({
+        let is_down = Arc::clone(&is_down);
+        move |_| Response::with(if is_down.load(Ordering::Relaxed) { 500 } else { 200 }, r#"{"allow":true}"#)
+    });
+    use_service(&broker, &service, "wire=mast cache_ttl=1s no_match=allow");
+    let mut client = ann(Connect::v5("device")).open(&broker);
+    assert!(client.publish("a", "", 1) < 0x80);
+    let request = body(&service.seen()[0]);
+    assert_eq!(
+        ["tenant", "client_id", "topic", "action"].map(|key| &request[key]),
+        ["acme", "device", "a", "publish"]
+    );
+    is_down.store(true, Ordering::Relaxed);
+    broker.until("the expiry", || client.publish("a", "", 1) == 0x87);
+    assert!(
+        Api::bootstrap(&broker).get("/api/v1/alarms").items("kind").contains(&"authorization".to_owned())
+    );
+    let mut old = ann(Connect::v311("old")).open(&broker);
+    old.send_bytes(&[0x32, 5, 0, 1, b'a', 0, 1]);
+    assert!(old.expect_closed().is_empty(), "a PUBACK would lose the message");
+    is_down.store(false, Ordering::Relaxed);
+    broker.until("the recovery", || client.publish("a", "", 1) < 0x80);
+}
+
+#[test]
+fn a_changed_service_applies_to_connected_clients_and_the_cache_is_bounded() {
+    let broker = Broker::with("");
+    let service = emqx_service();
+    use_service(&broker, &service, "wire=emqx cache_ttl=10m");
+    let mut client = ann(Connect::v5("device")).open(&broker);
+    assert_eq!(client.publish("ignore", "", 1), 0x87);
+    sh(&broker, "mast identity set -t acme authorization no_match=allow");
+    assert!(client.publish("ignore", "", 1) < 0x80);
+    for number in (0..200).chain(0..200) {
+        assert!(client.publish(&format!("allow/{number:0>400}"), "", 1) < 0x80);
+    }
+    assert!(service.seen().len() > 300);
+}
+
+#[test]
+fn a_silent_service_delays_only_its_own_tenant() {
+    let broker =
+        Broker::with("[node]\nshards = 1\n[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n");
+    let gate = Arc::new(RwLock::new(()));
+    let closed = gate.write().unwrap();
+    let silent = Server::start({
+        let gate = Arc::clone(&gate);
+        move |_| gate.read().map(|_| Response::with(204, "")).unwrap()
+    });
+    use_service(&broker, &silent, "wire=emqx timeout=10s");
+    let healthy = emqx_service();
+    sh(&broker, &format!("mast identity set -t default authorization wire=emqx url={}", healthy.url("/")));
+    let mut waiting = Vec::from_iter((0..100).map(|_| ann(Connect::v5("")).open(&broker)));
+    waiting.iter_mut().for_each(|client| client.send_bytes(&publish("a", 1, "")));
+    broker.until("a request", || !silent.seen().is_empty());
+    let mut neighbour = broker.client("");
+    assert_eq!(["allow", "deny"].map(|filter| neighbour.subscribe(filter, 1)), [1, 0x87]);
+    drop(closed);
+    waiting.iter_mut().for_each(|client| assert!(client.finish_publish(1, 1) < 0x80));
+}

@@ -1,0 +1,121 @@
+//! Rotating a password, revoking a device and suspending a tenant.
+
+use crate::support::*;
+use mast_tests::{Api, Broker, Connect};
+use serde_json::json;
+
+const SETUP: &str = "mast tenant create acme; echo old | mast user create -t acme ann";
+
+fn device(id: &str, password: &str) -> Connect {
+    Connect::v5(id).persistent().login("acme:ann", password)
+}
+
+fn clients_with_old_password(broker: &Broker) -> Vec<String> {
+    let list = Api::bootstrap(broker).get("/api/v1/tenants/acme/rotations").ok();
+    let old = list["clients"].as_array().expect("clients").iter().filter(|client| client["uses_old"] == true);
+    let mut ids = Vec::from_iter(old.map(|client| client["client"].as_str().expect("an ID").to_owned()));
+    ids.sort();
+    ids
+}
+
+#[test]
+fn an_old_password_works_until_its_deadline_and_its_clients_are_listed() {
+    for mut broker in node_and_cluster("") {
+        sh(&broker, SETUP);
+        let mut early = device("early", "old").open(&broker);
+        sh(&broker, "echo new | mast user rotate -t acme ann");
+        early.ping();
+        for (id, password) in [("late", "old"), ("updated", "old"), ("updated", "new")] {
+            device(id, password).open(&broker).disconnect();
+        }
+        assert_eq!(clients_with_old_password(&broker), ["early", "late"]);
+        assert_contains(
+            &sh_fails(&broker, "echo third | mast user rotate -t acme ann"),
+            &["finish that rotation"],
+        );
+        broker.crash();
+        assert_eq!(
+            ["old", "new", "third"].map(|password| login(&broker, "acme:ann", password)),
+            [0, 0, 0x86]
+        );
+        assert_contains(&sh(&broker, "mast user rotations -t acme"), &["has restarted"]);
+        sh(&broker, "mast user rotate -t acme ann --extend --expires-in 1s");
+        broker.until("the deadline", || {
+            Api::bootstrap(&broker).get("/api/v1/tenants/acme/rotations").ok()["rotations"] == json!([])
+        });
+        assert_eq!(
+            ["old", "old", "new"].map(|password| login(&broker, "acme:ann", password)),
+            [0x86, 0x86, 0]
+        );
+    }
+}
+
+#[test]
+fn an_old_password_ends_with_its_rotation_a_password_change_or_its_user() {
+    for change in [
+        "mast user rotate -t acme ann --finish",
+        "echo new | mast user set -t acme ann --password",
+        "mast user delete -t acme ann; echo new | mast user create -t acme ann",
+    ] {
+        let broker = Broker::with("");
+        sh(&broker, &format!("{SETUP}; echo new | mast user rotate -t acme ann"));
+        assert_eq!(login(&broker, "acme:ann", "old"), 0);
+        sh(&broker, change);
+        assert_eq!(
+            ["old", "new"].map(|password| login(&broker, "acme:ann", password)),
+            [0x86, 0],
+            "{change}"
+        );
+    }
+}
+
+#[test]
+fn a_revoked_device_is_disconnected_and_a_shared_user_needs_a_choice() {
+    for broker in node_and_cluster("") {
+        sh(&broker, &format!("{SETUP}; echo own | mast user create -t acme bob"));
+        let mut stolen = Connect::v5("stolen").login("acme:bob", "own").open(&broker);
+        let [mut first, mut second] = ["first", "second"].map(|id| device(id, "old").open(&broker));
+        sh(&broker, "mast revoke -t acme stolen");
+        stolen.expect_closed();
+        assert_eq!(login(&broker, "acme:bob", "own"), 0x8A);
+        assert_contains(&sh_fails(&broker, "mast revoke -t acme first"), &["second", "--keep-user"]);
+        first.ping();
+        sh(&broker, "mast revoke -t acme first --keep-user");
+        first.expect_closed();
+        device("first", "old").expect_refusal(&broker, 0x8A);
+        second.ping();
+        broker.client("first").ping();
+        sh(&broker, "echo own | mast user create -t acme cy");
+        Connect::v5("left").login("acme:cy", "own").open(&broker).disconnect();
+        Connect::v5("asleep").login("acme:cy", "own").open(&broker).disconnect();
+        assert_contains(&sh_fails(&broker, "mast revoke -t acme left"), &["asleep"]);
+        sh(&broker, "mast revoke -t acme left --ban-user; mast revoke -t acme unknown");
+        assert_eq!(login(&broker, "acme:cy", "own"), 0x8A);
+    }
+}
+
+#[test]
+fn a_suspended_tenant_keeps_its_data_and_cannot_resume_itself() {
+    for mut broker in node_and_cluster("") {
+        sh(&broker, SETUP);
+        let own = Api::bootstrap(&broker).for_tenant("acme");
+        let mut reader = device("reader", "old").open(&broker);
+        reader.subscribe("jobs", 1);
+        reader.disconnect();
+        let mut writer = device("writer", "old").open(&broker);
+        writer.retain("jobs", "kept", 1);
+        let mut neighbour = broker.client("writer");
+        sh(&broker, "mast tenant suspend acme");
+        writer.expect_closed();
+        neighbour.ping();
+        broker.crash();
+        device("reader", "old").expect_refusal(&broker, 0x8A);
+        assert_eq!(login(&broker, "acme:ann", "old"), 0x8A);
+        assert_eq!(own.get("/api/v1/tenants/acme").ok()["state"], "suspended");
+        assert_eq!(own.get("/api/v1/tenants/acme/retained").items("topic"), ["jobs"]);
+        own.post("/api/v1/tenants/acme/publish", &json!({ "topic": "jobs" })).is(403, "suspended");
+        assert_eq!(own.delete("/api/v1/tenants/acme/suspension").status, 403);
+        sh(&broker, "mast tenant resume acme");
+        assert_eq!(device("reader", "old").open(&broker).message().text(), "kept");
+    }
+}

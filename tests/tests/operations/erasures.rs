@@ -1,0 +1,191 @@
+//! Erasing a device: its data is unreadable at once, and then leaves the disk.
+
+use crate::support::*;
+use mast_tests::cluster::Cluster;
+use mast_tests::http::{Response, Server};
+use mast_tests::{Api, Broker, Client, Connect};
+use serde_json::{Value, json};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+const BASE: &str = "/api/v1/tenants/default";
+const MARKER: &str = "qZ7-private-Xw93kLp2";
+const LISTS: [&str; 5] = [
+    "history?filter=dev/%23",
+    "retained?filter=dev/%23",
+    "sessions/offline/queue",
+    "groups/g/queue",
+    "connectors/hook/dead-letters",
+];
+
+fn topics(api: &Api, list: &str) -> Vec<String> {
+    api.get(&format!("{BASE}/{list}")).items("topic")
+}
+
+/// Puts messages of the devices `gone` and `kept` into every place that holds messages. Returns the connector's target.
+fn fill(broker: &Broker, api: &Api) -> Server {
+    let server = Server::start(|request| {
+        let has_content = [MARKER, "public"].iter().any(|text| request.body.contains(text));
+        Response::with(if has_content && request.line.contains("/bad") { 400 } else { 200 }, "")
+    });
+    api.run(&["stream", "create", "s", "dev/#"]);
+    api.run(&["group", "create", "g", "dev/#"]);
+    api.run(&["connector", "create", "hook", &format!("url={}", server.url("/bad")), "topics=dev/#"]);
+    api.put(&format!("{BASE}/presence"), &json!({ "enabled": true })).ok();
+    subscribe_and_leave(broker, "offline", "dev/#");
+    let mut device = Connect::v5("gone").persistent().will("dev/gone/will", MARKER, 1, true).open(broker);
+    device.subscribe("commands/gone", 1);
+    device.retain("dev/gone/state", MARKER, 1);
+    device.reset();
+    let mut other = broker.client("kept");
+    other.publish("commands/gone", MARKER, 1);
+    other.retain("dev/kept/state", "public", 1);
+    for list in LISTS {
+        broker.until(list, || topics(api, list).len() == 3);
+    }
+    server
+}
+
+fn erase(api: &Api) -> Value {
+    api.post(&format!("{BASE}/erasures"), &json!({ "client": "gone", "filter": "commands/gone" })).ok()
+}
+
+/// Skips the empty messages that announce the deletion of retained ones.
+fn next_text(reader: &mut Client) -> String {
+    std::iter::repeat_with(|| reader.message().text().to_owned())
+        .find(|text| !text.is_empty())
+        .expect("a message")
+}
+
+fn assert_unreadable(broker: &Broker, api: &Api) {
+    for list in LISTS {
+        assert_eq!(topics(api, list), ["dev/kept/state"], "{list}");
+    }
+    assert_eq!(api.get(&format!("{BASE}/sessions/gone")).status, 404);
+    assert!(!api.get("/api/v1/devices?search=gon").ok().to_string().contains("gone"));
+    for path in ["topics?prefix=dev/", "retained?filter=%24presence/%23"] {
+        let text = api.get(&format!("{BASE}/{path}")).ok().to_string();
+        assert!(!text.contains("gone"), "{path}: {text}");
+    }
+    for filter in ["dev/#", "$since/earliest/dev/#"] {
+        let mut reader = broker.client("");
+        reader.subscribe(filter, 1);
+        assert_eq!(next_text(&mut reader), "public", "{filter}");
+        reader.ping();
+        assert!(reader.take_publishes().iter().all(|message| message.payload.is_empty()));
+    }
+}
+
+/// Empties the queues, which must still deliver the other device's message and a new one of the erased device.
+fn assert_queues_work(broker: &Broker, api: &Api, target: &Server) {
+    api.run(&["connector", "set", "hook", &format!("url={}", target.url("/good"))]);
+    api.run(&["connector", "resend", "hook"]);
+    broker.client("gone").publish("dev/gone/state", "later", 1);
+    let mut worker = broker.client("");
+    worker.subscribe("$share/g/dev/#", 1);
+    for mut reader in [worker, Connect::v5("offline").persistent().open(broker)] {
+        let mut texts = [next_text(&mut reader), next_text(&mut reader)];
+        texts.sort();
+        assert_eq!(texts, ["later", "public"]);
+    }
+    let sent = || {
+        String::from_iter(
+            target
+                .seen()
+                .into_iter()
+                .filter(|request| request.line.contains("/good"))
+                .map(|request| request.body),
+        )
+    };
+    broker.until("the connector", || sent().contains("later") && sent().contains("public"));
+    assert_eq!(sent().matches(r#""qos":1"#).count(), 2, "{}", sent());
+    broker.until("no dead letters", || {
+        api.get(&format!("{BASE}/connectors/hook/dead-letters")).ok()["total"] == 0
+    });
+}
+
+fn files_with_marker(node: &Broker) -> String {
+    let output = Command::new("grep").args(["-rlaF", MARKER]).arg(node.dir()).output().expect("grep");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn wait_until_finished(api: &Api, result: &Value) {
+    let deadline =
+        Instant::now() + Duration::from_secs(result["leaves_disk_in_seconds"].as_u64().expect("a time"));
+    while api.get(&format!("{BASE}/erasures")).ok()["items"][0]["finished"].is_null() {
+        assert!(Instant::now() < deadline, "the stated time has passed");
+        std::thread::sleep(Duration::from_millis(250));
+    }
+}
+
+#[test]
+fn erased_data_is_unreadable_at_once() {
+    for broker in node_and_cluster("") {
+        let api = Api::bootstrap(&broker);
+        let target = fill(&broker, &api);
+        assert_contains(
+            &sh(&broker, "mast erase --client gone --dry-run"),
+            &["one session", "2 history", "backups"],
+        );
+        assert_eq!(topics(&api, LISTS[0]).len(), 3);
+        assert_eq!(erase(&api)["session"], true);
+        assert_unreadable(&broker, &api);
+        assert_queues_work(&broker, &api, &target);
+    }
+}
+
+#[test]
+fn erased_data_leaves_the_files_of_a_node_that_crashes() {
+    for has_checkpoint in [false, true] {
+        let mut broker = Broker::with("[node]\nshards = 8\n");
+        let api = Api::bootstrap(&broker);
+        let target = fill(&broker, &api);
+        if has_checkpoint {
+            broker.restart();
+        }
+        assert_ne!(files_with_marker(&broker), "");
+        let result = erase(&api);
+        broker.crash();
+        assert_unreadable(&broker, &api);
+        wait_until_finished(&api, &result);
+        assert_eq!(files_with_marker(&broker), "");
+        assert_unreadable(&broker, &api);
+        broker.crash();
+        assert_unreadable(&broker, &api);
+        assert_queues_work(&broker, &api, &target);
+    }
+}
+
+#[test]
+fn erased_data_leaves_the_files_of_three_core_nodes() {
+    let cluster = Cluster::with("trim_interval = \"2s\"");
+    let apis = cluster.apis();
+    let target = fill(&cluster.edges[0], &apis[0]);
+    cluster.cores.iter().for_each(|core| assert_ne!(files_with_marker(core), ""));
+    wait_until_finished(&apis[1], &erase(&apis[1]));
+    assert_eq!(String::from_iter(cluster.cores.iter().chain(&cluster.edges).map(files_with_marker)), "");
+    for (edge, api) in cluster.edges.iter().zip(&apis) {
+        assert_unreadable(edge, api);
+    }
+    assert_queues_work(&cluster.edges[0], &apis[0], &target);
+}
+
+#[test]
+fn an_erasure_needs_a_valid_filter_and_stays_in_its_tenant() {
+    let broker = Broker::with("");
+    sh(
+        &broker,
+        "mast tenant create other; for name in default other; do mast publish -t $name --retain a/b text; done",
+    );
+    for (filter, error) in
+        [("a/#/b", "not a valid"), ("", "1 to"), ("#", "--everything"), ("+/#", "--everything")]
+    {
+        assert_contains(&sh_fails(&broker, &format!("mast erase -t other --filter '{filter}'")), &[error]);
+    }
+    let api = Api::bootstrap(&broker);
+    let result = api.for_tenant("other").post(&format!("{BASE}/erasures"), &json!({ "filter": "a/b" }));
+    assert_eq!(result.status, 404);
+    sh(&broker, "mast erase -t other --filter '#' --everything");
+    assert!(api.get("/api/v1/tenants/other/retained").items("topic").is_empty());
+    assert_eq!(topics(&api, "retained"), ["a/b"]);
+}
