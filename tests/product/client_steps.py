@@ -1,11 +1,24 @@
 """What MQTT clients do."""
 
+import base64
+import dataclasses
 import itertools
 import time
 from collections import Counter
 
 import mqtt
-from model import DEVICES, GROUP_FILTERS, READER, RETAINED_TOPICS, TOPICS, WORKERS, Session, matches
+from model import (
+    BIRTHS,
+    CERTIFICATES,
+    DEVICES,
+    GROUP_FILTERS,
+    READER,
+    RETAINED_TOPICS,
+    TOPICS,
+    WORKERS,
+    Session,
+    matches,
+)
 from steps import only_if, step
 from waiting import instant, require, wait_while
 from world import TENANT, UNLIMITED
@@ -16,16 +29,19 @@ CREDITS = ["all", "all", 0, 5, 70]
 # With the longest topic and an expiry, this payload makes a packet just below the `packet_size` of the limit step.
 LARGE = 2020
 PIPELINED = 64
+NOT_AUTHORIZED = 0x87
 
 
 def send(connection, messages, retain=False):
     for start in range(0, len(messages), PIPELINED):
+        batch = messages[start : start + PIPELINED]
         packets = [
             mqtt.publish_packet(message.topic, message.payload, message.qos, packet_id, retain, int(message.expires))
-            for packet_id, message in enumerate(messages[start : start + PIPELINED], 1)
+            for packet_id, message in enumerate(batch, 1)
         ]
-        reason = max(connection.publish(packets, messages[0].qos), default=0)
-        require(reason < 0x80, "refused", f"a publish got {reason:#x}")
+        for message, reason in zip(batch, connection.publish(packets, batch[0].qos), strict=False):
+            is_expected = reason == NOT_AUTHORIZED if message.forbidden else reason < 0x80
+            require(is_expected, message.forbidden or "refused", f"the publish of {message} got {reason:#x}")
 
 
 @step(
@@ -41,8 +57,9 @@ def publish(world, by="p", count=6, qos=1, to="m/#", size=0, expires=0):
     own = world.clients[READER].connection if by == READER else None
     by = "p" if by == READER and not own else by
     connection = own or world.connect(by, edge=by == "q")
-    topics = itertools.islice(itertools.cycle(topic for topic in TOPICS if matches(to, topic)), count)
-    send(connection, world.new_messages(by, topics, qos, size, bool(expires)))
+    topics = list(itertools.islice(itertools.cycle(topic for topic in TOPICS if matches(to, topic)), count))
+    with world.authorizing(by, "publish", topics):
+        send(connection, world.new_messages(by, topics, qos, size, bool(expires)))
     if not own:
         connection.close()
 
@@ -52,6 +69,7 @@ def connect(world, client, session="resume", edge=0, take="all"):
     """Takes the session over if the client is connected."""
     tenant = world.tenant
     state = world.clients[client]
+    world.admit(client, edge)
     former = state.detach(is_abrupt=True)
     with world:
         is_resumed = session == "resume" and client in tenant.sessions
@@ -71,7 +89,7 @@ def connect(world, client, session="resume", edge=0, take="all"):
         state.connected_at = instant()
         state.credit = UNLIMITED if take == "all" else take
         connection = state.connection = mqtt.Connection((world.deployment.edge(edge).ip, 1883), state)
-    packet = mqtt.connect_packet(client, "user", not is_resumed, 0 if session == "clean" else 3600)
+    packet = world.connect_packet(client, edge, clean_start=not is_resumed, expiry=0 if session == "clean" else 3600)
     require(connection.connect(packet) == is_resumed, "session", f"Session Present of {client} is not {is_resumed}")
     if former:
         former.wait_closed()
@@ -105,7 +123,8 @@ def subscribe(world, client, to, qos):
     with world:
         world.tenant.sessions[client].filters[to] = qos
         world.tenant.sessions[client].has_used_qos2 |= qos == 2
-    reason = connection.subscribe(to, qos)
+    with world.authorizing(client, "subscribe", [to[to.index("m/") :]]):
+        reason = connection.subscribe(to, qos)
     require(reason == qos, "refused", f"SUBACK {reason:#x} for {to}")
 
 
@@ -156,18 +175,52 @@ def retain(world, topic, edge):
 def read_retained(world, edge=0):
     expected = world.tenant.retained
     connection = world.connect("getter", edge)
-    for topic in RETAINED_TOPICS:
+    for topic in [*RETAINED_TOPICS, *sorted(world.tenant.certificate_topics)]:
         connection.subscribe(topic, 1, retained=True)
         if topic not in expected:
             status, _ = world.deployment.call("GET", f"{TENANT}/retained/message", edge=edge, topic=topic)
             require(status == 404, "deleted", f"the retained message of {topic} has status {status}")
 
     def missing():
-        found = {world.identify(each.topic, each.payload) for each in list(connection.deliveries)}
+        found = set()
+        for each in list(connection.deliveries):
+            if each.is_retained or not world.is_deletion(each.topic, each.payload):
+                found.add(world.identify(each.topic, each.payload))
+                require(each.qos == 1 or not each.is_retained, "retained", each)
         return set(expected.values()) - found
 
     wait_while("retained", missing)
     connection.close()
+    missing()
+
+
+@step(
+    "sparkplug",
+    weight=4,
+    topic=[*BIRTHS, *BIRTHS, "spBv1.0/G/NDATA/E", "spBv1.0/G/DBIRTH/E", "spBv1.0/G/NBIRTH/E/D"],
+    by=["p", "q"],
+    qos=[0, 1, 2],
+)
+def publish_sparkplug(world, topic, by, qos):
+    tenant = world.tenant
+    # Those limits leave room only for `RETAINED_TOPICS`.
+    only_if(not any(name.startswith("retained") for name in tenant.limits))
+    copy = CERTIFICATES + topic
+    tenant.certificate_topics.add(copy)
+    connection = world.connect(by, edge=by == "q")
+    [message] = world.new_messages(by, [topic], qos)
+    if tenant.is_sparkplug_aware and topic in BIRTHS:
+        tenant.retained[copy] = tenant.certificates[message.number] = dataclasses.replace(message, topic=copy, qos=1)
+    send(connection, [message])
+    connection.close()
+
+    def missing():
+        _, found = world.deployment.call("GET", f"{TENANT}/retained/message", topic=copy)
+        return base64.b64decode(found.get("payload", "")).decode() != message.payload and f"{copy} is {found}"
+
+    # Nothing acknowledges a birth at QoS 0.
+    if qos == 0 and message.number in tenant.certificates:
+        wait_while("retained", missing)
 
 
 @step("wills", edge=[0, 1])
@@ -175,7 +228,8 @@ def will(world, edge):
     observer = world.connect("observer", edge)
     observer.subscribe("m/1/event", 1)
     [message] = world.new_messages("dying", ["m/1/event"], 1)
-    world.connect("dying", edge, will=message).close(is_orderly=False)
+    with world.authorizing("dying", "publish", [message.topic]):
+        world.connect("dying", edge, will=message).close(is_orderly=False)
     wait_while("will", lambda: all(each.payload != message.payload for each in observer.deliveries) and message)
     observer.close()
 

@@ -1,4 +1,4 @@
-"""A webhook target and a slow link."""
+"""A webhook target, an authorization service and a slow link."""
 
 import contextlib
 import http.server
@@ -40,6 +40,25 @@ def webhook(receive):
             self.send_response_only(receive(self.path, envelopes))
             self.send_header("content-length", "0")
             self.end_headers()
+
+    return Server(Handler)
+
+
+def authorizer(decide):
+    """`decide` gets the JSON of each request, and returns whether to allow it."""
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+        disable_nagle_algorithm = True
+
+        def do_POST(self):
+            request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+            body = json.dumps({"allow": decide(request)}).encode()
+            self.send_response_only(200)
+            self.send_header("content-type", "application/json")
+            self.send_header("content-length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
 
     return Server(Handler)
 

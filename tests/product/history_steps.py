@@ -58,6 +58,14 @@ def start_of(world, since):
     return str(time), time
 
 
+def pass_erased(world, name, topic_filter, since):
+    """A consumer of the history may count each erased message in its range as dropped, like a denied one."""
+    erased = world.tenant.stream.erased
+    world.tenant.accounts[name].allow(
+        each for each in erased if each.sent > since and matches(topic_filter, each.topic)
+    )
+
+
 def history(world, topic_filter, since):
     return [each for each in world.tenant.stream.history if each.sent > since and matches(topic_filter, each.topic)]
 
@@ -87,7 +95,9 @@ def read_history(world, since="earliest", until=0, of="m/#", page=1000, busy=0, 
             account.owe(message)
         elif message.sent < end or not until:
             account.allow([message])
-    for item in (item for each in pages for item in each["items"] if item["payload"]):
+    for item in (item for each in pages for item in each["items"]):
+        if world.is_deletion(item["topic"], item["payload"]):
+            continue
         message = world.identify(item["topic"], base64.b64decode(item["payload"]).decode())
         account.arrived(message)
         account.acknowledged(message, 1)
@@ -118,6 +128,7 @@ def replay(world, since, of, qos, no_local):
         account.ordered -= {message for message in messages if message.qos == 0}
         session.matched.update((message, {topic_filter}) for message in messages)
         world.tenant.owe_history(READER, messages)
+        pass_erased(world, READER, of, start)
     require(connection.subscribe(topic_filter, qos, no_local) == qos, "refused", topic_filter)
 
 
@@ -146,6 +157,7 @@ def rewind_group(world, group, since):
         account = world.tenant.accounts[group]
         account.set_order(account.order)
         messages = history(world, GROUP_FILTERS[group], start)
+        pass_erased(world, group, GROUP_FILTERS[group], start)
         has_workers = any(WORKERS.get(name) == group for name in world.tenant.sessions)
         if has_workers and not world.must_drain(group):
             # A message that is in flight during the rewind is not repeated, and any of these may be.

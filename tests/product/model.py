@@ -7,11 +7,14 @@ from waiting import require
 
 TOPICS = ["m/1/v", "m/1/event", "m/2/v", "m/3/v", "m/4/v", "m/4/event"]
 RETAINED_TOPICS = ["m/1/v", "m/3/v", "$app/config"]
+BIRTHS = ["spBv1.0/G/NBIRTH/E", "spBv1.0/G/DBIRTH/E/D"]
+CERTIFICATES = "$sparkplug/certificates/"
 GROUP_FILTERS = {"g": "m/#", "h": "m/+/v"}
 WORKERS = {"g1": "g", "g2": "g", "h1": "h", "h2": "h"}
 DEVICES = ["d1", "d2"]
 READER = "r"
 CONNECTOR = "$connector/hook"
+SUPERUSER = "root"
 RESTRICTED = ["g2", "h2", "d2"]
 RULES = {
     "secret": [{"effect": "deny", "action": "receive", "topics": ["m/2/#"]}],
@@ -31,6 +34,10 @@ def matches(topic_filter, topic):
     return len(wanted) == len(levels) and all(own in ("+", level) for own, level in zip(wanted, levels, strict=True))
 
 
+def user_of(client):
+    return client if client in (*DEVICES, SUPERUSER) else "user"
+
+
 @dataclass(eq=False, repr=False)
 class Message:
     number: int
@@ -40,6 +47,8 @@ class Message:
     publisher: str
     expires: bool
     sent: int
+    # Why nobody may receive it: "erased" or "denied".
+    forbidden: str = ""
 
     def __repr__(self):
         return f"#{self.number}({self.topic}, QoS {self.qos})"
@@ -172,6 +181,13 @@ class Stream:
     created: int
     may_evict: bool = False
     history: list = field(default_factory=list)
+    erased: list = field(default_factory=list)
+
+
+@dataclass
+class Authorization:
+    is_cached: bool
+    is_slow: bool
 
 
 class Tenant:
@@ -189,6 +205,22 @@ class Tenant:
         self.rule = None
         self.limits = {}
         self.retained = {}
+        # The topics on which an empty message may announce the deletion of a retained one.
+        self.cleared = set()
+        self.is_sparkplug_aware = False
+        # The copy of each birth, by its number.
+        self.certificates = {}
+        # The topics at which Sparkplug messages would have a certificate, if they were births.
+        self.certificate_topics = set()
+        self.is_suspended = False
+        # The broker's response for each revoked client.
+        self.revoked = {}
+        # Those of the shared user, oldest first.
+        self.passwords = ["secret"]
+        self.former_passwords = []
+        self.authorization = None
+        # The erased clients that have not connected since.
+        self.erased_clients = set()
         # With presence on, the clients that must have a message.
         self.shown = None
         # Per group, the messages that were published while nothing made it durable.
@@ -261,6 +293,36 @@ class Tenant:
             self.accounts[name].may_drop("log_trimmed", [])
             self.accounts[name].has_gaps = True
         self.replayed.clear()
+
+    def clear_retained(self, topic):
+        del self.retained[topic]
+        self.cleared.add(topic)
+        # Subscribers get an empty message, which can be dropped too.
+        for account in self.accounts.values():
+            account.slack += 1
+
+    def erase(self, client, topic_filter):
+        """Returns the erased messages. Those that wait stay owed, because they must be counted as dropped."""
+        erased = {
+            message
+            for message in [*self.messages.values(), *self.certificates.values()]
+            if message.publisher == client or (topic_filter and matches(topic_filter, message.topic))
+        }
+        for topic in [topic for topic, message in self.retained.items() if message in erased]:
+            self.clear_retained(topic)
+        if self.stream:
+            self.stream.erased += erased.intersection(self.stream.history)
+            self.stream.history = [message for message in self.stream.history if message not in erased]
+        for name, account in self.accounts.items():
+            if erased or self.cleared:
+                account.may_drop("not_authorized", erased)
+            # The history is not a queue, so its readers need not count what it has lost.
+            account.release(erased if name == READER else erased.intersection(self.replayed.get(name, [])))
+        if client:
+            self.erased_clients.add(client)
+            if self.shown:
+                self.shown.discard(client)
+        return erased
 
     def end_session(self, name):
         session = self.sessions.pop(name, None)

@@ -48,12 +48,16 @@ def publish_packet(topic, payload, qos, packet_id, retain=False, expiry=0):
     return bytes([0x30 | qos << 1 | retain]) + with_length(body)
 
 
-def connect_packet(client_id, user, clean_start=True, expiry=0, will=None):
+def connect_packet(client_id, user, clean_start=True, expiry=0, will=None, password="secret"):
     flags = 0xC0 | clean_start << 1 | (0x0C if will else 0)
     body = string("MQTT") + bytes([5, flags, 0, 0]) + with_length(struct.pack(">BI", 0x11, expiry)) + string(client_id)
     if will:
         body += b"\0" + string(will.topic) + string(will.payload)
-    return b"\x10" + with_length(body + string(user) + string("secret"))
+    return b"\x10" + with_length(body + string(user) + string(password))
+
+
+def subscribe_packet(topic_filter, options):
+    return b"\x82" + with_length(b"\xff\xff\0" + string(topic_filter) + bytes([options]))
 
 
 @dataclass(eq=False)
@@ -62,6 +66,7 @@ class Delivery:
     payload: str
     qos: int
     packet_id: int
+    is_retained: bool
 
 
 class Connection:
@@ -107,7 +112,7 @@ class Connection:
             end = 2 + int.from_bytes(body[:2], "big")
             packet_id = int.from_bytes(body[end : end + 2], "big") if qos else 0
             _, payload = split_length(body[end + (2 if qos else 0) :])
-            delivery = Delivery(body[2:end].decode(), payload.decode(), qos, packet_id)
+            delivery = Delivery(body[2:end].decode(), payload.decode(), qos, packet_id, bool(first & 1))
             if self.listener:
                 self.listener.on_publish(self, delivery)
             else:
@@ -139,19 +144,22 @@ class Connection:
     def subscribe(self, topic_filter, qos, no_local=False, retained=False):
         """Returns the reason code."""
         options = qos | no_local << 2 | (0 if retained else 0x20)
-        self.send(b"\x82" + with_length(b"\xff\xff\0" + string(topic_filter) + bytes([options])))
+        self.send(subscribe_packet(topic_filter, options))
         return self.expect(SUBACK)[-1]
 
     def unsubscribe(self, topic_filter):
         self.send(b"\xa2" + with_length(b"\xff\xff\0" + string(topic_filter)))
         return self.expect(UNSUBACK)[-1]
 
+    def ping(self):
+        self.send(b"\xc0\0")
+        self.expect(PINGRESP)
+
     def publish(self, packets, qos):
         """Sends the packets at once, and completes their exchanges. Returns the reason codes."""
         self.send(b"".join(packets))
         if qos == 0:
-            self.send(b"\xc0\0")
-            self.expect(PINGRESP)
+            self.ping()
             return []
         responses = [self.expect(PUBACK if qos == 1 else PUBREC) + b"\0" for _ in packets]
         if qos == 2:

@@ -100,6 +100,7 @@ def rules(world, to="none"):
 
 @step("limits", weight=4, routes=["PUT limits/{name}", "PATCH limits/{name}"], on=list(LIMITS))
 def limit(world, on):
+    only_if(not (on.startswith("retained") and world.tenant.certificates))
     world.api("PATCH" if on in world.tenant.limits else "PUT", f"{TENANT}/limits/{on}", {"value": LIMITS[on]})
     world.tenant.limits[on] = LIMITS[on]
 
@@ -120,16 +121,23 @@ def presence(world, on):
 @step("presence")
 def read_presence(world):
     wait_while("presence", world.wrong_presence)
+    for name in world.tenant.erased_clients:
+        status, found = world.deployment.call("GET", f"{TENANT}/retained/message", topic=f"$presence/{name}")
+        require(status == 404, "erased", f"the presence of {name} is {found}")
+
+
+@step("sparkplug", weight=1, routes=["PUT sparkplug"], on=[1, 1, 1, 0])
+def sparkplug(world, on):
+    world.api("PUT", f"{TENANT}/sparkplug", {"enabled": bool(on)})
+    world.tenant.is_sparkplug_aware = bool(on)
 
 
 @step("retained", weight=1, routes=["DELETE retained/message"])
 def delete_retained(world):
     only_if(world.tenant.retained)
-    topic, _ = world.tenant.retained.popitem()
+    topic = next(reversed(world.tenant.retained))
     with world:
-        # Subscribers get an empty message, which can be dropped too.
-        for account in world.tenant.accounts.values():
-            account.slack += 1
+        world.tenant.clear_retained(topic)
     world.api("DELETE", f"{TENANT}/retained/message", topic=topic)
 
 

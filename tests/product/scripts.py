@@ -6,6 +6,8 @@ import tempfile
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import access_steps  # noqa: F401 (registers its steps)
+import erase_steps  # noqa: F401 (registers its steps)
 import history_steps  # noqa: F401 (registers its steps)
 import machine_steps  # noqa: F401 (registers its steps)
 from model import DEVICES, GROUP_FILTERS, READER, WORKERS
@@ -38,10 +40,17 @@ FEATURES = {
     "clock_steps": 0.1,
     "space": 0.3,
     "one_shard": 0.15,
+    "erasures": 0.4,
+    "bans": 0.25,
+    "rotations": 0.15,
+    "sparkplug": 0.2,
+    "authorization": 0.25,
 }
 # The steps that put a feature to use at the start.
 OPENINGS = {
     "space": ["leave_sleeper"],
+    "authorization": ["authorize"],
+    "sparkplug": ["sparkplug", "publish_sparkplug"],
     "stream": ["stream"],
     "presence": ["presence"],
     "limits": ["limit", "limit"],
@@ -86,7 +95,7 @@ def closing(world):
     for group in world.tenant.declared:
         if not world.tenant.members(group):
             yield f"join client={group}1"
-    yield from ["publish", "read_retained", "read_history since=created", "check_space"]
+    yield from ["publish", "read_retained", "read_history since=created", "try_passwords", "check_space"]
 
 
 @dataclass

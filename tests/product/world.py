@@ -1,28 +1,45 @@
 """One run: the deployment, the model and the clients, and the checks that compare them after each step."""
 
 import base64
+import contextlib
 import hashlib
 import itertools
 import json
+import random
 import threading
+import time
 from collections import Counter
 
 import mqtt
-from counterparts import webhook
+from counterparts import authorizer, webhook
 from deployment import Deployment
-from model import CONNECTOR, DEVICES, GROUP_FILTERS, READER, RESTRICTED, WORKERS, Message, Tenant
+from model import (
+    CERTIFICATES,
+    CONNECTOR,
+    DEVICES,
+    GROUP_FILTERS,
+    READER,
+    RESTRICTED,
+    SUPERUSER,
+    WORKERS,
+    Message,
+    Tenant,
+    matches,
+    user_of,
+)
 from waiting import Violation, instant, require, wait_while
 
 TENANT = "/tenants/acme"
 UNLIMITED = 1_000_000_000
+BANNED = 0x8A
 ADMINISTRATIVE_ACTION = 0x98
 FAILING_TOPIC = "m/1/v"
 
 
-def password_hash():
+def password_hash(password="secret"):
     """Mosquitto's scheme, which is quick to verify."""
     salt = b"twelve bytes"
-    digest = hashlib.pbkdf2_hmac("sha512", b"secret", salt, 101)
+    digest = hashlib.pbkdf2_hmac("sha512", password.encode(), salt, 101)
     return f"$7$101${base64.b64encode(salt).decode()}${base64.b64encode(digest).decode()}"
 
 
@@ -54,13 +71,12 @@ class Client:
             if delivery.qos == 2 and delivery.packet_id in self.unreleased:
                 connection.acknowledge(mqtt.PUBREC, delivery.packet_id)
                 return
-            # The deletion of a retained message.
-            if not delivery.payload:
+            if self.world.is_deletion(delivery.topic, delivery.payload):
                 if delivery.qos:
                     connection.acknowledge(mqtt.PUBACK, delivery.packet_id)
                 return
             tenant = self.world.tenant
-            message = self.world.identify(delivery.topic, delivery.payload)
+            message = self.world.identify(delivery.topic, delivery.payload, self.name)
             if max(message.sent, self.connected_at) > self.world.rule_since:
                 require(tenant.may_receive(self.name, message.topic), "denied", f"{self.name} got {message}")
             account = tenant.account_of(self.name)
@@ -142,6 +158,11 @@ class World:
         self.topic_status = 200
         self.has_failures = False
         self.may_have_side_queue = False
+        self.authorizer = authorizer(self.decide)
+        # The client, action and topic of each request to the authorization service.
+        self.authorization_requests = set()
+        # Per client, the filter of the topics that the service denies.
+        self.denied = {}
         self.are_drops_exact = topology == "node"
 
     def __enter__(self):
@@ -175,12 +196,14 @@ class World:
 
     def create_tenant(self):
         self.api("POST", "/tenants", {"name": "acme"})
-        self.api("POST", f"{TENANT}/users", {"name": "user", "hash": password_hash()})
+        for name in ["user", SUPERUSER, *DEVICES]:
+            self.api("POST", f"{TENANT}/users", {"name": name, "hash": password_hash(), "superuser": name == SUPERUSER})
         self.tenant = Tenant("max_age" in self.features)
 
     def close(self):
         self.deployment.close()
         self.target.close()
+        self.authorizer.close()
 
     def api(self, method, path, body=None, **query):
         status, response = self.deployment.call(method, path, body, **query)
@@ -196,10 +219,39 @@ class World:
 
         wait_while("API", refusal)
 
+    def connect_packet(self, client_id, edge, **options):
+        """During a rotation, the clients of the first edge use the old password."""
+        user = user_of(client_id)
+        password = self.tenant.passwords[-edge] if user == "user" else "secret"
+        return mqtt.connect_packet(client_id, user, password=password, **options)
+
+    def check_login(self, packet, edge, expected):
+        connection = mqtt.Connection((self.deployment.edge(edge).ip, 1883))
+        connection.send(packet)
+        reason = connection.expect(mqtt.CONNACK)[1]
+        connection.close()
+        require(reason == expected, "login", f"CONNACK {reason:#x} instead of {expected:#x} for {packet}")
+
+    def admit(self, client_id, edge):
+        """Checks that the bans of a client still hold, and lifts them. Its refused Clean Start must delete nothing."""
+        tenant = self.tenant
+        if tenant.is_suspended:
+            self.check_login(self.connect_packet(client_id, edge), edge, BANNED)
+            self.api("DELETE", f"{TENANT}/suspension")
+            tenant.is_suspended = False
+        if revoked := tenant.revoked.pop(client_id, None):
+            self.check_login(mqtt.connect_packet(client_id, SUPERUSER), edge, BANNED)
+            if client_id in DEVICES:
+                self.check_login(mqtt.connect_packet("renamed", client_id), edge, BANNED if revoked["user"] else 0)
+            for ban in revoked["bans"]:
+                self.api("DELETE", f"/bans/{ban}")
+        tenant.erased_clients.discard(client_id)
+
     def connect(self, client_id, edge=0, will=None):
         """A connection with a clean session, which has no account."""
+        self.admit(client_id, edge)
         connection = mqtt.Connection((self.deployment.edge(edge).ip, 1883))
-        connection.connect(mqtt.connect_packet(client_id, "user", will=will))
+        connection.connect(self.connect_packet(client_id, edge, will=will))
         return connection
 
     def new_messages(self, publisher, topics, qos, size=0, expires=False):
@@ -210,13 +262,51 @@ class World:
         ]
         with self:
             for message in messages:
-                self.tenant.publish(message)
+                if self.is_denied(publisher, message.topic):
+                    message.forbidden = "denied"
+                    self.tenant.messages[message.number] = message
+                else:
+                    self.tenant.publish(message)
         return messages
 
-    def identify(self, topic, payload):
-        message = self.tenant.messages.get(int(payload.strip("#.")))
+    def is_denied(self, client, topic):
+        is_checked = self.tenant.authorization is not None and client != SUPERUSER
+        return is_checked and client in self.denied and matches(self.denied[client], topic)
+
+    def decide(self, request):
+        client = request["client_id"]
+        with self:
+            is_exempt = client == SUPERUSER or client.startswith("$")
+            is_valid = (request["tenant"], request["username"]) == ("acme", user_of(client))
+            require(is_valid and not is_exempt, "authorization", f"the service got {request}")
+            self.authorization_requests.add((client, request["action"], request["topic"]))
+        settings = self.tenant.authorization
+        if settings and settings.is_slow and random.random() < 0.15:
+            time.sleep(0.02)
+        return not self.is_denied(client, request["topic"])
+
+    @contextlib.contextmanager
+    def authorizing(self, client, action, topics):
+        """Requires that the authorization service decides on the enclosed operations, unless they are cached."""
+        settings = self.tenant.authorization
+        expected = {(client, action, topic) for topic in topics if settings and client != SUPERUSER}
+        if settings and not settings.is_cached:
+            self.authorization_requests -= expected
+        yield
+        wait_while("authorization", lambda: expected - self.authorization_requests)
+
+    def is_deletion(self, topic, payload):
+        require(payload or topic in self.tenant.cleared, "altered", f"an empty message on {topic}")
+        return not payload
+
+    def identify(self, topic, payload, receiver="a reader"):
+        known = self.tenant.certificates if topic.startswith(CERTIFICATES) else self.tenant.messages
+        number = payload.strip("#.")
+        require(number.isdigit(), "altered", f"{receiver} got {payload[:20]!r} on {topic}")
+        message = known.get(int(number))
         require(message, "deleted", f"{payload[:8]} on {topic} belongs to a deleted tenant")
         require((message.topic, message.payload) == (topic, payload), "altered", f"{message}: {topic} {payload[:20]}")
+        require(not message.forbidden, message.forbidden, f"{receiver} got {message}")
         return message
 
     def mark(self, bursts_ago):
@@ -224,15 +314,19 @@ class World:
 
     def on_request(self, path, envelopes):
         with self:
-            if not self.is_target_up or path != self.target_path:
+            if path != self.target_path:
+                return 503
+            # A target that refuses a request has still seen its messages.
+            contents = [(each["topic"], each["payload"]) for each in envelopes]
+            messages = [self.identify(*each, CONNECTOR) for each in contents if not self.is_deletion(*each)]
+            if not self.is_target_up:
                 return 503
             if self.topic_status != 200 and any(each["topic"] == FAILING_TOPIC for each in envelopes):
                 self.has_failures = True
                 self.may_have_side_queue |= self.topic_status >= 500
                 return self.topic_status
             account = self.tenant.accounts[CONNECTOR]
-            for envelope in filter(lambda each: each["payload"], envelopes):
-                message = self.identify(envelope["topic"], envelope["payload"])
+            for message in messages:
                 # After a failure, mast may repeat a delivered message to test the target.
                 if not (self.has_failures and message in account.delivered and message not in account.owed):
                     account.acknowledged(message, 1)
