@@ -49,12 +49,7 @@ impl Backend for Log {
     }
 
     fn purge_messages<'a>(&'a self, tenant: &'a str, _: Seq) -> BoxFuture<'a, Result<(), ApiError>> {
-        // The name may already belong to the next tenant, whose messages must stay.
-        let deleted = |id: &TenantId| lock(&self.state.deletions).contains(*id);
-        match self.state.registry.load().id(tenant).filter(deleted) {
-            Some(id) => Box::pin(self.purge(id)),
-            None => Box::pin(std::future::ready(Ok(()))),
-        }
+        Box::pin(self.purge(tenant))
     }
 
     fn leave(&self) -> BoxFuture<'_, ()> {

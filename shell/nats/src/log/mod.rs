@@ -398,8 +398,14 @@ impl Log {
     }
 
     /// Deletes a tenant's retained messages and offline queues. Its log entries go with the next trim.
-    async fn purge(&self, tenant: TenantId) -> Result<(), ApiError> {
-        let token = self.token(tenant)?;
+    async fn purge(&self, tenant: &str) -> Result<(), ApiError> {
+        // An edge that started during the deletion may have no ID for the tenant.
+        let token = lock(&self.tenants).current(tenant);
+        self.state_barrier().await?;
+        if !lock(&self.state.deletions).is_ending(tenant) {
+            // The token may belong to the next tenant of this name.
+            return Ok(());
+        }
         // First bring the retained bucket up to date with the log. Otherwise a later copy could put the tenant's last
         // retained messages back after the purge.
         self.barriers.wait().await?;
