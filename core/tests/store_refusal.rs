@@ -67,3 +67,18 @@ fn the_will_of_a_session_that_a_failed_clean_start_ends_is_counted() {
     assert_eq!(node.take(device)[0][3], 0x88);
     assert_eq!(sessions_and_drops(&node).1, 1);
 }
+
+#[test]
+fn a_refused_mqtt_3_client_gets_a_second_to_acknowledge_its_backlog() {
+    let mut node = Node::new(1, Settings::default());
+    let client = node.connect(Version::V311, "device", 100);
+    node.subscribe(client, "t", 1);
+    node.publish(client, "t", b"stored", 1);
+    node.message_refusal = Some(Refusal::Full);
+    assert!(node.publish(client, "t", b"refused", 1).is_empty());
+    node.message_refusal = None;
+    assert!(node.publish(client, "t", b"must not overtake it", 1).is_empty());
+    assert!(node.is_open(client));
+    node.advance_ms(1100);
+    assert!(!node.is_open(client));
+}

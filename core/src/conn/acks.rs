@@ -88,17 +88,22 @@ impl AckQueue {
         }
     }
 
-    /// Removes the first acknowledgement unless it is still `Waiting`.
+    /// Why the connection closes, once no acknowledgement precedes that.
+    pub fn due_disconnect(&self) -> Option<Reason> {
+        let AckState::Disconnect(reason) = self.waiting.front()?.state else { return None };
+        Some(reason)
+    }
+
+    /// Removes the first acknowledgement if it can be sent.
     pub fn pop_ready(&mut self) -> Option<PendingAck> {
         match self.waiting.front()?.state {
-            AckState::Waiting => None,
+            AckState::Waiting | AckState::Disconnect(_) => None,
             AckState::Ready(_)
             | AckState::Refused(_)
             | AckState::Denied(_)
             | AckState::StoreFull
             | AckState::TooLargeToStore
-            | AckState::OverMemoryShare
-            | AckState::Disconnect(_) => self.waiting.pop_front(),
+            | AckState::OverMemoryShare => self.waiting.pop_front(),
         }
     }
 }

@@ -53,4 +53,6 @@ pub(crate) enum Timer {
     GroupCheck,
     /// Ends more replays of sessions that have ended.
     EndedReplays,
+    /// Disconnects an MQTT 3.x client whose publish was refused.
+    Refused(ConnId),
 }

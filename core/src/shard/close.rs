@@ -10,6 +10,7 @@ use crate::delivery::permissions;
 use crate::effect::{Effect, LogEvent};
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
+use crate::pending::timer::Timer;
 use crate::report::client_events::{self, ClientEvent};
 use crate::session::Subscription;
 use crate::shard::Shard;
@@ -294,11 +295,36 @@ impl Shard {
         crate::delivery::sharing::return_inflight(&mut self.cx, id, Some(group));
     }
 
+    /// Disconnects a client in place of an acknowledgement, after the earlier ones.
+    pub(super) fn disconnect_in_order(&mut self, id: ConnId, kind: AckKind, packet_id: u16, reason: Reason) {
+        if let Some(conn) = self.cx.clients.live_conn(id) {
+            conn.acks_mut().push(kind, packet_id, AckState::Disconnect(reason));
+            self.disconnect_if_refused(id);
+        }
+    }
+
+    /// A client with a backlog first gets time to receive some, because that may be what has filled the store.
+    pub(super) fn disconnect_if_refused(&mut self, id: ConnId) {
+        const BACKLOG_TIME_MS: u64 = 1000;
+        let Some(conn) = self.cx.clients.conn(id) else { return };
+        let Some(reason) = conn.acks().due_disconnect() else { return };
+        let session = conn.session();
+        if self
+            .cx
+            .clients
+            .session(session)
+            .is_none_or(|session| session.feed().is_idle() && session.window().inflight().is_empty())
+        {
+            self.disconnect(id, reason);
+        } else {
+            self.cx.set_timer(self.cx.clients.now.mono.after_millis(BACKLOG_TIME_MS), Timer::Refused(id));
+        }
+    }
+
     /// Writes the acknowledgement of a publish whose outcome is known.
     pub(crate) fn put_publish_ack(&mut self, id: ConnId, kind: AckKind, packet_id: u16, state: AckState) {
         match state {
-            AckState::Waiting => {}
-            AckState::Disconnect(reason) => self.disconnect(id, reason),
+            AckState::Waiting | AckState::Disconnect(_) => {}
             AckState::Ready(reason) => self.cx.put_ack(id, kind, packet_id, reason),
             AckState::Refused(refused) => self.put_quota_ack(id, kind, packet_id, refused.why()),
             AckState::StoreFull => {

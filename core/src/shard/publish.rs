@@ -258,7 +258,7 @@ impl Shard {
             if decision == Decision::Failed && version != Version::V5 && publish.qos > QoS::AtMostOnce {
                 // An acknowledgement would lose a message that the service may allow once it works again.
                 let kind = if publish.qos == QoS::ExactlyOnce { AckKind::PubRec } else { AckKind::PubAck };
-                self.ack_in_order(id, kind, publish.packet_id, AckState::Disconnect(Reason::SERVER_BUSY));
+                self.disconnect_in_order(id, kind, publish.packet_id, Reason::SERVER_BUSY);
                 return Ok(());
             }
             permissions::note_denial(
@@ -348,7 +348,7 @@ impl Shard {
         if self.cx.clients.conn(id).is_some_and(|c| c.version() == Version::V5) {
             self.ack_in_order(id, kind, packet_id, state);
         } else {
-            self.ack_in_order(id, kind, packet_id, AckState::Disconnect(Reason::QUOTA_EXCEEDED));
+            self.disconnect_in_order(id, kind, packet_id, Reason::QUOTA_EXCEEDED);
         }
     }
 
@@ -607,6 +607,9 @@ impl Shard {
                     && let Some(ack) = conn.acks_mut().pop_ready()
                 {
                     self.put_publish_ack(id, ack.kind, ack.packet_id, ack.state);
+                }
+                if !v5 {
+                    self.disconnect_if_refused(id);
                 }
             }
         }

@@ -138,6 +138,11 @@ impl Shard {
             Timer::LoadedSession(session) => self.check_loaded_session(session),
             Timer::Joins => self.groups.joins_due(&mut self.cx, &self.quotas),
             Timer::RewriteFilters(session) => filters::rewrite(&mut self.cx, session),
+            Timer::Refused(id) => {
+                if let Some(reason) = self.cx.clients.conn(id).and_then(|conn| conn.acks().due_disconnect()) {
+                    self.disconnect(id, reason);
+                }
+            }
             Timer::Backlog(session) => offline::backlog_due(&mut self.cx, session),
             Timer::OfflineMember { group, member } => {
                 self.groups.offline_member_due(&mut self.cx, group, member)
