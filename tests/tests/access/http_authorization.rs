@@ -37,6 +37,11 @@ fn emqx_service() -> Server {
     })
 }
 
+/// Allows everything, but only while nobody holds the gate.
+fn service_behind(gate: Arc<RwLock<()>>) -> Server {
+    Server::start(move |_| gate.read().map(|_| Response::with(204, "")).expect("an open gate"))
+}
+
 #[test]
 fn pipelined_packets_keep_their_order_and_each_decision_is_requested_once() {
     for broker in node_and_cluster("") {
@@ -139,10 +144,7 @@ fn a_silent_service_delays_only_its_own_tenant() {
         Broker::with("[node]\nshards = 1\n[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n");
     let gate = Arc::new(RwLock::new(()));
     let closed = gate.write().unwrap();
-    let silent = Server::start({
-        let gate = Arc::clone(&gate);
-        move |_| gate.read().map(|_| Response::with(204, "")).unwrap()
-    });
+    let silent = service_behind(Arc::clone(&gate));
     use_service(&broker, &silent, "wire=emqx timeout=10s");
     let healthy = emqx_service();
     sh(&broker, &format!("mast identity set -t default authorization wire=emqx url={}", healthy.url("/")));
@@ -153,4 +155,18 @@ fn a_silent_service_delays_only_its_own_tenant() {
     assert_eq!(["allow", "deny"].map(|filter| neighbour.subscribe(filter, 1)), [1, 0x87]);
     drop(closed);
     waiting.iter_mut().for_each(|client| assert!(client.finish_publish(1, 1) < 0x80));
+}
+
+#[test]
+fn a_connect_that_waits_for_the_service_does_not_escape_a_suspension() {
+    let broker = Broker::with("");
+    let gate = Arc::new(RwLock::new(()));
+    let closed = gate.write().unwrap();
+    let service = service_behind(Arc::clone(&gate));
+    use_service(&broker, &service, "wire=emqx timeout=10s");
+    let mut client = ann(Connect::v5("device")).will("will", "", 0, false).start_on(broker.tcp());
+    broker.until("the request", || !service.seen().is_empty());
+    sh(&broker, "mast tenant suspend acme");
+    drop(closed);
+    assert_eq!(client.expect(PacketType::ConnAck).reason(), 0x88);
 }

@@ -326,7 +326,16 @@ impl Authenticator {
             let Some(service) = self.state.identities().authorization(tenant) else {
                 return Decision::Failed.into_answer();
             };
-            return service.decide(tenant, &request).await.into_answer();
+            let decision = service.decide(tenant, &request).await;
+            // A new ban disconnects only connected clients, and a CONNECT may have waited for this decision.
+            let is_banned = self.is_banned(
+                Some(tenant),
+                &request.client_id,
+                request.user.as_deref(),
+                request.claims.source,
+                now,
+            );
+            return if is_banned { Decision::Failed } else { decision }.into_answer();
         }
         let AuthQuestion::Step { client_id, method, data } = question else {
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
