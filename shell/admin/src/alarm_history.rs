@@ -120,7 +120,15 @@ impl AlarmHistory {
                 .rev()
                 .filter(|entry| entry.until.is_none_or(|until| until + REOPEN_MS > now))
             {
-                let is_active = new.extract_if(.., |alarm| alarm.is(&entry.alarm)).count() > 0;
+                let current = new.extract_if(.., |alarm| alarm.is(&entry.alarm)).last();
+                let is_active = current.is_some();
+                if let Some(Alarm { message, .. }) = current
+                    && entry.until.is_some()
+                {
+                    // It may have returned for another reason.
+                    message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)]
+                        .clone_into(&mut entry.alarm.message);
+                }
                 entry.until = if is_active { None } else { entry.until.or(Some(now)) };
             }
             entries.retain(|entry| entry.until.is_none_or(|until| until + KEEP_MS > now));
