@@ -49,7 +49,10 @@ pub fn is_covered(erasures: &[Erasure], topic: &str, stored_props: &[u8]) -> boo
     if erasures.is_empty() {
         return false;
     }
-    let selects = |topic, client, time| erasures.iter().any(|erasure| erasure.selects(topic, client, time));
+    let selects = |topic, client, time| {
+        let mut topics = [Some(topic), sparkplug::birth_topic(topic)].into_iter().flatten();
+        topics.any(|topic| erasures.iter().any(|erasure| erasure.selects(topic, client, time)))
+    };
     let Some(Origin { client_id, time, .. }) = Origin::decode(stored_props) else {
         return selects(topic, None, Wall(0));
     };
@@ -61,7 +64,6 @@ pub fn is_covered(erasures: &[Erasure], topic: &str, stored_props: &[u8]) -> boo
         return true;
     }
     selects(topic, Some(client_id), time)
-        || sparkplug::birth_topic(topic).is_some_and(|own| selects(own, None, time))
 }
 
 /// Whether a message with these stored properties is a blank.
@@ -74,12 +76,16 @@ pub fn is_blank(stored_props: &[u8]) -> bool {
 /// The blank of a message. `None` if it has no content to remove.
 #[must_use]
 pub fn blank(message: &MessageParts<'_>) -> Option<Arc<Message>> {
+    blank_of_client(message, "")
+}
+
+fn blank_of_client(message: &MessageParts<'_>, client_id: &str) -> Option<Arc<Message>> {
     if is_blank(message.props) {
         return None;
     }
     let mut props = Vec::new();
     if let Some(origin) = Origin::decode(message.props) {
-        Origin { client_id: "", username: None, ..origin }.encode(&mut props);
+        Origin { client_id, username: None, ..origin }.encode(&mut props);
     }
     props.push(BLANK);
     let payload = alloc::vec![0; (message.props.len() + message.payload.len()).checked_sub(props.len())?];
@@ -90,6 +96,16 @@ pub fn blank(message: &MessageParts<'_>) -> Option<Arc<Message>> {
 pub fn erase(erasures: &[Erasure], message: &mut Arc<Message>) -> bool {
     is_covered(erasures, message.topic(), message.stored_props())
         && blank(&message.parts()).map(|blank| *message = blank).is_some()
+}
+
+/// Like [`erase`], but keeps the client ID, by which a group can be ordered. Such a blank is only kept in memory.
+pub(crate) fn erase_in_group(erasures: &[Erasure], message: &mut Arc<Message>) {
+    if is_covered(erasures, message.topic(), message.stored_props())
+        && let Some(blank) =
+            blank_of_client(&message.parts(), message.origin().map_or("", |origin| origin.client_id))
+    {
+        *message = blank;
+    }
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ mod refusals;
 mod rejoin;
 
 use crate::context::Context;
-use crate::erasure::{Erasure, erase};
+use crate::erasure::{Erasure, erase_in_group};
 use crate::field::Added;
 use crate::ids::{NodeId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
@@ -291,7 +291,7 @@ impl Groups {
                 keys.erase(erasures);
             }
             for sent in group.outstanding.values_mut() {
-                erase(erasures, &mut sent.queued.message);
+                erase_in_group(erasures, &mut sent.queued.message);
             }
         }
     }

@@ -5,7 +5,7 @@
 
 use super::refusals::{self, Obstacle};
 use crate::declared::{GroupPolicy, OrderKey};
-use crate::erasure::{Erasure, erase};
+use crate::erasure::{Erasure, erase_in_group};
 use crate::group::Member;
 use crate::ids::SessionUid;
 use crate::message::Message;
@@ -117,7 +117,7 @@ impl Keys {
     pub fn erase(&mut self, erasures: &[Erasure]) {
         for key in self.waiting.values_mut() {
             for queued in key.returned.values_mut().chain(key.parked.iter_mut().map(|(_, queued)| queued)) {
-                erase(erasures, &mut queued.message);
+                erase_in_group(erasures, &mut queued.message);
             }
         }
         self.parked.1 = self.waiting().map(|(_, queued)| queued.message.size()).sum();

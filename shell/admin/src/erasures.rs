@@ -22,6 +22,8 @@ use tokio::time::sleep;
 
 /// The pause after each round. Erasures that arrive meanwhile share the next one, which bounds the work that they cause.
 const PAUSE: Duration = Duration::from_secs(20);
+/// The pause grows to this while rounds fail, because each reads the whole store.
+const MAX_PAUSE: Duration = Duration::from_secs(600);
 const MAX_PER_ROUND: usize = 200;
 /// The most retained topics that one scan collects.
 const MAX_TOPICS: usize = 10_000;
@@ -66,9 +68,10 @@ impl Resource for ErasureObject {
         for name in changed {
             let object = ErasureObject::table(&admin.state()).get(&name).map(|stored| stored.value.clone());
             if let Some(ErasureObject { tenant, client, filter, finished: None, .. }) = object
-                && let Some(tenant) = admin.control.tenant(&tenant)
+                && let Some(id) = admin.control.tenant(&tenant)
             {
-                admin.control.auth.activity().erase(tenant, client.as_deref(), filter.as_deref());
+                admin.connectors.restart_running(admin, &tenant);
+                admin.control.auth.activity().erase(id, client.as_deref(), filter.as_deref());
             }
         }
         if cause != Cause::Startup {
@@ -145,9 +148,16 @@ async fn delete_all_retained(admin: &Arc<Admin>, name: &str) -> Result<(), Strin
     }
 }
 
-async fn round(admin: &Arc<Admin>, objects: Vec<ErasureObject>) -> Result<(), String> {
+async fn round(admin: &Arc<Admin>, mut objects: Vec<ErasureObject>) -> Result<(), String> {
+    let mut result = Ok(());
     for tenant in BTreeSet::from_iter(objects.iter().map(|object| object.tenant.clone())) {
-        delete_all_retained(admin, &tenant).await?;
+        if let Err(error) = delete_all_retained(admin, &tenant).await {
+            objects.retain(|object| object.tenant != tenant);
+            result = Err(format!("tenant {tenant}: {error}"));
+        }
+    }
+    if objects.is_empty() {
+        return result;
     }
     admin.control.store().erase(&objects).await?;
     let marked = admin.change(|admin| async move {
@@ -162,7 +172,7 @@ async fn round(admin: &Arc<Admin>, objects: Vec<ErasureObject>) -> Result<(), St
         }
         admin.commit(batch).await
     });
-    marked.await.map(drop).map_err(|problem| problem.what)
+    marked.await.map(drop).map_err(|problem| problem.what).and(result)
 }
 
 /// In a cluster, the first edge by name does the work.
@@ -175,6 +185,7 @@ fn is_responsible(admin: &Admin) -> bool {
 pub(super) async fn run(admin: Arc<Admin>) {
     loop {
         admin.erasures.changed.notified().await;
+        let mut pause = PAUSE;
         loop {
             let mut objects = Vec::from_iter(unfinished(&admin.state()).cloned());
             objects.sort_by_key(|object| object.requested);
@@ -185,11 +196,12 @@ pub(super) async fn run(admin: Arc<Admin>) {
             if let Err(error) = &result {
                 mast_base::warn!(error, "failed to remove erased data from the disk; will retry");
             }
+            pause = if result.is_ok() { PAUSE } else { MAX_PAUSE.min(pause * 3 / 2) };
             *lock(&admin.erasures.failure) = result.err();
             if is_idle {
                 break;
             }
-            sleep(PAUSE).await;
+            sleep(pause).await;
         }
     }
 }

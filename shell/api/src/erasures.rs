@@ -26,7 +26,9 @@ use utoipa_axum::routes;
 
 /// The most unfinished erasures of a tenant. It keeps as many finished ones.
 const MAX_ERASURES: usize = 100;
-const MAX_SELECTOR_BYTES: usize = 1024;
+const MAX_FILTER_BYTES: usize = 1024;
+/// An origin shortens a longer client ID, which could then select another client's messages.
+const MAX_CLIENT_BYTES: usize = 255;
 const MAX_COUNTED_TOPICS: usize = 100_000;
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Messages from an edge whose clock is ahead by less than this are still covered.
@@ -97,10 +99,12 @@ pub(super) fn check_is_device(client: &str) -> Result<(), Problem> {
 }
 
 fn check(new: &NewErasure) -> Result<(), Problem> {
-    for (field, text) in [("client", &new.client), ("filter", &new.filter)] {
-        if text.as_ref().is_some_and(|text| text.is_empty() || text.len() > MAX_SELECTOR_BYTES) {
+    for (field, text, max) in
+        [("client", &new.client, MAX_CLIENT_BYTES), ("filter", &new.filter, MAX_FILTER_BYTES)]
+    {
+        if text.as_ref().is_some_and(|text| text.is_empty() || text.len() > max) {
             return Err(Problem::invalid(
-                format!("{field} must have 1 to {MAX_SELECTOR_BYTES} bytes"),
+                format!("{field} must have 1 to {max} bytes"),
                 "correct or omit it",
             )
             .at(field));
@@ -246,7 +250,9 @@ async fn erase(
         result.found =
             Some(counted.await.map_err(|_| Problem::slow())?.0.map_err(|_| super::queue::unreadable_log())?);
     } else {
-        result.erasure = Some(store(caller, object).await?);
+        let stored = store(caller, object).await?;
+        admin.connectors.ready(|(tenant, _)| *tenant == stored.tenant).await;
+        result.erasure = Some(stored);
     }
     Ok(answer(200, &result))
 }

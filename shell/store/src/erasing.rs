@@ -33,8 +33,13 @@ impl Requests {
     /// Replaces a pass that has not begun.
     pub fn add(&self, objects: &[ErasureObject]) -> oneshot::Receiver<Result<(), String>> {
         let (result, receiver) = oneshot::channel();
-        let mut pass =
-            Pass { erasures: BTreeMap::new(), sessions: BTreeSet::new(), segments: Vec::new(), result };
+        let mut pass = Pass {
+            erasures: BTreeMap::new(),
+            sessions: BTreeSet::new(),
+            segments: Vec::new(),
+            damaged: None,
+            result,
+        };
         for object in objects {
             pass.erasures.entry(object.tenant.clone()).or_default().push(object.erasure());
             let record = object
@@ -64,6 +69,8 @@ pub(super) struct Pass {
     sessions: BTreeSet<Vec<u8>>,
     /// Those that are left, in ascending order.
     segments: Vec<u64>,
+    /// A segment that could not be read. The pass handles the others, and then fails.
+    damaged: Option<u64>,
     result: oneshot::Sender<Result<(), String>>,
 }
 
@@ -88,7 +95,8 @@ impl Pass {
     }
 
     pub fn finish(self, result: Result<(), String>) {
-        self.result.send(result).unwrap_or_default();
+        let damage = self.damaged.map_or(Ok(()), |id| Err(format!("{} is damaged", name(id))));
+        self.result.send(result.and(damage)).unwrap_or_default();
     }
 
     /// A record's body without its erased content. `None` if it has none. Messages that the tenant's readers no longer need
@@ -138,14 +146,17 @@ impl Pass {
         if next > shared.covers.load(Ordering::Acquire) + 1 {
             return Err(io::Error::other("the checkpoint is behind the journal"));
         }
-        let damaged = || io::Error::other(format!("{} is damaged", name(id)));
-        let header = read_segment_header(&*file)?.map_err(|_| damaged())?;
+        let Ok(header) = read_segment_header(&*file)? else {
+            self.damaged = Some(id);
+            return Ok(false);
+        };
         let mut has_erased = false;
         let walked = walk_file(&*file, &header, Some(end), |group| {
             has_erased = has_erased || self.bodies(shared, group).any(|(_, blanked)| blanked.is_some());
         })?;
         if walked.end != end {
-            return Err(damaged());
+            self.damaged = Some(id);
+            return Ok(false);
         }
         if has_erased || has_old_content(&*file, end)? {
             let copy = shared.files.create(COPY)?;

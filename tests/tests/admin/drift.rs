@@ -30,11 +30,16 @@ fn a_viewer_finds_drift_but_changes_nothing_and_learns_no_secret() {
     assert!(unchanged.0, "{unchanged:?}");
     broker.write("fleet/secret", "X-Key: guess");
     assert_eq!(check(&text), unchanged);
-    let (is_equal, output, _) = check(&text.replace("a/#", "b/#").replace("true", "false"));
+    let (is_equal, output, _) = check(
+        &text
+            .replace("['a/#']", "['b/#']")
+            .replace("filter =", "keep = '1d'\nfilter =")
+            .replace("true", "false"),
+    );
     assert!(!is_equal && !output.contains("hidden"), "{output}");
     assert_contains(&output, &["stream", "hook", "sparkplug"]);
     assert!(!viewer.command(&["apply", "-t", "acme", "-f", &directory], "").0);
     assert_eq!(check(&text), unchanged);
-    let listed = viewer.get("/api/v1/drift").ok().to_string();
+    let listed = viewer.get("/api/v1/drift?kind=user&tenant=acme").ok().to_string();
     assert!(!listed.contains("hidden") && !listed.contains('$'), "{listed}");
 }

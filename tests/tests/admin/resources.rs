@@ -98,6 +98,16 @@ fn case(kind: &str) -> Case {
             let _device = Connect::v5("seen").login("probe", "pw").open(node);
             api(node, first).get("/api/v1/tenants/acme/retained/message?topic=$presence/seen").status == 200
         }),
+        "rotation" => owned(
+            "echo old | mast user create rob -t acme; echo new | mast user rotate rob -t acme",
+            |node, _| login(node, "rob", "old") == 0,
+        ),
+        "sparkplug" => owned("mast tenant set acme --sparkplug on", |node, _| {
+            probe(node).publish("$sparkplug/certificates/a", "", 1) == 0x87
+        }),
+        "erasure" => owned("mast erase --client gone -t acme", |node, first| {
+            api(node, first).get("/api/v1/tenants/acme/erasures").items("client") == ["gone"]
+        }),
         // The connector above cannot connect.
         "alarms" => {
             owned("true", |node, first| api(node, first).get("/api/v1/alarm-history").text.contains("acme/c"))

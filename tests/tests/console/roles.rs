@@ -9,20 +9,20 @@ use std::net::TcpStream;
 
 const ROLES: [&str; 3] = ["viewer", "operator", "admin"];
 /// The changes that need less than an admin, by the end of their paths.
-const FOR_VIEWERS: &str = "/explain /password /preview";
-const FOR_OPERATORS: &str = "/{client} /disconnect /queue /publish /request /retained/message /bans /bans/{id} /drain /test /groups/{name}/rewind";
+const FOR_VIEWERS: &str = "/drift /explain /password /preview";
+const FOR_OPERATORS: &str = "/{client} /disconnect /queue /publish /request /revoke /retained/message /bans /bans/{id} /drain /test /groups/{name}/rewind";
 /// Routes that need no role.
 const PUBLIC: [&str; 5] = ["/console", "/login", "/oidc-login", "/oidc-callback", "/token-reset"];
 /// The other paths outside a tenant that its accounts may use.
 const SHARED: &str = "GET/tenants GET/scope GET/audit GET/overview GET/alarms GET/usage GET/usage.csv GET/tokens POST/tokens GET/operators POST/operators GET/bans POST/bans \
-    GET/alarm-history GET/busiest GET/configured-rules GET/devices GET/export POST/apply";
+    GET/alarm-history GET/busiest GET/configured-rules GET/devices GET/export POST/apply GET/drift POST/drift";
 
 fn query(path: &str) -> &'static str {
     match path.rsplit('/').next().unwrap_or_default() {
         "message" => "?topic=zebra",
         "history" => "?filter=t",
         "rewind" => "?to=earliest",
-        "export" => "?kind=user",
+        "export" | "drift" => "?kind=user",
         _ => "",
     }
 }
@@ -45,8 +45,9 @@ fn body(path: &str) -> &'static str {
         "listeners" => r#"{"name": "", "kind": "mqtt", "bind": [], "port": 1}"#,
         "authenticators" if path.starts_with("/listeners") => r#"{"authenticators": []}"#,
         "authenticators" | "connectors" | "groups" | "streams" => r#"{"settings": {}}"#,
-        "apply" => r#"{"kind": "user", "resources": []}"#,
-        "presence" => r#"{"enabled": false}"#,
+        "rotation" => r#"{"expires_in": 60}"#,
+        "apply" | "drift" => r#"{"kind": "user", "resources": []}"#,
+        "presence" | "sparkplug" => r#"{"enabled": false}"#,
         "user-batch" => r#"{"action": "delete", "names": ["x"]}"#,
         _ => "{}",
     }
@@ -106,7 +107,7 @@ fn each_role_can_use_exactly_its_operations_and_sees_nothing_of_another_tenant()
                     status != 401 && (status == 403) == (rank < required)
                 });
                 if path.contains("{tenant}") {
-                    let global_only = method != "GET" && listed("{tenant} /limits/{name}");
+                    let global_only = method != "GET" && listed("{tenant} /limits/{name} /suspension");
                     check(
                         &format!("acme:{role}"),
                         own.send(method, &url("acme", "x"), body(path)),

@@ -3,7 +3,7 @@
 use crate::support::*;
 use mast_tests::cluster::Cluster;
 use mast_tests::http::{Response, Server};
-use mast_tests::{Api, Broker, Client, Connect};
+use mast_tests::{Api, Broker, Client, Connect, Property, client::Out};
 use serde_json::{Value, json};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -188,4 +188,42 @@ fn an_erasure_needs_a_valid_filter_and_stays_in_its_tenant() {
     sh(&broker, "mast erase -t other --filter '#' --everything");
     assert!(api.get("/api/v1/tenants/other/retained").items("topic").is_empty());
     assert_eq!(topics(&api, "retained"), ["a/b"]);
+}
+
+#[test]
+fn a_group_that_is_ordered_by_publisher_continues_after_an_erasure() {
+    let broker = Broker::with("");
+    sh(&broker, "mast group create g 'dev/#' --order publisher");
+    let mut worker = Connect::v5("").prop(Property::ReceiveMaximum(1)).open(&broker);
+    worker.subscribe("$share/g/dev/#", 1);
+    let mut device = broker.client("device");
+    for (topic, text) in [("dev/a", MARKER), ("dev/a", MARKER), ("dev/b", "public")] {
+        device.publish(topic, text, 1);
+    }
+    let first = worker.expect_publish();
+    sh(&broker, "mast erase --filter dev/a");
+    worker.acknowledge(&first);
+    assert_eq!(worker.message().text(), "public");
+}
+
+#[test]
+fn an_expired_retained_message_is_erased_and_subscribers_learn_of_the_deletion() {
+    let broker = Broker::with("");
+    let api = Api::bootstrap(&broker);
+    let mut client = broker.client("");
+    let props = &[Property::MessageExpiry(1)];
+    client.publish_out(&Out {
+        topic: "dev/a",
+        payload: MARKER.as_bytes(),
+        qos: 1,
+        retain: true,
+        dup: false,
+        id: 0,
+        props,
+    });
+    broker.until("the expiry", || topics(&api, LISTS[1]).is_empty());
+    client.subscribe("dev/#", 1);
+    wait_until_finished(&api, &api.post(&format!("{BASE}/erasures"), &json!({ "filter": "dev/#" })).ok());
+    assert_eq!(files_with_marker(&broker), "");
+    assert_eq!(client.message().text(), "");
 }

@@ -176,6 +176,13 @@ impl Connectors {
         self.claim(admin);
     }
 
+    /// Restarts a tenant's connectors that run here, which makes them forget the messages that they are retrying.
+    pub(crate) fn restart_running(&self, admin: &Arc<Admin>, tenant: &str) {
+        for name in self.owned().iter().filter(|name| name.0 == tenant) {
+            self.restart(admin, name);
+        }
+    }
+
     /// Clears finished tasks, and starts each connector that is not running and whose claim is due.
     fn claim(&self, admin: &Arc<Admin>) {
         // An edge that is cut off would compete with the new owner for the remote session.

@@ -112,8 +112,8 @@ impl History {
     }
 
     /// Marks the oldest chunks as evicted until the rest is within the limits. Returns each partition that has lost some,
-    /// with the bucket revision of the last.
-    async fn evict(&mut self, log: &Log) -> Result<BTreeMap<u16, u64>, ApiError> {
+    /// with the bucket revision of the last. Adds their data keys to `evicted`.
+    async fn evict(&mut self, log: &Log, evicted: &mut Vec<String>) -> Result<BTreeMap<u16, u64>, ApiError> {
         let expiry = log.now().0.saturating_sub(self.stream.keep_ms);
         let (mut indexes, mut purges) =
             (BTreeMap::<u16, (Scan, VecDeque<(u64, Entry)>)>::new(), BTreeMap::new());
@@ -142,6 +142,7 @@ impl History {
             part.evicted = if entry.last < part.written.last { entry } else { part.written };
             part.oldest = entries.front().map_or(part.written.newest, |(_, next)| next.newest);
             purges.insert(*number, revision);
+            evicted.push(self.keys.of_chunk(entry.first, "data"));
         }
     }
 }
@@ -207,15 +208,12 @@ pub(super) async fn run(
             history.copy(log, bucket, *range).await?;
         }
     }
-    let written = bucket.flush().await?;
+    bucket.flush().await?;
     share(log, &mut histories, queued, budget / 100 * BUDGET_PERCENT);
     let mut purges = Vec::new();
+    let mut evicted = Vec::new();
     for (history, before) in histories.iter_mut().zip(before) {
-        for (partition, revision) in history.evict(log).await? {
-            // An erasure gives the chunks that it rewrites later revisions.
-            let is_empty =
-                history.state.parts.get(&partition).is_some_and(|part| part.evicted == part.written);
-            let revision = if is_empty { written } else { revision };
+        for (partition, revision) in history.evict(log, &mut evicted).await? {
             purges
                 .push(json!({ "filter": history.keys.all(Some(Partition(partition))), "seq": revision + 1 }));
         }
@@ -227,6 +225,12 @@ pub(super) async fn run(
     bucket.flush().await?;
     for request in purges {
         purge(log, request).await?;
+    }
+    // A chunk that an erasure has rewritten has a later revision than its index key.
+    for key in evicted {
+        if super::scan::last_of(&log.writes.queues, &key).await?.is_some() {
+            purge(log, json!({ "filter": key })).await?;
+        }
     }
     Ok(!histories.is_empty())
 }

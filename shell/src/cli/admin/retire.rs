@@ -84,7 +84,7 @@ pub fn erase(args: EraseArgs) -> Result<(), Failure> {
     } else {
         let minutes = result["leaves_disk_in_seconds"].as_u64().unwrap_or_default().div_ceil(60);
         format!(
-            "Found {session}. The data is unreadable now, and leaves the disk within {minutes} minutes; see `mast erase --list`.\n"
+            "The data is unreadable now, and leaves the disk within {minutes} minutes; see `mast erase --list`.\n"
         )
     };
     text += "An erasure does not reach:\n";
