@@ -72,13 +72,14 @@ class Mast(Broker):
     shards: int | None = None
     # Additional lines of configuration, with dotted keys.
     settings: tuple[str, ...] = ()
+    admin_address: str | None = None
 
     def supports(self, scenario: Scenario) -> bool:
         return True
 
     def arguments(self, setup: Setup) -> list[str]:
         lines = [
-            "admin.bind = []",
+            f'admin.bind = ["{self.admin_address}"]' if self.admin_address else "admin.bind = []",
             "limits.accept_rate = 1000000",
             "limits.accept_burst = 1000000",
             'listener.main.bind = ["127.0.0.1"]',

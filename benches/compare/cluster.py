@@ -14,6 +14,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from device import TOKEN_SECRET
+
+SECRET_FILE = "token-secret"
 CORES = 3
 EDGES = 3
 START_TIMEOUT_S = 120
@@ -51,6 +54,8 @@ def resident_bytes(pid: int) -> int:
 
 class Cluster:
     """Nodes 0 to 2 are the core nodes."""
+
+    READY_PATH = "/readyz"
 
     def __init__(self, binary: Path, directory: Path, first_port: int, settings: list[str]) -> None:
         self._binary = binary
@@ -93,7 +98,8 @@ class Cluster:
             file = self._directory / f"n{node}.toml"
             file.write_text(self._configuration(node))
             with file.with_suffix(".log").open("ab") as log:
-                self._processes[node] = subprocess.Popen([self._binary, "-c", file], stdout=log, stderr=log)
+                command = [str(self._binary), "-c", str(file)]
+                self._processes[node] = subprocess.Popen(command, stdout=log, stderr=log, cwd=self._directory)
         deadline = time.monotonic() + START_TIMEOUT_S
         for node in nodes:
             while not self._is_ready(node):
@@ -105,7 +111,7 @@ class Cluster:
     def _is_ready(self, node: int) -> bool:
         connection = http.client.HTTPConnection("127.0.0.1", self._port("admin", node), timeout=5)
         with contextlib.closing(connection), contextlib.suppress(OSError):
-            connection.request("GET", "/readyz")
+            connection.request("GET", self.READY_PATH)
             return connection.getresponse().status == 200
         return False
 
@@ -120,9 +126,12 @@ class Cluster:
             process.kill()
             process.wait()
 
+    def _server_configuration(self, core: int) -> str:
+        return (self._directory / f"n{core}/nats/nats-server.conf").read_text()
+
     def _request(self, core: int, account: str, subject: str) -> Any:
         """Sends a NATS request to a core node. `{id}` in the subject stands for that server."""
-        configuration = (self._directory / f"n{core}/nats/nats-server.conf").read_text()
+        configuration = self._server_configuration(core)
         [(user, password)] = re.findall(account + r' \{.*user: (\w+), password: "(.*?)"', configuration)
         with socket.create_connection(("127.0.0.1", self._port("nats", core)), 30) as server:
             lines = server.makefile("rb")
@@ -161,11 +170,47 @@ class Cluster:
         )
 
 
+class NatsCluster(Cluster):
+    """Three nats-servers with their own MQTT listeners, which sync each write as mast's core nodes do."""
+
+    READY_PATH = "/healthz"
+
+    def _configuration(self, node: int) -> str:
+        routes = json.dumps([f"nats://127.0.0.1:{self._port('route', core)}" for core in range(CORES)])
+        lines = [
+            f"server_name: n{node}",
+            f'listen: "127.0.0.1:{self._port("nats", node)}"',
+            f'http: "127.0.0.1:{self._port("admin", node)}"',
+            f'jetstream {{ store_dir: "{self._directory}/n{node}", sync_interval: always }}',
+            f'cluster {{ name: fleet, listen: "127.0.0.1:{self._port("route", node)}", routes: {routes} }}',
+            f'mqtt {{ listen: "127.0.0.1:{self.mqtt_port(node)}", stream_replicas: {CORES} }}',
+            "accounts {",
+            'MAST { jetstream: enabled, users: [{ user: device, password: "device" }] }',
+            'SYS { users: [{ user: system, password: "system" }] }',
+            "}",
+            "system_account: SYS",
+            "no_auth_user: device",
+        ]
+        return "\n".join(lines)
+
+    def _server_configuration(self, core: int) -> str:
+        return self._configuration(core)
+
+    def start(self, nodes: range) -> None:
+        super().start(range(nodes.start, min(nodes.stop, CORES)))
+
+    def cpu(self, nodes: range) -> float:
+        return super().cpu(range(nodes.start, min(nodes.stop, CORES)))
+
+
 @contextlib.contextmanager
-def running_cluster(binary: Path, first_port: int, settings: list[str]) -> Iterator[Cluster]:
+def running_cluster(
+    binary: Path, first_port: int, settings: list[str], kind: type[Cluster] = Cluster
+) -> Iterator[Cluster]:
     """`settings` are further lines of the edges' configuration, with dotted keys."""
     with tempfile.TemporaryDirectory() as directory:
-        cluster = Cluster(binary, Path(directory), first_port, settings)
+        Path(directory, SECRET_FILE).write_bytes(TOKEN_SECRET)
+        cluster = kind(binary, Path(directory), first_port, settings)
         try:
             cluster.start(range(CORES + EDGES))
             yield cluster

@@ -1,6 +1,10 @@
 """A minimal asynchronous MQTT 3.1.1 client with a persistent session."""
 
 import asyncio
+import base64
+import hmac
+import json
+import secrets
 
 from edge_box import string
 
@@ -9,19 +13,31 @@ CONNACK = 2
 PUBLISH = 3
 PUBACK = 4
 SUBACK = 9
+TOKEN_SECRET = secrets.token_hex(32).encode()
+
+
+def token(tenant: str) -> str:
+    def encode(part: bytes) -> bytes:
+        return base64.urlsafe_b64encode(part).rstrip(b"=")
+
+    claims = {"sub": "device", "tenant": tenant, "exp": 1 << 32}
+    text = b".".join(encode(json.dumps(part).encode()) for part in ({"alg": "HS256"}, claims))
+    return (text + b"." + encode(hmac.digest(TOKEN_SECRET, text, "sha256"))).decode()
 
 
 class Device:
     _reader: asyncio.StreamReader
     _writer: asyncio.StreamWriter
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, tenant: str | None = None) -> None:
         self.name = name
+        self._login = string("device") + string(token(tenant)) if tenant else b""
         self.refusals = 0
 
     def _send(self, kind: int, body: bytes) -> None:
-        """The body must have fewer than 128 bytes."""
-        self._writer.write(bytes([kind, len(body)]) + body)
+        """The body must have less than 16 KiB."""
+        high, low = divmod(len(body), 128)
+        self._writer.write(bytes([kind, low | 128, high] if high else [kind, low]) + body)
 
     async def _expect(self, kind: int) -> bytes:
         first, length = await self._reader.readexactly(2)
@@ -33,7 +49,8 @@ class Device:
         """Tries again one second after each refusal."""
         while True:
             self._reader, self._writer = await asyncio.open_connection("127.0.0.1", port)
-            self._send(0x10, string("MQTT") + bytes([4, 0, 0, 0]) + string(self.name))
+            flags = 0xC0 if self._login else 0
+            self._send(0x10, string("MQTT") + bytes([4, flags, 0, 0]) + string(self.name) + self._login)
             try:
                 is_present, code = await self._expect(CONNACK)
                 if code == 0:

@@ -2,13 +2,22 @@
 
 import argparse
 import asyncio
+import json
 import resource
 import statistics
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from cluster import CORES, EDGES, Cluster, Usage, running_cluster
+from cluster import (
+    CORES,
+    EDGES,
+    SECRET_FILE,
+    Cluster,
+    NatsCluster,
+    Usage,
+    running_cluster,
+)
 from device import Device
 
 JOB_TIMEOUT_S = 600
@@ -16,6 +25,9 @@ BROADCASTS = 5
 TRIMS = 4
 # Enough for their filters to be widened to `dev/+/cmd`.
 NEIGHBOURS = 50
+# More than a consumer has filters for.
+IDLE_TENANTS = 300
+FOREIGN_ROUNDS = 10
 TRIM_SETTING = 'cluster.trim_interval = "3s"'
 COMMAND_BURST = 64
 # Longer than the interval at which delivery progress is saved.
@@ -81,18 +93,51 @@ class Fleet:
         for _ in range(BROADCASTS):
             await asyncio.gather(self._service.publish(["all"]), self._each(Device.receive), asyncio.sleep(1))
 
-    async def _command_online(self) -> str:
-        """The fleet is on the second edge, and the first has other devices."""
+    async def _command_online(self) -> None:
+        await asyncio.gather(self._queue_commands(), self._each(Device.receive))
+
+    async def _foreign_share(self, traffic: Callable[[], Awaitable[None]]) -> str:
+        """The bytes that the first edge receives of the traffic for the second, from its start and once it is steady."""
+        shares = []
+        for _ in range(2):
+            before = [self._cluster.sent_to_edge(edge) for edge in (0, 1)]
+            for _ in range(FOREIGN_ROUNDS):
+                await asyncio.gather(traffic(), asyncio.sleep(1))
+            other, own = (self._cluster.sent_to_edge(edge) - before[edge] for edge in (0, 1))
+            shares.append(f"{other / own:.0%}")
+        return f"another edge received {shares[0]} of the bytes in {FOREIGN_ROUNDS} rounds, and then {shares[1]}"
+
+    async def run_foreign_commands(self) -> None:
+        await self._service.connect(self._cluster.mqtt_port(2), resumes=False)
+        await self._connect(1, resumes=False)
+        await self._subscribe()
         neighbours = [Device(f"n{number}") for number in range(NEIGHBOURS)]
         for device in neighbours:
             await device.connect(self._cluster.mqtt_port(0), resumes=False)
             await device.subscribe(f"dev/{device.name}/cmd")
-        before = [self._cluster.sent_to_edge(edge) for edge in (0, 1)]
-        await asyncio.gather(self._queue_commands(), self._each(Device.receive))
-        await neighbours[0].subscribe("dev/n0/cmd")
-        other, own = (self._cluster.sent_to_edge(edge) - before[edge] for edge in (0, 1))
-        await asyncio.gather(*map(Device.disconnect, neighbours))
-        return f"another edge received {other / own:.0%} of the bytes"
+        print(f"Commands for {len(self._devices)} devices: {await self._foreign_share(self._command_online)}")
+
+    async def run_foreign_tenants(self) -> None:
+        """Each tenant has a device. Those of the busy tenants are on the second edge, and get commands from the third."""
+
+        async def connect(name: str, edge: int, tenants: range) -> None:
+            self._devices = [Device(name, tenant=f"t{number}") for number in tenants]
+            await self._connect(edge, resumes=False)
+
+        size = len(self._devices)
+        await connect("service", 2, range(size))
+        services = self._devices
+        await connect("device", 0, range(size, size + IDLE_TENANTS))
+        await self._subscribe()
+        idle = self._devices
+        await connect("device", 1, range(size))
+        await self._subscribe()
+
+        async def traffic() -> None:
+            await asyncio.gather(*(service.publish(["dev/device/cmd"]) for service in services))
+            await self._each(Device.receive)
+
+        print(f"Commands in {size} tenants, beside {len(idle)} idle ones: {await self._foreign_share(traffic)}")
 
     async def _storm(self, edge: int) -> str:
         """Moves the devices to an edge on which another client keeps publishing."""
@@ -179,12 +224,19 @@ class Fleet:
         await self._measure("Restart their edge", asyncio.to_thread(self._cluster.restart_edge, 1), has_cpu=False)
 
 
+def tenant_settings(count: int) -> list[str]:
+    names = json.dumps(["default", *(f"t{number}" for number in range(count))])
+    return [f"tenants.names = {names}", 'jwt.algorithms = ["HS256"]', f'jwt.secret_file = "{SECRET_FILE}"']
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("mast", type=Path, help="the binary")
     parser.add_argument("--devices", type=int, nargs="+", default=[1000, 10_000], help="the sizes of the fleet")
     parser.add_argument("--storm-only", action="store_true", help="stop after the move to another edge")
     parser.add_argument("--trims", action="store_true", help="measure only the trim of one message")
+    parser.add_argument("--foreign", choices=["commands", "tenants"], help="measure only what another edge receives")
+    parser.add_argument("--nats-server", action="store_true", help="the binary is nats-server; implies --storm-only")
     parser.add_argument("--stored", type=int, help="create this many sessions, with --devices connected at a time")
     parser.add_argument("--setting", action="append", default=[], help="a line of the edges' configuration")
     parser.add_argument("--port", type=int, default=28400, help="the first of 50 loopback ports")
@@ -194,15 +246,19 @@ def main() -> None:
     if not all(0 < size < open_files - 100 for size in arguments.devices):
         parser.error(f"--devices must be positive, and below the limit of {open_files} open files")
     settings = [*arguments.setting, TRIM_SETTING] if arguments.trims else arguments.setting
+    kind = NatsCluster if arguments.nats_server else Cluster
     for size in arguments.devices:
-        with running_cluster(arguments.mast.resolve(), arguments.port, settings) as cluster:
+        tenants = tenant_settings(size + IDLE_TENANTS) if arguments.foreign == "tenants" else []
+        with running_cluster(arguments.mast.resolve(), arguments.port, settings + tenants, kind) as cluster:
             fleet = Fleet(cluster, size)
             if arguments.trims:
                 asyncio.run(fleet.run_trims())
+            elif arguments.foreign:
+                asyncio.run(fleet.run_foreign_tenants() if tenants else fleet.run_foreign_commands())
             elif arguments.stored:
                 asyncio.run(fleet.run_turns(arguments.stored))
             else:
-                asyncio.run(fleet.run(storm_only=arguments.storm_only))
+                asyncio.run(fleet.run(storm_only=arguments.storm_only or arguments.nats_server))
 
 
 if __name__ == "__main__":
