@@ -17,12 +17,12 @@ const PUBLIC: [&str; 5] = ["/console", "/login", "/oidc-login", "/oidc-callback"
 const SHARED: &str = "GET/tenants GET/scope GET/audit GET/overview GET/alarms GET/usage GET/usage.csv GET/tokens POST/tokens GET/operators POST/operators GET/bans POST/bans \
     GET/alarm-history GET/busiest GET/configured-rules GET/devices GET/export POST/apply GET/drift POST/drift";
 
-fn query(path: &str) -> &'static str {
+fn query(method: &str, path: &str) -> &'static str {
     match path.rsplit('/').next().unwrap_or_default() {
         "message" => "?topic=zebra",
         "history" => "?filter=t",
         "rewind" => "?to=earliest",
-        "export" | "drift" => "?kind=user",
+        "export" | "drift" if method == "GET" => "?kind=user",
         _ => "",
     }
 }
@@ -82,7 +82,7 @@ fn each_role_can_use_exactly_its_operations_and_sees_nothing_of_another_tenant()
                         _ => part,
                     })
                     .collect();
-                parts.join("/") + query(path)
+                parts.join("/") + query(method, path)
             };
             let mut check =
                 |who: &str, answer: mast_tests::api::Response, holds: &dyn Fn(u16, &str) -> bool| {
