@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import access_steps  # noqa: F401 (registers its steps)
+import alarm_steps  # noqa: F401 (registers its steps)
 import erase_steps  # noqa: F401 (registers its steps)
 import history_steps  # noqa: F401 (registers its steps)
 import machine_steps  # noqa: F401 (registers its steps)
@@ -45,6 +46,7 @@ FEATURES = {
     "rotations": 0.15,
     "sparkplug": 0.2,
     "authorization": 0.25,
+    "alarms": 0.04,
 }
 # The steps that put a feature to use at the start.
 OPENINGS = {

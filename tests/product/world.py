@@ -163,6 +163,7 @@ class World:
         self.authorization_requests = set()
         # Per client, the filter of the topics that the service denies.
         self.denied = {}
+        self.has_raised_alarm = False
         self.are_drops_exact = topology == "node"
 
     def __enter__(self):
