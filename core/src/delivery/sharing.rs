@@ -281,12 +281,30 @@ pub(crate) fn revision_of(clients: &mut Clients, id: SessionId) -> Seq {
     clients.session(id).and_then(|s| s.stored().revision()).unwrap_or_default()
 }
 
-/// The QoS 2 group messages that a session has started. They stay with the session, even if it moves.
-pub(crate) fn started_group_deliveries(clients: &mut Clients, id: SessionId) -> Vec<(Partition, Seq)> {
-    let inflight = clients.session(id).into_iter().flat_map(|s| s.window().inflight());
-    // After a restart, a group delivery is restored as a live copy.
-    let of_group = |e: &&Inflight| matches!(e.source, Source::Group { .. } | Source::Live);
-    inflight.filter(|e| e.qos == QoS::ExactlyOnce).filter(of_group).filter_map(|e| e.pos).collect()
+/// The QoS 2 messages that a session has started, and that the group of `filter` must therefore not send again. They stay with the
+/// session, even if it moves.
+pub(crate) fn started_group_deliveries(
+    clients: &mut Clients,
+    id: SessionId,
+    filter: &str,
+) -> Vec<(Partition, Seq)> {
+    let Some(session) = clients.session(id) else { return Vec::new() };
+    let inflight = session.window().inflight().iter().filter(|entry| entry.qos == QoS::ExactlyOnce);
+    let mut started = Vec::from_iter(inflight.filter_map(|entry| Some((entry.pos?, entry.source))));
+    if filter.starts_with(STORED_PREFIX) {
+        // The others are those of another replay, which may have ended.
+        let received = session.subscriptions().get(filter).and_then(|subscription| subscription.received());
+        started.retain(|((partition, seq), _)| {
+            received.is_some_and(|received| received.covers(*partition, *seq))
+        });
+    }
+    started.retain(|(_, source)| match *source {
+        Source::Group { group, .. } => session.membership(group).is_none_or(|(own, _)| own == filter),
+        // After a restart, a group delivery is restored as a live copy.
+        Source::Live => true,
+        Source::Log | Source::Retained { .. } => false,
+    });
+    started.into_iter().map(|(at, _)| at).collect()
 }
 
 /// Settles the QoS 2 deliveries in flight with the leader, so that they stay with this session. They are never reassigned,

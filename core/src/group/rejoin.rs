@@ -246,10 +246,9 @@ impl Groups {
         let token = cx.new_token();
         let me = cx.me;
         let attached = cx.clients.is_attached(id);
-        let (holds, since) = (
-            sharing::started_group_deliveries(&mut cx.clients, id),
-            sharing::revision_of(&mut cx.clients, id),
-        );
+        let filter = alloc::format!("$share/{}/{}", shared.group, shared.filter);
+        let holds = sharing::started_group_deliveries(&mut cx.clients, id, &filter);
+        let since = sharing::revision_of(&mut cx.clients, id);
         let window = sharing::window_of(&mut cx.clients, id);
         let Some(session) = cx.clients.live_session(id) else { return token };
         let tenant = session.tenant();

@@ -252,19 +252,15 @@ impl Shard {
         if let Some(session) = self.cx.clients.session(id) {
             parts.inbound.into_iter().for_each(|(packet_id, _)| session.inbound_mut().accept(packet_id));
         }
+        let progress = BTreeMap::from_iter(crate::session::replay_progress::stored_in(&cursor));
         for (filter, record, revision) in parts.filters {
             let number = if Downgrade::of(&record).is_some() { 0 } else { record.replay };
             let revision = record.written.clone().unwrap_or_else(|| Position::at(EMBEDDED, revision));
-            self.restore_filter(id, filter.clone(), record, changes);
+            self.restore_filter(id, filter.clone(), record, progress.get(&*filter).copied(), changes);
             self.restore_replay(id, &filter, number, &cursor, revision);
         }
         let session = self.cx.clients.live_session(id)?;
         session.end_downgrades(&cursor.base);
-        for (filter, received) in crate::session::replay_progress::stored_in(&cursor) {
-            if let Some(subscription) = session.subscription_mut(filter) {
-                received.iter().for_each(|at| _ = subscription.receive(at));
-            }
-        }
         removed.into_iter().for_each(|(filter, ..)| session.stored_mut().keep_removed(filter));
         Some(id)
     }
@@ -391,6 +387,7 @@ impl Shard {
         id: SessionId,
         filter: Box<str>,
         record: FilterRecord,
+        received: Option<&Position>,
         changes: &mut Vec<InterestChange>,
     ) {
         let me = self.cx.me;
@@ -398,7 +395,8 @@ impl Shard {
         let (tenant_id, persistent, uid) = (session.tenant(), session.is_persistent(), session.uid());
         let options: SubOptions = record.options;
         let start = record.start.clone();
-        let subscription = Subscription::restored(record);
+        let mut subscription = Subscription::restored(record);
+        received.into_iter().flat_map(Position::iter).for_each(|at| _ = subscription.receive(at));
         let (durable, mount) = (subscription.is_durable(), session.mount());
         session.subscribe(filter.clone(), subscription);
         let shared = topic::split_share(&filter).ok().flatten();
@@ -414,8 +412,8 @@ impl Shard {
                 self.cx.add_demand(tenant_id, &filter);
             }
             Some(shared) => {
-                let (token, holds) =
-                    (self.cx.new_token(), sharing::started_group_deliveries(&mut self.cx.clients, id));
+                let token = self.cx.new_token();
+                let holds = sharing::started_group_deliveries(&mut self.cx.clients, id, &filter);
                 let since = sharing::revision_of(&mut self.cx.clients, id);
                 self.groups.expect_rejoin(token, filter.clone());
                 let join = GroupJoin {
