@@ -1,23 +1,30 @@
 //! The limits of a declared group.
 
-use crate::shard_support::Node;
+use crate::shard_support::{Node, packet, text};
 use mast_core::codec::Version;
-use mast_core::declared::{GroupPolicy, anchor_id};
+use mast_core::declared::{GroupPolicy, OrderKey, anchor_id};
 use mast_core::options::ShardOptions;
 use mast_core::settings::Settings;
 use mast_core::sys::Drop;
 
-#[test]
-fn messages_that_arrive_during_a_measurement_count_towards_the_limit() {
+/// A node with the group `g` on `t`, which keeps 20 messages.
+fn node_with_group(order: OrderKey) -> Node {
     let mut node = Node::new(1, Settings { queue_messages: 10, ..Settings::default() });
     let mut policy = GroupPolicy::new("t");
     policy.max_messages = 20;
+    policy.order = order;
     let mut options = ShardOptions::default();
     options.declare_group(node.tenant, "g", policy);
     node.shards[0].set_intake(options);
     let anchor = node.connect(Version::V5, &anchor_id("g"), 1000);
     node.subscribe(anchor, "$share/g/t", 1);
     node.drop_socket(anchor);
+    node
+}
+
+#[test]
+fn messages_that_arrive_during_a_measurement_count_towards_the_limit() {
+    let mut node = node_with_group(OrderKey::None);
     let publisher = node.connect(Version::V5, "p", 0);
     let publish = |node: &mut Node, count| (0..count).for_each(|_| _ = node.publish(publisher, "t", b"x", 1));
 
@@ -28,4 +35,24 @@ fn messages_that_arrive_during_a_measurement_count_towards_the_limit() {
     node.resume_reads_around(|node| publish(node, 5));
     node.advance_ms(5000);
     assert_eq!(node.counters()[0].drops[Drop::OfflineLimit as usize], 25);
+}
+
+#[test]
+fn a_crash_does_not_bring_back_a_dropped_message_after_later_ones_of_its_key() {
+    let mut node = node_with_group(OrderKey::Topic);
+    let publisher = node.connect(Version::V5, "p", 0);
+    for number in 0..40 {
+        node.publish(publisher, "t", number.to_string().as_bytes(), 1);
+    }
+    while node.counters()[0].drops[Drop::OfflineLimit as usize] == 0 {
+        node.advance_ms(10);
+    }
+    let first_message = |node: &mut Node| {
+        let worker = node.connect(Version::V5, "worker", 0);
+        node.send(worker, &packet(0x82, &[&[0, 1, 0], &text("$share/g/t"), &[1]]));
+        node.take(worker).into_iter().find(|packet| packet[0] >> 4 == 3).expect("a message")
+    };
+    assert!(first_message(&mut node).ends_with(b"20"));
+    node.crash();
+    assert!(first_message(&mut node).ends_with(b"20"));
 }

@@ -60,8 +60,23 @@ impl Group {
         let before = self.feed.pending().len();
         while !self.feed.pending().is_empty() && is_over(self) {
             self.drop_front(cx, reason);
+            self.note_drop();
         }
         (before - self.feed.pending().len()) as u64
+    }
+
+    fn note_drop(&mut self) {
+        if self.stores_cursor && self.keys().is_some() {
+            self.confirmations.note_drop();
+        }
+    }
+
+    /// Counts dropped messages that were only in the log.
+    fn count_skipped(&mut self, cx: &mut Context, reason: Drop, count: u64) {
+        if count > 0 {
+            self.note_drop();
+            cx.clients.dropped(reason, &self.party(), &Lost::unseen(count, None));
+        }
     }
 
     /// Measures the backlog in place of the next page. `limits` are the messages and bytes that may stay.
@@ -74,6 +89,10 @@ impl Group {
     pub(super) fn apply_limits(&mut self, cx: &mut Context, id: (u32, u32)) {
         // The final cursor has been written, so these messages would be back after the restart.
         if cx.draining {
+            return;
+        }
+        // With a slow store, further drops would delay the deliveries forever.
+        if self.confirmations.has_unstored_drop() {
             return;
         }
         let now = cx.clients.now.mono;
@@ -115,7 +134,7 @@ impl Group {
         let Measured { floor, dropped, kept, kept_bytes, .. } = measured;
         self.drop_oldest(cx, Drop::OfflineLimit, |group| *dropped > 0 || group.is_over((*kept, *kept_bytes)));
         let dropped = dropped + self.skip_to(floor);
-        cx.clients.dropped(Drop::OfflineLimit, &self.party(), &Lost::unseen(dropped, None));
+        self.count_skipped(cx, Drop::OfflineLimit, dropped);
         self.replace_estimate(Estimate {
             at_most: arrived.at_most.map(|(count, bytes)| (count + kept, bytes + kept_bytes)),
             due: cx.clients.now.mono.after_millis(kept / MEASURED_PER_MS),
@@ -143,7 +162,7 @@ impl Group {
     fn purge_measured(&mut self, cx: &mut Context, measured: &Measured) -> u64 {
         self.finish_rewinds();
         let logged = measured.dropped + measured.kept + self.skip_to(&measured.upto);
-        cx.clients.dropped(Drop::Purged, &self.party(), &Lost::unseen(logged, None));
+        self.count_skipped(cx, Drop::Purged, logged);
 
         logged + self.drop_oldest(cx, Drop::Purged, |_| true)
     }

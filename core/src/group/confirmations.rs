@@ -1,4 +1,5 @@
 //! Delays the response to a rewind or purge until the group's cursor is stored, so that no crash or backup undoes it.
+//! An ordered group also delays its deliveries after a drop. The dropped message could otherwise return, and follow a later one.
 
 use crate::ask::Answer;
 use crate::ask::inspect::Inspected;
@@ -24,9 +25,11 @@ pub(crate) struct Confirmations {
     begun: u64,
     ended: u64,
     waiting: VecDeque<Request>,
+    /// The number of cursor writes that began before the latest drop, until a later one has ended.
+    dropped_after: Option<u64>,
 }
 
-crate::field::fields! { Request { token, purged, after } Confirmations { begun, ended, waiting } }
+crate::field::fields! { Request { token, purged, after } Confirmations { begun, ended, waiting, dropped_after } }
 
 impl Confirmations {
     pub(super) fn is_empty(&self) -> bool {
@@ -40,12 +43,26 @@ impl Confirmations {
         self.waiting.push_back(Request { token, purged, after: self.begun });
     }
 
+    pub(super) const fn note_drop(&mut self) {
+        self.dropped_after = Some(self.begun);
+    }
+
+    pub(super) const fn has_unstored_drop(&self) -> bool {
+        self.dropped_after.is_some()
+    }
+
+    pub(super) const fn is_writing(&self) -> bool {
+        self.begun > self.ended
+    }
+
     pub(super) const fn begin_write(&mut self) {
         self.begun += 1;
     }
 
     pub(super) fn end_write(&mut self, is_stored: bool, effects: &mut Vec<Effect>) {
         self.ended += 1;
+        // Even after a failure, because a full store needs its consumers.
+        self.dropped_after.take_if(|after| *after < self.ended);
         while is_stored && let Some(request) = self.waiting.pop_front_if(|request| request.after < self.ended)
         {
             effects.push(response(request.token, request.purged));

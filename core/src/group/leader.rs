@@ -528,7 +528,11 @@ impl Groups {
             return;
         }
         if let Some(group) = self.get(id).filter(|group| group.keys().is_some()) {
-            group.assign_in_order(cx, id);
+            if !group.confirmations.has_unstored_drop() {
+                group.assign_in_order(cx, id);
+            } else if !group.confirmations.is_writing() {
+                self.write_cursor(cx, id);
+            }
             return self.read_next(cx, id);
         }
         let strategy = cx.clients.settings.share_strategy;

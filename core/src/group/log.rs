@@ -344,6 +344,7 @@ impl Groups {
     pub(crate) fn cursor_stored(&mut self, cx: &mut Context, id: (u32, u32), result: &CommitResult) {
         let Some(group) = self.get(id) else { return };
         let is_stored = matches!(result, CommitResult::Done { .. });
+        let was_paused = group.confirmations.has_unstored_drop();
         group.confirmations.end_write(is_stored, &mut cx.effects);
         if !is_stored {
             group.moved = true;
@@ -353,6 +354,9 @@ impl Groups {
             self.assign(cx, id);
         } else if !group.confirmations.is_empty() {
             self.write_cursor(cx, id);
+        }
+        if was_paused {
+            self.assign(cx, id);
         }
     }
 
