@@ -162,6 +162,8 @@ def rewind_group(world, group, since):
         if has_workers and not world.must_drain(group):
             # A message that is in flight during the rewind is not repeated, and any of these may be.
             account.allow(messages)
+            # It reads the history all the same, so it can meet a gap.
+            world.tenant.owe_history(group, [])
         else:
             # A waiting message is delivered once. One that was dropped returns.
             account.allow(each for each in messages if each in account.owed and account.causes.get(each))
