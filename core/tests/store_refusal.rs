@@ -82,3 +82,27 @@ fn a_refused_mqtt_3_client_gets_a_second_to_acknowledge_its_backlog() {
     node.advance_ms(1100);
     assert!(!node.is_open(client));
 }
+
+#[test]
+fn a_client_whose_qos_2_retry_is_refused_gets_a_second_to_acknowledge_its_backlog() {
+    for version in [Version::V311, Version::V5] {
+        let mut node = Node::new(1, Settings::default());
+        let client = node.connect(version, "device", 100);
+        node.subscribe(client, "t", 1);
+        node.publish(client, "t", b"stored", 1);
+        node.advance_ms(3000);
+        node.store_unresponsive = true;
+        node.publish(client, "t", b"unknown", 2);
+        node.store_unresponsive = false;
+        node.advance_ms(30_000);
+        assert!(!node.is_open(client));
+
+        node.message_refusal = Some(Refusal::Full);
+        let client = node.try_connect(version, "device", 100);
+        node.take(client);
+        assert!(node.publish(client, "t", b"unknown", 2).is_empty());
+        assert!(node.is_open(client));
+        node.advance_ms(1100);
+        assert!(!node.is_open(client));
+    }
+}

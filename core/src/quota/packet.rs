@@ -78,9 +78,11 @@ impl Quotas {
     fn awaits_retained_quota(&mut self, cx: &mut Context, id: ConnId, frame: &codec::Frame<'_>) -> bool {
         let Some(conn) = cx.clients.conn(id) else { return false };
         let (tenant, version) = (conn.tenant(), conn.version());
-        if frame.first & 1 == 0 && !cx.options.keeps_births(tenant) {
+        let may_retain = frame.first & 1 != 0 || cx.options.keeps_births(tenant);
+        if !may_retain || !self.limits_retained(tenant) || cx.home(tenant) == cx.me {
             return false;
         }
+        let Some(conn) = cx.clients.conn(id) else { return false };
         let Ok(Packet::Publish(publish)) = codec::decode(frame, version) else { return false };
         let name: String = match publish.props.topic_alias() {
             Some(alias) if publish.topic.is_empty() => match conn.aliases_in().get(alias) {

@@ -8,6 +8,7 @@ pub mod event;
 pub mod input;
 
 mod admin;
+mod certificates;
 mod close;
 pub(crate) mod cluster;
 mod complete;

@@ -9,8 +9,7 @@ use crate::codec::Reason;
 use crate::conn::disconnected::Disconnected;
 use crate::context::Context;
 use crate::identity::CONNECTOR_PREFIX;
-use crate::ids::{ConnId, SessionId, TenantId};
-use crate::message::MessageParts;
+use crate::ids::{SessionId, TenantId};
 use crate::message::QoS;
 use crate::options::ShardOptions;
 use crate::pending::ops::Op;
@@ -22,7 +21,6 @@ use crate::session::record::SessionRecord;
 use crate::shard::Shard;
 use crate::store::port::{CommitResult, Write};
 use crate::sys::Drop;
-use crate::sys::Refused;
 use crate::sys::drops::{Lost, Role};
 use crate::tenant::mount::{Content, MountedMessage};
 use alloc::format;
@@ -58,28 +56,6 @@ pub(super) fn protect(options: &ShardOptions, tenant: TenantId, topic: &str) -> 
     let is_reserved = topic.starts_with(presence::PREFIX) && options.shows_presence(tenant)
         || options.keeps_births(tenant) && topic.starts_with(crate::sparkplug::PREFIX);
     is_reserved.then_some(Verdict::RESERVED)
-}
-
-/// Stores the certificate of a Sparkplug birth message. Does nothing for other messages.
-pub(super) fn store_birth(shard: &mut Shard, id: ConnId, publisher: SessionId, birth: &MessageParts<'_>) {
-    let Some(message) = crate::sparkplug::certificate(birth) else { return };
-    let is_crowded = shard.cx.restrictions.of(birth.tenant).is_some_and(|restriction| restriction.retained);
-    let Some(mount) = shard.cx.clients.live_session(publisher).map(|session| session.mount()) else { return };
-    let topic = mount.mount(message.topic());
-    if !birth.payload.is_empty()
-        && (is_crowded
-            || shard.quotas.acquire_retained(&mut shard.cx, id, topic, message.size() as u64).is_err())
-    {
-        let lost = Lost::message(&message, message.qos);
-        return shard.cx.clients.dropped_of(
-            publisher,
-            Role::Publisher,
-            Refused::RetainedLimit.as_drop(),
-            &lost,
-        );
-    }
-    let writes = Vec::from_iter(shard.append_retaining(&message, true, true).map(Write::Append));
-    persistence::commit_for(&mut shard.cx, publisher, Op::Event { message }, writes);
 }
 
 impl Shard {

@@ -438,7 +438,7 @@ impl Shard {
             }
         }
         if self.cx.options.keeps_births(parts.tenant) {
-            super::presence::store_birth(self, id, session_id, &parts);
+            super::certificates::store_birth(self, id, session_id, &parts);
         }
         let has_stored_keys = self.cx.clients.conn(id).is_some_and(|c| c.publishes().has_stored_keys());
         let follows_append = has_stored_keys && {
@@ -561,10 +561,9 @@ impl Shard {
         // conflict only in a cluster, where it means that another node now owns the session.
         let lost =
             inbound.is_some() && matches!(result, CommitResult::Refused(Refusal::Conflict { part: 0, .. }));
-        let unknown = lost
-            || matches!(result, CommitResult::Unknown)
-            || inbound.is_some_and(|i| i.again)
-                && matches!(result, CommitResult::Refused(r) if !matches!(r, Refusal::Conflict { .. }));
+        let is_refused_retry = inbound.is_some_and(|i| i.again)
+            && matches!(result, CommitResult::Refused(r) if !matches!(r, Refusal::Conflict { .. }));
+        let unknown = lost || matches!(result, CommitResult::Unknown) || is_refused_retry;
         if let (CommitResult::Refused(Refusal::Conflict { .. }), Some(_), false) = (result, inbound, lost) {
             // The packet ID is already stored, so this is a duplicate of an accepted message.
             reason = Reason::SUCCESS;
@@ -590,14 +589,16 @@ impl Shard {
             }
             // No reason code means "unknown", so disconnect and let the client's retry with the same ID
             // decide.
-            Some(_) if unknown && inbound.is_some() => {
+            Some(_) if unknown && inbound.is_some() && !is_refused_retry => {
                 self.disconnect(id, Reason::UNSPECIFIED_ERROR);
                 return;
             }
             Some(number) => {
                 let state = match result {
-                    // MQTT 3.x has no failure codes.
-                    _ if reason.is_error() && !v5 => AckState::Disconnect(Reason::UNSPECIFIED_ERROR),
+                    // MQTT 3.x has no failure codes, and none fits a retry whose first attempt may be stored.
+                    _ if reason.is_error() && !v5 || is_refused_retry => {
+                        AckState::Disconnect(Reason::UNSPECIFIED_ERROR)
+                    }
                     CommitResult::Refused(Refusal::Full) => AckState::StoreFull,
                     CommitResult::Refused(Refusal::TooLarge) => AckState::TooLargeToStore,
                     _ => AckState::Ready(reason),
@@ -608,9 +609,7 @@ impl Shard {
                 {
                     self.put_publish_ack(id, ack.kind, ack.packet_id, ack.state);
                 }
-                if !v5 {
-                    self.disconnect_if_refused(id);
-                }
+                self.disconnect_if_refused(id);
             }
         }
         self.cx.resume_input(id);
