@@ -7,7 +7,8 @@
 use crate::codec::{Place, Props};
 use crate::dead_letter::fields_of;
 use crate::identity::CONNECTOR_PREFIX;
-use crate::message::{Message, MessageParts};
+use crate::ids::{SessionUid, TenantId};
+use crate::message::{Message, MessageParts, QoS};
 use crate::origin::{self, Origin};
 use crate::time::Wall;
 use crate::{sparkplug, topic};
@@ -66,6 +67,23 @@ pub fn is_covered(erasures: &[Erasure], topic: &str, stored_props: &[u8]) -> boo
     selects(topic, Some(client_id), time)
 }
 
+/// The empty message that deletes a retained one. Without its receive time, an erasure would withhold it from subscribers.
+#[must_use]
+pub fn retained_deletion(tenant: TenantId, topic: &str, now: Wall) -> Arc<Message> {
+    let mut props = Vec::new();
+    Origin::new(Wall(now.0 + 1), "", None).encode(&mut props);
+    Message::new(&MessageParts {
+        tenant,
+        topic,
+        qos: QoS::AtMostOnce,
+        retain: true,
+        expires: None,
+        publisher: SessionUid(0),
+        props: &props,
+        payload: &[],
+    })
+}
+
 /// Whether a message with these stored properties is a blank.
 #[inline]
 #[must_use]
@@ -111,7 +129,7 @@ pub(crate) fn erase_in_group(erasures: &[Erasure], message: &mut Arc<Message>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::TenantId;
+
     use crate::tenant::mount::{Content, Mount, MountedMessage};
 
     fn message(topic: &str, origin: Option<(&str, u64)>) -> Arc<Message> {

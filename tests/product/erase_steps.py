@@ -6,7 +6,7 @@ from access_steps import await_disconnects
 from client_steps import CLIENTS, read_retained
 from operator_steps import interrupt_connector, read_presence
 from steps import only_if, step
-from waiting import wait_while
+from waiting import require, wait_while
 from world import TENANT
 
 # The time in which the target reads a request that the connector has already sent.
@@ -32,7 +32,13 @@ def erase(world, client, of, edge):
             connection = world.clients[client].detach(is_abrupt=True)
             tenant.end_session(client)
         erased = tenant.erase(body.get("client"), body.get("filter"))
-    world.api("POST", f"{TENANT}/erasures", body, edge=edge)
+
+    def moving():
+        status, response = world.deployment.call("POST", f"{TENANT}/erasures", body, edge=edge)
+        require(status < 300 or "moving to another edge" in str(response), "API", response)
+        return status >= 300 and response
+
+    wait_while("stalled", moving)
     await_disconnects([connection])
 
     # Messages that were sent before the response may still be in a socket.

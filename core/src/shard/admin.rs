@@ -5,14 +5,12 @@ use crate::ask::{Answer, Ask};
 use crate::codec::Reason;
 use crate::effect::Effect;
 use crate::ids::TenantId;
-use crate::origin::Origin;
 use crate::pending::ops::{AdminCommit, Op};
 use crate::retained::cache::Waiter;
 use crate::shard::{Shard, delete_tenant};
 use crate::store::partitioned::ALL_TOPICS;
 use crate::store::port::{CommitResult, Durability, Write};
-use crate::tenant::mount::{Content, Mount, MountedMessage};
-use crate::time::Wall;
+use crate::tenant::mount::Mount;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -163,19 +161,12 @@ impl Shard {
 
     fn remove_retained(&mut self, token: u64, tenant: TenantId, topic: &str) -> Option<Answer> {
         let exists = self.cx.tenants.state_mut(tenant).is_some_and(|t| t.retained.get(topic).is_some());
-        // The store can still have an expired message that is being erased.
-        let is_erasing = self.cx.options.erasures(tenant).is_some();
-        if !exists && !is_erasing {
+        if !exists {
             return Some(Answer::Missing);
         }
-        let topic = Mount::new(tenant).mount(topic);
-        let mut write = delete_tenant::retained_delete(topic);
-        if is_erasing {
-            // Without a receive time, the erasure would withhold the deletion from subscribers.
-            let mut props = Vec::new();
-            Origin::new(Wall(self.cx.clients.system_now.wall.0 + 1), "", None).encode(&mut props);
-            write.message =
-                MountedMessage::new(topic, Content { props: &props, ..Content::retained(&[]) }).to_shared();
+        let mut write = delete_tenant::retained_delete(Mount::new(tenant).mount(topic));
+        if self.cx.options.erasures(tenant).is_some() {
+            write.message = crate::erasure::retained_deletion(tenant, topic, self.cx.clients.system_now.wall);
         }
         self.commit_admin(token, AdminCommit::Once, alloc::vec![Write::Append(write)]);
         None

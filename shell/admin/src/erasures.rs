@@ -4,16 +4,20 @@
 use super::reconcile::{Cause, Resource};
 use super::state::{Kind, State};
 use super::{Admin, SELF};
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::StreamExt as _;
 use mast_base::model::erasure::ErasureObject;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
 use mast_base::sync::lock;
 use mast_base::task;
 use mast_core::ask::{Answer, Ask};
-use mast_core::erasure::{Erasure, is_covered};
+use mast_core::erasure::{Erasure, is_covered, retained_deletion};
 use mast_core::ids::TenantId;
+use mast_core::store::port::{Append, CommitResult};
+use mast_core::store::position::Partition;
+use mast_core::time::Wall;
 use mast_core::topic::RetainedCursor;
+use mast_store::retained_check;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -27,6 +31,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(600);
 const MAX_PER_ROUND: usize = 200;
 /// The most retained topics that one scan collects.
 const MAX_TOPICS: usize = 10_000;
+/// A round fails once this many scans have found the same topics as the scan before.
+const MAX_FAILED_SCANS: u32 = 3;
 const CONCURRENT_DELETIONS: usize = 16;
 
 #[derive(Default)]
@@ -102,23 +108,26 @@ pub fn retained_topics(
     Ok(topics)
 }
 
-/// Deletes a topic's retained message, unless a newer one has replaced it.
-async fn delete_retained(
-    admin: &Admin,
-    tenant: TenantId,
-    erasures: &[Erasure],
-    topic: &str,
-) -> Result<(), String> {
-    let failed = || "a retained message could not be deleted".to_owned();
-    let ask = |request| admin.shard_rpc().ask_home(tenant, request);
-    let read = Ask::Retained { tenant, cursor: Box::new(RetainedCursor::new(topic)), max: 1 };
-    let Ok((Answer::Retained { messages, .. }, _)) = ask(read).await else { return Err(failed()) };
-    if !messages.iter().all(|message| is_covered(erasures, topic, message.stored_props())) {
-        return Ok(());
-    }
-    match ask(Ask::RemoveRetained { tenant, topic: topic.into() }).await {
-        Ok((Answer::Done | Answer::Missing, _)) => Ok(()),
-        Ok(_) | Err(_) => Err(failed()),
+/// Tries to delete a topic's retained message, unless a newer one replaces it first. The next scan shows the outcome.
+async fn delete_retained(admin: &Admin, tenant: TenantId, erasures: &[Erasure], topic: &str) {
+    let is_erased = async {
+        let read = Ask::Retained { tenant, cursor: Box::new(RetainedCursor::new(topic)), max: 1 };
+        let Ok((Answer::Retained { messages, .. }, _)) = admin.shard_rpc().ask_home(tenant, read).await
+        else {
+            return false;
+        };
+        messages.iter().all(|message| is_covered(erasures, topic, message.stored_props()))
+    };
+    let message = retained_deletion(tenant, topic, Wall(admin.now()));
+    let append = Append { message, partition: Partition(0), log: false, retain: true, spill: None };
+    if let Some(store) = admin.control.shared_store()
+        && let Some(log) = store.log()
+    {
+        log.replace_retained_if(append, is_erased).await;
+    } else if let CommitResult::Done { last } = admin.writer.commit(retained_check::probe()).await
+        && is_erased.await
+    {
+        admin.writer.commit(retained_check::unless_updated(last, append)).await;
     }
 }
 
@@ -126,6 +135,7 @@ async fn delete_all_retained(admin: &Arc<Admin>, name: &str) -> Result<(), Strin
     let Some(tenant) = admin.control.tenant(name) else { return Ok(()) };
     let erasures = &active_in(&admin.state(), name);
     let mut previous = BTreeSet::new();
+    let mut failures = 0;
     loop {
         let scan = {
             let admin = Arc::clone(admin);
@@ -133,17 +143,15 @@ async fn delete_all_retained(admin: &Arc<Admin>, name: &str) -> Result<(), Strin
             move || retained_topics(&admin, tenant, &erasures, MAX_TOPICS).map_err(|error| error.to_string())
         };
         let topics = task::spawn_blocking(scan).await.map_err(|error| error.to_string())??;
-        let delete = |topic: String| async move { delete_retained(admin, tenant, erasures, &topic).await };
-        futures_util::stream::iter(topics.clone())
-            .map(Ok)
-            .try_for_each_concurrent(CONCURRENT_DELETIONS, delete)
-            .await?;
-        if topics.len() < MAX_TOPICS {
+        if topics.is_empty() {
             return Ok(());
         }
-        if topics == previous {
+        failures += u32::from(topics == previous);
+        if failures == MAX_FAILED_SCANS {
             return Err("the retained messages are still stored".to_owned());
         }
+        let delete = |topic: String| async move { delete_retained(admin, tenant, erasures, &topic).await };
+        futures_util::stream::iter(topics.clone()).for_each_concurrent(CONCURRENT_DELETIONS, delete).await;
         previous = topics;
     }
 }

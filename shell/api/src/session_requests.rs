@@ -7,8 +7,10 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, Method, header};
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
+use mast_admin::Admin;
 use mast_base::model::problem::Problem;
 use serde_json::Value;
+use std::sync::Arc;
 use std::time::Duration;
 
 const MAX_PAGES: usize = 1000;
@@ -17,6 +19,7 @@ const END_ATTEMPTS: usize = 20;
 const END_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct SessionRequests {
+    admin: Arc<Admin>,
     router: Router,
     headers: HeaderMap,
     tenant: String,
@@ -37,7 +40,7 @@ impl SessionRequests {
             Router::from(sessions::routes(handle).merge(devices::routes(handle))).with_state(handle.clone());
         let mut headers = caller.headers.clone();
         headers.remove(header::IF_MATCH);
-        SessionRequests { router, headers, tenant: tenant.to_owned() }
+        SessionRequests { admin: caller.admin.clone(), router, headers, tenant: tenant.to_owned() }
     }
 
     async fn send(&self, method: Method, path: &str) -> Result<(u16, Value), Problem> {
@@ -60,6 +63,25 @@ impl SessionRequests {
     pub async fn find(&self, client: &str) -> Result<Option<Value>, Problem> {
         let (status, session) = self.send(Method::GET, &format!("sessions/{}", escape(client))).await?;
         Ok((status == 200).then_some(session))
+    }
+
+    /// Like `find`, but it waits for a stored session that no edge has at present.
+    async fn find_after_move(&self, client: &str) -> Result<Option<Value>, Problem> {
+        let store = self.admin.control.shared_store();
+        let Some(log) = store.as_ref().and_then(|store| store.log()) else { return self.find(client).await };
+        for _ in 0..END_ATTEMPTS {
+            let session = self.find(client).await?;
+            if session.is_some() || !log.has_session(&self.tenant, client).await.ok_or_else(unavailable)? {
+                return Ok(session);
+            }
+            tokio::time::sleep(END_PAUSE).await;
+        }
+        Err(Problem::new(
+            503,
+            "slow",
+            "the session is moving to another edge",
+            "try again; after an edge has failed, that takes up to cluster.lease and cluster.grace",
+        ))
     }
 
     /// The user of a client's session, or else of its latest known connection.
@@ -119,7 +141,7 @@ impl SessionRequests {
     pub async fn end(&self, client: &str) -> Result<bool, Problem> {
         let path = format!("sessions/{}", escape(client));
         for attempt in 0..END_ATTEMPTS {
-            let Some(session) = self.find(client).await? else { return Ok(attempt > 0) };
+            let Some(session) = self.find_after_move(client).await? else { return Ok(attempt > 0) };
             if session["connected"] == true {
                 self.send(Method::POST, &format!("{path}/disconnect")).await?;
             } else if self.send(Method::DELETE, &path).await?.0 == 204 {

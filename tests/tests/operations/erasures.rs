@@ -227,3 +227,56 @@ fn an_expired_retained_message_is_erased_and_subscribers_learn_of_the_deletion()
     assert_eq!(files_with_marker(&broker), "");
     assert_eq!(client.message().text(), "");
 }
+
+#[test]
+fn a_retained_message_that_is_published_during_an_erasure_stays() {
+    const TOPICS: usize = 400;
+    for broker in node_and_cluster("") {
+        let api = Api::bootstrap(&broker);
+        let mut device = broker.client("device");
+        let retain = |device: &mut Client, first: usize, count: usize, text: &str| {
+            for n in 0..count {
+                let topic = &format!("dev/{:03}", first + n);
+                let id = n as u16 + 1;
+                device.send_publish(&Out {
+                    topic,
+                    payload: text.as_bytes(),
+                    qos: 1,
+                    retain: true,
+                    dup: false,
+                    id,
+                    props: &[],
+                });
+            }
+            (0..count).for_each(|_| _ = device.expect(mast_core::codec::PacketType::PubAck));
+        };
+        (0..TOPICS).step_by(20).for_each(|first| retain(&mut device, first, 20, MARKER));
+        let mut watcher = broker.client("watcher");
+        let last = format!("dev/{TOPICS}");
+        device.retain(&last, MARKER, 1);
+        for topic in ["dev/000", &last] {
+            watcher.subscribe(topic, 0);
+            watcher.message();
+        }
+        std::thread::scope(|scope| {
+            scope.spawn(|| api.post(&format!("{BASE}/erasures"), &json!({ "filter": "dev/#" })).ok());
+            // The deletions have begun, and these updates pass through them in the opposite direction.
+            assert_eq!(watcher.message().text(), "");
+            (0..TOPICS).step_by(20).rev().for_each(|first| retain(&mut device, first, 20, "new"));
+        });
+        while !watcher.message().payload.is_empty() {}
+        assert_eq!(topics(&api, "retained?filter=dev/%23&limit=1000").len(), TOPICS);
+    }
+}
+
+#[test]
+fn an_erasure_does_not_overlook_the_session_of_a_failed_edge() {
+    let mut broker = Broker::of_cluster("");
+    let api = Api::bootstrap(&broker);
+    let connect = Connect::v5("gone").persistent();
+    let _device = connect.open(&broker);
+    broker.crash();
+    api.post(&format!("{BASE}/erasures"), &json!({ "client": "gone" })).is(503, "slow");
+    connect.open(&broker).disconnect();
+    assert_eq!(erase(&api)["session"], true);
+}

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 /// The recipient of a message's commit result.
 pub(super) enum Reply {
     Shard(CommitOrigin),
-    /// A task that forwards another commit's outbox entry.
+    /// A task that needs no result, such as one that forwards another commit's outbox entry.
     Helper(oneshot::Sender<()>),
 }
 

@@ -41,6 +41,11 @@ impl Log {
         )
     }
 
+    /// Whether a client has a stored session, even if no edge has loaded it. `None` on failure.
+    pub fn has_session<'a>(&'a self, tenant: &'a str, client: &'a str) -> BoxFuture<'a, Option<bool>> {
+        Box::pin(async move { Some(sessions::lookup(self, tenant, client).await.ok()?.1) })
+    }
+
     pub(super) async fn read(self: Arc<Log>, shard: ShardIx, op: OpId, read: Read) {
         let result = self.progress.limit(on_behalf_of(bulk_reader(&read), self.respond(shard, read))).await;
         if let Err(error @ ApiError::Refused { .. }) = &result {

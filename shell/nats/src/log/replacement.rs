@@ -39,7 +39,11 @@ impl Conflicts {
         *lock(&self.0) = Some(Instant::now());
     }
 
-    pub fn is_recent(&self) -> bool {
+    fn any_since(&self, since: Instant) -> bool {
+        lock(&self.0).is_some_and(|at| at >= since)
+    }
+
+    fn is_recent(&self) -> bool {
         lock(&self.0).is_some_and(|at| at.elapsed() < PAUSE)
     }
 }
@@ -57,18 +61,39 @@ pub(super) struct Replacement {
 pub(super) struct Condition {
     epoch: (Partition, u64),
     previous: u64,
+    /// When `previous` was requested.
+    since: Instant,
     failed: oneshot::Sender<()>,
 }
 
 impl Condition {
+    /// The condition that a topic gets no retained update from now on.
+    async fn read(log: &Log, token: &str, topic: &str, failed: oneshot::Sender<()>) -> Option<Condition> {
+        let since = Instant::now();
+        let partition = log.writers.generation().partition_of(token, topic);
+        let epoch = log.feeds.epoch(partition).seq;
+        let subjects = &[log.names().messages(partition, Some(true), token, topic)?];
+        let lookup = Lookup {
+            api: &log.reads.partition(partition),
+            tenant: token,
+            subjects,
+            anchor: &log.names().epoch(partition),
+            after: 0,
+            min_seq: epoch.max(log.feeds.announced().get(partition).in_stream()),
+        };
+        let previous = log.latest(lookup).await.ok()?.get(&subjects[0]).map_or(0, |update| update.seq);
+        Some(Condition { epoch: (partition, epoch), previous, since, failed })
+    }
+
     /// The sequence of the update to replace; 0 if the log has none.
     pub const fn previous(&self) -> u64 {
         self.previous
     }
 
     /// In a later epoch, a newer update may have been trimmed or be in another partition.
-    pub fn holds_in(&self, epoch: (Partition, u64)) -> bool {
-        self.epoch == epoch
+    /// Any later conflict may have been this update's.
+    pub fn may_hold(&self, epoch: (Partition, u64), conflicts: &Conflicts) -> bool {
+        self.epoch == epoch && !conflicts.any_since(self.since)
     }
 
     /// Returns the commit to the intake. The update must be certain not to be stored.
@@ -100,46 +125,37 @@ impl Replacement {
         })
     }
 
-    /// The sequence of the topic's last update, at a time when this edge still owned the session.
-    async fn previous(&self, log: &Log, (partition, epoch): (Partition, u64)) -> Option<u64> {
-        let names = log.names();
-        let subjects = &[names.messages(partition, Some(true), &self.token, self.append.message.topic())?];
-        let in_partition = Lookup {
-            api: &log.reads.partition(partition),
-            tenant: &self.token,
-            subjects,
-            anchor: &names.epoch(partition),
-            after: 0,
-            min_seq: epoch.max(log.feeds.announced().get(partition).in_stream()),
-        };
-        let previous = log.latest(in_partition).await.ok()?.get(&subjects[0]).map_or(0, |update| update.seq);
-        let in_state = Lookup {
+    async fn is_owner(&self, log: &Log) -> Option<bool> {
+        let lookup = Lookup {
             api: &log.reads.state,
+            tenant: &self.token,
             subjects: std::slice::from_ref(&self.record),
-            anchor: &names.state.fence(log.node()),
+            anchor: &log.names().state.fence(log.node()),
+            after: 0,
             min_seq: log.state_barrier().await.ok()?,
-            ..in_partition
         };
-        (log.latest(in_state).await.ok()?.get(&self.record)?.seq == self.revision).then_some(previous)
+        Some(log.latest(lookup).await.ok()?.get(&self.record)?.seq == self.revision)
     }
 
     /// Returns false if the commit has to go through the outbox. Otherwise its shard gets the result.
     pub async fn store(self, log: &Log, admitted: Admitted) -> bool {
-        let partition = log.writers.generation().partition_of(&self.token, self.append.message.topic());
-        let epoch = (partition, log.feeds.epoch(partition).seq);
-        let Ok(Some(previous)) = timeout(READ_TIMEOUT, self.previous(log, epoch)).await else { return false };
+        let (failed, failure) = oneshot::channel();
+        let reads = async {
+            let condition = Condition::read(log, &self.token, self.append.message.topic(), failed).await?;
+            self.is_owner(log).await?.then_some(condition)
+        };
+        let Ok(Some(condition)) = timeout(READ_TIMEOUT, reads).await else { return false };
         if lock(&log.state.deletions).contains(self.append.message.tenant)
             || log.state.reserve(self.origin.bytes).is_err()
         {
             return false;
         }
-        let (failed, failure) = oneshot::channel();
         log.writers.push(Item {
             token: self.token,
             append: self.append,
             reply: Reply::Shard(self.origin),
             entry: None,
-            condition: Some(Condition { epoch, previous, failed }),
+            condition: Some(condition),
             _unstored: None,
             _admitted: admitted,
         });
@@ -148,5 +164,32 @@ impl Replacement {
             log.state.release(self.origin.bytes);
         }
         !has_failed
+    }
+}
+
+impl Log {
+    /// Tries to store a retained update if `is_wanted` returns true, unless the topic gets another update that this check may
+    /// have missed. The caller has to read the topic to learn the outcome.
+    pub async fn replace_retained_if(&self, append: Append, is_wanted: impl Future<Output = bool>) {
+        let message = &append.message;
+        let Ok(token) = self.token(message.tenant) else { return };
+        let condition = Condition::read(self, &token, message.topic(), oneshot::channel().0).await;
+        if condition.is_none()
+            || !self.wait_for_filter(message.tenant, message.topic()).await
+            || !is_wanted.await
+        {
+            return;
+        }
+        let (reply, ended) = oneshot::channel();
+        self.writers.push(Item {
+            token,
+            append,
+            reply: Reply::Helper(reply),
+            entry: None,
+            condition,
+            _unstored: None,
+            _admitted: Admitted::default(),
+        });
+        ended.await.unwrap_or_default();
     }
 }

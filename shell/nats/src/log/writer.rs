@@ -465,9 +465,8 @@ impl Writer {
             outbox::verify(&self.log, (self.partition, epoch.seq), items).await?,
             &CommitResult::Unknown,
         );
-        let is_outdated = |condition: &mut Condition| {
-            !condition.holds_in((self.partition, epoch.seq)) || self.log.conflicts.is_recent()
-        };
+        let is_outdated =
+            |condition: &mut Condition| !condition.may_hold((self.partition, epoch.seq), &self.log.conflicts);
         items.retain_mut(|item| item.condition.take_if(is_outdated).map(Condition::fail).is_none());
         if items.is_empty() || epoch.closed {
             return Ok(());
