@@ -12,6 +12,7 @@ use super::pack::{self, ANY_TENANT};
 use super::records::{Amount, parse};
 use super::scan::{Scan, retry};
 use crate::api::ApiError;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use mast_base::model::declared::StreamObject;
 use mast_base::sync::lock;
 use mast_core::store::port::CommittedEntry;
@@ -29,6 +30,7 @@ const MAX_CLOCK_LEAD_MS: u64 = 3_600_000;
 /// is for their growth until the next trim.
 const TENANT_PERCENT: u64 = 90;
 const BUDGET_PERCENT: u64 = 75;
+const CONCURRENT_LOOKUPS: usize = 16;
 
 /// One stream during a trim.
 struct History {
@@ -227,10 +229,15 @@ pub(super) async fn run(
         purge(log, request).await?;
     }
     // A chunk that an erasure has rewritten has a later revision than its index key.
-    for key in evicted {
-        if super::scan::last_of(&log.writes.queues, &key).await?.is_some() {
-            purge(log, json!({ "filter": key })).await?;
+    let purge_rewritten = |key: String| async move {
+        match super::scan::last_of(&log.writes.queues, &key).await? {
+            Some(_) => purge(log, json!({ "filter": key })).await,
+            None => Ok(()),
         }
-    }
+    };
+    futures_util::stream::iter(evicted)
+        .map(Ok)
+        .try_for_each_concurrent(CONCURRENT_LOOKUPS, purge_rewritten)
+        .await?;
     Ok(!histories.is_empty())
 }
