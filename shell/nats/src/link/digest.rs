@@ -114,17 +114,22 @@ impl DigestSet {
     }
 }
 
-/// The subjects in the payload of an [`OMITTED`] delivery. Each has a byte with the length of the prefix that it shares
-/// with the previous one, then its remainder and a line feed.
+/// The subjects in the payload of an [`OMITTED`] delivery. Each has two bytes with the lengths of the prefix and the suffix that it
+/// shares with the previous one, then its remainder and a line feed.
 pub(crate) fn omitted_subjects(mut payload: &[u8]) -> impl Iterator<Item = String> {
-    let mut subject = Vec::new();
+    let mut subject = Vec::<u8>::new();
     std::iter::from_fn(move || {
-        subject.truncate(payload.try_get_u8().ok()?.into());
+        let prefix = usize::from(payload.try_get_u8().ok()?);
+        let suffix_start = subject.len().checked_sub(payload.try_get_u8().ok()?.into())?;
         let end = payload.iter().position(|byte| *byte == b'\n')?;
-        subject.extend_from_slice(&payload[..end]);
+        subject = [subject.get(..prefix)?, &payload[..end], &subject[suffix_start..]].concat();
         payload.advance(end + 1);
         Some(String::from_utf8_lossy(&subject).into_owned())
     })
+}
+
+fn shared_length(one: impl Iterator<Item = u8>, other: impl Iterator<Item = u8>) -> usize {
+    one.zip(other).take(u8::MAX.into()).take_while(|(a, b)| a == b).count()
 }
 
 /// The deliveries that the relay has omitted since it last sent something. The next heartbeat sends them at the latest.
@@ -142,14 +147,11 @@ impl Omissions {
             return [self.take(), Some(message)];
         }
         let previous = self.last.as_ref().map_or("", |last| last.subject.as_str());
-        let shared = previous
-            .bytes()
-            .zip(message.subject.bytes())
-            .take(u8::MAX.into())
-            .take_while(|(a, b)| a == b)
-            .count();
-        self.subjects.put_u8(shared as u8);
-        self.subjects.put_slice(&message.subject.as_bytes()[shared..]);
+        let prefix = shared_length(previous.bytes(), message.subject.bytes());
+        let rest = &message.subject.as_bytes()[prefix..];
+        let suffix = shared_length(previous.bytes().rev(), rest.iter().copied().rev());
+        self.subjects.put_slice(&[prefix as u8, suffix as u8]);
+        self.subjects.put_slice(&rest[..rest.len() - suffix]);
         self.subjects.put_u8(b'\n');
         self.last = Some(message);
         let age = self.since.get_or_insert_with(Instant::now).elapsed();
@@ -166,6 +168,29 @@ impl Omissions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_list_of_omitted_subjects_is_decoded_exactly() {
+        let long = "x".repeat(600);
+        let subjects = ["t1.cmd._", "t22.cmd._", "t22.cmd._", "t2._", &long, &long, "t.é", "t.è"]
+            .map(|rest| format!("mast.part.1.msg.m.{rest}"));
+        let mut omissions = Omissions::default();
+        let mut lists = Vec::new();
+        for subject in &subjects {
+            let message = Message {
+                subject: subject.as_str().into(),
+                reply: None,
+                payload: Bytes::new(),
+                headers: None,
+                status: None,
+                description: None,
+                length: 0,
+            };
+            lists.extend(omissions.pass(&DigestSet::default(), message).into_iter().flatten());
+        }
+        lists.extend(omissions.take());
+        assert_eq!(Vec::from_iter(lists.iter().flat_map(|list| omitted_subjects(&list.payload))), subjects);
+    }
 
     #[test]
     fn only_messages_without_a_matching_filter_are_omitted() {
