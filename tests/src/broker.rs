@@ -43,6 +43,8 @@ pub struct Broker {
     child: Option<Child>,
     env: Vec<(String, String)>,
     file_limit: Option<u32>,
+    /// Replaces the binary under test.
+    binary: Option<PathBuf>,
     /// In a two-edge run, the second edge. Operations on this broker are applied to it too.
     edges: Option<Edges>,
     /// The network namespace that the broker runs in, if it is not the test's.
@@ -159,6 +161,7 @@ impl Broker {
                 child,
                 env,
                 file_limit,
+                binary: None,
                 edges: None,
                 namespace: None,
             };
@@ -178,6 +181,7 @@ impl Broker {
             child,
             env,
             file_limit,
+            binary: None,
             edges: None,
             namespace: None,
         }
@@ -229,6 +233,11 @@ impl Broker {
             edges.other.limit_files(file_limit);
         }
         self.file_limit = Some(file_limit);
+    }
+
+    /// Sets the binary of the next start.
+    pub fn use_binary(&mut self, path: &Path) {
+        self.binary = Some(path.to_owned());
     }
 
     /// Replaces the configuration file. It takes effect at the next start or [`Broker::reload`].
@@ -293,11 +302,12 @@ impl Broker {
     fn start_process(&mut self) {
         assert!(self.child.is_none(), "the broker is already running");
         let log = self.open_log();
+        let program = self.binary.clone().unwrap_or_else(|| binary().to_owned());
         let mut command = match self.file_limit {
-            None => Command::new(binary()),
+            None => Command::new(program),
             Some(n) => {
                 let mut command = Command::new("prlimit");
-                command.arg(format!("--nofile={n}:{n}")).arg(binary());
+                command.arg(format!("--nofile={n}:{n}")).arg(program);
                 command
             }
         };

@@ -37,6 +37,11 @@ enum Command {
         /// Any of mbit=1,4,20, partitions=1,4, size=1 and prefixes of scenario names
         selection: Vec<String>,
     },
+    /// Upgrade a cluster of an earlier release under load
+    ClusterUpgrade {
+        /// The binary of that release
+        former: std::path::PathBuf,
+    },
     /// Measure what verifying replicas and restarting core nodes cost
     ClusterUpkeep,
     /// Inject failures into a cluster under load; partitions need root
@@ -115,6 +120,7 @@ fn main() -> ExitCode {
             return commands::cluster_rounds::execute(rounds, failures);
         }
         Command::ClusterScale { dimension } => commands::cluster_scale::execute(dimension),
+        Command::ClusterUpgrade { former } => return commands::cluster_upgrade::execute(&former),
         Command::ClusterUpkeep => commands::cluster_upkeep::execute(),
         Command::ConnectorBench { name } => commands::connector_bench::execute(&name.unwrap_or_default()),
         Command::ConsoleBench => commands::console_bench::execute(),

@@ -6,6 +6,7 @@ pub mod cluster_bench;
 pub mod cluster_pressure;
 pub mod cluster_rounds;
 pub mod cluster_scale;
+pub mod cluster_upgrade;
 pub mod cluster_upkeep;
 pub mod connector_bench;
 pub mod console_bench;
