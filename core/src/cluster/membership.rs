@@ -2,7 +2,7 @@
 //!
 //! Each node renews a *lease*, a record in the store, to show that it is alive. A node whose lease is deleted
 //! has *departed*. Its connected clients get a *grace period* to return, after which the remaining nodes take
-//! their sessions over. The node is *gone* once it owns no sessions and a further grace period has passed.
+//! their sessions over. The node is *gone* once it owns only dormant sessions and a further grace period has passed.
 
 use super::ClusterConfig;
 use crate::ids::NodeId;
@@ -208,6 +208,19 @@ impl Membership {
             0 | 1 => Remains::NoneSince(now),
             _ => Remains::Requested(left - 1),
         };
+    }
+
+    /// Whether this node has to load the dormant sessions of another. A later run of the same edge comes first; its ID has
+    /// the same upper half. This node counts even before its first lease, so that it loads them before it is ready.
+    pub fn is_custodian_of(&self, owner: NodeId) -> bool {
+        let hasher = foldhash::fast::FixedState::with_seed(0);
+        let rank = |node: NodeId| (node.0 >> 32 == owner.0 >> 32, hasher.hash_one((node.0, owner.0)));
+        let own = self.config.node;
+        owner != own && !self.is_live(owner) && self.nodes().all(|node| rank(node) <= rank(own))
+    }
+
+    pub fn is_departed(&self, node: NodeId) -> bool {
+        self.departed.contains_key(&node)
     }
 
     /// The node that takes over a client's session. All nodes with the same view choose the same one.

@@ -8,6 +8,7 @@ pub mod wire;
 
 #[doc(hidden)]
 pub mod cursor_page;
+pub(crate) mod custody;
 pub(crate) mod demand;
 pub(crate) mod links;
 pub(crate) mod membership;

@@ -4,12 +4,13 @@
 //! which lists the sessions of each node, and to find the messages that are still *owed* to a subscriber,
 //! which trimming the log must not lose.
 
+use super::custody::Custody;
 use crate::identity::ClientType;
 use crate::ids::NodeId;
 use crate::message::QoS;
 use crate::planted::ClusterBug;
 use crate::session::downgrade::Downgrade;
-use crate::session::record::{CursorRecord, FilterRecord, GroupRecord, SessionRecord};
+use crate::session::record::{CursorRecord, DORMANT, FilterRecord, GroupRecord, SessionRecord};
 use crate::store::key::Space;
 use crate::store::partitioned::{OFFLINE, ONLINE, owner_key};
 use crate::store::port::Expect;
@@ -28,6 +29,16 @@ pub fn owner(record: &[u8]) -> Option<(NodeId, Bytes)> {
     Some((record.node, Bytes::from_static(if record.away_since.is_some() { OFFLINE } else { ONLINE })))
 }
 
+/// The value of a restored owner key if all sessions of its node are dormant.
+pub const ALL_DORMANT: &str = "dormant";
+/// Precedes the client ID of a dormant session in a list of a node's sessions. No client ID contains it.
+pub const DORMANT_PREFIX: char = '\0';
+
+/// Whether a session can stay with a departed owner, because it only waits for its client or its expiry.
+pub fn is_dormant(record: &[u8]) -> bool {
+    SessionRecord::decode(record).is_some_and(|record| record.kind & DORMANT != 0)
+}
+
 /// Lists a session under its owner. The key is not rewritten when the client disconnects, so it says "online", which makes
 /// nodes that do not read the record wait for the grace period.
 pub(crate) fn owner_put(tenant: &str, node: NodeId, client: &[u8]) -> Write {
@@ -38,8 +49,12 @@ pub(crate) fn owner_put(tenant: &str, node: NodeId, client: &[u8]) -> Write {
     }
 }
 
-/// Makes a commit that creates or deletes a session record update the owner index too.
-pub(crate) fn index_owner(node: NodeId, writes: &mut Vec<Write>) {
+/// Makes a commit that creates, adopts or deletes a session record update the owner index too.
+pub(crate) fn index_owner(node: NodeId, custody: &Custody, writes: &mut Vec<Write>) {
+    if let Some(moves) = writes.iter().find_map(|write| custody.index_writes(node, write)) {
+        writes.splice(..0, moves);
+        return;
+    }
     let index = writes.iter().find_map(|write| {
         let (Write::Put { key, expect: Expect::Absent, .. } | Write::Delete { key, .. }) = write else {
             return None;

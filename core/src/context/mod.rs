@@ -9,6 +9,7 @@ mod tenants;
 use crate::activity::{Kind, Recorder};
 use crate::clients::Clients;
 use crate::cluster::ClusterConfig;
+use crate::cluster::custody::Custody;
 use crate::cluster::demand::Demand;
 use crate::cluster::links::{self, Links};
 use crate::cluster::membership::Membership;
@@ -100,7 +101,8 @@ pub(crate) struct Context {
     /// A drain waits for this shard's groups until this time at most.
     pub drain_ends: Added<Mono, 6>,
     /// The store has reported that it cannot commit until more of its nodes return. What can do without it does not wait.
-    pub lacks_quorum: Added<bool, 7>,
+    pub lacks_quorum: Added<bool, 8>,
+    pub custody: Added<Custody, 9>,
     pub activity: Recorder,
     /// Connections whose buffered input can be processed again.
     pub resumable: Vec<ConnId>,
@@ -125,7 +127,7 @@ pub(crate) struct Context {
 crate::field::fields! {
     Context {
         me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, meter, membership, links, demand,
-        restoring, restoring_shards, restrictions, options, serials, decisions, short_lease, drain_ends, lacks_quorum, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
+        restoring, restoring_shards, restrictions, options, serials, decisions, short_lease, drain_ends, lacks_quorum, custody, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
         activity(put_skipped, take_default), effects(put_skipped, take_default), lists(put_skipped, take_default), props(put_skipped, take_default)
     }
 }
@@ -173,6 +175,7 @@ impl Context {
             short_lease: Added::default(),
             drain_ends: Added::default(),
             lacks_quorum: Added::default(),
+            custody: Added::default(),
             serials: Added::default(),
             decisions: Added::default(),
             props: None,
@@ -224,7 +227,7 @@ impl Context {
     /// Begins a commit.
     pub(crate) fn commit(&mut self, op: Op, mut writes: Vec<Write>, class: Durability) -> crate::ids::OpId {
         if self.is_partitioned() {
-            crate::cluster::records::index_owner(self.node().unwrap_or_default(), &mut writes);
+            crate::cluster::records::index_owner(self.node().unwrap_or_default(), &self.custody, &mut writes);
         }
         let id = self.begin(op);
         self.effects.push(Effect::Commit { op: id, writes, class });

@@ -543,6 +543,10 @@ pub(crate) fn session_write(cx: &mut Context, id: SessionId) -> Write {
         *record.cursor_page = Some(cursor_pages::number_of(id));
         session.stored_mut().name_page();
     }
+    if cx.options.has_cursor_pages() && session.stored().uncertain_filters().next().is_none() {
+        let has_groups = session.subscriptions().keys().any(|filter| filter.starts_with("$share/"));
+        crate::cluster::custody::mark_dormant(&mut record, session.client_id(), has_groups);
+    }
     let expect = session.stored().revision().map_or(absent, Expect::Revision);
     let (tenant, client_id) = session.client_key();
     if record.away_since.is_none()

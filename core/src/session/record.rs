@@ -32,6 +32,9 @@ const FORMAT_NODE: u8 = 3;
 /// Format of filters and cursors that hold multi-partition positions instead of single sequences.
 const FORMAT_PARTITIONS: u8 = 4;
 
+/// In [`SessionRecord::kind`], from cluster level 5: the session is offline, and only waits for its client or its expiry.
+pub(crate) const DORMANT: u8 = 4;
+
 /// A session's identity, owner, expiry and will. Stored in [`crate::store::key::Space::Session`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SessionRecord {
@@ -56,8 +59,8 @@ pub(crate) struct SessionRecord {
     /// Claims for evaluating permissions while the session is offline.
     pub claims: Claims,
     pub will: Option<Will>,
-    /// Flags, which released versions ignore and store as 0: [`crate::report::client_events::OWES_DISCONNECT`] and
-    /// [`super::presence::OWES_PRESENCE`].
+    /// Flags, which released versions ignore and store as 0: [`crate::report::client_events::OWES_DISCONNECT`],
+    /// [`super::presence::OWES_PRESENCE`] and [`DORMANT`].
     pub kind: u8,
 }
 

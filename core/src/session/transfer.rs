@@ -482,6 +482,8 @@ impl Transfer {
             cursor_page: None.into(),
             owner: 0,
             node: node.unwrap_or_default(),
+            // Restored sessions are divided among all edges.
+            kind: session.record.kind & !super::record::DORMANT,
             moved: false,
             ..session.record.clone()
         };

@@ -164,3 +164,44 @@ fn a_deeper_partition_key_spreads_a_fleet_and_keeps_each_backlog() {
         }
     }
 }
+
+#[test]
+fn offline_sessions_follow_the_restarts_of_their_edge_without_a_write() {
+    let mut cluster = Cluster::with("trim_interval = \"1s\"");
+    let apis = cluster.apis();
+    let path = "/api/v1/tenants/default/sessions";
+    let names = Vec::from_iter((10..40).map(|n| format!("device{n}")));
+    for name in &names {
+        crate::support::subscribe_and_leave(&cluster.edges[0], name, "command");
+    }
+    let wait_for_sessions = |cluster: &Cluster, edge: usize, count: usize| {
+        cluster.edges[edge].until("each session is listed once", || {
+            let response = apis[edge].get(path);
+            response.status == 200
+                && response.ok()["items"].as_array().is_some_and(|items| items.len() == count)
+        });
+    };
+    let owners = revision(&cluster.cores[0], "owners.>");
+    cluster.edges[0].terminate();
+    let records = revision(&cluster.cores[0], "sessions.>");
+    wait_for_sessions(&cluster, 1, names.len());
+    cluster.edges[0].launch();
+    wait_for_sessions(&cluster, 0, names.len());
+    cluster.edges[0].crash();
+    wait_for_sessions(&cluster, 1, names.len());
+    assert_eq!(revision(&cluster.cores[0], "sessions.>"), records);
+    assert_eq!(revision(&cluster.cores[0], "owners.>"), owners);
+
+    // A deletion and a return on either edge must leave each session with exactly one owner.
+    assert!(apis[1].delete(&format!("{path}/{}", names[0])).status < 300);
+    for (edge, name) in cluster.edges.iter().zip(&names[1..]) {
+        Connect::v5(name).persistent().open(edge).disconnect();
+    }
+    cluster.edges[0].terminate();
+    cluster.edges[1].restart();
+    wait_for_sessions(&cluster, 1, names.len() - 1);
+    cluster.edges[1].client("service").publish("command", "wake", 1);
+    for name in &names[1..] {
+        assert_eq!(Connect::v5(name).persistent().open(&cluster.edges[1]).message().text(), "wake");
+    }
+}

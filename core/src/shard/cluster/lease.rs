@@ -1,5 +1,5 @@
 //! Renews this node's lease and reacts when nodes join, drain or depart. The remaining nodes divide a departed node's
-//! sessions by hash: offline ones at once, the rest after a grace period.
+//! sessions by hash: offline ones at once, the rest after a grace period. [Dormant](dormant) ones go to one custodian.
 //!
 //! A *lease* is a record in the store that a node rewrites four times per lease period to show that it is
 //! alive. Any node deletes a lease that has expired, and all nodes treat that deletion as the node's
@@ -19,7 +19,7 @@ use crate::quota::nodes;
 use crate::raw::{In, Out};
 use crate::session::ClientKey;
 use crate::shard::Shard;
-use crate::shard::cluster::RemoteSession;
+use crate::shard::cluster::{RemoteSession, dormant};
 use crate::store::port::{Expect, ReadResult, Write};
 use crate::store::position::{Position, Seq};
 use alloc::collections::BTreeSet;
@@ -80,6 +80,7 @@ impl Shard {
         for node in departed {
             self.depart(node, 0);
         }
+        dormant::follow_membership(self);
         nodes::schedule_report(&mut self.cx);
         if self.renews_lease() {
             self.lease_due();
@@ -99,6 +100,15 @@ impl Shard {
             .is_some_and(|membership| membership.depart(node, now.after_millis(delay_ms)))
         {
             self.cx.set_timer(now, Timer::Inherit);
+        }
+    }
+
+    /// Repeats the search for a departed node's sessions, without extending a grace period that is running.
+    pub(super) fn search_again(&mut self, node: NodeId) {
+        if !self.cx.membership.as_ref().is_some_and(|membership| membership.is_departed(node)) {
+            self.depart(node, 0);
+        } else if let Some(cluster) = &mut self.cluster {
+            cluster.owner_index.add(node);
         }
     }
 
@@ -179,6 +189,7 @@ impl Shard {
                 self.begin_redirects();
             }
             if joined && !own {
+                dormant::follow_membership(self);
                 self.reopen_links(node);
                 self.groups.node_returned(&mut self.cx, &self.quotas, node);
                 self.quotas.repeat_usage();
@@ -197,6 +208,7 @@ impl Shard {
                 Some(_) | None => 0,
             };
             self.depart(node, delay_ms);
+            dormant::follow_membership(self);
             let head = self.cluster.as_mut().and_then(|cluster| cluster.heads.remove(&node));
             self.groups.forget_node(
                 &mut self.cx,
@@ -218,13 +230,15 @@ impl Shard {
 
     /// Takes over this node's share of a page of a departed node's sessions.
     pub(crate) fn owned_read(&mut self, node: NodeId, result: ReadResult) {
-        let Some((due, more)) =
-            self.cluster.as_mut().and_then(|cluster| cluster.owner_index.page_read(&self.cx, node, result))
+        let Some((due, more)) = self
+            .cluster
+            .as_mut()
+            .and_then(|cluster| cluster.owner_index.page_read(&mut self.cx, node, result))
         else {
             return;
         };
         for client in due {
-            if self.inherits(&client, node) && self.cx.tenants.session_of(&client).is_none() {
+            if self.cx.tenants.session_of(&client).is_none() {
                 self.take_over(client, None);
             }
         }

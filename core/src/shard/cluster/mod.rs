@@ -13,13 +13,14 @@
 //! connection with that client ID.
 
 pub(super) mod claims;
+mod dormant;
 mod lease;
 mod owner_index;
 mod takeover;
 pub(super) mod takeover_turns;
 pub(super) mod trimming;
 
-use crate::cluster::membership::Membership;
+use crate::cluster::records::{ALL_DORMANT, is_dormant};
 use crate::codec::Reason;
 use crate::conn::Conn;
 use crate::delivery::sharing;
@@ -140,13 +141,25 @@ impl Shard {
                     },
                 };
                 let client = (tenant, Box::from(client));
+                // This node may have been cut off for the owner's whole life, and still become its custodian.
+                if let Some(RemoteSession { owner, .. }) = owner
+                    && !self.cx.is_live(owner)
+                    && Some(owner) != self.cx.node()
+                    && record.value.as_deref().is_some_and(is_dormant)
+                {
+                    self.search_again(owner);
+                }
                 self.takeover_record_changed(&client);
                 self.owner_seen(client, owner, record.seq);
             }
             Space::Owner => {
                 if let (Some(cluster), Some((_, node, _))) = (&mut self.cluster, parse_owner_key(&record.key))
                 {
-                    cluster.owner_index.add(node);
+                    if record.value.as_deref() == Some(ALL_DORMANT.as_bytes()) {
+                        self.cx.custody.add_owner(node, false);
+                    } else {
+                        cluster.owner_index.add(node);
+                    }
                 }
             }
             Space::Watermark if rest == crate::store::partitioned::PROGRESS => {
@@ -227,6 +240,7 @@ impl Shard {
             now < session.seen.after_millis(keep_ms) || self.groups.has_orphans(client)
         });
         self.persistence.pages().sweep(&mut self.cx, |client| cluster.takeovers.contains_key(client));
+        self.cx.custody.forget_outdated(&self.cx.clients);
         cluster.unverified.retain(|client| self.cx.tenants.session_of(client).is_some());
         while !self.cx.is_cut_off()
             && !*self.cx.lacks_quorum
@@ -309,31 +323,26 @@ impl Shard {
         let known = here
             .and_then(|id| self.cx.clients.session(id))
             .map(|s| (s.stored().revision(), s.stored().since(), connects(s)));
-        if known.is_some_and(|(revision, since, _)| revision.unwrap_or(since) > seq) {
-            // The local session is newer than this record.
+        if known.is_some_and(|(revision, since, _)| revision.map_or(since > seq, |revision| revision >= seq))
+        {
+            // The local session is newer than this record, or was loaded from it.
             return;
         }
-        if let Some(cluster) = &mut self.cluster {
-            let partitioned = self.cx.is_partitioned();
-            if partitioned
-                && self
-                    .cx
-                    .membership
-                    .iter()
-                    .flat_map(Membership::departed)
-                    .any(|(node, _)| node == remote_sessions.owner)
-            {
-                cluster.owner_index.add(remote_sessions.owner);
-            }
-            if !partitioned
+        let partitioned = self.cx.is_partitioned();
+        let owner = remote_sessions.owner;
+        let is_departed = self.cx.membership.as_ref().is_some_and(|membership| membership.is_departed(owner));
+        if partitioned && (is_departed || self.cx.custody.has_owner(owner)) {
+            self.search_again(owner);
+        }
+        if let Some(cluster) = &mut self.cluster
+            && (!partitioned
                 || here.is_some()
                 || remote_sessions.seen < cluster.lookups_until
                 || cluster.remote_sessions.contains_key(&client)
                 || cluster.takeovers.contains_key(&client)
-                || self.groups.has_orphans(&client)
-            {
-                cluster.remote_sessions.insert(client, remote_sessions);
-            }
+                || self.groups.has_orphans(&client))
+        {
+            cluster.remote_sessions.insert(client, remote_sessions);
         }
         if let (Some(id), Some((_, _, false))) = (here, known) {
             self.disown_session(id);

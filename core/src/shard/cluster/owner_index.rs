@@ -1,8 +1,9 @@
 //! Finds the sessions of departed nodes, so that they can be taken over. A partitioned store keeps an *owner
 //! index*, which lists each node's sessions. A *pass* reads one node's list page by page, and passes are
-//! repeated until none of this shard's clients is left in it.
+//! repeated until none of this shard's clients is left in it, apart from dormant ones that need not be loaded here.
 
 use crate::cluster::membership::Membership;
+use crate::cluster::records::DORMANT_PREFIX;
 use crate::context::Context;
 use crate::ids::NodeId;
 use crate::pending::ops::Op;
@@ -54,7 +55,9 @@ impl OwnerIndexScans {
     pub fn add(&mut self, node: NodeId) {
         let sweep = self.nodes.entry(node).or_default();
         sweep.last = None;
-        if sweep.reading {
+        // A dormant session on an earlier page may have changed, or have a new custodian.
+        sweep.first = Seq(0);
+        if sweep.reading || sweep.after > Seq(0) {
             sweep.current = Found { any: true, due: true };
         }
     }
@@ -82,25 +85,44 @@ impl OwnerIndexScans {
         }
     }
 
-    /// Returns the clients that are due for takeover, and whether the pass continues.
+    /// Returns the clients that are due for takeover on this node, and whether the pass continues.
     pub fn page_read(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         node: NodeId,
         result: ReadResult,
     ) -> Option<(Vec<ClientKey>, bool)> {
         let (sweep, membership) = (self.nodes.get_mut(&node)?, cx.membership.as_ref()?);
         sweep.reading = false;
-        let Response::Owned { mut sessions, next } = result.into_response()? else { return None };
-        sessions.retain(|((tenant, client), _)| cx.serves(*tenant) && cx.shard_for(*tenant, client) == cx.me);
-        sweep.current.any |= !sessions.is_empty();
-        sessions.retain(|(_, offline)| membership.may_take_over(node, *offline, cx.clients.now.mono));
-        sweep.current.due |= !sessions.is_empty();
+        let Response::Owned { sessions, next } = result.into_response()? else { return None };
+        let is_custodian = membership.is_custodian_of(node);
+        let mut due = Vec::new();
+        for ((tenant, name), is_offline) in sessions {
+            let is_dormant = name.starts_with(DORMANT_PREFIX);
+            let client: ClientKey = (tenant, name.trim_start_matches(DORMANT_PREFIX).into());
+            if !cx.serves(tenant) || cx.shard_for(tenant, &client.1) != cx.me || membership.is_live(node) {
+                continue;
+            }
+            if is_dormant {
+                cx.custody.add_owner(node, is_custodian);
+                let loaded = cx.tenants.session_of(&client).and_then(|id| cx.clients.session(id));
+                if !is_custodian || loaded.is_some_and(|session| session.is_stored()) {
+                    continue;
+                }
+            }
+            sweep.current.any = true;
+            if membership.may_take_over(node, is_offline, cx.clients.now.mono) {
+                sweep.current.due = true;
+                if is_dormant || cx.successor_for(&client) == cx.node() {
+                    due.push(client);
+                }
+            }
+        }
         match next {
             Some(next) if sweep.current.any => sweep.after = next,
             Some(next) => (sweep.first, sweep.after) = (next, next),
             None => (sweep.after, sweep.last) = (sweep.first, Some(core::mem::take(&mut sweep.current))),
         }
-        Some((sessions.into_iter().map(|(client, _)| client).collect(), next.is_some()))
+        Some((due, next.is_some()))
     }
 }

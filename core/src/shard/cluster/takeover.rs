@@ -2,13 +2,16 @@
 //!
 //! The record is read and then rewritten with this node as the owner, conditional on the revision that was
 //! read. The previous owner can then no longer write, so a second read returns the session's final state.
+//! The custodian of a [dormant](dormant) session omits the write.
 
-use crate::cluster::records::owner_put;
+use super::dormant;
+use crate::cluster::custody::mark_dormant;
+use crate::cluster::records::{owner, owner_put};
 use crate::codec::{Connect, Reason};
 use crate::conn::handshake::Admission;
 use crate::effect::{Effect, LogEvent};
 use crate::field::Added;
-use crate::ids::{ConnId, SessionId, TenantId};
+use crate::ids::{ConnId, NodeId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::peer::cast::Cast;
 use crate::pending::ops::Op;
@@ -16,7 +19,7 @@ use crate::pending::timer::Timer;
 use crate::persistence::cursor_pages::copy_from_page;
 use crate::report::client_events;
 use crate::session::ClientKey;
-use crate::session::record::SessionRecord;
+use crate::session::record::{DORMANT, SessionRecord};
 use crate::shard::Shard;
 use crate::store::key::{Key, Space};
 use crate::store::partitioned::{Query, owner_key};
@@ -32,7 +35,7 @@ use bytes::Bytes;
 pub(crate) struct Takeover {
     /// The connection that is waiting for the session.
     waiting: Option<(ConnId, Box<Admission>)>,
-    /// The revision at which this node claimed the record.
+    /// The revision at which this node claimed the record, or found it dormant.
     claimed: Option<Seq>,
     /// Until then, a node that still lists the client as connected may finish with it.
     handover_ends: Added<Mono, 3>,
@@ -54,6 +57,14 @@ const USAGE_REPORT_DELAY_MS: u64 = 500;
 /// writes fail, so the client would receive the messages again.
 const HANDOVER_MS: u64 = 200;
 
+/// The filters among a client's records.
+fn filters_in<'a>(records: &'a [(Key, Bytes, Seq)], client: &str) -> impl Iterator<Item = &'a str> {
+    records.iter().filter_map(|(key, ..)| match key.split()? {
+        (Space::Filter, _, rest) => core::str::from_utf8(rest.get(client.len() + 1..)?).ok(),
+        _ => None,
+    })
+}
+
 impl Shard {
     /// Locates the session for an admitted CONNECT. In a cluster, the owner is certain only once this shard
     /// has seen all earlier writes.
@@ -70,7 +81,9 @@ impl Shard {
             return;
         }
         let client: ClientKey = (admission.identity.tenant, Box::from(&*admission.client_id));
-        if !self.cx.is_clustered() || self.is_owned(&client) {
+        if self.cx.is_partitioned() && dormant::unload(self, &client) {
+            self.take_over(client, Some((id, admission)));
+        } else if !self.cx.is_clustered() || self.is_owned(&client) {
             self.continue_connect(id, &admission);
         } else if let Some(cluster) = self.cluster.as_mut().filter(|_| self.cx.is_partitioned()) {
             cluster.lookups_until =
@@ -102,6 +115,9 @@ impl Shard {
             return;
         }
         let client: ClientKey = (admission.identity.tenant, Box::from(&*admission.client_id));
+        if dormant::unload(self, &client) {
+            return self.take_over(client, Some((id, admission)));
+        }
         // The session may have moved here during the read.
         let owned = self.is_owned(&client);
         if let (Some(conn), Some(at)) = (self.cx.clients.conn(id), at) {
@@ -218,6 +234,7 @@ impl Shard {
     /// Retries failed group elections and session takeovers.
     pub(crate) fn retry_takeovers(&mut self) {
         self.groups.retry_elections(&mut self.cx);
+        dormant::release_next(self);
         let Some(cluster) = &mut self.cluster else { return };
         let idle: Vec<ClientKey> = cluster
             .takeovers
@@ -325,6 +342,7 @@ impl Shard {
         takeover.in_flight = false;
         let claimed = takeover.claimed;
         let has_changed = *takeover.has_changed;
+        let is_wanted = takeover.waiting.is_some();
         if !self.cx.serves(client.0) {
             self.refuse_takeover(&client, Reason::NOT_AUTHORIZED);
             return;
@@ -339,13 +357,8 @@ impl Shard {
             return;
         }
         // The next read's barrier waits until the other nodes route these filters here.
-        for (_, _, rest) in
-            records.iter().filter_map(|(key, ..)| key.split()).filter(|(space, ..)| *space == Space::Filter)
-        {
-            let filter = rest.get(client.1.len() + 1..).and_then(|filter| core::str::from_utf8(filter).ok());
-            if let Some(filter) = filter.filter(|filter| !filter.starts_with("$share/")) {
-                self.cx.add_demand(client.0, filter);
-            }
+        for filter in filters_in(&records, &client.1).filter(|filter| !filter.starts_with("$share/")) {
+            self.cx.add_demand(client.0, filter);
         }
         let key = self.cx.tenants.key(client.0, Space::Session, &[client.1.as_bytes()]);
         let record = records.iter().find(|(k, ..)| *k == key).map(|(_, value, revision)| (value, *revision));
@@ -353,10 +366,13 @@ impl Shard {
             // Another node may have created the session while the response waited for its barrier.
             (None, _) if has_changed => self.read_session_records(client),
             (None, _) => self.finish_takeover(&client, None),
-            (Some((value, revision)), None) => {
-                self.claim(client, key, value, revision, copy_from_page(&records))
-            }
-            (Some((_, revision)), Some(claimed)) if revision == claimed => {
+            (Some((value, revision)), None) => self.claim(client, key, value, revision, &records),
+            (Some((value, revision)), Some(claimed)) if revision == claimed => {
+                let departed =
+                    owner(value).map(|(node, _)| node).filter(|node| Some(*node) != self.cx.node());
+                if departed.is_some_and(|node| is_wanted || has_changed || !self.is_custodian_of(node)) {
+                    return self.read_again(client, None);
+                }
                 // Another node may have claimed it while the response waited for its barrier.
                 if self
                     .cluster
@@ -367,6 +383,9 @@ impl Shard {
                     return self.read_session_records(client);
                 }
                 let id = self.rebuild_from(&client, records, claimed);
+                if let Some((id, node)) = id.zip(departed) {
+                    self.cx.custody.add_session(key, id, node, revision);
+                }
                 self.finish_takeover(&client, id);
             }
             // Another writer changed the record after the claim.
@@ -374,9 +393,20 @@ impl Shard {
                 if let Some(takeover) = self.takeover_mut(&client) {
                     takeover.claimed = None;
                 }
-                self.claim(client, key, value, revision, copy_from_page(&records));
+                self.claim(client, key, value, revision, &records);
             }
         }
+    }
+
+    fn read_again(&mut self, client: ClientKey, claimed: Option<Seq>) {
+        if let Some(takeover) = self.takeover_mut(&client) {
+            takeover.claimed = claimed;
+        }
+        self.read_session_records(client);
+    }
+
+    fn is_custodian_of(&self, node: NodeId) -> bool {
+        self.cx.membership.as_ref().is_some_and(|membership| membership.is_custodian_of(node))
     }
 
     /// Resolves the conflict with a local session that was created during the read. Returns true if it yields
@@ -402,7 +432,14 @@ impl Shard {
     }
 
     /// Rewrites the session record with this node as its owner.
-    fn claim(&mut self, client: ClientKey, key: Key, value: &Bytes, revision: Seq, cursor: Option<Write>) {
+    fn claim(
+        &mut self,
+        client: ClientKey,
+        key: Key,
+        value: &Bytes,
+        revision: Seq,
+        records: &[(Key, Bytes, Seq)],
+    ) {
         let (wall, shard) = (self.cx.clients.now.wall, self.cx.me.0);
         let Some(me) = self.cx.node().debug_expect("only a cluster node takes sessions over") else { return };
         let Some(mut record) = SessionRecord::decode(value) else {
@@ -418,10 +455,27 @@ impl Shard {
             self.refuse_admission(conn, Reason::NOT_AUTHORIZED);
         }
         let wanted = self.takeover_mut(&client).is_some_and(|b| b.waiting.is_some());
-        if !wanted && record.node != me && !self.inherits(&client, record.node) {
-            // Another node owns the session or will inherit it.
-            self.finish_takeover(&client, None);
-            return;
+        let has_groups = filters_in(records, &client.1).any(|filter| filter.starts_with("$share/"));
+        if !wanted && record.node != me {
+            let is_dormant = record.kind & DORMANT != 0 && !self.cx.is_live(record.node);
+            let is_heir = if is_dormant {
+                self.is_custodian_of(record.node)
+            } else {
+                self.inherits(&client, record.node)
+            };
+            if !is_heir {
+                // Another node owns the session or will load it. A dormant one's record will not change to show that.
+                if is_dormant
+                    && let Some(cluster) = &mut self.cluster
+                    && cluster.remote_sessions.get(&client).is_some_and(|seen| seen.revision <= revision)
+                {
+                    cluster.remote_sessions.remove(&client);
+                }
+                return self.finish_takeover(&client, None);
+            }
+            if is_dormant && !has_groups {
+                return self.read_again(client, Some(revision));
+            }
         }
         if self.waits_for_handover(&client, &record, revision) {
             return;
@@ -432,7 +486,8 @@ impl Shard {
         crate::shard::presence::mark_if_connected(&self.cx, (client.0, &client.1), &mut record);
         // A redirected client can arrive before its old node has recorded the disconnect.
         record.moved |= record.away_since.is_none() && self.cx.is_leaving(record.node);
-        let mut writes = Vec::from_iter(cursor);
+        self.cx.custody.forget_claimed(&key);
+        let mut writes = Vec::from_iter(copy_from_page(records));
         if self.cx.is_partitioned()
             && record.node != me
             && let Some((_, tenant, name)) = key.split()
@@ -445,6 +500,10 @@ impl Shard {
         *record.cursor_page = None;
         record.epoch += 1;
         let away_since = *record.away_since.get_or_insert(wall);
+        record.kind &= !DORMANT;
+        if self.cx.options.has_cursor_pages() {
+            mark_dormant(&mut record, &client.1, has_groups);
+        }
         writes.push(Write::Put { key, value: record.encode(), expect: Expect::Revision(revision) });
         if let Some(takeover) = self.takeover_mut(&client) {
             takeover.in_flight = true;
@@ -460,10 +519,7 @@ impl Shard {
         let Some(takeover) = self.takeover_mut(&client) else { return };
         takeover.in_flight = false;
         match result {
-            CommitResult::Done { last } => {
-                takeover.claimed = Some(*last);
-                self.read_session_records(client);
-            }
+            CommitResult::Done { last } => self.read_again(client, Some(*last)),
             CommitResult::Refused(Refusal::Conflict { .. }) => self.read_session_records(client),
             CommitResult::Refused(_) | CommitResult::Unknown => self.takeover_failed(&client),
         }

@@ -78,7 +78,7 @@ pub(super) async fn apply(
     Ok(())
 }
 
-/// Deletes the pages that a node wrote up to `revision`. It must have owned no session at some time after that.
+/// Deletes the pages that a node wrote up to `revision`. It must have owned only dormant sessions at some time after that.
 pub(super) async fn delete(log: &Log, node: NodeId, revision: u64) -> Result<(), ApiError> {
     let name = format!(".owner.{:016x}-", node.0);
     let mut scan = Scan::new(&log.reads.state, [(log.names().in_state(KEYS), 0)], revision);

@@ -13,7 +13,7 @@ use crate::api::ApiError;
 use crate::plan::LONG_TOMBSTONE;
 use crate::subjects::{Named, Subjects};
 use crate::wire::Stored;
-use mast_core::cluster::records::owner;
+use mast_core::cluster::records::{ALL_DORMANT, DORMANT_PREFIX, is_dormant, owner};
 use mast_core::conn::handshake::shard_of;
 use mast_core::ids::NodeId;
 use mast_core::ids::ShardIx;
@@ -111,15 +111,19 @@ pub(super) async fn owned(log: &Log, shard: ShardIx, node: NodeId, after: Seq) -
     let subjects = Vec::from_iter(own.map(|(.., record)| record.clone()));
     let records = log.keys(&subjects, log.state.announced()).await?;
     let sessions = listed.into_iter().map(|(tenant, client, record)| {
-        let found = records.get(&record).and_then(|record| owner(&record.body));
-        ((tenant, client), found.is_some_and(|(_, presence)| presence == OFFLINE))
+        let record = records.get(&record).map_or(&[][..], |record| &record.body);
+        let name = if is_dormant(record) { format!("{DORMANT_PREFIX}{client}").into() } else { client };
+        ((tenant, name), owner(record).is_some_and(|(_, presence)| presence == OFFLINE))
     });
     Ok(Response::Owned { sessions: sessions.collect(), next: (!scan.is_done()).then(|| Seq(scan.covered())) })
 }
 
-/// The node ID in a deleted lease. The tombstone's body stays empty while the node may still own sessions.
+/// The node ID in a deleted lease. While the node may still own sessions, the tombstone's body is empty or [`ALL_DORMANT`].
 fn departed(log: &Log, stored: &Stored) -> Option<NodeId> {
-    let key = key_of(&log.names().state, stored).filter(|_| stored.is_removal() && stored.body.is_empty())?;
+    if !stored.is_removal() || !stored.body.is_empty() && stored.body != ALL_DORMANT {
+        return None;
+    }
+    let key = key_of(&log.names().state, stored)?;
     let (Space::Node, _, number) = key.split()? else { return None };
     Some(NodeId(u64::from_be_bytes(number.try_into().ok()?)))
 }
@@ -134,6 +138,24 @@ async fn first_owned(log: &Log, node: NodeId) -> Result<Option<Stored>, ApiError
     Ok(None)
 }
 
+async fn are_all_dormant(log: &Log, node: NodeId) -> Result<bool, ApiError> {
+    let mut scan = owner_keys(log, node, 0);
+    while let Some(page) = scan.next().await? {
+        let subjects =
+            Vec::from_iter(page.iter().filter(|stored| !stored.is_removal()).filter_map(|stored| {
+                let key = key_of(&log.names().state, stored)?;
+                let (tenant, _, client) = parse_owner_key(&key)?;
+                log.names().state.client(tenant, client).map(|[record, _]| record)
+            }));
+        let records = log.keys(&subjects, log.state.announced()).await?;
+        if !subjects.iter().all(|subject| records.get(subject).is_some_and(|record| is_dormant(&record.body)))
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// One owner key of each departed node that still has sessions, which makes a starting edge take them over.
 pub(super) async fn departed_owners(log: &Log, records: &[Stored]) -> Result<Vec<Restored>, ApiError> {
     let mut restored = Vec::new();
@@ -143,7 +165,7 @@ pub(super) async fn departed_owners(log: &Log, records: &[Stored]) -> Result<Vec
         {
             restored.extend(key_of(&log.names().state, &stored).map(|key| Restored::Key {
                 key,
-                value: stored.body,
+                value: if record.body.is_empty() { stored.body } else { record.body.clone() },
                 revision: Seq(stored.seq),
             }));
         }
@@ -151,23 +173,24 @@ pub(super) async fn departed_owners(log: &Log, records: &[Stored]) -> Result<Vec
     Ok(restored)
 }
 
-/// Lets the deleted leases of nodes without sessions expire.
+/// Lets the deleted leases of nodes without sessions expire. Marks those with only dormant sessions, which a starting edge then
+/// does not search unless it is their custodian.
 pub(super) async fn forget_departed(log: &Log) -> Result<(), ApiError> {
     let revision = log.state.announced();
     for lease in Scan::new(&log.reads.state, log.names().state.leases().map(|subject| (subject, 0)), u64::MAX)
         .collect()
         .await?
     {
-        if let Some(node) = departed(log, &lease)
-            && first_owned(log, node).await?.is_none()
-        {
-            super::cursor_pages::delete(log, node, revision).await?;
-            Put::tombstone(lease.subject, "no sessions")
-                .expiring(LONG_TOMBSTONE.as_secs())
-                .after(lease.seq)
-                .store(&log.writes.state)
-                .await?;
-        }
+        let Some(node) = departed(log, &lease) else { continue };
+        let tombstone = if first_owned(log, node).await?.is_none() {
+            Put::tombstone(lease.subject, "no sessions").expiring(LONG_TOMBSTONE.as_secs())
+        } else if lease.body.is_empty() && are_all_dormant(log, node).await? {
+            Put::tombstone(lease.subject, ALL_DORMANT)
+        } else {
+            continue;
+        };
+        super::cursor_pages::delete(log, node, revision).await?;
+        tombstone.after(lease.seq).store(&log.writes.state).await?;
     }
     Ok(())
 }
