@@ -270,6 +270,7 @@ impl Tenants {
         self.0.get_mut(number)?.as_deref_mut()
     }
 
+    /// It skips deleted tenants, so a position is not an ID.
     pub fn iter(&self) -> impl Iterator<Item = &TenantState> {
         self.0.iter().filter_map(Option::as_deref)
     }

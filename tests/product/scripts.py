@@ -124,6 +124,7 @@ def run(script, topology, keep=False):
             perform(world, step)
         world.check_drops()
         world.check_neighbour()
+        world.check_counters()
     except (Violation, OSError) as error:
         result.kind = getattr(error, "kind", "unreachable")
         result.details = f"{error}\n  at {line}" + (f"\n  data and logs: {root}" if keep else "")

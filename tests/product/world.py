@@ -195,6 +195,11 @@ class World:
         neighbour.close()
         require([each.payload for each in neighbour.deliveries] == ["own"], "neighbour", neighbour.deliveries[:3])
 
+    def check_counters(self):
+        """The tenant's overview must include the closing burst, and the neighbour's only what that has done."""
+        own, other = (self.api("GET", "/overview", tenant=name)["now"] for name in ("acme", "default"))
+        require(own["published"] >= 6 and other["published"] >= 1 and not other["retained"], "counters", [own, other])
+
     def create_tenant(self):
         self.api("POST", "/tenants", {"name": "acme"})
         for name in ["user", SUPERUSER, *DEVICES]:

@@ -22,10 +22,11 @@ use alloc::vec::Vec;
 const HISTORY_PAGE_BYTES: u32 = 1 << 20;
 
 fn totals(clients: &Clients, tenants: &Tenants) -> Inspected {
-    let mut all: Vec<Totals> = tenants
-        .iter()
-        .map(|tenant| &tenant.counters)
-        .map(|counters| Totals {
+    // A deleted tenant keeps its place, so that the index is the ID.
+    let mut all = alloc::vec![Totals::default(); tenants.len()];
+    for (number, totals) in all.iter_mut().enumerate() {
+        let Some(counters) = tenants.get(number).map(|tenant| &tenant.counters) else { continue };
+        *totals = Totals {
             connections: counters.connected,
             sessions: counters.sessions,
             subscriptions: counters.subscriptions,
@@ -33,8 +34,8 @@ fn totals(clients: &Clients, tenants: &Tenants) -> Inspected {
             published: counters.publish_in,
             delivered: counters.publish_out,
             ..Totals::default()
-        })
-        .collect();
+        };
+    }
     for (tenant, dropped) in clients.drops.sums() {
         if let Some(totals) = all.get_mut(tenant.0 as usize) {
             totals.dropped = dropped;
