@@ -159,6 +159,7 @@ impl Groups {
             window: if link_closed || waits && !is_member { 0 } else { window },
             held: 0,
             away_since: link_closed.then_some(now),
+            unreachable_since: link_closed.then_some(now),
             since: join.since,
             holds: join.holds,
             progress: Default::default(),

@@ -59,6 +59,8 @@ pub(crate) struct Member {
     /// When the member went offline or became unreachable; `None` if it has reported a window or rejoined
     /// since.
     pub away_since: Option<Mono>,
+    /// When the link to its shard was found closed. It may have been offline for much longer.
+    pub unreachable_since: Option<Mono>,
     /// The revision of its session's record when it joined. A join with an older revision comes from the
     /// session's previous node and is ignored.
     pub since: Seq,
@@ -456,10 +458,9 @@ mod tests {
         (groups, cx, group)
     }
 
-    #[test]
-    fn dropping_the_member_of_a_node_without_a_lease_restarts_the_link_to_it() {
+    /// Like `group`, on node 1. The first member is on the returned shard of node 2.
+    fn clustered_group() -> (Groups, Context, (u32, u32), ShardIx) {
         use crate::cluster::{ClusterConfig, links::Links, membership::Membership};
-        use crate::ids::NodeId;
         let (mut groups, mut cx, group) = group();
         let mut membership =
             Membership::new(ClusterConfig { node: NodeId(1), lease_ms: 3000, grace_ms: 4000 });
@@ -467,6 +468,28 @@ mod tests {
         (cx.membership, cx.links) = (Some(membership), Links::new(Some(NodeId(1))));
         let (id, remote) = ((group.idx, group.generation), cx.number_of(NodeId(2), ShardIx(0)));
         groups.get(id).expect("the group exists").members[0].at.shard = remote;
+        (groups, cx, id, remote)
+    }
+
+    #[test]
+    fn a_member_that_has_long_been_offline_gets_a_whole_grace_period_when_its_leader_loses_the_lease() {
+        let (mut groups, mut cx, id, _) = clustered_group();
+        let start = cx.clients.now.mono;
+        cx.membership.as_mut().expect("a cluster").renewed(NodeId(2), Seq(2), false, start);
+        groups.get(id).expect("the group exists").members[0].away_since = Some(start);
+
+        cx.clients.now.mono = start.after_millis(60_000);
+        groups.lease_lost(&mut cx, &Quotas::default());
+        for (millis, members) in [(63_000, 2), (64_000, 1)] {
+            cx.clients.now.mono = start.after_millis(millis);
+            groups.joins_due(&mut cx, &Quotas::default());
+            assert_eq!(groups.get(id).expect("the group exists").members.len(), members);
+        }
+    }
+
+    #[test]
+    fn dropping_the_member_of_a_node_without_a_lease_restarts_the_link_to_it() {
+        let (mut groups, mut cx, id, remote) = clustered_group();
 
         groups.delete_abandoned(&mut cx, &Quotas::default());
 

@@ -64,6 +64,7 @@ impl Groups {
             for member in group.members.iter_mut().filter(|m| gone(&m.at)) {
                 member.window = 0;
                 member.away_since = Some(now);
+                member.unreachable_since = Some(now);
             }
         }
         found
@@ -86,7 +87,7 @@ impl Groups {
     fn probe_members(&mut self, cx: &mut Context, quotas: &Quotas) {
         let members = self.slab.iter().flat_map(|(_, _, group)| &group.members);
         let unreachable =
-            members.filter(|m| m.away_since.is_none() && cx.links.closed_at(m.at.shard).is_some());
+            members.filter(|m| m.unreachable_since.is_none() && cx.links.closed_at(m.at.shard).is_some());
         let numbers: Vec<ShardIx> = unreachable.map(|m| m.at.shard).collect();
         if !numbers.is_empty() {
             for id in self.suspend_members(cx.clients.now.mono, &numbers) {
@@ -105,7 +106,7 @@ impl Groups {
                 else {
                     continue;
                 };
-                if member.away_since.is_some_and(|since| now.micros_since(since) >= grace) {
+                if member.unreachable_since.is_some_and(|since| now.micros_since(since) >= grace) {
                     lost.push(((idx, generation), member.at.uid));
                 } else {
                     let group = GroupRef { leader: cx.me, idx, generation };
@@ -222,12 +223,19 @@ impl Groups {
         id: SessionId,
         filter: Box<str>,
         qos: QoS,
-        start: Position,
+        mut start: Position,
     ) {
         let Ok(Some(shared)) = topic::split_share(&filter) else { return };
         sharing::before_rejoin(cx, id, &filter, None);
         if let Some(session) = cx.clients.session(id) {
             session.set_group(&filter, None);
+            // A leader that has given this member up may have deleted the cursor. The store still keeps the messages for it.
+            if session.is_persistent()
+                && let Some(subscription) = session.subscriptions().get(&filter)
+                && subscription.is_durable()
+            {
+                start = subscription.start().clone();
+            }
         }
         let token = self.request_join(cx, id, shared, qos, Some(start));
         self.rejoining.insert(token, filter);

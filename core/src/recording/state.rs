@@ -64,7 +64,7 @@ fields! {
     StoredInflight { packet_id, pos, qos, retain, released, apart, sub_ids, name }
     StoredReplay { filter, number, fence, after }
     CursorRecord { owner, base, live, inflight, replays_upto, replays }
-    Member { at, qos, progress, persistent, window, held, away_since, since, holds, refused }
+    Member { at, qos, progress, persistent, window, held, away_since, unreachable_since, since, holds, refused }
     Outstanding { queued, to, unsure }
     Finished { base, unfinished }
     Group {
