@@ -56,3 +56,26 @@ fn a_crash_does_not_bring_back_a_dropped_message_after_later_ones_of_its_key() {
     node.crash();
     assert!(first_message(&mut node).ends_with(b"20"));
 }
+
+#[test]
+fn dropped_messages_stay_dropped_when_a_member_returns_older_ones() {
+    let mut node = node_with_group(OrderKey::None);
+    let join = |node: &mut Node| {
+        let worker = node.connect(Version::V5, "worker", 0);
+        node.send(worker, &packet(0x82, &[&[0, 1, 0], &text("$share/g/t"), &[1]]));
+        worker
+    };
+    // A Receive Maximum of 1.
+    node.connect_props = vec![0x21, 0, 1];
+    let worker = join(&mut node);
+    node.connect_props.clear();
+    let publisher = node.connect(Version::V5, "p", 0);
+    (0..40).for_each(|_| _ = node.publish(publisher, "t", b"x", 1));
+    node.advance_ms(5000);
+    assert_eq!(node.counters()[0].drops[Drop::OfflineLimit as usize], 19);
+    node.drop_socket(worker);
+    node.drain();
+    node.crash();
+    let worker = join(&mut node);
+    assert_eq!(node.take(worker).iter().filter(|packet| packet[0] >> 4 == 3).count(), 21);
+}

@@ -74,6 +74,7 @@ impl Group {
     /// Counts dropped messages that were only in the log.
     fn count_skipped(&mut self, cx: &mut Context, reason: Drop, count: u64) {
         if count > 0 {
+            self.assigned.raise_to(self.feed.read_pos());
             self.note_drop();
             cx.clients.dropped(reason, &self.party(), &Lost::unseen(count, None));
         }

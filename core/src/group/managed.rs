@@ -166,6 +166,9 @@ impl Group {
 
     fn count_drop(&mut self, cx: &mut Context, reason: Drop, queued: &Queued) {
         cx.clients.dropped(reason, &self.party(), &Lost::message(&queued.message, queued.qos));
+        if let Some((partition, seq)) = queued.pos {
+            self.assigned.raise(partition, seq);
+        }
         if self.stores_cursor {
             self.moved = true;
             cx.arm_flush();

@@ -136,7 +136,7 @@ pub(crate) struct Group {
     pub start: first_cursor::FirstCursor,
     /// Set for a declared group or a replay.
     pub managed: Added<Option<Box<managed::Managed>>>,
-    /// Covers every message that was assigned to a member.
+    /// Covers every message that was assigned to a member or dropped.
     pub assigned: Position,
     pub withheld: refusals::Withheld,
     pub leavers: leavers::Leavers,
