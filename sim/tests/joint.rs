@@ -30,7 +30,7 @@ fn fixed_seeds_keep_every_guarantee_and_reach_all_coverage_points() {
 }
 
 /// These reach the rarer coverage points.
-const EXTRA_SEEDS: [u64; 4] = [27, 51, 72, 1651];
+const EXTRA_SEEDS: [u64; 5] = [27, 51, 72, 182, 1651];
 
 fn seeds_that_exposed_bugs_pass(part: Part) {
     run_all(part.of([
