@@ -102,6 +102,26 @@ export class ConsolePage {
     await expect(input).toBeFocused();
   }
 
+  /**
+   * Counts the steps of `task` in the browser. A step is using a link, a button, a tab or an input outside a dialog.
+   * Filling in a dialog and submitting it is one step.
+   */
+  async expectSteps(count: number, task: () => Promise<void>) {
+    await expect(this.page.getByRole("navigation")).toBeVisible();
+    const recorded = await this.page.evaluateHandle(() => {
+      const steps: string[] = [];
+      const record = (selector: string) => (event: Event) => {
+        const control = (event.target as Element).closest(selector);
+        if (control) steps.push(control.ariaLabel ?? control.textContent);
+      };
+      addEventListener("click", record("a, button, summary"), true);
+      addEventListener("input", record(":is(input, select, textarea):not([role=dialog] *)"), true);
+      return steps;
+    });
+    await task();
+    expect(await recorded.jsonValue()).toHaveLength(count);
+  }
+
   async expectEmptyStorage() {
     expect(await this.page.evaluate(() => sessionStorage.length + localStorage.length)).toBe(0);
   }

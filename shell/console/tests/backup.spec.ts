@@ -27,7 +27,8 @@ test("lists scheduled backups", async ({ page, ui, start }, testInfo) => {
   mkdirSync(directory);
   const broker = await start("single", `[backup]\ndir = "${directory}"`);
   await expect.poll(async () => (await broker.api("GET", "/backups")).items).toHaveLength(1);
-  await ui.logIn(`${broker.consoleUrl}#/settings`, broker.token());
+  await ui.logIn(broker.consoleUrl, broker.token());
+  await ui.expectSteps(1, () => ui.open("Settings"));
   await expect(page.getByRole("region", { name: "Scheduled backups" })).toContainText(`${directory}/mast-`);
 });
 

@@ -265,12 +265,15 @@ test("creates an alarm webhook in the chosen tenant", async ({ page, ui, broker,
   const target = await startTarget();
   defer(target.stop);
   await broker.api("POST", "/tenants", { name: "ops" });
-  await ui.logIn(`${broker.consoleUrl}#/alarms`, broker.token());
-  await ui.press("Send alarms to a webhook");
-  await ui.dialog.getByLabel("Tenant").selectOption("ops");
-  await ui.submit({ URL: target.url.replace("http", "mqtt") });
-  await ui.expectFieldError("URL", /must start with http/);
-  await ui.submit({ URL: target.url });
+  await ui.logIn(broker.consoleUrl, broker.token());
+  await ui.expectSteps(4, async () => {
+    await ui.open("Alarms");
+    await ui.press("Send alarms to a webhook");
+    await ui.dialog.getByLabel("Tenant").selectOption("ops");
+    await ui.submit({ URL: target.url.replace("http", "mqtt") });
+    await ui.expectFieldError("URL", /must start with http/);
+    await ui.submit({ URL: target.url });
+  });
   await ui.dialog.getByRole("link", { name: "Connectors" }).click();
   await expect(page.getByRole("button", { name: "alarms", exact: true })).toBeVisible();
   const { settings } = await broker.api("GET", "/tenants/ops/connectors/alarms");

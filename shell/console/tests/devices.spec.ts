@@ -77,12 +77,15 @@ test("an operator sends a command and sees its reply or a timeout", async ({ pag
   );
   await pump.subscribeAsync("pump/cmd");
   await broker.api("POST", "/operators", { name: "vic", role: "operator", password: "long enough" });
-  await page.goto(`${broker.consoleUrl}#/mqtt`);
+  await page.goto(broker.consoleUrl);
   await ui.logInAs("vic", "long enough");
-  await ui.press("Send a command");
-  await ui.submit({ "Command topic": "pump/#", Payload: "status" });
-  await ui.expectFieldError("Command topic", /topic/);
-  await ui.submit({ "Command topic": "pump/cmd" });
+  await ui.expectSteps(4, async () => {
+    await ui.open("MQTT client");
+    await ui.press("Send a command");
+    await ui.submit({ "Command topic": "pump/#", Payload: "status" });
+    await ui.expectFieldError("Command topic", /topic/);
+    await ui.submit({ "Command topic": "pump/cmd" });
+  });
   const reply = page.getByRole("region", { name: "Reply" });
   await expect(reply).toContainText("status: running");
   await ui.submit({ "Command topic": "valve/cmd", Timeout: "1" });

@@ -16,8 +16,10 @@ test("plots a reading in two steps, and another field in a third", async ({ page
   await meter.publishAsync("site/level", "7.5", { qos: 1, retain: true });
   await ui.logIn(broker.consoleUrl, broker.token());
 
-  await ui.open("Topics");
-  await page.getByLabel("Topic or filter").fill("site/boiler");
+  await ui.expectSteps(2, async () => {
+    await ui.open("Topics");
+    await page.getByLabel("Topic or filter").fill("site/boiler");
+  });
   await expect(page.getByRole("figure", { name: "celsius" })).toContainText("site/boiler21.125");
   await expect(ui.row("meter")).toHaveText([/\d:\d\d.*21\.125/, /:20,/, /:-3,/]);
   await expect(page.getByText("The history begins only at")).toBeVisible();

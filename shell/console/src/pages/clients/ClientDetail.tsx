@@ -61,10 +61,10 @@ export function ClientDetail({ client }: { client: string }) {
         <BanForm client={client} />
       </DialogButton>
       <DialogButton label="Revoke" needs="operator" color="red" variant="light">
-        <RevokeForm client={client} user={session?.user ?? undefined} />
+        <RevokeForm tenant={tenant} client={client} />
       </DialogButton>
       <DialogButton label="Erase" color="red" variant="light">
-        <EraseForm client={client} />
+        <EraseForm tenant={tenant} client={client} />
       </DialogButton>
     </>
   );

@@ -14,6 +14,7 @@ import { ConnectionState, Literal, Time } from "../../ui/values";
 import { AllClients } from "./AllClients";
 import { ClientDetail } from "./ClientDetail";
 import { ClientLink } from "./ClientLink";
+import { DeviceActions } from "./DeviceActions";
 import { DeviceTable } from "./DeviceTable";
 import { ExportForm } from "./ExportForm";
 import { searchClients, type Filters } from "./search";
@@ -116,6 +117,7 @@ function ClientList({ hasOtherTenants }: { hasOtherTenants: boolean }) {
         }
         inputs={[tenant, filters]}
         load={searchClients(tenant, filters)}
+        rowKey={(session) => session.client}
         columns={{
           "Client ID": (session) => <ClientLink client={session.client} />,
           State: (session) => <ConnectionState connected={session.connected} />,
@@ -125,8 +127,13 @@ function ClientList({ hasOtherTenants }: { hasOtherTenants: boolean }) {
           Filters: (session) => formatCount(session.subscriptions),
           Backlog: (session) => formatCount(session.backlog),
           Drops: (session) => formatCount(session.dropped),
-          Since: (session) => <Time ms={session.connection?.since ?? session.away_since} />,
+          Since: (session) => (
+            <span className="wrapping-time">
+              <Time ms={session.connection?.since ?? session.away_since} />
+            </span>
+          ),
         }}
+        actions={({ client }) => <DeviceActions tenant={tenant} client={client} />}
       />
       {filters.search && <DeviceTable offlineOnly tenant={tenant} search={filters.search} />}
       {filters.search && hasOtherTenants && (

@@ -6,6 +6,7 @@ import { DataTable } from "../../ui/DataTable";
 import { Heading, Loading, Note } from "../../ui/Page";
 import { ConnectionState, Time } from "../../ui/values";
 import { ClientLink } from "./ClientLink";
+import { DeviceActions } from "./DeviceActions";
 import { EventBadge, EventDetail } from "./events";
 
 const LIST_LIMIT = 50;
@@ -55,6 +56,7 @@ export function DeviceTable({ search, tenant, offlineOnly }: Props) {
               last_event ? <EventDetail event={last_event} tenant={tenant} /> : "–",
             Time: (device) => <Time ms={device.last_event?.at} />,
           }}
+          actions={(device) => <DeviceActions tenant={device.tenant} client={device.client} />}
         />
       )}
       {data.more && <Note>More than {data.limit} devices match. Narrow the search to see the others.</Note>}

@@ -4,7 +4,6 @@ import { useState } from "react";
 import { ON_DEMAND } from "../../api/cache";
 import { api, ApiError, bodyOf, hasCode, type Schemas } from "../../api/client";
 import { loadPage } from "../../api/paging";
-import { useScope } from "../../app/scope";
 import { Warning } from "../../ui/alerts";
 import { Dialog, FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
@@ -12,8 +11,7 @@ import { TextInput } from "../../ui/inputs";
 import { PageLink } from "../../ui/PageLink";
 import { Literal } from "../../ui/values";
 
-function Revoked({ result: { user, warnings } }: { result: Schemas["Revoked"] }) {
-  const { tenant } = useScope();
+function Revoked({ tenant, result: { user, warnings } }: { tenant: string; result: Schemas["Revoked"] }) {
   return (
     <Dialog title="Device revoked">
       {warnings.map((warning) => (
@@ -35,23 +33,27 @@ function Revoked({ result: { user, warnings } }: { result: Schemas["Revoked"] })
   );
 }
 
-/** `user` is that of the device's session, if it has one. */
-export function RevokeForm({ client, user }: { client: string; user?: string }) {
-  const { tenant } = useScope();
+async function sharesUser(tenant: string, client: string) {
+  const device = await bodyOf(api.GET("/tenants/{tenant}/devices/{client}", { params: { path: { tenant, client } } }));
+  const user = device.session?.user;
+  if (!user) return false;
+  const sessions = await loadPage(
+    (page) => api.GET("/tenants/{tenant}/sessions", { params: { path: { tenant }, query: { ...page, user } } }),
+    2,
+  );
+  return sessions.items.some((session) => session.client !== client);
+}
+
+export function RevokeForm({ tenant, client }: { tenant: string; client: string }) {
   // This only saves a step: the broker checks again, even for a device without a session.
-  const { data: sessions } = useQuery({
-    queryKey: ["user-sessions", tenant, user],
-    queryFn: () =>
-      loadPage(
-        (page) => api.GET("/tenants/{tenant}/sessions", { params: { path: { tenant }, query: { ...page, user } } }),
-        2,
-      ),
-    enabled: Boolean(user),
+  const { data: foundShared } = useQuery({
+    queryKey: ["shares-user", tenant, client],
+    queryFn: () => sharesUser(tenant, client),
     ...ON_DEMAND,
     gcTime: 0,
   });
   const [wasRefused, setWasRefused] = useState(false);
-  const isShared = wasRefused || sessions?.items.some((session) => session.client !== client);
+  const isShared = wasRefused || foundShared;
 
   async function revoke(form: FormValues) {
     const body = { reason: form.text("reason"), ban_user: isShared ? form.text("ban") === "user" : undefined };
@@ -64,11 +66,11 @@ export function RevokeForm({ client, user }: { client: string; user?: string }) 
         throw new ApiError("shared_user", error.message, "Choose what to ban, then revoke again.");
       },
     );
-    return <Revoked result={result} />;
+    return <Revoked tenant={tenant} result={result} />;
   }
 
   return (
-    <FormDialog danger title={`Revoke ${client}?`} verb="Revoke" submit={revoke}>
+    <FormDialog danger title={`Revoke ${client} in ${tenant}?`} verb="Revoke" submit={revoke}>
       The device is disconnected and permanently banned{isShared ? "" : ", along with its user"}. Its data stays.
       <TextInput name="reason" label="Reason" data-autofocus />
       {isShared && (

@@ -3,7 +3,6 @@ import { useMutation } from "@tanstack/react-query";
 import { useEffect, useState } from "react";
 import { cache } from "../../api/cache";
 import { api, bodyOf, type Schemas } from "../../api/client";
-import { useScope } from "../../app/scope";
 import { ErrorAlert } from "../../ui/alerts";
 import { Dialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
@@ -29,8 +28,7 @@ function Counts({ result: { session, found } }: { result: Result }) {
   );
 }
 
-function Erased({ result }: { result: Result }) {
-  const { tenant } = useScope();
+function Erased({ tenant, result }: { tenant: string; result: Result }) {
   return (
     <Dialog title="Data erased">
       <span>
@@ -52,8 +50,7 @@ function Erased({ result }: { result: Result }) {
 }
 
 /** Erases exactly the selection of the last dry run. With `client`, the dry run starts at once. */
-export function EraseForm({ client }: { client?: string }) {
-  const { tenant } = useScope();
+export function EraseForm({ tenant, client }: { tenant: string; client?: string }) {
   const [filter, setFilter] = useState("");
   const send = (body: Selector) =>
     bodyOf(api.POST("/tenants/{tenant}/erasures", { params: { path: { tenant } }, body }));
@@ -70,9 +67,9 @@ export function EraseForm({ client }: { client?: string }) {
       everything: form.checked("everything"),
     });
 
-  if (erase.data) return <Erased result={erase.data} />;
+  if (erase.data) return <Erased tenant={tenant} result={erase.data} />;
   return (
-    <Dialog title={client ? `Erase ${client}?` : `New erasure in ${tenant}`}>
+    <Dialog title={client ? `Erase ${client} in ${tenant}?` : `New erasure in ${tenant}`}>
       <Form submit={submit} error={preview.error} onChange={preview.reset}>
         {client ? (
           <span>

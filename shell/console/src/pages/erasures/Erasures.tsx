@@ -14,7 +14,7 @@ export function Erasures() {
       summary={`Erased devices and topics of tenant ${tenant}. Their data is unreadable at once and leaves the disk later.`}
       actions={
         <DialogButton label="New erasure">
-          <EraseForm />
+          <EraseForm tenant={tenant} />
         </DialogButton>
       }
     >
