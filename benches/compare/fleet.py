@@ -9,6 +9,7 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
+from bystander import Bystander
 from cluster import (
     CORES,
     EDGES,
@@ -142,23 +143,15 @@ class Fleet:
     async def _storm(self, edge: int) -> str:
         """Moves the devices to an edge on which another client keeps publishing."""
         port = self._cluster.mqtt_port(edge)
-        bystander = Device("bystander")
-        await bystander.connect(port, resumes=False)
+        bystander = Bystander(port)
 
         async def resume(device: Device) -> None:
             await device.connect(port, resumes=True)
             await device.receive()
 
         earlier_refusals = sum(device.refusals for device in self._devices)
-        storm = asyncio.ensure_future(self._each(resume))
-        delays = []
-        while not storm.done():
-            await asyncio.sleep(0.05)
-            started = time.monotonic()
-            await bystander.publish(["bystander"])
-            delays.append(time.monotonic() - started)
-        await storm
-        await bystander.disconnect()
+        await self._each(resume)
+        delays = bystander.stop()
         refusals = sum(device.refusals for device in self._devices) - earlier_refusals
         return f"{refusals} refusals; another client's PUBACK p99 {sorted(delays)[len(delays) * 99 // 100]:.2f} s"
 
