@@ -5,6 +5,8 @@
 //! *cursor* is the stored form of its progress in the message log. A *replay* is the delivery of retained
 //! messages after a SUBSCRIBE.
 
+mod subscriptions;
+
 use super::shared_index::SharedIndex;
 use crate::authz::{Principal, Request};
 use crate::conn::disconnected::Disconnected;
@@ -15,7 +17,6 @@ use crate::identity::{Claims, ClientType};
 use crate::ids::{ConnId, NodeId, SessionUid, ShardIx, TenantId};
 use crate::message::QoS;
 use crate::peer::GroupRef;
-use crate::planted::{Planted, is_planted};
 use crate::session::backlog::Backlog;
 use crate::session::feed::{Feed, Queued, Source};
 use crate::session::inbound::InboundIds;
@@ -29,12 +30,10 @@ use crate::session::{ClientKey, OfflinePeriod, Subscription, client_type};
 use crate::settings::Settings;
 use crate::sparse::Sparse;
 use crate::store::port::LogFilter;
-use crate::store::position::{Partition, Position, Seq};
+use crate::store::position::{Position, Seq};
 use crate::sys::drops::{Party, Role};
-use crate::tenant::memory::subscription_bytes;
 use crate::tenant::mount::Mount;
 use crate::time::Now;
-use crate::topic;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -552,129 +551,6 @@ impl Session {
             self.replays.recount(&self.feed);
         }
         removed > 0
-    }
-}
-
-/// Subscriptions.
-impl Session {
-    pub const fn subscriptions(&self) -> &BTreeMap<Box<str>, Subscription> {
-        &self.subscriptions
-    }
-
-    pub fn subscription_mut(&mut self, filter: &str) -> Option<&mut Subscription> {
-        self.subscriptions.get_mut(filter)
-    }
-
-    /// Adds or replaces the subscription to `filter`.
-    pub fn subscribe(&mut self, filter: Box<str>, subscription: Subscription) {
-        if self.subscriptions.get(&filter).and_then(Subscription::durable_start)
-            != subscription.durable_start()
-        {
-            self.log_filters = None;
-        }
-        self.newest_start.raise_to(subscription.start());
-        if let Some(downgrade) = subscription.downgrade() {
-            self.newest_start.raise_to(downgrade.until());
-        }
-        if let Some(own_from) = subscription.own_from() {
-            self.newest_start.raise_to(own_from);
-        }
-        let bytes = self.subscription_bytes() + u64::from(subscription_bytes(&filter));
-        self.shared_index.remove(&filter, self.subscriptions.get(&filter).and_then(Subscription::group));
-        self.shared_index.add(&filter, subscription.group());
-        if self.subscriptions.insert(filter, subscription).is_none() {
-            self.subscription_bytes = bytes.try_into().unwrap_or(u32::MAX);
-        }
-    }
-
-    pub fn subscription_bytes(&self) -> u64 {
-        match self.subscription_bytes {
-            0 => self.subscriptions.keys().map(|filter| u64::from(subscription_bytes(filter))).sum(),
-            bytes => bytes.into(),
-        }
-    }
-
-    /// Removes a subscription and ends its retained replays.
-    pub fn unsubscribe(&mut self, filter: &str) -> Option<Subscription> {
-        let subscription = self.subscriptions.remove(filter)?;
-        self.shared_index.remove(filter, subscription.group());
-        self.subscription_bytes = self.subscription_bytes.saturating_sub(subscription_bytes(filter));
-        self.log_filters = None;
-        self.replays.end_of_filter(filter, u64::MAX);
-        Some(subscription)
-    }
-
-    /// Stops reading the log for the QoS 0 subscriptions whose backlog is delivered.
-    pub fn end_downgrades(&mut self, head: &Position) {
-        let finished = self.inflight_floor(&self.feed.floor(head));
-        for subscription in self.subscriptions.values_mut() {
-            if subscription.end_downgrade(&finished) {
-                self.log_filters = None;
-            }
-        }
-    }
-
-    /// The subscriptions for which the session reads the log, which excludes shared ones.
-    pub fn durable_subscriptions(&self) -> impl Iterator<Item = (&Box<str>, &Subscription)> {
-        self.subscriptions.iter().filter(|(filter, s)| {
-            s.durable_start().is_some() && matches!(topic::split_share(filter), Ok(None))
-        })
-    }
-
-    /// The subscription through which it is a member of `group`.
-    pub fn member_mut(&mut self, group: crate::peer::GroupRef) -> Option<&mut Subscription> {
-        self.membership(group).map(|(_, subscription)| subscription)
-    }
-
-    /// Like [`Session::member_mut`], with the subscription's filter.
-    pub fn membership(&mut self, group: GroupRef) -> Option<(&str, &mut Subscription)> {
-        self.shared_index.member(&mut self.subscriptions, group)
-    }
-
-    /// Records the group of a shared subscription. `None` while it rejoins.
-    pub fn set_group(&mut self, filter: &str, group: Option<GroupRef>) {
-        let Some(subscription) = self.subscriptions.get_mut(filter) else { return };
-        self.shared_index.remove(filter, subscription.forget_group());
-        self.shared_index.add(filter, group);
-        if let Some(group) = group {
-            subscription.join_group(group);
-        }
-    }
-
-    /// The stored filter of the replay that the client knows as `sent`.
-    pub fn stored_replay(&mut self, sent: &str) -> Option<Box<str>> {
-        self.shared_index.replay(&self.subscriptions, sent)
-    }
-
-    /// Whether it has shared subscriptions and no others, and so reads nothing from the log.
-    pub fn only_shares(&self) -> bool {
-        let ends = [self.subscriptions.first_key_value(), self.subscriptions.last_key_value()];
-        ends.into_iter().all(|end| end.is_some_and(|(filter, _)| filter.starts_with("$share/")))
-    }
-
-    /// Whether the logged message at `pos` may predate one of the subscriptions.
-    pub fn may_predate_subscription(&self, (partition, seq): (Partition, Seq)) -> bool {
-        self.newest_start.covers(partition, seq)
-    }
-
-    /// The filters for a log read.
-    pub fn log_filters(&mut self) -> Arc<[LogFilter]> {
-        if let Some(filters) = &self.log_filters {
-            return Arc::clone(filters);
-        }
-        let start = |s: &Subscription| {
-            if is_planted(Planted::FilterStartIgnored) { Position::start() } else { s.start().clone() }
-        };
-        let filters = self
-            .durable_subscriptions()
-            .map(|(filter, s)| LogFilter { filter: filter.clone(), start: start(s) })
-            .collect();
-        Arc::clone(self.log_filters.insert(filters))
-    }
-
-    /// Whether the filters have changed since the last call of [`Session::log_filters`].
-    pub const fn have_log_filters_changed(&self) -> bool {
-        self.log_filters.is_none()
     }
 }
 
