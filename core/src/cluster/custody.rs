@@ -68,6 +68,10 @@ impl Custody {
         self.owners.contains_key(&node)
     }
 
+    pub fn has_sessions(&self) -> bool {
+        !self.sessions.is_empty()
+    }
+
     pub fn add_session(&mut self, key: Key, session: SessionId, owner: NodeId, revision: Seq) {
         self.sessions.insert(key, Loaded { session, owner, revision });
     }
