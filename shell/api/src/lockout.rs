@@ -101,8 +101,12 @@ async fn revoke_device(
     check_description(&request.reason)?;
     check_label("the client ID", &client, 1024)?;
     super::erasures::check_is_device(&client)?;
-    let user =
-        user_to_ban(&SessionRequests::new(&handle, &caller, &tenant), &client, request.ban_user).await?;
+    let sessions = SessionRequests::new(&handle, &caller, &tenant);
+    let (user, is_complete) = match user_to_ban(&sessions, &client, request.ban_user).await {
+        // A stolen device must not stay connected because an edge is silent.
+        Err(problem) if problem.status == 503 && !client.contains('*') => (None, false),
+        found => (found?, true),
+    };
     let reason = if request.reason.is_empty() { "revoked" } else { &request.reason };
     let id = tokens::generate_id().map_err(|_| Problem::no_random())?;
     let ban = |suffix: &str| ban_in(&tenant, format!("{REVOCATION_PREFIX}{id}{suffix}"), reason);
@@ -117,6 +121,10 @@ async fn revoke_device(
         ));
     }
     let ids = store(caller, tenant, objects).await?;
+    if !is_complete {
+        let what = "the client ID is banned, but its user is not, because a shard or an edge did not respond";
+        return Err(Problem::new(503, "slow", what, "repeat the request, or ban the user yourself"));
+    }
     let warning = user
         .is_none()
         .then_some("no user was banned, so its credentials may still work with another client ID");

@@ -132,6 +132,29 @@ fn an_admin_change_is_active_on_the_other_edge_or_the_response_names_the_edge_th
 }
 
 #[test]
+fn a_revocation_bans_the_client_id_even_if_an_edge_does_not_respond() {
+    let servers = Servers::start(1);
+    let (edges, [api, _]) = two_edges(&servers);
+    api.post("/api/v1/tenants", &json!({ "name": "acme" })).ok();
+    api.post("/api/v1/tenants/acme/users", &json!({ "name": "ann", "password": "pw" })).ok();
+    let device = Connect::v5("stolen").persistent().login("acme:ann", "pw");
+    let mut stolen = device.open(&edges[0]);
+    let revoke = || api.post("/api/v1/tenants/acme/devices/stolen/revoke", &json!({}));
+
+    edges[1].freeze(Signal::STOP);
+    let first = revoke();
+    edges[1].freeze(Signal::CONT);
+    assert_eq!(first.status, 503);
+    assert_contains(&first.text, &["the client ID is banned, but its user is not"]);
+    stolen.expect_closed();
+    device.expect_refusal(&edges[0], 0x8A);
+
+    edges[0].until("a complete revocation", || revoke().status == 200);
+    assert_eq!(login(&edges[0], "acme:ann", "pw"), 0x8A);
+    assert_eq!(api.get("/api/v1/bans").items("id").len(), 2);
+}
+
+#[test]
 fn setting_a_limit_that_the_configuration_file_removes_is_refused() {
     let broker =
         Broker::with("[tenant_limits]\nconnections = 5\n[tenant.default.limits]\nconnections = 'none'");
