@@ -4,7 +4,7 @@
 use super::reconcile::{Cause, Resource};
 use super::state::{Kind, State};
 use super::{Admin, SELF};
-use futures_util::StreamExt as _;
+use futures_util::TryStreamExt as _;
 use mast_base::model::erasure::ErasureObject;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
@@ -13,7 +13,7 @@ use mast_base::task;
 use mast_core::ask::{Answer, Ask};
 use mast_core::erasure::{Erasure, is_covered, retained_deletion};
 use mast_core::ids::TenantId;
-use mast_core::store::port::{Append, CommitResult};
+use mast_core::store::port::{Append, CommitResult, Refusal};
 use mast_core::store::position::Partition;
 use mast_core::time::Wall;
 use mast_core::topic::RetainedCursor;
@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// The pause after each round. Erasures that arrive meanwhile share the next one, which bounds the work that they cause.
 const PAUSE: Duration = Duration::from_secs(20);
@@ -34,6 +34,7 @@ const MAX_TOPICS: usize = 10_000;
 /// A round fails once this many scans have found the same topics as the scan before.
 const MAX_FAILED_SCANS: u32 = 3;
 const CONCURRENT_DELETIONS: usize = 16;
+const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub struct Progress {
@@ -109,7 +110,12 @@ pub fn retained_topics(
 }
 
 /// Tries to delete a topic's retained message, unless a newer one replaces it first. The next scan shows the outcome.
-async fn delete_retained(admin: &Admin, tenant: TenantId, erasures: &[Erasure], topic: &str) {
+async fn delete_retained(
+    admin: &Admin,
+    tenant: TenantId,
+    erasures: &[Erasure],
+    topic: &str,
+) -> Result<(), &'static str> {
     let is_erased = async {
         let read = Ask::Retained { tenant, cursor: Box::new(RetainedCursor::new(topic)), max: 1 };
         let Ok((Answer::Retained { messages, .. }, _)) = admin.shard_rpc().ask_home(tenant, read).await
@@ -124,10 +130,20 @@ async fn delete_retained(admin: &Admin, tenant: TenantId, erasures: &[Erasure], 
         && let Some(log) = store.log()
     {
         log.replace_retained_if(append, is_erased).await;
-    } else if let CommitResult::Done { last } = admin.writer.commit(retained_check::probe()).await
+        return Ok(());
+    }
+    let mut result = admin.writer.commit(retained_check::probe()).await;
+    if let CommitResult::Done { last } = result
         && is_erased.await
     {
-        admin.writer.commit(retained_check::unless_updated(last, append)).await;
+        result = admin.writer.commit(retained_check::unless_updated(last, append)).await;
+    }
+    match result {
+        CommitResult::Done { .. } | CommitResult::Refused(Refusal::Conflict { .. }) => Ok(()),
+        CommitResult::Refused(Refusal::Full | Refusal::TooLarge) => Err("the store is full"),
+        CommitResult::Refused(Refusal::Unavailable) | CommitResult::Unknown => {
+            Err("the store is unavailable")
+        }
     }
 }
 
@@ -150,8 +166,15 @@ async fn delete_all_retained(admin: &Arc<Admin>, name: &str) -> Result<(), Strin
         if failures == MAX_FAILED_SCANS {
             return Err("the retained messages are still stored".to_owned());
         }
-        let delete = |topic: String| async move { delete_retained(admin, tenant, erasures, &topic).await };
-        futures_util::stream::iter(topics.clone()).for_each_concurrent(CONCURRENT_DELETIONS, delete).await;
+        let delete = |topic: String| async move {
+            let deletion = timeout(DELETION_TIMEOUT, delete_retained(admin, tenant, erasures, &topic));
+            deletion.await.unwrap_or(Err("the store did not respond"))
+        };
+        // The first failure ends this tenant's turn, so that other tenants do not wait for thousands more.
+        futures_util::stream::iter(topics.clone().into_iter().map(Ok))
+            .try_for_each_concurrent(CONCURRENT_DELETIONS, delete)
+            .await
+            .map_err(|cause| format!("failed to delete a retained message: {cause}"))?;
         previous = topics;
     }
 }

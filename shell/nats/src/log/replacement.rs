@@ -177,6 +177,7 @@ impl Log {
         if condition.is_none()
             || !self.wait_for_filter(message.tenant, message.topic()).await
             || !is_wanted.await
+            || lock(&self.state.deletions).contains(message.tenant)
         {
             return;
         }
