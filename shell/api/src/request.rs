@@ -135,7 +135,7 @@ async fn send_request(
         Err(_) => {
             let what =
                 format!("no reply arrived on {response_topic}; the device may have received the command");
-            let hint = "check that the device is connected, may publish to that topic and returns the Correlation Data";
+            let hint = "check that the device is connected, may publish to that topic and returns the Correlation Data; for one that does not return it, set uncorrelated (--uncorrelated)";
             // A proxy could take a 5xx status for a failure of the broker, and send the command again.
             return Err(Problem::new(424, "no_reply", what, hint));
         }

@@ -61,6 +61,7 @@ fn a_missing_directory_raises_an_alarm_until_a_backup_succeeds() {
     let alarms = || api.get("/api/v1/alarms").text;
     broker.until("the alarm", || alarms().contains("no scheduled backup has succeeded"));
     assert_contains(&alarms(), &["unmounted"]);
+    assert_contains(&sh(&broker, "mast config check -c mast.toml"), &["remark: backup.dir", "unmounted"]);
     fs::create_dir(&directory).unwrap();
     broker.until("its end", || !alarms().contains("backup"));
     fs::rename(directory, parent.path().join("elsewhere")).unwrap();

@@ -18,7 +18,7 @@ pub fn backups(args: BackupsArgs) -> Result<(), Failure> {
     }
     let files = page["items"].as_array().map_or(&[][..], Vec::as_slice);
     if files.is_empty() {
-        eprintln!("mast: there is no scheduled backup; set backup.dir, or check `mast status`");
+        eprintln!("mast: there is no scheduled backup; if backup.dir is set, `mast status` shows the cause");
         return Ok(());
     }
     crate::cli::print(super::show::table(files, &["created", "bytes", "node", "file"]).as_bytes())
