@@ -184,3 +184,24 @@ fn deleting_a_tenant_removes_its_sessions_groups_and_retained_messages() {
         assert!(node.messages(client).is_empty(), "a new tenant with the same name starts empty");
     }
 }
+
+#[test]
+fn a_backlog_count_is_exact_while_messages_move_between_the_queue_and_the_log() {
+    let mut node = Node::new(1, Settings { queue_messages: 10, ..Settings::default() });
+    // Receive Maximum 2.
+    node.connect_props = vec![0x21, 0, 2];
+    let reader = connect_as(&mut node, A, "reader", 100);
+    node.subscribe(reader, "t", 1);
+    let publisher = connect_as(&mut node, A, "publisher", 0);
+    for _ in 0..40 {
+        node.publish(publisher, "t", b"x", 1);
+    }
+    let mut count_around = |meanwhile: &dyn Fn(&mut Node)| {
+        let ask = Ask::SessionWithBacklog { tenant: A, client: "reader".into() };
+        let Answer::Session(info) = node.ask_around(0, ask, meanwhile) else { panic!("no session") };
+        info.inflight + info.queued
+    };
+    let while_leaving = count_around(&|node| node.drop_socket(reader));
+    let while_returning = count_around(&|node| _ = node.try_connect(Version::V5, "reader", 100));
+    assert_eq!([while_leaving, while_returning], [40, 40]);
+}

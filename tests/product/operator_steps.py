@@ -48,6 +48,7 @@ def delete_group(world, group):
         world.tenant.accounts[group].set_order("none")
         world.tenant.accounts[group].release(world.tenant.replayed[group])
         world.tenant.accounts[group].may_drop("log_trimmed", [])
+        world.tenant.accounts[group].may_drop("purged", [])
         del world.tenant.declared[group]
     world.api("DELETE", f"{TENANT}/groups/{group}")
 

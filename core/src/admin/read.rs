@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::delivery::pages;
 use crate::effect::Effect;
 use crate::ids::{SessionId, TenantId};
-use crate::pending::ops::Op;
+use crate::pending::ops::{BacklogInMemory, Op};
 use crate::pending::retained_page::{Entries, Receiver};
 use crate::quota::Quotas;
 use crate::retained::payloads;
@@ -85,7 +85,14 @@ pub(crate) fn count_backlog(
     // Without any limit a cluster would read every message instead of counting.
     let (max_count, max_bytes) =
         if limited { (limits.max_messages, limits.max_bytes) } else { (u64::from(u32::MAX), u64::MAX) };
-    cx.read(Op::Count { session: id, token }, read.bound(max_count, max_bytes));
+    // Messages can move between memory and the log during the read, so both parts are counted from the same position.
+    let session = cx.clients.session(id)?;
+    let in_memory = BacklogInMemory {
+        inflight: session.window().inflight().len() as u32,
+        queued: session.feed().pending().len() as u32,
+        queued_bytes: session.feed().pending_bytes() as u64,
+    };
+    cx.read(Op::Count { session: id, token, in_memory }, read.bound(max_count, max_bytes));
     None
 }
 
@@ -95,13 +102,15 @@ pub(crate) fn backlog_counted(
     effects: &mut Vec<Effect>,
     token: u64,
     id: SessionId,
+    in_memory: BacklogInMemory,
     result: ReadResult,
 ) {
     let mut info = session_info(clients, id);
     if let (Some(info), Some(Measured { kept, kept_bytes, .. })) = (&mut info, &reads::measured(result)) {
         info.lag = Some(*kept);
-        info.queued = info.queued.saturating_add(u32::try_from(*kept).unwrap_or(u32::MAX));
-        info.queued_bytes = info.queued_bytes.saturating_add(*kept_bytes);
+        info.inflight = in_memory.inflight;
+        info.queued = in_memory.queued.saturating_add(u32::try_from(*kept).unwrap_or(u32::MAX));
+        info.queued_bytes = in_memory.queued_bytes.saturating_add(*kept_bytes);
     }
     let answer = info.map_or(Answer::Missing, |info| Answer::Session(Box::new(info)));
     effects.push(Effect::Answer { token, answer });

@@ -44,11 +44,9 @@ pub(crate) fn puback(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<
 
 /// Counts a message in flight for which its connector has no route any more.
 pub(crate) fn count_unrouted(cx: &mut Context, id: SessionId, packet_id: u16) {
-    let window = cx.clients.session(id).map(|session| session.window());
-    if let Some(message) =
-        window.and_then(|window| window.inflight()[window.find(packet_id)?].message.clone())
-    {
-        cx.clients.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::message(&message, QoS::AtLeastOnce));
+    if cx.clients.session(id).is_some_and(|session| session.window().find(packet_id).is_some()) {
+        // With an entry for each topic, most of the connector's count would be evicted.
+        cx.clients.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(1, Some(QoS::AtLeastOnce)));
     }
 }
 

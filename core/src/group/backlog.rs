@@ -6,13 +6,13 @@ use alloc::vec::Vec;
 use crate::context::Context;
 use crate::effect::Effect;
 use crate::group::{Finished, Group, Groups};
-use crate::ids::OpId;
+use crate::ids::{OpId, TenantId};
 use crate::pending::ops::{GroupRead, Op};
 use crate::store::partitioned::Measured;
 use crate::store::port::{CommitResult, ReadResult, Refusal};
 use crate::store::reads;
 use crate::sys::Drop;
-use crate::sys::drops::Lost;
+use crate::sys::drops::{Lost, Party, Role};
 use crate::time::{Mono, Wall};
 
 /// A measurement visits each message, so the next one waits a millisecond for this many of them.
@@ -33,6 +33,14 @@ impl Estimate {
     /// Counts a message that matches the group.
     pub fn add(&mut self, size: usize) {
         self.at_most = self.at_most.map(|(count, bytes)| (count + 1, bytes + size as u64));
+    }
+}
+
+/// Counts messages that have ended with their group, unless its tenant is gone too.
+fn note_discarded(cx: &mut Context, tenant: TenantId, name: &str, count: u64) {
+    if cx.serves(tenant) {
+        let party = Party { tenant, role: Role::Group, name };
+        cx.clients.dropped(Drop::Purged, &party, &Lost::unseen(count, None));
     }
 }
 
@@ -156,6 +164,15 @@ impl Group {
         Some(self.drop_oldest(cx, Drop::Purged, |_| true))
     }
 
+    /// Counts the backlog of a group that is ending as purged.
+    pub(super) fn count_discarded(&self, cx: &mut Context, id: (u32, u32)) {
+        note_discarded(cx, self.tenant, &self.name, self.waiting());
+        if self.feed.is_behind() && cx.serves(self.tenant) {
+            let purpose = GroupRead::Discarded(self.tenant, self.name.clone());
+            cx.read(Op::GroupRead { id, purpose }, self.measurement(&cx.clients, 0, 0));
+        }
+    }
+
     fn finish_rewinds(&mut self) {
         self.rewinds.ends().for_each(|end| self.finished.base.raise_to(end));
     }
@@ -221,6 +238,10 @@ impl Groups {
         let Some(group) = self.get(id) else {
             if let GroupRead::Purge(token) | GroupRead::Peek(token) | GroupRead::Rewind(token, _) = purpose {
                 cx.effects.push(Effect::Answer { token, answer: Answer::Missing });
+            } else if let GroupRead::Discarded(tenant, name) = purpose
+                && let Some(measured) = reads::measured(result)
+            {
+                note_discarded(cx, tenant, &name, measured.dropped + measured.kept);
             }
             return;
         };
@@ -252,6 +273,7 @@ impl Groups {
                 }
                 None => cx.effects.push(Effect::Answer { token, answer: unavailable }),
             },
+            GroupRead::Discarded(..) => debug_assert!(false, "the group has ended"),
             GroupRead::Peek(token) => {
                 let answer = reads::page(result).map_or(unavailable, |page| group.oldest(&page.entries));
                 cx.effects.push(Effect::Answer { token, answer });

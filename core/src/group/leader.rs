@@ -255,6 +255,7 @@ impl Groups {
             inherited: None,
             start,
             managed: Default::default(),
+            was_declared: false,
             assigned: Default::default(),
             withheld: Default::default(),
             leavers: Default::default(),
@@ -365,6 +366,9 @@ impl Groups {
         let Some(group) = self.slab.remove(id.0, id.1).debug_expect("the caller has found the group") else {
             return;
         };
+        if record && group.was_declared {
+            group.count_discarded(cx, id);
+        }
         let Group { tenant, name, filter, .. } = group;
         let full_name = (tenant, name, filter);
         self.by_name.remove(&full_name);

@@ -129,6 +129,7 @@ impl Group {
             keys.unpark(&mut self.feed, true);
         }
         let Some(policy) = policy else { return };
+        self.was_declared = since.is_none();
         let mut keys = policy.is_ordered().then(|| Keys::new(&policy, seed));
         if let Some(keys) = &mut keys {
             self.outstanding.values().for_each(|sent| keys.hold(&sent.queued.message, sent.to.uid));

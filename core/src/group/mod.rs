@@ -136,6 +136,8 @@ pub(crate) struct Group {
     pub start: first_cursor::FirstCursor,
     /// Set for a declared group or a replay.
     pub managed: Added<Option<Box<managed::Managed>>>,
+    /// It stays set after the declaration is deleted.
+    pub was_declared: bool,
     /// Covers every message that was assigned to a member or dropped.
     pub assigned: Position,
     pub withheld: refusals::Withheld,

@@ -39,6 +39,16 @@ pub(crate) struct InboundId {
     pub again: bool,
 }
 
+/// The part of a session's backlog that precedes its read position.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BacklogInMemory {
+    pub inflight: u32,
+    pub queued: u32,
+    pub queued_bytes: u64,
+}
+
+crate::field::fields! { BacklogInMemory { inflight, queued, queued_bytes } }
+
 /// The tenant and topic of a retained publish that has reserved quota.
 pub(crate) type RetainReservation = (TenantId, Box<str>);
 
@@ -77,7 +87,7 @@ pub(crate) enum Op {
     /// Reads the oldest messages of a session that went offline in this epoch.
     Expire { session: SessionId, epoch: u64 },
     /// Counts a session's backlog for the admin request with this token.
-    Count { session: SessionId, token: u64 },
+    Count { session: SessionId, token: u64, in_memory: BacklogInMemory },
     /// Reloads the bodies of in-flight messages after a restart.
     Reload { session: SessionId },
     /// Writes the record of an offline session.
@@ -249,7 +259,7 @@ pub(crate) enum AdminRead {
 }
 
 /// The purpose of an [`Op::GroupRead`]. Admin requests have their token.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) enum GroupRead {
     /// Measures the backlog against the group's limits.
     Limits,
@@ -257,6 +267,8 @@ pub(crate) enum GroupRead {
     Peek(u64),
     /// Finds the position of a time.
     Rewind(u64, crate::time::Wall),
+    /// Counts the backlog with which the group of this name has ended.
+    Discarded(TenantId, Box<str>),
 }
 
 crate::field::variants! {
@@ -264,5 +276,5 @@ crate::field::variants! {
         0 Count, 1 Peek(session), 2 Purge(session, end, count), 3 History(end), 4 Bodies(session),
         5 PeekWithBodies(session, bodies)
     }
-    GroupRead { 0 Limits, 1 Purge(token), 2 Peek(token), 3 Rewind(token, since) }
+    GroupRead { 0 Limits, 1 Purge(token), 2 Peek(token), 3 Rewind(token, since), 4 Discarded(tenant, name) }
 }

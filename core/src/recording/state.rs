@@ -69,7 +69,7 @@ fields! {
     Finished { base, unfinished }
     Group {
         tenant, name, filter, uid, members, feed, outstanding, next_delivery, turn, managed, durable, finished, moved, inherited,
-        start, stores_cursor, assigned, withheld, leavers, rewinds, confirmations,
+        start, stores_cursor, assigned, withheld, leavers, rewinds, confirmations, was_declared,
     }
     Waiting { left, to, reply }
     RemoteSession { owner, uid, revision, offline, seen }
@@ -161,7 +161,7 @@ variants! {
         25 Admin { token, purpose },
         26 Auth { conn },
         27 Expire { session, epoch },
-        28 Count { session, token },
+        28 Count { session, token, in_memory },
         29 Owned { node },
         30 Verify { client },
         31 Retained { tenant, filter, token },

@@ -218,9 +218,14 @@ impl Shard {
                 );
                 self.cx.effects.extend(answer.map(|answer| Effect::Answer { token, answer }));
             }
-            Op::Count { session, token } => {
-                read::backlog_counted(&mut self.cx.clients, &mut self.cx.effects, token, session, result)
-            }
+            Op::Count { session, token, in_memory } => read::backlog_counted(
+                &mut self.cx.clients,
+                &mut self.cx.effects,
+                token,
+                session,
+                in_memory,
+                result,
+            ),
             Op::Reload { session } => pages::bodies_read(&mut self.cx, &self.quotas, id, session, result),
             Op::GroupPage { idx, generation } => {
                 self.groups.page_read(&mut self.cx, id, (idx, generation), result)

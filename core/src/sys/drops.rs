@@ -190,8 +190,15 @@ impl TenantDrops {
 
     fn note(&mut self, now: Wall, reason: Drop, party: &Party<'_>, lost: &Lost<'_>) {
         self.totals.0[reason as usize][lost.qos.map_or(QOS_COLUMNS - 1, |qos| qos as usize)] += lost.count;
-        let Some((count, bytes)) = self.sample(now, reason, lost) else { return };
-        let mark = self.kinds.mark(reason as u8, (party.role, party.name), (lost.topic, lost.qos));
+        let mark_in = |kinds: &RecentEvents<Dropped>| {
+            kinds.mark(reason as u8, (party.role, party.name), (lost.topic, lost.qos))
+        };
+        // Acknowledged messages are sampled only if each could need a new entry.
+        let is_exact = lost.qos != Some(QoS::AtMostOnce)
+            && (lost.topic.is_empty() || self.kinds.again(&mark_in(&self.kinds)).is_some());
+        let amount = if is_exact { Some((lost.count, lost.bytes)) } else { self.sample(now, reason, lost) };
+        let Some((count, bytes)) = amount else { return };
+        let mark = mark_in(&self.kinds);
         if let Some(entry) = self.kinds.again(&mark) {
             entry.count += count;
             entry.bytes += bytes;
@@ -361,6 +368,20 @@ mod tests {
                 "every receiver of a fan-out is sampled: {entry:?}"
             );
         }
+    }
+
+    #[test]
+    fn entries_of_acknowledged_messages_stay_exact_at_high_drop_rates() {
+        let mut stats = DropStats::new(1);
+        let mut counters = Counters::default();
+        let mut note =
+            |client, lost| stats.note((&mut counters, at(0)), Drop::Purged, &receiver(0, client), &lost);
+        for _ in 0..5000 {
+            note("single", Lost::packet("t", QoS::AtLeastOnce, b"x"));
+        }
+        note("bulk", Lost::unseen(700, None));
+        let entries = stats.of(TenantId(0)).expect("drops").iter();
+        assert!(entries.map(|entry| (&*entry.client, entry.count)).eq([("single", 5000), ("bulk", 700)]));
     }
 
     #[test]

@@ -346,6 +346,15 @@ impl Node {
         self.answer.take().expect("an answer")
     }
 
+    /// Like [`Node::ask`], but runs `meanwhile` before the result of the request's read reaches the shard.
+    pub fn ask_around(&mut self, shard: u16, ask: Ask, meanwhile: impl FnOnce(&mut Node)) -> Answer {
+        self.delayed_reads = Some(Vec::new());
+        self.feed(shard, Input::Ask { token: 1, ask });
+        assert!(self.answer.is_none(), "the request needed no read");
+        self.resume_reads_around(meanwhile);
+        self.answer.take().expect("an answer")
+    }
+
     /// Pauses a shard's mailbox. The shard still reads its sockets.
     pub fn pause_mailbox(&mut self, shard: u16) {
         self.paused_mailboxes.insert(shard, Vec::new());

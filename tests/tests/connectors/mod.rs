@@ -10,6 +10,7 @@ pub mod integrations;
 mod postgres_servers;
 mod recipes;
 mod rejections;
+mod route_changes;
 mod shares;
 mod side_queue;
 mod simple_servers;

@@ -222,3 +222,14 @@ fn a_planned_restart_repeats_no_qos_2_message() {
         });
     });
 }
+
+#[test]
+fn the_backlog_of_a_deleted_group_is_counted() {
+    for broker in node_and_cluster("") {
+        sh(&broker, "mast group create g 'm/#'");
+        send(&broker, 0..2500, |n| format!("m/{n}"));
+        until_group(&broker, "the backlog", |group| group["backlog"] == 2500);
+        sh(&broker, "mast group delete g");
+        broker.until("the count", || sh(&broker, "mast drops --totals").contains("purged: 2500"));
+    }
+}

@@ -193,7 +193,10 @@ pub async fn backlog(admin: &Admin, tenant: TenantId, name: &str) -> Option<u64>
 pub async fn session_backlog(admin: &Admin, tenant: TenantId, client: &str) -> Option<u64> {
     // `ask_of` sends the request to the shard that serves this client.
     match admin.ask_of(tenant, client, Ask::SessionWithBacklog { tenant, client: client.into() }).await {
-        Ok((Answer::Session(info), _)) => Some(u64::from(info.queued) + u64::from(info.inflight)),
+        // `queued` includes `lag`, unless the count has failed.
+        Ok((Answer::Session(info), _)) if info.lag.is_none_or(|lag| lag <= info.queued.into()) => {
+            Some(u64::from(info.queued) + u64::from(info.inflight))
+        }
         _ => None,
     }
 }
