@@ -110,9 +110,9 @@ def read_history(world, since="earliest", until=0, of="m/#", page=1000, busy=0, 
 @step("stream", weight=4, since=STARTS, of=FILTERS, qos=[1, 2], no_local=[0, 0, 0, 1])
 def replay(world, since, of, qos, no_local):
     text, start = start_of(world, since)
+    only_if(READER not in world.tenant.sessions or not world.tenant.sessions[READER].filters)
     connection = online(world, READER)
     session = world.tenant.sessions[READER]
-    only_if(not session.filters)
     topic_filter = f"$since/{text}/{of}"
     if start is None:
         require(connection.subscribe(topic_filter, qos) == 0x8F, "stale position", f"{text} starts a replay")
