@@ -180,9 +180,13 @@ impl Batch {
         let action = if before.is_some() { "update" } else { "create" };
         let audit =
             self.audit_record::<T>(action, &value.name(), value.tenant(), before, Some(value.shown()));
+        let name = value.name();
         self.put_unaudited(value)?;
         if let Some(entry) = self.entries.last_mut() {
             entry.audit = Some(audit);
+        }
+        if T::KIND == records::UserObject::KIND {
+            self.delete_ended_rotation(state, name);
         }
         Ok(())
     }

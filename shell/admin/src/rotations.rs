@@ -2,9 +2,9 @@
 
 use super::reconcile::{Cause, Resource};
 use super::state::{Kind, State};
-use super::{Admin, SELF};
+use super::{Admin, Batch, SELF};
 use mast_base::model::problem::Problem;
-use mast_base::model::records::{Object, UserObject};
+use mast_base::model::records::{Object, UserObject, key};
 use mast_base::ticks::until_tick;
 use mast_core::time::Wall;
 use mast_net::auth::hash::StoredHash;
@@ -53,6 +53,17 @@ impl RotationObject {
         now < self.until
             && user
                 .is_some_and(|user| user.value.hash == self.hash && user.value.created == self.user_created)
+    }
+}
+
+impl Batch {
+    /// Accompanies each change of a user, because a return to the rotation's hash would make the old password work again.
+    pub(super) fn delete_ended_rotation(&mut self, state: &State, name: Vec<String>) {
+        let Some(stored) = RotationObject::table(state).get(&name) else { return };
+        let key = key(&stored.value);
+        if !stored.value.is_active(state, self.at) && self.entries.iter().all(|entry| entry.key != key) {
+            self.delete_unaudited::<RotationObject>(name);
+        }
     }
 }
 

@@ -128,11 +128,11 @@ async fn rotate_password(
         let started = admin.now();
         let until = started + 1000 * new.expires_in;
         let mut batch = admin.batch(&caller.who);
+        let is_new = hash.is_some();
         let rotation = match (hash, admin.rotation_of(&tenant, &name)) {
             (Some(hash), None) => {
                 let previous_hash = std::mem::replace(&mut user.hash, hash.clone());
                 let user_created = user.created;
-                batch.put(&admin.state(), user)?;
                 RotationObject { tenant, user: name, previous_hash, hash, user_created, started, until }
             }
             (None, Some(running)) => RotationObject { until, ..running },
@@ -144,6 +144,9 @@ async fn rotate_password(
         };
         let response = answer(200, &view(&rotation));
         batch.put(&admin.state(), rotation)?;
+        if is_new {
+            batch.put(&admin.state(), user)?;
+        }
         admin.commit(batch).await.map(|_| response)
     });
     changed.await
