@@ -187,3 +187,42 @@ fn a_session_that_another_node_lists_as_connected_is_claimed_once_that_node_has_
         assert_eq!(connack[2..4], [1, 0], "the session is resumed");
     }
 }
+
+#[test]
+fn a_session_deleted_by_another_node_before_its_last_write_is_confirmed_is_removed_locally() {
+    let sessions = [false, true].map(|is_resuming| {
+        let mut node = Node::in_cluster(1, Settings::default(), Some(CLUSTER));
+        let client = node.connect(Version::V5, "wanderer", 1000);
+        node.subscribe(client, "a/#", 1);
+        node.deleted_after_commit = (!is_resuming).then_some("wanderer");
+        node.drop_socket(client);
+        if is_resuming {
+            node.deleted_after_commit = Some("wanderer");
+            node.try_connect(Version::V5, "wanderer", 1000);
+        }
+        node.census()[0].sessions
+    });
+    assert_eq!(sessions, [0, 0]);
+}
+
+#[test]
+fn a_session_deleted_by_another_node_during_its_takeover_is_not_loaded() {
+    let mut node = Node::in_cluster(1, Settings::default(), Some(CLUSTER));
+    renew_other_lease(&mut node);
+    let client = node.connect(Version::V5, "wanderer", 1000);
+    node.subscribe(client, "a/#", 1);
+    node.drop_socket(client);
+    transfer_to_other(&mut node, Space::Session, "wanderer");
+    let unclaimed = node.records(Space::Session);
+
+    node.delayed_reads = Some(Vec::new());
+    node.try_connect(Version::V5, "wanderer", 1000);
+    for _ in ["the barrier", "the read before the claim"] {
+        node.resume_reads_around(|node| node.delayed_reads = Some(Vec::new()));
+    }
+    assert_ne!(node.records(Space::Session), unclaimed);
+    assert_eq!(node.census()[0].sessions, 0);
+    node.resume_reads_around(|node| node.delete_elsewhere("wanderer"));
+    let census = &node.census()[0];
+    assert_eq!((census.sessions, census.subscriptions), (1, 0));
+}

@@ -23,6 +23,8 @@ pub(crate) struct Stored {
     revision: Option<Seq>,
     /// In a cluster, the position of the session's last CONNECT in the store's order.
     since: Seq,
+    /// The revision of a deletion of the record that the session has yet to act on, or 0.
+    deleted_at: Seq,
     /// The record names a cursor page, or has done so since the session was loaded.
     names_page: Added<bool>,
     /// A write of the record timed out, so the actual revision may be newer than `revision`.
@@ -67,7 +69,7 @@ struct UncertainFilters {
 }
 
 crate::field::fields! {
-    Stored { revision, since, names_page, unsure, version, reached, wanted, writing, moved, leaving, swept, retry_at, uncertain, removed }
+    Stored { revision, since, deleted_at, names_page, unsure, version, reached, wanted, writing, moved, leaving, swept, retry_at, uncertain, removed }
     RemovedFilters { filters }
     UncertainFilters { filters, writing }
 }
@@ -102,6 +104,17 @@ impl Stored {
     /// Sets the revision that the record is known to have; `None` if there is no record that this node may write.
     pub const fn confirm_revision(&mut self, revision: Option<Seq>) {
         (self.revision, self.unsure) = (revision, false);
+    }
+
+    /// Notes that the record was deleted at this revision.
+    pub const fn note_deletion(&mut self, revision: Seq) {
+        self.deleted_at = revision;
+    }
+
+    /// Forgets the noted deletion. Returns true if it is newer than the known record.
+    pub fn take_deletion(&mut self) -> bool {
+        let deleted_at = core::mem::take(&mut self.deleted_at);
+        self.revision.is_some_and(|revision| revision < deleted_at)
     }
 
     /// Sets the revision without ruling out a later write that timed out.

@@ -323,7 +323,9 @@ impl Shard {
         let Some(session) = self.cx.clients.live_session(id) else { return };
         session.cancel_connect(previous, now);
         if present {
-            self.schedule_deadlines(id);
+            if self.survives_deletion(id) {
+                self.schedule_deadlines(id);
+            }
         } else {
             session.take_will();
             // The new session must leave nothing behind. If the store did apply the write, the delete undoes
@@ -361,6 +363,7 @@ impl Shard {
             }
             CommitResult::Refused(_) | CommitResult::Unknown => {
                 session.stored_mut().adopt_revision(result);
+                self.survives_deletion(id);
             }
         }
         self.update_presence(id);

@@ -95,6 +95,8 @@ pub struct Node {
     pub message_refusal: Option<mast_core::store::port::Refusal>,
     /// If `Some`, reads are queued here until [`Node::resume_reads`].
     pub delayed_reads: Option<Vec<(u16, OpId, Read)>>,
+    /// Another node deletes the keys that contain this text between the next commit and its result.
+    pub deleted_after_commit: Option<&'static str>,
     /// The store ignores all commits and reads.
     pub store_unresponsive: bool,
     /// Extra CONNECT properties of MQTT 5 clients that connect from now on.
@@ -185,6 +187,7 @@ impl Node {
             refused_space: None,
             message_refusal: None,
             delayed_reads: None,
+            deleted_after_commit: None,
             store_unresponsive: false,
             connect_props: Vec::new(),
             logged: Vec::new(),
@@ -451,6 +454,9 @@ impl Node {
             Effect::Commit { .. } | Effect::Read { .. } if self.store_unresponsive => {}
             Effect::Commit { op, writes, .. } => {
                 let result = self.commit(writes);
+                if let Some(part) = self.deleted_after_commit.take() {
+                    self.delete_elsewhere(part);
+                }
                 self.feed(shard, Input::CommitDone { op, result });
             }
             Effect::Read { op, read } => match &mut self.delayed_reads {

@@ -149,7 +149,7 @@ impl Shard {
                 {
                     self.search_again(owner);
                 }
-                self.takeover_record_changed(&client);
+                self.takeover_record_changed(&client, record.seq);
                 self.owner_seen(client, owner, record.seq);
             }
             Space::Owner => {
@@ -297,22 +297,14 @@ impl Shard {
                 Some(session) if owned_here && !session.is_busy() && !session.is_stored() => {
                     session.stored_mut().assume_revision(Some(seq));
                 }
-                // Another node took the session over and ended it, and only the second write was seen. That node
-                // has published the will.
-                Some(session)
-                    if !owned_here
-                        && !session.is_busy()
-                        && (session.is_persistent() || session.will().is_some())
-                        && session.stored().revision().is_some_and(|revision| revision < seq) =>
-                {
-                    if let Some(id) = here {
-                        self.disown_session(id);
+                Some(session) if !owned_here => {
+                    session.stored_mut().note_deletion(seq);
+                    // Only the result of a write in flight shows whether it came before the deletion.
+                    if !session.is_busy()
+                        && let Some(id) = here
+                    {
+                        self.survives_deletion(id);
                     }
-                }
-                // The record is deleted, so this session has nothing to remove when it ends.
-                Some(session) if !owned_here && !session.is_busy() && !session.is_persistent() => {
-                    let newer = session.stored().revision().filter(|revision| *revision > seq);
-                    session.stored_mut().assume_revision(newer);
                 }
                 _ => {}
             }
@@ -347,6 +339,23 @@ impl Shard {
         if let (Some(id), Some((_, _, false))) = (here, known) {
             self.disown_session(id);
         }
+    }
+
+    /// Acts on a noted deletion of a session's record. Returns false if the session has ended.
+    pub(crate) fn survives_deletion(&mut self, id: SessionId) -> bool {
+        let Some(session) = self.cx.clients.session(id) else { return false };
+        if !session.stored_mut().take_deletion() {
+            return true;
+        }
+        if session.is_persistent() || session.will().is_some() {
+            // Another node took the session over and ended it, and only the second write was seen. That node has
+            // published the will.
+            self.disown_session(id);
+            return false;
+        }
+        // This session has nothing to remove when it ends.
+        session.stored_mut().assume_revision(None);
+        true
     }
 
     /// Drops a session that another node owns, without writing to the store or publishing its will.
@@ -387,7 +396,7 @@ impl Shard {
     }
 
     /// Checks ownership after this node wrote a session's record at revision `last`. If another node has
-    /// written it since, drops the session and returns false.
+    /// written or deleted it since, drops the session and returns false.
     pub(crate) fn still_owned(&mut self, id: SessionId, last: Seq) -> bool {
         let Some(client) = self.cx.client_of(id) else { return true };
         let Some(cluster) = &mut self.cluster else { return true };
@@ -398,9 +407,9 @@ impl Shard {
             }
             Some(_) => {
                 cluster.remote_sessions.remove(&client);
-                true
+                self.survives_deletion(id)
             }
-            None => true,
+            None => self.survives_deletion(id),
         }
     }
 

@@ -263,9 +263,9 @@ impl Shard {
     }
 
     /// Notes that a session's record has changed, and continues a takeover that waits for the previous node.
-    pub(super) fn takeover_record_changed(&mut self, client: &ClientKey) {
+    pub(super) fn takeover_record_changed(&mut self, client: &ClientKey, revision: Seq) {
         let Some(takeover) = self.takeover_mut(client) else { return };
-        *takeover.has_changed = true;
+        *takeover.has_changed |= takeover.claimed != Some(revision);
         if *takeover.awaits_owner {
             self.read_session_records(client.clone());
         }
@@ -373,12 +373,13 @@ impl Shard {
                 if departed.is_some_and(|node| is_wanted || has_changed || !self.is_custodian_of(node)) {
                     return self.read_again(client, None);
                 }
-                // Another node may have claimed it while the response waited for its barrier.
-                if self
-                    .cluster
-                    .as_ref()
-                    .and_then(|cluster| cluster.remote_sessions.get(&client))
-                    .is_some_and(|other| other.revision > claimed)
+                // Another node may have claimed it, and even ended it, while the response waited for its barrier.
+                if has_changed
+                    || self
+                        .cluster
+                        .as_ref()
+                        .and_then(|cluster| cluster.remote_sessions.get(&client))
+                        .is_some_and(|other| other.revision > claimed)
                 {
                     return self.read_session_records(client);
                 }
