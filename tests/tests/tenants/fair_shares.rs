@@ -61,9 +61,11 @@ fn a_tenant_that_fills_the_memory_budget_with_retained_topics_is_refused_alone()
         acks.into_iter().map(|ack| (ack.reason(), ack)).max_by_key(|(code, _)| *code).expect("32 of them")
     });
     assert_contains(&why, &["limits.memory_budget"]);
-    // The usage now varies around the threshold. A lower one makes the pressure steady.
-    broker.configure(&format!("{TENANTS}[limits]\nmemory_budget = '224MiB'\nmemory_refuse_percent = 10\n"));
+    // The usage now varies around the threshold. A lower one makes the pressure steady, from the first measurement that
+    // uses it. The changed budget marks that measurement.
+    broker.configure(&format!("{TENANTS}[limits]\nmemory_budget = '225MiB'\nmemory_refuse_percent = 10\n"));
     assert!(broker.reload());
+    broker.until("the new limits", || broker.metric("mast_memory_budget_bytes") > f64::from(224 << 20));
     broker.until("a is refused, and told the setting", || {
         let refusal = of_tenant("a", "more").attempt(&broker).1;
         refusal.reason() == SERVER_BUSY
