@@ -43,8 +43,8 @@ pub(crate) struct Stored {
     leaving: bool,
     /// The expiry sweep advanced the cursor after it was last written.
     swept: bool,
-    /// When a failed write is retried.
-    retry_at: Option<Mono>,
+    /// When a failed write is retried. That is rare, and the box keeps every session smaller.
+    retry_at: Option<Box<Mono>>,
     /// Filters whose stored state is unknown and has to be rewritten.
     uncertain: Option<Box<UncertainFilters>>,
     removed: Option<Box<RemovedFilters>>,
@@ -210,12 +210,13 @@ impl Stored {
     }
 
     /// Blocks cursor writes after a failure until [`Stored::take_retry`].
-    pub const fn retry_cursor_at(&mut self, at: Mono) {
-        (self.wanted, self.retry_at) = (true, Some(at));
+    pub fn retry_cursor_at(&mut self, at: Mono) {
+        self.wanted = true;
+        self.retry_at = Some(Box::new(at));
     }
 
     /// Returns true if a failed cursor write has to be repeated now.
-    pub const fn take_retry(&mut self) -> bool {
+    pub fn take_retry(&mut self) -> bool {
         self.retry_at.take().is_some() && self.wanted
     }
 
