@@ -25,20 +25,28 @@ pub struct Erasure {
     client: Option<Box<str>>,
     filter: Option<Box<str>>,
     until: Wall,
+    /// Spans of later receive times, which the clock had shown before it was set back.
+    ahead: Vec<[Wall; 2]>,
 }
 
-crate::field::fields! { Erasure { client, filter, until } }
+crate::field::fields! { Erasure { client, filter, until, ahead } }
 
 impl Erasure {
     /// `filter` must be valid.
     #[must_use]
     pub fn new(client: Option<&str>, filter: Option<&str>, until: Wall) -> Erasure {
         let client = client.map(|client| <[&str; 2]>::from(origin::shortened(client)).concat().into());
-        Erasure { client, filter: filter.map(Box::from), until }
+        Erasure { client, filter: filter.map(Box::from), until, ahead: Vec::new() }
+    }
+
+    /// Also covers these spans of receive times, each given by its first and last millisecond.
+    #[must_use]
+    pub fn including(self, ahead: Vec<[Wall; 2]>) -> Erasure {
+        Erasure { ahead, ..self }
     }
 
     fn selects(&self, topic: &str, client: Option<&str>, time: Wall) -> bool {
-        time <= self.until
+        (time <= self.until || self.ahead.iter().any(|[first, last]| (*first..=*last).contains(&time)))
             && (client.is_some() && client == self.client.as_deref()
                 || self.filter.as_ref().is_some_and(|filter| topic::matches(filter, topic)))
     }

@@ -46,6 +46,7 @@ const NOT_REACHED_IN_CLUSTER: [&str; 3] = [
     "the files of a core node that is down, until it has caught up",
     "removed values in a nats-server file that is over half full of other data, until that replica is rebuilt",
 ];
+const NOT_REACHED_AFTER_STEP: &str = "messages whose receive time is in the next minutes, because the clock was set back; erase again after the stated time";
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -228,13 +229,17 @@ async fn erase(
     if new.client.is_none() {
         not_reached.push("sessions, wills and presence; add a client for those");
     }
-    let mut result = ErasureResult {
-        erasure: None,
-        session,
-        found: None,
-        leaves_disk_in_seconds: removal_seconds(&admin),
-        not_reached,
-    };
+    // New messages get the times that the clock shows while the erasure runs, so those times cannot select old ones.
+    let leaves_disk_in_seconds = removal_seconds(&admin);
+    let timeline = admin.timeline();
+    let now = Wall(admin.now());
+    let end = Wall(now.0 + leaves_disk_in_seconds * 1000);
+    if !timeline.shown_earlier(now..=end).is_empty() {
+        not_reached.push(NOT_REACHED_AFTER_STEP);
+    }
+    let clock_ahead = timeline.shown_earlier(end..=Wall(u64::MAX));
+    let mut result =
+        ErasureResult { erasure: None, session, found: None, leaves_disk_in_seconds, not_reached };
     let id = tokens::generate_id().map_err(|_| Problem::no_random())?;
     let object = ErasureObject {
         tenant,
@@ -242,6 +247,7 @@ async fn erase(
         client: new.client,
         filter: new.filter,
         requested: u64::MAX,
+        clock_ahead: clock_ahead.into_iter().map(|span| span.map(|time| time.0)).collect(),
         finished: None,
     };
     if new.dry_run {

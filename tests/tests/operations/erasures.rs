@@ -157,6 +157,32 @@ fn erased_data_leaves_the_files_of_a_node_that_crashes() {
 }
 
 #[test]
+fn an_erasure_covers_messages_that_arrived_before_the_clock_was_set_back() {
+    for restarts in [false, true] {
+        let mut broker = Broker::prepared();
+        use_fake_clock(&mut broker);
+        set_clock(&broker, 86_400);
+        broker.launch();
+        let api = Api::bootstrap(&broker);
+        let target = fill(&broker, &api);
+        if restarts {
+            assert!(broker.terminate().success());
+        }
+        set_clock(&broker, 0);
+        if restarts {
+            broker.launch();
+        }
+        broker.until("the step", || broker.log().contains("the system clock was set"));
+        let result = erase(&api);
+        assert_unreadable(&broker, &api);
+        assert_contains(&result["not_reached"].to_string(), &["the clock was set back"]);
+        assert_queues_work(&broker, &api, &target);
+        wait_until_finished(&api, &result);
+        assert_eq!(files_with_marker(&broker), "");
+    }
+}
+
+#[test]
 fn erased_data_leaves_the_files_of_three_core_nodes() {
     let cluster = Cluster::with("trim_interval = \"2s\"");
     let apis = cluster.apis();

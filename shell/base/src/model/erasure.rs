@@ -17,6 +17,9 @@ pub struct ErasureObject {
     pub filter: Option<String>,
     /// Later messages are not erased.
     pub requested: u64,
+    /// Spans of later receive times that are erased too, because the clock had shown them before it was set back.
+    #[serde(default)]
+    pub clock_ahead: Vec<[u64; 2]>,
     /// When the data had left the disk; null until then.
     pub finished: Option<u64>,
 }
@@ -24,6 +27,7 @@ pub struct ErasureObject {
 impl ErasureObject {
     pub fn erasure(&self) -> Erasure {
         Erasure::new(self.client.as_deref(), self.filter.as_deref(), Wall(self.requested))
+            .including(self.clock_ahead.iter().map(|span| span.map(Wall)).collect())
     }
 }
 

@@ -1970,6 +1970,7 @@ export interface components {
         };
         Erasure: {
             client?: string | null;
+            clock_ahead?: number[][];
             filter?: string | null;
             finished?: number | null;
             id: string;
@@ -2416,6 +2417,7 @@ export interface components {
         Page_Erasure: {
             items: {
                 client?: string | null;
+                clock_ahead?: number[][];
                 filter?: string | null;
                 finished?: number | null;
                 id: string;
