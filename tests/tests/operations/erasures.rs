@@ -208,6 +208,7 @@ fn an_erasure_needs_a_valid_filter_and_stays_in_its_tenant() {
     {
         assert_contains(&sh_fails(&broker, &format!("mast erase -t other --filter '{filter}'")), &[error]);
     }
+    assert_contains(&sh_fails(&broker, "mast erase -t other"), &["--client", "--filter"]);
     let api = Api::bootstrap(&broker);
     let result = api.for_tenant("other").post(&format!("{BASE}/erasures"), &json!({ "filter": "a/b" }));
     assert_eq!(result.status, 404);

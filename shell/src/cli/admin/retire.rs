@@ -3,7 +3,7 @@
 use super::args::{Access, TenantArg};
 use super::http::escape;
 use super::{Failure, confirm, print};
-use clap::Args;
+use clap::{ArgGroup, Args};
 use serde_json::{Value, json};
 
 #[derive(Debug, Args)]
@@ -26,13 +26,14 @@ pub struct RevokeArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("selection").args(["client", "filter", "list"]).required(true).multiple(true))]
 pub struct EraseArgs {
     #[command(flatten)]
     access: Access,
     #[command(flatten)]
     scope: TenantArg,
     /// Erase this client's session with its queue, and the messages that it has published.
-    #[arg(long, value_name = "CLIENT_ID", required_unless_present_any = ["filter", "list"])]
+    #[arg(long, value_name = "CLIENT_ID")]
     client: Option<String>,
     /// Erase the messages that match this topic filter, whoever has published them.
     #[arg(long)]
@@ -84,7 +85,8 @@ pub fn erase(args: EraseArgs) -> Result<(), Failure> {
     } else {
         let minutes = result["leaves_disk_in_seconds"].as_u64().unwrap_or_default().div_ceil(60);
         format!(
-            "The data is unreadable now, and leaves the disk within {minutes} minutes; see `mast erase --list`.\n"
+            "Except as listed below, the data is unreadable now and leaves the disk within {minutes} minutes; \
+             see `mast erase --list`.\n"
         )
     };
     text += "An erasure does not reach:\n";
