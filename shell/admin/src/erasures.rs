@@ -35,6 +35,7 @@ const MAX_TOPICS: usize = 10_000;
 const MAX_FAILED_SCANS: u32 = 3;
 const CONCURRENT_DELETIONS: usize = 16;
 const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub struct Progress {
@@ -149,13 +150,13 @@ async fn delete_retained(
 
 async fn delete_all_retained(admin: &Arc<Admin>, name: &str) -> Result<(), String> {
     let Some(tenant) = admin.control.tenant(name) else { return Ok(()) };
-    let erasures = &active_in(&admin.state(), name);
+
     let mut previous = BTreeSet::new();
     let mut failures = 0;
     loop {
         let scan = {
             let admin = Arc::clone(admin);
-            let erasures = erasures.clone();
+            let erasures = active_in(&admin.state(), name);
             move || retained_topics(&admin, tenant, &erasures, MAX_TOPICS).map_err(|error| error.to_string())
         };
         let topics = task::spawn_blocking(scan).await.map_err(|error| error.to_string())??;
@@ -167,6 +168,7 @@ async fn delete_all_retained(admin: &Arc<Admin>, name: &str) -> Result<(), Strin
             return Err("the retained messages are still stored".to_owned());
         }
         let delete = |topic: String| async move {
+            let erasures = &active_in(&admin.state(), name);
             let deletion = timeout(DELETION_TIMEOUT, delete_retained(admin, tenant, erasures, &topic));
             deletion.await.unwrap_or(Err("the store did not respond"))
         };
@@ -212,27 +214,46 @@ fn is_responsible(admin: &Admin) -> bool {
     first.is_none() || admin.control.node() <= first
 }
 
+async fn finish_all(admin: &Arc<Admin>) {
+    let mut pause = PAUSE;
+    loop {
+        let mut objects = Vec::from_iter(unfinished(&admin.state()).cloned());
+        objects.sort_by_key(|object| object.requested);
+        objects.truncate(MAX_PER_ROUND);
+        let is_idle = objects.is_empty();
+        let result = if !is_idle && is_responsible(admin) { round(admin, objects).await } else { Ok(()) };
+        if let Err(error) = &result {
+            mast_base::warn!(error, "failed to remove erased data from the disk; will retry");
+        }
+        pause = if result.is_ok() { PAUSE } else { MAX_PAUSE.min(pause * 3 / 2) };
+        *lock(&admin.erasures.failure) = result.err();
+        if is_idle {
+            break;
+        }
+        sleep(pause).await;
+    }
+}
+
+/// Keeps the shards from erasing new messages as the clock reaches times that it has shown before. Never returns.
+async fn renew_spans(admin: &Admin) {
+    loop {
+        sleep(RENEWAL_INTERVAL).await;
+        let has_spans = unfinished(&admin.state()).any(|object| !object.clock_ahead.is_empty());
+        if has_spans {
+            // A busy shard applies them late, but does not miss them.
+            _ = admin.apply_shard_options().await;
+        }
+    }
+}
+
 /// Never returns.
 pub(super) async fn run(admin: Arc<Admin>) {
     loop {
         admin.erasures.changed.notified().await;
-        let mut pause = PAUSE;
-        loop {
-            let mut objects = Vec::from_iter(unfinished(&admin.state()).cloned());
-            objects.sort_by_key(|object| object.requested);
-            objects.truncate(MAX_PER_ROUND);
-            let is_idle = objects.is_empty();
-            let result =
-                if !is_idle && is_responsible(&admin) { round(&admin, objects).await } else { Ok(()) };
-            if let Err(error) = &result {
-                mast_base::warn!(error, "failed to remove erased data from the disk; will retry");
-            }
-            pause = if result.is_ok() { PAUSE } else { MAX_PAUSE.min(pause * 3 / 2) };
-            *lock(&admin.erasures.failure) = result.err();
-            if is_idle {
-                break;
-            }
-            sleep(pause).await;
+        tokio::select! {
+            biased;
+            () = finish_all(&admin) => {}
+            () = renew_spans(&admin) => {}
         }
     }
 }

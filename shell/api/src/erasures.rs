@@ -46,7 +46,7 @@ const NOT_REACHED_IN_CLUSTER: [&str; 3] = [
     "the files of a core node that is down, until it has caught up",
     "removed values in a nats-server file that is over half full of other data, until that replica is rebuilt",
 ];
-const NOT_REACHED_AFTER_STEP: &str = "messages whose receive time is in the next minutes, because the clock was set back; erase again after the stated time";
+const NOT_REACHED_AFTER_STEP: &str = "messages whose receive time is in the next minutes, because the clock was set back; erase again once it has passed that time";
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

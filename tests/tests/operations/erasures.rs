@@ -112,7 +112,13 @@ fn files_with_marker(node: &Broker) -> String {
 fn wait_until_finished(api: &Api, result: &Value) {
     let deadline =
         Instant::now() + Duration::from_secs(result["leaves_disk_in_seconds"].as_u64().expect("a time"));
-    while api.get(&format!("{BASE}/erasures")).ok()["items"][0]["finished"].is_null() {
+    let is_finished = |item: &Value| item["id"] == result["erasure"]["id"] && !item["finished"].is_null();
+    while !api.get(&format!("{BASE}/erasures")).ok()["items"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .any(is_finished)
+    {
         assert!(Instant::now() < deadline, "the stated time has passed");
         std::thread::sleep(Duration::from_millis(250));
     }
@@ -180,6 +186,27 @@ fn an_erasure_covers_messages_that_arrived_before_the_clock_was_set_back() {
         wait_until_finished(&api, &result);
         assert_eq!(files_with_marker(&broker), "");
     }
+}
+
+#[test]
+fn an_erasure_spares_new_messages_when_the_clock_reaches_times_that_it_has_shown() {
+    let mut broker = Broker::prepared();
+    use_fake_clock(&mut broker);
+    set_clock(&broker, 86_400);
+    broker.launch();
+    let api = Api::bootstrap(&broker);
+    let step = |offset, count| {
+        set_clock(&broker, offset);
+        broker.until("the step", || broker.log().matches("the system clock was set").count() >= count);
+    };
+    step(0, 1);
+    // The pause after the first erasure keeps the second one unfinished.
+    wait_until_finished(&api, &erase(&api));
+    let result = erase(&api);
+    step(3600, 2);
+    broker.client("gone").retain("dev/gone/state", "later", 1);
+    wait_until_finished(&api, &result);
+    assert_eq!(topics(&api, "retained"), ["dev/gone/state"]);
 }
 
 #[test]

@@ -1,9 +1,13 @@
 //! The stored form of an [erasure](mast_core::erasure).
 
 use super::records::Object;
+use crate::clock::Clock;
 use mast_core::erasure::Erasure;
 use mast_core::time::Wall;
 use serde::{Deserialize, Serialize};
+
+/// A span of `clock_ahead` never applies to this much of the future, because new messages are about to get those times.
+const NEAR_FUTURE_MS: u64 = 60_000;
 
 /// A request to erase a device. Times are in milliseconds since the epoch.
 #[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
@@ -25,9 +29,13 @@ pub struct ErasureObject {
 }
 
 impl ErasureObject {
+    /// The messages that it covers now. Unless `clock_ahead` is empty, the result applies only to the messages that arrive within a minute
+    /// or are already stored.
     pub fn erasure(&self) -> Erasure {
+        let remaining =
+            |&[first, last]: &[u64; 2]| [first.max(Clock::wall().0 + NEAR_FUTURE_MS), last].map(Wall);
         Erasure::new(self.client.as_deref(), self.filter.as_deref(), Wall(self.requested))
-            .including(self.clock_ahead.iter().map(|span| span.map(Wall)).collect())
+            .including(self.clock_ahead.iter().map(remaining).collect())
     }
 }
 
