@@ -38,6 +38,6 @@ fn connectors_of_a_0_1_2_node_write_the_same_ids_and_types() {
 }
 
 #[test]
-fn connectors_of_a_0_1_2_cluster_write_the_same_ids_and_types() {
+fn cluster_connectors_of_0_1_2_write_the_same_ids_and_types() {
     check_output(Kind::Cluster);
 }

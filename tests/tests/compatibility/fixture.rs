@@ -20,6 +20,8 @@ pub enum Release {
     V0_1_1,
     /// Added streams, declared groups, presence, dead letters, origins, tenant identity and level 4.
     V0_1_2,
+    /// Added erasures, rotations, revocations, suspensions, side queues, HTTP authorization, Sparkplug and level 5.
+    V0_1_3,
 }
 
 impl Release {
@@ -28,6 +30,7 @@ impl Release {
             Release::V0_1_0 => "e80f533",
             Release::V0_1_1 => "97677fd",
             Release::V0_1_2 => "f6ab1fa",
+            Release::V0_1_3 => "59235fa",
         }
     }
 }

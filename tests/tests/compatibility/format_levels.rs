@@ -16,7 +16,7 @@ fn replace_in_config(edge: &Broker, old: &str, new: &str) {
 }
 
 #[test]
-fn the_cluster_storage_format_is_upgraded_only_when_every_edge_supports_it() {
+fn cluster_storage_format_is_upgraded_only_when_every_edge_supports_it() {
     let servers = Servers::start(1);
     let mut edges = ["first", "second"].map(|name| edge(&servers, name, 8, OLD));
     let api = Api::bootstrap(&edges[0]);
@@ -60,7 +60,7 @@ fn the_cluster_storage_format_is_upgraded_only_when_every_edge_supports_it() {
 }
 
 #[test]
-fn a_restore_is_refused_until_the_cluster_is_upgraded_to_the_newest_storage_format() {
+fn cluster_restore_is_refused_until_the_upgrade_to_the_newest_storage_format() {
     let servers = Servers::start(1);
     let mut old = edge(&servers, "old", 1, OLD);
     sh(&old, "mast backup backup");

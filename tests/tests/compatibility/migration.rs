@@ -6,7 +6,7 @@ use mast_tests::{Broker, nats};
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_migration_that_is_killed_at_each_stage_completes() {
+fn cluster_migration_that_is_killed_at_each_stage_completes() {
     let mut fixture = Fixture::unpack(Release::V0_1_0, Kind::Cluster);
     fixture.configure(&format!("{}\npartitions = 4", cluster_section()));
     let broker = &mut fixture.broker;
@@ -28,7 +28,7 @@ fn a_migration_that_is_killed_at_each_stage_completes() {
 }
 
 #[test]
-fn migration_waits_for_an_edge_of_the_old_format_and_logs_its_name() {
+fn cluster_migration_waits_for_an_edge_of_the_old_format_and_logs_its_name() {
     use mast_core::store::port::{Expect, Write};
     use mast_tests::contract::{ACME, StoreDriver, TENANTS, message, retained};
     use mast_tests::store::shared::{Format, Node, options};

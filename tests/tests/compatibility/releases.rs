@@ -13,12 +13,19 @@ fn check_data_and_names(release: Release, kind: Kind) {
             contents::check_stream_position(&fixture, tenant);
         }
     }
+    if release >= Release::V0_1_3 {
+        for tenant in TENANTS {
+            contents::check_alarm_history(&fixture, tenant);
+        }
+    }
 
     let released = std::fs::read_to_string(path(release, kind, "txt")).expect("the list");
     let mut missing: BTreeSet<&str> = released.lines().collect();
     // Some metrics appear only after their first sample.
     fixture.broker.until("every released name", || {
-        for name in sh(&fixture.broker, &format!("bash '{FIXTURES}/interface.sh'")).lines() {
+        let only_metrics = missing.iter().all(|name| name.starts_with("metric "));
+        let option = if only_metrics { "--metrics" } else { "" };
+        for name in sh(&fixture.broker, &format!("bash '{FIXTURES}/interface.sh' {option}")).lines() {
             missing.remove(name);
         }
         println!("missing: {missing:?}");
@@ -44,7 +51,7 @@ fn a_node_of_0_1_0_keeps_its_data_and_names() {
 }
 
 #[test]
-fn a_cluster_of_0_1_0_keeps_its_data_and_names() {
+fn cluster_of_0_1_0_keeps_its_data_and_names() {
     check_data_and_names(Release::V0_1_0, Kind::Cluster);
 }
 
@@ -59,7 +66,7 @@ fn a_node_of_0_1_1_keeps_its_data_and_names() {
 }
 
 #[test]
-fn a_cluster_of_0_1_1_keeps_its_data_and_names() {
+fn cluster_of_0_1_1_keeps_its_data_and_names() {
     check_data_and_names(Release::V0_1_1, Kind::Cluster);
 }
 
@@ -84,7 +91,7 @@ fn a_node_of_0_1_2_keeps_its_data_and_names() {
 }
 
 #[test]
-fn a_cluster_of_0_1_2_keeps_its_data_and_names() {
+fn cluster_of_0_1_2_keeps_its_data_and_names() {
     check_data_and_names(Release::V0_1_2, Kind::Cluster);
 }
 
@@ -111,4 +118,35 @@ fn a_recording_that_begins_with_a_snapshot_of_0_1_2_lists_its_inputs() {
         &trace,
         &["after/snapshot", "inputs: ", "end: the broker was stopped", "not verified", "mast 0.1.2"],
     );
+}
+
+#[test]
+fn a_node_of_0_1_3_keeps_its_data_and_names() {
+    check_data_and_names(Release::V0_1_3, Kind::Single);
+}
+
+#[test]
+fn cluster_of_0_1_3_keeps_its_data_and_names() {
+    check_data_and_names(Release::V0_1_3, Kind::Cluster);
+}
+
+#[test]
+fn a_node_backup_of_0_1_3_restores_completely() {
+    contents::check(&Fixture::restore(Release::V0_1_3, Kind::Single));
+}
+
+#[test]
+fn a_cluster_backup_of_0_1_3_restores_completely() {
+    contents::check(&Fixture::restore(Release::V0_1_3, Kind::Cluster));
+}
+
+#[test]
+fn recordings_of_0_1_3_are_read_to_the_end() {
+    check_recordings(Release::V0_1_3);
+}
+
+#[test]
+fn a_node_finishes_an_erasure_that_0_1_3_began() {
+    let fixture = Fixture::unpack(Release::V0_1_3, Kind::Single);
+    contents::check_erasure_finishes(fixture);
 }

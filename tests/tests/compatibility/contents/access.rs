@@ -1,4 +1,4 @@
-//! Rules, bans, limits, console accounts and tenants' own identity.
+//! Rules, bans, limits, password rotations, console accounts and tenants' own identity.
 
 use super::{connect, get};
 use crate::compatibility::fixture::{Fixture, TLS_PORT};
@@ -78,4 +78,53 @@ pub fn check_http_authenticator(fixture: &Fixture, tenant: &str) {
     Api::bootstrap(&fixture.broker).run(&["identity", "set", "-t", tenant, "http", &url]);
     assert_tenant(Connect::v5("").login(&format!("{tenant}:guest"), "word").open(&fixture.broker), tenant);
     assert_eq!(service.seen()[0].body, format!("{tenant}=word"));
+}
+
+pub fn check_rotations(fixture: &Fixture, tenant: &str) {
+    let broker = &fixture.broker;
+    let overdue = format!("{tenant}-overdue");
+    assert_eq!(login(broker, &overdue, "new-secret"), 0);
+    assert_eq!(login(broker, &overdue, "old-secret"), 0x86);
+
+    let rotating = format!("{tenant}-rotating");
+    assert_eq!(login(broker, &rotating, "new-secret"), 0);
+    assert_eq!(login(broker, &rotating, "old-secret"), 0);
+    let list = get(fixture, tenant, &format!("rotations?user={rotating}"));
+    let deadline = list["rotations"][0]["until"].as_u64().expect("a time");
+    fixture.assert_original_time(deadline - 366 * 86_400_000);
+    Api::bootstrap(broker).run(&["user", "rotate", "-t", tenant, &rotating, "--finish"]);
+    assert_eq!(login(broker, &rotating, "old-secret"), 0x86);
+}
+
+pub fn check_revocation(fixture: &Fixture, tenant: &str) {
+    connect(tenant, "stolen").expect_refusal(&fixture.broker, 0x8A);
+    assert_eq!(login(&fixture.broker, &format!("{tenant}-stolen"), "old-secret"), 0x8A);
+}
+
+pub fn check_suspension(fixture: &Fixture) {
+    let api = Api::bootstrap(&fixture.broker);
+    assert_eq!(api.get("/api/v1/tenants/hooli").ok()["state"], "suspended");
+    assert_eq!(login(&fixture.broker, "hooli-user", "secret"), 0x8A);
+    api.run(&["tenant", "resume", "hooli"]);
+    assert_eq!(login(&fixture.broker, "hooli-user", "secret"), 0);
+}
+
+pub fn check_http_authorization(fixture: &Fixture) {
+    // The tenant has no rules, so only its unreachable service can cause this denial.
+    assert_eq!(connect("initech", "early").open(&fixture.broker).subscribe("open", 1), 0x87);
+
+    let service = Server::start(|request| match request.body.as_str() {
+        "operation=subscribe-open" => Response::ok(""),
+        "operation=subscribe-unknown" => Response::with(404, ""),
+        _ => Response::with(403, ""),
+    });
+    let url = format!("url={}", service.url("/"));
+    Api::bootstrap(&fixture.broker).run(&["identity", "set", "-t", "initech", "authorization", &url]);
+    let mut client = connect("initech", "late").open(&fixture.broker);
+    assert_eq!(client.subscribe("open", 1), 1);
+    assert_eq!(client.publish("open", "denied", 1), 0x87);
+    // The stored settings allow what the service ignores, and turn the cache off.
+    assert_eq!(client.subscribe("unknown", 1), 1);
+    assert_eq!(client.subscribe("open", 1), 1);
+    assert_eq!(service.seen().len(), 4);
 }

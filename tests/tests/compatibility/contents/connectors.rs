@@ -1,6 +1,7 @@
-//! Connectors' backlogs and dead letters.
+//! Connectors' backlogs, dead letters, side queues and past alarms.
 
 use super::get;
+use super::messages::publish_marker;
 use crate::compatibility::fixture::Fixture;
 use crate::support::assert_contains;
 use mast_tests::Api;
@@ -67,4 +68,40 @@ pub fn check_dead_letters(fixture: &Fixture, tenant: &str) {
         assert_eq!(envelope["topic"], "alerts");
         assert_origin(fixture, tenant, &envelope);
     }
+}
+
+/// Message 0 is in the side queue, and the later ones of its topic are in the main queue.
+pub fn check_side_queue(fixture: &Fixture, tenant: &str) {
+    let waiting = || get(fixture, tenant, "connectors/valves")["waiting"].as_u64();
+    fixture.broker.until("the side queue", || waiting() == Some(1));
+
+    publish_marker(fixture, tenant, "valves/stuck");
+    let target = redirect(fixture, tenant, "valves", &["enabled=true"]);
+    let mut envelopes: Vec<Value> = Vec::new();
+    fixture.broker.until("the marker", || {
+        envelopes.clear();
+        for request in target.seen() {
+            envelopes.extend(serde_json::from_str::<Vec<Value>>(&request.body).expect("an array"));
+        }
+        envelopes.iter().any(|envelope| envelope["payload"] == "new")
+    });
+    assert_eq!(envelopes.len(), 4, "{envelopes:?}");
+    for (n, envelope) in envelopes[..3].iter().enumerate() {
+        assert_eq!(envelope["payload"], format!("{tenant} valve {n}"));
+        assert_eq!(envelope["topic"], "valves/stuck");
+        assert_origin(fixture, tenant, envelope);
+    }
+    fixture.broker.until("an empty side queue", || waiting() == Some(0));
+}
+
+/// Expects the alarm that the release raised for the unreachable webhook. Backups omit past alarms.
+pub fn check_alarm_history(fixture: &Fixture, tenant: &str) {
+    let history = Api::bootstrap(&fixture.broker).get("/api/v1/alarm-history").ok();
+    let alarms = history["items"].as_array().expect("a list");
+    let first_raised = alarms
+        .iter()
+        .filter(|alarm| alarm["subject"] == format!("{tenant}/hook"))
+        .filter_map(|alarm| alarm["since"].as_u64())
+        .min();
+    fixture.assert_original_time(first_raised.expect("an alarm"));
 }

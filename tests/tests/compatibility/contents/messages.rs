@@ -1,4 +1,4 @@
-//! Sessions, retained messages, streams, declared groups and presence.
+//! Sessions, retained messages, streams, declared groups, presence and Sparkplug certificates.
 
 use super::{connect, get};
 use crate::compatibility::fixture::{Fixture, Kind};
@@ -33,7 +33,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Publishes `new`, which marks the end of the stored messages.
-fn publish_marker(fixture: &Fixture, tenant: &str, topic: &str) {
+pub fn publish_marker(fixture: &Fixture, tenant: &str, topic: &str) {
     let mut writer = connect(tenant, "writer").open(&fixture.broker);
     assert!(writer.publish(topic, "new", 1) < 0x80);
 }
@@ -136,4 +136,12 @@ pub fn check_presence(fixture: &Fixture, tenant: &str) {
     assert_eq!(watcher.subscribe("$presence/watcher", 1), 1);
     let presence: Value = serde_json::from_str(watcher.message().text()).expect("JSON");
     assert_eq!(presence["online"], true);
+}
+
+pub fn check_sparkplug(fixture: &Fixture, tenant: &str) {
+    let mut reader = connect(tenant, "scada").open(&fixture.broker);
+    assert_eq!(reader.subscribe("$sparkplug/certificates/#", 1), 1);
+    assert_eq!(reader.message().text(), format!("{tenant} birth 2"));
+    publish_marker(fixture, tenant, "spBv1.0/plant/NBIRTH/lathe");
+    assert_eq!(reader.message().topic, "$sparkplug/certificates/spBv1.0/plant/NBIRTH/lathe");
 }

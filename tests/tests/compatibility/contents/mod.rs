@@ -2,21 +2,36 @@
 
 mod access;
 mod connectors;
+mod erasures;
 mod messages;
 
 use super::fixture::{Fixture, Release, TENANTS};
 use mast_tests::{Api, Connect};
 use serde_json::Value;
 
+pub use connectors::check_alarm_history;
+pub use erasures::check_erasure_finishes;
 pub use messages::check_stream_position;
 
 /// Checks all data of the fixture's release. This consumes the backlogs.
 pub fn check(fixture: &Fixture) {
+    if fixture.release >= Release::V0_1_3 {
+        erasures::check_erasures(fixture);
+        access::check_http_authorization(fixture);
+        access::check_suspension(fixture);
+    }
     for tenant in TENANTS {
         messages::check_sessions(fixture, tenant);
         access::check_restrictions(fixture, tenant);
         if fixture.release >= Release::V0_1_1 {
             connectors::check_backlog(fixture, tenant);
+        }
+        // This precedes the check of the HTTP authenticator, which replaces its service.
+        if fixture.release >= Release::V0_1_3 {
+            access::check_rotations(fixture, tenant);
+            access::check_revocation(fixture, tenant);
+            connectors::check_side_queue(fixture, tenant);
+            messages::check_sparkplug(fixture, tenant);
         }
         if fixture.release >= Release::V0_1_2 {
             messages::check_origins(fixture, tenant);
