@@ -1,10 +1,15 @@
 // Re-authentication with MQTT.js: a token is renewed before it ends, and the connection lives on; then a token of
 // somebody else ends it.
-// usage: node mqttjs_reauth.js URL SHORT LONG OTHER (three tokens); NODE_PATH names the directory of the module mqtt.
+// usage: node mqttjs_reauth.js URL SECRET LONG OTHER (a key and two tokens); NODE_PATH names the directory of the module mqtt.
 const assert = require('node:assert');
+const { createHmac } = require('node:crypto');
 const mqtt = require('mqtt');
 
-const [url, short, long, other] = process.argv.slice(2);
+const [url, secret, long, other] = process.argv.slice(2);
+// Loading the module can take longer than this token lasts.
+const claims = { sub: 'u', tenant: 'acme', exp: Date.now() / 1000 + 5 };
+const signed = [{ alg: 'HS256' }, claims].map((part) => Buffer.from(JSON.stringify(part)).toString('base64url')).join('.');
+const short = `${signed}.${createHmac('sha256', secret).update(signed).digest('base64url')}`;
 const deadline = setTimeout(() => { console.error('deadline'); process.exit(1); }, 60000);
 const properties = (token) => ({ authenticationMethod: 'JWT', authenticationData: Buffer.from(token) });
 const REAUTHENTICATE = 0x19;

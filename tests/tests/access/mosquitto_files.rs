@@ -39,7 +39,7 @@ fn passwd(broker: &Broker, words: &[&str]) {
     let file = file.to_str().expect("a plain path");
     let words = words.iter().map(|word| if *word == "FILE" { file } else { word });
     let status = Command::new("mosquitto_passwd").args(words).status();
-    assert!(status.expect("tests/setup.sh installs mosquitto").success());
+    assert!(status.expect("tests/setup.sh --all installs mosquitto").success());
 }
 
 fn broker() -> Broker {

@@ -24,7 +24,7 @@ fn exchange(user: &str, password: &str, start: impl FnOnce(&str) -> Client) -> (
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
-        .expect("tests/setup.sh installs scramp");
+        .expect("tests/setup.sh --all installs scramp");
     let (mut input, mut lines) =
         (scramp.stdin.take().expect("a pipe"), BufReader::new(scramp.stdout.take().expect("a pipe")).lines());
     let mut next = || lines.next().expect("a message").expect("text");

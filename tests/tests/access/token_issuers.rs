@@ -1,6 +1,7 @@
 //! Tokens and key sets as Keycloak, Entra ID, Cognito and others write them.
 
 use crate::support::*;
+use mast_tests::certs::Pair;
 use mast_tests::http::{Response, Server};
 use mast_tests::{Broker, Connect};
 use serde_json::{Value, json};
@@ -75,4 +76,80 @@ fn a_rotated_key_without_kid_is_fetched() {
     assert_eq!(login(&broker, "ann", &jwt(&[b'a'; 36], &json!({}))), 0);
     *key.lock().expect("the key") = "YmJi";
     broker.until("the new key", || login(&broker, "ann", &jwt(&[b'b'; 36], &json!({}))) == 0);
+}
+
+fn with_tenant_issuer(config: &str, issuer: &str) -> Broker {
+    let broker = Broker::with(&format!("[limits]\nlogin_rate_per_source = 0\n{config}"));
+    sh(
+        &broker,
+        &format!("mast identity set -t default jwt issuer={issuer} algorithms=HS256 secret={JWT_SECRET}"),
+    );
+    broker
+}
+
+#[test]
+fn tokens_for_another_purpose_are_not_passwords() {
+    let issuer = "http://127.0.0.1:9";
+    let console = format!(
+        "[admin]\npublic_url = 'https://mast.example/'\n[oidc]\nissuer = '{issuer}'\nroles = ['staff=admin']"
+    );
+    for broker in [with_secret(&console), with_tenant_issuer(&console, issuer)] {
+        for (mut claims, code) in [
+            // Keycloak
+            (json!({ "typ": "Bearer", "aud": "mast", "azp": "mast" }), 0),
+            (json!({ "typ": "ID", "aud": "mast", "azp": "mast" }), 0x86),
+            (json!({ "typ": "ID", "aud": "shop", "azp": "shop" }), 0x86),
+            (json!({ "typ": "Refresh", "scope": "openid" }), 0x86),
+            (json!({ "typ": "Logout" }), 0x86),
+            // Cognito
+            (json!({ "token_use": "id", "aud": "devices" }), 0),
+            (json!({ "token_use": "id", "aud": "mast" }), 0x86),
+            // Entra ID
+            (json!({ "aud": "mast", "azp": "device" }), 0),
+            (json!({ "aud": "mast", "scp": "mqtt" }), 0),
+            (json!({ "aud": ["mast"] }), 0x86),
+        ] {
+            claims["iss"] = json!(issuer);
+            assert_eq!(reason(&broker, &claims), code, "{claims}");
+        }
+        broker.until("the cause", || broker.log().contains("ID token of the console"));
+    }
+}
+
+#[test]
+fn credentials_that_a_tenants_authenticator_does_not_accept_are_not_anonymous() {
+    let own_listener = "[listener.main]\nbind = ['{ip}']\ntenant = 'default'";
+    for listener in [own_listener, ""] {
+        let broker = with_tenant_issuer(listener, "realm");
+        assert_eq!(reason(&broker, &json!({ "iss": "realm" })), 0);
+        assert_eq!(reason(&broker, &json!({ "iss": "another realm" })), 0x87);
+        assert_eq!(reason(&broker, &json!({})), 0x87);
+        assert_eq!(login(&broker, "ann", "a truncated token"), 0x87);
+        broker.client("without credentials").ping();
+    }
+    let server = Server::start(|_| Response::with(403, ""));
+    let broker = Broker::with(&format!("[tenant.default]\n[tenant.other]\n{own_listener}"));
+    sh(&broker, &format!("mast identity set -t default http wire=status url={}", server.url("/")));
+    assert_eq!(login(&broker, "other:ann", "guess"), 0x87);
+}
+
+#[test]
+fn a_server_that_uses_a_ca_certificate_is_refused_with_the_remedy() {
+    let mut broker = Broker::prepared();
+    sh(
+        &broker,
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out cert -subj /CN=issuer \
+         -addext subjectAltName=IP:127.0.0.1",
+    );
+    let pair = Pair { cert: sh(&broker, "cat cert"), key: sh(&broker, "cat key") };
+    let server = Server::start_tls(&pair, |_| Response::ok("{}"));
+    let url = server.url("/");
+    broker.configure(&format!(
+        "[jwt]\nalgorithms = ['RS256']\njwks_url = '{url}'\njwks_ca_file = '{{dir}}/cert'"
+    ));
+    broker.launch();
+    let (_, output) =
+        try_sh(&broker, &format!("mast identity set jwt issuer=i algorithms=RS256 jwks_url={url} ca=@cert"));
+    assert_contains(&output, &["CA:FALSE"]);
+    broker.until("the remedy", || broker.log().contains("CA:FALSE"));
 }

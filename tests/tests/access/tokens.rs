@@ -90,7 +90,8 @@ fn unknown_key_ids_do_not_trigger_repeated_jwks_fetches() {
     let broker = broker_with_jwks(&server.url("/"), "jwks_pause = \"1h\"\njwks_refresh = \"1h\"");
     assert_eq!(connack_reason(&broker, &token(1, "acme", "u", 600)), 0);
     for n in 10..30 {
-        assert_eq!(connack_reason(&broker, &token(n, "acme", "u", 600)), 0x86);
+        assert_eq!(connack_reason(&broker, &token(n, "acme", "u", 600)), 0x88);
+        assert_eq!(connack_reason(&broker, &token(n, "acme", "u", 0)), 0x86, "no key makes it valid");
     }
     assert_eq!(server.seen().len(), 1);
 }
@@ -180,6 +181,34 @@ fn reauthenticating_with_an_invalid_token_or_another_identity_closes_the_connect
 }
 
 #[test]
+fn a_token_with_a_key_that_cannot_be_fetched_yet_is_told_to_try_again() {
+    let server = Server::start(|_| Response::ok(jwks(&[1])));
+    let url = server.url("/");
+    let of_node = broker_with_jwks(&url, "jwks_pause = '1h'");
+    let of_tenant = Broker::with(TENANTS);
+    let settings = format!("issuer=realm algorithms=HS256 jwks_url={url} jwks_pause=1h");
+    crate::support::sh(&of_tenant, &format!("mast identity set -t acme jwt {settings}"));
+    let token = |number, kid: Option<&str>, issued_at: u64| {
+        let header = Header { kid: kid.map(str::to_owned), ..Header::new(Algorithm::HS256) };
+        let claims =
+            json!({ "iss": "realm", "sub": "u", "tenant": "acme", "iat": issued_at, "exp": now() + 600 });
+        let key = EncodingKey::from_secret(secret(number).as_bytes()).expect("a secret");
+        encode(&header, &claims, &key).expect("a token")
+    };
+    for broker in [of_node, of_tenant] {
+        let mut client = connect_with_method("renews", "JWT", &token(1, Some("k1"), now())).open(&broker);
+        for kid in [Some("k2"), Some("k1"), None] {
+            assert_eq!(connack_reason(&broker, &token(2, kid, now())), 0x88, "{kid:?}");
+        }
+        // The keys were fetched after this token was issued, so its signature is wrong.
+        assert_eq!(connack_reason(&broker, &token(2, Some("k1"), now() - 600)), 0x86);
+        renew(&mut client, &token(2, Some("k2"), now()));
+        client.expect_end(0x89);
+        broker.until("the cause", || broker.log().contains("(jwks_pause)"));
+    }
+}
+
+#[test]
 fn an_auth_method_that_the_listener_does_not_support_is_refused() {
     covers!["MQTT-4.12.0-1"];
     let broker = broker_with_secret();
@@ -199,12 +228,12 @@ fn mqttjs_renews_its_token() {
     runs_once("a real client");
     let broker = broker_with_secret();
     let node_modules = target_dir().join("real-clients/node/node_modules");
-    assert!(node_modules.exists(), "run tests/setup.sh first");
+    assert!(node_modules.exists(), "run tests/setup.sh --all first");
     let output = Command::new("node")
         .env("NODE_PATH", node_modules)
         .arg(workspace().join("tests/clients/mqttjs_reauth.js"))
         .arg(format!("mqtt://{}", broker.address()))
-        .args([token(1, "acme", "u", 4), token(1, "acme", "u", 600), token(1, "acme", "another", 600)])
+        .args([secret(1), token(1, "acme", "u", 600), token(1, "acme", "another", 600)])
         .output()
         .expect("node runs");
     assert!(output.stdout.ends_with(b"ok\n"), "{output:?}");

@@ -275,12 +275,15 @@ impl LoginGate {
             trail.say(JWT, "it is not configured");
             return None;
         };
-        let why = match tokens.verify_fetching(token, now.wall).await {
+        let verdict = match tokens.verify_login(token, now.wall).await {
+            Ok(verdict) => auth.unless_console_token(token, verdict),
             // Many clients stop reconnecting after "bad user name or password".
-            refused if tokens.lacks_keys_for(&refused) => {
-                trail.say(JWT, "the signing keys cannot be fetched; see the log");
+            Err(cause) => {
+                trail.say(JWT, cause);
                 return Some(Err(Denial::Unavailable));
             }
+        };
+        let why = match verdict {
             Token::NotMine => {
                 trail.say(JWT, "the credential is not a token");
                 return None;

@@ -19,6 +19,7 @@ use tokio::{sync::Mutex, time::Instant};
 use super::{
     http::client::{HttpClient, HttpSetupError},
     jwt_keys::{Key, MAX_JWKS_BYTES, parse_set},
+    key_fetch::KeyFetch,
 };
 use mast_config::Jwt;
 
@@ -30,7 +31,7 @@ pub struct RemoteJwks {
     client: HttpClient,
     keys: ArcSwap<Vec<Key>>,
     /// The time of the last fetch and whether it succeeded. The lock is held during a fetch.
-    last_fetch: Mutex<Option<(Instant, bool)>>,
+    last_fetch: Mutex<Option<(KeyFetch, bool)>>,
     refresh_interval: Duration,
     min_interval: Duration,
     /// The last fetch failed. Only the first failure in a row is logged.
@@ -78,8 +79,9 @@ impl RemoteJwks {
             Some((_, false)) => self.min_interval.min(self.refresh_interval),
         };
         if last_fetch.is_none_or(|(at, _)| at.elapsed() >= wait) {
+            let began = Instant::now();
             let succeeded = self.fetch().await;
-            *last_fetch = Some((Instant::now(), succeeded));
+            *last_fetch = Some((KeyFetch::since(began), succeeded));
         }
     }
 
@@ -88,9 +90,23 @@ impl RemoteJwks {
     pub async fn look_again(&self) {
         let mut last_fetch = self.last_fetch.lock().await;
         if last_fetch.is_none_or(|(at, _)| at.elapsed() >= self.min_interval) {
+            let began = Instant::now();
             let succeeded = self.fetch().await;
-            *last_fetch = Some((Instant::now(), succeeded));
+            *last_fetch = Some((KeyFetch::since(began), succeeded));
         }
+    }
+
+    /// Like [`RemoteJwks::look_again`], for a token that has just arrived. Returns the age of the keys if they are still
+    /// older than that.
+    pub(super) async fn refresh_for_token(&self) -> Option<Duration> {
+        let arrived = Instant::now();
+        let last_fetch = *self.last_fetch.lock().await;
+        if let Some((fetch, _)) = last_fetch {
+            fetch.wait_if_due_soon(self.min_interval, arrived).await;
+        }
+        self.look_again().await;
+        let (fetch, _) = (*self.last_fetch.lock().await)?;
+        fetch.age_if_before(arrived)
     }
 
     async fn fetch(&self) -> bool {

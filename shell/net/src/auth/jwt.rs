@@ -5,10 +5,13 @@
 //! not a single string are all refused.
 
 use super::claim;
+use super::key_fetch::KEYS_MAY_BE_OUTDATED;
 use super::refused::Owner;
+use super::token_purpose;
 use mast_core::identity::ClientType;
 use serde_json::Map;
 use std::fmt;
+use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, Validation, decode};
@@ -103,7 +106,11 @@ impl JwtVerifier {
     /// Checks a password that may be a token.
     pub fn verify(&self, password: &[u8], now: Wall) -> Token {
         let Some(header) = header(password) else { return Token::NotMine };
-        match self.signed_claims(&header, password).and_then(|claims| self.user(&claims.0, now)) {
+        let user = self.signed_claims(&header, password).and_then(|claims| {
+            token_purpose::check_type(&header, &claims.0)?;
+            self.user(&claims.0, now)
+        });
+        match user {
             Ok(user) => Token::Accepted(user),
             Err(NO_KEY) => Token::UnknownKey,
             Err(why) => Token::Refused(why),
@@ -119,6 +126,43 @@ impl JwtVerifier {
             }
             (token, _) => token,
         }
+    }
+
+    /// Verifies a client's token, and fetches the keys if it may need a new one. The error is why that was impossible.
+    pub(super) async fn verify_login(&self, token: &[u8], now: Wall) -> Result<Token, &'static str> {
+        let mut verdict = self.verify(token, now);
+        if verdict.may_need_new_key()
+            && let Some(set) = self.keys.url()
+        {
+            let key_age = set.refresh_for_token().await;
+            verdict = self.verify(token, now);
+            if self.lacks_keys_for(&verdict) {
+                return Err("the signing keys cannot be fetched; see the log");
+            }
+            if key_age.is_some_and(|age| self.newer_keys_may_accept(token, &verdict, age, now)) {
+                return Err(KEYS_MAY_BE_OUTDATED);
+            }
+        }
+        Ok(verdict)
+    }
+
+    /// Whether a refused token may be valid under a key that its issuer has added within `key_age`.
+    pub(super) fn newer_keys_may_accept(
+        &self,
+        token: &[u8],
+        verdict: &Token,
+        key_age: Duration,
+        now: Wall,
+    ) -> bool {
+        if !verdict.may_need_new_key() {
+            return false;
+        }
+        let Some((header, claims)) = header(token).zip(unverified_claims(token)) else { return false };
+        let names_known_key = *verdict != Token::UnknownKey && header.get("kid").is_some();
+        // `iat` is rounded down to a second.
+        let fetched_at = now.0.saturating_sub(key_age.as_millis() as u64 + 1000);
+        let is_newer = claims.get("iat").and_then(millis).is_some_and(|issued_at| issued_at > fetched_at);
+        (!names_known_key || is_newer) && self.user(&claims, now).is_ok()
     }
 
     /// Whether a token may have been refused only because the JWKS endpoint is unavailable.
@@ -225,23 +269,25 @@ impl JwtVerifier {
         if let Some(issuer) = &settings.issuer
             && claims.get("iss").and_then(Value::as_str) != Some(issuer)
         {
-            return Err("it is from another issuer");
+            return Err("it is from another issuer: its iss claim differs from the setting issuer");
         }
         // Cognito's access tokens name their audience in `client_id`.
         let audience = claims.get("aud").or_else(|| claims.get("client_id"));
         if !settings.audience.is_empty() && !self.accepts_audience(audience) {
-            return Err("it is for another audience");
+            return Err("it is for another audience: its aud claim has no value of the setting audience");
         }
         let text = |name: &str| claim::find(claims, name).and_then(Value::as_str);
         let is_valid = |name: &&str| {
             !name.is_empty() && name.len() <= MAX_USER_BYTES && !name.chars().any(char::is_control)
         };
-        let name = text(&settings.user_claim).filter(is_valid).ok_or("its user is missing or malformed")?;
+        let name = text(&settings.user_claim)
+            .filter(is_valid)
+            .ok_or("its user is missing or malformed; check user_claim")?;
         let tenant = text(&settings.tenant_claim).filter(|t| check_name(t).is_ok());
         let tenant = if settings.tenant_claim.is_empty() {
             None
         } else {
-            Some(tenant.ok_or("its tenant is missing or malformed")?)
+            Some(tenant.ok_or("its tenant is missing or malformed; add the claim, or change tenant_claim")?)
         };
         let mut for_rules =
             [&settings.groups_claim, &settings.attributes_claim, &settings.acl_claim].into_iter().flatten();
@@ -293,6 +339,12 @@ pub(super) fn header(password: &[u8]) -> Option<Value> {
     };
     let header: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(first).ok()?).ok()?;
     header.get("alg").is_some().then_some(header)
+}
+
+/// The claims of a token, whose signature may be invalid.
+pub(super) fn unverified_claims(token: &[u8]) -> Option<Map<String, Value>> {
+    let payload = URL_SAFE_NO_PAD.decode(token.split(|byte| *byte == b'.').nth(1)?).ok()?;
+    serde_json::from_slice(&payload).ok()
 }
 
 /// Converts a time claim (non-negative Unix seconds, possibly fractional) to milliseconds.

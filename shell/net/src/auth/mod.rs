@@ -14,6 +14,7 @@ pub mod http;
 pub mod jwks_url;
 pub mod jwt;
 pub mod jwt_keys;
+mod key_fetch;
 pub mod login_rate;
 pub mod logins;
 pub mod password_file;
@@ -26,6 +27,7 @@ mod stored_bans;
 mod stored_users;
 pub mod success_cache;
 pub mod tenant_identity;
+mod token_purpose;
 pub mod verifier;
 
 pub use acl_file::AclFileError;

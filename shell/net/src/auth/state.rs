@@ -22,7 +22,7 @@ use super::flapping::FlapDetector;
 use super::hash::StoredHash;
 use super::hash_pool::HashPool;
 use super::http::{HttpAuthError, HttpAuthenticator, HttpCounts};
-use super::jwt::JwtVerifier;
+use super::jwt::{JwtVerifier, Token};
 use super::jwt_keys::JwtKeysError;
 use super::logins::Logins;
 use super::password_file::{PasswordFile, PasswordFileError};
@@ -30,6 +30,7 @@ use super::permissions::Rights;
 use super::refused::RefusedLogins;
 use super::stored_users::StoredUsers;
 use super::tenant_identity::TenantIdentities;
+use super::token_purpose::ConsoleClient;
 use super::verifier::{NoRandom, PasswordVerifier, VerifierLimits};
 use mast_base::shares::Shares;
 use mast_config::bans::Ban;
@@ -90,6 +91,7 @@ pub struct AuthState {
     tokens: ArcSwapOption<JwtVerifier>,
     http: ArcSwapOption<HttpAuthenticator>,
     http_counts: Arc<HttpCounts>,
+    console: ArcSwapOption<ConsoleClient>,
     /// Settings from the admin API.
     from_admin: AdminSettings,
     rights: ArcSwap<Rights>,
@@ -120,6 +122,7 @@ pub struct Checked {
     listener_logins: BTreeMap<String, Arc<Logins>>,
     tokens: Option<JwtVerifier>,
     http: Option<HttpAuthenticator>,
+    console: Option<ConsoleClient>,
     rights: Rights,
     bans: Vec<Ban>,
     /// Names of the listeners that accept passwords and have no fixed tenant.
@@ -157,6 +160,7 @@ impl Checked {
             listener_logins,
             tokens,
             http: HttpAuthenticator::new(&config.http_auth)?,
+            console: ConsoleClient::of(&config.oidc),
             rights,
             bans: config.bans.clone(),
             multi_tenant_listeners: config
@@ -234,6 +238,7 @@ impl AuthState {
             tokens: ArcSwapOption::from_pointee(checked.tokens),
             http: ArcSwapOption::from_pointee(checked.http),
             http_counts,
+            console: ArcSwapOption::from_pointee(checked.console),
             identities: OnceLock::new(),
             rotations: Rotations::default(),
             from_admin: AdminSettings::default(),
@@ -316,6 +321,7 @@ impl AuthState {
             http.counts = Arc::clone(&self.http_counts);
         }
         self.http.store(checked.http.map(Arc::new));
+        self.console.store(checked.console.map(Arc::new));
         self.bans.replace(BanSource::Configuration, checked.bans);
         self.rights.store(Arc::new(checked.rights));
         Ok(())
@@ -370,6 +376,19 @@ impl AuthState {
     /// The JWT verifier; `None` if no keys are configured.
     pub fn tokens(&self) -> Option<Arc<JwtVerifier>> {
         self.tokens.load_full().or_else(|| self.from_admin.tokens.load_full())
+    }
+
+    /// Refuses an accepted token if it was issued for signing on to the console.
+    pub(super) fn unless_console_token(&self, token: &[u8], verdict: Token) -> Token {
+        let console = self.console.load();
+        if matches!(verdict, Token::Accepted(_))
+            && console.as_ref().is_some_and(|console| console.owns(token))
+        {
+            return Token::Refused(
+                "it is an ID token of the console; devices need another client than oidc.client_id",
+            );
+        }
+        verdict
     }
 
     /// The HTTP authenticator; `None` if none is configured.

@@ -45,7 +45,7 @@ pub struct Authenticator {
     pub state: Arc<AuthState>,
     /// The tenants that accept clients. A new tenant is added only after the store and the shards know it.
     pub(super) registry: ArcSwap<Registry>,
-    default_tenant: Option<String>,
+    pub(super) default_tenant: Option<String>,
     pub(super) gate: LoginGate,
     pub(super) renewals: Renewals,
 }
@@ -291,6 +291,12 @@ impl Authenticator {
     ) -> AuthAnswer {
         let by_tenant = self.issuing_tenant(listener, token.unwrap_or_default()).is_some();
         if method != JWT || !(by_tenant || self.state.chain(listener).contains(&Link::Jwt)) {
+            let has_issuer =
+                listener.tenant.as_ref().is_some_and(|name| self.state.identities().has_issuer(name));
+            if method == JWT && has_issuer && self.state.is_open_to_tenants(listener, Link::Jwt) {
+                trail.say("tenant jwt", super::tenant_login::UNKNOWN_ISSUER);
+                return refuse(Reason::NOT_AUTHORIZED);
+            }
             trail.say("method", "not supported by this listener");
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         }
@@ -350,6 +356,8 @@ impl Authenticator {
         let trail = &mut LoginDiagnostics::default();
         match self.verify_token(true, data.as_deref().unwrap_or_default(), None, now, trail).await {
             Some(Ok(user)) => self.identify(tenant, Some(user), &client_id, None, now, trail),
+            // A DISCONNECT cannot carry 0x88.
+            Some(Err(Denial::Unavailable)) => refuse(Reason::SERVER_BUSY),
             Some(Err(_)) | None => refuse(Reason::NOT_AUTHORIZED),
         }
     }

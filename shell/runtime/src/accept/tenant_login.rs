@@ -11,6 +11,8 @@ use mast_net::auth::{ConnectionDetails, Credentials, Denial, Identity, LoginDiag
 use std::net::IpAddr;
 use std::sync::Arc;
 
+pub(super) const UNKNOWN_ISSUER: &str = "the credential is not a token whose iss claim is a tenant's issuer";
+
 /// Where a login arrived.
 #[derive(Clone, Copy)]
 pub(super) struct Origin<'a> {
@@ -51,8 +53,7 @@ impl Authenticator {
             {
                 // Anyone can register an issuer's name and public keys. That must not divert clients that address another
                 // tenant, or whose tokens the node's HTTP authenticator may check.
-                let addressed =
-                    given.tenant.or(origin.host_tenant()).or(self.prefixed(given).map(|(tenant, _)| tenant));
+                let addressed = self.addressed(given, origin);
                 if !addressed.map_or(!given.chain.contains(&Link::Http), |tenant| tenant == owner) {
                     trail.say("tenant jwt", "the login does not address the tenant of the token's issuer");
                 } else if let Some(verdict) =
@@ -60,6 +61,9 @@ impl Authenticator {
                 {
                     return verdict.map(Identity::User);
                 }
+                given.allow_anonymous = false;
+            } else if self.expects_token(given, origin) {
+                trail.say("tenant jwt", UNKNOWN_ISSUER);
                 given.allow_anonymous = false;
             }
             if let Some((tenant, server, user)) = self.http_target(given, origin) {
@@ -72,11 +76,41 @@ impl Authenticator {
                     return verdict.map(Identity::User);
                 }
                 given.allow_anonymous = false;
+            } else if self.expects_http_login(given, origin) {
+                given.allow_anonymous = false;
             }
         }
         let qualified = self.qualified_user(given, origin);
         let given = Credentials { user: qualified.as_deref().or(given.user), ..given };
         self.gate.decide(&self.state, given, now, trail).await
+    }
+
+    /// Whether the login's password should have been a token of a tenant's issuer. Such a client is not anonymous.
+    fn expects_token(&self, given: Credentials<'_>, origin: Origin<'_>) -> bool {
+        let Some(password) = given.password else { return false };
+        let identities = self.state.identities();
+        let is_expected = match self.addressed(given, origin) {
+            Some(tenant) => identities.has_issuer(tenant),
+            None => {
+                identities.may_be_meant_for_an_issuer(password)
+                    || self.default_tenant.as_ref().is_some_and(|tenant| identities.has_issuer(tenant))
+            }
+        };
+        is_expected && self.state.is_open_to_tenants(origin.listener, Link::Jwt)
+    }
+
+    /// Whether the login has credentials for a tenant with an HTTP authenticator, even if that may not see them.
+    fn expects_http_login(&self, given: Credentials<'_>, origin: Origin<'_>) -> bool {
+        (given.user.is_some() || given.password.is_some())
+            && self
+                .addressed(given, origin)
+                .is_some_and(|tenant| self.state.identities().http(tenant).is_some())
+            && self.state.is_open_to_tenants(origin.listener, Link::Http)
+    }
+
+    /// The tenant that a login addresses by its listener, its host name or the form `tenant:user`.
+    fn addressed<'a>(&self, given: Credentials<'a>, origin: Origin<'a>) -> Option<&'a str> {
+        given.tenant.or(origin.host_tenant()).or_else(|| Some(self.prefixed(given)?.0))
     }
 
     /// The tenant whose issuer a token names, if the listener accepts tenants' tokens.

@@ -116,7 +116,7 @@ impl HttpClient {
             Some(cause) if cause.is_parse_too_large() => HttpError::Failed(format!(
                 "the response headers exceed the limit of {MAX_HEAD_BYTES} bytes or 100 fields"
             )),
-            _ => HttpError::Failed(describe_with_causes(&error)),
+            _ => HttpError::Failed(describe_with_causes(&error) + super::tls_advice::for_error(&error)),
         })
     }
 

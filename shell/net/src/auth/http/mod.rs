@@ -5,6 +5,7 @@ pub mod authorization;
 pub mod client;
 pub(crate) mod template;
 pub mod tenant;
+pub(super) mod tls_advice;
 pub mod wire;
 
 use mast_config::http_request::header;

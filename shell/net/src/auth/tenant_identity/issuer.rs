@@ -3,6 +3,7 @@
 use super::{Egress, Endpoint, RequestError};
 use crate::auth::jwt::{self, JwtVerifier, Token};
 use crate::auth::jwt_keys::{Key, MIN_SECRET_BYTES, parse_set, usable_keys};
+use crate::auth::key_fetch::{KEYS_MAY_BE_OUTDATED, KeyFetch};
 use arc_swap::ArcSwap;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http_body_util::Full;
@@ -61,8 +62,8 @@ const NO_USABLE_KEY: &str = "the key set has no key that can verify signatures";
 struct Keys {
     verifier: JwtVerifier,
     fetched: Vec<Key>,
-    /// When the last fetch ended. `None` before the first.
-    attempted: Option<Instant>,
+    /// The last fetch. `None` before the first.
+    attempted: Option<KeyFetch>,
     /// Why it failed.
     failure: Option<&'static str>,
 }
@@ -142,7 +143,7 @@ impl Issuer {
         }
     }
 
-    fn install(&self, fetched: Vec<Key>, attempted: Option<Instant>, failure: Option<&'static str>) {
+    fn install(&self, fetched: Vec<Key>, attempted: Option<KeyFetch>, failure: Option<&'static str>) {
         let verifier = JwtVerifier::with_keys(&self.settings, [&self.fixed[..], &fetched].concat());
         self.keys.store(Arc::new(Keys { verifier, fetched, attempted, failure }));
     }
@@ -178,11 +179,14 @@ impl Issuer {
         let is_failing = self.keys.load().failure.is_some();
         let lock = if is_failing { self.fetching.try_lock().ok() } else { Some(self.fetching.lock().await) };
         if lock.is_some() && is_due() {
+            let began = Instant::now();
             match self.fetch(endpoint).await {
-                Ok(keys) => self.install(keys, Some(Instant::now()), None),
-                Err(error) => {
-                    self.install(self.keys.load().fetched.clone(), Some(Instant::now()), Some(error.cause()))
-                }
+                Ok(keys) => self.install(keys, Some(KeyFetch::since(began)), None),
+                Err(error) => self.install(
+                    self.keys.load().fetched.clone(),
+                    Some(KeyFetch::since(began)),
+                    Some(error.cause()),
+                ),
             }
         }
     }
@@ -191,16 +195,25 @@ impl Issuer {
     pub(super) async fn verify(&self, token: &[u8], now: Wall) -> Result<Token, &'static str> {
         let check = || self.keys.load().verifier.verify(token, now);
         let Some(endpoint) = &self.endpoint else { return Ok(check()) };
+        let arrived = Instant::now();
         let Jwt { jwks_pause, jwks_refresh, .. } = self.settings;
         let is_failing = self.keys.load().failure.is_some();
         self.refresh(endpoint, if is_failing { jwks_pause.min(jwks_refresh) } else { jwks_refresh }).await;
         let mut verdict = check();
         if verdict.may_need_new_key() {
+            let attempted = self.keys.load().attempted;
+            if let Some(fetch) = attempted {
+                fetch.wait_if_due_soon(jwks_pause, arrived).await;
+            }
             self.refresh(endpoint, jwks_pause).await;
             verdict = check();
         }
-        match self.keys.load().failure {
+        let keys = self.keys.load();
+        let key_age = keys.attempted.and_then(|fetch| fetch.age_if_before(arrived));
+        let may_be_valid = |age| keys.verifier.newer_keys_may_accept(token, &verdict, age, now);
+        match keys.failure {
             Some(cause) if verdict == Token::UnknownKey => Err(cause),
+            failure if key_age.is_some_and(may_be_valid) => Err(failure.unwrap_or(KEYS_MAY_BE_OUTDATED)),
             Some(_) | None => Ok(verdict),
         }
     }

@@ -49,7 +49,8 @@ impl LoginGate {
             return None;
         }
         trail.owner = Some(Owner::Tenant(tenant.clone()));
-        let why = match issuer.verify(token, now.wall).await {
+        let verdict = issuer.verify(token, now.wall).await;
+        let why = match verdict.map(|verdict| auth.unless_console_token(token, verdict)) {
             Ok(Token::Accepted(user)) => return Some(Ok(User { tenant: Some(tenant), ..user })),
             Ok(Token::Refused(why)) => why,
             Ok(Token::UnknownKey | Token::NotMine) => "no matching signing key",

@@ -242,6 +242,15 @@ impl TenantIdentities {
         self.issuer_of(token).map(|(tenant, _)| tenant)
     }
 
+    pub fn has_issuer(&self, tenant: &str) -> bool {
+        self.read().tenants.get(tenant).is_some_and(|tenant| tenant.issuer.is_some())
+    }
+
+    /// Whether `password` has the form of a token, and any tenant accepts tokens.
+    pub fn may_be_meant_for_an_issuer(&self, password: &[u8]) -> bool {
+        !self.read().issuers.is_empty() && super::jwt::header(password).is_some()
+    }
+
     pub fn authorization(&self, tenant: &str) -> Option<Arc<AuthorizationService>> {
         self.read().tenants.get(tenant)?.authorization.clone()
     }

@@ -1,6 +1,7 @@
 //! HTTP requests to a server that a tenant chose. A connection is reused only briefly and keeps its charge meanwhile, so a
 //! tenant holds no socket that is not charged to it. Redirects are not followed.
 
+use crate::auth::http::tls_advice;
 use crate::listen::outbound::{self, HostCheck, Io};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Fuse, FusedFuture as _, FutureExt as _};
@@ -197,8 +198,11 @@ impl Endpoint {
                 return Ok(response);
             }
             let (addresses, slot) = self.resolve(slot).await?;
-            let mut connection =
-                handshake(self.connect(&addresses).await.map_err(RequestError::failed)?).await?;
+            let stream = self
+                .connect(&addresses)
+                .await
+                .map_err(|error| RequestError::Failed(format!("{error}{}", tls_advice::for_error(&error))))?;
+            let mut connection = handshake(stream).await?;
             let response = exchange(&mut connection, request).await?;
             self.keep(connection, slot);
             Ok(response)
