@@ -531,6 +531,7 @@ impl Engine for AllInOne {
 
     fn reload(&mut self, config: &Arc<Config>) -> Vec<String> {
         self.context.admin.control.reload(config, active_config(config));
+        mast_admin::ended_logins::apply_configuration(&self.context.admin);
         self.context.admin.reload_certificates();
         let admin = Arc::clone(&self.context.admin);
         task::spawn(async move {

@@ -10,6 +10,7 @@ use mast_base::rate::KeyedRate;
 use mast_base::sync::lock;
 use mast_config::console::parse_mapping;
 use mast_net::auth::hash::{HashCost, StoredHash};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -37,7 +38,12 @@ pub fn credential_of(cookie: &str) -> String {
 }
 
 impl Principal {
-    fn of(admin: &Admin, state: &State, source: &LoginSource, credential: &str) -> Option<Principal> {
+    pub(super) fn of(
+        admin: &Admin,
+        state: &State,
+        source: &LoginSource,
+        credential: &str,
+    ) -> Option<Principal> {
         let (who, tenant, role) = match source {
             LoginSource::Token { id } => {
                 let token = &state
@@ -53,10 +59,13 @@ impl Principal {
                     .value;
                 (format!("operator:{id}"), account.tenant(), account.role)
             }
-            LoginSource::Oidc { name, mapping } => {
+            LoginSource::Oidc { name, mapping, issuer } => {
                 let oidc = &admin.control.config().oidc;
-                let (_, tenant, role) = parse_mapping(mapping)
-                    .filter(|_| oidc.issuer.is_some() && oidc.roles.contains(mapping))?;
+                let current = oidc.issuer.as_ref()?;
+                if issuer.as_ref().is_some_and(|issuer| issuer != current) || !oidc.roles.contains(mapping) {
+                    return None;
+                }
+                let (_, tenant, role) = parse_mapping(mapping)?;
                 (format!("oidc:{name}"), tenant, role)
             }
         };
@@ -66,18 +75,54 @@ impl Principal {
     /// `None` if the credential has expired or was revoked.
     pub fn find(admin: &Admin, credential: &str) -> Option<Principal> {
         let state = admin.state();
-        let source = match credential.strip_prefix(LOGIN_PREFIX) {
-            Some(digest) => {
-                &state
-                    .get::<LoginObject>(&[digest])
-                    .filter(|stored| admin.now() < stored.value.expires)?
-                    .value
-                    .source
+        match credential.strip_prefix(LOGIN_PREFIX) {
+            Some(digest) => Principal::of_login(admin, &state, &state.get::<LoginObject>(&[digest])?.value),
+            None => {
+                Principal::of(admin, &state, &LoginSource::Token { id: credential.to_owned() }, credential)
             }
-            None => &LoginSource::Token { id: credential.to_owned() },
-        };
-        Principal::of(admin, &state, source, credential)
+        }
     }
+
+    /// `None` if the login has expired or was ended.
+    fn of_login(admin: &Admin, state: &State, login: &LoginObject) -> Option<Principal> {
+        if login.expires <= admin.now() || admin.ended_logins.contains(&login.digest) {
+            return None;
+        }
+        Principal::of(admin, state, &login.source, &format!("{LOGIN_PREFIX}{}", login.digest))
+    }
+}
+
+/// The valid logins of a tenant, or all of them with `None`.
+pub fn active_logins(admin: &Admin, tenant: Option<&str>) -> Vec<(Principal, LoginObject)> {
+    let state = admin.state();
+    let logins = state.logins.values().map(|stored| &stored.value);
+    logins
+        .filter(|login| tenant.is_none() || login.tenant.as_deref() == tenant)
+        .filter_map(|login| Some((Principal::of_login(admin, &state, login)?, login.clone())))
+        .collect()
+}
+
+/// Ends the logins of `who` within the caller's `tenant`, and returns their number. Call it only within [`Admin::change`].
+pub async fn end_logins(
+    admin: &Admin,
+    caller: &str,
+    tenant: Option<&str>,
+    who: &str,
+) -> Result<usize, Problem> {
+    let mut logins = active_logins(admin, tenant);
+    logins.retain(|(principal, _)| principal.who == who);
+    if logins.is_empty() {
+        return Err(Problem::missing("console login"));
+    }
+    let mut batch = admin.batch(caller);
+    for (_, login) in &logins {
+        batch.delete_unaudited::<LoginObject>(login.name());
+    }
+    for owner in BTreeSet::from_iter(logins.iter().map(|(_, login)| login.tenant.as_deref())) {
+        batch.note("delete", format!("login/{who}"), owner)?;
+    }
+    admin.commit(batch).await?;
+    Ok(logins.len())
 }
 
 pub fn wrong_credentials() -> Problem {
@@ -175,11 +220,21 @@ pub async fn log_in(admin: &Arc<Admin>, source: LoginSource) -> Result<String, P
             .for_each(|login| batch.delete_unaudited::<LoginObject>(login.name()));
         // Logins are not audited, so that a viewer cannot push changes out of the audit log.
         mast_base::info!(who, "console login");
-        let expires = now + admin.control.config().admin.login_lifetime.as_millis() as u64;
-        batch.put_unaudited(LoginObject { digest, source, tenant, expires })?;
-        admin.commit(batch).await
+        let mut expires = now + admin.control.config().admin.login_lifetime.as_millis() as u64;
+        if let LoginSource::Token { id } = &source
+            && let Some(token_expires) =
+                admin.state().get::<TokenObject>(&[id]).and_then(|token| token.value.expires)
+        {
+            // Otherwise, extending an expired token would revive its logins.
+            expires = expires.min(token_expires);
+        }
+        batch.put_unaudited(LoginObject { digest: digest.clone(), source, tenant, expires })?;
+        admin.commit(batch).await?;
+        // A reload during the commit has not seen this login.
+        super::ended_logins::mark(&admin, |login| login.digest == digest);
+        Ok(())
     };
-    admin.on_behalf_of(tenant.as_deref()).change(store).await.map(|_| cookie)
+    admin.on_behalf_of(tenant.as_deref()).change(store).await.map(|()| cookie)
 }
 
 /// Ends a login. A token is not affected.

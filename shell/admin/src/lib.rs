@@ -24,6 +24,7 @@ pub mod control;
 pub mod declared;
 pub mod drops;
 pub mod edge;
+pub mod ended_logins;
 pub mod erasures;
 pub mod eviction;
 pub mod handover;
@@ -131,6 +132,7 @@ pub struct Admin {
     #[doc(hidden)]
     pub erasures: erasures::Progress,
     login_throttle: identity::Throttle,
+    ended_logins: ended_logins::EndedLogins,
     #[doc(hidden)]
     pub traces: traces::Traces,
     /// Set once the node accepts clients.
@@ -338,6 +340,7 @@ impl Admin {
             backups: backup_schedule::BackupSchedule::default(),
             erasures: erasures::Progress::default(),
             login_throttle: identity::Throttle::new(),
+            ended_logins: ended_logins::EndedLogins::default(),
             traces: traces::Traces::default(),
             usage: OnceLock::new(),
             websockets: request_pools::WebSockets::default(),
@@ -508,6 +511,7 @@ impl Admin {
         self.reconcile(Cause::Startup).await?;
         task::spawn(bans::remove_expired(Arc::clone(self)));
         task::spawn(rotations::remove_ended(Arc::clone(self)));
+        task::spawn(ended_logins::keep_deleting(Arc::clone(self)));
         task::spawn(erasures::run(Arc::clone(self)));
         if self.is_shared() {
             task::spawn(remote_changes::receive_changes(Arc::clone(self)));

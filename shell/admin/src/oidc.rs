@@ -9,7 +9,8 @@ use mast_config::console::{Oidc, is_protected, parse_mapping};
 use mast_net::auth::claim;
 use mast_net::auth::http::client::{HttpClient, HttpError};
 use oauth2::basic::{
-    BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse, BasicTokenType,
+    BasicErrorResponse, BasicErrorResponseType, BasicRevocationErrorResponse,
+    BasicTokenIntrospectionResponse, BasicTokenType,
 };
 use oauth2::{
     AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken, PkceCodeChallenge,
@@ -32,6 +33,13 @@ pub enum OidcError {
     Token(String),
     #[error("no entry of oidc.roles matches {0:?} with the groups {1}")]
     NoRole(String, Value),
+    #[error(
+        "{name:?} has no claim {claim:?} in the ID token or the user info; put the account into a group, have the \
+         provider send the claim (Keycloak needs a mapper with \"Add to ID token\"), or change oidc.groups_claim"
+    )]
+    NoClaim { name: String, claim: String },
+    #[error("oidc.groups_claim is \"email\", but the provider has not verified the address of {0:?}")]
+    UnverifiedEmail(String),
     #[error(
         "group overage: {0:?} is in too many groups, so the provider left them out of the ID token; have it send only \
          the groups assigned to this application, or use application roles with oidc.groups_claim = \"roles\""
@@ -63,6 +71,47 @@ pub fn derive(purpose: &str, secret: &str) -> String {
     digest_of(&format!("{purpose} {secret}"))
 }
 
+/// One attempt to sign on. The tabs of a browser share its secret, and each attempt has its own random ID.
+pub struct Attempt {
+    browser_secret: String,
+    id: String,
+}
+
+impl Attempt {
+    pub fn new(browser_secret: &str, id: &str) -> Attempt {
+        Attempt { browser_secret: browser_secret.to_owned(), id: id.to_owned() }
+    }
+
+    /// The attempt that the provider's `state` names, if this browser has started it.
+    pub fn resume(browser_secret: &str, state: &str) -> Option<Attempt> {
+        let (id, _) = state.split_once('.')?;
+        Some(Attempt::new(browser_secret, id)).filter(|attempt| attempt.state() == state)
+    }
+
+    fn derive(&self, purpose: &str) -> String {
+        derive(&format!("{purpose} {}", self.id), &self.browser_secret)
+    }
+
+    fn state(&self) -> String {
+        format!("{}.{}", self.id, self.derive("state"))
+    }
+
+    fn verifier(&self) -> PkceCodeVerifier {
+        PkceCodeVerifier::new(self.derive("verifier"))
+    }
+}
+
+fn http_client(settings: &Oidc) -> Result<HttpClient, String> {
+    let issuer = settings.issuer.as_deref().unwrap_or_default();
+    HttpClient::new(issuer, settings.ca_file.as_deref(), REQUEST_TIMEOUT, 1 << 20)
+        .map_err(|error| format!("oidc.ca_file: {error}"))
+}
+
+/// Checks the files that a login would read, without contacting the provider.
+pub fn check_files(settings: &Oidc) -> Result<(), String> {
+    http_client(settings).map(drop)
+}
+
 pub struct Provider<'a> {
     settings: &'a Oidc,
     http: Arc<HttpClient>,
@@ -75,9 +124,7 @@ impl Provider<'_> {
         let settings = &config.oidc;
         let [issuer, base] = [&settings.issuer, &config.admin.public_url]
             .map(|url| url.as_deref().unwrap_or_default().trim_end_matches('/'));
-        let http = Arc::new(
-            HttpClient::new(issuer, settings.ca_file.as_deref(), REQUEST_TIMEOUT, 1 << 20).map_err(failed)?,
-        );
+        let http = Arc::new(http_client(settings).map_err(failed)?);
         let metadata = get(&http, &format!("{issuer}/.well-known/openid-configuration"), None).await?;
         if metadata["issuer"].as_str().map(|url| url.trim_end_matches('/')) != Some(issuer) {
             return Err(failed(format!(
@@ -105,24 +152,25 @@ impl Provider<'_> {
             .ok_or_else(|| failed(format!("its {name} is not an https URL")))
     }
 
-    /// The provider's URL to which the browser is sent to log in.
-    pub fn login_url(self, secret: &str) -> Result<String, OidcError> {
+    /// The provider's URL to which the browser is sent to log in. With `ask_again`, the provider asks for credentials even
+    /// if the browser has a session there.
+    pub fn login_url(self, attempt: &Attempt, ask_again: bool) -> Result<String, OidcError> {
         let endpoint = AuthUrl::new(self.endpoint("authorization_endpoint")?).map_err(failed)?;
         let scopes = BTreeSet::from_iter(self.settings.scopes.iter().cloned().chain(["openid".to_owned()]));
-        let (url, _) = self
-            .client
-            .set_auth_uri(endpoint)
-            .authorize_url(|| CsrfToken::new(derive("state", secret)))
+        let client = self.client.set_auth_uri(endpoint);
+        let mut request = client
+            .authorize_url(|| CsrfToken::new(attempt.state()))
             .add_scopes(scopes.into_iter().map(Scope::new))
-            .add_extra_param("nonce", derive("nonce", secret))
-            .set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&PkceCodeVerifier::new(derive(
-                "verifier", secret,
-            ))))
-            .url();
+            .add_extra_param("nonce", attempt.derive("nonce"))
+            .set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&attempt.verifier()));
+        if ask_again {
+            request = request.add_extra_param("prompt", "login");
+        }
+        let (url, _) = request.url();
         Ok(url.into())
     }
 
-    async fn claims(&self, token: &str, secret: &str) -> Result<Value, OidcError> {
+    async fn claims(&self, token: &str, attempt: &Attempt) -> Result<Value, OidcError> {
         let invalid = |why: &dyn std::fmt::Display| OidcError::Token(why.to_string());
         let header = jsonwebtoken::decode_header(token).map_err(|error| invalid(&error))?;
         if [Algorithm::HS256, Algorithm::HS384, Algorithm::HS512].contains(&header.alg) {
@@ -146,7 +194,7 @@ impl Provider<'_> {
             .ok_or_else(|| invalid(&"its key is unknown"))?
             .map_err(|error| invalid(&error))?
             .claims;
-        if claims["nonce"] != derive("nonce", secret)
+        if claims["nonce"] != attempt.derive("nonce")
             || claims.get("azp").is_some_and(|party| *party != self.settings.client_id)
         {
             return Err(invalid(&"it belongs to another login"));
@@ -155,7 +203,7 @@ impl Provider<'_> {
     }
 
     /// Redeems an authorization code.
-    pub async fn complete(self, code: String, secret: &str) -> Result<LoginSource, OidcError> {
+    pub async fn complete(self, code: String, attempt: &Attempt) -> Result<LoginSource, OidcError> {
         let http = Arc::clone(&self.http);
         let send = move |request: oauth2::HttpRequest| {
             let http = Arc::clone(&http);
@@ -173,15 +221,23 @@ impl Provider<'_> {
             .set_token_uri(TokenUrl::new(self.endpoint("token_endpoint")?).map_err(failed)?);
         let tokens = client
             .exchange_code(AuthorizationCode::new(code))
-            .set_pkce_verifier(PkceCodeVerifier::new(derive("verifier", secret)))
+            .set_pkce_verifier(attempt.verifier())
             .request_async(&send)
             .await
             .map_err(|error| match error {
                 RequestTokenError::Parse(..) => failed("the response of its token endpoint has no ID token"),
                 RequestTokenError::Request(cause) => failed(format!("token endpoint: {cause}")),
+                RequestTokenError::ServerResponse(response)
+                    if matches!(
+                        response.error(),
+                        BasicErrorResponseType::InvalidClient | BasicErrorResponseType::UnauthorizedClient
+                    ) =>
+                {
+                    failed(format!("{response}; check oidc.client_id and oidc.client_secret"))
+                }
                 other => failed(other),
             })?;
-        let mut claims = self.claims(&tokens.extra_fields().id_token, secret).await?;
+        let mut claims = self.claims(&tokens.extra_fields().id_token, attempt).await?;
 
         let claim = &self.settings.groups_claim;
         let groups_in = |claims: &Value| {
@@ -191,6 +247,7 @@ impl Provider<'_> {
             .as_object()
             .is_some_and(|claims| claim::is_overage(claims, claim))
             .then(|| OidcError::GroupOverage(name_in(&claims)));
+        let mut is_unverified = has_unverified_email(&claims);
         if groups_in(&claims).is_null()
             && let Ok(url) = self.endpoint("userinfo_endpoint")
         {
@@ -201,9 +258,16 @@ impl Provider<'_> {
             if info["sub"] != claims["sub"] {
                 return Err(failed("its user info is about another subject"));
             }
+            is_unverified |= has_unverified_email(&info);
             claims = info;
         }
         let (name, groups) = (name_in(&claims), groups_in(&claims));
+        if claim == "email" && is_unverified {
+            return Err(OidcError::UnverifiedEmail(name));
+        }
+        if groups.is_null() {
+            return Err(overage.unwrap_or(OidcError::NoClaim { name, claim: claim.clone() }));
+        }
         let is_member =
             |group: &str| groups == group || groups.as_array().is_some_and(|all| all.contains(&json!(group)));
         match self
@@ -212,10 +276,17 @@ impl Provider<'_> {
             .iter()
             .find(|entry| parse_mapping(entry).is_some_and(|(group, ..)| is_member(group)))
         {
-            Some(mapping) => Ok(LoginSource::Oidc { name, mapping: mapping.clone() }),
-            None => Err(overage.filter(|_| groups.is_null()).unwrap_or(OidcError::NoRole(name, groups))),
+            Some(mapping) => {
+                Ok(LoginSource::Oidc { name, mapping: mapping.clone(), issuer: self.settings.issuer.clone() })
+            }
+            None => Err(OidcError::NoRole(name, groups)),
         }
     }
+}
+
+/// Cognito sends `email_verified` as a string, and Entra ID omits it.
+fn has_unverified_email(claims: &Value) -> bool {
+    claims.get("email_verified").is_some_and(|verified| *verified != true && *verified != "true")
 }
 
 fn name_in(claims: &Value) -> String {

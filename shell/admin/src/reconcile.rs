@@ -4,10 +4,10 @@
 use super::Admin;
 use super::policies::limits_from;
 use super::state::Kind;
-use mast_base::model::operators::{BrandingObject, LoginObject, OperatorObject};
+use mast_base::model::operators::BrandingObject;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{
-    AuditObject, LimitObject, MarkObject, Object, TenantObject, TokenObject, kind_of, parts_of,
+    AuditObject, LimitObject, MarkObject, Object, TenantObject, kind_of, parts_of,
 };
 use mast_config::limit_table::LimitId;
 use mast_core::store::key::Key;
@@ -80,8 +80,8 @@ macro_rules! read_on_demand {
     };
 }
 
-read_on_demand!(TokenObject, MarkObject, AuditObject, super::drops::DropsObject);
-read_on_demand!(OperatorObject, LoginObject, BrandingObject, super::alarm_history::AlarmsObject);
+read_on_demand!(MarkObject, AuditObject, super::drops::DropsObject);
+read_on_demand!(BrandingObject, super::alarm_history::AlarmsObject);
 
 impl Resource for LimitObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {

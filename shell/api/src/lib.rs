@@ -20,6 +20,7 @@ mod connector_checks;
 mod connector_preview;
 mod connector_rewind;
 mod connectors;
+mod console_logins;
 mod dead_letters;
 mod declared;
 mod devices;
@@ -154,6 +155,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(login::routes())
         .merge(mqtt::routes())
         .merge(operators::routes())
+        .merge(console_logins::routes())
         .merge(overview::routes(handle))
         .merge(publish::routes())
         .merge(request::routes())

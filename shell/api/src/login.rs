@@ -11,7 +11,7 @@ use axum::http::request::Parts;
 use axum::response::{AppendHeaders, Redirect};
 use axum::response::{IntoResponse, Response};
 use mast_admin::Admin;
-use mast_admin::oidc::{self, OidcError, Provider};
+use mast_admin::oidc::{Attempt, OidcError, Provider};
 use mast_admin::{identity, tokens};
 use mast_base::model::operators::LoginSource;
 use mast_base::model::problem::Problem;
@@ -24,6 +24,10 @@ use utoipa_axum::routes;
 const OIDC_COOKIE: &str = "mast_oidc";
 /// How long the provider's login page may take.
 const OIDC_SECS: u64 = 600;
+/// Set after a logout or a refused sign-on. The provider's session would otherwise sign the same person on again.
+const ASK_AGAIN_COOKIE: &str = "mast_ask_again";
+/// The longest lifetime that browsers allow.
+const ASK_AGAIN_SECS: u64 = 400 * 86_400;
 /// The console, relative to these routes.
 const CONSOLE: &str = "../../";
 
@@ -43,6 +47,23 @@ struct Callback {
     code: Option<String>,
     state: Option<String>,
     error: Option<String>,
+    error_description: Option<String>,
+}
+
+impl Callback {
+    /// Why the provider sent no code.
+    fn refusal(&self) -> String {
+        let error = self.error.as_deref().unwrap_or("the provider sent no code");
+        let advice = match error {
+            "invalid_scope" => "; remove the scopes that the provider does not know from oidc.scopes",
+            "unauthorized_client" => "; allow the authorization code flow for oidc.client_id",
+            _ => "",
+        };
+        match &self.error_description {
+            Some(description) => format!("{error}: {description}{advice}"),
+            None => format!("{error}{advice}"),
+        }
+    }
 }
 
 pub(super) fn routes() -> Routes {
@@ -61,9 +82,12 @@ fn set_cookie(
     let secure = settings.tls_cert.is_some()
         || settings.public_url.as_ref().is_some_and(|url| url.starts_with("https:"))
         || request.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
-    // The provider's redirect is a cross-site request.
-    let (same_site, secs) =
-        if name == OIDC_COOKIE { ("Lax", OIDC_SECS) } else { ("Strict", settings.login_lifetime.as_secs()) };
+    let (same_site, secs) = match name {
+        // The provider's redirect is a cross-site request, and so is a link from its portal.
+        OIDC_COOKIE => ("Lax", OIDC_SECS),
+        ASK_AGAIN_COOKIE => ("Lax", ASK_AGAIN_SECS),
+        _ => ("Strict", settings.login_lifetime.as_secs()),
+    };
     let (secs, secure) = (if value.is_empty() { 0 } else { secs }, if secure { "; Secure" } else { "" });
     AppendHeaders([(
         SET_COOKIE,
@@ -116,7 +140,11 @@ async fn log_in(
     responses((status = 204), (status = "4XX", body = Problem)))]
 async fn log_out(caller: Caller) -> Result<Response, Problem> {
     identity::log_out(&caller.admin, &caller.credential).await?;
-    Ok((set_cookie(&caller.admin, &caller.headers, LOGIN_COOKIE, ""), done()).into_response())
+    let set = |name, value| set_cookie(&caller.admin, &caller.headers, name, value);
+    let has_oidc = caller.admin.control.config().oidc.issuer.is_some();
+    // Attempts that are still open in other tabs end too.
+    let sign_on = has_oidc.then(|| (set(OIDC_COOKIE, ""), set(ASK_AGAIN_COOKIE, "1")));
+    Ok((set(LOGIN_COOKIE, ""), sign_on, done()).into_response())
 }
 
 fn with_oidc(handle: &AdminHandle) -> Result<Arc<Admin>, Problem> {
@@ -135,18 +163,25 @@ fn refuse(code: &str, error: impl std::fmt::Display) -> Response {
 #[utoipa::path(get, path = "/api/v1/oidc-login", tag = "console", security(()),
     responses((status = 303), (status = "4XX", body = Problem)))]
 async fn oidc_login(State(handle): State<AdminHandle>, headers: HeaderMap) -> Result<Response, Problem> {
-    let (admin, (secret, _)) = (with_oidc(&handle)?, tokens::generate().map_err(|_| Problem::no_random())?);
-    Ok(
-        match Provider::discover(&admin.control.config())
-            .await
-            .and_then(|provider| provider.login_url(&secret))
-        {
-            Ok(url) => {
-                (set_cookie(&admin, &headers, OIDC_COOKIE, &secret), Redirect::to(&url)).into_response()
-            }
-            Err(error) => refuse("provider", error),
-        },
-    )
+    let admin = with_oidc(&handle)?;
+    let (new_secret, _) = tokens::generate().map_err(|_| Problem::no_random())?;
+    // Attempts in the browser's other tabs depend on its present secret.
+    let present_secret =
+        access::cookie(&headers, OIDC_COOKIE).filter(|secret| secret.len() == new_secret.len());
+    let secret = present_secret.unwrap_or(&new_secret);
+    let attempt = Attempt::new(secret, &tokens::generate_id().map_err(|_| Problem::no_random())?);
+    let ask_again = access::cookie(&headers, ASK_AGAIN_COOKIE).is_some() || has_ended_login(&admin, &headers);
+    let config = admin.control.config();
+    Ok(match Provider::discover(&config).await.and_then(|provider| provider.login_url(&attempt, ask_again)) {
+        Ok(url) => (set_cookie(&admin, &headers, OIDC_COOKIE, secret), Redirect::to(&url)).into_response(),
+        Err(error) => refuse("provider", error),
+    })
+}
+
+/// A cookie expires together with its login, so an invalid one shows that an admin has ended the login.
+fn has_ended_login(admin: &Admin, headers: &HeaderMap) -> bool {
+    access::cookie(headers, LOGIN_COOKIE)
+        .is_some_and(|cookie| identity::Principal::find(admin, &identity::credential_of(cookie)).is_none())
 }
 
 /// Completes single sign-on and redirects to the console. After a failure its URL has a `login_error`: `expired`, `denied`,
@@ -160,25 +195,46 @@ async fn oidc_callback(
     Params(callback): Params<Callback>,
 ) -> Result<Response, Problem> {
     let admin = with_oidc(&handle)?;
-    let Some(secret) = access::cookie(&headers, OIDC_COOKIE)
-        .filter(|secret| callback.state == Some(oidc::derive("state", secret)))
-    else {
+    let secret = access::cookie(&headers, OIDC_COOKIE);
+    let attempt =
+        secret.zip(callback.state.as_deref()).and_then(|(secret, state)| Attempt::resume(secret, state));
+    let Some(attempt) = attempt else {
         return Ok(refuse("expired", "the login has expired, or did not start at admin.public_url"));
     };
-    let Some(code) = callback.code else { return Ok(refuse("denied", callback.error.unwrap_or_default())) };
-    let response =
-        match async { Provider::discover(&admin.control.config()).await?.complete(code, secret).await }.await
-        {
-            Ok(source) => match identity::log_in(&admin, source).await {
-                Ok(cookie) => (set_cookie(&admin, &headers, LOGIN_COOKIE, &cookie), Redirect::to(CONSOLE))
-                    .into_response(),
-                Err(problem) => {
-                    refuse(if problem.status < 500 { "no_role" } else { "unavailable" }, problem.what)
-                }
-            },
-            Err(error @ OidcError::NoRole(..)) => refuse("no_role", error),
-            Err(error @ OidcError::GroupOverage(_)) => refuse("group_overage", error),
-            Err(error) => refuse("provider", error),
+    let set = |name, value| set_cookie(&admin, &headers, name, value);
+    Ok(match &sign_on(&admin, callback, &attempt).await {
+        Ok(cookie) => {
+            (set(LOGIN_COOKIE, cookie), set(ASK_AGAIN_COOKIE, ""), Redirect::to(CONSOLE)).into_response()
+        }
+        Err(Refusal { code, cause }) => (set(ASK_AGAIN_COOKIE, "1"), refuse(code, cause)).into_response(),
+    })
+}
+
+/// A failed sign-on.
+struct Refusal {
+    /// The browser's `login_error`.
+    code: &'static str,
+    cause: String,
+}
+
+impl From<OidcError> for Refusal {
+    fn from(error: OidcError) -> Refusal {
+        let code = match error {
+            OidcError::NoRole(..) | OidcError::NoClaim { .. } | OidcError::UnverifiedEmail(_) => "no_role",
+            OidcError::GroupOverage(_) => "group_overage",
+            OidcError::Provider(_) | OidcError::Token(_) => "provider",
         };
-    Ok((set_cookie(&admin, &headers, OIDC_COOKIE, ""), response).into_response())
+        Refusal { code, cause: error.to_string() }
+    }
+}
+
+/// Redeems the provider's code, and returns the cookie of the new login.
+async fn sign_on(admin: &Arc<Admin>, callback: Callback, attempt: &Attempt) -> Result<String, Refusal> {
+    let Some(code) = callback.code else { return Err(Refusal { code: "denied", cause: callback.refusal() }) };
+    let config = admin.control.config();
+    let source = Provider::discover(&config).await?.complete(code, attempt).await?;
+    identity::log_in(admin, source).await.map_err(|problem| match problem.status {
+        401 | 404 => Refusal { code: "no_role", cause: format!("{}; check oidc.roles", problem.what) },
+        _ => Refusal { code: "unavailable", cause: problem.what },
+    })
 }

@@ -10,7 +10,7 @@ use mast_net::auth::Checked;
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Check the configuration and the files it names; exit code 78 if the broker would not start with it.
+    /// Check the configuration and the files it names; exit code 78 if the broker would not start with it, or single sign-on could not work.
     Check(ConfigArgs),
     /// Print all values as TOML.
     Show {
@@ -40,6 +40,7 @@ fn check(args: ConfigArgs) -> Result<(), Failure> {
     let config = args.sources().load().map_err(config_failure)?;
     let checked = Checked::read(&config).map_err(config_failure)?;
     serve::load_tls(&config).map_err(config_failure)?;
+    mast_admin::oidc::check_files(&config.oidc).map_err(config_failure)?;
     if config.cluster.role != Role::AllInOne {
         Credentials::of(&config.cluster).map_err(config_failure)?;
     }

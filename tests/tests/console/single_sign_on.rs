@@ -1,12 +1,13 @@
-//! Console logins through an OpenID Connect provider that behaves like Entra ID.
+//! Console logins through an OpenID Connect provider that behaves like Entra ID. The browser tests use Keycloak.
 
-use crate::support::{assert_contains, sh};
+use crate::support::{Browser, assert_contains, sh, sh_fails};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use mast_tests::Broker;
 use mast_tests::http::{Response, Server};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 struct Provider {
@@ -44,24 +45,38 @@ impl Provider {
         Provider { server, key, token_response }
     }
 
-    fn broker(&self) -> Broker {
-        Broker::with(&format!(
+    fn config(&self, roles: &str) -> String {
+        format!(
             "[admin]\npublic_url = 'https://mast.example/'\n\
-             [oidc]\nissuer = '{}'\nclient_id = 'mast'\nroles = ['staff=admin']",
+             [oidc]\nissuer = '{}'\nclient_id = 'mast'\nroles = [{roles}]\n",
             self.server.url("")
-        ))
+        )
+    }
+
+    fn broker(&self) -> Broker {
+        Broker::with(&self.config("'staff=admin'"))
     }
 
     /// Logs in, with extra `claims` in the ID token and extra `fields` in the token response. Returns the head of the
     /// callback's response.
     fn log_in(&self, broker: &Broker, claims: &Value, fields: &Value) -> String {
-        let get = |path: &str, cookie: &str| {
-            sh(broker, &format!("curl -si --noproxy '*' -H 'Cookie: {cookie}' \"$MAST_ADMIN/api/v1/{path}\""))
-        };
-        let redirect = get("oidc-login", "a=b");
-        let value = |name: &str| {
-            redirect.split_once(name).and_then(|(_, rest)| rest.split(['&', ';', '\r']).next()).expect(name)
-        };
+        let mut cookies = Cookies::default();
+        let redirect = cookies.get(broker, "oidc-login");
+        cookies.get(broker, &self.authorize(&redirect, claims, fields))
+    }
+
+    /// A new browser in which `name` has tried to sign on.
+    fn sign_on(&self, broker: &Broker, name: &str, group: &str) -> Cookies {
+        let mut cookies = Cookies::default();
+        let redirect = cookies.get(broker, "oidc-login");
+        let claims = json!({ "preferred_username": name, "groups": [group] });
+        cookies.get(broker, &self.authorize(&redirect, &claims, &json!({})));
+        cookies
+    }
+
+    /// Prepares the tokens for the login that `redirect` starts, and returns the path of its callback.
+    fn authorize(&self, redirect: &str, claims: &Value, fields: &Value) -> String {
+        let value = |name| value_after(redirect, name);
         let standard = json!({
             "iss": self.server.url(""), "aud": "mast", "sub": "1", "exp": 9_000_000_000_u64, "nonce": value("nonce="),
             "preferred_username": "ann@example.com",
@@ -72,10 +87,43 @@ impl Provider {
             json!({ "id_token": token.expect("a token"), "access_token": "a", "token_type": "Bearer" }),
             fields,
         );
-        get(
-            &format!("oidc-callback?code=c&state={}", value("state=")),
-            &format!("mast_oidc={}", value("mast_oidc=")),
-        )
+        format!("oidc-callback?code=c&state={}", value("state="))
+    }
+}
+
+fn value_after<'a>(response: &'a str, name: &str) -> &'a str {
+    response.split_once(name).and_then(|(_, rest)| rest.split(['&', '"', '\r']).next()).expect(name)
+}
+
+/// The cookies of one browser.
+#[derive(Default)]
+struct Cookies(BTreeMap<String, String>);
+
+impl Cookies {
+    fn request(&mut self, broker: &Broker, path: &str, options: &str) -> String {
+        let header = String::from_iter(self.0.iter().map(|(name, value)| format!("{name}={value}; ")));
+        let script =
+            format!("curl -si --noproxy '*' {options} -H 'Cookie: {header}' \"$MAST_ADMIN/api/v1/{path}\"");
+        let response = sh(broker, &script);
+        for line in response.lines() {
+            let pair =
+                line.strip_prefix("set-cookie: ").and_then(|rest| rest.split(';').next()?.split_once('='));
+            self.0.extend(pair.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        }
+        self.0.retain(|_, value| !value.is_empty());
+        response
+    }
+
+    fn get(&mut self, broker: &Broker, path: &str) -> String {
+        self.request(broker, path, "")
+    }
+
+    fn is_logged_in(&mut self, broker: &Broker) -> bool {
+        self.get(broker, "scope").starts_with("HTTP/1.1 200")
+    }
+
+    fn is_asked_again(&mut self, broker: &Broker) -> bool {
+        self.get(broker, "oidc-login").contains("prompt=login")
     }
 }
 
@@ -112,4 +160,132 @@ fn an_entra_id_group_overage_gets_its_own_login_error() {
         assert_contains(&provider.log_in(&broker, &claims, &json!({})), &[&format!("login_error={error}")]);
     }
     assert_contains(&broker.log(), &["group overage", "ann@example.com", "oidc.groups_claim"]);
+}
+
+#[test]
+fn a_login_stays_ended_when_its_role_or_its_issuer_returns() {
+    let provider = Provider::start();
+    let original = provider.config("'staff=admin', 'guests=viewer'");
+    let without_staff = provider.config("'guests=viewer'");
+    let other_issuer = Provider::start().config("'staff=admin', 'guests=viewer'");
+    let mut broker = Broker::with(&original);
+    let ways: [fn(&mut Broker); 2] = [|broker| assert!(broker.reload()), Broker::crash];
+    for apply in ways {
+        for changed in [&without_staff, &other_issuer, ""] {
+            let mut leaver = provider.sign_on(&broker, "ann", "staff");
+            let mut guest = provider.sign_on(&broker, "bob", "guests");
+            assert!(leaver.is_logged_in(&broker));
+            for config in [changed, &original] {
+                broker.configure(config);
+                apply(&mut broker);
+                assert!(!leaver.is_logged_in(&broker), "after: {changed}");
+            }
+            sh(&broker, "mast reload");
+            broker.crash();
+            assert!(!leaver.is_logged_in(&broker), "after a crash and: {changed}");
+            assert_eq!(guest.is_logged_in(&broker), changed == without_staff);
+        }
+    }
+}
+
+#[test]
+fn a_login_stays_ended_when_its_account_returns_with_the_same_hash() {
+    let broker = Broker::start();
+    Browser::with_role(&broker, None, "admin");
+    sh(&broker, "mast export git");
+    for change in ["mast operator delete admin", "echo other-password | mast operator set admin --password"] {
+        let browser = Browser::log_in(&broker, &json!({ "name": "admin", "password": "password" }));
+        sh(&broker, &format!("{change}; mast apply -f git"));
+        assert_eq!(browser.send("GET", "/scope", "").status, 401, "{change}");
+    }
+}
+
+#[test]
+fn one_persons_logins_can_be_ended() {
+    let provider = Provider::start();
+    let broker = provider.broker();
+    let mut browsers = ["ann", "ann", "bob"].map(|name| provider.sign_on(&broker, name, "staff"));
+    let tenant_admin = Browser::with_role(&broker, Some("default"), "admin");
+    assert_eq!(tenant_admin.send("GET", "/console-logins", "").items("who"), ["operator:default:admin"]);
+    tenant_admin.send("DELETE", "/console-logins/oidc:ann", "").is(404, "missing");
+
+    assert_contains(&sh(&broker, "mast operator logins"), &["oidc:ann", "oidc:bob"]);
+    assert_contains(&sh(&broker, "mast operator logout oidc:ann"), &["ended 2 console logins"]);
+    assert_eq!(browsers.each_mut().map(|browser| browser.is_logged_in(&broker)), [false, false, true]);
+    assert!(browsers[0].is_asked_again(&broker));
+    assert_contains(&sh_fails(&broker, "mast operator logout oidc:ann"), &["no such console login"]);
+    assert_contains(&sh(&broker, "mast audit"), &["login/oidc:ann"]);
+}
+
+#[test]
+fn the_provider_asks_again_after_a_logout_or_a_refusal_until_a_login_succeeds() {
+    let provider = Provider::start();
+    let broker = provider.broker();
+    let mut logged_out = provider.sign_on(&broker, "ann", "staff");
+    assert!(!logged_out.is_asked_again(&broker));
+    let scope = logged_out.get(&broker, "scope");
+    let csrf_token = value_after(&scope, r#""csrf_token":""#);
+    logged_out.request(&broker, "login", &format!("-X DELETE -H 'X-CSRF-Token: {csrf_token}'"));
+    for mut browser in [logged_out, provider.sign_on(&broker, "eve", "guests")] {
+        assert!(!browser.is_logged_in(&broker) && browser.is_asked_again(&broker));
+        let redirect = browser.get(&broker, "oidc-login");
+        assert_contains(&redirect, &["prompt=login"]);
+        browser.get(&broker, &provider.authorize(&redirect, &json!({ "groups": ["staff"] }), &json!({})));
+        assert!(browser.is_logged_in(&broker) && !browser.is_asked_again(&broker));
+    }
+}
+
+#[test]
+fn logins_in_several_tabs_all_complete_but_not_in_another_browser() {
+    let provider = Provider::start();
+    let broker = provider.broker();
+    let mut browser = Cookies::default();
+    let mut other_browser = Cookies::default();
+    other_browser.get(&broker, "oidc-login");
+    let tabs = [(); 3].map(|()| browser.get(&broker, "oidc-login"));
+    assert_ne!(value_after(&tabs[0], "nonce="), value_after(&tabs[1], "nonce="));
+    for tab in [1, 0, 2] {
+        let callback = provider.authorize(&tabs[tab], &json!({ "groups": ["staff"] }), &json!({}));
+        assert_contains(&other_browser.get(&broker, &callback), &["login_error=expired"]);
+        assert_contains(&browser.get(&broker, &callback), &["mast_login="]);
+    }
+}
+
+#[test]
+fn an_unverified_email_address_gets_no_role() {
+    let provider = Provider::start();
+    let broker = Broker::with(&(provider.config("'ann@example.com=admin'") + "groups_claim = 'email'"));
+    for (verified, outcome) in
+        [(json!(true), "mast_login="), (json!(false), "no_role"), (json!("false"), "no_role")]
+    {
+        let claims = json!({ "email": "ann@example.com", "email_verified": verified });
+        assert_contains(&provider.log_in(&broker, &claims, &json!({})), &[outcome]);
+    }
+}
+
+#[test]
+fn the_log_names_the_setting_for_a_missing_claim_and_an_unknown_scope() {
+    let provider = Provider::start();
+    let broker = provider.broker();
+    provider.log_in(&broker, &json!({}), &json!({}));
+    let mut browser = Cookies::default();
+    let redirect = browser.get(&broker, "oidc-login");
+    browser.get(
+        &broker,
+        &format!("oidc-callback?error=invalid_scope&state={}", value_after(&redirect, "state=")),
+    );
+    assert_contains(&broker.log(), &["has no claim", "oidc.groups_claim", "oidc.scopes"]);
+}
+
+#[test]
+fn config_check_reads_the_providers_ca_file() {
+    let broker = Broker::prepared();
+    broker.configure(
+        "[admin]\npublic_url = 'https://mast.example/'\n\
+         [oidc]\nissuer = 'https://{ip}'\nroles = ['staff=admin']\nca_file = '{dir}/ca.pem'",
+    );
+    for preparation in ["true", "echo text > ca.pem"] {
+        let output = sh_fails(&broker, &format!("{preparation}; mast config check -c mast.toml"));
+        assert_contains(&output, &["oidc.ca_file", "ca.pem"]);
+    }
 }

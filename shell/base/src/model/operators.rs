@@ -76,6 +76,9 @@ pub enum LoginSource {
     Oidc {
         name: String,
         mapping: String,
+        /// The value of `oidc.issuer` at the login. Releases up to 0.1.3 did not store it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        issuer: Option<String>,
     },
 }
 

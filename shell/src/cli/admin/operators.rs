@@ -1,13 +1,15 @@
 //! `mast operator` and `mast branding`: the console's accounts and appearance.
 
 use super::{Access, escape, named_tenant, read_password};
-use crate::cli::Failure;
+use crate::cli::{Failure, print};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use mast_base::model::operators::Role;
 use serde_json::{Map, Value, json};
 use std::path::PathBuf;
+
+const LOGINS: &str = "/api/v1/console-logins";
 
 #[derive(Debug, Args)]
 pub struct OperatorArgs {
@@ -54,6 +56,17 @@ enum OperatorCommand {
         #[command(flatten)]
         account: Account,
     },
+    /// List who is logged in to the console, with an account, single sign-on or a token.
+    Logins {
+        /// Show only this tenant's.
+        #[arg(short, long)]
+        tenant: Option<String>,
+    },
+    /// End all console logins of one person or token.
+    Logout {
+        /// A name from `mast operator logins`, such as oidc:ann.
+        who: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -96,6 +109,23 @@ pub fn operator(args: OperatorArgs) -> Result<(), Failure> {
         ),
         OperatorCommand::Delete { account } => {
             job.send("DELETE", &format!("{all}/{}", escape(&account.id())), None)
+        }
+        OperatorCommand::Logins { tenant } => job.list(
+            &super::of_tenant(LOGINS, tenant),
+            &["who", "tenant", "role", "logins", "expires"],
+            u64::MAX,
+        ),
+        OperatorCommand::Logout { who } => {
+            let response = job.client.send("DELETE", &format!("{LOGINS}/{}", escape(&who)), None)?;
+            if job.json {
+                return job.show(&response);
+            }
+            let ended = &response["ended"];
+            let noun = if *ended == 1 { "login" } else { "logins" };
+            print(
+                format!("ended {ended} console {noun} of {who}; passwords and API tokens stay valid\n")
+                    .as_bytes(),
+            )
         }
     }
 }

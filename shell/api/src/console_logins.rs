@@ -1,0 +1,63 @@
+//! Routes that show who is logged in to the console, and that end a person's logins.
+
+use super::Routes;
+use super::wire::{Caller, Names, Page, Params, TenantPart, answer, page_of};
+use axum::response::Response;
+use mast_admin::identity;
+use mast_base::model::operators::Role;
+use mast_base::model::problem::Problem;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use utoipa_axum::routes;
+
+#[derive(Serialize, utoipa::ToSchema)]
+struct ConsoleLoginView {
+    /// As in the audit log: `oidc:NAME`, `operator:ID` or a token's ID.
+    who: String,
+    /// Null for a global login.
+    tenant: Option<String>,
+    /// The highest role among the logins.
+    role: Role,
+    /// The number of logins.
+    logins: u64,
+    /// When the last of them expires.
+    expires: u64,
+}
+
+#[derive(Serialize, utoipa::ToSchema)]
+struct EndedLogins {
+    ended: usize,
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(list_console_logins)).routes(routes!(end_console_logins))
+}
+
+/// Lists who is logged in to the console.
+#[utoipa::path(get, path = "/api/v1/console-logins", tag = "operators",
+    params(TenantPart),
+    responses((status = 200, body = Page<ConsoleLoginView>), (status = "4XX", body = Problem)))]
+async fn list_console_logins(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
+    let (caller, Params(part)) = caller.narrowed(query)?;
+    let mut views = BTreeMap::new();
+    for (principal, login) in identity::active_logins(&caller.admin, caller.tenant.as_deref()) {
+        let identity::Principal { who, tenant, role, .. } = principal;
+        let key = format!("{}/{who}", tenant.as_deref().unwrap_or_default());
+        let view = views.entry(key).or_insert(ConsoleLoginView { who, tenant, role, logins: 0, expires: 0 });
+        view.role = view.role.max(role);
+        view.logins += 1;
+        view.expires = view.expires.max(login.expires);
+    }
+    Ok(answer(200, &page_of(views.into_iter(), &part)?))
+}
+
+/// Ends all console logins of one person or token. The credential itself stays valid.
+#[utoipa::path(delete, path = "/api/v1/console-logins/{who}", tag = "operators",
+    params(("who" = String, Path, description = "The name in the list of console logins")),
+    responses((status = 200, body = EndedLogins), (status = "4XX", body = Problem)))]
+async fn end_console_logins(caller: Caller, Names(who): Names<String>) -> Result<Response, Problem> {
+    let change = caller.requester().change(|admin| async move {
+        identity::end_logins(&admin, &caller.who, caller.tenant.as_deref(), &who).await
+    });
+    Ok(answer(200, &EndedLogins { ended: change.await? }))
+}
