@@ -8,6 +8,7 @@ from pathlib import Path
 
 from generator.compiler import API_CRATE, Compiler, check, document
 from generator.generate import generate
+from generator.output import Output
 from generator.rustdoc import Workspace
 
 MANIFEST = 'package = {{ name = "{0}", edition = "2024" }}\nlib.path = "{0}.rs"\n'
@@ -25,7 +26,6 @@ BREAKS = {
     "changed constant": ("LIMIT: u16", "LIMIT: u32"),
     "changed alias": ("Id = u64", "Id = u32"),
     "changed default parameter": ("T = u8", "T = u16"),
-    "changed signature of a hidden function": ("_count: u32", "_count: u64"),
     "longer borrow": ("(&self, _name: &str)", "<'a>(&'a self, _name: &'a str)"),
     "lost const": ("const fn", "fn"),
     "stricter bound": ("T: Default", "T: Default + Copy"),
@@ -34,11 +34,26 @@ BREAKS = {
     "lost Send": ("sync::Arc<u8>", "sync::MutexGuard<'static, u8>"),
     "lost Unpin of a generic type": ("[T], ()", "[T], std::marker::PhantomPinned"),
     "lost Send of a future": ("Box::new", "std::rc::Rc::new"),
-    "lost Sync of a hidden type": ("Vec<u8>", "std::cell::Cell<u8>"),
     "new required method": ("fn flush", "fn close(&self); fn flush"),
     "new supertrait": ("Sink: Send", "Sink: Send + Sync"),
     "lost supertrait": ("Sink: Send", "Sink"),
     "lost dyn compatibility": ("fn flush", "fn map<T>(&self) {} fn flush"),
+    "renamed field beside a hidden one": ("pub total", "pub sum"),
+    "removed variant beside a hidden one": ("Read,", ""),
+}
+# These break only a release whose hidden items are stable.
+HIDDEN_BREAKS = {
+    "changed signature of a hidden function": ("_count: u32", "_count: u64"),
+    "lost Sync of a hidden type": ("Vec<u8>", "std::cell::Cell<u8>"),
+    "renamed function in a hidden module": ("fn tune", "fn adjust"),
+    "renamed method in a hidden module": ("fn start", "fn run"),
+    "renamed hidden re-export": ("as Figure", "as Form"),
+    "narrowed hidden glob": ("Shape::*", "Shape::Empty"),
+    "renamed hidden field": ("pub detail", "pub part"),
+    "renamed hidden variant": ("Inspect,", "Examine,"),
+    "renamed hidden method": ("fn reset", "fn clear"),
+    "renamed method of a hidden impl": ("fn merge", "fn join"),
+    "renamed hidden trait method": ("fn dump", "fn print"),
 }
 COMPATIBLE = {
     "new field in a non-exhaustive struct": ("pub name:", "pub size: u8, pub name:"),
@@ -59,11 +74,14 @@ class ToyRelease(unittest.TestCase):
         subprocess.run(["cargo", "generate-lockfile", "--quiet", "--offline"], cwd=source, check=True)
         self.target = source / "target"
         libraries, packages = check(source, self.target, "facade")
-        self.workspace = Workspace(document(source, self.target, packages))
+        self.files = document(source, self.target, packages)
         self.compiler = Compiler(self.target, {"facade": libraries["facade"]})
-        self.output = generate(self.workspace, ["facade"], self.compiler, [])
 
-    def rejected_after(self, old: str, new: str) -> dict[str, str]:
+    def record(self, earlier: list[str], *, hidden_is_stable: bool) -> Output:
+        workspace = Workspace(self.files, hidden_is_stable=hidden_is_stable)
+        return generate(workspace, ["facade"], self.compiler, earlier)
+
+    def rejected_after(self, lines: list[str], old: str, new: str) -> dict[str, str]:
         sources = {name: (API_CRATE / f"toy/{name}.rs").read_text() for name in ("inner", "facade")}
         self.assertEqual("".join(sources.values()).count(old), 1)
         directory = self.target / "debug/deps"
@@ -71,16 +89,31 @@ class ToyRelease(unittest.TestCase):
             command = ["rustc", "-", f"--crate-name={name}", "--crate-type=lib", "--edition=2024"]
             command += ["--emit=metadata", "--cap-lints=allow", "--extern=inner=libinner.rmeta"]
             subprocess.run(command, input=text.replace(old, new), text=True, cwd=directory, check=True)
-        return Compiler(self.target, {"facade": directory / "libfacade.rmeta"}).rejected(self.output.lines)
+        return Compiler(self.target, {"facade": directory / "libfacade.rmeta"}).rejected(lines)
 
     def test_only_breaking_changes_are_rejected(self) -> None:
-        for name, (old, new) in (BREAKS | COMPATIBLE).items():
+        lines = self.record([], hidden_is_stable=False).lines
+        for name, (old, new) in (BREAKS | HIDDEN_BREAKS | COMPATIBLE).items():
             with self.subTest(name):
-                rejected = self.rejected_after(old, new)
+                rejected = self.rejected_after(lines, old, new)
                 self.assertEqual(bool(rejected), name in BREAKS, rejected)
 
+    def test_changes_to_stable_hidden_items_are_rejected(self) -> None:
+        lines = self.record([], hidden_is_stable=True).lines
+        for name, (old, new) in HIDDEN_BREAKS.items():
+            with self.subTest(name):
+                self.assertTrue(self.rejected_after(lines, old, new))
+
+    def test_a_released_hidden_module_gains_methods_of_its_types_but_no_items(self) -> None:
+        everything = self.record([], hidden_is_stable=True).lines
+        earlier = [line for line in everything if "::start" not in line and "::tune" not in line]
+        lines = earlier + self.record(earlier, hidden_is_stable=False).lines
+        self.assertTrue(self.rejected_after(lines, "fn start", "fn run"))
+        self.assertFalse(self.rejected_after(lines, "fn tune", "fn adjust"))
+
     def test_an_unchanged_release_adds_no_lines_and_reports_its_gaps(self) -> None:
-        output = generate(self.workspace, ["facade"], self.compiler, self.output.lines)
+        earlier = self.record([], hidden_is_stable=False).lines
+        output = self.record(earlier, hidden_is_stable=False)
         self.assertEqual(output.lines, [])
         expected = {
             "contents of a macro": {"facade::twice", "facade::all::twice"},

@@ -11,6 +11,8 @@ from .generate import generate
 from .rustdoc import Workspace
 
 ROOTS = ("mast", "mast_core")
+# Later releases declare their new `#[doc(hidden)]` items unstable.
+RELEASES_WITH_STABLE_HIDDEN_ITEMS = ("e80f533", "97677fd", "f6ab1fa")
 
 
 def read_lines(file: Path) -> list[str]:
@@ -49,7 +51,9 @@ def main() -> None:
     gc.disable()
     target = arguments.target.resolve()
     libraries, packages = check(arguments.source, target, "mast")
-    record(arguments.commit, Workspace(document(arguments.source, target, packages)), target, libraries)
+    files = document(arguments.source, target, packages)
+    workspace = Workspace(files, hidden_is_stable=arguments.commit in RELEASES_WITH_STABLE_HIDDEN_ITEMS)
+    record(arguments.commit, workspace, target, libraries)
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ from .values import write_value
 def generate(workspace: Workspace, roots: Iterable[str], compiler: Compiler, earlier: list[str]) -> Output:
     """Returns the lines that `earlier` lacks."""
     output = Output()
-    exports = find_exports(workspace, roots, output)
+    exports = find_exports(workspace, roots, earlier, output)
     own = own_names(workspace, exports, earlier)
     names = own | third_party_names(workspace, compiler)
     impls = impls_by_owner(workspace)
@@ -67,7 +67,7 @@ def _report_unnamed(
     seen = set(names)
     while pending:
         item = pending.pop()
-        pending.extend(_public_members(item, impls.get(item, [])))
+        pending.extend(member for member in _public_members(item, impls.get(item, [])) if member.is_stable)
         for key in references(item.inner):
             target = workspace.resolve(item.crate, key)
             if target in seen:
@@ -88,6 +88,8 @@ def _public_members(item: Item, impls: list[Item]) -> Iterator[Item]:
         case "struct":
             yield from (field for field in fields(item) if field.is_public)
         case "enum":
-            yield from (field for variant in item.children("variants") for field in fields(variant))
+            for variant in item.children("variants"):
+                if variant.is_stable:
+                    yield from fields(variant)
         case "trait":
             yield from item.children("items")

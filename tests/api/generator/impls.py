@@ -25,7 +25,7 @@ def impls_by_owner(workspace: Workspace) -> dict[Item, list[Item]]:
             keys = references([item.inner["for"], item.inner["trait"]])
             mentioned = [workspace.resolve(crate, key) for key in keys]
             own = [target for target in mentioned if isinstance(target, Item)]
-            if own and all(target.is_public for target in own):
+            if item.is_stable and own and all(target.is_public for target in own):
                 impls[own[0]].append(item)
     return impls
 
@@ -45,7 +45,7 @@ def write_impls(output: Output, printer: Printer, owner: str, impls: list[Item])
                 bounds[generics, subject].add(bound)
                 continue
             for member in item.children("items"):
-                if member.is_public:
+                if member.is_public and member.is_stable:
                     write_value(output, local, member, f"<{subject}>::{member.name}", generics)
     for (generics, subject), traits in bounds.items():
         joined = " + ".join(sorted(traits))

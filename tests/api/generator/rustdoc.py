@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 FORMAT_VERSION = 57
+HIDDEN = {"other": "#[doc(hidden)]"}
 
 Json: TypeAlias = Any
 
@@ -39,7 +40,8 @@ class Definition:
 
 
 class Crate:
-    def __init__(self, file: Path) -> None:
+    def __init__(self, file: Path, *, hidden_is_stable: bool) -> None:
+        self.hidden_is_stable = hidden_is_stable
         data = json.loads(file.read_bytes())
         if (version := data["format_version"]) != FORMAT_VERSION:
             raise SystemExit(f"api: {file} has format {version}, not {FORMAT_VERSION}; record with Rust 1.95")
@@ -59,14 +61,17 @@ class Item:
         self.is_local: bool = data["crate_id"] == 0
         self.is_public: bool = data["visibility"] == "public"
         self.is_exhaustive = "non_exhaustive" not in data["attrs"]
+        # Whether the release promises to keep this item. An enclosing module can still be unstable.
+        self.is_stable = crate.hidden_is_stable or HIDDEN not in data["attrs"]
 
     def children(self, key: str) -> list["Item"]:
         return [self.crate.items[child] for child in self.inner[key]]
 
 
 class Workspace:
-    def __init__(self, files: Iterable[Path]) -> None:
-        self.crates = {crate.root.name: crate for crate in map(Crate, files)}
+    def __init__(self, files: Iterable[Path], *, hidden_is_stable: bool) -> None:
+        crates = [Crate(file, hidden_is_stable=hidden_is_stable) for file in files]
+        self.crates = {crate.root.name: crate for crate in crates}
         self._items = {
             crate.definitions[key]: item
             for crate in self.crates.values()

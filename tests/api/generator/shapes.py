@@ -58,7 +58,7 @@ def _write_defaults(output: Output, printer: Printer, item: Item, path: str) -> 
 
 def _write_enum(output: Output, printer: Printer, item: Item, path: str, generics: Generics) -> None:
     parameter = f"x: &Enum{angled(generics.names)}"
-    variants = item.children("variants")
+    variants = [variant for variant in item.children("variants") if variant.is_stable]
     arms = []
     for variant in variants:
         pattern, checks = _pattern(printer, variant, f"Enum::{variant.name}")
@@ -68,7 +68,7 @@ def _write_enum(output: Output, printer: Printer, item: Item, path: str, generic
             )
             pattern = f"Enum::{variant.name} {{ .. }}"
         arms.append(pattern)
-    if not item.is_exhaustive:
+    if not item.is_exhaustive or variants != item.children("variants"):
         arms.append("_")
     body = f"match x {{ {' | '.join(arms)} => () }}" if arms else "match *x {}"
     output.scoped(f"use {path} as Enum; " + generics.function(parameter, body))
@@ -77,7 +77,8 @@ def _write_enum(output: Output, printer: Printer, item: Item, path: str, generic
 def _pattern(printer: Printer, item: Item, path: str) -> tuple[str, str]:
     """Returns the strictest pattern for a struct or variant, and statements that check its fields' types."""
     kind, inner = tagged(item.inner["kind"])
-    visible = [field for field in fields(item) if field.is_public or item.kind == "variant"]
+    public = [field for field in fields(item) if field.is_public or item.kind == "variant"]
+    visible = [field for field in public if field.is_stable]
     is_exhaustive = item.is_exhaustive and visible == fields(item)
     bindings = {field: f"a{field.name}" if kind == "tuple" else field.name for field in visible}
     function = "crate::of" if "of" in bindings.values() else "of"

@@ -25,7 +25,7 @@ def write_trait(output: Output, printer: Printer, item: Item, path: str) -> None
         require("This", printer.names[item] + angled(own.names))
         return
 
-    members = item.children("items")
+    members = [member for member in item.children("items") if member.is_stable]
     for member in members:
         member_path = f"<This as {bound}>::{member.name}"
         if member.kind != "assoc_type":

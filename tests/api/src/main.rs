@@ -9,3 +9,4 @@ include!("support.rs");
 include!("../releases/e80f533.rs");
 include!("../releases/97677fd.rs");
 include!("../releases/f6ab1fa.rs");
+include!("../releases/59235fa.rs");

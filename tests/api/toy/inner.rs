@@ -36,6 +36,9 @@ pub trait Sink: Send {
     fn put(&mut self, item: Self::Item);
 
     fn flush(&self) {}
+
+    #[doc(hidden)]
+    fn dump(&self) {}
 }
 
 #[doc(hidden)]
@@ -43,6 +46,39 @@ pub fn hidden(_count: u32) {}
 
 #[doc(hidden)]
 pub struct Hidden(Vec<u8>);
+
+#[doc(hidden)]
+pub mod internals {
+    pub struct Engine;
+
+    impl Engine {
+        pub fn start(&self) {}
+    }
+
+    pub fn tune() {}
+}
+
+pub struct Report {
+    pub total: u8,
+    #[doc(hidden)]
+    pub detail: u8,
+}
+
+impl Report {
+    #[doc(hidden)]
+    pub fn reset(&self) {}
+}
+
+#[doc(hidden)]
+impl Report {
+    pub fn merge(&self) {}
+}
+
+pub enum Request {
+    Read,
+    #[doc(hidden)]
+    Inspect,
+}
 
 pub const fn constant() {}
 
