@@ -1,57 +1,252 @@
-//! librdkafka's mock cluster of three brokers, read with kcat.
+//! Apache Kafka in KRaft mode, controlled through `tests/counterparts/kafka/KafkaCluster.java`.
 
-use rustix::process::{Pid, Signal, kill_process};
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use crate::broker::fresh_ip;
+use crate::certs::Authority;
+use crate::line_process::{LineProcess, java};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use tempfile::TempDir;
 
-/// The mock cluster's only topic.
+/// The topic of tests that need only one.
 pub const TOPIC: &str = "mqtt";
+/// The only user of the SASL mechanism PLAIN.
+pub const PLAIN_USER: &str = "plain";
+/// The password of every user. It has the characters that delimit SCRAM's fields.
+pub const PASSWORD: &str = "p,a=ss 🔑";
 
-/// A running mock cluster, killed on drop.
+const CONTROLLER_PORT: u16 = 19_000;
+/// The long timeouts keep a broker in the cluster while it is frozen or short of CPU time.
+const COMMON_SETTINGS: &str = "
+controller.listener.names=CONTROLLER
+inter.broker.listener.name=PLAINTEXT
+listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,TLS:SSL,MUTUAL:SSL,SASL:SASL_SSL
+auto.create.topics.enable=false
+auto.leader.rebalance.enable=false
+broker.heartbeat.interval.ms=500
+broker.session.timeout.ms=600000
+initial.broker.registration.timeout.ms=600000
+replica.lag.time.max.ms=600000
+controller.quorum.request.timeout.ms=60000
+log.cleaner.dedupe.buffer.size=4194304
+num.network.threads=1
+num.io.threads=2
+";
+const SECURITY_SETTINGS: &str = "
+ssl.keystore.type=PEM
+ssl.keystore.location=server.pem
+ssl.truststore.type=PEM
+ssl.truststore.location=ca.pem
+listener.name.mutual.ssl.client.auth=required
+sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512
+listener.name.sasl.scram-sha-256.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
+listener.name.sasl.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
+authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+super.users=User:ANONYMOUS
+";
+
+/// A broker's listener for clients.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Listener {
+    /// Anonymous, without TLS.
+    Plaintext,
+    /// Anonymous, with TLS.
+    Tls,
+    /// Requires a client certificate.
+    MutualTls,
+    /// Requires TLS and a login with PLAIN or SCRAM.
+    Sasl,
+}
+
+impl Listener {
+    fn name(self) -> &'static str {
+        match self {
+            Listener::Plaintext => "PLAINTEXT",
+            Listener::Tls => "TLS",
+            Listener::MutualTls => "MUTUAL",
+            Listener::Sasl => "SASL",
+        }
+    }
+
+    fn port(self, broker: u16) -> u16 {
+        CONTROLLER_PORT + 10 * broker + self as u16
+    }
+}
+
+/// A record as Kafka's own consumer reads it.
+#[derive(Debug)]
+pub struct Record {
+    /// The partition's number.
+    pub partition: u32,
+    /// Milliseconds since the Unix epoch.
+    pub timestamp: u64,
+    /// The key.
+    pub key: String,
+    /// The value.
+    pub value: String,
+    /// The headers by name.
+    pub headers: BTreeMap<String, String>,
+}
+
+/// A cluster, killed on drop. It starts with broker 1, which is also the controller.
 pub struct Kafka {
-    child: Child,
-    addresses: String,
+    process: LineProcess,
+    dir: TempDir,
+    ip: Ipv4Addr,
+    listeners: &'static [Listener],
+    settings: String,
 }
 
 impl Kafka {
-    /// Starts the cluster on loopback.
+    /// Starts a cluster that has only [`Listener::Plaintext`].
     pub fn start() -> Kafka {
-        let mut child = Command::new(crate::broker::target_dir().join("real-clients/venv/bin/python"))
-            .arg(crate::broker::workspace().join("tests/clients/kafka_mock.py"))
-            .arg(TOPIC)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("tests/setup.sh installs confluent-kafka");
-        let mut addresses = String::new();
-        BufReader::new(child.stdout.take().expect("a pipe"))
-            .read_line(&mut addresses)
-            .expect("the addresses");
-        Kafka { child, addresses: addresses.trim().into() }
+        let kafka = Kafka::prepared(&[Listener::Plaintext], String::new());
+        kafka.start_broker(1);
+        kafka
     }
 
-    /// Returns the broker URLs for a connector's settings.
-    pub fn urls(&self) -> Vec<String> {
-        self.addresses.split(',').map(|address| format!("kafka://{address}")).collect()
+    /// Starts a cluster with all listeners and further broker `settings`. Authenticated users need an ACL.
+    pub fn secured(authority: &Authority, settings: &str) -> Kafka {
+        let settings = format!(
+            "{SECURITY_SETTINGS}{settings}\nlistener.name.sasl.plain.sasl.jaas.config=\
+             org.apache.kafka.common.security.plain.PlainLoginModule required user_{PLAIN_USER}=\"{PASSWORD}\";"
+        );
+        let listeners = &[Listener::Plaintext, Listener::Tls, Listener::MutualTls, Listener::Sasl];
+        let kafka = Kafka::prepared(listeners, settings);
+        let pair = authority.server(kafka.ip.into());
+        std::fs::write(kafka.dir.path().join("server.pem"), pair.key + &pair.cert).expect("a file");
+        std::fs::write(kafka.dir.path().join("ca.pem"), &authority.pem).expect("a file");
+        kafka.start_broker(1);
+        kafka
     }
 
-    /// Stops or resumes all its brokers.
+    fn prepared(listeners: &'static [Listener], settings: String) -> Kafka {
+        let dir = tempfile::tempdir().expect("a directory");
+        let ip = fresh_ip();
+        let process = LineProcess::start(
+            java("kafka")
+                .args(["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "KafkaCluster"])
+                .arg(format!("{ip}:{}", Listener::Plaintext.port(1)))
+                .current_dir(dir.path()),
+        );
+        Kafka { process, dir, ip, listeners, settings }
+    }
+
+    fn request(&self, request: &Value) -> Value {
+        self.process.send(&request.to_string());
+        serde_json::from_str(&self.process.receive(&format!("the response to {request}"))).expect("JSON")
+    }
+
+    /// Adds a broker, or restarts a stopped one.
+    pub fn start_broker(&self, id: u16) {
+        let Kafka { ip, settings, .. } = self;
+        let address = |listener: &Listener| format!("{}://{ip}:{}", listener.name(), listener.port(id));
+        let mut listeners = Vec::from_iter(self.listeners.iter().map(address));
+        let mut roles = "broker";
+        if id == 1 {
+            listeners.push(format!("CONTROLLER://{ip}:{CONTROLLER_PORT}"));
+            roles = "broker,controller";
+        }
+        let text = format!(
+            "node.id={id}\nprocess.roles={roles}\nlog.dirs=data-{id}\nlisteners={}\n\
+             controller.quorum.voters=1@{ip}:{CONTROLLER_PORT}{COMMON_SETTINGS}{settings}\n",
+            listeners.join(",")
+        );
+        let file = self.dir.path().join(format!("{id}.properties"));
+        std::fs::write(&file, text).expect("a file");
+        self.request(&json!({ "command": "start", "id": id, "file": file }));
+    }
+
+    /// Shuts a broker down. Other replicas, if there are any, take over its partitions.
+    pub fn stop_broker(&self, id: u16) {
+        self.request(&json!({ "command": "stop", "id": id }));
+    }
+
+    /// Suspends or resumes all brokers.
     pub fn set_frozen(&self, frozen: bool) {
-        kill_process(Pid::from_child(&self.child), if frozen { Signal::STOP } else { Signal::CONT })
-            .expect("a signal");
+        self.process.signal(if frozen { Signal::STOP } else { Signal::CONT });
     }
 
-    /// Returns every record, in kcat's `format`.
-    pub fn records(&self, format: &str) -> Vec<String> {
-        let arguments = ["-C", "-e", "-q", "-b", &self.addresses, "-t", TOPIC, "-f", &format!("{format}\\n")];
-        let output = Command::new("kcat").args(arguments).output().expect("tests/setup.sh installs kcat");
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect()
+    /// Returns a connector's URL for a listener of broker 1.
+    pub fn url(&self, listener: Listener) -> String {
+        let scheme = if listener == Listener::Plaintext { "kafka" } else { "kafkas" };
+        format!("{scheme}://{}:{}", self.ip, listener.port(1))
     }
-}
 
-impl Drop for Kafka {
-    fn drop(&mut self) {
-        self.child.kill().and_then(|()| self.child.wait()).ok();
+    /// Creates a topic on broker 1.
+    pub fn create_topic(&self, topic: &str, partitions: usize) {
+        self.create_topic_with(topic, &vec![&[1][..]; partitions], &json!({}));
+    }
+
+    /// Creates a topic. `replicas` lists each partition's brokers, starting with its leader.
+    ///
+    /// Kafka applies changes in order, so earlier users, ACLs and quotas are active when this returns.
+    pub fn create_topic_with(&self, topic: &str, replicas: &[&[u16]], settings: &Value) {
+        self.request(
+            &json!({ "command": "create_topic", "topic": topic, "replicas": replicas, "settings": settings }),
+        );
+    }
+
+    /// Deletes a topic.
+    pub fn delete_topic(&self, topic: &str) {
+        self.request(&json!({ "command": "delete_topic", "topic": topic }));
+    }
+
+    /// Raises a topic's number of partitions.
+    pub fn grow_topic(&self, topic: &str, partitions: usize) {
+        self.request(&json!({ "command": "grow_topic", "topic": topic, "partitions": partitions }));
+    }
+
+    /// Adds a user with [`PASSWORD`] for one SCRAM mechanism.
+    pub fn add_scram_user(&self, user: &str, mechanism: &str) {
+        let mechanism = mechanism.to_uppercase();
+        self.request(&json!({ "command": "add_scram_user", "user": user, "password": PASSWORD, "mechanism": mechanism }));
+    }
+
+    /// Allows a user the operation Write on every topic.
+    pub fn allow_write(&self, user: &str) {
+        self.request(&json!({ "command": "allow_write", "user": user }));
+    }
+
+    /// Sets a user's producer quota.
+    pub fn limit_bytes(&self, user: &str, per_second: u32) {
+        self.request(&json!({ "command": "limit_bytes", "user": user, "rate": per_second }));
+    }
+
+    /// Writes an empty record for each key with Kafka's own producer.
+    pub fn produce(&self, topic: &str, keys: &[String]) {
+        self.request(&json!({ "command": "produce", "topic": topic, "keys": keys }));
+    }
+
+    /// Returns a topic's records, in order within each partition.
+    pub fn records(&self, topic: &str) -> Vec<Record> {
+        let response = self.request(&json!({ "command": "records", "topic": topic }));
+        let rows: Vec<_> = serde_json::from_value(response).expect("records");
+        rows.into_iter()
+            .map(|(partition, timestamp, key, value, headers)| Record {
+                partition,
+                timestamp,
+                key,
+                value,
+                headers,
+            })
+            .collect()
+    }
+
+    /// Returns the sum of an attribute over the JMX beans that match `pattern`.
+    pub fn metric(&self, pattern: &str, name: &str) -> f64 {
+        self.request(&json!({ "command": "metric", "pattern": pattern, "name": name }))
+            .as_f64()
+            .expect("a number")
+    }
+
+    /// Returns one of a listener's socket metrics, such as `connection-count`.
+    pub fn listener_metric(&self, listener: Listener, name: &str) -> f64 {
+        let listener = listener.name();
+        self.metric(
+            &format!("kafka.server:type=socket-server-metrics,listener={listener},networkProcessor=*"),
+            name,
+        )
     }
 }

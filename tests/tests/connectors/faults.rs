@@ -6,7 +6,7 @@ use mast_core::codec::{self, Packet, Version};
 use mast_tests::client::Out;
 use mast_tests::http::{Response, Server};
 use mast_tests::kafka::TOPIC;
-use mast_tests::kafka_broker::KafkaBroker;
+use mast_tests::kafka_mock::KafkaMock;
 use mast_tests::mosquitto::Mosquitto;
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Client, Connect, Property};
@@ -287,32 +287,26 @@ fn a_nats_user_needs_no_inbox_and_a_forbidden_subject_becomes_a_dead_letter() {
 
 #[test]
 fn a_throttled_kafka_write_is_stored_once_and_followed_by_a_pause() {
-    let kafka = KafkaBroker::start(1);
+    let kafka = KafkaMock::start();
     kafka.state().throttle_ms = 300;
     let (broker, api) =
         started(json!({ "url": [kafka.url()], "topics": ["t"], "kafka_topic": TOPIC, "batch": 10 }));
     send_numbers(&broker, 30, |_| "t".into());
     until_counts(&broker, &api, 30, 0);
     let writes = &kafka.state().writes;
-    assert_eq!(writes.iter().map(|(.., records)| records).sum::<u32>(), 30);
+    assert_eq!(writes.iter().map(|(_, records)| records).sum::<u32>(), 30);
     assert!(writes.windows(2).all(|pair| pair[1].0 - pair[0].0 >= Duration::from_millis(299)), "{writes:?}");
 }
 
 #[test]
-fn a_kafka_connector_uses_partitions_that_were_added() {
-    let kafka = KafkaBroker::start(2);
-    let (broker, api) = started(json!({ "url": [kafka.url()], "topics": ["t/#"], "kafka_topic": TOPIC }));
-    let (used, mut sent) =
-        (|| BTreeSet::from_iter(kafka.state().writes.iter().map(|(_, partition, _)| *partition)).len(), 0);
-    broker.until("all partitions", || {
-        send_numbers(&broker, 64, |n| format!("t/{n}"));
-        sent += 64;
-        until_counts(&broker, &api, sent, 0);
-        kafka.state().partitions = 8;
-        std::thread::sleep(Duration::from_millis(300));
-        used() == 8
-    });
-    assert_eq!(kafka.state().writes.iter().map(|(.., records)| *records as usize).sum::<usize>(), sent);
+fn a_kafka_connector_delivers_although_the_metadata_of_all_topics_exceeds_its_limit() {
+    let kafka = KafkaMock::start();
+    kafka.state().other_topics = 2000;
+    let broker = Broker::with("[limits]\nmemory_budget = '256MiB'");
+    let api = Api::bootstrap(&broker);
+    create(&api, json!({ "url": [kafka.url()], "topics": ["t"], "kafka_topic": TOPIC }));
+    send_numbers(&broker, 30, |_| "t".into());
+    until_counts(&broker, &api, 30, 0);
 }
 
 #[test]

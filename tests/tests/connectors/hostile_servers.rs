@@ -1,7 +1,6 @@
 //! Every outbound client closes its connection at a stated limit, and names it.
 
 use crate::support::*;
-use mast_tests::kafka::{self, Kafka};
 use mast_tests::{Api, Broker};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -109,17 +108,14 @@ fn expensive_scram_server() -> SocketAddr {
 }
 
 #[test]
-fn a_tenants_kafka_connector_delivers_and_refuses_an_expensive_login() {
-    let (cluster, broker) = (Kafka::start(), Broker::with("[connectors]\nallow = ['127.0.0.0/8']"));
-    let (api, path) = (Api::bootstrap(&broker).for_tenant("default"), "/api/v1/tenants/default/connectors/c");
-    let mut settings = json!({ "url": cluster.urls(), "topics": ["t"], "kafka_topic": kafka::TOPIC });
-    api.put(path, &json!({ "settings": settings })).ok();
-    publish_many(&mut broker.client(""), 100, |_, id| publish("t", id, &"x".repeat(3000)));
-    broker.until("the deliveries", || api.get(path).ok()["delivered"] == 100);
-    settings["url"] = json!([format!("kafka://{}", expensive_scram_server())]);
-    (settings["username"], settings["password"], settings["sasl"]) =
-        (json!("u"), json!("p"), json!("scram-sha-256"));
-    (settings["retry_min"], settings["retry_max"]) = (json!("1h"), json!("1h"));
+fn a_tenants_kafka_connector_refuses_an_expensive_login() {
+    let broker = Broker::with("[connectors]\nallow = ['127.0.0.0/8']");
+    let api = Api::bootstrap(&broker).for_tenant("default");
+    let path = "/api/v1/tenants/default/connectors/c";
+    let settings = json!({
+        "url": [format!("kafka://{}", expensive_scram_server())], "topics": ["t"], "kafka_topic": "k",
+        "username": "u", "password": "p", "sasl": "scram-sha-256", "retry_min": "1h", "retry_max": "1h",
+    });
     api.put(path, &json!({ "settings": settings })).ok();
     broker.until("an error", || api.get(path).ok()["last_error"].is_string());
     assert_contains(&api.get(path).text, &["limit of 65536 iterations"]);

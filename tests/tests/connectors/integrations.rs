@@ -1,9 +1,8 @@
-//! Webhooks, Kafka and NATS: formats, outages of the target, and the death of the connector's owner.
+//! Webhooks and NATS: formats, outages of the target, and the death of the connector's owner.
 
 use crate::support::*;
 use base64::Engine;
 use mast_tests::http::{Response, Server};
-use mast_tests::kafka::{self, Kafka};
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Connect, Property, client::Out};
 use serde_json::{Value, json};
@@ -24,16 +23,25 @@ pub fn envelopes(body: &str) -> Vec<Value> {
     serde_json::from_str(body).expect("an array")
 }
 
+/// Waits until the connector is connected, and returns 0 if it runs on the edge `a`, or 1 for `b`.
+pub fn connected_owner(broker: &Broker, api: &Api) -> usize {
+    let mut view = Value::Null;
+    broker.until("the connection", || {
+        view = api.get(PATH).json();
+        view["state"] == "connected"
+    });
+    usize::from(view["node"] == "b")
+}
+
 /// Runs a connector through an outage of its target and the loss of its edge, and checks that every message arrives in
 /// order. `received` returns the ID and payload of each message that the target has stored.
-fn survives(mut settings: Value, set_down: impl Fn(bool), received: impl Fn() -> Vec<(String, String)>) {
+pub fn survives(mut settings: Value, set_down: impl Fn(bool), received: impl Fn() -> Vec<(String, String)>) {
     let servers = Servers::start(1);
     let mut edges = Vec::from(["a", "b"].map(|name| edge(&servers, name, 8, "lease = '5s'")));
     let apis = mast_tests::cluster::apis([&edges[0], &edges[1]]);
     (settings["topics"], settings["timeout"]) = (json!(["t/#"]), json!("2s"));
     create(&apis[0], settings);
-    edges[0].until("the connection", || apis[0].get(PATH).ok()["state"] == "connected");
-    let owner = usize::from(apis[0].get(PATH).ok()["node"] == "b");
+    let owner = connected_owner(&edges[0], &apis[0]);
     let (api, mut owner, other) = (&apis[1 - owner], edges.swap_remove(owner), &edges[0]);
     let mut writer = other.client("");
     let mut send = |step: usize| {
@@ -81,26 +89,6 @@ fn a_webhook_connector_survives_an_outage_and_the_loss_of_its_edge() {
         json!({ "url": [server.url("/hook")] }),
         |on| down.store(on, Ordering::SeqCst),
         || stored.lock().expect("a lock").clone(),
-    );
-}
-
-#[test]
-fn a_kafka_connector_survives_an_outage_and_the_loss_of_its_edge() {
-    let cluster = Kafka::start();
-    let received = || {
-        let parse = |record: String| {
-            let [key, payload, headers] = record.splitn(3, ' ').collect::<Vec<_>>()[..] else {
-                panic!("{record}")
-            };
-            assert!(key.starts_with("t/") && headers.contains(&format!("Mast-Topic={key}")), "{record}");
-            (headers.split_once("Mast-Id=").expect("an ID").1[..32].to_owned(), payload.to_owned())
-        };
-        cluster.records("%k %s %h").into_iter().map(parse).collect()
-    };
-    survives(
-        json!({ "url": cluster.urls(), "kafka_topic": kafka::TOPIC }),
-        |on| cluster.set_frozen(on),
-        received,
     );
 }
 

@@ -7,6 +7,7 @@ mod expressions;
 pub mod faults;
 mod hostile_servers;
 pub mod integrations;
+mod kafka;
 mod postgres_servers;
 mod recipes;
 mod rejections;

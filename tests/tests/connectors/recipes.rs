@@ -6,7 +6,6 @@ use crate::support::*;
 use mast_tests::Broker;
 use mast_tests::http::{Response, Server};
 use mast_tests::influx::Influx;
-use mast_tests::kafka::Kafka;
 use mast_tests::postgres::{PASSWORD, Postgres};
 use serde_json::json;
 
@@ -117,7 +116,7 @@ fn the_postgresql_guide_stores_its_reading_in_both_tables() {
 }
 
 /// Runs the recipe that has `example` as its URL, and publishes a reading.
-fn run_against(example: &str, url: &str) -> Broker {
+pub fn run_against(example: &str, url: &str) -> Broker {
     let broker = Broker::start();
     sh(&broker, &recipe("sh", example).replace(example, url));
     broker.client("").publish("sensors/7/v1.2", "warm", 1);
@@ -132,14 +131,6 @@ fn the_webhook_recipe_keeps_its_backlog_while_disabled() {
     broker.until("the request", || !server.seen().is_empty());
     let envelope = &envelopes(&server.seen()[0].body)[0];
     assert_eq!([&envelope["topic"], &envelope["payload"]], ["sensors/7/v1.2", "warm"]);
-}
-
-#[test]
-fn the_kafka_recipe_uses_the_sensor_as_the_key() {
-    let cluster = Kafka::start();
-    let broker = run_against("kafka://kafka-1.example:9092", &cluster.urls()[0]);
-    broker.until("the record", || !cluster.records("%k %s").is_empty());
-    assert_eq!(cluster.records("%k %s")[0], "7 warm");
 }
 
 #[test]

@@ -5,8 +5,6 @@ use crate::connectors::faults::{dead_letters, send_numbers, started, until_count
 use crate::connectors::integrations::{PATH, create, envelopes};
 use crate::support::*;
 use mast_tests::http::{Response, Server};
-use mast_tests::kafka::TOPIC;
-use mast_tests::kafka_broker::KafkaBroker;
 use mast_tests::postgres::Postgres;
 use mast_tests::{Api, Broker};
 use serde_json::{Value, json};
@@ -88,25 +86,6 @@ fn rows_without_a_partition_or_refused_by_a_trigger_delay_no_other_topic() {
     });
     assert!(dead_letters(&api).iter().all(|letter| letter["reason"].to_string().contains("implausible")));
     assert_eq!(database.sql("SELECT count(*) FROM zero"), "30");
-}
-
-#[test]
-fn a_partition_without_a_leader_delays_no_other_in_a_kafka_with_many_topics() {
-    let kafka = KafkaBroker::start(12);
-    kafka.state().leaderless = Some(5);
-    kafka.state().other_topics = 2000;
-    let broker = Broker::with("[limits]\nmemory_budget = '256MiB'");
-    let api = Api::bootstrap(&broker);
-    create(&api, json!({ "url": [kafka.url()], "topics": ["t/#"], "kafka_topic": TOPIC, "window": 50 }));
-    send_numbers(&broker, 2400, |n| format!("t/{n}"));
-    broker.until("the other partitions", || {
-        let view = api.get(PATH).ok();
-        view["delivered"].as_u64() > Some(2000) && view["backlog"] == view["waiting"]
-    });
-    kafka.state().leaderless = None;
-    until_counts(&broker, &api, 2400, 0);
-    assert_eq!(kafka.state().writes.iter().map(|(.., records)| records).sum::<u32>(), 2400);
-    broker.until("the partition's return", || broker.metric_sum("mast_connector_waiting_topics") == 0.0);
 }
 
 #[test]

@@ -5,7 +5,6 @@ use crate::connectors::integrations::{PATH, envelopes, stream_messages, with_str
 use crate::support::*;
 use mast_tests::client::Out;
 use mast_tests::http::{Response, Server};
-use mast_tests::kafka::{self, Kafka};
 use mast_tests::{Api, Broker, Client, Connect, Property, raw};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -105,23 +104,20 @@ fn queued_and_retained_messages_keep_their_origin_through_a_crash_and_a_restore(
 }
 
 #[test]
-fn kafka_and_nats_get_the_receive_time_of_a_backlog() {
-    let (cluster, servers) = (Kafka::start(), with_stream("t.>"));
-    let (broker, api) = started(
-        json!({ "url": cluster.urls(), "kafka_topic": kafka::TOPIC, "topics": ["t/#"], "enabled": false }),
-    );
-    sh(&broker, &format!("mast connector create n url={} jetstream=true 'topics=t/#'", servers.urls()[0]));
+fn nats_gets_the_receive_time_of_a_backlog() {
+    let servers = with_stream("t.>");
+    let (broker, api) =
+        started(json!({ "url": servers.urls(), "jetstream": true, "topics": ["t/#"], "enabled": false }));
     broker.client("sensor 1").publish("t/1", "x", 1);
     let queued = api.get("/api/v1/tenants/default/sessions/%24connector%2Fc/queue").ok();
     let time = queued["items"][0]["origin"]["time"].as_u64().expect("a time");
-    broker.until("a later time", || now() > time + 10 && !stream_messages(&servers).is_empty());
+    broker.until("a later time", || now() > time + 10);
+    sh(&broker, "mast connector enable c");
+    until_counts(&broker, &api, 1, 0);
     assert_contains(
         &stream_messages(&servers)[0].1,
         &[&format!("Mast-Time: {time}"), "Mast-Client-Id: sensor%201"],
     );
-    sh(&broker, "mast connector enable c");
-    until_counts(&broker, &api, 1, 0);
-    assert_contains(&cluster.records("at=%T %h")[0], &[&format!("at={time} "), "Mast-Client-Id=sensor 1"]);
 }
 
 #[test]

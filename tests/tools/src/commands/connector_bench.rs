@@ -7,7 +7,7 @@
 use mast_core::codec;
 use mast_tests::broker::{fresh_ip, target_dir, workspace};
 use mast_tests::http::{Response, Server};
-use mast_tests::kafka::{self, Kafka};
+use mast_tests::kafka::{self, Kafka, Listener};
 use mast_tests::mosquitto::Mosquitto;
 use mast_tests::nats::Servers;
 use mast_tests::postgres::{self, Postgres};
@@ -129,7 +129,9 @@ fn deliver(mut settings: Value, count: usize) -> Figures {
 
 fn kafka(mut settings: Value) -> Figures {
     let cluster = Kafka::start();
-    (settings["url"], settings["kafka_topic"]) = (json!(cluster.urls()), json!(kafka::TOPIC));
+    cluster.create_topic(kafka::TOPIC, 4);
+    settings["url"] = json!([cluster.url(Listener::Plaintext)]);
+    settings["kafka_topic"] = json!(kafka::TOPIC);
     integration(settings)
 }
 

@@ -1,4 +1,6 @@
-//! One Kafka broker with one topic, for what librdkafka's mock cannot do: throttle, add partitions and lose a leader.
+//! A mock Kafka broker for two cases that Apache Kafka cannot provide in a test: a throttle time that the broker does not
+//! enforce itself, and the metadata of tens of thousands of partitions. Its topic has one partition.
+//!
 //! It follows the Kafka protocol guide for ApiVersions 3, Metadata 4 and Produce 3.
 
 use crate::broker::fresh_ip;
@@ -8,26 +10,19 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-const LEADER_NOT_AVAILABLE: u8 = 5;
-const NOT_LEADER_OR_FOLLOWER: u8 = 6;
-
 /// What a test can see and change.
 #[derive(Debug, Default)]
 pub struct State {
-    /// The topic's partitions.
-    pub partitions: u32,
-    /// A partition without a leader.
-    pub leaderless: Option<u32>,
     /// Further topics, each with 30 partitions.
     pub other_topics: u32,
     /// Reported with each successful write, as by a broker whose quota is exceeded (KIP-219).
     pub throttle_ms: u32,
-    /// Each write's time, partition and number of records.
-    pub writes: Vec<(Instant, u32, u32)>,
+    /// Each write's time and number of records.
+    pub writes: Vec<(Instant, u32)>,
 }
 
 /// Its threads end with the test's process.
-pub struct KafkaBroker {
+pub struct KafkaMock {
     address: SocketAddr,
     state: Arc<Mutex<State>>,
 }
@@ -40,15 +35,13 @@ fn int(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(*bytes[at..].first_chunk().expect("an integer"))
 }
 
-fn topic_metadata(name: &str, partitions: u32, leaderless: Option<u32>) -> Vec<u8> {
+fn topic_metadata(name: &str, partitions: u32) -> Vec<u8> {
     let one = 1_u32.to_be_bytes();
     // Error, name and the internal flag.
     let mut bytes = [&[0, 0][..], &text(name), &[0], &partitions.to_be_bytes()].concat();
     for index in 0..partitions {
-        let (error, leader) =
-            if leaderless == Some(index) { (LEADER_NOT_AVAILABLE, [0xFF; 4]) } else { (0, one) };
         // Error, index, leader, replicas and in-sync replicas.
-        bytes.extend([&[0, error][..], &index.to_be_bytes(), &leader, &one, &one, &one, &one].concat());
+        bytes.extend([&[0, 0][..], &index.to_be_bytes(), &one, &one, &one, &one, &one].concat());
     }
     bytes
 }
@@ -61,8 +54,8 @@ fn metadata(request: &[u8], address: SocketAddr, state: &State) -> Vec<u8> {
     // Throttle time; the broker's ID, host, port and rack; cluster ID; controller.
     let mut bytes =
         [&zero[..], &one, &one, &text(&address.ip().to_string()), &port, &null, &null, &one, &count].concat();
-    bytes.extend(topic_metadata(TOPIC, state.partitions, state.leaderless));
-    bytes.extend((0..others).flat_map(|n| topic_metadata(&format!("other-{n}"), 30, None)));
+    bytes.extend(topic_metadata(TOPIC, 1));
+    bytes.extend((0..others).flat_map(|n| topic_metadata(&format!("other-{n}"), 30)));
     bytes
 }
 
@@ -70,23 +63,10 @@ fn metadata(request: &[u8], address: SocketAddr, state: &State) -> Vec<u8> {
 fn produce(body: &[u8], state: &mut State) -> Vec<u8> {
     // After the transactional ID, acks, timeout, the topic and the number of partitions.
     let at = 2 + 2 + 4 + 4 + text(TOPIC).len() + 4;
-    let (partition, records) = (int(body, at), int(body, at + 8 + 57));
-    let error = if state.leaderless == Some(partition) { NOT_LEADER_OR_FOLLOWER } else { 0 };
-    if error == 0 {
-        state.writes.push((Instant::now(), partition, records));
-    }
+    state.writes.push((Instant::now(), int(body, at + 8 + 57)));
     let one = 1_u32.to_be_bytes();
-    // The partition's base offset and append time are zero.
-    [
-        &one[..],
-        &text(TOPIC),
-        &one,
-        &partition.to_be_bytes(),
-        &[0, error],
-        &[0; 16],
-        &state.throttle_ms.to_be_bytes(),
-    ]
-    .concat()
+    // The partition's index, error, base offset and append time are zero.
+    [&one[..], &text(TOPIC), &one, &[0; 4 + 2 + 8 + 8], &state.throttle_ms.to_be_bytes()].concat()
 }
 
 fn serve(mut stream: TcpStream, address: SocketAddr, state: &Mutex<State>) -> std::io::Result<()> {
@@ -109,12 +89,12 @@ fn serve(mut stream: TcpStream, address: SocketAddr, state: &Mutex<State>) -> st
     }
 }
 
-impl KafkaBroker {
+impl KafkaMock {
     /// Starts it on loopback.
-    pub fn start(partitions: u32) -> KafkaBroker {
+    pub fn start() -> KafkaMock {
         let listener = TcpListener::bind((fresh_ip(), 0)).expect("a free port");
         let address = listener.local_addr().expect("an address");
-        let state = Arc::new(Mutex::new(State { partitions, ..State::default() }));
+        let state = Arc::new(Mutex::new(State::default()));
         let shared = Arc::clone(&state);
         std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
@@ -122,7 +102,7 @@ impl KafkaBroker {
                 std::thread::spawn(move || serve(stream, address, &state));
             }
         });
-        KafkaBroker { address, state }
+        KafkaMock { address, state }
     }
 
     /// The URL for a connector.

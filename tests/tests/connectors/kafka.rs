@@ -1,0 +1,302 @@
+//! The Kafka connector against Apache Kafka. Starting Kafka takes seconds, so related checks share a test, each with its
+//! own topic.
+
+use crate::connectors::faults::{dead_letters, send_numbers, started, until_counts};
+use crate::connectors::integrations::{PATH, create, survives};
+use crate::connectors::recipes::run_against;
+use crate::delivery::origin::now;
+use crate::support::*;
+use mast_tests::certs::Authority;
+use mast_tests::kafka::{Kafka, Listener, PASSWORD, PLAIN_USER, TOPIC};
+use mast_tests::{Api, Broker};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// Completes a connector's settings. The timeout is long, because a repeated request would store its records twice.
+fn settings_at(kafka: &Kafka, listener: Listener, topic: &str, mut more: Value) -> Value {
+    more["url"] = json!([kafka.url(listener)]);
+    more["kafka_topic"] = json!(topic);
+    more["topics"] = json!(["t/#"]);
+    more["timeout"] = json!("1m");
+    more
+}
+
+fn settings(kafka: &Kafka, topic: &str, more: Value) -> Value {
+    settings_at(kafka, Listener::Plaintext, topic, more)
+}
+
+fn sasl_login(authority: &Authority, mechanism: &str, user: &str, password: &str) -> Value {
+    json!({ "ca": authority.pem, "sasl": mechanism, "username": user, "password": password })
+}
+
+/// Publishes numbers to one topic, each padded to `size` bytes.
+fn send_range(broker: &Broker, numbers: Range<usize>, size: usize) {
+    publish_many(&mut broker.client(""), numbers.len(), |n, id| {
+        publish("t/a", id, &format!("{:size$}", numbers.start + n))
+    });
+}
+
+fn numbers(kafka: &Kafka, topic: &str) -> Vec<usize> {
+    kafka.records(topic).iter().map(|record| record.value.trim().parse().expect("a number")).collect()
+}
+
+/// Leaves out the duplicates that a lost response causes.
+fn first_copies(mut numbers: Vec<usize>) -> Vec<usize> {
+    let mut seen = BTreeSet::new();
+    numbers.retain(|number| seen.insert(*number));
+    numbers
+}
+
+#[test]
+fn a_connector_survives_a_frozen_broker_and_the_loss_of_its_edge() {
+    let kafka = Kafka::start();
+    kafka.create_topic(TOPIC, 4);
+    let received = || {
+        Vec::from_iter(kafka.records(TOPIC).into_iter().map(|record| {
+            assert!(record.key.starts_with("t/") && record.headers["Mast-Topic"] == record.key, "{record:?}");
+            (record.headers["Mast-Id"].clone(), record.value)
+        }))
+    };
+    survives(settings(&kafka, TOPIC, json!({})), |frozen| kafka.set_frozen(frozen), received);
+}
+
+#[test]
+fn records_are_stored_as_documented() {
+    let kafka = Kafka::start();
+    the_recipe_uses_the_sensor_as_the_key(&kafka);
+    a_backlog_keeps_its_receive_time(&kafka);
+    keys_go_to_the_partitions_of_the_java_producer(&kafka);
+    a_tenants_connector_delivers(&kafka);
+    an_oversized_batch_is_split_and_an_oversized_record_becomes_a_dead_letter(&kafka);
+}
+
+fn the_recipe_uses_the_sensor_as_the_key(kafka: &Kafka) {
+    kafka.create_topic(TOPIC, 4);
+    let broker = run_against("kafka://kafka-1.example:9092", &kafka.url(Listener::Plaintext));
+    broker.until("the record", || !kafka.records(TOPIC).is_empty());
+    let record = &kafka.records(TOPIC)[0];
+    assert_eq!([&record.key, &record.value], ["7", "warm"]);
+}
+
+fn a_backlog_keeps_its_receive_time(kafka: &Kafka) {
+    kafka.create_topic("backlog", 1);
+    let (broker, api) = started(settings(kafka, "backlog", json!({ "enabled": false })));
+    broker.client("sensor 1").publish("t/1", "x", 1);
+    let queued = api.get("/api/v1/tenants/default/sessions/%24connector%2Fc/queue").ok();
+    let time = queued["items"][0]["origin"]["time"].as_u64().expect("a time");
+    broker.until("a later time", || now() > time + 10);
+    sh(&broker, "mast connector enable c");
+    until_counts(&broker, &api, 1, 0);
+    let record = &kafka.records("backlog")[0];
+    assert_eq!(record.timestamp, time);
+    assert_eq!(record.headers["Mast-Client-Id"], "sensor 1");
+}
+
+fn keys_go_to_the_partitions_of_the_java_producer(kafka: &Kafka) {
+    // The hash treats the bytes after the last multiple of four separately, and Java's bytes are signed.
+    let keys = Vec::from_iter((0..60).map(|n| format!("t/{n}{}", "é".repeat(n % 4))));
+    kafka.create_topic("from-java", 7);
+    kafka.produce("from-java", &keys);
+    kafka.create_topic("from-mast", 7);
+    let (broker, api) = started(settings(kafka, "from-mast", json!({})));
+    send_numbers(&broker, keys.len(), |n| keys[n].clone());
+    until_counts(&broker, &api, keys.len(), 0);
+    let [from_mast, from_java] = ["from-mast", "from-java"].map(|topic| {
+        BTreeMap::from_iter(kafka.records(topic).into_iter().map(|record| (record.key, record.partition)))
+    });
+    assert_eq!(from_mast.len(), keys.len());
+    assert_eq!(from_mast, from_java);
+}
+
+fn a_tenants_connector_delivers(kafka: &Kafka) {
+    kafka.create_topic("tenant", 4);
+    let broker = Broker::with("[connectors]\nallow = ['127.0.0.0/8']");
+    let api = Api::bootstrap(&broker).for_tenant("default");
+    create(&api, settings(kafka, "tenant", json!({})));
+    send_range(&broker, 0..100, 3000);
+    until_counts(&broker, &api, 100, 0);
+    assert_eq!(numbers(kafka, "tenant"), Vec::from_iter(0..100));
+}
+
+fn an_oversized_batch_is_split_and_an_oversized_record_becomes_a_dead_letter(kafka: &Kafka) {
+    kafka.create_topic_with("small", &[&[1]], &json!({ "max.message.bytes": "10000" }));
+    let (broker, api) = started(settings(kafka, "small", json!({ "enabled": false })));
+    send_range(&broker, 0..50, 1000);
+    broker.client("").publish("t/large", [b'x'; 20_000], 1);
+    send_range(&broker, 50..100, 1000);
+    sh(&broker, "mast connector enable c");
+    until_counts(&broker, &api, 100, 1);
+    assert_eq!(numbers(kafka, "small"), Vec::from_iter(0..100));
+    assert_contains(&dead_letters(&api)[0].to_string(), &["t/large", "MessageTooLarge"]);
+}
+
+#[test]
+fn a_connector_follows_changes_to_its_topic() {
+    let kafka = Kafka::start();
+    messages_wait_until_a_deleted_topic_is_created_again(&kafka);
+    added_partitions_are_used(&kafka);
+}
+
+fn messages_wait_until_a_deleted_topic_is_created_again(kafka: &Kafka) {
+    kafka.create_topic("deleted", 1);
+    let (broker, api) = started(settings(kafka, "deleted", json!({})));
+    send_range(&broker, 0..10, 0);
+    until_counts(&broker, &api, 10, 0);
+    kafka.delete_topic("deleted");
+    send_range(&broker, 10..20, 0);
+    broker.until("an error", || api.get(PATH).ok()["last_error"].is_string());
+    kafka.create_topic("deleted", 1);
+    until_counts(&broker, &api, 20, 0);
+    assert_eq!(numbers(kafka, "deleted"), Vec::from_iter(10..20));
+}
+
+fn added_partitions_are_used(kafka: &Kafka) {
+    kafka.create_topic("growing", 2);
+    // The rate paces the bursts until the connector next reads the metadata.
+    let (broker, api) = started(settings(kafka, "growing", json!({ "rate": 50 })));
+    let mut sent = 0;
+    let mut partitions_after_a_burst = || {
+        send_numbers(&broker, 64, |n| format!("t/{n}"));
+        sent += 64;
+        until_counts(&broker, &api, sent, 0);
+        let records = kafka.records("growing");
+        assert_eq!(records.len(), sent);
+        BTreeSet::from_iter(records.iter().map(|record| record.partition)).len()
+    };
+    assert_eq!(partitions_after_a_burst(), 2);
+    kafka.grow_topic("growing", 8);
+    broker.until("all partitions", || partitions_after_a_burst() == 8);
+}
+
+#[test]
+fn a_connector_follows_changes_of_leaders() {
+    let kafka = Kafka::start();
+    kafka.start_broker(2);
+    a_partition_without_a_leader_delays_no_other(&kafka);
+    an_election_loses_and_reorders_nothing(&kafka);
+}
+
+fn a_partition_without_a_leader_delays_no_other(kafka: &Kafka) {
+    let mut replicas: [&[u16]; 12] = [&[1]; 12];
+    replicas[5] = &[2];
+    kafka.create_topic_with("leaderless", &replicas, &json!({}));
+    kafka.stop_broker(2);
+    let broker = Broker::with("[limits]\nmemory_budget = '256MiB'");
+    let api = Api::bootstrap(&broker);
+    create(&api, settings(kafka, "leaderless", json!({ "window": 50 })));
+    send_numbers(&broker, 2400, |n| format!("t/{n}"));
+    broker.until("the other partitions", || {
+        let view = api.get(PATH).ok();
+        view["delivered"].as_u64() > Some(2000) && view["backlog"] == view["waiting"] && view["waiting"] != 0
+    });
+    kafka.start_broker(2);
+    until_counts(&broker, &api, 2400, 0);
+    let mut stored = numbers(kafka, "leaderless");
+    stored.sort_unstable();
+    assert_eq!(stored, Vec::from_iter(0..2400));
+    broker.until("the partition's return", || broker.metric_sum("mast_connector_waiting_topics") == 0.0);
+}
+
+fn an_election_loses_and_reorders_nothing(kafka: &Kafka) {
+    kafka.create_topic_with("replicated", &[&[2, 1]], &json!({}));
+    let (broker, api) = started(settings(kafka, "replicated", json!({ "batch": 2 })));
+    send_range(&broker, 0..10, 0);
+    until_counts(&broker, &api, 10, 0);
+    send_range(&broker, 10..400, 0);
+    kafka.stop_broker(2);
+    send_range(&broker, 400..500, 0);
+    until_counts(&broker, &api, 500, 0);
+    assert_eq!(first_copies(numbers(kafka, "replicated")), Vec::from_iter(0..500));
+}
+
+/// Checks that the `wrong` credentials fail with `cause`, and that the waiting message arrives with the `right` ones.
+fn check_credentials(
+    kafka: &Kafka,
+    listener: Listener,
+    topic: &str,
+    wrong: Value,
+    cause: &str,
+    right: Value,
+) {
+    kafka.create_topic(topic, 1);
+    let (broker, api) = started(settings_at(kafka, listener, topic, wrong));
+    send_range(&broker, 0..1, 0);
+    broker.until(cause, || api.get(PATH).ok()["last_error"].to_string().contains(cause));
+    assert!(kafka.records(topic).is_empty(), "{topic}");
+    create(&api, settings_at(kafka, listener, topic, right));
+    until_counts(&broker, &api, 1, 0);
+    assert_eq!(numbers(kafka, topic), [0], "{topic}");
+}
+
+#[test]
+fn a_connector_authenticates_with_tls_and_sasl_and_needs_only_the_write_permission() {
+    let authority = Authority::new("kafka");
+    let kafka = Kafka::secured(&authority, "");
+    let anonymous = json!({ "ca": authority.pem });
+    check_credentials(
+        &kafka,
+        Listener::Tls,
+        "tls",
+        json!({ "ca": Authority::new("other").pem }),
+        "UnknownIssuer",
+        anonymous.clone(),
+    );
+
+    let pair = authority.client("connector");
+    let with_certificate = json!({ "ca": authority.pem, "cert": pair.cert, "key": pair.key });
+    kafka.allow_write("CN=connector");
+    check_credentials(&kafka, Listener::MutualTls, "mutual-tls", anonymous, "alert", with_certificate);
+
+    for (mechanism, user) in [("plain", PLAIN_USER), ("scram-sha-256", "a,n=n"), ("scram-sha-512", "b=o,b")] {
+        if user != PLAIN_USER {
+            kafka.add_scram_user(user, mechanism);
+        }
+        kafka.allow_write(user);
+        let [wrong, right] =
+            ["wrong", PASSWORD].map(|password| sasl_login(&authority, mechanism, user, password));
+        check_credentials(&kafka, Listener::Sasl, mechanism, wrong, "SaslAuthenticationFailed", right);
+    }
+    writes_beyond_a_users_quota_are_stored_once(&kafka, &authority);
+}
+
+fn writes_beyond_a_users_quota_are_stored_once(kafka: &Kafka, authority: &Authority) {
+    kafka.limit_bytes(PLAIN_USER, 2000);
+    kafka.create_topic("quota", 1);
+    let login = sasl_login(authority, "plain", PLAIN_USER, PASSWORD);
+    let (broker, api) = started(settings_at(kafka, Listener::Sasl, "quota", login));
+    // Kafka averages over at most 11 seconds, so this record alone exceeds the quota.
+    send_range(&broker, 0..1, 23_000);
+    until_counts(&broker, &api, 1, 0);
+    send_range(&broker, 1..2, 0);
+    until_counts(&broker, &api, 2, 0);
+    assert!(
+        kafka.metric("kafka.network:type=RequestMetrics,name=ThrottleTimeMs,request=Produce", "Max") > 0.0
+    );
+    assert_eq!(numbers(kafka, "quota"), [0, 1]);
+}
+
+#[test]
+fn a_connector_reconnects_after_kafka_closes_an_expired_or_idle_connection() {
+    let authority = Authority::new("kafka");
+    let kafka = Kafka::secured(&authority, "connections.max.reauth.ms=3000\nconnections.max.idle.ms=5000");
+    kafka.allow_write(PLAIN_USER);
+    kafka.create_topic(TOPIC, 1);
+    let mut login = sasl_login(&authority, "plain", PLAIN_USER, PASSWORD);
+    login["rate"] = json!(10);
+    let (broker, api) = started(settings_at(&kafka, Listener::Sasl, TOPIC, login));
+    let mut sent = 0;
+    let mut deliver_one = || {
+        send_range(&broker, sent..sent + 1, 0);
+        sent += 1;
+        until_counts(&broker, &api, sent, 0);
+    };
+    let metric = |name| kafka.listener_metric(Listener::Sasl, name);
+    broker.until("an expired login", || {
+        deliver_one();
+        metric("expired-connections-killed-count") + metric("successful-reauthentication-total") > 0.0
+    });
+    broker.until("the end of the idle connections", || metric("connection-count") == 0.0);
+    deliver_one();
+    assert_eq!(first_copies(numbers(&kafka, TOPIC)), Vec::from_iter(0..sent));
+}
