@@ -1,7 +1,7 @@
 //! Every acknowledged message becomes exactly one row in PostgreSQL, or one point in InfluxDB.
 
 use crate::connectors::faults::{dead_letters, started, until_counts};
-use crate::connectors::integrations::{PATH, create};
+use crate::connectors::integrations::{PATH, connected_owner, create};
 use crate::delivery::origin::now;
 use crate::support::*;
 use mast_tests::influx::Influx;
@@ -19,6 +19,12 @@ pub fn settings(database: &Postgres, mut more: Value) -> Value {
 
 fn rows(database: &Postgres) -> usize {
     database.sql("SELECT count(*) FROM mqtt_messages").parse().expect("a count")
+}
+
+/// Waits for an SQL condition. Each query starts two processes, so a false one pauses to leave CPU time to the broker.
+fn until_true(broker: &Broker, database: &Postgres, condition: &str) {
+    let query = format!("SELECT CASE WHEN {condition} THEN 'true' ELSE pg_sleep(0.5)::text END");
+    broker.until(condition, || database.sql(&query) == "true");
 }
 
 /// Publishes numbers, and remembers when.
@@ -40,7 +46,7 @@ impl Readings {
     fn check(&self, broker: &Broker, api: &Api, database: &Postgres) {
         let mut stored = 0;
         while stored < self.count {
-            broker.until("more rows", || rows(database) > stored);
+            until_true(broker, database, &format!("(SELECT count(*) FROM mqtt_messages) > {stored}"));
             stored = rows(database);
         }
         broker.until("an empty backlog", || api.get(PATH).ok()["backlog"] == 0);
@@ -64,11 +70,6 @@ fn while_inserting(broker: &Broker, database: &Postgres) {
     broker.until("an insert", || rows(database) > before);
 }
 
-/// The messages of each of the two tests with failures.
-fn total() -> usize {
-    rounds("MAST_ROWS", 200_000)
-}
-
 #[test]
 fn each_message_becomes_one_row_although_the_broker_and_the_database_are_killed() {
     let mut database = Postgres::start();
@@ -79,7 +80,7 @@ fn each_message_becomes_one_row_although_the_broker_and_the_database_are_killed(
     let mut readings = Readings { steps: Vec::new(), count: 0 };
     for round in 0..4 {
         database.kill();
-        readings.send(&mut broker.client("writer"), total() / 4);
+        readings.send(&mut broker.client("writer"), rounds("MAST_ROWS", 200_000) / 4);
         database.launch();
         while_inserting(&broker, &database);
         if round % 2 == 0 {
@@ -90,25 +91,48 @@ fn each_message_becomes_one_row_although_the_broker_and_the_database_are_killed(
     readings.check(&broker, &api, &database);
 }
 
+/// Makes the inserts of the numbers from `first` on wait until the table `held` is empty.
+fn hold_inserts(database: &Postgres, first: usize) {
+    database.sql(&format!(
+        "CREATE TABLE held AS SELECT true; \
+         CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS \
+         'BEGIN WHILE EXISTS (SELECT FROM held) LOOP PERFORM pg_sleep(0.1); END LOOP; RETURN NEW; END'; \
+         CREATE TRIGGER hold BEFORE INSERT ON mqtt_messages FOR EACH ROW \
+         WHEN (NEW.payload::int >= {first}) EXECUTE FUNCTION hold()"
+    ));
+}
+
 #[test]
 fn cluster_each_message_becomes_one_row_although_the_owning_edge_and_the_database_are_killed() {
-    let (mut database, servers) = (Postgres::start(), Servers::start(1));
-    let mut edges = Vec::from(["a", "b"].map(|name| edge(&servers, name, 8, "lease = '5s'")));
+    // The outage's backlog exceeds the connector's window and its queue in memory. On a busy machine, reading a much larger
+    // one makes the store's requests time out, and each timeout restarts the connector.
+    let eighth = rounds("MAST_ROWS", 4000) / 8;
+    let mut database = Postgres::start();
+    let servers = Servers::start(1);
+    let mut edges = ["a", "b"].map(|name| edge(&servers, name, 8, "lease = '5s'"));
     let apis = mast_tests::cluster::apis([&edges[0], &edges[1]]);
-    create(&apis[0], settings(&database, json!({})));
+    create(&apis[0], settings(&database, json!({ "timeout": "10m" })));
     database.sql(apis[0].get(PATH).ok()["ddl"].as_str().expect("a statement"));
-    edges[0].until("the connection", || apis[0].get(PATH).ok()["state"] == "connected");
-    let owner = usize::from(apis[0].get(PATH).ok()["node"] == "b");
-    let (api, mut owner, other) = (&apis[1 - owner], edges.swap_remove(owner), &edges[0]);
-    let (mut readings, mut writer) = (Readings { steps: Vec::new(), count: 0 }, other.client("writer"));
-    readings.send(&mut writer, total() / 4);
+    hold_inserts(&database, 2 * eighth);
+    let mut readings = Readings { steps: Vec::new(), count: 0 };
+    let mut writer = edges[1 - connected_owner(&edges[0], &apis[0])].client("writer");
+    readings.send(&mut writer, eighth);
     database.kill();
-    readings.send(&mut writer, total() / 2);
+    readings.send(&mut writer, 6 * eighth);
+    writer.disconnect();
     database.launch();
-    while_inserting(other, &database);
-    owner.kill();
-    readings.send(&mut writer, total() / 4);
-    readings.check(other, api, &database);
+    until_true(
+        &edges[0],
+        &database,
+        "EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND application_name <> 'psql')",
+    );
+    // The connector may have moved, as it does when its edge is short of CPU time for a few seconds.
+    let owner = connected_owner(&edges[0], &apis[0]);
+    edges[owner].kill();
+    database.sql("DELETE FROM held");
+    let survivor = 1 - owner;
+    readings.send(&mut edges[survivor].client("writer"), eighth);
+    readings.check(&edges[survivor], &apis[survivor], &database);
 }
 
 #[test]
