@@ -336,6 +336,38 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/console-logins": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_console_logins"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/console-logins/{who}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        delete: operations["end_console_logins"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/devices": {
         parameters: {
             query?: never;
@@ -1856,6 +1888,13 @@ export interface components {
             waiting_for?: string | null;
             warnings?: string[];
         };
+        ConsoleLoginView: {
+            expires: number;
+            logins: number;
+            role: components["schemas"]["Role"];
+            tenant?: string | null;
+            who: string;
+        };
         ConsoleSettings: {
             accounts: boolean;
             branding: components["schemas"]["BrandingObject"];
@@ -1967,6 +2006,9 @@ export interface components {
             totals: {
                 [key: string]: number;
             };
+        };
+        EndedLogins: {
+            ended: number;
         };
         Erasure: {
             client?: string | null;
@@ -2372,6 +2414,17 @@ export interface components {
                 waiting?: number;
                 waiting_for?: string | null;
                 warnings?: string[];
+            }[];
+            next?: string | null;
+            total?: number | null;
+        };
+        Page_ConsoleLoginView: {
+            items: {
+                expires: number;
+                logins: number;
+                role: components["schemas"]["Role"];
+                tenant?: string | null;
+                who: string;
             }[];
             next?: string | null;
             total?: number | null;
@@ -3933,6 +3986,66 @@ export interface operations {
             };
         };
     };
+    list_console_logins: {
+        parameters: {
+            query?: {
+                after?: string;
+                limit?: number;
+                tenant?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_ConsoleLoginView"];
+                };
+            };
+        };
+    };
+    end_console_logins: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                who: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["EndedLogins"];
+                };
+            };
+        };
+    };
     find_devices: {
         parameters: {
             query?: {
@@ -4480,6 +4593,7 @@ export interface operations {
             query?: {
                 code?: string;
                 error?: string;
+                error_description?: string;
                 state?: string;
             };
             header?: never;

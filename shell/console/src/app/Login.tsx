@@ -10,13 +10,20 @@ import { Form, FormError, TextInput } from "../ui/inputs";
 import { Note } from "../ui/Page";
 import { printable } from "../ui/printable";
 import { useBranding } from "./branding";
+import { saveLinkedPage } from "./linkedPage";
 import { Logo } from "./Logo";
 
 const SSO_ERRORS = new Map([
   ["expired", "Single sign-on took too long, or did not start at the console's public URL. Try again."],
-  ["denied", "The identity provider refused the login, or you cancelled it."],
-  ["provider", "The identity provider is unreachable or sent an invalid response. The broker's log has the details."],
-  ["no_role", "None of your groups has a role in this console. Ask an administrator for access."],
+  ["denied", "The identity provider refused the login, or you cancelled it. The broker's log has the details."],
+  [
+    "provider",
+    "The identity provider is unreachable, is not set up for this console, or sent an invalid response. The broker's log has the details.",
+  ],
+  [
+    "no_role",
+    "Your account has no role in this console. Ask an administrator for access, or use single sign-on again with another account.",
+  ],
   ["group_overage", "You are in too many groups, so the identity provider sent none. Ask an administrator for help."],
   ["unavailable", "The broker cannot store logins at the moment. Try again, or use an API token."],
 ]);
@@ -103,7 +110,7 @@ export function Login({ failure }: { failure: Error | null }) {
           {ssoError && <Warning>{ssoError}</Warning>}
           {settings?.oidc && (
             <>
-              <Button component="a" href="api/v1/oidc-login" variant="light">
+              <Button component="a" href="api/v1/oidc-login" variant="light" onClick={saveLinkedPage}>
                 Use single sign-on
               </Button>
               <Divider label="or" />

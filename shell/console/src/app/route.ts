@@ -1,5 +1,8 @@
 // Hash routes of the form `#/clients?tenant=acme&client=pump-1`.
 import { useSyncExternalStore } from "react";
+import { restoreLinkedPage } from "./linkedPage";
+
+restoreLinkedPage();
 
 /** `visit` counts navigations, including Back. `replaceParams` is not one. */
 let current = { hash: location.hash, visit: 0 };

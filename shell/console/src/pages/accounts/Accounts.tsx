@@ -1,5 +1,5 @@
 import { api, ifMatch, type Schemas } from "../../api/client";
-import { useScope, useTenantFilter, type Role } from "../../app/scope";
+import { useHasRole, useScope, useTenantFilter, type Role } from "../../app/scope";
 import { Warning } from "../../ui/alerts";
 import { ConfirmButton, DialogButton, FormDialog, RowButton } from "../../ui/dialog";
 import { RoleField, TenantField } from "../../ui/fields";
@@ -8,6 +8,7 @@ import { TextInput } from "../../ui/inputs";
 import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Literal, Status, Time } from "../../ui/values";
+import { Logins } from "./Logins";
 import { PasswordFields, readPassword } from "./PasswordFields";
 
 const create = (form: FormValues) =>
@@ -48,6 +49,7 @@ function Actions({ account }: { account: Schemas["OperatorView"] }) {
 
 export function Accounts() {
   const tenant = useTenantFilter();
+  const isAdmin = useHasRole("admin");
   return (
     <Page
       title="Accounts"
@@ -78,6 +80,7 @@ export function Accounts() {
         actions={(account) => <Actions account={account} />}
       />
       <Note>Single sign-on needs no account: the configuration file maps groups to roles.</Note>
+      {isAdmin && <Logins />}
     </Page>
   );
 }
