@@ -2,14 +2,23 @@ import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import { defineConfig } from "@playwright/test";
 
-const executablePath = process.env.PATH.split(delimiter)
-  .map((directory) => join(directory, "chromium"))
-  .find(existsSync);
-if (!executablePath) throw new Error("chromium is not on PATH: run tests/setup.sh");
+const findProgram = (name) =>
+  process.env.PATH.split(delimiter)
+    .map((directory) => join(directory, name))
+    .find(existsSync);
+
+// The full browser needs much more CPU time, because it builds its own user interface for every test.
+const executablePath = findProgram("chromium-headless-shell") ?? findProgram("chromium");
+if (!executablePath) throw new Error("chromium is not on PATH: run tests/setup.sh --all");
 
 export default defineConfig({
   testDir: "tests",
-  workers: 1,
+  testIgnore: "**/tests/keycloak/**",
+  // Each suite empties its own directory when it starts.
+  outputDir: "test-results/console",
+  // One test can use the CPU while the other waits for a timer of its broker.
+  workers: 2,
+  fullyParallel: true,
   forbidOnly: true,
   reporter: "list",
   // These limits detect hangs, not slowness.

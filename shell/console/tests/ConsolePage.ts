@@ -1,5 +1,6 @@
 import AxeBuilder from "@axe-core/playwright";
 import { expect, type Locator, type Page } from "@playwright/test";
+import { withFastPolling } from "./polling";
 
 /** Operates the console through its visible labels. */
 export class ConsolePage {
@@ -94,6 +95,11 @@ export class ConsolePage {
   async dismiss(text: string) {
     await expect(this.dialog).toContainText(text);
     await this.press("Close", this.dialog);
+  }
+
+  /** Awaits an expectation that holds only after the page has polled the broker again. */
+  polled(expectation: Promise<void>) {
+    return withFastPolling(this.page, expectation);
   }
 
   async expectFieldError(label: string, message: RegExp) {

@@ -38,14 +38,14 @@ test("creates, tests, pauses and deletes a webhook", async ({ page, ui, broker, 
   await ui.dismiss("Connected to 127.0.0.1");
   const client = await broker.connect({ clientId: "meter" });
   await client.publishAsync("site/first", "on", { qos: 1 });
-  await expect(cell("Delivered")).toHaveText("1");
+  await ui.polled(expect(cell("Delivered")).toHaveText("1"));
   expect(target.requests).toEqual([expect.stringMatching(/^Bearer s3cret .*site\/first/)]);
 
   await ui.press("Disable");
   await ui.save();
-  await expect(cell("State")).toHaveText(/Disabled.*single/);
+  await ui.polled(expect(cell("State")).toHaveText(/Disabled.*single/));
   await client.publishAsync("site/second", "on", { qos: 1 });
-  await expect(cell("Backlog")).toHaveText(/^1oldest/);
+  await ui.polled(expect(cell("Backlog")).toHaveText(/^1oldest/));
   await ui.press("Edit");
   await expect(ui.dialog.getByLabel("Bearer token")).toHaveValue("********");
   await ui.submit({ URLs: `${target.url}/moved` });
@@ -71,7 +71,7 @@ test("lists dead letters, sends them again and deletes them", async ({ page, ui,
   await broker.api("POST", "/operators", { name: "vic", role: "operator", password: "only looking" });
   await page.goto(`${broker.consoleUrl}#/connectors`);
   await ui.logInAs("vic", "only looking");
-  await expect(ui.row("hook")).toContainText(/None delivered.*1 stored/);
+  await ui.polled(expect(ui.row("hook")).toContainText(/None delivered.*1 stored/));
   await page.getByRole("link", { name: "View dead letters of hook" }).click();
   const cells = ui.row("site/first").getByRole("cell");
   await expect(cells).toHaveText([/\d:\d\d/, "site/first", /^meter.*\d:\d\d/, /422/, "6 B", "21.5 C", "View"]);
@@ -88,12 +88,12 @@ test("lists dead letters, sends them again and deletes them", async ({ page, ui,
   await ui.submit();
   await ui.dismiss("Messages returned to the backlog: 1");
   await expect.poll(() => target.requests).toEqual([expect.stringContaining("21.5 C")]);
-  await expect(page.getByText("This connector has no dead letters.")).toBeVisible();
+  await ui.polled(expect(page.getByText("This connector has no dead letters.")).toBeVisible());
 
   // A dead letter that arrives during the confirmation is not deleted.
   status = 422;
   await client.publishAsync("site/second", "on", { qos: 1 });
-  await ui.press("Delete all");
+  await ui.polled(ui.press("Delete all"));
   await expect(ui.dialog).toContainText("Delete 1 dead letter?");
   await client.publishAsync("site/third", "on", { qos: 1 });
   await expect.poll(() => broker.api("GET", `${HOOK}/dead-letters`)).toMatchObject({ total: 2 });
@@ -104,7 +104,7 @@ test("lists dead letters, sends them again and deletes them", async ({ page, ui,
   // A row's actions leave the older dead letter in place.
   await client.publishAsync("site/fourth", "unwanted", { qos: 1 });
   await client.publishAsync("site/fifth", "resent", { qos: 1 });
-  await expect(ui.row("site/")).toHaveCount(3);
+  await ui.polled(expect(ui.row("site/")).toHaveCount(3));
   status = 200;
   target.requests.length = 0;
   await ui.press("Delete", ui.row("site/fourth"));
@@ -114,7 +114,7 @@ test("lists dead letters, sends them again and deletes them", async ({ page, ui,
   await expect.poll(() => target.requests).toEqual([expect.stringContaining("resent")]);
   await expect(ui.row("site/")).toHaveText([/site\/third/]);
   await ui.open("Connectors");
-  await expect(ui.row("hook")).toContainText(/Connected.*1 stored/);
+  await ui.polled(expect(ui.row("hook")).toContainText(/Connected.*1 stored/));
 });
 
 test("shows the messages of a failing topic as waiting", async ({ ui, broker, defer }) => {
@@ -128,9 +128,9 @@ test("shows the messages of a failing topic as waiting", async ({ ui, broker, de
   // Without other deliveries, the failure would count as an outage.
   const traffic = setInterval(() => client.publish("site/good", "on", { qos: 1 }), 200);
   defer(() => clearInterval(traffic));
-  await expect(ui.row("hook")).toContainText(/Topics failing.*1 waiting/);
+  await ui.polled(expect(ui.row("hook")).toContainText(/Topics failing.*1 waiting/));
   status = 200;
-  await expect(ui.row("hook")).toContainText("Connected");
+  await ui.polled(expect(ui.row("hook")).toContainText("Connected"));
 });
 
 test("warns about colliding message IDs until a suffix is set", async ({ ui, broker }) => {
@@ -169,7 +169,7 @@ test("marks a connector as stalled until it delivers again", async ({ ui, broker
   await ui.press("hook");
   await ui.dismiss("Stalled since");
   status = 200;
-  await expect(state).toHaveText(/^Connected/);
+  await ui.polled(expect(state).toHaveText(/^Connected/));
 });
 
 test("sets and removes a webhook's OAuth and delivery settings", async ({ ui, broker }) => {
@@ -243,7 +243,7 @@ test("offers only the connector actions that the role and the file permit", asyn
   await broker.api("POST", "/operators", { name: "vic", role: "viewer", password: "only looking" });
   await page.goto(`${broker.consoleUrl}#/connectors`);
   await ui.logInAs("vic", "only looking");
-  await expect(ui.row("fixed")).toContainText(/Retrying.*refused.*Configuration file/);
+  await ui.polled(expect(ui.row("fixed")).toContainText(/Retrying.*refused.*Configuration file/));
   await ui.press("fixed");
   await ui.dismiss('topics = ["a/#"]');
 

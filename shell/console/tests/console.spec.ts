@@ -49,7 +49,7 @@ test("sets up a tenant, finds its client and explains refusals", async ({ page, 
     await ui.press(action);
     await ui.save();
   }
-  await expect(page.getByText("This client has no session.")).toBeVisible();
+  await ui.polled(expect(page.getByText("This client has no session.")).toBeVisible());
   expect(client.connected).toBe(false);
   await expect(broker.connect(login)).rejects.toThrow("Banned");
 });
@@ -201,10 +201,10 @@ client_port = ${secondNats}`,
   await expect(page.getByRole("region", { name: "Streams" })).toContainText("first");
   await ui.press("Drain", ui.row("second"));
   await ui.save();
-  await expect(ui.row("second")).toContainText("Draining");
+  await ui.polled(expect(ui.row("second")).toContainText("Draining"));
   expect(await reason).toBe(0x9c);
   await ui.expectAccessible();
   await ui.press("Resume");
   await ui.save();
-  await expect(ui.row("second")).toContainText("Ready");
+  await ui.polled(expect(ui.row("second")).toContainText("Ready"));
 });

@@ -1,10 +1,10 @@
 import { test as base, expect } from "@playwright/test";
 import mqtt, { type IClientOptions, type MqttClient } from "mqtt";
-import { preview } from "vite";
 import { startBroker } from "../scripts/broker.js";
 import { ConsolePage } from "./ConsolePage";
+import { trackIntervals } from "./polling";
 
-type Broker = Awaited<ReturnType<typeof startBroker>> & {
+export type Broker = Awaited<ReturnType<typeof startBroker>> & {
   consoleUrl: string;
   connect: (options: IClientOptions) => Promise<MqttClient>;
 };
@@ -33,6 +33,7 @@ export const test = base.extend<Fixtures>({
       let consoleUrl = `${broker.url}/`;
       const outDir = process.env.MAST_CONSOLE_DIR;
       if (outDir) {
+        const { preview } = await import("vite");
         const server = await preview({
           build: { outDir },
           preview: { host: "127.0.0.1", port: 0, proxy: { "/api": { target: broker.url, ws: true } } },
@@ -65,6 +66,7 @@ export const test = base.extend<Fixtures>({
     await page.addInitScript(
       `addEventListener("securitypolicyviolation", (e) => reportViolation(e.violatedDirective))`,
     );
+    await page.addInitScript(trackIntervals);
     await use(new ConsolePage(page));
     expect(problems).toEqual([]);
   },

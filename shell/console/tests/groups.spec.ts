@@ -15,7 +15,7 @@ test("inspects a group's backlog in two steps, then purges and rewinds it", asyn
   await ui.open("Groups");
   await expect(ui.row("crew").getByRole("cell")).toContainText(["Declared", "jobs/#", "By topic", "0 of 0", "0", "3"]);
   await page.getByRole("link", { name: "crew" }).click();
-  await expect(fact(page, "Backlog")).toHaveText("3");
+  await ui.polled(expect(fact(page, "Backlog")).toHaveText("3"));
   await expect(fact(page, "Oldest message")).toHaveText(/^\d+\ss old$/);
   await expect(ui.row("weld")).toHaveText([/weld 1.*sender/, /weld 2/, /weld 3/]);
   await ui.expectAccessible();
@@ -23,21 +23,21 @@ test("inspects a group's backlog in two steps, then purges and rewinds it", asyn
   await ui.press("Purge");
   await ui.submit();
   await ui.dismiss("Messages dropped: 3");
-  await expect(fact(page, "Backlog")).toHaveText("0");
+  await ui.polled(expect(fact(page, "Backlog")).toHaveText("0"));
 
   await ui.press("Rewind");
   await ui.submit({ "Rewind to": "2d" });
   await ui.expectFieldError("Rewind to", /history begins only at/);
   await ui.save({ "Rewind to": "earliest" });
-  await expect(fact(page, "Backlog")).toHaveText("3");
+  await ui.polled(expect(fact(page, "Backlog")).toHaveText("3"));
 
   const worker = await broker.connect({ clientId: "worker" });
   await worker.subscribeAsync("$share/crew/jobs/#", { qos: 1 });
-  await expect(ui.row("worker").locator('[data-label="Acknowledged"]')).toHaveText("3");
+  await ui.polled(expect(ui.row("worker").locator('[data-label="Acknowledged"]')).toHaveText("3"));
   await page.getByRole("link", { name: "worker" }).click();
   await ui.tab("Subscriptions");
   await page.getByRole("link", { name: "$share/crew/jobs/#" }).click();
-  await expect(fact(page, "Backlog")).toHaveText("0");
+  await ui.polled(expect(fact(page, "Backlog")).toHaveText("0"));
 });
 
 test("creates, edits and deletes a group, but not one of the file", async ({ page, ui, start }) => {

@@ -101,7 +101,7 @@ test("offers a stream for a topic without one, then edits and deletes it", async
   await expect(page.getByRole("figure")).toBeHidden();
 
   await ui.open("Streams");
-  await expect(ui.row("site/#").locator('[data-label="Messages"]')).toHaveText("1");
+  await ui.polled(expect(ui.row("site/#").locator('[data-label="Messages"]')).toHaveText("1"));
   await ui.press("New stream");
   await ui.submit({ Name: "doors", "Topic filter": "+/door" });
   await expect(ui.dialog.getByRole("alert")).toContainText("overlaps");

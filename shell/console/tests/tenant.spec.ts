@@ -24,7 +24,7 @@ test("follows an alarm to its limit, and turns presence on", async ({ page, ui, 
   await broker.connect({ clientId: "meter" });
   await ui.logIn(`${broker.consoleUrl}#/alarms`, broker.token());
   await page.getByRole("alert").getByRole("link", { name: "See limits" }).click();
-  await expect(ui.row("1 of 1")).toContainText("connections");
+  await ui.polled(expect(ui.row("1 of 1")).toContainText("connections"));
   await expect(ui.row("Node default").first()).toBeVisible();
 
   await ui.open("Presence");
