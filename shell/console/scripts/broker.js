@@ -9,8 +9,8 @@ import { fileURLToPath } from "node:url";
 
 const START_TIMEOUT_MS = 30_000;
 const repository = fileURLToPath(new URL("../../..", import.meta.url));
-const target = resolve(repository, process.env.CARGO_TARGET_DIR ?? "target");
-const binary = resolve(repository, process.env.MAST_BIN ?? join(target, "debug/mast"));
+export const target = resolve(repository, process.env.CARGO_TARGET_DIR ?? "target");
+export const binary = resolve(repository, process.env.MAST_BIN ?? join(target, "debug/mast"));
 
 /** Runs a command of the binary and returns its output. Throws if it fails. */
 export const runMast = (...args) => execFileSync(binary, args, { encoding: "utf8" });
@@ -72,5 +72,5 @@ ${extraConfig}`,
     if (!response.ok) throw new Error(`${method} ${path}: ${text}`);
     return text ? JSON.parse(text) : undefined;
   };
-  return { url, mqttPort, token, api, stop };
+  return { url, mqttPort, directory, config, log: () => log, token, api, stop };
 }

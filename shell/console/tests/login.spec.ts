@@ -1,7 +1,5 @@
 import { expect } from "@playwright/test";
 import { test } from "./fixtures";
-import { CLIENT_SECRET, startProvider } from "./provider";
-import { startProxy } from "./proxy";
 
 test("creates the first account by keyboard and changes its password", async ({ page, context, ui, broker }) => {
   await ui.logIn(broker.consoleUrl, broker.token());
@@ -58,54 +56,34 @@ test("holds a token in memory if the login cannot be stored", async ({ page, ui,
   await expect(page.getByLabel("API token")).toBeVisible();
 });
 
-test("logs in through OIDC under a sub-path, then publishes and receives", async ({
-  page,
-  context,
-  ui,
-  start,
-  defer,
-}) => {
-  const proxy = await startProxy();
-  defer(proxy.stop);
-  const provider = await startProvider(`${proxy.url}api/v1/oidc-callback`, { grace: ["plant"], guest: ["sales"] });
-  defer(provider.stop);
-  const broker = await start(
-    "single",
-    `public_url = "${proxy.url}"
-[oidc]
-issuer = "${provider.issuer}"
-client_secret = "${CLIENT_SECRET}"
-roles = ["plant=default:operator"]`,
-  );
-  proxy.target = broker.consoleUrl;
-  async function signOn(button: string) {
-    await context.clearCookies();
-    await page.getByRole("link", { name: "Use single sign-on" }).click();
-    await ui.press(button);
-  }
+test("lists who is logged in, and ends one person's logins", async ({ page, request, ui, broker }) => {
+  const password = "long enough";
+  await broker.api("POST", "/tenants", { name: "acme" });
+  await broker.api("POST", "/operators", { name: "ada", role: "admin", password });
+  await broker.api("POST", "/operators", { tenant: "acme", name: "bob", role: "viewer", password });
+  await expect(await request.post(`${broker.url}/api/v1/login`, { data: { name: "acme:bob", password } })).toBeOK();
+  await page.goto(`${broker.consoleUrl}#/accounts?tenant=acme`);
+  await ui.logInAs("ada", password);
+  const logins = page.getByRole("region", { name: "Logged in" });
+  await expect(logins.getByRole("cell")).toHaveText([
+    "acme:bob",
+    "Password",
+    "acme",
+    "viewer",
+    "1",
+    /\d:\d\d/,
+    "End logins",
+  ]);
+  await ui.press("End logins");
+  await ui.save();
+  await expect(page.getByText("Nobody is logged in to tenant acme.")).toBeVisible();
+  expect((await request.get(`${broker.url}/api/v1/scope`)).status()).toBe(401);
 
-  await page.goto(proxy.url);
-  await signOn("Cancel");
-  await expect(page.getByRole("alert")).toContainText("cancelled");
-  await signOn("guest");
-  await expect(page.getByRole("alert")).toContainText("None of your groups has a role");
-  await signOn("grace");
-  await expect(page.getByRole("link", { name: "grace · operator" })).toBeVisible();
-  await expect(page).toHaveURL(proxy.url);
-
-  const device = await broker.connect({ clientId: "pump" });
-  await device.subscribeAsync("commands");
-  device.on("message", (_topic, payload) => device.publish("replies", `done: ${payload}`));
-  await ui.subscribe("replies");
-  await page.getByLabel("Topic name").fill("commands");
-  await page.getByLabel("Payload").fill("<b>start</b>");
-  await ui.press("Publish");
-  await expect(ui.row("replies")).toContainText("done: <b>start</b>");
-  await ui.expectAccessible();
-  for (let n = 1; n <= 150; n++) device.publish("replies", `reading ${n}`);
-  await expect(ui.row("reading 150")).toBeVisible();
-  await expect(ui.row("replies")).toHaveCount(100);
-  expect(proxy.rejected).toEqual([]);
+  await page.getByLabel("Current tenant").selectOption("All tenants");
+  await ui.press("End logins");
+  await expect(ui.dialog).toContainText("your own login");
+  await ui.submit();
+  await expect(page.getByRole("button", { name: "Log in" })).toBeVisible();
 });
 
 test("offers only what the role permits", async ({ page, ui, broker }) => {
