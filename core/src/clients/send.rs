@@ -313,6 +313,7 @@ impl Clients {
                 }
             }
             let persistent = session.is_persistent();
+            let may_repeat = session.may_repeat_next();
             let (feed, window) = session.feed_and_window_mut();
             let Some(next) = feed.pending().front() else { break };
             if conn.out().len() >= self.settings.out_high_water {
@@ -357,7 +358,7 @@ impl Clients {
             let (packet_id, serial) = window.next_id();
             if !reserve {
                 let head = Head {
-                    dup: false,
+                    dup: may_repeat,
                     qos: next.qos,
                     retain: next.retain,
                     packet_id,

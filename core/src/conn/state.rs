@@ -469,11 +469,10 @@ impl Conn {
     }
 
     /// The limit on a persistent session's unreleased QoS 2 IDs: one window from earlier connections and one from this.
-    /// MQTT 3.x clients do not know the window, so they get room for a burst.
-    pub fn max_unreleased(&self) -> usize {
-        const V3_BURST: usize = 1024;
+    /// MQTT 3.x has no window, so its clients get `v3_limit`.
+    pub fn max_unreleased(&self, v3_limit: usize) -> usize {
         let windows = 2 * usize::from(self.publishes.receive_maximum());
-        self.pipeline.releases() + if self.version.is_v5() { windows } else { windows.max(V3_BURST) }
+        self.pipeline.releases() + if self.version.is_v5() { windows } else { windows.max(v3_limit) }
     }
 
     /// Whether every packet processed so far has taken effect and has its response.

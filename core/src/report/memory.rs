@@ -8,7 +8,7 @@ use crate::message::Message;
 use crate::session::Session;
 use crate::session::feed::{Feed, Queued};
 use crate::session::window::Inflight;
-use crate::tenant::memory::{Footprint, subscription_bytes};
+use crate::tenant::memory::{Footprint, subscription_bytes, unreleased_id_bytes};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 
@@ -95,6 +95,10 @@ impl MemorySweep {
         let footprint = self.of(session.tenant());
         footprint.clients +=
             (size_of::<Session>() + SESSION_INDEX_BYTES + 3 * session.client_id().len() + will) as u64;
+        if session.is_persistent() {
+            footprint.clients +=
+                (session.inbound().len() * unreleased_id_bytes(session.client_id().len())) as u64;
+        }
         footprint.subscriptions += session.subscription_bytes();
         footprint.output += queue_bytes(session.feed().pending(), |queued: &Queued| Some(&queued.message))
             + queue_bytes(session.window().inflight(), |entry: &Inflight| entry.message.as_ref());

@@ -13,6 +13,7 @@ pub(crate) mod backlog;
 pub(crate) mod deadlines;
 pub(crate) mod downgrade;
 pub(crate) mod feed;
+pub(crate) mod maybe_sent;
 pub(crate) mod outgoing;
 pub(crate) mod presence;
 pub(crate) mod record;

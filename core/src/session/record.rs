@@ -59,8 +59,8 @@ pub(crate) struct SessionRecord {
     /// Claims for evaluating permissions while the session is offline.
     pub claims: Claims,
     pub will: Option<Will>,
-    /// Flags, which released versions ignore and store as 0: [`crate::report::client_events::OWES_DISCONNECT`],
-    /// [`super::presence::OWES_PRESENCE`] and [`DORMANT`].
+    /// Flags, which a release ignores unless it knows them: [`crate::report::client_events::OWES_DISCONNECT`],
+    /// [`super::presence::OWES_PRESENCE`], [`DORMANT`] and [`super::maybe_sent::UNLISTED_DELIVERIES`].
     pub kind: u8,
 }
 

@@ -20,6 +20,7 @@ use crate::peer::GroupRef;
 use crate::session::backlog::Backlog;
 use crate::session::feed::{Feed, Queued, Source};
 use crate::session::inbound::InboundIds;
+use crate::session::maybe_sent::{MaybeSent, UNLISTED_DELIVERIES};
 use crate::session::presence::{OWES_PRESENCE, Presence};
 use crate::session::record::SessionRecord;
 use crate::session::replays::Replays;
@@ -54,6 +55,7 @@ pub(crate) struct Session {
     feed: Feed,
     /// The outbound QoS 1 and 2 messages whose exchanges have not finished.
     window: DeliveryWindow,
+    maybe_sent: Added<MaybeSent>,
     /// The session outlives its connection.
     persistent: bool,
     client_id: Box<str>,
@@ -104,7 +106,7 @@ pub(crate) struct Session {
 
 crate::field::fields! {
     Session {
-        conn, mount, uid, feed, window, persistent, client_id, principal, claims, permissions, expiry_secs, epoch, stored,
+        conn, mount, uid, feed, window, maybe_sent, persistent, client_id, principal, claims, permissions, expiry_secs, epoch, stored,
         subscriptions, inbound, will, away, presence, redirected, backlog, reloading, scans, replays, busy, waiting, log_filters,
         newest_start, last_disconnect;
         subscription_bytes(put_skipped, take_default), shared_index(put_skipped, take_default)
@@ -263,6 +265,7 @@ impl Session {
             mount,
             uid,
             feed: Feed::default(),
+            maybe_sent: Added::default(),
             window: DeliveryWindow::default(),
             persistent: false,
             client_id,
@@ -317,6 +320,13 @@ impl Session {
 
     /// The record that names this shard and node as the owner.
     pub fn to_record(&self, owner: ShardIx, node: NodeId) -> SessionRecord {
+        let mut kind = 0;
+        if self.presence.is_owed() {
+            kind |= OWES_PRESENCE;
+        }
+        if !self.maybe_sent.is_empty() {
+            kind |= UNLISTED_DELIVERIES;
+        }
         SessionRecord {
             uid: self.uid,
             epoch: self.epoch,
@@ -330,8 +340,20 @@ impl Session {
             principal: self.principal.clone(),
             claims: self.claims.clone(),
             will: self.will.as_deref().cloned(),
-            kind: if self.presence.is_owed() { OWES_PRESENCE } else { 0 },
+            kind,
         }
+    }
+
+    /// Notes that the client may have received any message up to `head`, and those of the unfinished retained replays.
+    pub fn assume_sent_up_to(&mut self, head: Position) {
+        let last_replay = self.replays.iter().map(|replay| replay.number).max().unwrap_or(0);
+        *self.maybe_sent = MaybeSent::up_to(head, last_replay);
+    }
+
+    /// Whether an earlier connection may have received the first queued message.
+    #[inline]
+    pub fn may_repeat_next(&self) -> bool {
+        self.feed.pending().front().is_some_and(|next| self.maybe_sent.contains(next))
     }
 
     /// Whether the session has a record, as far as this shard knows.
@@ -426,6 +448,10 @@ impl Session {
     /// lost. `head` is the log position offered to all sessions.
     pub fn suspend_deliveries(&mut self, head: &Position) -> u64 {
         debug_assert!(self.conn.is_none());
+        if !self.feed.is_behind() && self.feed.pending().is_empty() && self.replays.iter().next().is_none() {
+            // Whatever is still unacknowledged is in the window now.
+            *self.maybe_sent = MaybeSent::default();
+        }
         self.end_downgrades(head);
         self.replays.park();
         self.window.mark_all_unsent();

@@ -61,7 +61,7 @@ pub(crate) struct DeliveryWindow {
     /// The number of packet IDs allocated so far. Unlike `next_id`, it does not wrap around.
     serial: u64,
     /// Number of entries inherited from an earlier connection. Only a hint that avoids a search when it is 0.
-    left_over: usize,
+    left_over: u32,
 }
 
 crate::field::fields! { DeliveryWindow { inflight, size, next_id, serial, left_over } }
@@ -143,7 +143,7 @@ impl DeliveryWindow {
 
     /// Records that a new connection has inherited all entries.
     pub fn inherit(&mut self) {
-        self.left_over = self.inflight.len();
+        self.left_over = self.inflight.len() as u32;
     }
 
     /// Prepares a pass that resends entries, and returns the number already sent on this connection.

@@ -17,7 +17,7 @@ use crate::session::will::Will;
 use crate::session::{Session, Sub, SubKey};
 use crate::shard::Shard;
 use crate::store::key::{Key, Space};
-use crate::store::port::{CommitResult, Expect, Refusal, Write};
+use crate::store::port::{CommitResult, Durability, Expect, Refusal, Write};
 use crate::store::position::Seq;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
@@ -26,6 +26,9 @@ use crate::topic;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+
+/// The size of the keys that one commit of [`Shard::delete_in_portions`] deletes.
+const MAX_PORTION_KEY_BYTES: usize = 128 << 10;
 
 impl Shard {
     pub(crate) fn add_session(&mut self, session: Session) -> SessionId {
@@ -300,11 +303,34 @@ impl Shard {
             for filter in session.subscriptions().keys().chain(doubtful) {
                 delete(Space::Filter, &[client, filter.as_bytes()]);
             }
-            for packet_id in session.inbound().iter() {
-                delete(Space::Inbound, &[client, &inbound_tail(session.uid(), packet_id)]);
+            let id_key = |id| Key::new(Space::Inbound, &name, &[client, &inbound_tail(session.uid(), id)]);
+            let id_keys = Vec::from_iter(session.inbound().iter().map(id_key));
+            let bytes: usize = id_keys.iter().map(|key| key.as_bytes().len()).sum();
+            // A cluster's store divides a large commit itself, and keeps its condition.
+            if bytes <= MAX_PORTION_KEY_BYTES || self.cx.is_clustered() {
+                writes.extend(id_keys.into_iter().map(|key| Write::Delete { key, expect: Expect::Any }));
+            } else {
+                self.delete_in_portions(id_keys);
             }
         }
         writes
+    }
+
+    /// Deletes the keys of ended sessions, in commits that the smallest store accepts. Keys that a failure leaves are
+    /// deleted at the next start.
+    pub(super) fn delete_in_portions(&mut self, keys: Vec<Key>) {
+        let mut keys = keys.into_iter().peekable();
+        while keys.peek().is_some() {
+            let mut writes = Vec::new();
+            let mut bytes = 0;
+            while bytes < MAX_PORTION_KEY_BYTES
+                && let Some(key) = keys.next()
+            {
+                bytes += key.as_bytes().len();
+                writes.push(Write::Delete { key, expect: Expect::Any });
+            }
+            self.cx.commit(Op::End { fallback: Default::default(), will: None }, writes, Durability::Stored);
+        }
     }
 
     /// Handles a CONNECT that was stored after its client had disconnected.

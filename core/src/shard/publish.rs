@@ -35,6 +35,7 @@ use crate::store::position::EMBEDDED;
 use crate::sys::drops::{Lost, Role};
 use crate::sys::{Drop, Refused};
 use crate::tenant::limits::Row;
+use crate::tenant::memory::max_unreleased_v3;
 use crate::tenant::mount::{Content, MountedMessage, TenantTopic};
 use crate::topic;
 use alloc::boxed::Box;
@@ -186,6 +187,7 @@ impl Shard {
         let (mount, uid) = (session.mount(), session.uid());
         let known = publish.qos == QoS::ExactlyOnce && session.inbound().is_accepted(publish.packet_id);
         let unreleased = session.inbound().len();
+        let client_id_len = session.client_id().len();
         let stores_id = publish.qos == QoS::ExactlyOnce
             && session.is_persistent()
             && !session.inbound().contains(publish.packet_id);
@@ -230,7 +232,8 @@ impl Shard {
             }
             // QoS 1 counts until PUBACK and QoS 2 until PUBCOMP, on this connection only (MQTT 5, 4.9).
             let over_window = version == Version::V5 && conn.publishes().is_window_full();
-            if over_window || stores_id && unreleased >= conn.max_unreleased() {
+            let v3_limit = || max_unreleased_v3(client_id_len, self.cx.restrictions.of(mount.tenant()));
+            if over_window || stores_id && unreleased >= conn.max_unreleased(v3_limit()) {
                 self.quotas.count_limit_hit(mount.tenant(), Row::ReceiveMaximum);
                 return Err(violation(
                     Reason::RECEIVE_MAXIMUM_EXCEEDED,

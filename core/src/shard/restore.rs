@@ -7,11 +7,11 @@ use crate::effect::LogEvent;
 use crate::ids::{SessionId, SessionUid, TenantId};
 use crate::invariant::DebugExpect;
 use crate::peer::{GroupJoin, InterestChange, MemberRef, PeerMsg};
-use crate::pending::ops::Op;
 use crate::planted::{Planted, is_planted};
 use crate::report::client_events;
 use crate::session::downgrade::Downgrade;
 use crate::session::feed::{Feed, Source};
+use crate::session::maybe_sent::has_unlisted_deliveries;
 use crate::session::record::{
     CursorRecord, FilterRecord, SessionRecord, decode_watermark, inbound_tail, parse_inbound_tail,
 };
@@ -20,7 +20,7 @@ use crate::session::window::{Inflight, Stage};
 use crate::session::{ClientKey, Session, Subscription};
 use crate::shard::Shard;
 use crate::store::key::{Key, Space};
-use crate::store::port::{CommittedRecord, Durability, Expect, Restored, Write};
+use crate::store::port::{CommittedRecord, Expect, Restored, Write};
 use crate::store::position::{EMBEDDED, Position, Seq};
 use crate::tenant::limits::Row;
 use crate::tenant::mount::Mount;
@@ -178,10 +178,7 @@ impl Shard {
         if self.cx.is_clustered() || !self.groups.is_rejoining() {
             self.announce_restored();
         }
-        if !orphans.is_empty() {
-            let writes = orphans.into_iter().map(|key| Write::Delete { key, expect: Expect::Any }).collect();
-            self.cx.commit(Op::End { fallback: Default::default(), will: None }, writes, Durability::Stored);
-        }
+        self.delete_in_portions(orphans);
         self.quotas.answer_early_requests(&mut self.cx);
         self.begin_lease();
         self.scans.cache().load_limited(&mut self.cx, &self.quotas);
@@ -248,6 +245,7 @@ impl Shard {
         parts.filters.retain(|(_, f, _)| f.owner == uid);
         parts.inbound.retain(|(_, owner)| *owner == uid);
         let cursor = parts.cursor.filter(|c| c.owner == uid).unwrap_or_default();
+        let may_repeat = has_unlisted_deliveries(&record);
         let id = self.rebuild(tenant, client_id, record, revision, watermark, &cursor);
         if let Some(session) = self.cx.clients.session(id) {
             parts.inbound.into_iter().for_each(|(packet_id, _)| session.inbound_mut().accept(packet_id));
@@ -258,6 +256,10 @@ impl Shard {
             let revision = record.written.clone().unwrap_or_else(|| Position::at(EMBEDDED, revision));
             self.restore_filter(id, filter.clone(), record, progress.get(&*filter).copied(), changes);
             self.restore_replay(id, &filter, number, &cursor, revision);
+        }
+        if may_repeat {
+            let head = self.cx.clients.head.clone();
+            self.cx.clients.live_session(id)?.assume_sent_up_to(head);
         }
         let session = self.cx.clients.live_session(id)?;
         session.end_downgrades(&cursor.base);

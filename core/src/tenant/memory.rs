@@ -43,7 +43,7 @@ impl Footprint {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Restriction {
-    /// Refuse new subscriptions.
+    /// Refuse new subscriptions, and long bursts of unreleased QoS 2 messages.
     pub subscriptions: bool,
     /// Refuse retained messages, other than deletions.
     pub retained: bool,
@@ -94,6 +94,22 @@ pub const OVER_SHARE: &str = "the tenant is using its share of the memory budget
 pub(crate) fn subscription_bytes(filter: &str) -> u32 {
     let levels = if crate::topic::filter::has_wildcard(filter) { filter.split('/').count() } else { 0 };
     (300 + 3 * filter.len() + 100 * levels) as u32
+}
+
+/// The estimated memory of one unreleased QoS 2 packet ID of a persistent session. Its key contains the client ID.
+pub(crate) const fn unreleased_id_bytes(client_id_len: usize) -> usize {
+    128 + client_id_len
+}
+
+/// How many unreleased QoS 2 packet IDs a persistent MQTT 3.x session may hold. That is every ID, unless the client ID has
+/// over 256 bytes or the tenant may not add session state.
+pub(crate) fn max_unreleased_v3(client_id_len: usize, restriction: Option<Restriction>) -> usize {
+    const ASSURED_IDS: usize = 1024;
+    const MAX_BYTES: usize = 65_536 * unreleased_id_bytes(256);
+    if restriction.is_some_and(|restriction| restriction.subscriptions) {
+        return ASSURED_IDS;
+    }
+    (MAX_BYTES / unreleased_id_bytes(client_id_len)).max(ASSURED_IDS)
 }
 
 /// The Reason String of a filter that exceeds [`max_subscription_bytes`].

@@ -13,6 +13,7 @@
 //! again.
 
 pub mod auth;
+mod dup_flag;
 pub mod duplicates;
 pub mod expiry;
 pub mod foreign;
@@ -127,6 +128,7 @@ impl Default for Oracles {
                 Box::new(pipelining::LastValue::default()),
                 Box::new(pipelining::PacketOrder),
                 Box::new(pipelining::SentBeforeClose::default()),
+                Box::new(dup_flag::DupFlag),
             ],
             failure: None,
         }

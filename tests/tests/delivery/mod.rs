@@ -1,6 +1,7 @@
 //! Queues, groups, streams and pipelining, with default limits and under load.
 
 mod backlog;
+mod client_libraries;
 mod client_types;
 mod declared_groups;
 mod drops;
@@ -10,3 +11,4 @@ mod load;
 pub mod origin;
 mod pipelining;
 mod protocol;
+mod unfinished_exchanges;

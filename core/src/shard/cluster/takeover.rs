@@ -19,6 +19,7 @@ use crate::pending::timer::Timer;
 use crate::persistence::cursor_pages::copy_from_page;
 use crate::report::client_events;
 use crate::session::ClientKey;
+use crate::session::maybe_sent::{UNLISTED_DELIVERIES, has_unlisted_deliveries};
 use crate::session::record::{DORMANT, SessionRecord};
 use crate::shard::Shard;
 use crate::store::key::{Key, Space};
@@ -500,6 +501,9 @@ impl Shard {
         record.owner = shard;
         *record.cursor_page = None;
         record.epoch += 1;
+        if has_unlisted_deliveries(&record) {
+            record.kind |= UNLISTED_DELIVERIES;
+        }
         let away_since = *record.away_since.get_or_insert(wall);
         record.kind &= !DORMANT;
         if self.cx.options.has_cursor_pages() {
