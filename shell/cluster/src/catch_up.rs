@@ -6,6 +6,7 @@ use bytes::Bytes;
 use mast_base::sync::lock;
 use mast_nats::api::Api;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -17,6 +18,34 @@ pub(super) struct CatchUp {
     /// The ID of the server process that has caught up. That process is not checked again, because replicas lag briefly
     /// under load.
     done: Mutex<Option<String>>,
+    targets: Mutex<Targets>,
+}
+
+/// The index that each stream's Raft group had committed when the server began to report good health. nats-server calls a
+/// replica healthy as soon as it makes progress. The targets are fixed, because a busy replica is always slightly behind.
+#[derive(Debug, Default)]
+struct Targets {
+    server_id: String,
+    by_group: BTreeMap<String, u64>,
+}
+
+impl Targets {
+    /// The number of entries that the replicas have yet to apply. `groups` is an account's part of a RAFTZ response.
+    fn remaining(&mut self, server_id: &str, groups: &Value) -> u64 {
+        if self.server_id != server_id {
+            *self = Targets { server_id: server_id.to_owned(), by_group: BTreeMap::new() };
+        }
+        let mut remaining = 0;
+        // The groups of consumers start with `C-`.
+        for (name, group) in
+            groups.as_object().into_iter().flatten().filter(|(name, _)| name.starts_with("S-"))
+        {
+            let committed = group["committed"].as_u64().unwrap_or(0);
+            let target = *self.by_group.entry(name.clone()).or_insert(committed);
+            remaining += target.min(committed).saturating_sub(group["applied"].as_u64().unwrap_or(0));
+        }
+        remaining
+    }
 }
 
 impl CatchUp {
@@ -37,6 +66,13 @@ impl CatchUp {
         check_health(system, &id).await?;
         tokio::time::sleep(CONFIRMATION_DELAY).await;
         check_health(system, &id).await?;
+        let raft = super::monitor::query(system, "RAFTZ", r#"{"account":"MAST"}"#).await?;
+        let remaining = lock(&self.targets).remaining(&id, &raft["data"]["MAST"]);
+        if remaining > 0 {
+            return Err(format!(
+                "this core's replicas are catching up: {remaining} entries are not applied yet"
+            ));
+        }
         *lock(&self.done) = Some(id);
         Ok(())
     }
@@ -64,6 +100,15 @@ fn pending(report: &Value) -> Vec<String> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_replica_must_apply_what_was_committed_at_the_first_check_of_its_server() {
+        let groups = |committed: u64, applied: u64| json!({ "S-R3F-a": { "committed": committed, "applied": applied }, "C-R3F-b": { "committed": 9, "applied": 0 } });
+        let mut targets = Targets::default();
+        assert_eq!(targets.remaining("first", &groups(64, 10)), 54);
+        assert_eq!(targets.remaining("first", &groups(70, 64)), 0);
+        assert_eq!(targets.remaining("restarted", &groups(70, 64)), 6);
+    }
 
     #[test]
     fn stream_and_metadata_errors_delay_readiness_and_consumer_errors_do_not() {
