@@ -74,7 +74,7 @@ test("a tenant's listener on loopback refuses the token of another realm", async
 
   const other = await Realm.create();
   await other.api("POST", "/clients", { clientId: "pump-7", serviceAccountsEnabled: true });
-  expect([BAD_PASSWORD, NOT_AUTHORIZED]).toContain(await connack(broker, await other.deviceToken("pump-7")));
+  expect(await connack(broker, await other.deviceToken("pump-7"))).toBe(NOT_AUTHORIZED);
 });
 
 test("after a key rotation, devices are told to try again until the keys can be fetched", async ({

@@ -197,15 +197,16 @@ impl Issuer {
         let Some(endpoint) = &self.endpoint else { return Ok(check()) };
         let arrived = Instant::now();
         let Jwt { jwks_pause, jwks_refresh, .. } = self.settings;
+        let pause = jwks_pause.min(jwks_refresh);
         let is_failing = self.keys.load().failure.is_some();
-        self.refresh(endpoint, if is_failing { jwks_pause.min(jwks_refresh) } else { jwks_refresh }).await;
+        self.refresh(endpoint, if is_failing { pause } else { jwks_refresh }).await;
         let mut verdict = check();
         if verdict.may_need_new_key() {
             let attempted = self.keys.load().attempted;
             if let Some(fetch) = attempted {
-                fetch.wait_if_due_soon(jwks_pause, arrived).await;
+                fetch.wait_if_due_soon(pause, arrived).await;
             }
-            self.refresh(endpoint, jwks_pause).await;
+            self.refresh(endpoint, pause).await;
             verdict = check();
         }
         let keys = self.keys.load();
