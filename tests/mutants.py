@@ -179,7 +179,7 @@ def main():
     built = [m for m in cargo("test", *packages, "--lib", "--test", "*", "--no-run") if m.get("executable")]
     # With them come the programs that they run.
     # No mutant is in the codec.
-    args = ["--test-threads=1", "-Zunstable-options", "--fail-fast", "--skip=codec", "--skip=turmoil::"]
+    args = ["--test-threads=1", "-Zunstable-options", "--fail-fast", "--skip=codec"]
     # The simulator's tests of itself say nothing about the core.
     tests = [[m["executable"], *args] for m in built if m["profile"]["test"] and m["target"]["name"] != "mast_sim"]
     simulator = next(m["executable"] for m in built if m["target"]["name"] == "mast-sim")

@@ -1,4 +1,4 @@
-//! Tests on simulated time. They share a binary, because each binary links the whole broker.
+//! Tests on simulated time. They share a binary, because each binary links the whole simulator.
 
 mod joint;
 mod parts;
@@ -6,4 +6,4 @@ mod pressure;
 mod recordings;
 mod regressions;
 mod seeds;
-mod turmoil;
+mod smoke;

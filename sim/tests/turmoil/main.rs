@@ -20,7 +20,7 @@ use run::Run;
 /// Environment variable that selects a single seed.
 const SEED_VARIABLE: &str = "MAST_TURMOIL_SEED";
 
-/// Runs a scenario with the seeds `0..seeds`, or only with the seed from the environment.
+/// Runs a scenario with the seeds `0..seeds`, or only with the seed from the environment. CI selects one seed.
 fn each_seed(seeds: u64, scenario: fn(u64) -> Run) {
     let wanted = std::env::var(SEED_VARIABLE).ok().map(|text| text.parse().expect("a number"));
     let seeds = wanted.map_or(0..seeds, |seed| seed..seed + 1);
