@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 repo=$PWD work="$(mktemp -d)"
 trap 'rm -rf "$work"' EXIT
 
-bash tests/setup.sh
+bash tests/setup.sh --all
 git clone -q . "$work/clone"
 (
   export CARGO_TARGET_DIR="$work/target" RUSTFLAGS="-C force-frame-pointers=yes"

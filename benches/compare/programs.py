@@ -57,7 +57,7 @@ def find_peer(name: str) -> Path | None:
     """Looks at the peer's variable, such as NATS_SERVER, then at setup.sh's directories, PATH and /usr/sbin."""
     if path := os.environ.get(name.upper().replace("-", "_")):
         return executable(path)
-    directories = [f"{TARGET}/peers/bin", f"{TARGET}/peers/venv/bin", os.environ.get("PATH", ""), "/usr/sbin"]
+    directories = [f"{TARGET}/peers/bin", f"{TARGET}/real-clients/nats/bin", os.environ.get("PATH", ""), "/usr/sbin"]
     found = shutil.which(name, path=os.pathsep.join(directories))
     return Path(found).absolute() if found else None
 

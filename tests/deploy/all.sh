@@ -6,7 +6,7 @@
 set -euo pipefail
 
 cd "$(dirname "$0")/../.."
-bash tests/setup.sh
+bash tests/setup.sh --all
 MAST_BIN="$(realpath -m "${CARGO_TARGET_DIR:-target}/debug/mast")"
 export MAST_BIN
 

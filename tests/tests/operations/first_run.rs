@@ -59,7 +59,7 @@ fn the_test_setup_leaves_an_installed_mosquitto_running() {
     // Functions stand in for the package manager and systemd, and only nft appears to be missing.
     let script = format!(
         r#"id() {{ echo 0; }}; apt-get() {{ :; }}; systemctl() {{ echo "$*" >> "$CALLS"; }}; command() {{ [[ $2 != nft ]]; }}
-           export -f id apt-get systemctl command; export CALLS=$PWD/calls; touch calls; bash '{}/tests/setup.sh'; cat calls"#,
+           export -f id apt-get systemctl command; export CALLS=$PWD/calls; touch calls; bash '{}/tests/setup.sh' --system-packages; cat calls"#,
         workspace().display()
     );
     let output = sh(&Broker::prepared(), &script);

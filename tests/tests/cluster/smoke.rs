@@ -1,0 +1,34 @@
+//! The short test of a real cluster, for the quick tests.
+
+use mast_tests::Connect;
+use mast_tests::cluster::Cluster;
+
+#[test]
+fn acknowledged_messages_survive_the_loss_of_the_leader_and_of_an_edge() {
+    let mut cluster = Cluster::start();
+    let device = Connect::v5("device").persistent();
+    let mut reader = device.open(&cluster.edges[0]);
+    reader.subscribe("commands", 2);
+    let mut writer = cluster.edges[1].client("writer");
+    assert_eq!(writer.publish("commands", "live", 2), 0);
+    assert_eq!(reader.message().text(), "live");
+    reader.disconnect();
+    assert_eq!(writer.publish("commands", "queued", 2), 0);
+    assert_eq!(writer.retain("state", "retained", 1), 0);
+
+    let leader = cluster.wait_leader();
+    cluster.cores[leader].kill();
+    cluster.edges[0].kill();
+
+    let survivor = &cluster.edges[1];
+    let mut resumed = None;
+    survivor.until("a new leader", || {
+        let (client, connack) = device.attempt(survivor);
+        resumed = Some(client);
+        connack.reason() == 0
+    });
+    let mut reader = resumed.expect("a connection");
+    assert_eq!(reader.message().text(), "queued");
+    reader.subscribe("state", 1);
+    assert_eq!(reader.message().text(), "retained");
+}
