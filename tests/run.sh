@@ -1,19 +1,24 @@
 #!/usr/bin/env bash
-# Installs the real clients, builds the tests and runs them. Root is needed only to install missing system packages.
+# Installs what the tests need, builds them and runs them. Only --all needs root, to install missing system packages.
 # Sets no RUSTFLAGS: .cargo/config.toml has a cfg that would be lost.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-usage="usage: tests/run.sh [--repeats] [FILTER...]
+usage="usage: tests/run.sh [--all [--skip-quick] | --repeats] [--long] [FILTER...]
 
-Runs every test once, in parallel.
+Runs the quick tests, which need only Rust, a C compiler and Python.
 
-  FILTER     run only the tests whose name contains one of the filters, such as connectors::
-  --repeats  instead, run the protocol tests as two tenants and on two edges"
+  --all         also run the other tests, and install the programs that they need
+  --skip-quick  with --all, leave out the quick tests
+  --repeats     instead, run the protocol tests as two tenants and on two edges; installs what --all does
+  --long        with --all or --repeats, add the long tests, as tests/soak.sh does
+  FILTER        run the tests of any kind whose name contains one of the filters, such as connectors::"
 
+setup_options=()
 for argument in "$@"; do
   case "$argument" in
-    --repeats) ;;
+    --all | --repeats) setup_options=(--all) ;;
+    --skip-quick | --long) ;;
     -h | --help)
       echo "$usage"
       exit 0
@@ -28,9 +33,10 @@ done
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
 
+echo "building the tests, and installing what they need"
 # Installing mostly waits for the network, so it runs beside the build.
 (
-  bash tests/setup.sh
+  bash tests/setup.sh "${setup_options[@]}"
   echo "setup: $SECONDS s"
 ) &
 setup=$!

@@ -1,15 +1,17 @@
 #!/usr/bin/env bash
-# Runs .ci/run with long rounds of the checks that it otherwise runs briefly. Takes hours on two CPU cores.
+# Runs .ci/run with the long tests, and with more rounds of the checks that it otherwise runs briefly. Takes hours on two CPU cores.
 # A variable that is already set keeps its value.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 : "${MAST_SEEDS:=10000}" "${MAST_NATS_SEEDS:=0..100}" "${MAST_FUZZ_SECONDS:=600}" "${MAST_FUZZ_SEED:=0}"
 : "${MAST_KILL_ROUNDS:=50}" "${MAST_CLUSTER_ROUNDS:=3}" "${MAST_EVERY_BYTE:=1}" "${MAST_FRESH_EDGES:=10}"
-: "${MAST_RETAINED_ROUNDS:=5000}" "${MAST_IMPORT_SEEDS:=30}"
+: "${MAST_RETAINED_ROUNDS:=5000}" "${MAST_IMPORT_SEEDS:=30}" "${MAST_ROWS:=200000}"
 : "${MAST_DAMAGE_ROUNDS:=50}" "${MAST_CUT_ROUNDS:=10}"
 : "${MAST_TEST_HANG_SECONDS:=14400}"
 export "${!MAST_@}"
-bash .ci/run
+bash .ci/run --long
+# Without the simulator's cfg, as `cargo install` builds.
+RUSTFLAGS="" CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-target}/lint" cargo clippy --workspace --all-targets --locked -- -D warnings
 cargo test --workspace --locked --test simulation -- --ignored every_injected_bug_is_found
 cargo run --locked --release -p mast-sim --features planted --bin planted

@@ -5,18 +5,23 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
+    inputs:
+      long:
+        description: Add the long tests, more seeds and a check without the simulator's cfg
+        type: boolean
+        default: false
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   checks:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: ${{ inputs.long && 240 || 90 }}
     # The tests use Debian's packages, and create network namespaces and mounts as root. --init reaps the children of
     # the brokers that they kill.
     container:
@@ -31,9 +36,17 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 22
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
-      - run: bash tests/setup.sh
-      - run: bash .ci/run
+      - if: ${{ !inputs.long }}
+        run: bash .ci/run
+      - if: ${{ inputs.long }}
+        run: |
+          MAST_SEEDS=200 MAST_FUZZ_SECONDS=30 bash .ci/run --long
+          RUSTFLAGS="" cargo clippy --workspace --all-targets --locked -- -D warnings

@@ -9,6 +9,11 @@ permissions:
   contents: read
 
 jobs:
+  long-tests:
+    uses: ./.github/workflows/ci.yml
+    with:
+      long: true
+
   simulation:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
@@ -18,6 +23,25 @@ jobs:
         with:
           persist-credentials: false
       - run: sh sim/nightly
+
+  newest-nats-server:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+      options: --init
+    env:
+      MAST_NATS_NEWEST: latest
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
+      - run: bash tests/counterparts/nats-server.sh --upgrade
+      - run: bash tests/run.sh newest_nats
 
   advisories:
     runs-on: ubuntu-24.04

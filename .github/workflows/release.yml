@@ -16,6 +16,8 @@ defaults:
 jobs:
   ci:
     uses: ./.github/workflows/ci.yml
+    with:
+      long: true
 
   build:
     runs-on: ubuntu-24.04

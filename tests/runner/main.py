@@ -9,10 +9,12 @@ import time
 from pathlib import Path
 from typing import TextIO
 
+import long
 import plan
 import pool
+import quick
 
-PROGRESS_SECONDS = 30
+PROGRESS_SECONDS = 15
 
 
 def failed_tests(result: pool.Result) -> int:
@@ -68,9 +70,17 @@ def setting(variable: str, default: int) -> int:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--target-dir", type=Path, required=True)
-    parser.add_argument("--repeats", action="store_true")
+    suites = parser.add_mutually_exclusive_group()
+    suites.add_argument("--all", action="store_true")
+    suites.add_argument("--repeats", action="store_true")
+    parser.add_argument("--long", action="store_true")
+    parser.add_argument("--skip-quick", action="store_true")
     parser.add_argument("filters", nargs="*")
     arguments = parser.parse_intermixed_args()
+    if arguments.skip_quick and not arguments.all:
+        parser.error("--skip-quick needs --all")
+    if arguments.long and not (arguments.all or arguments.repeats):
+        parser.error("--long needs --all or --repeats")
 
     # Tests have their own process groups, so these signals do not reach them. The pool kills them on exit.
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -82,7 +92,18 @@ def main() -> int:
     limits = pool.Limits(cpus, setting("MAST_TEST_SLOTS", 3 * cpus), setting("MAST_TEST_HANG_SECONDS", 3600))
 
     tests = plan.discover(sys.stdin)
-    candidates = plan.repeated_passes(tests) if arguments.repeats else plan.single_pass(tests)
+    candidates = plan.repeated_passes(tests) if arguments.repeats else plan.single_pass(tests, arguments.target_dir)
+    total = len(candidates)
+    if not (arguments.long or arguments.filters):
+        candidates = [job for job in candidates if not long.is_long(job.name)]
+    names = [job.name for job in candidates]
+    only_quick = not (arguments.all or arguments.repeats or arguments.filters)
+    if only_quick:
+        if unused := quick.unused_prefixes(names):
+            sys.exit(f"tests/runner/quick.py: no test name starts with {', '.join(unused)}")
+        candidates = [job for job in candidates if quick.is_quick(job.name)]
+    elif arguments.skip_quick:
+        candidates = [job for job in candidates if not quick.is_quick(job.name)]
     unavailable = plan.unavailable_privileges()
     jobs = []
     skipped = []
@@ -99,6 +120,10 @@ def main() -> int:
         pool.run(plan.schedule(jobs), limits, report.add)
         if skipped:
             print("Skipped, because they need root or user namespaces:", *skipped, sep="\n  ")
+        if only_quick:
+            print(quick.describe_others(names))
+        elif len(names) < total:
+            print(f"--long adds {total - len(names)} tests; see tests/runner/long.py")
         report.finish()
     return 1 if report.failed or not jobs else 0
 

@@ -5,6 +5,7 @@ A test's full name is its binary and its path, such as `broker::store::crash::..
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -16,7 +17,7 @@ from pool import Job
 
 ROOT = Path(__file__).resolve().parents[2]
 
-CPU_BOUND_PACKAGES = (ROOT / "core", ROOT / "sim")
+CPU_BOUND_PACKAGES = (ROOT / "core", ROOT / "sim", ROOT / "sim/tests/turmoil")
 CPU_BOUND_MODULES = (
     "broker::cluster_store::simulation::",
     "broker::store::contract_model::",
@@ -24,22 +25,28 @@ CPU_BOUND_MODULES = (
     "broker::structure::fuzz_replay::",
 )
 # These start several servers, and take two slots.
-CLUSTER_MODULES = ("broker::cluster::", "broker::cluster_store::")
-# These exceed a timeout of the unoptimised broker, or lose a race in it, when other tests take the CPUs. Each takes all slots.
-EXCLUSIVE_TESTS = (
-    "::a_group_collects_without_members_through_a_crash_and_after_its_last_member",
-    "::a_replaced_core_is_ready_only_once_it_has_the_data",
-    "::cluster_each_message_becomes_one_row_although_the_owning_edge_and_the_database_are_killed",
+CLUSTER_MODULES = ("broker::cluster::", "broker::cluster_store::", "broker::connectors::kafka::")
+# These also run with the newest nats-server, because they read its files, its errors or its monitoring data.
+NEWEST_NATS_TESTS = (
+    "broker::cluster::damage::a_truncated_replica",
+    "broker::cluster::damage::damage_to_any_one_file",
+    "broker::cluster::roles::the_example_cores",
+    "broker::cluster::smoke::",
+    "broker::cluster_store::contract::one_server::",
 )
 # The tests of each of these modules share NATS servers, which needs one process.
-SHARED_MODULES = ("broker::cluster_store::contract::one_server::", "broker::cluster_store::contract::three_servers::")
+SHARED_MODULES = (
+    "broker::cluster_store::contract::one_server::",
+    "broker::cluster_store::contract::three_servers::",
+    "newest_nats::broker::cluster_store::contract::one_server::",
+)
 SHARED_THREADS = 3
 # Parts of names, from the longest kind of job to the shortest.
 LONGEST_FIRST = (
-    # Later, each of these would have to wait until all slots are free.
-    *EXCLUSIVE_TESTS,
     "erased_data_leaves_the_files_of_three_core_nodes",
     "browser_tests",
+    "keycloak_tests",
+    "connectors::kafka::",
     "reach_all_coverage_points",
     "nodes_cause_no_loss_duplication_or_reordering",
     "simulation::joint::",
@@ -71,8 +78,6 @@ class Test:
         )
 
     def slots(self) -> int:
-        if self.name.endswith(EXCLUSIVE_TESTS):
-            return sys.maxsize
         return 2 if self.name.startswith(CLUSTER_MODULES) or "::cluster_" in self.name else 1
 
 
@@ -105,15 +110,24 @@ def unavailable_privileges() -> list[str]:
     return prefixes
 
 
-def single_pass(tests: list[Test]) -> list[Job]:
+def single_pass(tests: list[Test], target: Path) -> list[Job]:
     # Always the whole workspace: a single package would be rebuilt with other features.
     doc_tests = ["cargo", "test", "--workspace", "--locked", "--no-fail-fast", "--doc"]
     return [
         Job("browser_tests", ["npm", "test"], ROOT / "shell/console", slots=2),
-        Job("doc_tests", doc_tests, ROOT),
+        Job("keycloak_tests", ["npm", "run", "test:keycloak"], ROOT / "shell/console", slots=2),
+        # It may have to wait for cargo's lock.
+        Job("doc_tests", doc_tests, ROOT, slots=0),
         *product_tests(),
         *(test.job() for test in tests),
+        *newest_nats_tests(tests, target),
     ]
+
+
+def newest_nats_tests(tests: list[Test], target: Path) -> list[Job]:
+    server = {"MAST_NATS_SERVER": str(target / "real-clients/nats-newest/bin/nats-server")}
+    jobs = select([test.job() for test in tests], list(NEWEST_NATS_TESTS))
+    return [replace(job, name=f"newest_nats::{job.name}", environment=job.environment | server) for job in jobs]
 
 
 def product_tests() -> list[Job]:
@@ -121,7 +135,12 @@ def product_tests() -> list[Job]:
     command = [sys.executable, "-B", "tests/product/main.py"]
     jobs = [Job("product::every_operation_is_generated_or_listed", [*command, "--routes"], ROOT)]
     for script in sorted((ROOT / "tests/product/regressions").iterdir()):
-        jobs.append(Job(f"product::{script.stem}", [*command, "--jobs=2", "--on=node", "--on=p4", str(script)], ROOT))
+        is_about_clusters = re.search("edge|trim|partition|leader|cluster", script.stem + script.read_text())
+        cluster_suffix = "in_a_cluster" if is_about_clusters else "also_in_a_cluster"
+        for topology, suffix in (("node", "on_a_node"), ("p4", cluster_suffix)):
+            jobs.append(
+                Job(f"product::{script.stem}::{suffix}", [*command, f"--on={topology}", "--jobs=1", str(script)], ROOT)
+            )
     return jobs
 
 
@@ -159,7 +178,7 @@ def schedule(jobs: list[Job]) -> list[Job]:
     for module in SHARED_MODULES:
         if members := [job for job in jobs if job.name.startswith(module)]:
             first = members[0]
-            paths = [job.name.removeprefix("broker::") for job in members]
+            paths = [job.name.split("broker::", 1)[1] for job in members]
             command = [first.command[0], "--exact", *paths, f"--test-threads={SHARED_THREADS}"]
             merged.append(replace(first, name=module, command=command, slots=SHARED_THREADS, tests=len(members)))
 

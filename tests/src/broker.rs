@@ -594,9 +594,13 @@ impl Broker {
     /// Polls until `done` returns true. Panics after [`DEADLINE`], naming `what` it waited for.
     pub fn until(&self, what: &str, mut done: impl FnMut() -> bool) {
         let end = Instant::now() + DEADLINE;
+        let mut poll_began = Instant::now();
         while !done() {
             assert!(Instant::now() < end, "timed out waiting for {what}:\n{}", self.log());
-            std::thread::sleep(Duration::from_millis(10));
+            // An expensive poll would otherwise take the CPU time that the broker needs to make progress.
+            let pause = 2 * poll_began.elapsed();
+            std::thread::sleep(pause.clamp(Duration::from_millis(10), Duration::from_millis(200)));
+            poll_began = Instant::now();
         }
     }
 }

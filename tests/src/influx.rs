@@ -28,7 +28,7 @@ impl Influx {
             .current_dir(dir.path())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
-        let child = command.spawn().expect("tests/setup.sh installs InfluxDB");
+        let child = command.spawn().expect("tests/setup.sh --all installs InfluxDB");
         let (server, end) =
             (Influx { _dir: dir, base: format!("http://{ip}:18086"), child }, Instant::now() + DEADLINE);
         while server.try_query("CREATE DATABASE iot").is_none() {

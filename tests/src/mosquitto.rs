@@ -41,7 +41,7 @@ impl Mosquitto {
         let mut paths = dirs
             .chain(["/usr/lib".into(), "/usr/lib64".into()])
             .map(|dir| dir.join("mosquitto_dynamic_security.so"));
-        paths.find(|path| path.exists()).expect("tests/setup.sh installs Mosquitto")
+        paths.find(|path| path.exists()).expect("tests/setup.sh --all installs Mosquitto")
     }
 
     /// Returns the working directory.
@@ -62,7 +62,7 @@ impl Mosquitto {
     /// Starts Mosquitto and waits for its listener.
     pub fn launch(&mut self) {
         let child = Command::new("mosquitto").args(["-c", "mosquitto.conf"]).current_dir(self.dir()).spawn();
-        let child = self.child.insert(child.expect("tests/setup.sh installs Mosquitto"));
+        let child = self.child.insert(child.expect("tests/setup.sh --all installs Mosquitto"));
         let end = Instant::now() + DEADLINE;
         while TcpStream::connect((self.ip, PORT)).is_err() {
             let running = child.try_wait().expect("a status").is_none() && Instant::now() < end;

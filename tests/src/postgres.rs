@@ -61,7 +61,7 @@ impl Postgres {
             .command("initdb")
             .args(options.split(' '))
             .output()
-            .expect("tests/setup.sh installs PostgreSQL");
+            .expect("tests/setup.sh --all installs PostgreSQL");
         assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
         let rules = "local all all trust\nhost all all 127.0.0.0/8 scram-sha-256\n";
         std::fs::write(server.dir.path().join("data/pg_hba.conf"), rules).expect("a file");
@@ -135,7 +135,7 @@ impl Postgres {
         std::fs::write(self.dir.path().join("users"), format!("\"{USER}\" \"{PASSWORD}\"\n"))
             .expect("a file");
         let pooler = self.command("pgbouncer").arg("pgbouncer.ini").stderr(Stdio::null()).spawn();
-        self.pooler = Some(pooler.expect("tests/setup.sh installs PgBouncer"));
+        self.pooler = Some(pooler.expect("tests/setup.sh --all installs PgBouncer"));
         format!("postgres://{ip}:16432/iot")
     }
 

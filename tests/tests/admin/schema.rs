@@ -25,7 +25,7 @@ fn create_tenant(api: &Api, tenant: &str, user: &str) {
 /// Runs Schemathesis against every path that does not match the regex `excluded_paths`.
 fn run_schemathesis(broker: &Broker, api: &Api, examples: u32, excluded_paths: &str) {
     let tool = target_dir().join("real-clients/schemathesis/bin/schemathesis");
-    assert!(tool.exists(), "{} is missing: run tests/setup.sh first", tool.display());
+    assert!(tool.exists(), "{} is missing: run tests/setup.sh --all first", tool.display());
     let url = format!("http://{}/api/v1/openapi.json", broker.admin());
     let output = Command::new(tool)
         .current_dir(broker.dir())

@@ -39,13 +39,14 @@ fn a_group_collects_without_members_through_a_crash_and_after_its_last_member() 
         Broker::of_cluster("[node]\nshards = 8\n[cluster]\ngrace = '5s'"),
     ] {
         sh(&broker, "mast group create g 'm/#' --order topic");
-        send(&broker, 0..1500, |_| "m/1".into());
+        send(&broker, 0..117, |_| "m/1".into());
         broker.crash();
+        // The list leaves out a count that takes long, so it is checked while the backlog is short.
+        broker.until("the backlog in the list", || sh(&broker, "mast group list").contains("117"));
+        send(&broker, 117..1500, |_| "m/1".into());
         let group = until_group(&broker, "the backlog", |group| group["backlog"] == 1500);
         assert_eq!((&group["members"], &group["settings"]["order"]), (&json!([]), &json!("topic")));
         assert_contains(&sh(&broker, "mast group list; mast group peek g"), &["m/#", "topic", "m/1"]);
-        // A busy broker leaves out a count that takes too long.
-        broker.until("the backlog in the list", || sh(&broker, "mast group list").contains("1500"));
         let mut first = member(&broker, "first", 100);
         assert_eq!(numbers(&first.messages(1500)), Vec::from_iter(0..1500));
         first.disconnect();

@@ -45,7 +45,10 @@ fn check_unreleased_ids(mut broker: Broker, count: u16) {
 #[test]
 fn an_mqtt_3_session_may_leave_every_packet_id_unreleased() {
     // The deletions do not fit into one commit of this store.
-    check_unreleased_ids(Broker::with("[store]\nsegment_size = '4MiB'\n[mqtt]\nmax_packet_size = '64KiB'"), u16::MAX);
+    check_unreleased_ids(
+        Broker::with("[store]\nsegment_size = '4MiB'\n[mqtt]\nmax_packet_size = '64KiB'"),
+        u16::MAX,
+    );
 }
 
 #[test]

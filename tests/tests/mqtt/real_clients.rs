@@ -21,7 +21,7 @@ use mast_tests::{
 /// Returns the path of a file that `tests/setup.sh` installed.
 fn installed(path: &str) -> PathBuf {
     let full = target_dir().join("real-clients").join(path);
-    assert!(full.exists(), "{} is missing: run tests/setup.sh first", full.display());
+    assert!(full.exists(), "{} is missing: run tests/setup.sh --all first", full.display());
     full
 }
 
@@ -30,7 +30,8 @@ fn script(name: &str) -> PathBuf {
 }
 
 fn run(command: &mut Command) -> Output {
-    let output = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}; run tests/setup.sh first"));
+    let output =
+        command.output().unwrap_or_else(|e| panic!("{command:?}: {e}; run tests/setup.sh --all first"));
     assert!(
         output.status.success(),
         "{command:?}: {}\n{}\n{}",
@@ -189,7 +190,7 @@ fn mosquitto_pub_and_sub_work_over_every_transport_and_version() {
                     ])
                     .stdout(Stdio::piped())
                     .spawn()
-                    .expect("mosquitto_sub runs: tests/setup.sh installs it");
+                    .expect("mosquitto_sub runs: tests/setup.sh --all installs it");
                 let mut lines =
                     BufReader::new(sub.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
                 assert!(
@@ -240,7 +241,7 @@ fn bridge(broker: &Broker, version: &str, more: &str) -> (Mosquitto, SocketAddr)
     let log = std::fs::File::create(broker.dir().join("mosquitto.log")).expect("a file");
     let child =
         Command::new("mosquitto").arg("-c").arg(config).arg("-v").stderr(log).stdin(Stdio::null()).spawn();
-    (Mosquitto(child.expect("mosquitto runs: tests/setup.sh installs it")), address)
+    (Mosquitto(child.expect("mosquitto runs: tests/setup.sh --all installs it")), address)
 }
 
 fn open_at(address: SocketAddr, id: &str) -> Client {
