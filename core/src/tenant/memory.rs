@@ -122,3 +122,16 @@ pub(crate) const SESSION_TOO_LARGE: &str =
 pub(crate) fn max_subscription_bytes(max_filters: u32) -> u64 {
     (u64::from(max_filters) * 512).max(16 << 20)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Restriction, max_unreleased_v3};
+
+    #[test]
+    fn only_a_huge_client_id_or_a_tenant_over_its_share_limits_unreleased_ids() {
+        assert!(max_unreleased_v3(256, None) >= 65_535);
+        assert_eq!(max_unreleased_v3(65_535, None), 1024);
+        let over_share = Restriction { subscriptions: true, ..Restriction::default() };
+        assert_eq!(max_unreleased_v3(8, Some(over_share)), 1024);
+    }
+}

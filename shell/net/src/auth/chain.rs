@@ -256,7 +256,11 @@ impl LoginGate {
             // A user name that no authenticator can check is ignored, so that rules for that user do not apply.
             (false, true) => Ok(Identity::Anonymous),
             (false, false) => {
-                trail.say("anonymous", "not allowed on this listener");
+                let why = match credentials.password {
+                    Some(_) => "not allowed on this listener for a client with this password",
+                    None => "not allowed on this listener",
+                };
+                trail.say("anonymous", why);
                 Err(Denial::NotAuthorized)
             }
         }
@@ -289,7 +293,7 @@ impl LoginGate {
                 return None;
             }
             Token::Accepted(user) => return Some(Ok(user)),
-            Token::Refused(why) => why,
+            Token::Refused(why) => super::jwt::with_remedy(why),
             Token::UnknownKey => "no matching signing key",
         };
         mast_base::debug!("token refused: {why}");

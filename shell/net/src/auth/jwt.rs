@@ -32,6 +32,15 @@ const MAX_USER_BYTES: usize = 256;
 /// The refusal reason when no key matches the token's algorithm and `kid`.
 const NO_KEY: &str = "no key matches its algorithm and kid";
 const BAD_SIGNATURE: &str = "its signature or format is invalid";
+const BAD_ALGORITHM: &str = "its algorithm is not accepted";
+
+/// The cause of a refusal as an operator sees it.
+pub(super) fn with_remedy(why: &'static str) -> &'static str {
+    match why {
+        BAD_ALGORITHM => "its algorithm is not accepted: its alg header is not in the setting algorithms",
+        other => other,
+    }
+}
 
 /// Checks tokens.
 pub struct JwtVerifier {
@@ -217,8 +226,7 @@ impl JwtVerifier {
 
     fn signed_claims(&self, header: &Value, token: &[u8]) -> Result<Claims, &'static str> {
         let algorithm = header.get("alg").and_then(Value::as_str).and_then(|name| name.parse().ok());
-        let algorithm =
-            algorithm.filter(|a| self.algorithms.contains(a)).ok_or("its algorithm is not accepted")?;
+        let algorithm = algorithm.filter(|a| self.algorithms.contains(a)).ok_or(BAD_ALGORITHM)?;
         if header.get("crit").is_some() {
             return Err("it has unsupported critical extensions (crit)");
         }

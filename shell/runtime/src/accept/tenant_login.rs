@@ -11,7 +11,8 @@ use mast_net::auth::{ConnectionDetails, Credentials, Denial, Identity, LoginDiag
 use std::net::IpAddr;
 use std::sync::Arc;
 
-pub(super) const UNKNOWN_ISSUER: &str = "the credential is not a token whose iss claim is a tenant's issuer";
+pub(super) const UNKNOWN_ISSUER: &str =
+    "it is not a token, or its iss claim differs from the tenant's setting issuer";
 
 /// Where a login arrived.
 #[derive(Clone, Copy)]

@@ -64,7 +64,7 @@ enum OperatorCommand {
     },
     /// End all console logins of one person or token.
     Logout {
-        /// A name from `mast operator logins`, such as oidc:ann.
+        /// A name from `mast operator logins`, such as oidc:ann or operator:acme:bob.
         who: String,
     },
 }

@@ -52,7 +52,7 @@ impl LoginGate {
         let verdict = issuer.verify(token, now.wall).await;
         let why = match verdict.map(|verdict| auth.unless_console_token(token, verdict)) {
             Ok(Token::Accepted(user)) => return Some(Ok(User { tenant: Some(tenant), ..user })),
-            Ok(Token::Refused(why)) => why,
+            Ok(Token::Refused(why)) => jwt::with_remedy(why),
             Ok(Token::UnknownKey | Token::NotMine) => "no matching signing key",
             Err(cause) => {
                 trail.say(JWT, cause);
