@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what the tests need, builds them and runs them. Only --all needs root, to install missing system packages.
+# Installs what the tests need, builds them and runs them. Only --all and --repeats need root, for system packages.
 # Sets no RUSTFLAGS: .cargo/config.toml has a cfg that would be lost.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -30,6 +30,14 @@ for argument in "$@"; do
   esac
 done
 
+if ((${#setup_options[@]})); then
+  # Before the build, because sudo may ask for a password.
+  bash tests/setup.sh --system-packages
+elif [[ " $* " == *" --"* ]]; then
+  echo "$usage" >&2
+  exit 2
+fi
+
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
 
@@ -45,7 +53,10 @@ built="$(cargo test --workspace --locked --no-run --message-format json-render-d
   exit 1
 }
 echo "build: $SECONDS s"
-wait "$setup"
+wait "$setup" || {
+  echo "no test ran, because the setup failed; \`bash tests/setup.sh ${setup_options[*]}\` shows the cause" >&2
+  exit 1
+}
 
 export MAST_BIN="${MAST_BIN:-$target/debug/mast}"
 # Brokers get more shards than this machine may have CPUs, unless a test sets node.shards.

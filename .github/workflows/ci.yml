@@ -44,6 +44,7 @@ jobs:
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
+      - run: bash tests/setup.sh --system-packages
       - if: ${{ !inputs.long }}
         run: bash .ci/run
       - if: ${{ inputs.long }}

@@ -40,6 +40,7 @@ jobs:
         with:
           go-version: stable
           cache: false
+      - run: apt-get -qq update && apt-get -qq install -y python3-venv
       - run: bash tests/counterparts/nats-server.sh --upgrade
       - run: bash tests/run.sh newest_nats
 

@@ -1,5 +1,5 @@
 //! Sends valid and invalid requests that Schemathesis generates from the OpenAPI document. None may cause a 5xx, and a
-//! tenant token may not read or change another tenant's data. `tests/setup.sh` installs Schemathesis.
+//! tenant token may not read or change another tenant's data. `tests/setup.sh --all` installs Schemathesis.
 
 use mast_tests::broker::{target_dir, workspace};
 use mast_tests::{Api, Broker, Connect};

@@ -80,7 +80,7 @@ fn the_clickhouse_recipe_stores_the_receive_time_once() {
         std::process::Command::new(mast_tests::broker::target_dir().join("real-clients/chdb/bin/python"))
             .args(["-c", CLICKHOUSE, &recipe("sql", "MergeTree"), &insert, &insert, &select])
             .output()
-            .expect("tests/setup.sh installs the engine");
+            .expect("tests/setup.sh --all installs the engine");
     assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), "1000000000021.5", "{output:?}");
 }
 

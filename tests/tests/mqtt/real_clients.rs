@@ -1,5 +1,5 @@
 //! Third-party clients over every transport that they support: paho-mqtt, MQTT.js, mosquitto_pub, mosquitto_sub and a
-//! Mosquitto bridge. `tests/setup.sh` installs them.
+//! Mosquitto bridge. `tests/setup.sh --all` installs them.
 
 use std::{
     io::{BufRead, BufReader},

@@ -191,7 +191,7 @@ fn postgres_script() -> Figures {
         .arg(broker.address().ip().to_string())
         .arg(database.url());
     command.env("PGUSER", postgres::USER).env("PGPASSWORD", postgres::PASSWORD).stdout(Stdio::piped());
-    let mut script = command.spawn().expect("tests/setup.sh installs paho-mqtt and psycopg");
+    let mut script = command.spawn().expect("tests/setup.sh --all installs paho-mqtt and psycopg");
     let counts = RefCell::new(BufReader::new(script.stdout.take().expect("a pipe")).lines());
     let next = || {
         counts.borrow_mut().by_ref().flatten().filter_map(|line| line.parse().ok()).next().expect("a count")
