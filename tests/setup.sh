@@ -12,6 +12,7 @@ target="${CARGO_TARGET_DIR:-target}"
 place="$target/real-clients"
 mkdir -p "$place"
 
+PAHO='paho-mqtt==2.1.0'
 GO_MINIMUM=1.26
 NODE_MINIMUM=20.19
 NODE_ADVICE="put Node.js $NODE_MINIMUM or newer and its npm on the PATH; see https://nodejs.org/en/download"
@@ -44,7 +45,7 @@ candidate() {
   LC_ALL=C apt-cache policy "$1" | sed -nE 's/^ *Candidate: ([0-9]+:)?([0-9].*)/\2/p'
 }
 
-# pip_install ENVIRONMENT MODULES ARGUMENT...: runs pip in a virtual environment, unless the modules are there already.
+# pip_install ENVIRONMENT MODULES ARGUMENT...: runs pip in a new virtual environment, unless the modules are there already.
 pip_install() {
   local environment="$place/$1" modules="$2"
   shift 2
@@ -55,17 +56,17 @@ pip_install() {
   local pip=("$environment/bin/python" -m pip)
   # Debian packages pip and the venv module's copy of it separately. Either is enough.
   if python3 -c 'import pip, sys; sys.exit(int(pip.__version__.split(".")[0]) < 23)' 2>/dev/null; then
-    python3 -m venv --without-pip "$environment"
+    python3 -m venv --clear --without-pip "$environment"
     pip=(python3 -m pip --python "$environment/bin/python")
   else
-    python3 -m venv "$environment" || fail "Python lacks pip; on Debian, install python3-venv"
+    python3 -m venv --clear "$environment" || fail "Python lacks pip; on Debian, install python3-venv"
   fi
   "${pip[@]}" install --quiet --disable-pip-version-check "$@" || fail "pip cannot install $*"
 }
 
 install_for_quick_tests() {
   python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || fail "the tests need Python 3.11 or newer"
-  pip_install venv paho.mqtt.client 'paho-mqtt==2.1.0'
+  pip_install venv paho.mqtt.client "$PAHO"
   bash tests/counterparts/nats-server.sh
 }
 
@@ -157,7 +158,7 @@ if [[ ! -x "$place/influxdb/usr/bin/influxd" ]]; then
 fi
 
 install_for_quick_tests
-pip_install venv 'scramp, psycopg' 'scramp==1.*' 'psycopg[binary]==3.*'
+pip_install venv 'paho.mqtt.client, scramp, psycopg' "$PAHO" 'scramp==1.*' 'psycopg[binary]==3.*'
 pip_install schemathesis schemathesis 'schemathesis==4.*'
 # It needs an older paho-mqtt.
 pip_install sparkplug pysparkplug 'pysparkplug==0.6.*'
