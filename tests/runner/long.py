@@ -9,14 +9,21 @@ PATTERNS = (
     # The first part of each set of seeds always runs, and so do the saved scenarios.
     r"simulation::(joint|recordings|seeds)::.*::part_[1-3]",
     r"simulation::regressions::cluster_regressions_pass_on_the_real_store::part_[1-3]",
+    r"simulation::joint::(fixed_seeds|declared_groups|presence)",
+    r"simulation::pressure::link::a_(large|qos_0_flood)",
+    r"simulation::pressure::storage::a_backlog_of_large_messages_is_read_once_with_48",
+    r"broker::cluster_store::simulation::store_writes",
+    r"browser_tests::other_pages",
     # Rounds of failures under load.
     r"broker::cluster::clients::.*_nodes_cause_no_loss_duplication_or_reordering",
     r"broker::cluster::drain::a_rolling_restart_under_load",
     r"broker::cluster::growth::a_cluster_grows_from_three_cores_to_five",
     r"broker::cluster::sick_rounds::",
+    r"broker::cluster::damage::(a_damaged_node_waits|damage_to_any_one_file|two_lost_disks)",
+    r"broker::connectors::databases::each_message_becomes_one_row",
     r"broker::cluster_store::failures::.*freezing",
     # The simulation has these scenarios too.
-    r"broker::cluster::pressure::(a_tenant_that_fills|messages_that_occupy|trimming)",
+    r"broker::cluster::pressure::(a_tenant_that_fills|trimming)",
     # Larger sizes and further topologies.
     r"broker::admin::schema::.*global_token",
     r"broker::cluster::interest::an_edge_with_5000",
@@ -24,7 +31,7 @@ PATTERNS = (
     r"broker::cluster_store::contract::three_servers::",
     r"newest_nats::.*damage_to_any_one_file",
     r"product::.*::also_in_a_cluster",
-    r"two_edges::broker::mqtt::(bug_cases_(access|protocol|transport)|conformance_(limits|malformed|ws)|hardening)",
+    r"two_edges::broker::mqtt::(?!conformance_(publish|session|subscribe))",
     # These wait for minutes: for nats-server's compaction, and for the history's tolerance of clocks.
     r"broker::operations::erasures::erased_data_leaves_the_files_of_three_core_nodes",
     r"product::an_export_with_an_end_is_complete",

@@ -114,7 +114,7 @@ def single_pass(tests: list[Test], target: Path) -> list[Job]:
     # Always the whole workspace: a single package would be rebuilt with other features.
     doc_tests = ["cargo", "test", "--workspace", "--locked", "--no-fail-fast", "--doc"]
     return [
-        Job("browser_tests", ["npm", "test"], ROOT / "shell/console", slots=2),
+        *browser_tests(),
         Job("keycloak_tests", ["npm", "run", "test:keycloak"], ROOT / "shell/console", slots=2),
         # It may have to wait for cargo's lock.
         Job("doc_tests", doc_tests, ROOT, slots=0),
@@ -122,6 +122,14 @@ def single_pass(tests: list[Test], target: Path) -> list[Job]:
         *(test.job() for test in tests),
         *newest_nats_tests(tests, target),
     ]
+
+
+def browser_tests() -> list[Job]:
+    jobs = []
+    for name, option in (("main_pages", "--grep"), ("other_pages", "--grep-invert")):
+        command = ["npm", "test", "--", option, r"(clients|console|login)\.spec", f"--output=test-results/{name}"]
+        jobs.append(Job(f"browser_tests::{name}", command, ROOT / "shell/console", slots=2))
+    return jobs
 
 
 def newest_nats_tests(tests: list[Test], target: Path) -> list[Job]:
