@@ -78,6 +78,9 @@ class Test:
         )
 
     def slots(self) -> int:
+        if "::thirty_accounts_created_at_once" in self.name:
+            # Its broker computes many password hashes in parallel, within the timeout of one request.
+            return 4
         return 2 if self.name.startswith(CLUSTER_MODULES) or "::cluster_" in self.name else 1
 
 
