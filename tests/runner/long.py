@@ -9,7 +9,7 @@ PATTERNS = (
     # The first part of each set of seeds always runs, and so do the saved scenarios.
     r"simulation::(joint|recordings|seeds)::.*::part_[1-3]",
     r"simulation::regressions::cluster_regressions_pass_on_the_real_store::part_[1-3]",
-    r"simulation::joint::(fixed_seeds|declared_groups|presence)",
+    r"simulation::joint::fixed_seeds",
     r"simulation::pressure::link::a_(large|qos_0_flood)",
     r"simulation::pressure::storage::a_backlog_of_large_messages_is_read_once_with_48",
     r"broker::cluster_store::simulation::store_writes",
