@@ -1,0 +1,49 @@
+"""Reads the list of guides from the README, and the steps from a guide."""
+
+import re
+import textwrap
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+SECTIONS = ("Start", "Deploy")
+
+BLOCK = re.compile(
+    r"^ *(?P<fence>```+|~~~+)(?P<language>[^\n]*)\n(?P<fenced>.*?)^ *(?P=fence)$"
+    r"|(?<=\n\n)(?P<indented>(?: {4}[^\n]*\n)+)",
+    re.MULTILINE | re.DOTALL,
+)
+COMMAND = re.compile(r"^ *[^#\s](?:\\\n|.)*", re.MULTILINE)
+
+
+@dataclass(frozen=True)
+class Step:
+    """One line of a shell block with its continuation lines, or a whole block of another language."""
+
+    line: int
+    language: str
+    text: str
+
+
+def guide_names() -> list[str]:
+    readme = (ROOT / "README.md").read_text()
+    names: list[str] = []
+    for section in SECTIONS:
+        row = re.search(rf"^\| {section} \|.*", readme, re.MULTILINE)
+        assert row, f"README.md has no row {section}"
+        names += [Path(link).stem for link in re.findall(r"\]\(([^)#]+)", row[0])]
+    return names
+
+
+def steps(page: str) -> list[Step]:
+    found = []
+    for block in BLOCK.finditer(page):
+        kind = "fenced" if block["fence"] else "indented"
+        line = page.count("\n", 0, block.start(kind)) + 1
+        text = textwrap.dedent(block[kind])
+        if block["language"] == "sh":
+            for command in COMMAND.finditer(text):
+                found.append(Step(line + text.count("\n", 0, command.start()), "sh", command[0]))
+        else:
+            found.append(Step(line, block["language"] or kind, text))
+    return found

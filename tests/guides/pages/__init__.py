@@ -1,0 +1,24 @@
+"""The test of each guide. It must run or skip every step, in the page's order."""
+
+from collections.abc import Callable
+
+from guide import Guide
+
+from . import backup, elsewhere, emqx, getting_started, mosquitto, postgresql, service
+
+TESTS: dict[str, Callable[[Guide], None]] = {
+    "backup": backup.follow,
+    "device-recipes": postgresql.device_recipes,
+    "embedding": elsewhere.embedding,
+    "getting-started": getting_started.follow,
+    "home-assistant": elsewhere.home_assistant,
+    "install": elsewhere.install,
+    "kubernetes": elsewhere.kubernetes,
+    "migrate-from-emqx": emqx.follow,
+    "migrate-from-mosquitto": mosquitto.follow,
+    "operations": service.operations,
+    "postgresql": postgresql.follow,
+    "storage": service.storage,
+    "two-tenants-tls": elsewhere.two_tenants_tls,
+    "upgrade": service.upgrade,
+}

@@ -1,0 +1,33 @@
+"""Guides that another test runs, or that need more than a namespace.
+
+tests/deploy and tests/embedding do the equivalent of most skipped steps, but do not read them from the pages.
+"""
+
+from guide import Guide
+
+
+def two_tenants_tls(guide: Guide) -> None:
+    guide.leave_to("tests/tests/operations/first_run.rs", "sh")
+
+
+def home_assistant(guide: Guide) -> None:
+    guide.leave_to("tests/home_assistant", "sh")
+
+
+def embedding(guide: Guide) -> None:
+    guide.skip("[dev-dependencies]", "mast::Broker::start()", reason="needs a compiler")
+
+
+def install(guide: Guide) -> None:
+    guide.skip("apt install", reason="needs a release build")
+    guide.skip("systemctl enable", reason="needs systemd")
+    guide.skip("docker load", "docker run", "token reset", "user create", reason="needs Docker")
+    guide.skip("COMPOSE_FILE", "MAST_CLUSTER_SECRET", "compose up", "compose exec", reason="needs Docker")
+
+
+def kubernetes(guide: Guide) -> None:
+    reason = "needs a Kubernetes cluster"
+    guide.skip("mode: cluster", "helm upgrade --install", reason=reason)
+    guide.skip("token reset", "port-forward", "user create", reason=reason)
+    guide.skip("secretName", "extraSecrets", reason=reason)
+    guide.skip("OnDelete", "delete pod", "wait --for", "helm upgrade", reason=reason)
