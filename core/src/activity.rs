@@ -66,11 +66,36 @@ pub enum Kind {
     },
 }
 
+/// A sample of one client's messages.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Publication {
+    pub tenant: TenantId,
+    pub client: Box<str>,
+    pub topic: Box<str>,
+    /// The messages that the sample stands for, and the bytes of their payloads.
+    pub messages: u64,
+    pub bytes: u64,
+    pub at: Wall,
+}
+
+/// What clients have published since the driver last took this.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Publications {
+    pub samples: Vec<Publication>,
+    /// The messages that certainly had neither a connected subscriber nor a queue, and were not retained.
+    pub unrouted: Vec<(TenantId, u64)>,
+}
+
 /// Collects a shard's activity until the driver takes it.
 #[derive(Debug)]
 pub struct Recorder {
     is_enabled: bool,
     pending: Vec<Activity>,
+    publications: Publications,
     /// The samples that each tenant has offered in this period.
     offered: BTreeMap<TenantId, u64>,
     rng: Rng,
@@ -81,8 +106,15 @@ pub struct Recorder {
 
 impl Default for Recorder {
     fn default() -> Recorder {
-        let (pending, offered, refusals) = Default::default();
-        Recorder { is_enabled: false, pending, offered, rng: Rng::new(1), limit: None, refusals }
+        Recorder {
+            is_enabled: false,
+            pending: Vec::new(),
+            publications: Publications::default(),
+            offered: BTreeMap::new(),
+            rng: Rng::new(1),
+            limit: None,
+            refusals: VecDeque::new(),
+        }
     }
 }
 
@@ -95,12 +127,35 @@ impl Recorder {
     /// The number of entries that wait.
     #[must_use]
     pub const fn pending(&self) -> usize {
-        self.pending.len()
+        self.pending.len() + self.publications.samples.len() + self.publications.unrouted.len()
     }
 
-    /// Removes the entries that wait, oldest first.
+    /// Removes the entries that wait. Those of one client or topic are in order.
     pub fn take(&mut self) -> Vec<Activity> {
+        for Publication { tenant, topic, messages, bytes, at, .. } in self.take_publications().samples {
+            self.pending.push(Activity {
+                tenant,
+                name: topic,
+                at,
+                kind: Kind::Published { messages, bytes },
+            });
+        }
         core::mem::take(&mut self.pending)
+    }
+
+    /// Removes the samples with their publishers. [`Recorder::take`] would return them without.
+    #[doc(hidden)]
+    pub fn take_publications(&mut self) -> Publications {
+        core::mem::take(&mut self.publications)
+    }
+
+    pub(crate) fn count_unrouted(&mut self, tenant: TenantId) {
+        let has_room = self.is_enabled && self.publications.unrouted.len() < MAX_PENDING;
+        match self.publications.unrouted.last_mut() {
+            Some((last, count)) if *last == tenant => *count += 1,
+            Some(_) | None if has_room => self.publications.unrouted.push((tenant, 1)),
+            Some(_) | None => {}
+        }
     }
 
     /// The tenant limit behind the next logged refusal with Quota Exceeded. `None` if it was the store's.
@@ -134,8 +189,10 @@ impl Recorder {
     pub(crate) fn sample(
         &mut self,
         tenant: TenantId,
+        client: &str,
         topic: &str,
-        (count, size): (u64, usize),
+        count: u64,
+        size: usize,
         at: Wall,
     ) -> u64 {
         if !self.is_enabled {
@@ -144,9 +201,16 @@ impl Recorder {
         let offered = self.offered.entry(tenant).or_default();
         *offered += 1;
         let one_in = offered.div_ceil(TENANT_SAMPLES);
-        if self.rng.next_u64().is_multiple_of(one_in) {
+        if self.rng.next_u64().is_multiple_of(one_in) && self.pending() < MAX_PENDING {
             let messages = count * one_in;
-            self.record(tenant, topic, at, || Kind::Published { messages, bytes: messages * size as u64 });
+            self.publications.samples.push(Publication {
+                tenant,
+                client: short_name(client).into(),
+                topic: short_name(topic).into(),
+                messages,
+                bytes: messages * size as u64,
+                at,
+            });
         }
         self.rng.next_u64()
     }

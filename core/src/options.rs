@@ -9,7 +9,7 @@ use crate::ids::TenantId;
 use crate::timeline::Timeline;
 use crate::topic;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -30,6 +30,8 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    checks_owners: Added<bool, 9>,
+    qos0_backlog_bytes: Added<usize, 8>,
     erasures: Added<BTreeMap<TenantId, Arc<Vec<Erasure>>>, 7>,
     services: Added<BTreeMap<TenantId, ServicePolicy>, 6>,
     /// The tenants with Sparkplug birth certificates. The values are unused.
@@ -47,7 +49,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Makes ages follow steady time. Set it before the first record is restored.
@@ -57,6 +59,26 @@ impl ShardOptions {
 
     pub(crate) fn timeline(&self) -> &Timeline {
         &self.timeline
+    }
+
+    /// Promises that the driver responds to [`Shard::owner_check`](crate::shard::Shard::owner_check).
+    #[doc(hidden)]
+    pub fn check_owners(&mut self) {
+        *self.checks_owners = true;
+    }
+
+    pub(crate) fn checks_owners(&self) -> bool {
+        *self.checks_owners
+    }
+
+    /// The most memory that one receiver's QoS 0 messages may use while its socket buffer is full. The default is none.
+    #[doc(hidden)]
+    pub fn set_qos0_backlog_bytes(&mut self, bytes: usize) {
+        *self.qos0_backlog_bytes = bytes;
+    }
+
+    pub(crate) fn qos0_backlog_bytes(&self) -> usize {
+        *self.qos0_backlog_bytes
     }
 
     /// Whether the store reads cursor pages. It must not be turned off again.
@@ -141,6 +163,13 @@ impl ShardOptions {
 
     pub(crate) fn service(&self, tenant: TenantId) -> Option<ServicePolicy> {
         self.services.get(&tenant).copied()
+    }
+
+    /// The tenants that have gained or lost their service since `former`.
+    pub(crate) fn toggled_services(&self, former: &ShardOptions) -> BTreeSet<TenantId> {
+        let all = self.services.keys().chain(former.services.keys()).copied();
+        all.filter(|tenant| self.services.contains_key(tenant) != former.services.contains_key(tenant))
+            .collect()
     }
 
     pub(crate) fn has_same_services(&self, other: &ShardOptions) -> bool {

@@ -50,8 +50,10 @@ fn wrong_fixed_header_flags_are_rejected() {
         for flags in 0..16 {
             let first = right & 0xF0 | flags;
             for &version in versions {
-                let old_dup = version == Version::V31 && right & 2 == 2 && flags == 10;
-                if first == right || old_dup {
+                let is_unused = version == Version::V31
+                    && packet_type != PacketType::Connect
+                    && (right & 6 == 0 || flags & 6 == 2);
+                if first == right || is_unused {
                     continue;
                 }
                 let violation = decode(&Frame { first, body: &[], total: 2 }, version).unwrap_err();
@@ -219,7 +221,7 @@ fn a_malformed_connack_is_rejected() {
 fn a_malformed_publish_is_rejected() {
     assert_rejected(&[
         (ALL, "36 06 0001 'a' 0001 00", 0x81, "MQTT-3.3.1-4"),
-        (ALL, "38 04 0001 'a' 00", 0x81, "MQTT-3.3.1-2"),
+        (&[Version::V311, Version::V5], "38 04 0001 'a' 00", 0x81, "MQTT-3.3.1-2"),
         (ALL, "32 06 0001 'a' 0000 00", 0x82, "MQTT-2.2.1-3"),
         (ALL, "34 06 0001 'a' 0000 00", 0x82, "MQTT-2.2.1-3"),
         (ALL, "30 00", 0x81, ""),

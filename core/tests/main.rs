@@ -17,6 +17,7 @@ mod connack_too_large;
 mod credential_expiry;
 mod delivery_simulation;
 mod drop_statistics;
+mod fewer_grants;
 mod group_limits;
 mod half_close;
 mod large_scale;

@@ -45,10 +45,17 @@ impl CredentialRule {
 }
 
 impl Claims {
-    /// Adds the credential's own rules.
+    /// Adds the credential's own rules, if it has any.
     #[must_use]
-    pub fn with_rules(mut self, rules: &[CredentialRule]) -> Claims {
-        if !rules.is_empty() {
+    pub fn with_rules(self, rules: &[CredentialRule]) -> Claims {
+        self.with_acl((!rules.is_empty()).then_some(rules))
+    }
+
+    /// Adds the credential's ACL, if it has one. An empty ACL grants nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_acl(mut self, acl: Option<&[CredentialRule]>) -> Claims {
+        if let Some(rules) = acl {
             let text: String = rules.iter().map(CredentialRule::encode).collect();
             Arc::make_mut(self.attributes.get_or_insert_default()).insert(ATTRIBUTE.into(), text.into());
         }

@@ -129,12 +129,12 @@ impl Acl {
         let has_wildcard = is_unsafe(client_id) || user.is_some_and(is_unsafe);
         // A user `a/b` would reach into the topics of the user `a`. Clients choose their own id in any case.
         let nested_user = user.is_some_and(|name| name.contains('/'));
-        let names_user =
-            |index: &u32| self.rules.get(*index as usize).is_some_and(|rule| rule.filter.contains("%u"));
-        let unsafe_pattern =
-            self.patterns.iter().copied().find(|index| has_wildcard || nested_user && names_user(index));
-        let patterns = if unsafe_pattern.is_none() { self.patterns.as_slice() } else { &[] };
-        for index in patterns {
+        let is_skipped = |index: &u32| {
+            let grants_by_user = |rule: &Rule| rule.grant != Grant::Deny && rule.filter.contains("%u");
+            has_wildcard || nested_user && self.rules.get(*index as usize).is_some_and(grants_by_user)
+        };
+        let unsafe_pattern = self.patterns.iter().copied().find(is_skipped);
+        for index in self.patterns.iter().filter(|index| !is_skipped(index)) {
             let Some(rule) = self.rules.get(*index as usize) else { continue };
             if let Some(filter) = substitute(&rule.filter, user, client_id) {
                 out.push(resolved(rule, filter.into(), layer, *index));

@@ -9,6 +9,7 @@ use crate::erasure::is_blank;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::{Message, MessageParts, QoS};
+use crate::options::ShardOptions;
 use crate::origin;
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::{Queued, Source};
@@ -52,6 +53,7 @@ impl Clients {
         item: &mut Outgoing<'_>,
         grant: &Grant,
         restrictions: &Restrictions,
+        options: &ShardOptions,
     ) {
         // A session can end between the steps of a large fan-out.
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
@@ -76,7 +78,7 @@ impl Clients {
             None => item.parts.qos.min(grant.qos),
         };
         if qos == QoS::AtMostOnce && !kept {
-            self.offer_qos0(id, item, grant, restrictions);
+            self.offer_qos0(id, item, grant, restrictions, options);
             return;
         }
         let settings = &self.settings;
@@ -207,6 +209,7 @@ impl Clients {
         item: &mut Outgoing<'a>,
         grant: &Grant,
         restrictions: &Restrictions,
+        options: &ShardOptions,
     ) {
         let lost = |item: &Outgoing<'a>| Lost::parts(&item.parts, QoS::AtMostOnce);
         let Some(session) =
@@ -229,23 +232,29 @@ impl Clients {
         let overtakes = grant.qos > QoS::AtMostOnce
             && (keeps && session.feed().is_behind() || session.feed().may_overtake(item.parts.topic));
         // Pausing publishers is not enough to protect memory: a fan-out multiplies the messages that were already read.
-        let slow = conn.is_slow(self.settings.out_high_water)
-            || conn.is_slow(SHED_MIN_BYTES)
-                && restrictions.of(conn.tenant()).is_some_and(|tenant| tenant.output);
+        let tenant = conn.tenant();
+        let is_restricted = || restrictions.of(tenant).is_some_and(|restriction| restriction.output);
+        let has_backlog_room = || {
+            !is_restricted() && session.feed().has_room_for_qos0(&self.settings, options.qos0_backlog_bytes())
+        };
+        let is_blocked = conn.is_slow(self.settings.out_high_water);
+        let slow = is_blocked && !has_backlog_room() || conn.is_slow(SHED_MIN_BYTES) && is_restricted();
         if overtakes || !conn.is_online() || slow {
             self.dropped_of(id, Role::Receiver, Drop::SlowConsumerQos0, &lost(item));
             return;
         }
         // A live message must queue after retained copies and after messages delayed by the tenant's rate
         // limit.
-        let queued =
-            session.feed().has_qos0() || item.parts.retain && session.has_unsent_retained(item.parts.topic);
+        let queued = is_blocked
+            || session.feed().has_qos0()
+            || item.parts.retain && session.has_unsent_retained(item.parts.topic);
         let held = conn.quota().limits_deliveries()
             && !queued
             && !rates::take(&mut self.rates, conn, &item.parts, self.now.mono, &mut self.followups);
         if queued || held {
-            if session.feed().is_full(self.settings.queue_messages, self.settings.queue_bytes) {
-                let limited = conn.quota().waits_for_delivery();
+            let limited = conn.quota().waits_for_delivery();
+            let is_full = session.feed().is_full(self.settings.queue_messages, self.settings.queue_bytes);
+            if is_full && (limited || !has_backlog_room()) {
                 let reason = if limited { Drop::RateLimited } else { Drop::SlowConsumerQos0 };
                 self.dropped_of(id, Role::Receiver, reason, &lost(item));
                 return;

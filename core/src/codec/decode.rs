@@ -1,6 +1,6 @@
 //! Decodes a frame into a packet, for every type except CONNECT.
 
-use super::decode_connect::connect;
+use super::decode_connect::{connect, connect_version};
 use super::filters::{Filters, Names};
 use super::frame::Frame;
 use super::packet::{
@@ -54,7 +54,7 @@ pub fn decode<'a>(frame: &Frame<'a>, version: Version) -> Result<Packet<'a>, Vio
 
 fn decode_other<'a>(frame: &Frame<'a>, version: Version) -> Result<Packet<'a>, Violation> {
     let Some(packet_type) = PacketType::of_first_byte(frame.first) else { return Err(TYPE_ZERO) };
-    check_flags(packet_type, frame.first, version)?;
+    check_flags(packet_type, frame, version)?;
     let mut r = Reader::new(frame.body);
     let r = &mut r;
     Ok(match packet_type {
@@ -82,24 +82,31 @@ fn decode_other<'a>(frame: &Frame<'a>, version: Version) -> Result<Packet<'a>, V
     })
 }
 
-/// MQTT 3.1 also allows DUP on PUBREL, SUBSCRIBE and UNSUBSCRIBE (3.1, section 2.1). It is ignored there.
-fn check_flags(packet_type: PacketType, first: u8, version: Version) -> Result<(), Violation> {
-    const DUP: u8 = 8;
+/// MQTT 3.1 calls the flags "not used" instead of reserving them, except for the QoS of PUBREL, SUBSCRIBE and UNSUBSCRIBE
+/// (3.1, section 3).
+fn check_flags(packet_type: PacketType, frame: &Frame<'_>, version: Version) -> Result<(), Violation> {
+    const QOS_BITS: u8 = 6;
     let expected = packet_type.first_byte();
-    let may_dup = version == Version::V31 && expected & 0x0F == 2;
-    if first == expected || (may_dup && first == expected | DUP) { Ok(()) } else { Err(FLAGS) }
+    if frame.first == expected {
+        return Ok(());
+    }
+    let version = if packet_type == PacketType::Connect { connect_version(frame) } else { Some(version) };
+    let is_qos_valid = expected & QOS_BITS == 0 || frame.first & QOS_BITS == expected & QOS_BITS;
+    if version == Some(Version::V31) && is_qos_valid { Ok(()) } else { Err(FLAGS) }
 }
 
 #[inline(always)]
 pub(crate) fn publish<'a>(frame: &Frame<'a>, version: Version) -> Result<Publish<'a>, Violation> {
     let Some(qos) = QoS::from_bits(frame.first >> 1 & 3) else { return Err(QOS_THREE) };
-    let dup = frame.first & 8 != 0;
+    let mut dup = frame.first & 8 != 0;
     let mut r = Reader::new(frame.body);
     let topic = r.str()?;
     let packet_id = if qos == QoS::AtMostOnce {
-        if dup {
+        // MQTT 3.1 gives DUP no meaning at QoS 0, and does not forbid it.
+        if dup && version != Version::V31 {
             return Err(DUP_QOS_0);
         }
+        dup = false;
         0
     } else {
         packet_id(&mut r)?

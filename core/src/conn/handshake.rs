@@ -212,7 +212,7 @@ impl Handshake {
     pub fn receive(&mut self, bytes: &[u8], rng: &mut Rng, out: &mut Vec<u8>) -> Progress {
         if matches!(self.state, State::Connect)
             && self.buf.is_empty()
-            && bytes.first().is_some_and(|b| *b != 0x10)
+            && bytes.first().is_some_and(|first| first >> 4 != codec::PacketType::Connect as u8)
         {
             // [MQTT-3.1.0-1] The first byte decides, so nothing is buffered unless it starts a CONNECT.
             return self.fail(not_connect());

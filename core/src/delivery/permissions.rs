@@ -30,7 +30,9 @@ pub(crate) fn resolve(
     client_id: &str,
     claims: &Claims,
 ) -> Option<Box<Principal>> {
-    let policy = cx.tenancy.rules.of_client(tenant, claims);
+    let mut policy = cx.tenancy.rules.of_client(tenant, claims);
+    // Without rules, the service decides whatever the credential's ACL omits.
+    policy.allow_otherwise |= policy.is_open() && cx.options.service(tenant).is_some();
     let name = cx.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
     let mut principal = policy.resolve(&Who { tenant: name, user, client_id, claims });
     if let Some(erasures) = cx.options.erasures(tenant) {

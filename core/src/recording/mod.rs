@@ -185,6 +185,11 @@ impl Recorder {
                 self.step(kind::RESTRICT, now);
                 restrictions.put(&mut self.out);
             }
+            Event::OwnerChecked { conn, status } => {
+                self.step(kind::OWNER_CHECKED, now);
+                conn.put(&mut self.out);
+                status.put(&mut self.out);
+            }
             Event::Unread { conn, unread } => {
                 self.step(kind::UNREAD, now);
                 conn.put(&mut self.out);

@@ -11,6 +11,7 @@ use crate::erasure::{Erasure, erase};
 use crate::ids::OpId;
 use crate::message::{Message, QoS};
 use crate::peer::GroupRef;
+use crate::settings::Settings;
 use crate::store::port::CommitResult;
 use crate::store::position::{EMBEDDED, Partition, Position, Seq};
 use alloc::collections::VecDeque;
@@ -227,6 +228,14 @@ impl Feed {
         self.pending_bytes -= queued.message.size();
         self.pending_qos0 -= usize::from(queued.qos == QoS::AtMostOnce);
         Some(queued)
+    }
+
+    /// Whether a QoS 0 message may join a backlog that can use `memory` bytes. The log cannot hold it, so it is refused only
+    /// when the queue has reached both limits: a burst may have many small messages or a few large ones.
+    pub fn has_room_for_qos0(&self, settings: &Settings, memory: usize) -> bool {
+        const ENTRY_BYTES: usize = 192;
+        let used = self.pending_bytes + self.pending.len() * ENTRY_BYTES;
+        used < memory && (self.pending_qos0 < settings.queue_messages || used < settings.queue_bytes)
     }
 
     /// Whether the queue has reached either limit.

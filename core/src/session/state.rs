@@ -411,15 +411,13 @@ impl Session {
 
 /// Connecting and disconnecting.
 impl Session {
-    /// Whether `principal` may take the session over (MQTT 5, 5.4.2). An imported session without an owner gets this one.
-    pub fn claim_for(&mut self, principal: Option<&str>) -> bool {
-        if self.claims.is_unowned() {
+    pub fn set_principal(&mut self, principal: Option<&str>) {
+        if self.principal() != principal {
             self.principal = principal.map(Box::from);
         }
-        self.principal() == principal
     }
 
-    /// What [`Session::claim_for`] would return.
+    /// Whether `principal` owns the session (MQTT 5, 5.4.2). An imported session may have no owner yet.
     pub fn may_be_claimed_for(&self, principal: Option<&str>) -> bool {
         self.claims.is_unowned() || self.principal() == principal
     }

@@ -174,6 +174,7 @@ impl Shard {
         }
         self.cx.clients.counters.disconnects += 1;
         self.cx.decisions.set(id, None);
+        self.owner_checks.forget(id);
         if let Some(mut conn) = self.cx.clients.conns[id.idx as usize].take()
             && let Some(tenant) = self.cx.tenants.state_mut(conn.tenant())
         {
@@ -215,7 +216,7 @@ impl Shard {
         let sheds_output = restriction.shed_qos0
             && conn.out().len() >= SHED_MIN_BYTES
             && !session.subscriptions().values().any(Subscription::is_durable);
-        input + if sheds_output { conn.out().len() } else { 0 }
+        input + if sheds_output { conn.out().len() + session.feed().pending_bytes() } else { 0 }
     }
 
     /// Handles a DISCONNECT from the client.

@@ -25,6 +25,7 @@ use crate::session::presence::Presence;
 use crate::session::will::Will;
 use crate::session::{Login, Session};
 use crate::shard::close::for_each_qos0;
+use crate::shard::owner_checks::OwnerStatus;
 use crate::shard::presence;
 use crate::shard::{Shard, timeouts};
 use crate::store::port::{CommitResult, Refusal, Write};
@@ -132,9 +133,17 @@ impl Shard {
         let mut chosen = None;
         if let Some(old) = found {
             let Some(session) = self.cx.clients.live_session(old) else { return };
-            if !session.claim_for(user) {
-                self.refuse_admission(id, Reason::NOT_AUTHORIZED);
-                return;
+            let mut may_resume = true;
+            if !session.may_be_claimed_for(user) {
+                match self.owner_checks.status(id, session.principal()) {
+                    OwnerStatus::Protected => {
+                        let owner = session.principal().map(Box::from);
+                        return self.check_owner(id, owner, Box::new(admission.clone()));
+                    }
+                    // Rules apply to every delivery, but a service has allowed the subscriptions only for the former user.
+                    OwnerStatus::Gone => may_resume = self.cx.options.service(mount.tenant()).is_none(),
+                    OwnerStatus::Renamed => {}
+                }
             }
             old_epoch = session.epoch();
             let (busy, persistent, predecessor) =
@@ -166,7 +175,7 @@ impl Shard {
             // A session with expiry 0 has just ended with its connection.
             let (now, redirected) = (self.cx.clients.now, self.awaits_redirect(old));
             if let Some(session) = self.cx.clients.session(old) {
-                if connect.clean_start || session.is_over(now) {
+                if connect.clean_start || !may_resume || session.is_over(now) {
                     // [MQTT-3.1.2-4] The session ends, which publishes a pending will (MQTT 5, 3.1.3.2.2),
                     // unless the client was redirected here from another node.
                     if redirected {
@@ -244,6 +253,7 @@ impl Shard {
             || client_events::is_wanted(&self.cx, (mount.tenant(), client_id), ClientEvent::Disconnect);
         let Some(session) = self.cx.clients.live_session(session_id) else { return };
         let persists = !session.is_persistent() && expiry > 0;
+        session.set_principal(user);
         let replaced = session.attach(login);
         *session.presence_mut() = Presence::new(owes_presence);
         // The will to put back if the commit fails.
@@ -426,6 +436,7 @@ impl Shard {
     /// Sends the CONNACK and starts delivery.
     fn go_online(&mut self, connecting: Connecting) {
         let Connecting { conn: id, session, present, admission, .. } = connecting;
+        self.owner_checks.forget(id);
         self.cx.clients.counters.connects += 1;
         let Some(connect) =
             admission.packet().ok().debug_expect("the CONNECT was decoded when it was admitted")

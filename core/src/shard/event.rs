@@ -4,6 +4,7 @@
 use crate::ids::ConnId;
 use crate::options::ShardOptions;
 use crate::shard::input::Input;
+use crate::shard::owner_checks::OwnerStatus;
 use crate::tenant::memory::Restrictions;
 
 /// The argument of [`Shard::apply`](super::Shard::apply).
@@ -16,6 +17,14 @@ pub enum Event<'a> {
     Options(ShardOptions),
     /// Replaces the restrictions of the tenants that hold too much memory.
     Restrict(Restrictions),
+    /// The response to [`Shard::owner_check`](super::Shard::owner_check).
+    #[doc(hidden)]
+    OwnerChecked {
+        /// The connection that waits.
+        conn: ConnId,
+        /// What is known about the owner.
+        status: OwnerStatus,
+    },
     /// The driver has stopped or resumed reading a connection. Keep alive is suspended meanwhile.
     Unread {
         /// The affected connection.

@@ -161,7 +161,7 @@ impl Shard {
             && let Some(grant) =
                 grant_of(sub, &self.cx.clients.sessions, item.parts.publisher, item.parts.retain)
         {
-            self.cx.clients.offer(session, item, &grant, &self.cx.restrictions);
+            self.cx.clients.offer(session, item, &grant, &self.cx.restrictions, &self.cx.options);
             self.cx.charge_rule_work();
             return true;
         }
@@ -196,7 +196,13 @@ impl Shard {
                         let grant =
                             grant_of(sub, &self.cx.clients.sessions, item.parts.publisher, item.parts.retain);
                         if let Some(grant) = grant {
-                            self.cx.clients.offer(session, item, &grant, &self.cx.restrictions);
+                            self.cx.clients.offer(
+                                session,
+                                item,
+                                &grant,
+                                &self.cx.restrictions,
+                                &self.cx.options,
+                            );
                         } else {
                             self.cx.clients.skip_message(session, item);
                         }
@@ -242,7 +248,9 @@ impl Shard {
 
     fn deliver(&mut self, target: Target, item: &mut Outgoing<'_>, grant: &Grant) {
         match target {
-            Target::Session(session) => self.cx.clients.offer(session, item, grant, &self.cx.restrictions),
+            Target::Session(session) => {
+                self.cx.clients.offer(session, item, grant, &self.cx.restrictions, &self.cx.options)
+            }
             Target::Group { idx, generation } => self.groups.offer(&mut self.cx, (idx, generation), item),
         }
         self.cx.charge_rule_work();

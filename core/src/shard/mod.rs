@@ -20,6 +20,8 @@ mod fanout_queue;
 pub(crate) mod fence;
 mod lifecycle;
 mod log_needs;
+#[doc(hidden)]
+pub mod owner_checks;
 mod parts;
 mod presence;
 pub(crate) mod publish;
@@ -104,6 +106,7 @@ pub struct Shard {
     pub(crate) deadlines: Deadlines,
     pub(crate) redirects: Redirects,
     ended_replays: Added<EndedReplays, 3>,
+    owner_checks: Added<owner_checks::OwnerChecks, 6>,
     claims: Added<ClaimSweep>,
     takeover_turns: Added<TakeoverTurns, 5>,
     /// `None` on a single node.
@@ -131,7 +134,7 @@ pub struct Shard {
 
 crate::field::fields! {
     Shard {
-        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, ended_replays, takeover_turns, claims, cluster, pending_acks, tokens, work, commits,
+        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, owner_checks, ended_replays, takeover_turns, claims, cluster, pending_acks, tokens, work, commits,
         restored, parts, schedule, publisher_cache, routes, started;
         fired(put_skipped, take_default), fanout_load(put_skipped, take_default)
     }
@@ -151,6 +154,7 @@ impl Shard {
             deadlines: Deadlines::default(),
             redirects: Redirects::default(),
             ended_replays: Added::default(),
+            owner_checks: Added::default(),
             claims: Added::default(),
             takeover_turns: Added::default(),
             cluster: cx.is_clustered().then(Box::default),
@@ -201,6 +205,11 @@ impl Shard {
                 self.follow_presence(&former);
                 self.adapt_lease();
                 self.groups.follow_declarations(&mut self.cx);
+            }
+            Event::OwnerChecked { conn, status } => {
+                self.set_time(now);
+                self.owner_checked(conn, status);
+                self.settle();
             }
             Event::Restrict(restrictions) => *self.cx.restrictions = restrictions,
             Event::Unread { conn, unread } => {

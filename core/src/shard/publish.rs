@@ -217,10 +217,14 @@ impl Shard {
         let decision = self.cx.decisions.of_topic(id, topic);
         let by_service = (decision != Decision::Allowed).then_some(Verdict::BY_SERVICE);
         let denied = self.publisher_cache.as_ref().and_then(|c| c.denied).or(by_service);
-        let Some(conn) = self.cx.clients.live_conn(id) else { return Ok(()) };
+        let Some(mut conn) = self.cx.clients.live_conn(id) else { return Ok(()) };
         let version = conn.version();
         if let Some(count) = conn.traffic_mut().count_publish() {
-            let gap = self.cx.activity.sample(mount.tenant(), topic, (count, publish.payload.len()), wall);
+            let client = self.cx.clients.session(session_id).map_or("", |session| session.client_id());
+            let gap =
+                self.cx.activity.sample(mount.tenant(), client, topic, count, publish.payload.len(), wall);
+            let Some(same) = self.cx.clients.live_conn(id) else { return Ok(()) };
+            conn = same;
             conn.traffic_mut().sample_after(gap);
         }
         let pending =
@@ -465,6 +469,9 @@ impl Shard {
                 session.inbound_mut().accept(packet_id);
             }
             let matched = self.route(&mut Outgoing::borrowed(parts));
+            if !matched {
+                self.cx.activity.count_unrouted(topic.tenant());
+            }
             if let Some(kind) = kind {
                 let reason = self.reason_matched(id, matched);
                 self.ack_now(id, kind, packet_id, reason);
@@ -474,6 +481,9 @@ impl Shard {
         // The message is committed anyway, so log it for live subscribers that are behind. If it were spilled
         // instead, it would follow messages that were logged after it.
         let log = log || parts.qos > QoS::AtMostOnce && self.wants_live(topic);
+        if !log && !parts.retain && parts.qos > QoS::AtMostOnce {
+            self.cx.activity.count_unrouted(parts.tenant);
+        }
         let mut writes = Vec::with_capacity(2);
         let mut append = Append {
             message: parts.to_shared(),

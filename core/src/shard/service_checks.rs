@@ -36,6 +36,8 @@ pub(super) fn follow_options(cx: &mut Context, former: &ShardOptions) {
     if cx.options.has_same_services(former) {
         return;
     }
+    let toggled = cx.options.toggled_services(former);
+    permissions::refresh_tenants(cx, |tenant| toggled.contains(&tenant));
     let conns = cx.clients.conns.iter().flatten().filter(|conn| !conn.is_connector());
     let changed = conns.filter(|conn| cx.options.service(conn.tenant()) != former.service(conn.tenant()));
     for (id, tenant) in Vec::from_iter(changed.map(|conn| (conn.id(), conn.tenant()))) {

@@ -56,8 +56,11 @@ pub const EXCEPTIONS: &[Exception] = &[
         },
     },
     Exception {
-        clause: "DUP on PUBREL, SUBSCRIBE, UNSUBSCRIBE is valid in 3.1 (3.1, section 2.1)",
-        applies: |_, first, _, version| version == Version::V31 && first & 0x0F == 0x0A,
+        clause: "3.1 does not reserve the flags that a packet does not use (3.1, section 3)",
+        applies: |packet, first, _, version| match packet {
+            Packet::Publish(_) => version == Version::V31 && first & 0x0E == 0x08,
+            other => version == Version::V31 && first != other.packet_type().first_byte(),
+        },
     },
     Exception {
         clause: "an empty filter breaks [MQTT-4.7.3-1], which the topic module checks",

@@ -136,6 +136,10 @@ impl World {
             let (mut shard, mut options) =
                 (Recorded::new(config, now, record), mast_core::options::ShardOptions::default());
             options.set_origin(true);
+            // The smallest socket buffer stands for a node that is short of memory.
+            if self.scenario.knobs.out_high_water > 128 {
+                options.set_qos0_backlog_bytes(8 * self.scenario.knobs.out_high_water);
+            }
             options.set_cursor_pages(self.joint.is_some());
             self.scenario.declare(&mut options);
             self.scenario.declare_presence(&mut options);

@@ -22,6 +22,7 @@ use crate::session::ClientKey;
 use crate::session::maybe_sent::{UNLISTED_DELIVERIES, has_unlisted_deliveries};
 use crate::session::record::{DORMANT, SessionRecord};
 use crate::shard::Shard;
+use crate::shard::owner_checks::OwnerStatus;
 use crate::store::key::{Key, Space};
 use crate::store::partitioned::{Query, owner_key};
 use crate::store::port::{CommitResult, Expect, Read, ReadResult, Refusal, Write};
@@ -449,12 +450,15 @@ impl Shard {
             self.refuse_takeover(&client, Reason::IMPLEMENTATION_SPECIFIC_ERROR);
             return;
         };
-        let other_user =
-            |(_, admission): &mut (ConnId, Box<Admission>)| admission.identity.principal != record.principal;
-        let refused = self.takeover_mut(&client).and_then(|b| b.waiting.take_if(other_user));
-        if let Some((conn, _)) = refused {
-            // Only the principal that owns a session may take it over (MQTT 5, 5.4.2).
-            self.refuse_admission(conn, Reason::NOT_AUTHORIZED);
+        let needs_owner_check = |(conn, admission): &mut (ConnId, Box<Admission>)| {
+            admission.identity.principal != record.principal
+                && self.owner_checks.status(*conn, record.principal.as_deref()) == OwnerStatus::Protected
+        };
+        let takeover = self.cluster.as_mut().and_then(|cluster| cluster.takeovers.get_mut(&client));
+        if let Some((conn, admission)) =
+            takeover.and_then(|takeover| takeover.waiting.take_if(needs_owner_check))
+        {
+            self.check_owner(conn, record.principal.clone(), admission);
         }
         let wanted = self.takeover_mut(&client).is_some_and(|b| b.waiting.is_some());
         let has_groups = filters_in(records, &client.1).any(|filter| filter.starts_with("$share/"));

@@ -1,0 +1,119 @@
+//! Holds a CONNECT whose client ID has another user's session, until the driver has looked that user up. Only the owner may take
+//! a session over (MQTT 5, 5.4.2), but an owner that no longer exists must not lock the client ID for good.
+
+use crate::codec::Reason;
+use crate::conn::handshake::Admission;
+use crate::ids::{ConnId, TenantId};
+use crate::shard::Shard;
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+
+/// A request to the driver, which responds with [`Event::OwnerChecked`](super::event::Event::OwnerChecked).
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct OwnerCheck<'a> {
+    /// The connection that waits.
+    pub conn: ConnId,
+    /// The session's tenant.
+    pub tenant: TenantId,
+    /// The session's user; `None` if it is anonymous.
+    pub owner: Option<&'a str>,
+    /// The connection's user; `None` if it is anonymous.
+    pub newcomer: Option<&'a str>,
+}
+
+/// What the driver knows about a session's owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OwnerStatus {
+    /// It exists or may exist, so the newcomer is refused.
+    Protected,
+    /// It is anonymous or was deleted.
+    Gone,
+    /// It is the newcomer, whose user name changes with each login.
+    Renamed,
+}
+
+crate::field::variants! { OwnerStatus { 0 Protected, 1 Gone, 2 Renamed } }
+
+#[derive(Debug)]
+struct Waiting {
+    conn: ConnId,
+    owner: Option<Box<str>>,
+    admission: Box<Admission>,
+}
+
+crate::field::fields! { Waiting { conn, owner, admission } }
+
+impl PartialEq for Waiting {
+    fn eq(&self, other: &Waiting) -> bool {
+        self.conn == other.conn
+    }
+}
+
+#[derive(Debug, PartialEq)]
+struct Checked {
+    owner: Option<Box<str>>,
+    status: OwnerStatus,
+}
+
+crate::field::fields! { Checked { owner, status } }
+
+/// At most one entry of each kind per connection, by its index.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct OwnerChecks {
+    waiting: BTreeMap<u32, Waiting>,
+    checked: BTreeMap<u32, Checked>,
+}
+
+crate::field::fields! { OwnerChecks { waiting, checked } }
+
+impl OwnerChecks {
+    /// An owner is protected unless the driver has reported otherwise for this connection.
+    pub fn status(&self, conn: ConnId, owner: Option<&str>) -> OwnerStatus {
+        match self.checked.get(&conn.idx) {
+            Some(checked) if checked.owner.as_deref() == owner => checked.status,
+            Some(_) | None => OwnerStatus::Protected,
+        }
+    }
+
+    pub fn forget(&mut self, conn: ConnId) {
+        self.waiting.remove(&conn.idx);
+        self.checked.remove(&conn.idx);
+    }
+}
+
+impl Shard {
+    /// The next request that the driver has yet to respond to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn owner_check(&self) -> Option<OwnerCheck<'_>> {
+        let (_, waiting) = self.owner_checks.waiting.first_key_value()?;
+        Some(OwnerCheck {
+            conn: waiting.conn,
+            tenant: waiting.admission.identity.tenant,
+            owner: waiting.owner.as_deref(),
+            newcomer: waiting.admission.identity.principal.as_deref(),
+        })
+    }
+
+    pub(super) fn check_owner(&mut self, conn: ConnId, owner: Option<Box<str>>, admission: Box<Admission>) {
+        if self.cx.options.checks_owners() && self.is_still_connecting(conn) {
+            self.owner_checks.waiting.insert(conn.idx, Waiting { conn, owner, admission });
+        } else {
+            self.refuse_admission(conn, Reason::NOT_AUTHORIZED);
+        }
+    }
+
+    pub(super) fn owner_checked(&mut self, conn: ConnId, status: OwnerStatus) {
+        let Some(Waiting { owner, admission, .. }) = self.owner_checks.waiting.remove(&conn.idx) else {
+            return;
+        };
+        if status == OwnerStatus::Protected {
+            self.refuse_admission(conn, Reason::NOT_AUTHORIZED);
+        } else {
+            self.owner_checks.checked.insert(conn.idx, Checked { owner, status });
+            self.retry_connect(conn, admission);
+        }
+    }
+}
