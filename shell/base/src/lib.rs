@@ -16,3 +16,4 @@ pub mod task;
 pub mod ticks;
 pub mod timestamp;
 pub mod user_file;
+pub mod validity;

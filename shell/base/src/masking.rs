@@ -7,14 +7,38 @@ pub const HIDDEN: &str = "********";
 
 const SECRET_NAMES: [&str; 7] = ["p", "pw", "code", "jwt", "sas", "hash", "hmac"];
 const SECRET_NAME_PARTS: [&str; 8] = ["pass", "pwd", "secret", "token", "key", "sig", "auth", "credential"];
-/// The rest of such a webhook's URL is its credential.
-const SECRET_PATHS: [&str; 5] = [
-    "hooks.slack.com/",
-    "discord.com/api/webhooks/",
-    "api.telegram.org/",
-    "webhook.office.com/",
-    "hooks.zapier.com/",
+/// On these hosts, and below them, a webhook's path is its credential.
+const SECRET_HOSTS: [&str; 9] = [
+    "hooks.slack.com",
+    "hooks.slack-gov.com",
+    "api.telegram.org",
+    "webhook.office.com",
+    "hooks.zapier.com",
+    "maker.ifttt.com",
+    "make.com",
+    "hc-ping.com",
+    "ntfy.sh",
 ];
+/// On any host, a segment of at least this length is a credential if an earlier one contains `hook`.
+const MIN_KEY_BYTES: usize = 20;
+
+/// Where the credential in a webhook's path begins. `url` starts after the scheme.
+fn secret_path_start(url: &str) -> Option<usize> {
+    let url = url.split('?').next()?.to_ascii_lowercase();
+    let (authority, path) = url.split_once('/')?;
+    let host = authority.rsplit('@').next()?.split(':').next()?.trim_end_matches('.');
+    let is_in =
+        |domain: &str| host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
+    if SECRET_HOSTS.into_iter().any(is_in) {
+        return Some(authority.len() + 1);
+    }
+    let (_, rest) = path.split_once("hook")?.1.split_once('/')?;
+    let is_discord = is_in("discord.com")
+        || is_in("discordapp.com")
+        || path.starts_with("api/v") && path.contains("/webhooks/");
+    (is_discord || rest.split('/').any(|segment| segment.len() >= MIN_KEY_BYTES))
+        .then(|| url.len() - rest.len())
+}
 
 /// Masks `NAME=VALUE` if the name suggests a credential. A placeholder such as `${password}` is not one.
 pub fn mask_parameter(parameter: &str) -> String {
@@ -32,11 +56,11 @@ pub fn mask_parameter(parameter: &str) -> String {
 
 /// `url` starts after the scheme.
 fn mask_url(url: &str) -> String {
-    if let Some(end) = SECRET_PATHS.iter().find_map(|start| Some(url.find(start)? + start.len())) {
-        return format!("{}{HIDDEN}", &url[..end]);
-    }
     let authority = url.split(['/', '?']).next().unwrap_or_default();
     let url = authority.rfind('@').map_or_else(|| url.to_owned(), |at| format!("{HIDDEN}{}", &url[at..]));
+    if let Some(start) = secret_path_start(&url) {
+        return format!("{}{HIDDEN}", &url[..start]);
+    }
     match url.split_once('?') {
         Some((path, query)) => {
             format!("{path}?{}", Vec::from_iter(query.split('&').map(mask_parameter)).join("&"))
@@ -117,6 +141,11 @@ mod tests {
             ),
             ("nats://ann:S@h:4222/a@b", "nats://*@h:4222/a@b"),
             ("https://hooks.slack.com/services/S", "https://hooks.slack.com/*"),
+            ("https://Hooks.Slack.com:443/services/S", "https://Hooks.Slack.com:443/*"),
+            ("https://discordapp.com/api/webhooks/1/S", "https://discordapp.com/api/webhooks/*"),
+            ("https://ptb.discord.com/api/v10/webhooks/1/S", "https://ptb.discord.com/api/v10/webhooks/*"),
+            ("https://ann:S@chat.example/hooks/SSSSSSSSSSSSSSSSSSSSSSSSSS", "https://*@chat.example/hooks/*"),
+            ("https://example.com/hooks/mqtt", "https://example.com/hooks/mqtt"),
             ("http://h?password=${password}", "http://h?password=${password}"),
             ("a\n-----BEGIN EC PRIVATE KEY-----\nS\n-----END EC PRIVATE KEY-----\nb", "a\n*\nb"),
             (r#"{"cert":"-----BEGIN PRIVATE KEY-----\nS"#, r#"{"cert":"*"#),

@@ -123,6 +123,15 @@ impl Pem {
     }
 }
 
+/// Reads a file that holds a setting. A certificate, key or revocation list in DER is converted to PEM.
+pub fn read_as_text(path: impl AsRef<Path>, limit: Limit) -> std::io::Result<String> {
+    let bytes = limit.read(path)?;
+    if std::str::from_utf8(&bytes).is_err() && der_label(&bytes).is_some() {
+        return Pem::decode(&bytes).map(|pem| pem.as_str().to_owned()).map_err(std::io::Error::other);
+    }
+    Ok(super::decode(&bytes)?)
+}
+
 fn der_label(der: &[u8]) -> Option<&'static str> {
     use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
     match PrivateKeyDer::try_from(der) {
