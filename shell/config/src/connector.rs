@@ -24,7 +24,14 @@ const HOUR: u64 = 3_600_000;
 
 choice! {
     /// The body of a webhook request, Kafka record or NATS message.
-    Format { Auto = "auto", Raw = "raw", Json = "json", JsonEachRow = "jsoneachrow", Influx = "influx" }
+    Format { Auto = "auto", Raw = "raw", Json = "json", JsonEachRow = "jsoneachrow", Influx = "influx", Slack = "slack", Discord = "discord", Teams = "teams", GoogleChat = "google_chat", Ntfy = "ntfy" }
+}
+
+impl Format {
+    /// Whether each message becomes a line of text for people.
+    pub const fn is_chat(self) -> bool {
+        matches!(self, Format::Slack | Format::Discord | Format::Teams | Format::GoogleChat | Format::Ntfy)
+    }
 }
 
 choice! {
@@ -78,7 +85,7 @@ section! {
         enabled: bool = "true", Kind::Bool;
         /// HTTP, Kafka, NATS: client events to send: `connect`, `disconnect`, `subscribe`.
         events: Vec<String> = "", Kind::List;
-        /// HTTP, Kafka, NATS: the bare payload or a JSON envelope. `auto` is `json` for HTTP and `raw` otherwise. HTTP also has `jsoneachrow` for ClickHouse and `influx` for line protocol.
+        /// HTTP, Kafka, NATS: the bare payload or a JSON envelope. `auto` is `json` for HTTP and `raw` otherwise. HTTP also has `jsoneachrow` for ClickHouse, `influx` for line protocol, and one format for each chat.
         format: Format = "auto", Kind::Choice(Format::WORDS);
         /// All but MQTT: the most messages that are sent at once.
         batch: usize = "500", Kind::Int { min: 1, max: 8192 };
@@ -534,7 +541,13 @@ fn check_format(
     set: &[&'static str],
     problems: &mut Problems,
 ) {
-    let is_for_webhooks = matches!(keys.format, Format::JsonEachRow | Format::Influx);
+    let is_for_webhooks =
+        matches!(keys.format, Format::JsonEachRow | Format::Influx) || keys.format.is_chat();
+    problems.check(
+        !keys.format.is_chat() || keys.events.is_empty(),
+        "events",
+        "a chat cannot receive client events",
+    );
     problems.check(
         !is_for_webhooks || kind == ConnectorType::Http,
         "format",

@@ -26,6 +26,7 @@ pub mod limit_table;
 pub mod limits;
 mod listener_clients;
 pub mod listeners;
+pub mod login_settings;
 pub mod mapping;
 pub(crate) mod messages;
 pub mod nearest;
@@ -233,6 +234,7 @@ impl Sources {
             let limit = Limit::enforced(limits.max_connections_per_tenant as u64);
             tenant_limits.rows[Row::Connections as usize].get_or_insert(limit);
         }
+        settings.http_proxies.check(layers);
         listener_clients::check(layers, &settings.listener_clients);
         settings.rule_keys = rules::as_written(layers, &names);
         settings.declared = declared::all(layers, &names);

@@ -61,14 +61,14 @@ section! {
         max_user_property_bytes: u32 = "8KiB", Kind::Size { min: 0, max: 16 * MIB };
         /// Maximum members of a shared subscription group.
         max_group_members: usize = "1024", Kind::Int { min: 1, max: 1_000_000 };
-        /// Bytes buffered per socket before QoS 0 messages are dropped; QoS 1 and 2 stay in the queue.
+        /// Bytes buffered per socket. Further messages wait in the client's queue, but QoS 0 only while memory is plentiful.
         socket_buffer: u32 = "256KiB", Kind::Size { min: 4 * KIB, max: 256 * MIB };
         /// Time that a socket may accept no data before a clean session is disconnected with 0x97. A persistent
         /// session is not disconnected until its keep alive expires.
         stall_timeout: Duration = "30s", Kind::Time { min_ms: SECOND, max_ms: HOUR };
         /// Messages queued in memory for a connected client before it reads from the log.
         max_queued_messages: usize = "1000", Kind::Int { min: 1, max: 1_000_000 };
-        /// Bytes queued in memory for a connected client before it reads from the log.
+        /// Bytes queued in memory for a connected client before it reads from the log. QoS 0 is dropped once both this and `max_queued_messages` are reached.
         max_queued_bytes: u64 = "8MiB", Kind::Size { min: 64 * KIB, max: GIB };
         /// Maximum bytes of offline messages per tenant; 0 means no separate limit.
         max_offline_bytes_per_tenant: u64 = "0", Kind::Size { min: 0, max: u64::MAX };

@@ -20,7 +20,7 @@ section! {
 section! {
     /// Alarm events, which connectors take from the topic `$SYS-alarms`.
     Alarms {
-        /// The operator's tenant, which receives the alarms of the nodes and of all tenants. Any other receives only its own.
+        /// The operator's tenant, which receives the alarms of the nodes and of all tenants. Any other receives only its own. Empty: the only tenant, if there is just one.
         tenant: Option<String> = "", Kind::Text;
     }
 }

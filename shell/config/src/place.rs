@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
+const SYSTEM_DIR: &str = "/var/lib/mast";
+
 /// Environment variables and user of this process.
 #[derive(Debug, Clone, Default)]
 pub struct Place {
@@ -30,12 +32,16 @@ impl Place {
         if let Some(dir) = self.get("STATE_DIRECTORY") {
             return dir.split(':').next().map(PathBuf::from);
         }
+        let system = PathBuf::from(SYSTEM_DIR);
         if self.is_root {
-            return Some(PathBuf::from("/var/lib/mast"));
+            return Some(system);
         }
         let state = self.get("XDG_STATE_HOME").map(PathBuf::from).filter(|p| p.is_absolute());
         let state = state.or_else(|| self.get("HOME").map(|h| PathBuf::from(h).join(".local/state")));
-        state.map(|s| s.join("mast"))
+        let own = state?.join("mast");
+        // The package's user must find the service's data, although only the service gets STATE_DIRECTORY.
+        let is_service_user = self.get("HOME") == Some(SYSTEM_DIR);
+        Some(if is_service_user && (system.join("store").exists() || !own.exists()) { system } else { own })
     }
 
     /// The default node name: the host name.
@@ -68,6 +74,7 @@ mod tests {
             dir(place(false, &[("XDG_STATE_HOME", "relative"), ("HOME", "/h")])),
             Some("/h/.local/state/mast".into())
         );
+        assert_eq!(dir(place(false, &[("HOME", SYSTEM_DIR)])), Some(SYSTEM_DIR.into()));
         assert_eq!(dir(place(false, &[])), None);
     }
 }

@@ -8,6 +8,7 @@ use crate::kind::Kind;
 use crate::layers::Layers;
 use crate::limit_table::LimitValues;
 use crate::listener_clients::ListenerClients;
+use crate::login_settings::{HttpProxies, TokenBinding};
 use crate::messages::Messages;
 use crate::operations::{Alarms, Backup};
 use crate::rules::RuleKeys;
@@ -52,6 +53,8 @@ macro_rules! settings {
 settings! {
     tables {
         messages: Messages = ["messages"],
+        http_proxies: HttpProxies = ["auth"],
+        token_binding: TokenBinding = ["jwt"],
         usage: Usage = ["usage"],
         backup: Backup = ["backup"],
         alarms: Alarms = ["alarms"],

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::certificate_rule::{self, CertificateRule};
 use super::given::{self, Settings};
+use super::login_settings::TokenBinding;
 use super::{CertificateKeys, ConfigError, ConfigErrors, HttpAuth, Jwt, UsernameFrom, identity};
 
 const KIB: usize = 1024;
@@ -81,6 +82,7 @@ impl Part {
                 ("jwks_refresh", TEXT),
                 ("jwks_pause", TEXT),
                 ("user_claim", TEXT),
+                ("client_id_claim", TEXT),
                 ("superuser_claim", TEXT),
                 ("attributes_claim", TEXT),
                 ("groups_claim", TEXT),
@@ -276,6 +278,7 @@ pub fn host_name(name: &str) -> String {
 pub struct JwtSettings<'a> {
     pub issuer: &'a str,
     pub jwt: Jwt,
+    pub binding: TokenBinding,
     pub secret: Option<&'a str>,
     pub public_key: Option<&'a str>,
     pub jwks: Option<&'a str>,
@@ -314,7 +317,7 @@ impl<'a> JwtSettings<'a> {
             return Err(InvalidSetting::new(key, problem));
         }
         let jwt = Jwt { issuer: Some(issuer.to_owned()), tenant_claim: String::new(), ..jwt };
-        Ok(JwtSettings { issuer, jwt, secret, public_key, jwks, ca })
+        Ok(JwtSettings { binding: TokenBinding::of(settings), issuer, jwt, secret, public_key, jwks, ca })
     }
 }
 

@@ -94,6 +94,20 @@ impl Webhook {
         Ok(Webhook { senders, idle, records_per_request, _connections: connections })
     }
 
+    pub async fn send_test(mut self, record: &Record) -> Result<(), Failure> {
+        let sender = self.senders[0].get_mut();
+        sender.connection = self.idle.get_mut().pop();
+        match sender.post(&[record]).await {
+            Reply::Rejected(reason) | Reply::Partial { reason, .. } | Reply::Unsendable(reason) => {
+                Err(Failure::new(format!(
+                    "the test message was rejected: {reason}; a chat needs the format slack, discord, teams, google_chat or ntfy"
+                )))
+            }
+            Reply::Busy { reason, .. } | Reply::Failed(reason) => Err(Failure::new(reason)),
+            _ => Ok(()),
+        }
+    }
+
     /// Sends InfluxDB a request without points, which shows a wrong database or login.
     pub async fn test(mut self) -> Result<(), Failure> {
         let sender = self.senders[0].get_mut();
@@ -161,6 +175,8 @@ impl Sender {
             (Format::JsonEachRow, _) => {
                 ([joined(b'\n'), vec![b'\n']].concat().into(), "application/x-ndjson")
             }
+            (Format::Ntfy, [record]) => (record.body.clone(), "text/plain; charset=utf-8"),
+            (format, [record]) if format.is_chat() => (record.body.clone(), "application/json"),
             (Format::Raw, [record]) => {
                 for (name, value) in record.escaped_headers() {
                     headers.try_append(HeaderName::try_from(name)?, HeaderValue::try_from(value)?)?;

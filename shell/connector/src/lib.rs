@@ -7,6 +7,7 @@
 
 mod attempts;
 mod bridge_mapping;
+pub mod chat;
 mod dial;
 mod http;
 #[cfg(feature = "kafka")]
@@ -134,12 +135,30 @@ impl Target {
                     Some(Ok(record)) if self.connector.kind == ConnectorType::Postgres => {
                         postgres::try_insert(&self, &account, address, record).await
                     }
+                    Some(Ok(record)) if self.sends_test_message() => {
+                        self.send_test(&account, address, record).await
+                    }
                     Some(_) | None => self.test_address(&account, address).await,
                 };
                 outcomes.push((address.authority(), outcome));
             }
             outcomes
         })
+    }
+
+    /// Whether [`Target::test`] delivers its sample.
+    pub fn sends_test_message(&self) -> bool {
+        self.connector.kind == ConnectorType::Http && chat::is_for_people(&self.connector)
+    }
+
+    async fn send_test(
+        self: &Arc<Self>,
+        account: &Account,
+        address: &Address,
+        record: &record::Record,
+    ) -> Result<(), Failure> {
+        self.timed(http::Webhook::open(self, account, address, &Arc::default()).await?.send_test(record))
+            .await
     }
 
     async fn test_address(

@@ -1,6 +1,6 @@
 //! A message or client event as a target receives it.
 
-use super::line_protocol;
+use super::{chat, line_protocol};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -77,7 +77,9 @@ pub(super) fn is_encoded(connector: &Connector) -> bool {
     match connector.keys.format {
         Format::Auto => connector.kind == ConnectorType::Http,
         Format::Json | Format::JsonEachRow | Format::Influx => true,
-        Format::Raw => false,
+        Format::Raw | Format::Slack | Format::Discord | Format::Teams | Format::GoogleChat | Format::Ntfy => {
+            false
+        }
     }
 }
 
@@ -163,7 +165,14 @@ impl Record {
         }
         let time = input.origin.map(|origin| origin.time);
         let mut record = Record { id: input.id.to_owned(), topic, time, ..Record::default() };
+        let format = connector.keys.format;
         match connector.layout {
+            Layout::Message if format.is_chat() => {
+                record.body = chat::body(format, &record.topic, input.publish.payload)
+            }
+            Layout::Object if format.is_chat() => {
+                record.body = chat::body(format, &record.topic, &to_json(&Object(fields, &row)))
+            }
             Layout::Message if is_encoded(connector) => record.fill_envelope(connector, input),
             Layout::Message => record.fill_raw(
                 input,

@@ -24,6 +24,8 @@ pub enum State {
 pub struct Snapshot {
     pub state: State,
     pub counts: Counts,
+    /// The messages that were rejected since the last one that was delivered.
+    pub(super) rejected_in_a_row: u64,
     /// Messages for which `where` was false.
     pub filtered: u64,
     /// Rows or messages that the target has skipped, because it already had their ID.
@@ -57,10 +59,22 @@ pub struct Side {
 
 impl Snapshot {
     pub(super) const fn add(&mut self, counts: Counts) {
+        self.rejected_in_a_row = if counts.delivered + counts.received > 0 {
+            0
+        } else {
+            self.rejected_in_a_row + counts.dead_lettered + counts.dropped
+        };
         self.counts.delivered += counts.delivered;
         self.counts.received += counts.received;
         self.counts.dead_lettered += counts.dead_lettered;
         self.counts.dropped += counts.dropped;
+    }
+
+    /// Whether it only writes dead letters: it has never delivered a message, or none of the last few.
+    pub fn is_rejecting(&self) -> bool {
+        const TOLERATED: u64 = 2;
+        let tolerated = if self.counts.delivered + self.counts.received == 0 { 0 } else { TOLERATED };
+        self.state == State::Connected && self.rejected_in_a_row > tolerated
     }
 
     /// [`Snapshot::stalled_since`], if that is long enough ago to be an alarm.

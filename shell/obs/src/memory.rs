@@ -50,6 +50,7 @@ fn level_at(percent: u64, thresholds: [u8; 3]) -> u8 {
 pub struct Pressure {
     level: AtomicU8,
     budget: AtomicU64,
+    is_tight: std::sync::atomic::AtomicBool,
     tight: tokio::sync::Notify,
     tenants: TenantMemory,
     input: InputQuota,
@@ -107,6 +108,19 @@ impl Pressure {
         &self.output
     }
 
+    /// The memory that the QoS 0 backlog of one slow receiver may use. There is none once half of the budget is in use.
+    #[doc(hidden)]
+    pub fn qos0_backlog_bytes(&self) -> usize {
+        const BUDGET_PARTS: u64 = 32;
+        const MAX_BYTES: u64 = 128 << 20;
+        match self.budget.load(Ordering::Relaxed) {
+            _ if self.is_tight.load(Ordering::Relaxed) => 0,
+            // The budget is unknown, or not measured yet.
+            0 => 16 << 20,
+            budget => (budget / BUDGET_PARTS).min(MAX_BYTES) as usize,
+        }
+    }
+
     /// Waits until threads are next asked to release their free memory.
     #[doc(hidden)]
     pub async fn tight(&self) {
@@ -159,6 +173,7 @@ pub async fn watch_process(
         let (mut fast, mut headroom, mut output_headroom, mut free) = (false, None, None, 0);
         // Without /proc the usage is unknown, so no load is shed.
         if let (Some(budget @ 1..), Some(used)) = (budget, process::resident_bytes()) {
+            let former_backlog = pressure.qos0_backlog_bytes();
             pressure.budget.store(budget, Ordering::Relaxed);
             let mut percent = used.saturating_mul(100) / budget;
             let (refuse, pause) = (settings.memory_refuse_percent, settings.memory_pause_percent);
@@ -195,7 +210,11 @@ pub async fn watch_process(
             if level > 0 && starts_interval {
                 relieve(sheds);
             }
-            if level != last || tight && sample % SAMPLES_PER_RELEASE == 0 {
+            pressure.is_tight.store(tight, Ordering::Relaxed);
+            if level != last
+                || pressure.qos0_backlog_bytes() != former_backlog
+                || tight && sample % SAMPLES_PER_RELEASE == 0
+            {
                 pressure.tight.notify_waiters();
                 super::reclaim::release_free_memory();
             }

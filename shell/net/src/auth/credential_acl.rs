@@ -47,10 +47,11 @@ struct AllowLists {
     all: Vec<String>,
 }
 
-pub(crate) fn parse(acl: Option<&Value>) -> Result<Vec<CredentialRule>, AclError> {
+/// `None` if the credential has no ACL.
+pub(crate) fn parse(acl: Option<&Value>) -> Result<Option<Vec<CredentialRule>>, AclError> {
     let mut rules = Vec::new();
     match acl {
-        None | Some(Value::Null) => {}
+        None | Some(Value::Null) => return Ok(None),
         Some(Value::Array(list)) => {
             for rule in list {
                 rules.extend(convert(Rule::deserialize(rule)?)?);
@@ -66,7 +67,7 @@ pub(crate) fn parse(acl: Option<&Value>) -> Result<Vec<CredentialRule>, AclError
             rules.push(for_all_topics(Effect::Deny, Action::All));
         }
     }
-    if rules.len() > MAX_RULES { Err(AclError::TooLong(rules.len())) } else { Ok(rules) }
+    if rules.len() > MAX_RULES { Err(AclError::TooLong(rules.len())) } else { Ok(Some(rules)) }
 }
 
 const fn for_all_topics(effect: Effect, action: Action) -> CredentialRule {

@@ -25,6 +25,7 @@ use super::{
     jwt_keys::{JwtKeys, JwtKeysError, Key},
 };
 use mast_config::Jwt;
+use mast_config::login_settings::TokenBinding;
 
 /// Maximum length of the user name in a token.
 const MAX_USER_BYTES: usize = 256;
@@ -47,6 +48,7 @@ pub struct JwtVerifier {
     settings: Jwt,
     algorithms: Vec<Algorithm>,
     keys: JwtKeys,
+    client_id_claim: Option<String>,
 }
 
 /// The result of checking a password as a JWT.
@@ -98,12 +100,36 @@ impl JwtVerifier {
     /// Reads the keys.
     pub fn new(settings: &Jwt) -> Result<Self, JwtKeysError> {
         let keys = JwtKeys::read(settings)?;
-        Ok(Self { settings: settings.clone(), algorithms: settings.algorithms(), keys })
+        Ok(Self {
+            settings: settings.clone(),
+            algorithms: settings.algorithms(),
+            keys,
+            client_id_claim: None,
+        })
     }
 
     /// A verifier with these keys, in place of those that `settings` name.
     pub(super) fn with_keys(settings: &Jwt, keys: Vec<Key>) -> Self {
-        Self { settings: settings.clone(), algorithms: settings.algorithms(), keys: JwtKeys::fixed(keys) }
+        Self {
+            settings: settings.clone(),
+            algorithms: settings.algorithms(),
+            keys: JwtKeys::fixed(keys),
+            client_id_claim: None,
+        }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_binding(self, binding: &TokenBinding) -> Self {
+        Self { client_id_claim: binding.client_id_claim.clone(), ..self }
+    }
+
+    /// A warning if a token's holder can choose the client ID that its ACL refers to.
+    #[doc(hidden)]
+    pub fn binding_warning(&self) -> Option<&'static str> {
+        (self.settings.acl_claim.is_some() && self.client_id_claim.is_none()).then_some(
+            "client_id_claim is not set, so a token whose ACL has ${clientid} reaches the topics of any client ID",
+        )
     }
 
     /// The required `iss` claim.
@@ -221,6 +247,7 @@ impl JwtVerifier {
             remarks
                 .push("jwt.audience is not set, so tokens issued for other services are accepted too".into());
         }
+        remarks.extend(self.binding_warning().map(|warning| format!("jwt.{warning}")));
         remarks
     }
 
@@ -291,6 +318,11 @@ impl JwtVerifier {
         let name = text(&settings.user_claim)
             .filter(is_valid)
             .ok_or("its user is missing or malformed; check user_claim")?;
+        let client_id = self.client_id_claim.as_ref().map(|name| {
+            // `*` would make it a pattern.
+            let id = text(name).filter(|id| is_valid(id) && !id.contains('*'));
+            id.map(str::to_owned).ok_or("its client ID is missing or malformed; check client_id_claim")
+        });
         let tenant = text(&settings.tenant_claim).filter(|t| check_name(t).is_ok());
         let tenant = if settings.tenant_claim.is_empty() {
             None
@@ -315,7 +347,7 @@ impl JwtVerifier {
         Ok(User {
             name: name.to_owned(),
             tenant: tenant.map(str::to_owned),
-            client_id: None,
+            client_id: client_id.transpose()?,
             expires: Some(Wall(expires)),
             claims: handshake::Claims {
                 superuser,
@@ -324,7 +356,7 @@ impl JwtVerifier {
                 source: None,
             }
             .with_client_type(wire::client_type(claims.get(ClientType::ATTRIBUTE)))
-            .with_rules(&rules),
+            .with_acl(rules.as_deref()),
         })
     }
 

@@ -107,6 +107,10 @@ impl Logins {
         })
     }
 
+    pub(super) fn has_file_user(&self, tenant: &str, user: &str) -> bool {
+        self.shared.iter().chain(self.tenants.get(tenant)).any(|file| file.find(user).is_some())
+    }
+
     pub(super) fn has_file_of(&self, credential: &Credential) -> bool {
         credential.owner.as_ref().is_some_and(|tenant| self.tenants.contains_key(tenant))
     }

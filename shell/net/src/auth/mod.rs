@@ -5,6 +5,7 @@ pub mod acl_file;
 pub mod bans;
 pub mod certificate;
 pub mod chain;
+pub mod changing_names;
 pub mod claim;
 mod credential_acl;
 pub mod flapping;

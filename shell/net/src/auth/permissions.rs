@@ -4,7 +4,7 @@
 use std::{fmt::Write, path::PathBuf, sync::Arc};
 
 use mast_core::{
-    authz::{Access, Acl, Layer, Policy, Request, Rule, RuleList, Subject, Verdict, Who},
+    authz::{Access, Acl, Effect, Layer, Policy, Request, Rule, RuleList, Subject, Verdict, Who},
     ids::TenantId,
     message::QoS,
     tenant::{registry::Registry, rules::Rules},
@@ -16,6 +16,10 @@ use super::{
     state::tenant_suffix,
 };
 use mast_config::{Config, DefaultAccess, RuleLists};
+
+/// The warning about a rule list without a grant.
+pub const ONLY_DENIALS: &str = "no rule allows anything, so every topic is denied by default unless another list allows it; \
+                                end the list with an allow rule, or set auth.default_access";
 
 /// The audience of an explanation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -199,8 +203,28 @@ impl Rights {
         Some(&self.tenant_acls[at].1)
     }
 
+    /// Warns about lists that only deny. Their author expects the other topics to stay open.
+    fn warn_about_closed_lists(&self, remarks: &mut Vec<String>) {
+        let allows = |list: &Arc<RuleList>| list.rules().iter().any(|rule| rule.effect == Effect::Allow);
+        if self.allow_otherwise || self.shared.is_some() || self.ordered.node.as_ref().is_some_and(allows) {
+            return;
+        }
+        if self.ordered.node.is_some()
+            && !self.ordered.tenants.values().any(allows)
+            && self.tenant_acls.is_empty()
+        {
+            remarks.push(format!("the node's rules: {ONLY_DENIALS}"));
+        }
+        for (tenant, list) in &self.ordered.tenants {
+            if !allows(list) && self.own_acl(tenant).is_none() {
+                remarks.push(format!("the rules of tenant {tenant}: {ONLY_DENIALS}"));
+            }
+        }
+    }
+
     /// Appends warnings for the log, such as rules that are never evaluated.
     pub fn remarks(&self, remarks: &mut Vec<String>) {
+        self.warn_about_closed_lists(remarks);
         if let Some(node) = &self.ordered.node {
             warn_about_shadowed_rules("of the node", node, remarks);
             if let Some(rule) = node.decides_all().and_then(|n| node.rules().get(n as usize)) {

@@ -38,9 +38,10 @@ impl RefusalReason {
                 None => ("limit", "the tenant has used its share of the store or of the memory"),
             },
             Reason::CONNECTION_RATE_EXCEEDED => ("limit", "the tenant's connection rate is exceeded"),
-            Reason::NOT_AUTHORIZED => {
-                ("session", "the client id belongs to another user, or the will topic is denied")
-            }
+            Reason::NOT_AUTHORIZED => (
+                "session",
+                "the client id belongs to another user, or the will topic is denied; `mast session delete` frees a client id",
+            ),
             Reason::SERVER_BUSY => ("session", "a newer connection uses the same client id"),
             Reason::USE_ANOTHER_SERVER => ("node", "this edge is draining"),
             Reason::SERVER_UNAVAILABLE | Reason::IMPLEMENTATION_SPECIFIC_ERROR => (

@@ -152,7 +152,11 @@ impl Checked {
         }
         let rights = Rights::read(config)?;
         let passwords = (shared.is_some() || !files.is_empty()).then(|| Logins::new(shared, files));
-        let tokens = if config.jwt.is_configured() { Some(JwtVerifier::new(&config.jwt)?) } else { None };
+        let tokens = if config.jwt.is_configured() {
+            Some(JwtVerifier::new(&config.jwt)?.with_binding(&config.settings().token_binding))
+        } else {
+            None
+        };
         let is_multi_tenant =
             |l: &&Listener| l.tenant.is_none() && l.authenticators.contains(&Authenticator::Password);
         Ok(Self {
@@ -330,6 +334,14 @@ impl AuthState {
     /// The password verifier; `None` if there are no node or tenant password files and no stored users.
     pub fn passwords(&self) -> Option<Arc<PasswordVerifier>> {
         self.passwords.load_full()
+    }
+
+    /// Whether a password file that may apply to a tenant has this user.
+    #[doc(hidden)]
+    pub fn has_file_user(&self, tenant: &str, user: &str) -> bool {
+        let has_user = |logins: &Logins| logins.has_file_user(tenant, user);
+        has_user(&self.verifier.logins())
+            || self.listener_logins.load().values().any(|logins| has_user(logins))
     }
 
     /// The users that can log in at a listener with a password.

@@ -3,10 +3,12 @@
 pub mod admission;
 pub mod bind;
 mod client_hello;
+pub mod forwarded;
 pub mod holder;
 pub(crate) mod mount_point;
 mod open;
 pub mod outbound;
+pub mod presented;
 pub mod proxy;
 mod released;
 pub mod revocation;

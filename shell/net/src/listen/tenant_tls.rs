@@ -145,6 +145,7 @@ impl ClientCa {
             verifier =
                 Arc::new(RevocationVerifier::new(verifier, Arc::clone(&authorities), Arc::clone(crls)));
         }
+        let verifier = super::presented::noting_refusals(verifier);
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| invalid(&error))?

@@ -27,6 +27,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio_rustls::{StartHandshake, server::TlsStream};
 
+use mast_base::validity::Validity;
 use mast_config::{TlsFiles, UsernameFrom};
 
 /// rustls counts the record header in its fragment size.
@@ -62,8 +63,7 @@ struct Loaded {
     clients: Option<ClientAuth>,
     files: TlsFiles,
     rotation: Mutex<Rotation>,
-    /// When the certificate expires, in seconds since 1970.
-    expires: Option<u64>,
+    validity: Option<Validity>,
     /// Why the last attempt to replace these files failed.
     failure: ArcSwapOption<String>,
 }
@@ -108,8 +108,13 @@ impl TlsListener {
     /// When the certificate expires, in seconds since 1970.
     #[doc(hidden)]
     pub fn expires(&self, now: Wall) -> Option<u64> {
+        self.validity(now).map(Validity::expires)
+    }
+
+    #[doc(hidden)]
+    pub fn validity(&self, now: Wall) -> Option<Validity> {
         self.reload_if_rotated(now);
-        self.loaded.load().expires
+        self.loaded.load().validity
     }
 
     /// Loads the files. `websocket` selects the ALPN protocol, and `max_chain` limits a client's certificate chain, in
@@ -308,9 +313,8 @@ fn load(files: &TlsFiles, protocol: &[u8]) -> Result<Loaded, TlsError> {
     };
     let certs = certs.and_then(Pem::certificates).map_err(|e| file(&files.cert, &e))?;
     let key = key.and_then(Pem::private_key).map_err(|e| file(&files.key, &e))?;
-    let expires = certs.first().and_then(|leaf| {
-        x509_parser::parse_x509_certificate(leaf).ok()?.1.validity().not_after.timestamp().try_into().ok()
-    });
+    let validity =
+        certs.first().and_then(|leaf| Some(Validity::of(&x509_parser::parse_x509_certificate(leaf).ok()?.1)));
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|e| TlsError::Setup(e.to_string()))?;
@@ -338,7 +342,7 @@ fn load(files: &TlsFiles, protocol: &[u8]) -> Result<Loaded, TlsError> {
         clients,
         files: files.clone(),
         rotation,
-        expires,
+        validity,
         failure: ArcSwapOption::empty(),
     })
 }
@@ -393,7 +397,7 @@ fn client_auth(
     if let Some(crls) = &crls {
         verifier = Arc::new(RevocationVerifier::new(verifier, Arc::clone(&authorities), Arc::clone(crls)));
     }
-    Ok(Some(ClientAuth { verifier, authorities, crls }))
+    Ok(Some(ClientAuth { verifier: super::presented::noting_refusals(verifier), authorities, crls }))
 }
 
 pub(super) fn unix_time(time: Wall) -> UnixTime {

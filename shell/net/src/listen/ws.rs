@@ -29,7 +29,7 @@ pub enum Upgrade {
 const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 /// Appended to the client's key before it is hashed (RFC 6455, 1.3).
 const ACCEPT_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-const MAX_HEADERS: usize = 64;
+pub(super) const MAX_HEADERS: usize = 64;
 
 impl Handshake {
     /// Parses `received`, which holds all bytes since the connection started.

@@ -12,6 +12,24 @@ const MAX_EVENTS: usize = 20;
 /// Refusals leave room for the connections before them.
 const MAX_REFUSALS: usize = 10;
 
+const MAX_TOPICS: usize = 8;
+
+/// A topic that a device has published to.
+#[derive(Clone, Debug)]
+pub struct PublishedTopic {
+    pub topic: Box<str>,
+    /// An estimate.
+    pub messages: u64,
+    pub last: Wall,
+}
+
+/// A client certificate.
+#[derive(Clone, Debug)]
+pub struct Certificate {
+    pub subject: Box<str>,
+    pub expires: Wall,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happening {
     Connected { user: Option<Box<str>>, address: Option<IpAddr>, version: Version, is_resumed: bool },
@@ -48,6 +66,12 @@ pub struct Device {
     events: Vec<Event>,
     counts: Counts,
     recent: Recent,
+    /// The latest is last.
+    topics: Vec<PublishedTopic>,
+    certificate: Option<Box<Certificate>>,
+    /// That of a connection that its shard has yet to accept.
+    next_certificate: Option<Box<Certificate>>,
+    certified_at: Wall,
 }
 
 impl Device {
@@ -65,7 +89,43 @@ impl Device {
         self.recent
     }
 
+    pub fn topics(&self) -> &[PublishedTopic] {
+        &self.topics
+    }
+
+    /// That of its latest connection.
+    pub fn certificate(&self) -> Option<&Certificate> {
+        self.certificate.as_deref()
+    }
+
+    pub(super) fn expect_certificate(&mut self, certificate: Certificate, at: Wall) {
+        self.certified_at = at;
+        self.next_certificate = Some(Box::new(certificate));
+    }
+
+    pub(super) fn note_topic(&mut self, topic: &str, messages: u64, at: Wall) {
+        let mut entry = match self.topics.iter().position(|known| *known.topic == *topic) {
+            Some(index) => self.topics.remove(index),
+            None => PublishedTopic { topic: topic.into(), messages: 0, last: at },
+        };
+        entry.messages += messages;
+        entry.last = at;
+        if self.topics.len() == MAX_TOPICS {
+            self.topics.remove(0);
+        }
+        self.topics.reserve_exact(1);
+        self.topics.push(entry);
+    }
+
+    pub(super) fn forget_topics(&mut self, filter: &str) {
+        self.topics.retain(|known| !mast_core::topic::matches(filter, &known.topic));
+    }
+
     pub(super) fn add(&mut self, at: Wall, what: Happening) {
+        // Shards report in batches, so an earlier connection may be reported after a later one's certificate.
+        if matches!(what, Happening::Connected { .. }) && at >= self.certified_at {
+            self.certificate = self.next_certificate.take();
+        }
         if let Some(last) = self.events.last_mut().filter(|last| last.is_refusal() && last.what == what) {
             (last.at, last.count) = (at, last.count.saturating_add(1));
             return;
@@ -96,9 +156,13 @@ impl Entry for Device {
             Happening::Refused { reason, .. } => reason.len(),
             _ => 0,
         };
+        let topics = self.topics.iter().map(|known| size_of::<PublishedTopic>() + known.topic.len());
+        let certificates = self.certificate.iter().chain(&self.next_certificate);
         self.events
             .iter()
             .map(|event| size_of::<Event>() + text(event) + event.user().map_or(0, |user| user.len() + 16))
+            .chain(topics)
+            .chain(certificates.map(|certificate| size_of::<Certificate>() + certificate.subject.len()))
             .sum()
     }
 

@@ -5,11 +5,11 @@
 mod device;
 mod table;
 
-pub use device::{Device, Event, Happening};
+pub use device::{Certificate, Device, Event, Happening};
 
 use self::table::{Entry, Table};
 use mast_base::sync::lock;
-use mast_core::activity::{Activity, Kind, short_name};
+use mast_core::activity::{Activity, Kind, Publication, Publications, short_name};
 use mast_core::ids::TenantId;
 use mast_core::time::Wall;
 use std::collections::{BTreeMap, HashMap};
@@ -69,6 +69,12 @@ pub struct Topic {
 }
 
 impl Topic {
+    fn add(&mut self, at: Wall, messages: u64, bytes: u64) {
+        self.messages += messages;
+        self.bytes += bytes;
+        self.recent.add(at, messages, bytes);
+    }
+
     /// Messages and bytes since the topic entered the table.
     pub const fn totals(&self) -> (u64, u64) {
         (self.messages, self.bytes)
@@ -108,6 +114,8 @@ impl Tables {
 
 enum Input {
     Shard(Activity),
+    Publication(Publication),
+    Certificate(TenantId, Box<str>, Wall, Certificate),
     Refusal(TenantId, Box<str>, Wall, Happening),
 }
 
@@ -119,10 +127,20 @@ struct Tenants {
 
 impl Tenants {
     fn add(&mut self, input: Input) {
-        let (Input::Shard(Activity { tenant, .. }) | Input::Refusal(tenant, ..)) = &input;
+        let (Input::Shard(Activity { tenant, .. })
+        | Input::Publication(Publication { tenant, .. })
+        | Input::Certificate(tenant, ..)
+        | Input::Refusal(tenant, ..)) = &input;
         let Tables { devices, topics } = self.tables.entry(*tenant).or_default();
         self.bytes -= devices.bytes() + topics.bytes();
         match input {
+            Input::Publication(Publication { client, topic, messages, bytes, at, .. }) => {
+                devices.update(client, |device| device.note_topic(&topic, messages, at));
+                topics.update(topic, |topic| topic.add(at, messages, bytes));
+            }
+            Input::Certificate(_, client, at, certificate) => {
+                devices.update(client, |device| device.expect_certificate(certificate, at));
+            }
             Input::Refusal(_, client, at, refusal) => {
                 devices.update(client, |device| device.add(at, refusal))
             }
@@ -136,10 +154,9 @@ impl Tenants {
                     devices.update(name, |device| device.add(at, Happening::Disconnected(how)))
                 }
                 Kind::Traffic(counts) => devices.update(name, |device| device.count(at, counts)),
-                Kind::Published { messages, bytes } => topics.update(name, |topic| {
-                    (topic.messages, topic.bytes) = (topic.messages + messages, topic.bytes + bytes);
-                    topic.recent.add(at, messages, bytes);
-                }),
+                Kind::Published { messages, bytes } => {
+                    topics.update(name, |topic| topic.add(at, messages, bytes))
+                }
             },
         }
         self.bytes += devices.bytes() + topics.bytes();
@@ -170,6 +187,7 @@ pub struct ActivityLog {
     /// Entries for which the inbox had no room.
     skipped: AtomicU64,
     tenants: Mutex<Tenants>,
+    unrouted: Mutex<BTreeMap<TenantId, u64>>,
     max_bytes: usize,
 }
 
@@ -181,7 +199,7 @@ impl ActivityLog {
 
     fn new(max_bytes: usize) -> ActivityLog {
         let (inbox, filling, skipped, tenants) = Default::default();
-        ActivityLog { inbox, filling, skipped, tenants, max_bytes }
+        ActivityLog { inbox, filling, skipped, tenants, unrouted: Mutex::default(), max_bytes }
     }
 
     fn push(&self, inputs: impl ExactSizeIterator<Item = Input>) {
@@ -196,6 +214,23 @@ impl ActivityLog {
 
     pub fn add_from_shard(&self, activity: Vec<Activity>) {
         self.push(activity.into_iter().map(Input::Shard));
+    }
+
+    pub fn add_publications(&self, publications: Publications) {
+        self.push(publications.samples.into_iter().map(Input::Publication));
+        for (tenant, count) in publications.unrouted {
+            *lock(&self.unrouted).entry(tenant).or_default() += count;
+        }
+    }
+
+    /// By tenant: the messages that nobody received or stored, since the start.
+    pub fn unrouted(&self) -> BTreeMap<TenantId, u64> {
+        lock(&self.unrouted).clone()
+    }
+
+    /// Notes the certificate of a connection that is about to reach its shard.
+    pub fn add_certificate(&self, tenant: TenantId, client: &str, at: Wall, certificate: Certificate) {
+        self.push(std::iter::once(Input::Certificate(tenant, short_name(client).into(), at, certificate)));
     }
 
     pub fn add_refusal(&self, tenant: TenantId, client: &str, at: Wall, refusal: Happening) {
@@ -231,11 +266,15 @@ impl ActivityLog {
         let Some(Tables { devices, topics }) = tenants.tables.get_mut(&tenant) else { return };
         tenants.bytes -= devices.bytes() + topics.bytes();
         devices.remove_if(|name| client.is_some_and(|client| name == short_name(client)));
+        if let Some(filter) = filter {
+            devices.update_all(|device| device.forget_topics(filter));
+        }
         topics.remove_if(|topic| filter.is_some_and(|filter| mast_core::topic::matches(filter, topic)));
         tenants.bytes += devices.bytes() + topics.bytes();
     }
 
     pub fn forget(&self, tenant: TenantId) {
+        lock(&self.unrouted).remove(&tenant);
         self.read(|_| ());
         let mut tenants = lock(&self.tenants);
         tenants.bytes -=

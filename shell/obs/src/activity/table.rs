@@ -31,6 +31,14 @@ impl<T: Entry> Table<T> {
         self.bytes
     }
 
+    pub fn update_all(&mut self, change: impl Fn(&mut T)) {
+        for entry in self.entries.values_mut() {
+            self.bytes -= entry.heap_bytes();
+            change(entry);
+            self.bytes += entry.heap_bytes();
+        }
+    }
+
     /// Changes an entry, which is created if necessary.
     pub fn update(&mut self, name: Box<str>, change: impl FnOnce(&mut T)) {
         let entry = self.entries.entry(name).or_insert_with_key(|name| {

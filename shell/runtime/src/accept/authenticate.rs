@@ -193,15 +193,18 @@ impl Authenticator {
         self.record_refusal(tenant, attempt, now);
     }
 
-    /// Lists a client whose certificate was refused during the TLS handshake, which has logged it. Its ID is unknown.
+    /// Lists a client whose certificate was refused during the TLS handshake, which has logged it. Its ID is unknown, and the
+    /// user that it claims to be is the certificate's subject.
     pub(super) fn record_certificate(
         &self,
         tenant: Option<&str>,
+        subject: Option<&str>,
         ip: Option<IpAddr>,
         why: &'static str,
         now: Now,
     ) {
-        let attempt = Attempt::new("", None, ip, vec![RefusalReason { by: Link::Certificate.as_str(), why }]);
+        let attempt =
+            Attempt::new("", subject, ip, vec![RefusalReason { by: Link::Certificate.as_str(), why }]);
         self.state.refused.add(tenant, attempt, now.wall);
     }
 
@@ -467,7 +470,7 @@ impl Authenticator {
         let Some(user) = user else { return AuthAnswer::Accept { identity, data: None } };
         if user.client_id.as_ref().is_some_and(|pattern| !mast_core::authz::glob_matches(pattern, client_id))
         {
-            trail.say("client_id", "it does not match the pattern of the user");
+            trail.say("client_id", "it does not match the pattern of the user, or the claim of the token");
             return refuse(reason(Denial::ClientId));
         }
         identity.principal = Some(user.name.into_boxed_str());

@@ -23,10 +23,11 @@ pub(super) fn certificate_problem(error: &io::Error) -> Option<&'static str> {
 
 /// Classifies a TLS error. A refused certificate or an incompatible client is logged as a warning, like a wrong password;
 /// other failures are routine.
-pub(super) fn classify_tls_error(error: io::Error) -> HandshakeError {
+pub(super) fn classify_tls_error(error: io::Error, subject: Option<&str>) -> HandshakeError {
     match error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()) {
         Some(why @ (rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)) => {
-            HandshakeError::Refused(format!("client certificate: {}", tls::explain(why)))
+            let subject = subject.map(|subject| format!("; its subject is {subject:?}")).unwrap_or_default();
+            HandshakeError::Refused(format!("client certificate: {}{subject}", tls::explain(why)))
         }
         Some(why @ rustls::Error::PeerIncompatible(_)) => {
             HandshakeError::Refused(format!("TLS: {}", tls::explain(why)))

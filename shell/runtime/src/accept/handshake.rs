@@ -1,35 +1,31 @@
 //! Takes one connection from accept to its shard: PROXY header, TLS, WebSocket, CONNECT and authentication. Each step has a
 //! deadline and a size limit.
 
+mod layers;
+
 use crate::accept::authenticate::ClientCertificate;
-use crate::accept::error::{HandshakeError, certificate_problem, classify_tls_error};
+use crate::accept::error::HandshakeError;
 use crate::accept::failures::Failure;
 use crate::accept::handover::Handover;
-use crate::accept::prefixed::Prefixed;
-use crate::accept::socket::{NewSocket, READ_BYTES};
+use crate::accept::socket::NewSocket;
 use crate::accept::{Accepted, Acceptor, ActiveConfig};
 use futures_util::future::poll_immediate;
-use mast_config::{Authenticator, Config, Endpoint, Listener, TlsFiles, UsernameFrom};
+use mast_config::{Config, Endpoint, Listener};
 use mast_core::codec::{Reason, Violation};
 use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Handshake, Progress, shard_of};
 use mast_core::rng::Rng;
 use mast_core::tenant::memory::OVER_SHARE;
 use mast_mailbox::{Arrival, FinalCheck, Permit};
 use mast_net::auth::tenant_identity::TlsPeer;
-use mast_net::auth::{CertificateNameError, CertificateNames};
 use mast_net::listen::admission::Admitted;
-use mast_net::listen::proxy::{self, Parsed};
-use mast_net::listen::socket::Registered;
 use mast_net::listen::tls::TlsListener;
 use mast_net::listen::transport::{Flow, Transport};
-use mast_net::listen::ws::{Handshake as WsHandshake, Upgrade};
-use mast_net::listen::ws_codec::WsCodec;
+use mast_obs::activity::Certificate;
 use mast_obs::log::ClientText;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
 const CONNECTION_SHARE_USED: &str =
@@ -59,6 +55,8 @@ struct PendingConnection {
     /// MQTT bytes that were received but not yet processed.
     mqtt: Vec<u8>,
     certificate: Option<Box<ClientCertificate>>,
+    /// The client's certificate as its device page shows it, whichever CA has issued it.
+    presented: Option<Certificate>,
     tls_peer: Option<Box<TlsPeer>>,
     /// The number of tenant IDs when the connection was accepted.
     known_tenants: u32,
@@ -167,6 +165,7 @@ impl Handshaker {
             ip,
             mqtt: Vec::new(),
             certificate: None,
+            presented: None,
             tls_peer: None,
             known_tenants: self.acceptor.authenticator.tenants().numbers(),
             admitted,
@@ -200,167 +199,6 @@ impl Handshaker {
         )
         .await?;
         self.hand_over(pending, admission)
-    }
-
-    /// Reads the PROXY header, and returns the bytes that followed it.
-    async fn proxy(&self, pending: &mut PendingConnection) -> Result<Vec<u8>, HandshakeError> {
-        let listener = Arc::clone(&pending.listener);
-        let Some(policy) = &listener.proxy else { return Ok(Vec::new()) };
-        if !pending.ip.is_some_and(|ip| policy.trusts(ip)) {
-            return Err(HandshakeError::Refused("PROXY header from an address that is not trusted".into()));
-        }
-        let mut received = Vec::new();
-        loop {
-            match proxy::parse(&received, policy.max_body) {
-                Ok(Parsed::Incomplete) => {}
-                Ok(Parsed::Header { length, source }) => {
-                    if let Some(source) = source {
-                        let now = Duration::from_micros(self.acceptor.clock.mono().0);
-                        pending.admitted.comes_from(source.ip(), now).map_err(HandshakeError::Limit)?;
-                        pending.ip = Some(source.ip());
-                        pending.peer = source.to_string();
-                        if listener.proxy_identity {
-                            pending.certificate = proxied_certificate(&received[..length])?;
-                        }
-                    }
-                    received.drain(..length);
-                    return Ok(received);
-                }
-                Err(error) => return Err(HandshakeError::Refused(format!("PROXY header: {error}"))),
-            }
-            if received.len() > policy.max_header() + READ_BYTES {
-                return Err(HandshakeError::Refused("PROXY header too long".into()));
-            }
-            receive(&mut pending.socket, &mut received).await?;
-        }
-    }
-
-    /// Runs the TLS handshake. `early` holds the bytes that followed a PROXY header.
-    async fn secure(
-        &self,
-        pending: PendingConnection,
-        tls: &TlsListener,
-        early: Vec<u8>,
-    ) -> Result<PendingConnection, HandshakeError> {
-        let PendingConnection {
-            socket,
-            peer,
-            ip,
-            mqtt,
-            admitted,
-            listener,
-            in_force,
-            certificate: proxied,
-            known_tenants,
-            ..
-        } = pending;
-        let Registered::Tcp(stream) = socket.into_registered()? else {
-            return Err(HandshakeError::Refused("TLS on a unix socket".into()));
-        };
-        let now = self.acceptor.clock.now().wall;
-        let (progress, idle) = (Arc::new(Notify::new()), in_force.config.limits.handshake_timeout);
-        let stalled = async { while tokio::time::timeout(idle, progress.notified()).await.is_ok() {} };
-        let stream = Prefixed::new(early, stream, Arc::clone(&progress));
-        let (auth, mut tls_peer) = (&self.acceptor.authenticator.state, TlsPeer::default());
-        let accepts_certificates = auth.is_open_to_tenants(&listener, Authenticator::Certificate);
-        let choose = |name: Option<&str>, files: &TlsFiles| {
-            tls_peer.choose(auth.identities(), (&listener, files), accepts_certificates, name)
-        };
-        let stream = tokio::select! {
-            stream = tls.accept_for_tenant(stream, now, choose) => stream,
-            () = stalled => return Err(HandshakeError::TimedOut("the TLS handshake")),
-        };
-        if let Some(why) = stream.as_ref().err().and_then(certificate_problem) {
-            let tenant = tls_peer.chosen_tenant().or(listener.tenant.as_deref());
-            self.acceptor.authenticator.record_certificate(tenant, ip, why, self.acceptor.clock.now());
-        }
-        let (prefixed, session) = stream.map_err(classify_tls_error)?.into_inner();
-        // On such a listener the TLS peer is the proxy, whose certificate must not identify its clients.
-        let chain =
-            session.peer_certificates().filter(|_| !listener.proxy_identity && !tls_peer.uses_tenant_ca());
-        let certificate = match chain.and_then(|chain| chain.first()) {
-            Some(certificate) => {
-                let refused =
-                    |e: CertificateNameError| HandshakeError::Refused(format!("client certificate: {e}"));
-                let names = CertificateNames::read(certificate).map_err(refused)?;
-                let user = names.user_name(tls.username_from()).map_err(refused)?;
-                Some(Box::new(ClientCertificate { user, names }))
-            }
-            None => proxied,
-        };
-        // The authenticator chain depends on `client_ca`, which the API can add and remove while the listener is open.
-        let listener = match &listener.tls {
-            Some(opened) if opened.client_ca.is_some() != tls.verifies_clients() => {
-                Arc::new(Listener { tls: Some(tls.files()), ..Listener::clone(&listener) })
-            }
-            Some(_) | None => listener,
-        };
-        let tracked = if tls_peer.uses_tenant_ca() {
-            tls_peer.certify(auth.identities(), &session, now)
-        } else {
-            tls.track(&session, now)
-        };
-        if chain.is_some() && in_force.config.certificate_rules.iter().any(|rule| rule.issuer.is_some()) {
-            let unknown = || HandshakeError::Refused("client certificate: its CA has left client_ca".into());
-            tls_peer.set_issuers(tracked.as_ref().and_then(|tracked| tracked.issuers()).ok_or_else(unknown)?);
-        }
-        let tls_peer = tls_peer.boxed();
-        let transport = Transport::new(Some(Box::new(session)), None).with_certificate(tracked);
-        let socket = NewSocket::Registered(Registered::Tcp(prefixed.into_stream()));
-        Ok(PendingConnection {
-            socket,
-            transport,
-            peer,
-            ip,
-            mqtt,
-            certificate,
-            tls_peer,
-            known_tenants,
-            admitted,
-            listener,
-            in_force,
-        })
-    }
-
-    /// Runs the WebSocket upgrade.
-    async fn upgrade(
-        &self,
-        pending: &mut PendingConnection,
-        early: &mut Vec<u8>,
-    ) -> Result<(), HandshakeError> {
-        let listener = Arc::clone(&pending.listener);
-        let Some(settings) = &listener.ws else { return Ok(()) };
-        let max_header = pending.in_force.config.limits.max_http_header as usize;
-        let mut machine = WsHandshake::default();
-        let mut received = Vec::new();
-        decrypt(pending, early, &mut received)?;
-        early.clear();
-        loop {
-            match machine.advance(&received, settings, max_header) {
-                Upgrade::Incomplete => {}
-                Upgrade::Accepted { length, response, subprotocol: _ } => {
-                    let mut out = Vec::new();
-                    pending.transport.seal(&response, &mut out)?;
-                    send(&mut pending.socket, &out).await?;
-                    let max_frame = u64::from(pending.in_force.handshake.settings.max_packet) + 64 * 1024;
-                    let mut codec = WsCodec::new(max_frame);
-                    let mut out = Vec::new();
-                    let rest = codec.decode(&received[length..], &mut pending.mqtt, &mut out);
-                    rest.map_err(|e| HandshakeError::Refused(e.to_string()))?;
-                    pending.transport.set_ws(codec);
-                    return Ok(());
-                }
-                Upgrade::Refused { response, reason } => {
-                    let mut out = Vec::new();
-                    pending.transport.seal(&response, &mut out)?;
-                    send(&mut pending.socket, &out).await?;
-                    return Err(HandshakeError::Refused(reason.into()));
-                }
-            }
-            let mut raw = Vec::new();
-            receive(&mut pending.socket, &mut raw).await?;
-            decrypt(pending, &raw, &mut received)?;
-        }
     }
 
     /// Reads CONNECT and authenticates the client, which must have sent its packets by `deadline`.
@@ -497,12 +335,21 @@ impl Handshaker {
     }
 
     fn hand_over(&self, pending: PendingConnection, admission: Box<Admission>) -> Result<(), HandshakeError> {
-        let PendingConnection { socket, transport, peer, mut admitted, in_force, .. } = pending;
+        let PendingConnection { socket, transport, peer, mut admitted, in_force, presented, .. } = pending;
         let client = ClientText::new(&admission.client_id, in_force.config.limits.max_log_text);
         let peer = format!("{peer} ({client})");
         admitted.established();
         let shards = &self.shards;
         let tenant = admission.identity.tenant;
+        if let Some(certificate) = presented {
+            let activity = self.acceptor.authenticator.state.activity();
+            activity.add_certificate(
+                tenant,
+                &admission.client_id,
+                self.acceptor.clock.now().wall,
+                certificate,
+            );
+        }
         let spread = self.acceptor.authenticator.is_spread(tenant);
         let shard = shard_of(tenant, &admission.client_id, shards.len() as u16, spread);
         let acceptor = Arc::clone(&self.acceptor);
@@ -521,29 +368,6 @@ impl Handshaker {
             handover.push(arrival);
         }
         Ok(())
-    }
-}
-
-/// The verified client certificate that a PROXY header reports. Version 1 headers have none.
-fn proxied_certificate(header: &[u8]) -> Result<Option<Box<ClientCertificate>>, HandshakeError> {
-    let Ok(Some(name)) = proxy::verified_common_name(header) else { return Ok(None) };
-    let names = CertificateNames { sans: Vec::new(), subject: vec![("CN", Some(name))] };
-    let user = names
-        .user_name(UsernameFrom::Cn)
-        .map_err(|e| HandshakeError::Refused(format!("client certificate: {e}")))?;
-    Ok(Some(Box::new(ClientCertificate { user, names })))
-}
-
-/// Decrypts received bytes, if the connection uses TLS, for the WebSocket upgrade.
-fn decrypt(
-    pending: &mut PendingConnection,
-    raw: &[u8],
-    received: &mut Vec<u8>,
-) -> Result<(), HandshakeError> {
-    let mut out = Vec::new();
-    match pending.transport.receive(raw, received, &mut out)? {
-        Flow::Open => Ok(()),
-        Flow::Closed => Err(HandshakeError::PeerClosed),
     }
 }
 

@@ -170,8 +170,11 @@ impl Acceptor {
         let now = Duration::from_micros(self.clock.mono().0);
         let in_force = self.in_force.load_full();
         let listener = handshaker.listener(&in_force.config);
-        // A trusted proxy is exempt from per-source limits. They apply to each client once its PROXY header has arrived.
-        let behind_proxy = |ip: &IpAddr| listener.proxy.as_ref().is_some_and(|proxy| proxy.trusts(*ip));
+        // A trusted proxy is exempt from per-source limits. They apply to each client once the proxy has named it.
+        let behind_proxy = |ip: &IpAddr| {
+            listener.proxy.as_ref().is_some_and(|proxy| proxy.trusts(*ip))
+                || listener.ws.is_some() && in_force.config.settings().http_proxies.trusts(*ip)
+        };
         let source = accepted.ip.filter(|ip| !behind_proxy(ip));
         match self.admission.admit(&handshaker.name, listener.max_connections, source, now) {
             Ok(admitted) => {

@@ -5,8 +5,11 @@ use crate::store_handle::StoreHandle;
 use mast_core::ask::{Answer, SessionInfo};
 use mast_core::cluster::wire;
 use mast_core::ids::OpId;
+use mast_core::shard::event::Event;
 use mast_core::shard::input::{Effect, Input, LogEvent};
+use mast_core::shard::owner_checks::OwnerStatus;
 use mast_core::store::port::{CommitResult, Read, ReadResult};
+use mast_core::time::Now;
 use mast_mailbox::ShardMessage;
 use mast_net::auth::refused::{Attempt, RefusalReason};
 
@@ -33,6 +36,19 @@ impl Driver {
         // `outgoing` holds the messages for other shards, which the flusher task sends.
         if self.outgoing.iter().any(|mail| !mail.is_empty()) {
             self.wake_flusher();
+        }
+    }
+
+    pub(super) fn check_owners(&mut self, now: Now) {
+        while let Some(check) = self.shard.owner_check() {
+            let status = self
+                .setup
+                .logins
+                .as_ref()
+                .map_or(OwnerStatus::Protected, |logins| logins.owner_status(check));
+            let event = Event::OwnerChecked { conn: check.conn, status };
+            self.shard.apply(now, event);
+            self.poll_again = true;
         }
     }
 
@@ -142,6 +158,7 @@ impl Driver {
         if let Some(logins) =
             self.setup.logins.as_ref().filter(|_| self.shard.activity().pending() > min_entries)
         {
+            logins.published(self.shard.activity().take_publications());
             logins.observed(self.shard.activity().take());
         }
     }

@@ -23,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs for the life of the shard.
 pub(super) async fn account(driver: Shared, setup: Arc<ShardSetup>) {
     let (mut measured, mut pause) = (Instant::now(), Duration::ZERO);
+    // The first measurement may have preceded this task.
+    driver.lock().apply_shard_options();
     loop {
         let is_tight = tokio::time::timeout(until_tick(POLL_INTERVAL), setup.pressure.tight()).await.is_ok();
         driver.lock().apply_restrictions();

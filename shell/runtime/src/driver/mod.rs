@@ -153,6 +153,7 @@ impl Driver {
                 self.shard.poll(now, &mut self.outbox)
             };
             self.execute();
+            self.check_owners(now);
             self.report_fanouts();
             self.report_activity(ACTIVITY_BATCH);
             match step {

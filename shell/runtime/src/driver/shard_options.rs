@@ -12,6 +12,7 @@ pub(super) struct Applied {
     settings: Arc<ShardOptions>,
     adds_origin: bool,
     cursor_pages: bool,
+    qos0_backlog_bytes: usize,
     timeline: Arc<Timeline>,
 }
 
@@ -22,7 +23,9 @@ impl Driver {
         let adds_origin = self.shard_options.adds_origin || self.store.accepts_origin();
         let cursor_pages = self.shard_options.cursor_pages || self.store.reads_cursor_pages();
         let timeline = self.store.timeline();
-        if timeline == self.shard_options.timeline
+        let qos0_backlog_bytes = self.setup.pressure.qos0_backlog_bytes();
+        if qos0_backlog_bytes == self.shard_options.qos0_backlog_bytes
+            && timeline == self.shard_options.timeline
             && Arc::ptr_eq(&settings, &self.shard_options.settings)
             && adds_origin == self.shard_options.adds_origin
             && cursor_pages == self.shard_options.cursor_pages
@@ -31,10 +34,12 @@ impl Driver {
         }
         let now = self.now();
         let mut options = ShardOptions::clone(&settings);
+        options.check_owners();
+        options.set_qos0_backlog_bytes(qos0_backlog_bytes);
         options.set_origin(adds_origin);
         options.set_cursor_pages(cursor_pages);
         options.set_timeline(Timeline::clone(&timeline));
         self.shard.apply(now, Event::Options(options));
-        self.shard_options = Applied { settings, adds_origin, cursor_pages, timeline };
+        self.shard_options = Applied { settings, adds_origin, cursor_pages, qos0_backlog_bytes, timeline };
     }
 }

@@ -14,6 +14,7 @@ use mast_core::ids::{ConnId, OpId, ShardIx, TenantId};
 use mast_core::recording::Recorded;
 use mast_core::shard::ShardConfig;
 use mast_core::shard::input::{Input, Outbox};
+use mast_core::shard::owner_checks::{OwnerCheck, OwnerStatus};
 use mast_core::store::port::Restored;
 use mast_core::sys::drops::DropTotals;
 use mast_core::sys::{Counters, TenantCounters, TenantUsage};
@@ -55,6 +56,14 @@ pub trait TenantLogins: Send + Sync {
     /// Records what the shard's clients have done.
     #[doc(hidden)]
     fn observed(&self, _activity: Vec<mast_core::activity::Activity>) {}
+    /// Records what they have published.
+    #[doc(hidden)]
+    fn published(&self, _publications: mast_core::activity::Publications) {}
+    /// Looks up the user whose session another user's CONNECT would take over.
+    #[doc(hidden)]
+    fn owner_status(&self, _check: OwnerCheck<'_>) -> OwnerStatus {
+        OwnerStatus::Protected
+    }
 }
 
 /// What a shard thread shares with the rest of the process.

@@ -234,7 +234,7 @@ impl HttpAuthenticator {
         let request = self.template.request(client, &self.headers, || wire::request(self.wire, client));
         let Some(request) = request else { return Ok(Verdict::Deny) };
         let (status, body) = self.client.send(request).await.map_err(|e| e.to_string())?;
-        wire::answer(self.wire, status, &body, client.user, now)
+        wire::answer(self.wire, status, &body, super::changing_names::default_user(client).as_deref(), now)
     }
 }
 

@@ -79,7 +79,9 @@ impl TenantHttp {
             return Ok(Some(Verdict::Deny));
         };
         let (status, body) = self.endpoint.send(slot, request).await?;
-        let verdict = wire::answer(self.wire, status, &body, user, now).map_err(RequestError::Failed)?;
+        let user = crate::auth::changing_names::default_user(client);
+        let verdict =
+            wire::answer(self.wire, status, &body, user.as_deref(), now).map_err(RequestError::Failed)?;
         if let (Verdict::Allow(user), true) = (&verdict, body.len() <= MAX_CACHED_BYTES) {
             let remaining = user.expires.map(|at| Duration::from_millis(at.millis_since(now)));
             self.cache().put(key, User::clone(user), Instant::now(), remaining);

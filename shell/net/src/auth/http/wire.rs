@@ -13,7 +13,7 @@ use crate::auth::chain::User;
 use mast_config::HttpWire;
 
 /// Maximum length of a user name, group name or client id pattern.
-const MAX_NAME_BYTES: usize = 256;
+pub(in crate::auth) const MAX_NAME_BYTES: usize = 256;
 /// Maximum number of attributes per client.
 const MAX_ATTRIBUTES: usize = 64;
 /// Maximum number of groups per client.
@@ -149,7 +149,7 @@ fn mast_user(body: &Map<String, Value>, name: Option<&str>, now: Wall) -> Result
     };
     let claims = claims
         .with_client_type(client_type(body.get(ClientType::ATTRIBUTE)))
-        .with_rules(&credential_acl::parse(body.get("acl")).map_err(|e| e.to_string())?);
+        .with_acl(credential_acl::parse(body.get("acl")).map_err(|e| e.to_string())?.as_deref());
     validate_and_allow(
         user,
         text("tenant")?,
@@ -171,7 +171,7 @@ fn emqx_user(body: &Map<String, Value>, name: Option<&str>, now: Wall) -> Result
     };
     let claims = claims
         .with_client_type(client_type(body.get(ClientType::ATTRIBUTE)))
-        .with_rules(&credential_acl::parse(body.get("acl")).map_err(|e| e.to_string())?);
+        .with_acl(credential_acl::parse(body.get("acl")).map_err(|e| e.to_string())?.as_deref());
     validate_and_allow(name, tenant.as_deref(), None, expiry(body.get("expire_at"), now)?, claims)
 }
 

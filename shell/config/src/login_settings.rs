@@ -1,0 +1,48 @@
+//! Keys of `[auth]` and `[jwt]` that decide what a login's address and client ID may be.
+
+use super::kind::Kind;
+use super::layers::Layers;
+use super::table::section;
+use mast_core::authz::Network;
+use std::net::IpAddr;
+
+section! {
+    /// HTTP proxies in front of WebSocket listeners.
+    HttpProxies {
+        /// Networks of the HTTP proxies in front of WebSocket listeners, such as "10.0.0.0/8". Their X-Forwarded-For or Forwarded header gives the client's address. Empty: none.
+        trusted_proxies: Vec<String> = "", Kind::List;
+    }
+}
+
+impl HttpProxies {
+    pub fn trusts(&self, peer: IpAddr) -> bool {
+        self.trusted_proxies
+            .iter()
+            .any(|text| Network::parse(text).is_ok_and(|network| network.contains(peer)))
+    }
+
+    /// Adds the errors to `layers`.
+    pub(super) fn check(&self, layers: &mut Layers) {
+        for text in &self.trusted_proxies {
+            if let Err(error) = Network::parse(text) {
+                super::invalid(layers, &["auth", "trusted_proxies"], format!("\"{text}\": {error}"));
+            }
+        }
+    }
+}
+
+section! {
+    /// Binds a token to one client.
+    TokenBinding {
+        /// Claim that must equal the client ID, such as `sub`; a token without it is refused. Empty: a token works with any client ID.
+        client_id_claim: Option<String> = "", Kind::Text;
+    }
+}
+
+impl TokenBinding {
+    /// Reads it from a `[jwt]` section of the API that is known to be valid.
+    pub fn of(settings: &super::given::Settings) -> TokenBinding {
+        let values = super::given::layers("jwt", settings).section(&["jwt"], TokenBinding::KEYS);
+        TokenBinding::build(&values).unwrap_or(TokenBinding { client_id_claim: None })
+    }
+}

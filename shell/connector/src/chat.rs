@@ -1,0 +1,77 @@
+//! The request bodies that chat services accept for a line of text.
+
+use bytes::Bytes;
+use mast_config::connector::{Address, Connector, Format};
+use mast_core::identity::ALARM_TOPIC;
+use serde_json::{Value, json};
+
+/// Discord has the lowest limit, which is 2,000 characters.
+const MAX_TEXT_BYTES: usize = 1900;
+
+/// Whether people read what a webhook sends, so that its test should send a message.
+pub fn is_for_people(connector: &Connector) -> bool {
+    let format = connector.keys.format;
+    format.is_chat()
+        || matches!(format, Format::Auto | Format::Raw | Format::Json)
+            && connector.routes.to_remote(ALARM_TOPIC).is_some()
+}
+
+/// The format that the chat at a well-known address expects.
+pub fn format_of(address: &Address) -> Option<Format> {
+    let known = [
+        (".hooks.slack.com", Format::Slack),
+        (".discord.com", Format::Discord),
+        (".discordapp.com", Format::Discord),
+        (".logic.azure.com", Format::Teams),
+        (".api.powerplatform.com", Format::Teams),
+        (".chat.googleapis.com", Format::GoogleChat),
+        (".ntfy.sh", Format::Ntfy),
+    ];
+    let host = format!(".{}", address.host.to_ascii_lowercase());
+    known.into_iter().find(|(domain, _)| host.ends_with(domain)).map(|(_, format)| format)
+}
+
+/// A message's field `text`, or else its topic and payload.
+fn text_of(topic: &str, payload: &[u8]) -> String {
+    #[derive(serde::Deserialize)]
+    struct WithText {
+        text: String,
+    }
+    let mut text = match serde_json::from_slice(payload) {
+        Ok(WithText { text }) if !text.trim().is_empty() => text,
+        _ => format!("{topic}: {}", String::from_utf8_lossy(&payload[..payload.len().min(MAX_TEXT_BYTES)])),
+    };
+    if text.len() > MAX_TEXT_BYTES {
+        text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
+        text.push('…');
+    }
+    text
+}
+
+/// A workflow answers 202 to any body, but shows only Adaptive Cards.
+fn teams_message(text: &str) -> Value {
+    let card = json!({
+        "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
+        "type": "AdaptiveCard",
+        "version": "1.2",
+        "body": [{ "type": "TextBlock", "text": text, "wrap": true }],
+    });
+    json!({ "type": "message", "attachments": [{ "contentType": "application/vnd.microsoft.card.adaptive", "content": card }] })
+}
+
+/// Tenants and devices choose parts of the text, so it must not be able to mention anyone.
+pub(super) fn body(format: Format, topic: &str, payload: &[u8]) -> Bytes {
+    let text = text_of(topic, payload);
+    let message = match format {
+        Format::Slack => {
+            json!({ "text": text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;") })
+        }
+        Format::Discord => json!({ "content": text, "allowed_mentions": { "parse": [] } }),
+        Format::Teams => teams_message(&text),
+        Format::GoogleChat => json!({ "text": text.replace("<users/", "< users/") }),
+        Format::Ntfy | Format::Auto | Format::Raw | Format::Json | Format::JsonEachRow | Format::Influx => {
+            return text.into();
+        }
+    };
+    message.to_string().into()
+}
