@@ -1,7 +1,7 @@
 //! Publishes raised and cleared alarms to the tenants that have a connector for them.
 
 use super::Admin;
-use super::alarm_history::PastAlarm;
+use super::alarm_history::{Alarm, PastAlarm};
 use super::internal_client::{self, ClientError, InternalClient};
 
 use mast_core::codec::{Packet, Property, PropsBuf, Publish};
@@ -23,6 +23,36 @@ pub struct AlarmEvents {
     waiting: BTreeMap<TenantId, VecDeque<String>>,
 }
 
+/// The tenant that receives the alarms of the nodes and of all tenants.
+pub fn operator_tenant(admin: &Admin) -> Option<String> {
+    if let Some(configured) = &admin.control.config().settings().alarms.tenant {
+        return Some(configured.clone());
+    }
+    let registry = admin.control.registry();
+    let mut tenants = registry.ids();
+    match (tenants.next(), tenants.next()) {
+        (Some(only), None) => registry.name(only).map(str::to_owned),
+        _ => None,
+    }
+}
+
+/// An event with the fields of a real one, for a connector's test.
+pub fn test_payload(admin: &Admin, tenant: &str, connector: &str) -> String {
+    let alarm = Alarm {
+        kind: "test".to_owned(),
+        critical: false,
+        subject: format!("{tenant}/{connector}"),
+        message: "this is a test message from mast; nothing is wrong".to_owned(),
+        tenant: Some(tenant.to_owned()),
+    };
+    encode(
+        &PastAlarm { alarm, since: admin.now(), until: None },
+        "test",
+        "Test",
+        admin.control.node().as_deref(),
+    )
+}
+
 /// Chat services show the field `text`.
 fn payload(past: &PastAlarm, changes: &[PastAlarm], node: Option<&str>) -> String {
     let is_successor = |other: &PastAlarm| {
@@ -37,6 +67,10 @@ fn payload(past: &PastAlarm, changes: &[PastAlarm], node: Option<&str>) -> Strin
         None if past.alarm.critical => ("raised", "Critical"),
         None => ("raised", "Warning"),
     };
+    encode(past, event, label, node)
+}
+
+fn encode(past: &PastAlarm, event: &str, label: &str, node: Option<&str>) -> String {
     let mut fields = json!(past);
     fields["event"] = json!(event);
     fields["node"] = json!(node);
@@ -55,9 +89,9 @@ impl AlarmEvents {
         let recipients = BTreeSet::from_iter(
             connectors.iter().filter_map(|(target, _)| admin.control.tenant(&target.connector.tenant)),
         );
-        let config = admin.control.config();
+        let operator = operator_tenant(admin);
         for past in changes {
-            let names = BTreeSet::from_iter(past.alarm.tenant.iter().chain(&config.settings().alarms.tenant));
+            let names = BTreeSet::from_iter(past.alarm.tenant.iter().chain(&operator));
             for tenant in names.into_iter().filter_map(|name| admin.control.tenant(name)) {
                 self.waiting.entry(tenant).or_default().push_back(payload(
                     past,

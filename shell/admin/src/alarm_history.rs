@@ -7,6 +7,7 @@ use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
 use mast_base::sync::lock;
 use mast_nats::cluster_record::DECLARATIONS;
+use mast_obs::metrics::Samples;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -18,12 +19,30 @@ const KEEP_MS: u64 = 30 * 86_400_000;
 /// An alarm that returns within this time continues its entry, so that flapping cannot push the others out.
 const REOPEN_MS: u64 = 120_000;
 const RECORDS_PER_COMMIT: usize = 16;
+/// These have a series even without an alarm.
+const KINDS: [&str; 15] = [
+    "authorization",
+    "backup",
+    "certificate",
+    "cluster",
+    "connector",
+    "crl",
+    "disk",
+    "erasure",
+    "health",
+    "limit",
+    "listener",
+    "memory",
+    "metrics",
+    "storage",
+    "tls",
+];
 
 /// Something that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Alarm {
     /// `certificate`, `crl`, `tls`, `listener`, `metrics`, `disk`, `storage`, `memory`, `health`, `cluster`, `limit`,
-    /// `connector` or `backup`.
+    /// `connector`, `backup`, `authorization` or `erasure`.
     pub kind: String,
     /// Clients are or may be affected now. Otherwise it is a warning.
     pub critical: bool,
@@ -148,6 +167,27 @@ impl AlarmHistory {
         // An alarm that changes its severity must not end with being cleared.
         changed.sort_by_key(|entry| entry.until.is_none());
         changed
+    }
+
+    /// A tenant's alarms on this node, as of the last evaluation.
+    pub fn active_in(&self, tenant: &str) -> Vec<Alarm> {
+        let records = lock(&self.records);
+        let entries = records.by_tenant.get(&Some(tenant.to_owned())).into_iter().flatten();
+        entries.filter(|entry| entry.until.is_none()).map(|entry| entry.alarm.clone()).collect()
+    }
+
+    pub(crate) fn write_metrics(&self, out: &mut Samples) {
+        let records = lock(&self.records);
+        let mut counts = BTreeMap::from(KINDS.map(|kind| (kind, [0_u64; 2])));
+        for entry in records.by_tenant.values().flatten().filter(|entry| entry.until.is_none()) {
+            counts.entry(&entry.alarm.kind).or_default()[usize::from(entry.alarm.critical)] += 1;
+        }
+        for (kind, [warnings, critical]) in counts {
+            for (severity, count) in [("warning", warnings), ("critical", critical)] {
+                let labels = [("kind", kind), ("severity", severity)];
+                out.gauge("mast_alarms", "Active alarms that this node has raised.", &labels, count);
+            }
+        }
     }
 
     /// The entries of all nodes, each with its node.

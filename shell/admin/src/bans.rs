@@ -60,6 +60,12 @@ impl Object for BanObject {
 }
 
 impl BanObject {
+    /// Whether it revokes a device or suspends a tenant. Only a person lifts such a ban.
+    #[doc(hidden)]
+    pub fn is_lockout(&self) -> bool {
+        self.id.starts_with(REVOCATION_PREFIX) || self.id.starts_with(SUSPENSION_PREFIX)
+    }
+
     /// An error is not expected: the ban was validated before it was stored.
     fn applicable(&self) -> Option<Ban> {
         self.ban()

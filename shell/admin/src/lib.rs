@@ -47,6 +47,7 @@ pub mod request_pools;
 pub mod rotations;
 pub mod rules;
 pub mod scheduling;
+pub mod session_owners;
 pub mod shard_options;
 pub mod shard_rpc;
 pub mod state;

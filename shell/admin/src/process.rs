@@ -58,6 +58,17 @@ impl Process {
                     .to_owned()
                 })
             };
+            let mut unrouted = BTreeMap::<String, u64>::new();
+            for (tenant, count) in admin.control.auth.activity().unrouted() {
+                if let Some(label) = registry.name(tenant).and_then(label_of) {
+                    *unrouted.entry(label).or_default() += count;
+                }
+            }
+            for (tenant, count) in unrouted {
+                let help = "Messages that are known to have had neither a connected subscriber nor a queue.";
+                out.counter("mast_unrouted_total", help, &[("tenant", &tenant)], count);
+            }
+            admin.past_alarms.write_metrics(out);
             admin.history.write_metrics(label_of, out);
             admin.write_connector_metrics(out);
             out.counter(
@@ -78,6 +89,14 @@ impl Process {
                 );
             }
             for (listener, tls) in admin.tls_listeners() {
+                if let Some(validity) = tls.validity(admin.clock.now().wall) {
+                    out.gauge(
+                        "mast_certificate_renewal_due_timestamp_seconds",
+                        "When the alarm for a listener's certificate begins.",
+                        &[("listener", &listener)],
+                        validity.renewal_due(),
+                    );
+                }
                 if let Some(expires) = tls.crl_expiries().iter().map(|crl| crl.expires).min() {
                     out.gauge(
                         "mast_crl_expiry_timestamp_seconds",

@@ -6,14 +6,17 @@ use super::{Routes, nodes};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
-use mast_admin::alarm_events::AlarmEvents;
+use mast_admin::alarm_events::{AlarmEvents, operator_tenant};
 use mast_admin::alarm_history::{self, Alarm, PastAlarm};
 use mast_admin::{Admin, history, usage};
 use mast_base::model::problem::Problem;
 use mast_base::shares::RecentRefusals;
 use mast_base::ticks::until_tick;
+use mast_config::connector::Connector;
 use mast_config::limit_table::LimitId;
+use mast_core::identity::ALARM_TOPIC;
 use mast_core::tenant::limits::Row;
+use mast_core::time::Wall;
 use mast_runtime::store_handle::StoreHandle;
 use mast_store::release::Holder;
 use serde::Serialize;
@@ -24,7 +27,6 @@ use std::time::Duration;
 use utoipa_axum::router::UtoipaMethodRouterExt;
 use utoipa_axum::routes;
 
-const CERTIFICATE_WARNING_DAYS: u64 = 30;
 /// A limit or the disk raises an alarm at this fraction of its capacity.
 const NEARLY_FULL: f64 = 0.9;
 /// If no tenant is selected, the limits of this many of the largest tenants are checked.
@@ -93,12 +95,14 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
             tenant: None,
         })
     };
-    for (listener, expires) in admin
-        .certificates()
-        .into_iter()
-        .filter(|(_, expires)| *expires < now_secs + CERTIFICATE_WARNING_DAYS * 86_400)
-    {
-        let (expired, time) = (expires <= now_secs, mast_base::timestamp::rfc3339(1000 * expires));
+    for (listener, tls) in admin.tls_listeners() {
+        let Some(validity) =
+            tls.validity(Wall(admin.now())).filter(|validity| validity.renewal_due() <= now_secs)
+        else {
+            continue;
+        };
+        let expired = validity.expires() <= now_secs;
+        let time = mast_base::timestamp::rfc3339(1000 * validity.expires());
         raise(
             "certificate",
             expired,
@@ -164,11 +168,19 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
     alarms
 }
 
+/// The default tenant receives the node's alarms until a second tenant is created. That must not end in silence.
+fn has_lost_node_alarms(admin: &Admin, connector: &Connector) -> bool {
+    admin.control.config().default_tenant.as_ref() == Some(&connector.tenant)
+        && connector.routes.to_remote(ALARM_TOPIC).is_some()
+        && operator_tenant(admin).is_none()
+}
+
 fn connector_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
     let connectors = admin.connectors.list(|(tenant, _)| only.is_none_or(|only| only == tenant));
     let alarms = connectors.into_iter().filter_map(|(target, status)| {
         let subject = format!("{}/{}", target.connector.tenant, target.connector.name);
         let stalled_since = status.alarming_stall(&target, admin.now());
+        let is_rejecting = status.is_rejecting();
         let error = status.last_error.map(|(error, _)| format!(": {error}")).unwrap_or_default();
         let message = match stalled_since.map(|since| admin.now().saturating_sub(since) / 1000) {
             Some(seconds) => {
@@ -176,6 +188,10 @@ fn connector_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
             }
             None if status.state == mast_connector::State::Retrying => {
                 format!("connector {subject} cannot reach its target{error}")
+            }
+            None if is_rejecting => format!("connector {subject} delivers nothing, because its messages are rejected{error}"),
+            None if has_lost_node_alarms(admin, &target.connector) => {
+                format!("connector {subject} does not receive the node's alarms, because there are several tenants; set alarms.tenant")
             }
             None => return None,
         };

@@ -228,6 +228,14 @@ async fn update(
         warnings.extend(object.unreachable().await.iter().map(|text| mast_base::masking::mask_text(text)));
         if object.name == "jwt" {
             warnings.extend(admin.control.auth.tokens().iter().flat_map(|verifier| verifier.key_warnings()));
+            warnings.extend(
+                admin
+                    .control
+                    .auth
+                    .tokens()
+                    .and_then(|verifier| verifier.binding_warning())
+                    .map(str::to_owned),
+            );
         }
     }
     Ok(answer_of(200, about.revision, &SetAuthenticator { warnings, about }))

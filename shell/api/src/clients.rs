@@ -13,6 +13,7 @@ use mast_base::model::problem::Problem;
 use mast_core::activity::contains;
 use mast_core::ask::{SessionFilter, SessionInfo};
 use mast_core::declared::is_anchor;
+use mast_core::identity::CONNECTOR_PREFIX;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -41,6 +42,8 @@ struct ClientQuery {
     /// Text in the client ID, user name or address. ASCII case is ignored.
     search: Option<String>,
     user: Option<String>,
+    /// False leaves out the sessions of connectors.
+    internal: Option<bool>,
     connected: Option<bool>,
     #[param(inline)]
     client_type: Option<ClientType>,
@@ -111,6 +114,7 @@ async fn search_clients(
         };
         if Some(backlog) >= query.min_backlog
             && !is_anchor(&info.client)
+            && (query.internal != Some(false) || !info.client.starts_with(CONNECTOR_PREFIX))
             && Some(dropped(&info.client)) >= query.min_drops
             && client_type.as_ref().is_none_or(|name| name == info.client_type.name())
             && [&info.client, info.user.as_deref().unwrap_or_default(), peer]

@@ -33,6 +33,8 @@ struct ConfiguredRules {
     /// The `[[rule]]` tables of the tenant or of the node, in evaluation order.
     rules: Vec<RuleSpec>,
     acl_files: Vec<AclText>,
+    /// `allow` or `deny`: the outcome if there are rules, none matches, and no ACL file applies.
+    default_access: &'static str,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -167,7 +169,14 @@ async fn read_configured_rules(
             text: Limit::mebibytes(1).read_text(path).ok(),
         });
         let rules = config.settings().rule_keys.get(&tenant).into_iter().flatten().filter_map(spec_of);
-        Ok(answer(200, &ConfiguredRules { rules: rules.collect(), acl_files: acl_files.collect() }))
+        Ok(answer(
+            200,
+            &ConfiguredRules {
+                rules: rules.collect(),
+                acl_files: acl_files.collect(),
+                default_access: config.auth.default_access.as_str(),
+            },
+        ))
     };
     requester.compute(read).await
 }

@@ -5,15 +5,16 @@ use super::connector_preview::SAMPLE_ID;
 use super::message_access::MessageAccess;
 use super::wire::{Caller, Names, Params, answer};
 use axum::response::Response;
-use mast_admin::Admin;
 use mast_admin::connectors::client_id;
+use mast_admin::{Admin, alarm_events};
 use mast_base::model::problem::Problem;
 use mast_config::connector::{Connector, ConnectorType};
-use mast_connector::{State, side_queue};
+use mast_connector::{State, chat, preview, side_queue};
 use mast_core::ask::inspect::{Inspected, Inspection};
 use mast_core::ask::{Answer, Ask};
 use mast_core::codec::{Place, Props, Publish};
 use mast_core::connector::DeadLetter;
+use mast_core::identity::ALARM_TOPIC;
 use mast_core::message::{Message, QoS};
 use mast_core::origin::Origin;
 use mast_core::time::Wall;
@@ -36,6 +37,8 @@ struct Sample {
 struct ConnectorTest {
     /// Every address accepted a connection.
     ok: bool,
+    /// The test included a real message, as it does for a chat and for a webhook that takes alarms.
+    sent_message: bool,
     addresses: Vec<AddressTest>,
 }
 
@@ -83,6 +86,30 @@ pub(super) fn collision_warning(admin: &Admin, tenant: &str, name: &str) -> Opti
     ))
 }
 
+/// Warns if alarms would not reach the people who expect them.
+pub(super) fn alarm_warnings(caller: &Caller, tenant: &str, name: &str) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let Some((target, _)) = caller.admin.connectors.list(|(of, own)| of == tenant && own == name).pop()
+    else {
+        return warnings;
+    };
+    let connector = &target.connector;
+    if connector.routes.to_remote(ALARM_TOPIC).is_none() {
+        return warnings;
+    }
+    if caller.tenant.is_none() && alarm_events::operator_tenant(&caller.admin).as_deref() != Some(tenant) {
+        warnings.push(format!(
+            "it receives only the alarms of the tenant {tenant}; for those of backups, disks, certificates and other tenants, set alarms.tenant = \"{tenant}\" and reload"
+        ));
+    }
+    if let Some(format) = connector.addresses.iter().find_map(chat::format_of)
+        && format != connector.keys.format
+    {
+        warnings.push(format!("a chat at this address needs format={}", format.as_str()));
+    }
+    warnings
+}
+
 /// The oldest message of a connector's backlog that the caller may read.
 async fn oldest_message(caller: &Caller, tenant: &str, name: &str) -> Result<Option<Arc<Message>>, Problem> {
     let tenant = caller.tenant(tenant)?;
@@ -121,7 +148,8 @@ fn stored_input<'a>(tenant: &'a str, message: &'a Message) -> Input<'a> {
     input
 }
 
-/// Connects to each of a connector's addresses and logs in. For a webhook it checks only TCP and TLS. For PostgreSQL it checks
+/// Connects to each of a connector's addresses and logs in. A chat, or a webhook that takes alarms, gets a test message;
+/// for another webhook it checks only TCP and TLS. For PostgreSQL it checks
 /// the table, and inserts a message in a transaction that it rolls back. A connected bridge is reported as working, because a
 /// second login would take its session over.
 #[utoipa::path(post, path = "/api/v1/tenants/{tenant}/connectors/{name}/test", tag = "connectors",
@@ -149,12 +177,18 @@ async fn test_connector(
         None
     };
     let origin = Origin::new(Wall(caller.admin.now()), "sample", None);
+    let test_event = alarm_events::test_payload(&caller.admin, &tenant, &name);
     let message = match &sample.topic {
         Some(topic) => {
             Some(input(&tenant, topic, sample.payload.as_deref().unwrap_or("{}").as_bytes(), Some(origin)))
         }
+        None if target.sends_test_message() => {
+            Some(input(&tenant, ALARM_TOPIC, test_event.as_bytes(), Some(origin)))
+        }
         None => stored.as_ref().map(|message| stored_input(&tenant, message)),
     };
+    let sent_message = target.sends_test_message()
+        && message.as_ref().is_some_and(|input| preview(&target.connector, input).is_ok());
     let outcomes = if target.connector.kind == ConnectorType::Mqtt && state == State::Connected {
         Vec::new()
     } else {
@@ -167,5 +201,12 @@ async fn test_connector(
         error: outcome.err().map(|failure| failure.to_string()),
     });
     let addresses = Vec::from_iter(addresses);
-    Ok(answer(200, &ConnectorTest { ok: addresses.iter().all(|address| address.error.is_none()), addresses }))
+    Ok(answer(
+        200,
+        &ConnectorTest {
+            ok: addresses.iter().all(|address| address.error.is_none()),
+            sent_message,
+            addresses,
+        },
+    ))
 }

@@ -42,6 +42,9 @@ struct ConnectorView {
     /// 0 for a connector of the file.
     revision: u64,
     state: State,
+    /// It is connected, but its latest messages were all rejected.
+    #[serde(default)]
+    rejecting: bool,
     /// The node that runs it.
     node: Option<String>,
     /// The client ID of its session, for the session and queue routes.
@@ -139,6 +142,7 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
     let stalled_since = status.alarming_stall(target, admin.now());
     let is_side_stalled =
         stalled_since.is_some() && status.side.is_some() && status.state == State::Connected;
+    let rejecting = status.is_rejecting();
     let (last_error, last_error_at) = status.last_error.unzip();
     ConnectorView {
         name: connector.name.clone(),
@@ -148,6 +152,7 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
         revision: stored.filter(|_| !of_file).unwrap_or(0),
         state: if is_side_stalled { State::Retrying } else { status.state },
         node: runs.then(|| admin.control.config().node_name.clone()),
+        rejecting,
         client_id: client,
         backlog: backlog.zip(waiting).map(|(main, side)| main + side),
         waiting: waiting.unwrap_or(0),
@@ -466,6 +471,7 @@ pub(super) async fn write(
     let mut warnings = Vec::from_iter(removed.map(|key| removed_by_put(key)));
     replaced.activate_or_undo(&caller).await?;
     warnings.extend(super::connector_checks::collision_warning(&caller.admin, &tenant, &name));
+    warnings.extend(super::connector_checks::alarm_warnings(&caller, &tenant, &name));
     let view = ConnectorView { warnings, ..one(&caller, &tenant, &name, false).await? };
     Ok(answer_of(200, view.revision, &view))
 }

@@ -1,5 +1,9 @@
 //! Routes that find a device in any tenant, and tell what has happened to it, with or without a session.
 
+mod evidence;
+mod findings;
+
+use self::evidence::{Evidence, Subject};
 use super::sessions::{self, SessionView, describe_disconnect};
 use super::subscribers::inspect;
 use super::wire::{AdminHandle, Caller, Names, Params, answer};
@@ -15,6 +19,7 @@ use mast_core::ask::inspect::{Inspected, Inspection};
 use mast_core::declared::is_anchor;
 use mast_core::ids::TenantId;
 use mast_core::time::Wall;
+use mast_net::auth::Attempt;
 use mast_obs::activity::{Device, Event, Happening};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -104,6 +109,12 @@ struct DeviceView {
     traffic: ClientTraffic,
     /// The latest drops of messages from or to it.
     drops: Vec<DropEntry>,
+    /// Why messages from or to it may not arrive. The most likely cause is first.
+    #[serde(default)]
+    #[schema(required)]
+    findings: Vec<findings::Finding>,
+    #[serde(flatten)]
+    evidence: Evidence,
     /// The edges that did not respond.
     missing: Option<Vec<String>>,
 }
@@ -153,6 +164,8 @@ async fn merge_device(State(handle): State<AdminHandle>, request: Request, next:
         all.events.extend(part.events);
         all.events.sort_by_key(|event| Reverse(event.at));
         all.traffic.add(&part.traffic);
+        all.evidence.add_edge(part.evidence);
+        all.findings = findings::of(all);
     })
     .await
 }
@@ -194,18 +207,36 @@ async fn read_device(
     let (device, node) = (read.await?.unwrap_or_default(), admin.control.node());
     let mut events =
         Vec::from_iter(device.events().iter().rev().map(|event| DeviceEvent::of(event, node.as_ref())));
+    // A certificate is refused before its client ID is known.
+    let common_name = format!("CN={client}");
+    let is_own_certificate = |attempt: &Attempt| {
+        let is_own = |subject: &str| {
+            subject.split(", ").any(|part| part == common_name)
+                || device.certificate().is_some_and(|own| *own.subject == *subject)
+        };
+        attempt.client_id.is_empty() && attempt.user.as_deref().is_some_and(is_own)
+    };
+    let mut refusals = admin.control.auth.refused.list(Some(&tenant));
+    refusals.retain(|refused| is_own_certificate(&refused.attempt));
     if caller.tenant.is_none() {
         // Nothing tells which tenant these were meant for.
-        for refused in
-            admin.control.auth.refused.list(None).iter().filter(|refused| refused.attempt.client_id == client)
-        {
-            let event =
-                Event { at: refused.last, count: refused.count as u32, what: refused.attempt.as_happening() };
-            events.push(DeviceEvent::of(&event, node.as_ref()));
-        }
+        let unassigned = admin.control.auth.refused.list(None).into_iter();
+        refusals.extend(
+            unassigned.filter(|refused| {
+                refused.attempt.client_id == client || is_own_certificate(&refused.attempt)
+            }),
+        );
+    }
+    for refused in refusals {
+        let event =
+            Event { at: refused.last, count: refused.count as u32, what: refused.attempt.as_happening() };
+        events.push(DeviceEvent::of(&event, node.as_ref()));
     }
     events.sort_by_key(|event| Reverse(event.at));
     let mut drops = drops::of(admin, &tenant, id).await?.entries;
+    let subject =
+        Subject { tenant: &tenant, tenant_id: id, client: &client, device: &device, events: &events };
+    let evidence = Evidence::collect(&caller, subject, &drops).await?;
     drops.retain(|entry| entry.client == client && entry.role != "group");
     drops.sort_by_key(|entry| Reverse(entry.last));
     drops.truncate(MAX_DROP_ENTRIES);
@@ -214,7 +245,10 @@ async fn read_device(
         found => json!(found?),
     };
     let traffic = ClientTraffic::of(&device, Wall(admin.now()));
-    Ok(answer(200, &DeviceView { client, session, events, traffic, drops, missing: None }))
+    let mut view =
+        DeviceView { client, session, events, traffic, drops, findings: Vec::new(), evidence, missing: None };
+    view.findings = findings::of(&view);
+    Ok(answer(200, &view))
 }
 
 /// The first matches by client ID and tenant, each with whether it is connected and its last event.

@@ -12,6 +12,7 @@ pub mod bans;
 mod branding;
 mod busiest;
 pub mod change;
+mod client_certificates;
 mod clients;
 pub mod cluster;
 mod configured;
@@ -140,6 +141,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(history::routes())
         .merge(streams::routes())
         .merge(alarms::routes(handle))
+        .merge(client_certificates::routes(handle))
         .merge(busiest::routes(handle))
         .merge(configured::routes())
         .merge(devices::routes(handle))

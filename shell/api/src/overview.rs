@@ -33,6 +33,9 @@ impl TenantQuery {
 struct Overview {
     version: String,
     now: Sample,
+    /// Messages since the start that are known to have had neither a connected subscriber nor a queue.
+    #[serde(default)]
+    unrouted: u64,
     /// One sample per 10 seconds for up to 15 minutes, oldest first.
     history: Vec<Sample>,
     /// The edges that did not respond.
@@ -48,6 +51,7 @@ async fn summed(State(handle): State<AdminHandle>, request: Request, next: Next)
         let (Ok(mut sum), Ok(part)) = (Overview::deserialize(&*all), Overview::deserialize(part)) else {
             return;
         };
+        sum.unrouted += part.unrouted;
         sum.now.add_edge(&part.now);
         for sample in part.history {
             match sum.history.binary_search_by_key(&sample.at, |known| known.at) {
@@ -67,11 +71,17 @@ async fn summed(State(handle): State<AdminHandle>, request: Request, next: Next)
 async fn overview(caller: Caller, Params(query): Params<TenantQuery>) -> Result<Response, Problem> {
     let tenant = query.resolve(&caller)?;
     let now = history::current(&caller.admin, tenant.as_deref()).await?;
+    let by_tenant = caller.admin.control.auth.activity().unrouted();
+    let unrouted = match &tenant {
+        Some(name) => by_tenant.get(&caller.tenant(name)?).copied().unwrap_or(0),
+        None => by_tenant.values().sum(),
+    };
     Ok(answer(
         200,
         &Overview {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             now,
+            unrouted,
             history: caller.admin.history.of(tenant.as_deref(), now.at),
             missing: None,
         },

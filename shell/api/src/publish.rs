@@ -5,6 +5,7 @@ use super::wire::{Body, Caller, Names, done};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use mast_admin::session_owners::CONSOLE_USER_PREFIX;
 use mast_base::model::problem::Problem;
 use mast_core::codec::{Disconnect, Publish};
 use mast_core::codec::{Packet, Property, Props, PropsBuf, Reason};
@@ -50,7 +51,7 @@ pub(super) fn routes() -> Routes {
 pub(super) fn identity(caller: &Caller, tenant: TenantId) -> Identity {
     Identity {
         claims: Claims { superuser: true, ..Claims::default() },
-        ..Identity::new(tenant, Some(format!("console:{}", caller.who).into()))
+        ..Identity::new(tenant, Some(format!("{CONSOLE_USER_PREFIX}{}", caller.who).into()))
     }
 }
 

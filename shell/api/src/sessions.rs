@@ -289,7 +289,15 @@ pub(super) async fn one(admin: &Admin, tenant: TenantId, client: &str) -> Result
     let ask = Ask::SessionWithBacklog { tenant, client: client.into() };
     // `ask_of` sends the request to the shard that serves this client.
     match admin.ask_of(tenant, client, ask).await.map_err(|_| Problem::slow())? {
-        (Answer::Session(info), peers) => Ok(view(admin, &info, peers.first().map_or("", |peer| peer))),
+        (Answer::Session(info), peers) => {
+            let mut session = view(admin, &info, peers.first().map_or("", |peer| peer));
+            if let Some(connection) = &mut session.connection {
+                connection.expires = connection
+                    .expires
+                    .or_else(|| super::client_certificates::expiry_of(admin, tenant, client));
+            }
+            Ok(session)
+        }
         _ => Err(Problem::missing("session")),
     }
 }

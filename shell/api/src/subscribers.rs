@@ -15,6 +15,7 @@ use mast_core::activity::contains;
 use mast_core::ask::inspect::{Inspected, Inspection};
 use mast_core::ask::{Answer, Ask};
 use mast_core::declared::is_anchor;
+use mast_core::identity::CONNECTOR_PREFIX;
 use mast_core::ids::ShardIx;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -35,6 +36,8 @@ struct SubscriberQuery {
     filter: Option<String>,
     /// Text in the filter or client ID.
     search: Option<String>,
+    /// False leaves out the sessions of connectors.
+    internal: Option<bool>,
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
     /// `next` of the previous page.
@@ -104,6 +107,7 @@ async fn list_subscribers(
             for (client, connected, info) in found {
                 if query.filter.as_deref().is_none_or(|filter| *filter == *info.filter)
                     && !is_anchor(&client)
+                    && (query.internal != Some(false) || !client.starts_with(CONNECTOR_PREFIX))
                     && (contains(&info.filter, &search) || contains(&client, &search))
                 {
                     ranking.offer(format!("{}\n{client}", info.filter), || SubscriberView {

@@ -103,6 +103,7 @@ fn view(admin: &Admin, Stored { value: object, revision }: &Stored<IdentityObjec
                 issuer.accepts_any_audience(),
                 "audience is not set, so tokens issued for other services are accepted too",
             ));
+            warnings.extend(issuer.binding_warning().map(|text| (true, text)));
             warnings.extend(issuer.key_warnings().iter().map(|text| (true, text.as_str())));
         }
         Some(Prepared::Host(_) | Prepared::Http(_)) | None => {}

@@ -4,6 +4,7 @@ use super::users::{NewUser, check_profile};
 use mast_base::model::client_type::ClientType;
 use mast_base::model::problem::Problem;
 use mast_base::user_file::invisible;
+use mast_config::nearest::nearest;
 use std::collections::BTreeMap;
 
 const MAX_ROWS: usize = 250_000;
@@ -11,6 +12,11 @@ const MAX_COLUMNS: usize = 256;
 const COLUMNS: [&str; 8] =
     ["name", "password", "hash", "client_type", "groups", "client_id", "superuser", "enabled"];
 const ATTRIBUTE: &str = "attribute.";
+/// A column with such a word in its name may hold a credential or restrict a user, so ignoring it could grant access.
+const ACCESS_WORDS: [&str; 22] = [
+    "pass", "pw", "hash", "salt", "secret", "able", "activ", "lock", "ban", "delet", "expir", "revok",
+    "suspend", "status", "valid", "admin", "role", "acl", "tenant", "group", "attr", "client",
+];
 /// The labels that spreadsheets give a row of totals.
 const TOTALS: [&str; 12] = [
     "total",
@@ -31,11 +37,12 @@ pub(super) fn rejected(message: impl Into<String>) -> Problem {
     Problem::invalid(message, "nothing was imported; correct the file and send it again").at("csv")
 }
 
-/// Calls `visit` with the line number and the user of each row. Fails if the table as a whole is unusable.
+/// Calls `visit` with the line number and the user of each row. Returns the names of the ignored columns. Fails if the table
+/// as a whole is unusable.
 pub(super) fn parse(
     text: &str,
     mut visit: impl FnMut(usize, Result<NewUser, Problem>),
-) -> Result<(), Problem> {
+) -> Result<Vec<String>, Problem> {
     let text = text.trim_start_matches('\u{FEFF}').replace("\r\n", "\n").replace('\r', "\n");
     // Excel may name its delimiter in a first line.
     let (named, text) = match text.strip_prefix("sep=").and_then(|rest| rest.split_at_checked(1)) {
@@ -71,7 +78,19 @@ pub(super) fn parse(
     if !(1..=MAX_ROWS).contains(&rows) {
         return Err(rejected(format!("expected a header row and 1 to {MAX_ROWS} users")));
     }
-    Ok(())
+    Ok(header.into_iter().flatten().filter(|column| is_unknown(column)).collect())
+}
+
+fn is_unknown(column: &str) -> bool {
+    !column.is_empty() && !COLUMNS.contains(&column) && !column.starts_with(ATTRIBUTE)
+}
+
+/// Whether an unknown column may be a misspelling of one that the header lacks, or say who has access.
+fn is_ambiguous(column: &str, header: &[String]) -> bool {
+    let absent = COLUMNS.into_iter().filter(|known| !header.iter().any(|present| present == known));
+    let is_typo = nearest(column, absent)
+        .is_some_and(|known| known.len().abs_diff(column.len()) <= 1 && column.starts_with(&known[..1]));
+    is_typo || column.contains('.') || ACCESS_WORDS.iter().any(|word| column.contains(word))
 }
 
 /// Removes the spaces around quoted cells. If the header has spaces next to its delimiters, as in `name, password`, it also
@@ -109,7 +128,14 @@ fn without_padding(text: &str, delimiter: char) -> String {
 fn column_of(name: &str) -> String {
     let Some((kind, attribute)) = name.split_once('.') else {
         let column = name.to_lowercase().replace(|c: char| c.is_whitespace() || c == '-', "_");
-        return if matches!(&*column, "username" | "user_name") { "name".into() } else { column };
+        return match &*column {
+            "username" | "user_name" => "name".into(),
+            "password_hash" => "hash".into(),
+            "clientid" => "client_id".into(),
+            "is_superuser" => "superuser".into(),
+            "active" | "is_active" | "is_enabled" => "enabled".into(),
+            _ => column,
+        };
     };
     // Attribute names are case-sensitive. Capitals that style the whole heading are not part of the name.
     let is_styled = match kind {
@@ -126,16 +152,24 @@ fn header_of(row: &csv::StringRecord) -> Result<Vec<String>, Problem> {
         if !column.is_empty() && header.contains(&column) {
             return Err(rejected(format!("header: column {number} repeats {column}")));
         }
-        if !column.is_empty() && !COLUMNS.contains(&&*column) && !column.starts_with(ATTRIBUTE) {
-            return Err(rejected(format!(
-                "column {number} of the first row must be one of the headers {} or attribute.NAME; remove other columns \
-                 and any rows above the header",
-                COLUMNS.join(", ")
-            )));
-        }
         header.push(column);
     }
-    if !header.iter().any(|column| column == "name") {
+    let has_name = header.iter().any(|column| column == "name");
+    // Without a name, the row may be data, which an error must not quote.
+    let is_refused = |column: &String| is_unknown(column) && (!has_name || is_ambiguous(column, &header));
+    if let Some(index) = header.iter().position(is_refused) {
+        let advice = if has_name {
+            "it may affect access, so rename or remove it"
+        } else {
+            "remove any rows above the header"
+        };
+        return Err(rejected(format!(
+            "column {} of the first row must be one of the headers {} or attribute.NAME; {advice}",
+            index + 1,
+            COLUMNS.join(", ")
+        )));
+    }
+    if !has_name {
         return Err(rejected("header: the column name is missing"));
     }
     Ok(header)
@@ -143,8 +177,8 @@ fn header_of(row: &csv::StringRecord) -> Result<Vec<String>, Problem> {
 
 fn flag(column: &str, text: &str) -> Result<bool, Problem> {
     match &*text.to_ascii_lowercase() {
-        "true" | "yes" | "1" => Ok(true),
-        "false" | "no" | "0" => Ok(false),
+        "true" | "t" | "yes" | "y" | "1" => Ok(true),
+        "false" | "f" | "no" | "n" | "0" => Ok(false),
         _ => Err(rejected(format!("{column} must be true or false"))),
     }
 }
@@ -163,6 +197,20 @@ fn user_of(header: &[String], row: &csv::StringRecord) -> Result<NewUser, Proble
     };
     for (at, cell) in row.iter().enumerate().filter(|(_, cell)| !cell.trim().is_empty()) {
         let (column, text) = (header.get(at).map_or("", String::as_str), cell.trim());
+        if is_unknown(column) {
+            // A note may have several lines, but an unclosed quote would swallow the following users.
+            if cell
+                .lines()
+                .skip(1)
+                .any(|line| line.matches([',', ';', '\t', '|']).count() + 1 >= header.len())
+            {
+                return Err(rejected(format!(
+                    "column {} seems to contain further rows; check its quotes",
+                    at + 1
+                )));
+            }
+            continue;
+        }
         // Control characters get a more specific error below.
         if !matches!(column, "password" | "hash") && !text.is_ascii() {
             invisible::check(text).map_err(|problem| rejected(format!("column {}: {problem}", at + 1)))?;

@@ -59,7 +59,7 @@ struct UserImport {
     generate_passwords: Option<bool>,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, utoipa::ToSchema)]
 struct Imported {
     imported: usize,
     /// Present with `skip_existing`.
@@ -72,6 +72,17 @@ struct Imported {
     /// With status 202: why some of the users in `credentials` may not exist yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     incomplete: Option<String>,
+    /// The columns that mast does not know.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    ignored_columns: Vec<String>,
+}
+
+/// A valid table.
+struct Checked {
+    rows: Vec<NewUser>,
+    skipped: Option<usize>,
+    ignored_columns: Vec<String>,
 }
 
 pub(super) fn routes() -> Routes {
@@ -147,8 +158,8 @@ async fn receive(
     Ok((bytes, permit))
 }
 
-/// Checks all rows, and reports their mistakes together. Returns the new users and the number of skipped rows. Blocks.
-fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<(Vec<NewUser>, Option<usize>), Problem> {
+/// Checks all rows, and reports their mistakes together. Blocks.
+fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<Checked, Problem> {
     let json = body.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(&body);
     let import: UserImport = serde_json::from_slice(json).map_err(|error| {
         let hint = "send JSON as /api/v1/openapi.json describes it";
@@ -161,7 +172,7 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<(Vec<NewUser>, Op
     let mut skipped = (import.skip_existing == Some(true)).then_some(0);
     let free = free_memory(admin);
     let fits = |count: usize| count <= BATCH_ROWS || count as u64 * MEMORY_PER_USER <= free;
-    user_csv::parse(&import.csv, |line, user| {
+    let ignored_columns = user_csv::parse(&import.csv, |line, user| {
         if !fits(users.len()) {
             return;
         }
@@ -202,7 +213,11 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<(Vec<NewUser>, Op
     if users.iter().filter(|user| needs_password(user)).count() > MAX_GENERATED {
         mistakes.push(format!("more than {MAX_GENERATED} rows need a password: split the file"));
     }
-    if mistakes.is_empty() { Ok((users, skipped)) } else { Err(rejected(mistakes.join("\n"))) }
+    if mistakes.is_empty() {
+        Ok(Checked { rows: users, skipped, ignored_columns })
+    } else {
+        Err(rejected(mistakes.join("\n")))
+    }
 }
 
 const fn needs_password(user: &NewUser) -> bool {
@@ -325,7 +340,7 @@ async fn import_users(
         let _permit = permit;
         let (admin, name) = (Arc::clone(&caller.admin), tenant.clone());
         let checked = task::spawn_blocking(move || check(&admin, &name, bytes)).await;
-        let (mut rows, skipped) = checked.map_err(|_| Problem::slow())??;
+        let Checked { mut rows, skipped, ignored_columns } = checked.map_err(|_| Problem::slow())??;
         let credentials = generate_passwords(&caller, &mut rows).await?;
         if !credentials.is_empty() {
             // If the caller has left, nobody would ever know them.
@@ -339,7 +354,7 @@ async fn import_users(
             };
             users.push(new_user(tenant.clone(), user, hash, caller.admin.now()));
         }
-        let imported = Imported { imported: users.len(), skipped, credentials: None, incomplete: None };
+        let imported = Imported { imported: users.len(), skipped, ignored_columns, ..Imported::default() };
         let (requester, import) = (caller.requester(), Import { caller, tenant, users });
         let check = move || import.caller.admin.check_room(&import.tenant, &import.users).map(|()| import);
         Arc::new(requester.compute(check).await?).run().await.map(|()| imported)
@@ -357,7 +372,7 @@ async fn import_users(
         (Ok(imported), credentials) => Ok(answer(201, &Imported { credentials, ..imported })),
         (Err(problem), credentials @ Some(_)) if problem.code == "import_incomplete" => {
             let incomplete = Some(format!("{}; {}", problem.what, problem.way_out));
-            Ok(answer(202, &Imported { imported: 0, skipped: None, credentials, incomplete }))
+            Ok(answer(202, &Imported { credentials, incomplete, ..Imported::default() }))
         }
         (Err(problem), _) => Err(problem),
     }

@@ -209,6 +209,36 @@ fn check_pattern(pattern: &str, user: &str) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Whether a text has the form of a password hash, even of one that mast cannot verify.
+fn is_hash(text: &str) -> bool {
+    const MIN_BYTES: usize = 28;
+    const SCHEMES: [&str; 22] = [
+        "$1$",
+        "$2a$",
+        "$2b$",
+        "$2x$",
+        "$2y$",
+        "$5$",
+        "$6$",
+        "$7$",
+        "$y$",
+        "$apr1$",
+        "$argon2",
+        "$pbkdf2",
+        "$scrypt$",
+        "PBKDF2$",
+        "pbkdf2_sha",
+        "pbkdf2:sha",
+        "argon2$",
+        "bcrypt_sha256$",
+        "SCRAM-SHA-",
+        "{SHA",
+        "{SSHA",
+        "{bcrypt}",
+    ];
+    text.len() >= MIN_BYTES && SCHEMES.iter().any(|scheme| text.starts_with(scheme))
+}
+
 /// Validates a password or a hash, without hashing anything.
 pub(super) fn check_credential(password: Option<&str>, hash: Option<&str>) -> Result<(), Problem> {
     match (password, hash) {
@@ -220,6 +250,10 @@ pub(super) fn check_credential(password: Option<&str>, hash: Option<&str>) -> Re
             Err(Problem::invalid("a password must be 1 to 1024 bytes", "choose another password")
                 .at("password"))
         }
+        (Some(password), None) if is_hash(password) => Err(Problem::invalid(
+            "the password is a hash, whose text would become the password; it belongs in the column or field `hash`",
+            "send it as hash",
+        ).at("password")),
         (_, None) => Ok(()),
     }
 }

@@ -76,9 +76,26 @@ tests:
         exp_samples:
           - {labels: '{job="mast", instance="a"}', value: 1}
 
-  - name: MastCertificateExpiring fires between 14 days and one day
+  - name: MastAlarm has the kind and severity of its alarm
     interval: 1m
     input_series:
+      - series: 'mast_alarms{job="mast", instance="a", kind="backup", severity="critical"}'
+        values: 1x60
+      - series: 'mast_alarms{job="mast", instance="a", kind="disk", severity="warning"}'
+        values: 0x60
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="MastAlarm", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{job="mast", instance="a", kind="backup", severity="critical"}', value: 1}
+
+  - name: MastCertificateExpiring fires between 14 days and one day, once the renewal is due
+    interval: 1m
+    input_series:
+      - series: 'mast_certificate_expiry_timestamp_seconds{job="mast", instance="short-lived"}'
+        values: 518400x60
+      - series: 'mast_certificate_renewal_due_timestamp_seconds{job="mast", instance="short-lived"}'
+        values: 388800x60
       - series: 'mast_certificate_expiry_timestamp_seconds{job="mast", instance="a"}'
         values: 864000x60
       - series: 'mast_certificate_expiry_timestamp_seconds{job="mast", instance="b"}'

@@ -17,6 +17,14 @@ groups:
           summary: A mast node restarts repeatedly
           description: "{{ $labels.instance }} restarted {{ $value }} times in 30 minutes. Check its log and memory limit."
 
+      # The series has the label severity.
+      - alert: MastAlarm
+        expr: mast_alarms > 0
+        for: 5m
+        annotations:
+          summary: "mast has raised a {{ $labels.kind }} alarm"
+          description: "{{ $labels.instance }} has {{ $value }} of these alarms. Run `mast status` for the cause."
+
       - alert: MastMemoryPressure
         expr: mast_memory_pressure > 0
         for: 2m
@@ -34,7 +42,9 @@ groups:
           description: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors. Raise the limit or add edges."
 
       - alert: MastCertificateExpiring
-        expr: mast_certificate_expiry_timestamp_seconds - time() < 14 * 86400 > 86400
+        expr: |
+          mast_certificate_expiry_timestamp_seconds - time() < 14 * 86400 > 86400
+          unless mast_certificate_renewal_due_timestamp_seconds > time()
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -42,7 +52,9 @@ groups:
           description: "Renew the certificate of listener {{ $labels.listener }} on {{ $labels.instance }}."
 
       - alert: MastCertificateExpiryImminent
-        expr: mast_certificate_expiry_timestamp_seconds - time() <= 86400
+        expr: |
+          mast_certificate_expiry_timestamp_seconds - time() <= 86400
+          unless mast_certificate_renewal_due_timestamp_seconds > time()
         labels: {severity: critical}
         annotations:
           summary: A mast certificate expires within a day or has expired

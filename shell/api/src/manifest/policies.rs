@@ -7,7 +7,6 @@ use crate::wire::{Body, Caller, Names, check_description, check_label};
 use crate::{bans, limits, presence, tenants};
 use mast_admin::Admin;
 use mast_admin::bans::BanObject;
-use mast_admin::bans::{REVOCATION_PREFIX, SUSPENSION_PREFIX};
 use mast_admin::rules::{self, NODE, RuleSpec, RulesObject};
 use mast_base::model::declared::{PresenceObject, SparkplugObject};
 use mast_base::model::problem::Problem;
@@ -277,7 +276,8 @@ impl Declarable for BanObject {
         if mistakes.check("", ban.ban()).is_some() && ban_name(&wanted.spec) != wanted.resource.name {
             mistakes.add("", format!("the name of this ban is {}", ban_name(&wanted.spec)));
         }
-        mistakes.or(ban)
+        // A lockout already covers the file's ban, which must neither shorten nor replace it.
+        mistakes.or(former.filter(|former| former.is_lockout()).cloned().unwrap_or(ban))
     }
 
     fn id(&self) -> (Option<String>, String) {
@@ -294,9 +294,7 @@ impl Declarable for BanObject {
 
     fn is_exported(&self, admin: &Admin) -> bool {
         // Pruning must not let a stolen device or a suspended tenant back in.
-        !self.is_void(admin)
-            && !self.id.starts_with(REVOCATION_PREFIX)
-            && !self.id.starts_with(SUSPENSION_PREFIX)
+        !self.is_void(admin) && !self.is_lockout()
     }
 
     fn is_void(&self, admin: &Admin) -> bool {

@@ -82,7 +82,13 @@ fn properties(kind: Kind) -> Properties {
         Kind::Connector => ConnectorKeys::KEYS.iter().map(of_key).chain([approved]).collect(),
         Kind::Authenticator => {
             let enabled = flag("enabled", "A disabled authenticator is skipped, but keeps its settings.");
-            Jwt::KEYS.iter().chain(HttpAuth::KEYS).map(of_key).chain([enabled]).collect()
+            Jwt::KEYS
+                .iter()
+                .chain(mast_config::login_settings::TokenBinding::KEYS)
+                .chain(HttpAuth::KEYS)
+                .map(of_key)
+                .chain([enabled])
+                .collect()
         }
         Kind::Identity => {
             let names = Part::ALL.into_iter().flat_map(Part::key_names);
