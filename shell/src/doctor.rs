@@ -3,16 +3,16 @@
 pub(crate) use mast_net::listen::holder;
 
 use mast_base::user_file::pki::Pem;
-use std::{
-    fmt::Display, io, net::SocketAddr, os::unix::net::UnixStream, path::Path, sync::Arc, time::Duration,
-};
+use std::{fmt::Display, io, net::SocketAddr, os::unix::net::UnixStream, path::Path, sync::Arc};
 
 use mast_core::tenant::registry::Registry;
 use rustix::process::{Resource, getrlimit};
 
+use crate::ownership::KeepOwner;
 use crate::{banner, serve};
 use holder::holder_of;
 use mast_base::clock::Clock;
+use mast_base::validity::Validity;
 use mast_cluster::binary;
 use mast_cluster::credentials::Credentials;
 use mast_config::{Config, Endpoint, Listener, Role, Sources};
@@ -24,8 +24,6 @@ use mast_store::check::check_with_tail;
 use mast_store::files::Files;
 use mast_store::files::os::OsFiles;
 
-/// A certificate that expires within this time gets a warning.
-const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 86_400);
 /// A lower limit on open files is probably a system default that nobody chose for a broker.
 const LOW_FILE_LIMIT: u64 = 4096;
 /// Free space for fewer journal files than this gets a warning.
@@ -82,6 +80,9 @@ pub fn examine(sources: &Sources) -> Vec<Finding> {
             checked.remarks().iter().for_each(|r| found.add(Grade::Remark, "authentication", r));
         }
     }
+    if let Some(problem) = backup_problem(&config) {
+        found.add(Grade::Remark, "backups", problem);
+    }
     check_certificates(&config, &mut found);
     check_open_files(&config, &mut found);
     check_memory(&config, &mut found);
@@ -96,6 +97,17 @@ pub fn examine(sources: &Sources) -> Vec<Finding> {
         Role::Core | Role::Edge | Role::CoreEdge => check_cluster(&config, &mut found),
     }
     found.0
+}
+
+/// A running broker raises an alarm instead, because a network file system can hang.
+pub(crate) fn backup_problem(config: &Config) -> Option<String> {
+    let directory = config.settings().backup.dir.as_ref()?;
+    let problem = match rustix::fs::access(directory, rustix::fs::Access::WRITE_OK) {
+        _ if !directory.is_dir() => "is not a directory",
+        Err(_) => "is not writable for this user",
+        Ok(()) => return None,
+    };
+    Some(format!("backup.dir: {} {problem}, so scheduled backups will fail", directory.display()))
 }
 
 fn check_cluster(config: &Config, found: &mut Findings) {
@@ -165,7 +177,7 @@ fn check_validity(path: &Path, found: &mut Findings) {
                 validity.not_before
             );
             found.add(Grade::Bad, "certificates", text);
-        } else if to.saturating_sub(now) < EXPIRY_WARNING.as_secs() as i64 {
+        } else if Validity::of(&certificate).renewal_due() <= now as u64 {
             let text = format!("{place}: {subject} expires soon, {}; renew it", validity.not_after);
             found.add(Grade::Remark, "certificates", text);
         } else {
@@ -311,6 +323,7 @@ fn check_store(config: &Config, found: &mut Findings) {
             }
         };
     }
+    let _owner = KeepOwner::of(&config.data_dir);
     let checked = OsFiles::new(&dir)
         .map_err(|source| StoreError::Io { place: place.to_string(), what: "use", source })
         .and_then(|files| {

@@ -110,6 +110,7 @@ struct Shared {
 
 /// The state that all shards share.
 struct Common<'a> {
+    admin_handle: AdminHandle,
     mailboxes: &'a [Arc<Mailbox>],
     log_limit: Arc<RateLimited<&'static str>>,
     pressure: Arc<Pressure>,
@@ -189,6 +190,7 @@ impl AllInOne {
         let authenticator =
             Authenticator::new(Arc::clone(&auth), registry.clone(), &config, Arc::clone(&log_limit));
         let common = Common {
+            admin_handle: Arc::clone(&admin_handle),
             mailboxes: &mailboxes,
             log_limit,
             pressure: Arc::clone(&pressure),

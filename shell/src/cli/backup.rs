@@ -4,6 +4,7 @@ use super::admin::{Access, download};
 use super::partial::Partial;
 use super::{ConfigArgs, Failure, print};
 use crate::engine::{offline, restore::Backup};
+use crate::ownership::KeepOwner;
 use clap::Args;
 use mast_base::clock::Clock;
 use mast_config::{Config, EXIT_CONFIG, LogFormat, LogLevel, Role};
@@ -101,6 +102,7 @@ fn write_backup(args: &BackupArgs, out: impl Write) -> Result<Totals, Failure> {
     };
     let config =
         load(ConfigArgs { data_dir: Some(data_dir), ..ConfigArgs::of_file(args.access.config.clone()) })?;
+    let _owner = KeepOwner::of(&config.data_dir);
     // The store logs any lost data as warnings.
     let _log = mast_obs::log::start(LogLevel::Warn, LogFormat::Text);
     let (input, pipe) = io::pipe().map_err(|error| failed(&error))?;
@@ -174,6 +176,7 @@ pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
     }
     // Warnings show what a connection to the cluster is waiting for.
     let _log = mast_obs::log::start(LogLevel::Warn, LogFormat::Text);
+    let _owner = KeepOwner::of(&config.data_dir);
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir);
     created.map_err(|error| Failure::new(format!("{}: {error}", config.data_dir.display())))?;
     backup

@@ -4,6 +4,7 @@ use super::Failure;
 use crate::engine::AllInOne;
 use crate::engine::core_role::Core;
 use crate::engine::edge_role::Edge;
+use crate::ownership::KeepOwner;
 use crate::serve::{ServeError, run};
 use mast_cluster::credentials::Credentials;
 use mast_config::{EXIT_CONFIG, Role, Sources};
@@ -15,6 +16,7 @@ pub fn run_broker(sources: &Sources) -> Result<(), Failure> {
         // The secret may be in a file, which is part of the configuration.
         Credentials::of(&config.cluster).map_err(|message| Failure { code: EXIT_CONFIG, message })?;
     }
+    let _owner = KeepOwner::of(&config.data_dir);
     let served = match config.cluster.role {
         Role::AllInOne => run(sources, config, AllInOne::start),
         Role::Core => run(sources, config, Core::start),

@@ -45,11 +45,7 @@ fn check(args: ConfigArgs) -> Result<(), Failure> {
         Credentials::of(&config.cluster).map_err(config_failure)?;
     }
     let mut out = String::from("the configuration is valid\n");
-    // A running broker raises an alarm instead, because a network file system can hang.
-    let missing_directory = config.settings().backup.dir.as_ref().filter(|directory| !directory.is_dir());
-    let backup_remark = missing_directory.map(|directory| {
-        format!("backup.dir: {} is not a directory, so scheduled backups will fail", directory.display())
-    });
+    let backup_remark = crate::doctor::backup_problem(&config);
     for remark in checked.remarks().into_iter().chain(banner::advice(&config)).chain(backup_remark) {
         out.push_str("remark: ");
         out.push_str(&remark);

@@ -6,7 +6,17 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Observe",
         &[
-            "status", "device", "busiest", "alarms", "session", "logins", "drops", "trace", "usage", "audit",
+            "status",
+            "device",
+            "busiest",
+            "certificates",
+            "alarms",
+            "session",
+            "logins",
+            "drops",
+            "trace",
+            "usage",
+            "audit",
             "health",
         ],
     ),

@@ -114,6 +114,8 @@ enum Command {
     Erase(admin::EraseArgs),
     /// Show the clients and topics with the most traffic in the last minutes.
     Busiest(admin::BusiestArgs),
+    /// List the devices whose client certificate expires soon.
+    Certificates(admin::CertificatesArgs),
     /// List current and past alarms.
     Alarms(admin::AlarmsArgs),
     /// List, create, change and delete tenants of a running broker.
@@ -366,6 +368,7 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Device(args) => admin::device(args),
         Command::Revoke(args) => admin::revoke(args),
         Command::Erase(args) => admin::erase(args),
+        Command::Certificates(args) => admin::certificates(args),
         Command::Busiest(args) => admin::busiest(args),
         Command::Alarms(args) => admin::alarms(args),
         Command::Tenant(args) => admin::tenant(args),

@@ -1,6 +1,7 @@
 //! `mast salvage`: copies the intact data of a damaged store to a new data directory.
 
 use super::{Failure, print};
+use crate::ownership::KeepOwner;
 use mast_store::files::Files;
 use mast_store::files::os::OsFiles;
 use mast_store::salvage::salvage_with_findings;
@@ -31,6 +32,7 @@ pub fn run(args: SalvageArgs) -> Result<(), Failure> {
     if !args.data_dir.join("store").is_dir() {
         return Err(Failure::new(format!("{}: no store found", args.data_dir.display())));
     }
+    let _owners = [KeepOwner::of(&args.data_dir), KeepOwner::like(&args.data_dir, &args.to)];
     let entropy = mast_base::entropy::entropy().map_err(|e| Failure::new(e.to_string()))?;
     let (from, to) = (store_in(&args.data_dir)?, store_in(&args.to)?);
     let findings = salvage_with_findings(&from, &to, entropy).map_err(|e| Failure::new(e.to_string()))?;

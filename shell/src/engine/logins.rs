@@ -1,13 +1,16 @@
 //! Connects a shard to the authenticator, which runs on the main runtime.
 
+use arc_swap::ArcSwapOption;
+use mast_admin::{Admin, session_owners};
 use mast_base::clock::Clock;
 use mast_core::conn::handshake::AuthQuestion;
 use mast_core::ids::{OpId, TenantId};
+use mast_core::shard::owner_checks::{OwnerCheck, OwnerStatus};
 use mast_mailbox::{Mailbox, ShardMessage};
 use mast_net::auth::Attempt;
 use mast_runtime::accept::authenticate::Authenticator;
 use mast_runtime::driver::TenantLogins;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 #[derive(Clone)]
 pub(super) struct ShardLogins {
@@ -15,6 +18,7 @@ pub(super) struct ShardLogins {
     runtime: tokio::runtime::Handle,
     mailbox: Arc<Mailbox>,
     clock: Clock,
+    admin: Weak<ArcSwapOption<Admin>>,
 }
 
 impl ShardLogins {
@@ -24,13 +28,14 @@ impl ShardLogins {
             runtime: common.runtime.clone(),
             mailbox: Arc::clone(&common.mailboxes[usize::from(shard)]),
             clock: common.clock,
+            admin: Arc::downgrade(&common.admin_handle),
         }
     }
 }
 
 impl TenantLogins for ShardLogins {
     fn reauthenticate(&self, op: OpId, tenant: Option<TenantId>, question: AuthQuestion) {
-        let ShardLogins { authenticator, runtime, mailbox, clock } = self.clone();
+        let ShardLogins { authenticator, runtime, mailbox, clock, .. } = self.clone();
         runtime.spawn(async move {
             mailbox.push(ShardMessage::Auth(
                 op,
@@ -41,6 +46,15 @@ impl TenantLogins for ShardLogins {
 
     fn observed(&self, activity: Vec<mast_core::activity::Activity>) {
         self.authenticator.state.activity().add_from_shard(activity);
+    }
+
+    fn published(&self, publications: mast_core::activity::Publications) {
+        self.authenticator.state.activity().add_publications(publications);
+    }
+
+    fn owner_status(&self, check: OwnerCheck<'_>) -> OwnerStatus {
+        let admin = self.admin.upgrade().and_then(|handle| handle.load_full());
+        admin.map_or(OwnerStatus::Protected, |admin| session_owners::status(&admin, check))
     }
 
     fn refused(&self, tenant: &str, attempt: Attempt) {

@@ -193,12 +193,18 @@ pub enum UserCommand {
         /// User names.
         #[arg(required = true)]
         names: Vec<String>,
+        /// Also disconnect their clients.
+        #[arg(long)]
+        disconnect: bool,
     },
     /// Delete users.
     Delete {
         /// User names.
         #[arg(required = true)]
         names: Vec<String>,
+        /// Also disconnect their clients.
+        #[arg(long)]
+        disconnect: bool,
     },
     /// Create users from a CSV file. If any row is invalid, none is created.
     Import {
@@ -333,7 +339,11 @@ pub enum SessionCommand {
     /// Disconnect a client without deleting its session.
     Disconnect {
         /// Client id.
-        client: String,
+        #[arg(required_unless_present = "user")]
+        client: Option<String>,
+        /// Disconnect all clients of this user instead; may be repeated.
+        #[arg(long, value_name = "NAME", conflicts_with = "client")]
+        user: Vec<String>,
     },
     /// Delete the session of a client that is not connected.
     Delete {

@@ -70,7 +70,17 @@ pub fn run(args: AuthenticatorArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let base = "/api/v1/authenticators";
     let at = |name: &str| format!("{base}/{}", escape(name));
-    let turn = |name: &str, on: bool| job.send("PUT", &at(name), Some(&json!({ "enabled": on })));
+    let turn = |name: &str, on: bool| {
+        job.change(
+            "PUT",
+            &at(name),
+            Some(&json!({ "enabled": on })),
+            format!(
+                "the authenticator {name} is {} for new logins; connected clients stay",
+                if on { "on" } else { "off" }
+            ),
+        )
+    };
     match args.command {
         AuthenticatorCommand::List => {
             let all = job.client.send("GET", base, None)?;
@@ -87,10 +97,11 @@ pub fn run(args: AuthenticatorArgs) -> Result<(), Failure> {
                     text.split_once('=').ok_or_else(|| Failure::usage(format!("{text}: write KEY=VALUE")))?;
                 values.insert(key.to_owned(), json!(value));
             }
-            job.send(
+            job.change(
                 if replace { "PUT" } else { "PATCH" },
                 &at(&name),
                 Some(&json!({ "settings": Value::Object(values) })),
+                format!("set the authenticator {name} for new logins; connected clients stay"),
             )
         }
         AuthenticatorCommand::Show { name } => {
@@ -99,10 +110,20 @@ pub fn run(args: AuthenticatorArgs) -> Result<(), Failure> {
         }
         AuthenticatorCommand::On { name } => turn(&name, true),
         AuthenticatorCommand::Off { name } => turn(&name, false),
-        AuthenticatorCommand::Remove { name } => job.send("DELETE", &at(&name), None),
+        AuthenticatorCommand::Remove { name } => job.change(
+            "DELETE",
+            &at(&name),
+            None,
+            format!("removed the authenticator {name}; connected clients stay"),
+        ),
         AuthenticatorCommand::Chain { listener, authenticators } => {
             let path = format!("/api/v1/listeners/{}/authenticators", escape(&listener));
-            job.send("PUT", &path, Some(&json!({ "authenticators": authenticators })))
+            job.change(
+                "PUT",
+                &path,
+                Some(&json!({ "authenticators": authenticators })),
+                format!("set the authenticators of the listener {listener} for new logins"),
+            )
         }
     }
 }

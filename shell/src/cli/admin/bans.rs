@@ -2,6 +2,7 @@
 
 use super::args::Access;
 use super::http::escape;
+use super::report::counted;
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -90,7 +91,16 @@ pub fn run(args: BanArgs) -> Result<(), Failure> {
                 "tenant": super::named_tenant(new.tenant), "client_id": new.who.client_id, "user": new.who.user,
                 "address": new.who.source, "reason": new.reason, "expires_in": new.expires_in, "until": new.until,
             });
-            job.send("POST", "/api/v1/bans", Some(&body))
+            job.change_with("POST", "/api/v1/bans", Some(&body), |ban| {
+                format!(
+                    "created the ban {} in {}, and disconnected {} on this node",
+                    super::show::cell(&ban["id"]),
+                    ban["tenant"]
+                        .as_str()
+                        .map_or_else(|| "all tenants".to_owned(), |name| format!("the tenant {name}")),
+                    counted(&ban["disconnected"], "client")
+                )
+            })
         }
         BanCommand::Show { id, tenant } => {
             job.show(&job.find(&super::of_tenant("/api/v1/bans", tenant), "id", &id)?)
@@ -99,7 +109,12 @@ pub fn run(args: BanArgs) -> Result<(), Failure> {
             if tenant.is_some() {
                 job.find(&super::of_tenant("/api/v1/bans", tenant), "id", &id)?;
             }
-            job.send("DELETE", &format!("/api/v1/bans/{}", escape(&id)), None)
+            job.change(
+                "DELETE",
+                &format!("/api/v1/bans/{}", escape(&id)),
+                None,
+                format!("removed the ban {id}"),
+            )
         }
     }
 }

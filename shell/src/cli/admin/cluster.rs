@@ -75,15 +75,18 @@ pub struct DrainArgs {
 pub fn cluster(args: ClusterArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     match &args.command {
-        ClusterCommand::Remove { core } => {
-            job.send("DELETE", &format!("/api/v1/cluster/nodes/{}", escape(core)), None)
-        }
+        ClusterCommand::Remove { core } => job.change(
+            "DELETE",
+            &format!("/api/v1/cluster/nodes/{}", escape(core)),
+            None,
+            format!("removed the core node {core} from the cluster"),
+        ),
         ClusterCommand::Partitions { count, levels } => {
             let mut body = json!({ "count": count });
             if let Some(levels) = levels {
                 body["levels"] = json!(levels);
             }
-            job.send("PUT", "/api/v1/cluster/partitions", Some(&body))?;
+            job.show(&job.client.send("PUT", "/api/v1/cluster/partitions", Some(&body))?)?;
             if job.json { Ok(()) } else { print(format!("the log has {count} partitions\n").as_bytes()) }
         }
         ClusterCommand::Verify => verify(&job),
@@ -242,9 +245,17 @@ pub fn drain(args: DrainArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let path = format!("/api/v1/cluster/nodes/{}/drain", escape(&args.node));
     if args.undo {
-        return job.send("DELETE", &path, None);
+        return job.change("DELETE", &path, None, format!("the edge {} accepts clients again", args.node));
     }
-    job.send("POST", &path, Some(&json!({ "rate": args.rate, "force": args.force })))?;
+    job.change(
+        "POST",
+        &path,
+        Some(&json!({ "rate": args.rate, "force": args.force })),
+        format!(
+            "the edge {} refuses new clients, and sends its clients to other edges in the background",
+            args.node
+        ),
+    )?;
     while args.wait && clients(&job, &args.node)? > 0 {
         std::thread::sleep(POLL_INTERVAL);
     }

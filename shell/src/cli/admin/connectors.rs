@@ -3,6 +3,7 @@
 use super::args::{Access, TenantArg};
 use super::http::escape;
 use super::progress::Progress;
+use super::report::{counted, its};
 use crate::cli::Failure;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -87,7 +88,7 @@ enum ConnectorCommand {
     Create(WithSettings),
     /// Change some of a connector's settings.
     Set(WithSettings),
-    /// Check that the target accepts a connection, and a PostgreSQL table fits. Exits with 1 if it does not.
+    /// Check that the target accepts a connection, a PostgreSQL table fits, and a chat accepts a test message. Exits with 1 if not.
     Test {
         /// Connector name.
         name: String,
@@ -129,7 +130,7 @@ fn body(arguments: &[String]) -> Result<Value, Failure> {
             argument.split_once('=').ok_or_else(|| Failure::usage("write each setting as KEY=VALUE"))?;
         let text = match text.strip_prefix('@') {
             Some(path) if !path.starts_with('@') => {
-                let read = mast_base::user_file::read_text(path)
+                let read = mast_base::user_file::pki::read_as_text(path, mast_base::user_file::Limit::TEXT)
                     .map_err(|error| Failure::new(format!("{path}: {error}")))?;
                 read.trim_end_matches('\n').to_owned()
             }
@@ -219,6 +220,7 @@ fn rewind(job: &super::Job, path: &str) -> Result<(), Failure> {
     }
     drop(progress);
     super::warn_withheld(withheld);
+    job.report(format!("added {} to the connector's backlog", counted(total, "message")));
     job.show(&json!({ "rewound": total }))
 }
 
@@ -226,8 +228,18 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let base = format!("{}/connectors", args.scope.base(&job)?);
     let at = |name: &str| format!("{base}/{}", escape(name));
-    let enable =
-        |name: &str, on: bool| job.send("PATCH", &at(name), Some(&json!({ "settings": { "enabled": on } })));
+    let enable = |name: &str, on: bool| {
+        job.change(
+            "PATCH",
+            &at(name),
+            Some(&json!({ "settings": { "enabled": on } })),
+            if on {
+                format!("enabled the connector {name}")
+            } else {
+                format!("disabled the connector {name}; its backlog keeps growing")
+            },
+        )
+    };
     // A request takes as many as it has time for.
     let take = |method: &str, Oldest { name, count, id }: Oldest, action: &str, label: &str| {
         let (mut wanted, mut total) = (count, 0);
@@ -241,6 +253,7 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
             total += taken["count"].as_u64().unwrap_or(0);
             wanted = Some(taken["remaining"].as_u64().unwrap_or(0));
         }
+        job.report(format!("{label} {} of the connector {name}", counted(total, "dead letter")));
         job.show(&json!({ label: total }))
     };
     match args.command {
@@ -262,7 +275,13 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
                 "dropped",
                 "last_error",
             ];
-            job.list(&base, &columns, u64::MAX)
+            let mut connectors = job.all(&base, u64::MAX)?;
+            for connector in &mut connectors {
+                if !job.json && connector["rejecting"] == true {
+                    connector["state"] = json!("rejecting");
+                }
+            }
+            job.table(connectors, &columns)
         }
         ConnectorCommand::Show(Named { name }) => job.get(&at(&name)),
         ConnectorCommand::Create(WithSettings { name, settings }) => {
@@ -271,10 +290,10 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
                     "the connector {name} already exists; change it with `mast connector set`"
                 )));
             }
-            job.send("PUT", &at(&name), Some(&body(&settings)?))
+            job.change_with("PUT", &at(&name), Some(&body(&settings)?), |_| format!("created the connector {name} for messages from now on; check it with `mast connector test`"))
         }
         ConnectorCommand::Set(WithSettings { name, settings }) => {
-            job.send("PATCH", &at(&name), Some(&body(&settings)?))
+            job.change("PATCH", &at(&name), Some(&body(&settings)?), format!("updated the connector {name}"))
         }
         ConnectorCommand::Test { name, topic, payload } => {
             let query = topic.map(|topic| format!("?topic={}&payload={}", escape(&topic), escape(&payload)));
@@ -290,6 +309,9 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
             });
             let errors = Vec::from_iter(errors).join("; ");
             job.show(&if job.json { outcome.clone() } else { json!({ "ok": outcome["ok"] }) })?;
+            if errors.is_empty() && outcome["sent_message"] == true {
+                job.report("the target accepted a test message; check that it is shown");
+            }
             if errors.is_empty() { Ok(()) } else { Err(Failure::new(errors)) }
         }
         ConnectorCommand::Preview(sample) => preview(&job, &format!("{}/preview", at(&sample.name)), &sample),
@@ -311,6 +333,12 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
         ConnectorCommand::Rewind { name, to } => {
             rewind(&job, &format!("{}/rewind?to={}", at(&name), escape(&to)))
         }
-        ConnectorCommand::Delete(Named { name }) => job.send("DELETE", &at(&name), None),
+        ConnectorCommand::Delete(Named { name }) => job.delete(&at(&name), |last| {
+            format!(
+                "deleted the connector {name} with {} and {}",
+                its(&last["backlog"], "waiting message"),
+                its(&last["dead_letters"], "dead letter")
+            )
+        }),
     }
 }

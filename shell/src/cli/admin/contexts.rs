@@ -129,7 +129,7 @@ pub(super) fn active() -> Option<&'static Context> {
 
 pub fn run(args: ContextArgs) -> Result<(), Failure> {
     let mut all = Contexts::load()?;
-    match args.command {
+    let sentence = match args.command {
         ContextCommand::List => {
             let row = |(name, context): (&String, &Context)| {
                 let current = if all.current.as_ref() == Some(name) { "*" } else { "" };
@@ -147,18 +147,27 @@ pub fn run(args: ContextArgs) -> Result<(), Failure> {
             if all.contexts.is_empty() {
                 all.current = Some(name.clone());
             }
-            all.contexts.insert(name, context);
+            all.contexts.insert(name.clone(), context);
+            if all.current.as_ref() == Some(&name) {
+                format!("saved the current context {name}")
+            } else {
+                format!("saved the context {name}; select it with `mast context use`")
+            }
         }
         ContextCommand::Show { name } => return print(show::object(&json!(all.get(&name)?)).as_bytes()),
         ContextCommand::Use { name } => {
             all.get(&name)?;
-            all.current = Some(name);
+            all.current = Some(name.clone());
+            format!("the current context is {name}")
         }
         ContextCommand::Delete { name } => {
             all.get(&name)?;
             all.contexts.remove(&name);
             all.current.take_if(|current| *current == name);
+            format!("deleted the context {name}")
         }
-    }
-    all.save()
+    };
+    all.save()?;
+    eprintln!("mast: {sentence}");
+    Ok(())
 }

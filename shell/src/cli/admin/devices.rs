@@ -44,6 +44,18 @@ pub struct AlarmsArgs {
     limit: u64,
 }
 
+#[derive(Debug, Args)]
+pub struct CertificatesArgs {
+    #[command(flatten)]
+    access: Access,
+    /// Show only this tenant.
+    #[arg(short, long)]
+    tenant: Option<String>,
+    /// Show those that have expired, or expire within this time.
+    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = super::args::seconds)]
+    within: u64,
+}
+
 pub(super) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
@@ -93,6 +105,22 @@ pub fn device(args: DeviceArgs) -> Result<(), Failure> {
         None => "offline, without a session",
     };
     let mut text = format!("tenant: {tenant}\nstate: {state}\n{}\n", show::object(&device["traffic"]));
+    if device["certificate"].is_object() {
+        text += &format!("{}\n", show::object(&serde_json::json!({ "certificate": device["certificate"] })));
+    }
+    if !items(&device["findings"]).is_empty() {
+        text += "Why messages may not arrive:\n";
+        text.extend(
+            items(&device["findings"]).iter().map(|finding| format!("- {}\n", show::cell(&finding["text"]))),
+        );
+        text += "\n";
+    }
+    if !items(&device["topics"]).is_empty() {
+        text += &format!(
+            "{}\n",
+            show::table(items(&device["topics"]), &["topic", "messages", "last", "subscribed"])
+        );
+    }
     text += &show::table(items(&device["events"]), &["at", "event", "detail", "count", "user", "address"]);
     if !items(&device["drops"]).is_empty() {
         text += &format!(
@@ -118,8 +146,25 @@ pub fn busiest(args: BusiestArgs) -> Result<(), Failure> {
     print(tables.join("\n").as_bytes())
 }
 
+pub fn certificates(args: CertificatesArgs) -> Result<(), Failure> {
+    let job = args.access.job()?;
+    let tenant =
+        job.tenant(args.tenant)?.map(|name| format!("&tenant={}", escape(&name))).unwrap_or_default();
+    let found = get(&job, &format!("/api/v1/client-certificates?limit=250&within={}{tenant}", args.within))?;
+    if found["more"] == true {
+        eprintln!("mast: showing the first {} to expire", found["limit"]);
+    }
+    job.table(items(&found["items"]).to_vec(), &["expires", "tenant", "client", "subject"])
+}
+
 pub fn alarms(args: AlarmsArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let path = super::of_tenant("/api/v1/alarm-history", job.tenant(args.tenant)?);
-    job.list(&path, &["since", "until", "kind", "subject", "node", "message"], args.limit)
+    let mut alarms = job.all(&path, args.limit)?;
+    if !job.json {
+        for alarm in alarms.iter_mut().filter(|alarm| alarm["until"].is_null()) {
+            alarm["until"] = "active".into();
+        }
+    }
+    job.table(alarms, &["since", "until", "kind", "subject", "node", "message"])
 }

@@ -2,6 +2,7 @@
 
 use super::args::{Access, TenantArg};
 use super::http::escape;
+use super::report::its;
 use super::{Job, settings_body, show};
 use crate::cli::{Failure, print};
 use clap::{Args, Subcommand};
@@ -127,20 +128,29 @@ pub fn run(args: GroupArgs) -> Result<(), Failure> {
         GroupCommand::Show(group) => show_group(&job, job.client.send("GET", &select(group, ""), None)?),
         GroupCommand::Create { name, filter, flags } => {
             let group = job.declare("group", &at(&name), flags.settings(Some(filter)))?;
+            job.report(format!("created the group {name}"));
             show_group(&job, group)
         }
-        GroupCommand::Set { name, flags } => show_group(
-            &job,
-            job.client.send("PATCH", &at(&name), Some(&settings_body(flags.settings(None))))?,
-        ),
+        GroupCommand::Set { name, flags } => {
+            let group = job.client.send("PATCH", &at(&name), Some(&settings_body(flags.settings(None))))?;
+            job.report(format!("updated the group {name}"));
+            show_group(&job, group)
+        }
         GroupCommand::Peek(group) => job.items(
             &select(group, "/queue"),
             &["origin.time", "topic", "origin.client_id", "qos", "inflight", "size"],
         ),
-        GroupCommand::Purge(group) => job.send("DELETE", &select(group, "/queue"), None),
-        GroupCommand::Rewind { name, to } => {
-            job.send("POST", &format!("{}/rewind?to={}", at(&name), escape(&to)), None)
+        GroupCommand::Purge(group) => job.change_with("DELETE", &select(group, "/queue"), None, |done| {
+            format!("dropped {} that waited for the group", its(&done["purged"], "message"))
+        }),
+        GroupCommand::Rewind { name, to } => job.change(
+            "POST",
+            &format!("{}/rewind?to={}", at(&name), escape(&to)),
+            None,
+            format!("rewound the group {name} to {to}; its members receive the messages since then again"),
+        ),
+        GroupCommand::Delete { name } => {
+            job.change("DELETE", &at(&name), None, format!("deleted the declared group {name}"))
         }
-        GroupCommand::Delete { name } => job.send("DELETE", &at(&name), None),
     }
 }

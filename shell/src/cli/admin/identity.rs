@@ -137,9 +137,16 @@ pub fn identity(args: IdentityArgs) -> Result<(), Failure> {
             if let Some(fields) = view.as_object_mut().filter(|_| !job.json) {
                 fields.remove("settings");
             }
+            job.report(format!(
+                "saved the {} settings, which are {}",
+                super::show::cell(&view["name"]),
+                super::show::cell(&view["state"])
+            ));
             job.show(&view)
         }
-        IdentityCommand::Delete(part) => job.send("DELETE", &at(part), None),
+        IdentityCommand::Delete(part) => {
+            job.change("DELETE", &at(part), None, "deleted these identity settings; connected clients stay")
+        }
     }
 }
 
@@ -149,9 +156,14 @@ pub fn host(args: HostArgs) -> Result<(), Failure> {
     match args.command {
         HostCommand::List => job.list("/api/v1/hosts", &["name", "tenant", "approved"], u64::MAX),
         HostCommand::Show { name } => job.show(&job.find("/api/v1/hosts", "name", &name)?),
-        HostCommand::Approve { name, tenant } => {
-            job.send("POST", &format!("{}/approve", at(&name)), Some(&json!({ "tenant": tenant })))
+        HostCommand::Approve { name, tenant } => job.change(
+            "POST",
+            &format!("{}/approve", at(&name)),
+            Some(&json!({ "tenant": tenant })),
+            format!("approved the host name {name} for new connections"),
+        ),
+        HostCommand::Delete { name } => {
+            job.change("DELETE", &at(&name), None, format!("deleted the host name {name}"))
         }
-        HostCommand::Delete { name } => job.send("DELETE", &at(&name), None),
     }
 }

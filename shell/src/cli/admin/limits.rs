@@ -87,10 +87,21 @@ pub fn limit(args: LimitArgs) -> Result<(), Failure> {
                     eprintln!("mast: {name} is still only observed; add --enforce to enforce it");
                 }
             }
-            job.send("PATCH", &at(&name), Some(&change))
+            job.change_with("PATCH", &at(&name), Some(&change), |limit| {
+                format!(
+                    "the limit {name} is {}, and is {}",
+                    show::cell(&limit["value"]),
+                    if limit["observe"] == true { "only observed" } else { "enforced from now on" }
+                )
+            })
         }
         LimitCommand::Show { name } => job.get(&at(&name)),
-        LimitCommand::Remove { name } => job.send("DELETE", &at(&name), None),
+        LimitCommand::Remove { name } => job.change(
+            "DELETE",
+            &at(&name),
+            None,
+            format!("removed the limit {name}; the configured or default value applies"),
+        ),
     }
 }
 

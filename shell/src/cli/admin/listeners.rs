@@ -217,14 +217,23 @@ pub fn run(args: ListenerArgs) -> Result<(), Failure> {
                 "name": name, "kind": if ws { "ws" } else { "mqtt" }, "bind": bind, "port": port,
                 "tenant": tenant, "allow_anonymous": allow_anonymous, "tls": tls,
             });
-            show_listener(&job, job.client.send("POST", LISTENERS, Some(&body))?)
+            let listener = job.client.send("POST", LISTENERS, Some(&body))?;
+            job.report(format!("created the listener {name}"));
+            show_listener(&job, listener)
         }
         // This uses PATCH, because with PUT to `/certificate` an older broker resets the absent settings.
         ListenerCommand::Update(update) | ListenerCommand::Certificate(update) => {
             let path = at(&update.name);
-            show_listener(&job, job.client.send("PATCH", &path, Some(&update.body()?))?)
+            let listener = job.client.send("PATCH", &path, Some(&update.body()?))?;
+            job.report(format!("updated the listener {} for new connections", show::cell(&listener["name"])));
+            show_listener(&job, listener)
         }
-        ListenerCommand::Delete { name } => job.send("DELETE", &at(&name), None),
+        ListenerCommand::Delete { name } => job.change(
+            "DELETE",
+            &at(&name),
+            None,
+            format!("deleted the listener {name}; its connections stay open"),
+        ),
         ListenerCommand::Authenticators => {
             let all = job.client.send("GET", "/api/v1/authenticators", None)?;
             if job.json {

@@ -89,7 +89,12 @@ pub fn publish(args: PublishArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let body =
         json!({ "topic": args.topic, "payload": args.payload, "qos": args.qos, "retain": args.retain });
-    job.send("POST", &format!("{}/publish", args.scope.base(&job)?), Some(&body))
+    job.change(
+        "POST",
+        &format!("{}/publish", args.scope.base(&job)?),
+        Some(&body),
+        format!("published 1 message to {}", args.topic),
+    )
 }
 
 #[derive(Debug, Args)]

@@ -20,12 +20,14 @@ mod messages;
 mod operators;
 mod progress;
 mod recordings;
+mod report;
 mod retire;
 mod rules;
 mod show;
 mod status;
 mod streams;
 mod usage;
+mod user_sessions;
 mod users;
 
 use super::{ConfigArgs, Failure, print};
@@ -39,7 +41,9 @@ pub use bans::{BanArgs, run as ban};
 pub use cluster::{ClusterArgs, DrainArgs, cluster, drain};
 pub use connectors::{ConnectorArgs, run as connector};
 pub use contexts::{ContextArgs, run as context};
-pub use devices::{AlarmsArgs, BusiestArgs, DeviceArgs, alarms, busiest, device};
+pub use devices::{
+    AlarmsArgs, BusiestArgs, CertificatesArgs, DeviceArgs, alarms, busiest, certificates, device,
+};
 pub use groups::{GroupArgs, run as group};
 pub use history::{HistoryArgs, run as history};
 use http::{Client, escape};
@@ -52,6 +56,7 @@ use mast_base::user_file::Limit;
 pub use messages::{PublishArgs, RequestArgs, TraceArgs, publish, request, trace};
 pub use operators::{BrandingArgs, OperatorArgs, branding, operator};
 pub use recordings::{RecordArgs, run as record};
+use report::its;
 pub use retire::{EraseArgs, RevokeArgs, erase, revoke};
 pub use rules::rule;
 use serde_json::{Value, json};
@@ -66,6 +71,8 @@ pub use users::user;
 struct Job {
     client: Client,
     json: bool,
+    /// The tenant that the command acts in, once that is known.
+    scope: std::sync::OnceLock<String>,
 }
 
 impl Access {
@@ -94,7 +101,11 @@ impl Access {
                 }
             }
         };
-        Ok(Job { client: Client { address, token, revision: None }, json: self.json })
+        Ok(Job {
+            client: Client { address, token, revision: None },
+            json: self.json,
+            scope: Default::default(),
+        })
     }
 
     fn job(&self) -> Result<Job, Failure> {
@@ -128,7 +139,9 @@ impl TenantArg {
         {
             eprintln!("mast: this is the tenant `default`; choose another with -t");
         }
-        Ok(format!("/api/v1/tenants/{}", escape(tenant.as_deref().unwrap_or("default"))))
+        let name = tenant.unwrap_or_else(|| "default".to_owned());
+        job.scope.get_or_init(|| name.clone());
+        Ok(format!("/api/v1/tenants/{}", escape(&name)))
     }
 }
 
@@ -175,6 +188,10 @@ impl Job {
                 "mast: the bootstrap token is now revoked. Save this token; if you lose it, run `mast token reset`."
             );
         }
+        self.report(format!(
+            "created the token {}; its secret is shown only now",
+            show::cell(&created["id"])
+        ));
         self.show(&created)
     }
 
@@ -188,10 +205,6 @@ impl Job {
 
     fn get(&self, path: &str) -> Result<(), Failure> {
         self.show(&self.client.send("GET", path, None)?)
-    }
-
-    fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(), Failure> {
-        self.show(&self.client.send(method, path, body)?)
     }
 
     /// The item of a paged list whose `field` has this value.
@@ -323,34 +336,49 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
         TenantCommand::Show { name } => job.get(&at(&name)),
         TenantCommand::Create { name, description } => {
             let body = json!({ "name": name, "description": description });
-            job.send("POST", "/api/v1/tenants", Some(&body))
+            job.change("POST", "/api/v1/tenants", Some(&body), format!("created the tenant {name}"))
         }
         TenantCommand::Set { name, description, presence, sparkplug } => {
             if let Some(description) = description {
-                job.send("PATCH", &at(&name), Some(&json!({ "description": description })))?;
+                job.change(
+                    "PATCH",
+                    &at(&name),
+                    Some(&json!({ "description": description })),
+                    format!("changed the description of the tenant {name}"),
+                )?;
             }
             for (setting, state) in [("presence", presence), ("sparkplug", sparkplug)] {
                 let Some(state) = state else { continue };
-                job.send(
+                job.change(
                     "PUT",
                     &format!("{}/{setting}", at(&name)),
                     Some(&json!({ "enabled": state == "on" })),
+                    format!("turned {setting} {state} for the tenant {name}"),
                 )?;
             }
             Ok(())
         }
-        TenantCommand::Suspend { name, reason } => job.send(
+        TenantCommand::Suspend { name, reason } => job.change(
             "PUT",
             &format!("{}/suspension", at(&name)),
             Some(&json!({ "reason": reason.unwrap_or_default() })),
+            format!(
+                "the tenant {name} is suspended: its clients are disconnected and refused, and its data stays"
+            ),
         ),
-        TenantCommand::Resume { name } => job.send("DELETE", &format!("{}/suspension", at(&name)), None),
+        TenantCommand::Resume { name } => job.change(
+            "DELETE",
+            &format!("{}/suspension", at(&name)),
+            None,
+            format!("resumed the tenant {name}"),
+        ),
         TenantCommand::Delete { name, wait, yes } => {
             if !yes && job.client.exists(&at(&name))? {
                 confirm(&format!("Delete the tenant {name} with its users, sessions and messages?"))?;
             }
             let answer = job.client.send("DELETE", &at(&name), None)?;
             if !wait {
+                job.report(format!("the tenant {name} is being deleted in the background; `mast tenant list` shows it until then"));
                 return job.show(&answer);
             }
             let mut progress = progress::Progress::start();
@@ -359,6 +387,8 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
                 progress.update(format_args!("deleting {name} for {seconds} s"));
                 std::thread::sleep(std::time::Duration::from_millis(200));
             }
+            drop(progress);
+            job.report(format!("deleted the tenant {name} with its users, sessions and messages"));
             Ok(())
         }
         TenantCommand::Usage { name } => job.get(&format!("{}/usage", at(&name))),
@@ -391,7 +421,12 @@ pub fn token(args: TokenArgs) -> Result<(), Failure> {
             if tenant.is_some() {
                 job()?.find(&of_tenant("/api/v1/tokens", tenant), "id", &id)?;
             }
-            job()?.send("DELETE", &format!("/api/v1/tokens/{}", escape(&id)), None)
+            job()?.change(
+                "DELETE",
+                &format!("/api/v1/tokens/{}", escape(&id)),
+                None,
+                format!("revoked the token {id}"),
+            )
         }
     }
 }
@@ -442,16 +477,33 @@ pub fn session(args: SessionArgs) -> Result<(), Failure> {
         SessionCommand::Queue { client } => {
             job.items(&format!("{}/queue", at(&client)), &["topic", "qos", "inflight", "size", "expires"])
         }
-        SessionCommand::Purge { client } => job.send("DELETE", &format!("{}/queue", at(&client)), None),
+        SessionCommand::Purge { client } => {
+            job.change_with("DELETE", &format!("{}/queue", at(&client)), None, |done| {
+                format!("dropped {} that waited for {client}", its(&done["purged"], "message"))
+            })
+        }
         SessionCommand::Show { client } => job.get(&at(&client)),
         SessionCommand::Subscriptions { client } => {
             let columns = ["filter", "qos", "no_local", "retain_as_published", "retain_handling", "id"];
             job.list(&format!("{}/subscriptions", at(&client)), &columns, u64::MAX)
         }
-        SessionCommand::Disconnect { client } => {
-            job.send("POST", &format!("{}/disconnect", at(&client)), None)
+        SessionCommand::Disconnect { client: None, user } => {
+            let sessions = user_sessions::UserSessions::find(&job, &base, &user)?;
+            job.show(&json!({ "disconnected": sessions.disconnect(&job)? }))
         }
-        SessionCommand::Delete { client } => job.send("DELETE", &at(&client), None),
+        SessionCommand::Disconnect { client: Some(client), .. } => job.change(
+            "POST",
+            &format!("{}/disconnect", at(&client)),
+            None,
+            format!("disconnected {client}; it can connect again"),
+        ),
+        SessionCommand::Delete { client } => job.delete(&at(&client), |last| {
+            format!(
+                "deleted the session of {client} with {} and {}",
+                its(&last["subscriptions"], "subscription"),
+                its(&last["queued"], "waiting message")
+            )
+        }),
     }
 }
 
@@ -474,7 +526,9 @@ pub fn retained(args: RetainedArgs) -> Result<(), Failure> {
                 .map_err(|_| Failure::new("the payload in the response is not base64"))?;
             print(&bytes)
         }
-        RetainedCommand::Delete { topic } => job.send("DELETE", &at(&topic), None),
+        RetainedCommand::Delete { topic } => {
+            job.change("DELETE", &at(&topic), None, format!("deleted the retained message of {topic}"))
+        }
     }
 }
 
@@ -489,7 +543,18 @@ pub fn drops(args: DropsArgs) -> Result<(), Failure> {
         query.extend(value.map(|value| format!("{name}={}", escape(&value))));
     }
     let columns = ["reason", "role", "client", "topic", "qos", "count", "bytes", "last"];
-    job.list(&format!("{drops}?{}", query.join("&")), &columns, u64::MAX)
+    job.list(&format!("{drops}?{}", query.join("&")), &columns, u64::MAX)?;
+    if !job.json
+        && let Ok(overview) =
+            job.client.send("GET", &of_tenant("/api/v1/overview", job.scope.get().cloned()), None)
+        && let Some(count @ 1..) = overview["unrouted"].as_u64()
+    {
+        job.report(format!(
+            "{} had no subscriber; `mast device` shows a client's topics",
+            report::counted(count, "further message")
+        ));
+    }
+    Ok(())
 }
 
 /// Asks a running broker whether a client may do something.

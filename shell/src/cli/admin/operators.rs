@@ -79,10 +79,10 @@ struct Account {
 }
 
 impl Account {
-    fn id(self) -> String {
-        match self.tenant {
+    fn id(&self) -> String {
+        match self.tenant.clone() {
             Some(tenant) if !self.id.starts_with(&format!("{tenant}:")) => format!("{tenant}:{}", self.id),
-            Some(_) | None => self.id,
+            Some(_) | None => self.id.clone(),
         }
     }
 }
@@ -96,20 +96,25 @@ pub fn operator(args: OperatorArgs) -> Result<(), Failure> {
         OperatorCommand::Show(account) => job.show(&job.find(all, "id", &account.id())?),
         OperatorCommand::Create { name, role, tenant } => {
             let (tenant, password) = (named_tenant(tenant), read_password()?);
-            job.send(
+            job.change(
                 "POST",
                 all,
                 Some(&json!({ "name": name, "role": role, "tenant": tenant, "password": password })),
+                format!("created the console account {name}"),
             )
         }
-        OperatorCommand::Set { account, role, password } => job.send(
+        OperatorCommand::Set { account, role, password } => job.change(
             "PATCH",
             &format!("{all}/{}", escape(&account.id())),
             Some(&json!({ "role": role, "password": password.then(read_password).transpose()? })),
+            format!("updated the console account {}", account.id()),
         ),
-        OperatorCommand::Delete { account } => {
-            job.send("DELETE", &format!("{all}/{}", escape(&account.id())), None)
-        }
+        OperatorCommand::Delete { account } => job.change(
+            "DELETE",
+            &format!("{all}/{}", escape(&account.id())),
+            None,
+            format!("deleted the console account {}, and ended its logins", account.id()),
+        ),
         OperatorCommand::Logins { tenant } => job.list(
             &super::of_tenant(LOGINS, tenant),
             &["who", "tenant", "role", "logins", "expires"],
@@ -170,7 +175,9 @@ pub fn branding(args: BrandingArgs) -> Result<(), Failure> {
     let mut new = if change.is_empty() {
         job.client.send("GET", "/api/v1/console", None)?["branding"].take()
     } else {
-        job.client.send("PATCH", "/api/v1/branding", Some(&Value::Object(change)))?
+        let branding = job.client.send("PATCH", "/api/v1/branding", Some(&Value::Object(change)))?;
+        job.report("updated the branding of the console");
+        branding
     };
     if !job.json && new["logo"].is_string() {
         new["logo"] = json!("set");

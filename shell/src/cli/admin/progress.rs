@@ -2,6 +2,7 @@
 
 use mast_base::clock::Clock;
 use std::io::IsTerminal;
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 /// How often a terminal's line is rewritten, and how often a log gets a new line.
@@ -49,4 +50,20 @@ impl Drop for Progress {
             eprint!("\r\x1b[K");
         }
     }
+}
+
+/// Shows the time that a single request takes.
+pub(super) fn while_waiting<T>(text: &str, request: impl FnOnce() -> T) -> T {
+    let (running, finished) = channel::<()>();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let mut progress = Progress::start();
+            while finished.recv_timeout(TERMINAL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let seconds = progress.elapsed().as_secs();
+                progress.update(format_args!("{text} ({seconds} s)"));
+            }
+        });
+        let _running = running;
+        request()
+    })
 }

@@ -60,9 +60,21 @@ pub fn run(args: RecordArgs) -> Result<(), Failure> {
                     body[name] = json!(true);
                 }
             }
-            job.client.send("POST", path, Some(&body))?
+            let started = job.client.send("POST", path, Some(&body))?;
+            job.report("started recording on this node");
+            started
         }
-        RecordCommand::Stop => return job.send("DELETE", path, None),
+        RecordCommand::Stop => {
+            let list = job.client.send("GET", path, None)?;
+            let running =
+                super::devices::items(&list["items"]).iter().filter(|item| item["runs"] == true).count();
+            return job.change(
+                "DELETE",
+                path,
+                None,
+                format!("stopped {} on this node", super::report::counted(running, "recording")),
+            );
+        }
     };
     if job.json {
         return job.show(&answer);

@@ -2,7 +2,7 @@
 
 use super::args::{Access, TenantArg};
 use super::http::escape;
-use super::{Failure, confirm, print};
+use super::{Failure, Job, confirm, devices, print};
 use clap::{ArgGroup, Args};
 use serde_json::{Value, json};
 
@@ -52,11 +52,56 @@ pub struct EraseArgs {
     list: bool,
 }
 
+/// Advice for a client ID that matched nothing.
+fn where_else(job: &Job, client: &str) -> String {
+    let mut tenants =
+        devices::tenants_with(job, client, |item| item["client"] == *client).unwrap_or_default();
+    tenants.retain(|tenant| Some(tenant) != job.scope.get());
+    if tenants.is_empty() {
+        "check its spelling and its tenant".to_owned()
+    } else {
+        format!("this client ID is known in {}; choose its tenant with -t", tenants.join(", "))
+    }
+}
+
 pub fn revoke(args: RevokeArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let path = format!("{}/devices/{}/revoke", args.scope.base(&job)?, escape(&args.client));
+    let client = &args.client;
+    let path = format!("{}/devices/{}", args.scope.base(&job)?, escape(client));
     let ban_user = (args.ban_user || args.keep_user).then_some(args.ban_user);
-    job.send("POST", &path, Some(&json!({ "ban_user": ban_user, "reason": args.reason.unwrap_or_default() })))
+    let body = json!({ "ban_user": ban_user, "reason": args.reason.unwrap_or_default() });
+    // The lookup follows the ban, so that it cannot delay it.
+    job.change_with("POST", &format!("{path}/revoke"), Some(&body), |revoked| {
+        let is_unknown = |device: Value| device["session"].is_null() && device["events"][0].is_null();
+        match revoked["user"].as_str() {
+            Some(user) => {
+                format!("revoked {client} and its user {user}; it is disconnected, and its data stays")
+            }
+            None if job.client.send("GET", &path, None).is_ok_and(is_unknown) => {
+                format!(
+                    "no known device matched {client}, but that client ID is now banned; {}",
+                    where_else(&job, client)
+                )
+            }
+            None => format!("revoked the client ID {client}; it is disconnected, and its data stays"),
+        }
+    })
+}
+
+/// What a dry run has found.
+fn describe_matches(result: &Value) -> String {
+    let found = &result["found"];
+    let session = if result["session"] == true { "one session" } else { "no session" };
+    let at_least = if found["incomplete"] == true { "at least " } else { "" };
+    format!(
+        "{session}, {at_least}{} retained and {at_least}{} history messages",
+        found["retained"], found["history"]
+    )
+}
+
+fn matches_nothing(result: &Value) -> bool {
+    result["session"] == false
+        && result["found"] == json!({ "retained": 0, "history": 0, "incomplete": false })
 }
 
 pub fn erase(args: EraseArgs) -> Result<(), Failure> {
@@ -65,30 +110,48 @@ pub fn erase(args: EraseArgs) -> Result<(), Failure> {
     if args.list {
         return job.list(&path, &["id", "client", "filter", "requested", "finished"], u64::MAX);
     }
+    let request = |dry_run: bool| {
+        let body = json!({ "client": args.client, "filter": args.filter, "everything": args.everything, "dry_run": dry_run });
+        job.client.send("POST", &path, Some(&body))
+    };
+    let parts = [("client", &args.client), ("filter", &args.filter)];
+    let parts = parts.iter().filter_map(|(name, value)| Some(format!("the {name} {:?}", value.as_ref()?)));
+    let selection = format!(
+        "{} in the tenant {}",
+        Vec::from_iter(parts).join(" and "),
+        job.scope.get().map_or("", String::as_str)
+    );
+    // An erasure must not depend on the count.
+    let counts = if args.dry_run { Some(request(true)?) } else { request(true).ok() };
+    let matches =
+        counts.as_ref().map_or_else(|| "data that could not be counted".to_owned(), describe_matches);
     if !args.dry_run && !args.yes {
-        confirm("Erase this data? It cannot be undone.")?;
+        confirm(&format!("Erase {selection}, with {matches}? It cannot be undone."))?;
     }
-    let body = json!({ "client": args.client, "filter": args.filter, "everything": args.everything, "dry_run": args.dry_run });
-    let result = job.client.send("POST", &path, Some(&body))?;
+    let is_empty = counts.as_ref().is_some_and(matches_nothing);
+    let result = match counts {
+        Some(counts) if args.dry_run => counts,
+        Some(_) | None => request(false)?,
+    };
     if job.json {
         return job.show(&result);
     }
-    let session = if result["session"] == true { "one session" } else { "no session" };
+    let minutes = result["leaves_disk_in_seconds"].as_u64().unwrap_or_default().div_ceil(60);
     let mut text = if args.dry_run {
-        let found = &result["found"];
-        let at_least = if found["incomplete"] == true { "at least " } else { "" };
+        format!("This would erase {matches}, and any copies in queues and dead letters.\n")
+    } else if is_empty {
         format!(
-            "This would erase {session}, {at_least}{} retained and {at_least}{} history messages, and any copies in queues and dead \
-             letters.\n",
-            found["retained"], found["history"]
+            "Nothing matched {selection}: {matches}. Any copies in queues and dead letters are erased, but not counted.\n"
         )
     } else {
-        let minutes = result["leaves_disk_in_seconds"].as_u64().unwrap_or_default().div_ceil(60);
         format!(
-            "Except as listed below, the data is unreadable now and leaves the disk within {minutes} minutes; \
+            "Erased {selection}: {matches}.\nExcept as listed below, the data is unreadable now and leaves the disk within {minutes} minutes; \
              see `mast erase --list`.\n"
         )
     };
+    if is_empty && let Some(client) = &args.client {
+        job.report(format!("found no data of {client}; {}", where_else(&job, client)));
+    }
     text += "An erasure does not reach:\n";
     text.extend(
         result["not_reached"]

@@ -1,11 +1,14 @@
 //! `mast rule`: the rule lists of the node and of tenants.
 
 use super::args::{RuleArgs, RuleCommand};
+use super::devices::items;
 use super::http::escape;
-use super::{confirm, of_tenant, print, show};
+use super::report::counted;
+use super::{Job, confirm, of_tenant, print, show};
 use crate::cli::Failure;
 use mast_admin::rules::RuleSpec;
 use mast_base::user_file;
+use mast_net::auth::permissions::ONLY_DENIALS;
 use serde_json::{Value, json};
 
 pub fn rule(args: RuleArgs) -> Result<(), Failure> {
@@ -21,6 +24,9 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
     {
         confirm("Without -t, this changes the node's rules, which apply to every tenant. Continue?")?;
     }
+    let owner = tenant
+        .as_ref()
+        .map_or_else(|| "the node's rules".to_owned(), |name| format!("the rules of the tenant {name}"));
     match args.command {
         RuleCommand::List { files: true } if job.json => job.show(&configured()?),
         RuleCommand::List { files: true } => print(describe_files(&configured()?).as_bytes()),
@@ -29,15 +35,21 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
             if job.json {
                 return job.show(&list);
             }
-            if configured()
-                .is_ok_and(|found| found["rules"][0].is_object() || found["acl_files"][0].is_object())
-            {
+            let files = configured().unwrap_or_default();
+            let has_files = files["rules"][0].is_object() || files["acl_files"][0].is_object();
+            if files["acl_files"][0].is_object() {
                 eprintln!("mast: files have more rules; --files lists them");
             }
-            if let Some(text) = without_rules(&list) {
-                return print(text.as_bytes());
+            if files["rules"][0].is_object() {
+                job.report("these rules are from the configuration file, and replace any stored ones; --files lists all files");
+                print(table(&files).as_bytes())?;
+            } else {
+                print(without_rules(&list).map_or_else(|| table(&list), str::to_owned).as_bytes())?;
             }
-            print(table(&list).as_bytes())
+            if has_files || list["revision"] != 0 {
+                job.report(final_default(&files, tenant.as_deref()));
+            }
+            Ok(())
         }
         RuleCommand::Set { file } => {
             let read = user_file::read_text_or_stdin(&file);
@@ -49,12 +61,27 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
                 body["revision"] = json!(0);
             }
             let list = job.client.send("PUT", &rules, Some(&body))?;
+            if list["revision"] == 0 {
+                job.report(format!("no list is stored as {owner}"));
+            } else {
+                let default = final_default(&configured().unwrap_or_default(), tenant.as_deref());
+                job.report(format!("stored {} as {owner}; {default}", counted(parsed.rules.len(), "rule")));
+                let written: Value = serde_json::from_str(&text).unwrap_or_default();
+                warn_about(&job, tenant.as_deref(), items(&written["rules"]));
+            }
             match without_rules(&list).filter(|_| !job.json) {
                 Some(text) => print(text.as_bytes()),
                 None => job.show(&list),
             }
         }
-        RuleCommand::Delete => job.send("DELETE", &rules, None),
+        RuleCommand::Delete => job.change(
+            "DELETE",
+            &rules,
+            None,
+            format!(
+                "deleted {owner}; a client to which no other rule or ACL applies may now use every topic"
+            ),
+        ),
         RuleCommand::Denied if tenant.is_none() => {
             Err(Failure::usage("denied attempts are listed per tenant: specify one with --tenant"))
         }
@@ -63,6 +90,43 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
             &["client", "action", "topic", "count", "last", "why"],
             u64::MAX,
         ),
+    }
+}
+
+fn final_default(configured: &Value, tenant: Option<&str>) -> String {
+    let outcome = match configured["default_access"].as_str() {
+        _ if configured["acl_files"][0].is_object() => "is denied unless an ACL file allows it",
+        Some("allow") => "is allowed by default",
+        Some(_) => "is denied by default",
+        None => "follows auth.default_access",
+    };
+    let later = if tenant.is_none() { " of the node or its tenant" } else { "" };
+    format!("a request that matches no rule{later} {outcome}")
+}
+
+/// Warns if a list, as it was written, probably denies or allows more than its author expects.
+pub(super) fn warn_about(job: &Job, tenant: Option<&str>, rules: &[Value]) {
+    let owner = tenant.map_or_else(|| "the node".to_owned(), |name| format!("tenant {name}"));
+    let allows = |rule: &Value| {
+        rule["effect"].as_str().is_some_and(|effect| effect.trim().eq_ignore_ascii_case("allow"))
+    };
+    for (number, rule) in (1..).zip(rules).filter(|(_, rule)| allows(rule)) {
+        for (key, _) in rule.as_object().into_iter().flatten().filter(|(_, value)| **value == json!([])) {
+            eprintln!(
+                "mast: warning: rule {number} of {owner}: {key} is empty, which matches all; to allow none, remove the rule"
+            );
+        }
+    }
+    if rules.is_empty() || rules.iter().any(allows) {
+        return;
+    }
+    // A tenant that is about to be created gets the node's files.
+    let read = |tenant: Option<&str>| {
+        job.client.send("GET", &of_tenant("/api/v1/configured-rules", tenant.map(str::to_owned)), None)
+    };
+    let configured = read(tenant).or_else(|_| read(None)).unwrap_or_default();
+    if configured["default_access"] != "allow" && configured["acl_files"][0].is_null() {
+        eprintln!("mast: warning: the rules of {owner}: {ONLY_DENIALS}");
     }
 }
 

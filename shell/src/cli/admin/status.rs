@@ -31,6 +31,7 @@ pub fn status(args: StatusArgs) -> Result<(), Failure> {
     let alarms = job.client.send("GET", &format!("/api/v1/alarms{query}"), None)?["items"].take();
     let mut status = overview["now"].take();
     (status["version"], status["missing"]) = (overview["version"].take(), overview["missing"].take());
+    status["unrouted"] = overview["unrouted"].take();
     status["alarms"] = if job.json { alarms.clone() } else { json!(items(&alarms).len()) };
     if !job.json {
         status["queued_in_memory"] = status["queued"].take();

@@ -2,6 +2,7 @@
 
 use super::args::{Access, TenantArg};
 use super::http::escape;
+use super::report::its;
 use super::settings_body;
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
@@ -88,11 +89,17 @@ pub fn run(args: StreamArgs) -> Result<(), Failure> {
         StreamCommand::Show { name } => job.get(&at(&name)),
         StreamCommand::Create { name, filter, flags } => {
             let stream = job.declare("stream", &at(&name), flags.settings(Some(filter)))?;
+            job.report(format!("created the stream {name} for messages from now on"));
             job.show(&stream)
         }
-        StreamCommand::Set { name, flags } => {
-            job.send("PATCH", &at(&name), Some(&settings_body(flags.settings(None))))
-        }
-        StreamCommand::Delete { name } => job.send("DELETE", &at(&name), None),
+        StreamCommand::Set { name, flags } => job.change(
+            "PATCH",
+            &at(&name),
+            Some(&settings_body(flags.settings(None))),
+            format!("updated the stream {name}"),
+        ),
+        StreamCommand::Delete { name } => job.delete(&at(&name), |last| {
+            format!("deleted the stream {name} with {}", its(&last["messages"], "message"))
+        }),
     }
 }

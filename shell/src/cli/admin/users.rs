@@ -3,8 +3,10 @@
 use super::args::{UserArgs, UserCommand, UserFields};
 use super::devices::{get, items};
 use super::http::escape;
+use super::report::counted;
+use super::user_sessions::UserSessions;
 use super::{Failure, Job, read_password};
-use super::{print, show};
+use super::{print, progress, show};
 use mast_base::user_file::{self, Limit};
 use serde_json::{Map, Value, json};
 use std::io::Write;
@@ -78,14 +80,29 @@ fn read_csv(file: &Path) -> Result<String, Failure> {
     Ok(csv.text)
 }
 
+fn import(job: &Job, path: &str, body: &Value) -> Result<Value, Failure> {
+    let text = "importing users; a plain password takes longer than a hash";
+    let response = progress::while_waiting(text, || job.client.send("POST", path, Some(body)))?;
+    if response["incomplete"].is_null() {
+        let mut sentence = format!("imported {}", counted(&response["imported"], "user"));
+        if let Some(skipped) = response["skipped"].as_u64() {
+            sentence += &format!(", and skipped {}", counted(skipped, "existing user"));
+        }
+        if response["ignored_columns"].is_array() {
+            sentence += &format!("; ignored columns: {}", show::cell(&response["ignored_columns"]));
+        }
+        job.report(sentence);
+    }
+    Ok(response)
+}
+
 /// Imports users and writes their generated passwords. The file is created first, since they can be received only once.
 fn import_with_passwords(job: &Job, path: &str, mut body: Value, output: &Path) -> Result<(), Failure> {
     let failed = |error: std::io::Error| Failure::new(format!("{}: {error}", output.display()));
     let mut file =
         std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(output).map_err(failed)?;
     body["generate_passwords"] = json!(true);
-    let mut response =
-        job.client.send("POST", path, Some(&body)).inspect_err(|_| drop(std::fs::remove_file(output)))?;
+    let mut response = import(job, path, &body).inspect_err(|_| drop(std::fs::remove_file(output)))?;
     let credentials =
         response.as_object_mut().and_then(|fields| fields.remove("credentials")).unwrap_or_default();
     let text = credentials.as_str().unwrap_or("name,password\n");
@@ -101,8 +118,13 @@ fn change_all(job: &Job, base: &str, action: &str, names: &[String]) -> Result<(
     if let [name] = names {
         let path = format!("{base}/users/{}", escape(name));
         return match action {
-            "delete" => job.send("DELETE", &path, None),
-            _ => job.send("PATCH", &path, Some(&json!({ "enabled": action == "enable" }))),
+            "delete" => job.change("DELETE", &path, None, format!("deleted the user {name}")),
+            _ => job.change(
+                "PATCH",
+                &path,
+                Some(&json!({ "enabled": action == "enable" })),
+                format!("{action}d the user {name}"),
+            ),
         };
     }
     let mut changed = 0;
@@ -116,7 +138,25 @@ fn change_all(job: &Job, base: &str, action: &str, names: &[String]) -> Result<(
             |failure: Failure| Failure::new(format!("{}; {changed} users were changed", failure.message));
         changed += response.map_err(stopped)?["changed"].as_u64().unwrap_or(0);
     }
+    job.report(format!("{action}d {changed} of {}", counted(names.len(), "user")));
     job.show(&json!({ "changed": changed }))
+}
+
+/// Disables or deletes users, and deals with their connected clients.
+fn lock_out(job: &Job, base: &str, action: &str, names: &[String], disconnect: bool) -> Result<(), Failure> {
+    change_all(job, base, action, names)?;
+    if disconnect {
+        UserSessions::find(job, base, names)?.disconnect(job)?;
+    } else if !job.json {
+        match UserSessions::find(job, base, names) {
+            Ok(sessions) => sessions.offer_to_disconnect(job)?,
+            Err(failure) => job.report(format!(
+                "connected clients stay connected, and could not be counted: {}",
+                failure.message
+            )),
+        }
+    }
+    Ok(())
 }
 
 fn rotations(job: &Job, base: &str, user: Option<String>) -> Result<(), Failure> {
@@ -165,18 +205,24 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
             let path = format!("{base}/user-import");
             match generate_passwords {
                 Some(output) => import_with_passwords(&job, &path, body, &output),
-                None => job.send("POST", &path, Some(&body)),
+                None => job.show(&import(&job, &path, &body)?),
             }
         }
-        UserCommand::Rotate { name, finish: true, .. } => {
-            job.send("DELETE", &format!("{}/rotation", at(&name)), None)
-        }
+        UserCommand::Rotate { name, finish: true, .. } => job.change(
+            "DELETE",
+            &format!("{}/rotation", at(&name)),
+            None,
+            format!("the old password of {name} no longer works; connected clients stay connected"),
+        ),
         UserCommand::Rotate { name, expires_in, extend, .. } => {
             let password = if extend { None } else { Some(read_password()?) };
-            job.send(
+            job.change(
                 "POST",
                 &format!("{}/rotation", at(&name)),
                 Some(&json!({ "password": password, "expires_in": expires_in })),
+                format!(
+                    "the old password of {name} works for another {expires_in} seconds, beside the new one"
+                ),
             )
         }
         UserCommand::Rotations { name } => rotations(&job, &base, name),
@@ -187,7 +233,7 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
                 body.extend([password_field(scram)?]);
             }
             body.insert("name".into(), json!(name));
-            job.send("POST", &users, Some(&Value::Object(body)))
+            job.change("POST", &users, Some(&Value::Object(body)), format!("created the user {name}"))
         }
         UserCommand::Set { name, fields, password, remove_attribute, replace_attributes } => {
             let (scram, mut body) = (fields.scram, fields.body()?);
@@ -202,10 +248,15 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
                 body.insert("attributes".into(), attributes);
                 job.client.revision = user["revision"].as_u64();
             }
-            job.send("PATCH", &at(&name), Some(&Value::Object(body)))
+            job.change(
+                "PATCH",
+                &at(&name),
+                Some(&Value::Object(body)),
+                format!("updated the user {name}; a connected client is affected at its next login"),
+            )
         }
         UserCommand::Enable { names } => change_all(&job, &base, "enable", &names),
-        UserCommand::Disable { names } => change_all(&job, &base, "disable", &names),
-        UserCommand::Delete { names } => change_all(&job, &base, "delete", &names),
+        UserCommand::Disable { names, disconnect } => lock_out(&job, &base, "disable", &names, disconnect),
+        UserCommand::Delete { names, disconnect } => lock_out(&job, &base, "delete", &names, disconnect),
     }
 }

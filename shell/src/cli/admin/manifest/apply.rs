@@ -5,11 +5,11 @@ use super::read::{Declared, Report, label, read};
 use super::references::Resolver;
 use super::unread::{self, UnreadFile};
 use super::{BROKER_FILE, Failure, Job, Progress, escape, failed, file_of, stored, tenants_in, unexpected};
-use crate::cli::admin::{Access, confirm, print};
+use crate::cli::admin::{Access, confirm, print, rules};
 use clap::Args;
 use mast_api::manifest::format::LimitTotals;
 use mast_api::manifest::format::{
-    Action, Applied, ApplyRequest, Kind, MAX_RESOURCES, NOTHING_TO_KEEP, Outcome, Resource,
+    Action, Applied, ApplyRequest, Kind, MAX_RESOURCES, NOTHING_TO_KEEP, Outcome, RULES, Resource,
 };
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -348,6 +348,11 @@ pub fn run(args: ApplyArgs) -> Result<(), Failure> {
         // No request can follow these.
         changes.sort_by_key(Change::replaces_bootstrap);
         eprintln!("mast: the files have a permanent global token, which revokes the bootstrap token");
+    }
+    for change in changes.iter().filter(|change| change.kind == Kind::Rule) {
+        if let Some(list) = change.resource.spec.as_ref().and_then(|spec| spec.get(RULES)?.as_array()) {
+            rules::warn_about(&job, change.resource.tenant.as_deref(), list);
+        }
     }
     for path in kept.iter().take(MAX_SHOWN_FILES) {
         eprintln!("mast: {} does not exist, so the stored value is kept", path.display());

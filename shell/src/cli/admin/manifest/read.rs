@@ -247,6 +247,10 @@ impl Reader<'_, '_> {
         match (kind.layout(), node.get_ref()) {
             (Layout::Rules, DeValue::Array(rules)) => self.rules(node, rules),
             (Layout::Ban, DeValue::Array(bans)) => bans.iter().for_each(|ban| self.table(kind, "", ban)),
+            // `[ban.NAME]`, as the configuration file has it. The ban is still named after its target.
+            (Layout::Ban, DeValue::Table(bans)) if bans.values().all(|ban| ban.get_ref().is_table()) => {
+                bans.values().for_each(|ban| self.table(kind, "", ban));
+            }
             (Layout::Rules | Layout::Ban, _) => {
                 self.mistake(node.span().start, format!("expected [[{}]] tables", kind.table()))
             }

@@ -4,7 +4,7 @@
 use super::export::{SECRETS_DIR, secrets_dir_of};
 use crate::cli::admin::check_blanks;
 use mast_api::manifest::format::Kind;
-use mast_base::user_file::Limit;
+use mast_base::user_file::{Limit, pki};
 use mast_config::secret::is_secret;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -136,7 +136,7 @@ impl<'a> Resolver<'a> {
             [("file", Some(written))] => {
                 self.check_trust(self.risk(field, Some(written)))?;
                 let path = self.dir.join(written);
-                let text = match Limit::SMALL.read_text(&path) {
+                let text = match pki::read_as_text(&path, Limit::SMALL) {
                     Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                         return Ok(Resolved::MissingFile(path));
                     }

@@ -1,0 +1,79 @@
+//! Every command that changes something says what it did. The sentence goes to standard error, because scripts read standard
+//! output, and `--json` omits it.
+
+use super::{Failure, Job, show};
+use serde_json::Value;
+use std::fmt::Display;
+
+/// Such as "1 user" or "2 users".
+pub(super) fn counted(count: impl Display, noun: &str) -> String {
+    let count = count.to_string();
+    if count == "1" { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}
+
+/// Whether a request would only repeat the values of `current`. A secret never does, because responses hide it.
+fn repeats(method: &str, request: &Value, current: &Value) -> bool {
+    request.as_object().is_some_and(|fields| {
+        fields.iter().all(|(name, value)| match &**name {
+            "settings" if method == "PATCH" => repeats(method, value, &current[name]),
+            _ => *value == current[name],
+        })
+    })
+}
+
+impl Job {
+    pub(super) fn report(&self, sentence: impl Display) {
+        if !self.json {
+            let scope = self.scope.get().map(|tenant| format!("tenant {tenant}: ")).unwrap_or_default();
+            eprintln!("mast: {}", show::printable(&format!("{scope}{sentence}")));
+        }
+    }
+
+    /// Sends a change, and reports it with the sentence that `describe` makes from the response.
+    pub(super) fn change_with(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+        describe: impl FnOnce(&Value) -> String,
+    ) -> Result<(), Failure> {
+        let response = self.client.send(method, path, body)?;
+        self.show(&response)?;
+        self.report(describe(&response));
+        Ok(())
+    }
+
+    /// Like [`Job::change_with`], with a fixed sentence. An update that changes nothing says that instead.
+    pub(super) fn change(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+        sentence: impl Display,
+    ) -> Result<(), Failure> {
+        let is_repeated = !self.json
+            && matches!(method, "PUT" | "PATCH")
+            && body.is_some_and(|body| {
+                self.client.send("GET", path, None).is_ok_and(|current| repeats(method, body, &current))
+            });
+        self.change_with(method, path, body, |_| {
+            if is_repeated {
+                "nothing changed, because it already had these settings".to_owned()
+            } else {
+                sentence.to_string()
+            }
+        })
+    }
+
+    /// Deletes an object, and reports it with the sentence that `describe` makes from its last state.
+    pub(super) fn delete(&self, path: &str, describe: impl FnOnce(&Value) -> String) -> Result<(), Failure> {
+        let last =
+            if self.json { Value::Null } else { self.client.send("GET", path, None).unwrap_or_default() };
+        self.change_with("DELETE", path, None, |_| describe(&last))
+    }
+}
+
+/// Such as "2 messages", or "its messages" if the broker could not count them.
+pub(super) fn its(count: &Value, noun: &str) -> String {
+    count.as_u64().map_or_else(|| format!("its {noun}s"), |count| counted(count, noun))
+}
