@@ -99,3 +99,56 @@ fn the_acl_claim_of_a_token_is_enforced() {
     let mut client = Connect::v5("c").login("ann", &token).open(&broker);
     assert_eq!([client.subscribe("a", 1), client.subscribe("b", 1)], [1, 0x87]);
 }
+
+#[test]
+fn an_empty_acl_grants_nothing() {
+    let server =
+        Server::start(|_| Response::ok(json!({ "result": "allow", "tenant": "default", "acl": [] })));
+    let mut broker = with_jwt(&format!("acl_claim = 'acl'\n[http_auth]\nurl = '{}'", server.url("/")));
+    for password in [jwt(JWT_SECRET.as_bytes(), &json!({ "acl": [] })), "for the service".to_owned()] {
+        let mut client = Connect::v5("c").login("ann", &password).persistent().open(&broker);
+        assert_eq!([client.subscribe("#", 1), client.publish("a", "", 1)], [0x87, 0x87]);
+        broker.restart();
+    }
+}
+
+#[test]
+fn an_authorization_service_decides_what_an_acl_omits_until_it_is_removed() {
+    let service = Server::start(|request| {
+        Response::ok(json!({ "result": if request.body.contains("granted") { "allow" } else { "deny" } }))
+    });
+    let broker = with_jwt("acl_claim = 'acl'");
+    sh(&broker, &format!("mast identity set -t default authorization wire=emqx url={}", service.url("/")));
+    let acl = json!([{ "permission": "allow", "action": "all", "topic": "own" }]);
+    let mut client =
+        Connect::v5("c").login("ann", &jwt(JWT_SECRET.as_bytes(), &json!({ "acl": acl }))).open(&broker);
+    assert_eq!(["own", "granted", "other"].map(|filter| client.subscribe(filter, 1)), [1, 1, 0x87]);
+    sh(&broker, "mast identity delete -t default authorization");
+    assert_eq!(["granted", "other"].map(|topic| client.publish(topic, "", 1)), [0x87, 0x87]);
+}
+
+#[test]
+fn a_claim_binds_a_token_to_its_client_id() {
+    let broker = with_jwt("acl_claim = 'acl'\nclient_id_claim = 'sub'");
+    let set_issuer = format!(
+        "mast identity set -t acme jwt issuer=own algorithms=HS256 secret={JWT_SECRET} acl_claim=acl"
+    );
+    assert_contains(&sh(&broker, &set_issuer), &["client_id_claim is not set"]);
+    assert!(
+        !sh(&broker, "mast identity set -t acme jwt client_id_claim=sub")
+            .contains("client_id_claim is not set")
+    );
+    for issuer in ["node", "own"] {
+        for (subject, client, code) in
+            [("d1", "d1", 0), ("d1", "d2", 0x85), ("d1", "", 0x85), ("*", "d2", 0x86)]
+        {
+            let token = jwt(JWT_SECRET.as_bytes(), &json!({ "sub": subject, "iss": issuer }));
+            assert_eq!(
+                Connect::v5(client).login("", &token).attempt(&broker).1.reason(),
+                code,
+                "{issuer} {subject} {client}"
+            );
+        }
+    }
+    assert_contains(&with_jwt("acl_claim = 'acl'").log(), &["jwt.client_id_claim is not set"]);
+}

@@ -1,8 +1,10 @@
 //! Authentication, permissions, bans and TLS.
 
 mod bans;
+mod certificate_expiry;
 mod credentials;
 pub mod files;
+mod forwarded;
 mod hardening;
 mod http_auth;
 mod http_authorization;
@@ -14,6 +16,7 @@ mod mosquitto_files;
 pub mod pki;
 mod revocation;
 mod scram;
+mod session_owners;
 mod stored_messages;
 mod tls;
 mod token_issuers;

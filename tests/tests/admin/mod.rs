@@ -13,6 +13,7 @@ mod drift;
 mod endpoint;
 mod listener_updates;
 mod logins;
+mod outcomes;
 mod resources;
 mod responses;
 mod round_trips;

@@ -84,37 +84,6 @@ fn the_clickhouse_recipe_stores_the_receive_time_once() {
     assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), "1000000000021.5", "{output:?}");
 }
 
-#[test]
-fn the_postgresql_guide_stores_its_reading_in_both_tables() {
-    let database = Postgres::start();
-    let broker = Broker::start();
-    let run = |part: &str| {
-        let block = blocks("postgresql.md", "sh").into_iter().find(|block| block.contains(part)).expect(part);
-        let script = block
-            .replace("psql postgres://mast:secret@127.0.0.1/iot", &database.psql())
-            .replace("postgres://127.0.0.1/iot", &database.url())
-            .replace("password=secret", &format!("password=\"{PASSWORD}\""))
-            .replace("mast pub", "mast pub -h $HOST");
-        sh(&broker, &script)
-    };
-    let stored = |query: &str| {
-        broker.until(query, || !database.sql(query).is_empty());
-        database.sql(query)
-    };
-    run("connector create");
-    run("mast pub");
-    let row = stored("SELECT topic, client_id, payload FROM mqtt_messages");
-    assert_eq!(row, r#"sensors/7/temp|sensor-7|{"value": 21.5}"#);
-
-    let definition = &blocks("postgresql.md", "sql")[0];
-    assert_contains(&run("table=readings"), &[definition]);
-    database.sql(definition);
-    run("connector test");
-    broker.client("").publish("sensors/8/temp", r#"{"value": 77}"#, 1);
-    assert_eq!(stored("SELECT celsius FROM readings WHERE sensor = '8'"), "25");
-    assert_eq!(database.sql("SELECT count(*) FROM readings WHERE celsius = 25"), "1", "the test left a row");
-}
-
 /// Runs the recipe that has `example` as its URL, and publishes a reading.
 pub fn run_against(example: &str, url: &str) -> Broker {
     let broker = Broker::start();

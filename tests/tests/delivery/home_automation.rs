@@ -45,3 +45,22 @@ fn one_subscribe_packet_joins_3000_shared_groups_with_little_memory() {
     assert_eq!(hub.message().text(), "on");
     assert!(broker.rss() < 3 * before, "{before} grew to {}", broker.rss());
 }
+
+#[test]
+fn a_subscriber_that_pauses_gets_a_whole_burst_of_qos_0_in_order() {
+    let broker = Broker::start();
+    // Both bursts are larger than loopback's socket buffers.
+    for (count, size) in [(24, 600_000), (9000, 700)] {
+        let mut hub = broker.client("hub");
+        hub.subscribe("home/#", 0);
+        let mut bridge = broker.client("bridge");
+        for number in 0..count {
+            bridge.publish(&format!("home/{number}"), vec![b'x'; size], 0);
+        }
+        bridge.ping();
+        assert_eq!(broker.dropped("slow_consumer_qos0"), 0.0);
+        for number in 0..count {
+            assert_eq!(hub.message().topic, format!("home/{number}"));
+        }
+    }
+}

@@ -354,3 +354,24 @@ fn the_broker_encodes_empty_properties_as_one_zero_byte() {
     let got = client.expect(PacketType::Publish);
     assert_eq!(got.bytes, raw::publish5(0x30, b"t", None, &[], b"x"));
 }
+
+#[test]
+fn mqtt_3_1_may_set_the_flags_that_it_does_not_use() {
+    let broker = Broker::start();
+    let connect_with_qos = |version| {
+        let mut bytes = mast_tests::Connect::new(version, "old").bytes();
+        bytes[0] |= 2;
+        let mut client = mast_tests::Client::on(broker.tcp(), version);
+        client.send_bytes(&bytes);
+        client
+    };
+    let mut client = connect_with_qos(Version::V31);
+    assert_eq!(client.expect(PacketType::ConnAck).reason(), 0);
+    client.subscribe("t", 0);
+    client.send_bytes(&publish(Version::V31, 0x38, b"t", None, b"x"));
+    assert!(!client.message().dup);
+    client.send_bytes(&[0xC2, 0]);
+    client.expect(PacketType::PingResp);
+    connect_with_qos(Version::V311).expect_closed();
+    broker.until("the cause", || broker.log().contains("fixed header flags"));
+}

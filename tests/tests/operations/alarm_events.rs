@@ -1,7 +1,7 @@
 //! Alarms that connectors send to people.
 
-use crate::support::sh;
-use mast_tests::http::{Response, Server};
+use crate::support::{assert_contains, sh, sh_fails};
+use mast_tests::http::{Request, Response, Server};
 use mast_tests::{Broker, Connect};
 use serde_json::Value;
 
@@ -43,4 +43,78 @@ fn a_node_sends_each_tenant_only_its_own_alarms() {
 #[test]
 fn a_cluster_sends_each_tenant_only_its_own_alarms() {
     each_tenant_gets_only_its_own_alarms(Broker::of_cluster);
+}
+
+/// Shows a message as each chat's documentation says. The error is its status; Teams answers 202 whatever it gets.
+fn shown_by_chat(request: &Request) -> Result<String, u16> {
+    let body: Value = serde_json::from_str(&request.body).unwrap_or_default();
+    let text = |value: &Value| value.as_str().map(str::to_owned);
+    let attachment = &body["attachments"][0];
+    match request.line.split([' ', '/']).nth(2).expect("a path") {
+        "slack" => text(&body["text"]).ok_or(400),
+        "discord" => text(&body["content"]).ok_or(400),
+        "google_chat" if body.as_object().is_some_and(|fields| fields.len() == 1) => {
+            text(&body["text"]).ok_or(400)
+        }
+        "teams" if attachment["content"]["type"] == "AdaptiveCard" => {
+            text(&attachment["content"]["body"][0]["text"]).ok_or(202)
+        }
+        "teams" => Err(202),
+        "ntfy" => Ok(request.body.clone()),
+        _ => Err(400),
+    }
+}
+
+fn chats() -> Server {
+    Server::start(|request| Response::with(shown_by_chat(request).err().unwrap_or(200), ""))
+}
+
+#[test]
+fn a_failed_backup_reaches_each_chat_of_the_only_tenant_and_the_metrics() {
+    const CHATS: [&str; 5] = ["slack", "discord", "teams", "google_chat", "ntfy"];
+    let server = chats();
+    let broker = Broker::start();
+    let shows = |chat: &str, start: &str, text: &str| {
+        let own = server.seen().into_iter().filter(|request| request.line.contains(chat));
+        own.filter_map(|request| shown_by_chat(&request).ok())
+            .any(|shown| shown.starts_with(start) && shown.contains(text))
+    };
+    for chat in CHATS {
+        let url = server.url(&format!("/{chat}"));
+        let output = sh(
+            &broker,
+            &format!(
+                "mast connector create {chat} url={url} format={chat} 'topics=$SYS-alarms'; mast connector test {chat}"
+            ),
+        );
+        assert!(shows(chat, "Test: ", "test message") && !output.contains("warnings"), "{output}");
+    }
+    broker.configure("[backup]\ndir = '{dir}/absent'");
+    assert!(broker.reload());
+    broker.until("the alarm", || CHATS.iter().all(|chat| shows(chat, "Warning: ", "backup failed")));
+    assert_eq!(broker.metric("mast_alarms{kind=\"backup\",severity=\"warning\"}"), 1.0);
+    assert_contains(&sh(&broker, "mast tenant create second; mast status"), &["set alarms.tenant"]);
+    assert_contains(
+        &sh(&broker, "mast connector set slack timeout=9s"),
+        &["receives only the alarms of the tenant default"],
+    );
+}
+
+#[test]
+fn a_webhook_that_rejects_everything_fails_its_test_and_is_not_shown_as_working() {
+    let server = chats();
+    let broker = Broker::start();
+    sh(
+        &broker,
+        &format!(
+            "mast connector create chat url={} format=raw 'topics=$SYS-alarms' topics=t",
+            server.url("/discord")
+        ),
+    );
+    assert_contains(&sh_fails(&broker, "mast connector test chat"), &["400", "discord"]);
+    broker.client("sender").publish("t", "x", 1);
+    broker.until("the state", || sh(&broker, "mast connector list").contains("rejecting"));
+    assert_contains(&sh(&broker, "mast status"), &["delivers nothing"]);
+    sh(&broker, "mast connector set chat format=discord; mast connector resend chat");
+    broker.until("the recovery", || sh(&broker, "mast connector list").contains("connected"));
 }

@@ -3,6 +3,7 @@
 mod alarm_events;
 pub mod backups;
 mod devices;
+mod diagnosis;
 mod erasures;
 mod file_limits;
 mod files;

@@ -1,0 +1,91 @@
+//! Who may take over the session of another user.
+
+use crate::support::*;
+use mast_tests::http::{Response, Server};
+use mast_tests::{Broker, Connect};
+use serde_json::json;
+
+fn device(user: &str) -> Connect {
+    Connect::v5("device").persistent().login(user, "pw")
+}
+
+#[test]
+fn a_device_keeps_its_session_with_a_first_or_a_new_user_but_not_against_an_existing_one() {
+    for broker in node_and_cluster("[auth]\nallow_anonymous = true") {
+        subscribe_and_leave(&broker, "device", "#");
+        sh(&broker, "for name in old new; do echo pw | mast user create $name; done");
+        let mut sender = broker.client("sender");
+        // A cluster's connections alternate between its edges.
+        broker.client("spacer").disconnect();
+        sender.publish("open", "for the first user", 1);
+        let mut client = device("old").open(&broker);
+        assert_eq!(client.message().text(), "for the first user");
+        sender.publish("private", "in flight", 1);
+        client.expect_publish();
+        client.disconnect();
+        sender.publish("private", "queued", 1);
+        sender.publish("open", "for the second user", 1);
+        for command in ["enable", "disable"] {
+            sh(&broker, &format!("mast user {command} old"));
+            for thief in [device("new"), Connect::v5("device").login("new", "pw"), Connect::v5("device")] {
+                thief.expect_refusal(&broker, 0x87);
+            }
+        }
+        sh(
+            &broker,
+            r#"mast user delete old; echo '{"rules":[{"effect":"allow","users":["new"],"topics":["open"]},{"effect":"allow","users":["old"]}]}' | mast rule set -t default -"#,
+        );
+        assert_eq!(device("new").open(&broker).message().text(), "for the second user");
+        sh(&broker, "echo pw | mast user create old");
+        device("old").expect_refusal(&broker, 0x87);
+    }
+}
+
+#[test]
+fn a_user_that_left_its_password_file_during_a_restart_frees_its_client_id() {
+    let mut broker = start_after(
+        "mast passwd -c -b users old pw; mast passwd -b users new pw",
+        "[auth]\npassword_file = '{dir}/users'",
+    );
+    device("old").open(&broker).disconnect();
+    device("new").expect_refusal(&broker, 0x87);
+    sh(&broker, "sed -i /^old:/d users");
+    broker.restart();
+    assert!(device("new").open(&broker).connack().session_present());
+    broker.restart();
+    assert_contains(&sh(&broker, "mast session show device"), &["user: new"]);
+}
+
+#[test]
+fn a_user_name_that_changes_with_each_login_keeps_its_session() {
+    let service = Server::start(|_| Response::ok(json!({ "result": "allow", "tenant": "default" })));
+    let broker = Broker::with(&format!("[http_auth]\nurl = '{}'", service.url("/")));
+    let now = std::time::UNIX_EPOCH.elapsed().expect("a time").as_secs();
+    let token = |subject, expiry| jwt(JWT_SECRET.as_bytes(), &json!({ "sub": subject, "exp": expiry }));
+    for [first, renewed, stranger] in [
+        ["a".repeat(600), "b".repeat(600), "bob".to_owned()],
+        [token("d1", 1), token("d1", 2), token("d2", 2)],
+        [format!("d1|{}", now - 900_000), format!("d1|{now}"), format!("d2|{}", now + 1)],
+        [format!("{now}000&d1"), format!("{now}001&d1"), "9999999999999&d1".to_owned()],
+    ] {
+        device(&first).open(&broker).disconnect();
+        assert!(device(&renewed).open(&broker).connack().session_present(), "{renewed}");
+        device(&stranger).expect_refusal(&broker, 0x87);
+        Connect::v5("device").login(&renewed, "pw").open(&broker).disconnect();
+    }
+}
+
+#[test]
+fn a_token_user_keeps_its_session_against_a_password_user() {
+    let broker = start_after(
+        &format!("echo {JWT_SECRET} > secret"),
+        "[jwt]\nsecret_file = '{dir}/secret'\nalgorithms = ['HS256']",
+    );
+    sh(&broker, "echo pw | mast user create bob");
+    Connect::v5("device")
+        .persistent()
+        .login("", &jwt(JWT_SECRET.as_bytes(), &json!({})))
+        .open(&broker)
+        .disconnect();
+    device("bob").expect_refusal(&broker, 0x87);
+}
