@@ -2,12 +2,29 @@ import AxeBuilder from "@axe-core/playwright";
 import { expect, type Locator, type Page } from "@playwright/test";
 import { withFastPolling } from "./polling";
 
+/** The pages that are tabs of a menu entry with another name. */
+const TABS = {
+  Overview: ["Busiest"],
+  Clients: ["Subscriptions", "Groups", "Certificates", "Presence", "Erasures"],
+  Topics: ["Streams"],
+  Access: ["Users", "Rules", "Identity", "Bans"],
+  Limits: ["Usage"],
+  Listeners: ["Authenticators"],
+  Accounts: ["Tokens", "Audit"],
+};
+
 /** Operates the console through its visible labels. */
 export class ConsolePage {
   readonly dialog: Locator;
+  readonly menu: Locator;
+  private readonly tabs: Locator;
+  private readonly title: Locator;
 
   constructor(private readonly page: Page) {
     this.dialog = page.getByRole("dialog");
+    this.menu = page.getByRole("navigation").first();
+    this.tabs = page.getByRole("navigation", { name: "Tabs" });
+    this.title = page.getByRole("heading", { level: 1 });
   }
 
   async logIn(url: string, token: string) {
@@ -40,12 +57,24 @@ export class ConsolePage {
   }
 
   async onEveryPage(check: (name: string) => Promise<void>) {
-    await expect(this.page.getByRole("navigation")).toBeVisible();
-    for (const name of await this.page.getByRole("navigation").getByRole("link").allInnerTexts()) {
-      await this.open(name);
+    const checkLoaded = async () => {
       await expect(this.page.getByRole("status", { name: "Loading" })).toHaveCount(0);
-      await check(name);
+      await check(await this.title.innerText());
+    };
+    await expect(this.menu).toBeVisible();
+    for (const entry of await this.menu.getByRole("link").all()) {
+      await this.follow(entry);
+      await checkLoaded();
+      for (const tab of (await this.tabs.getByRole("link").all()).slice(1)) {
+        await this.follow(tab);
+        await checkLoaded();
+      }
     }
+  }
+
+  private async follow(link: Locator) {
+    await link.press("Enter");
+    await expect(link).toHaveAttribute("aria-current", /true|page/);
   }
 
   async subscribe(filter: string) {
@@ -56,9 +85,16 @@ export class ConsolePage {
     await expect(this.page.getByRole("button", { name: `Unsubscribe from ${filter}` })).toBeVisible();
   }
 
+  /** Opens a page through the menu and, if necessary, its tab. */
   async open(name: string) {
-    await this.page.getByRole("navigation").getByRole("link", { name }).press("Enter");
-    await expect(this.page.getByRole("heading", { level: 1 })).toHaveText(name);
+    const entry = Object.entries(TABS).find(([, tabs]) => tabs.includes(name))?.[0];
+    await this.follow(this.menu.getByRole("link", { name: entry ?? name }));
+    if (entry) {
+      const first = this.tabs.getByRole("link").first();
+      await expect(first).toHaveAttribute("aria-current", "page");
+      if ((await first.innerText()) !== name) await this.follow(this.tabs.getByRole("link", { name }));
+    }
+    await expect(this.title).toHaveText(name);
   }
 
   tab(name: string) {
@@ -113,7 +149,7 @@ export class ConsolePage {
    * Filling in a dialog and submitting it is one step.
    */
   async expectSteps(count: number, task: () => Promise<void>) {
-    await expect(this.page.getByRole("navigation")).toBeVisible();
+    await expect(this.menu).toBeVisible();
     const recorded = await this.page.evaluateHandle(() => {
       const steps: string[] = [];
       const record = (selector: string) => (event: Event) => {

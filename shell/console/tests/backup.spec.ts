@@ -1,4 +1,4 @@
-import { mkdirSync, writeFileSync } from "node:fs";
+import { appendFileSync, mkdirSync, writeFileSync } from "node:fs";
 import { expect } from "@playwright/test";
 import { runMast } from "../scripts/broker.js";
 import { test } from "./fixtures";
@@ -13,7 +13,7 @@ test("downloads a backup in three steps", async ({ page, ui, broker }) => {
   await page.addInitScript(WITHOUT_PICKER);
   await ui.logIn(broker.consoleUrl, broker.token());
   await ui.open("Settings");
-  await expect(page.getByText("Set backup.dir in the configuration file")).toBeVisible();
+  await expect(page.getByText("No scheduled backups.")).toBeVisible();
   await ui.press("Download backup");
   await ui.expectAccessible();
   const [download] = await Promise.all([page.waitForEvent("download"), ui.submit()]);
@@ -22,14 +22,17 @@ test("downloads a backup in three steps", async ({ page, ui, broker }) => {
   expect(runMast("restore", await download.path(), "--check")).toMatch(/retained messages: 1,/);
 });
 
-test("lists scheduled backups", async ({ page, ui, start }, testInfo) => {
+test("schedules backups and lists them", async ({ page, ui, broker }, testInfo) => {
   const directory = testInfo.outputPath("backups");
   mkdirSync(directory);
-  const broker = await start("single", `[backup]\ndir = "${directory}"`);
-  await expect.poll(async () => (await broker.api("GET", "/backups")).items).toHaveLength(1);
   await ui.logIn(broker.consoleUrl, broker.token());
   await ui.expectSteps(1, () => ui.open("Settings"));
-  await expect(page.getByRole("region", { name: "Scheduled backups" })).toContainText(`${directory}/mast-`);
+  await ui.press("Schedule backups");
+  await ui.submit({ Directory: directory });
+  appendFileSync(broker.config, await ui.dialog.locator("pre").innerText());
+  await ui.submit();
+  await ui.dismiss("single reloaded");
+  await ui.polled(expect(page.getByRole("region", { name: "Scheduled backups" })).toContainText(`${directory}/mast-`));
 });
 
 test("follows the alarm of a failed scheduled backup to its status", async ({ page, ui, start }, testInfo) => {

@@ -49,7 +49,7 @@ test("finds a backlog, purges it and traces the client", async ({ page, ui, brok
   await ui.logIn(`${broker.consoleUrl}#/subscriptions`, broker.token());
   await page.getByLabel("Receivers of this topic").fill("jobs/1");
   await expect(ui.row("Offline")).toHaveText([/valve/]);
-  await ui.tab("Shared groups");
+  await ui.open("Groups");
   await expect(ui.row("crew").getByRole("cell")).toHaveText([
     "crewUndeclared",
     "tasks",

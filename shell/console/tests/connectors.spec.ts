@@ -71,7 +71,7 @@ test("lists dead letters, sends them again and deletes them", async ({ page, ui,
   await broker.api("POST", "/operators", { name: "vic", role: "operator", password: "only looking" });
   await page.goto(`${broker.consoleUrl}#/connectors`);
   await ui.logInAs("vic", "only looking");
-  await ui.polled(expect(ui.row("hook")).toContainText(/None delivered.*1 stored/));
+  await ui.polled(expect(ui.row("hook")).toContainText(/Target rejects all.*1 stored/));
   await page.getByRole("link", { name: "View dead letters of hook" }).click();
   const cells = ui.row("site/first").getByRole("cell");
   await expect(cells).toHaveText([/\d:\d\d/, "site/first", /^meter.*\d:\d\d/, /422/, "6 B", "21.5 C", "View"]);
@@ -261,21 +261,29 @@ test("offers only the connector actions that the role and the file permit", asyn
   await ui.expectAccessible();
 });
 
-test("creates an alarm webhook in the chosen tenant", async ({ page, ui, broker, defer }) => {
+test("creates an alarm webhook for a chat in the chosen tenant, and tests it", async ({ page, ui, broker, defer }) => {
   const target = await startTarget();
   defer(target.stop);
   await broker.api("POST", "/tenants", { name: "ops" });
   await ui.logIn(broker.consoleUrl, broker.token());
   await ui.expectSteps(4, async () => {
     await ui.open("Alarms");
-    await ui.press("Send alarms to a webhook");
+    await ui.press("Send alarms to a chat or webhook");
+    // This URL is only typed, never submitted.
+    await ui.fill({ URL: "https://hooks.slack.com/services/KEY" });
+    await expect(ui.dialog.getByLabel("Service")).toHaveValue("slack");
+    await ui.dialog.getByLabel("Service").selectOption("Discord");
     await ui.dialog.getByLabel("Tenant").selectOption("ops");
     await ui.submit({ URL: target.url.replace("http", "mqtt") });
     await ui.expectFieldError("URL", /must start with http/);
     await ui.submit({ URL: target.url });
   });
-  await ui.dialog.getByRole("link", { name: "Connectors" }).click();
-  await expect(page.getByRole("button", { name: "alarms", exact: true })).toBeVisible();
+  await expect(ui.dialog.getByRole("alert")).toContainText([/alarms\.tenant/]);
+  await ui.press("Send a test message", ui.dialog);
+  await ui.dismiss("Sent a test message");
+  expect(target.requests).toEqual([expect.stringContaining('"content":')]);
+  await page.getByLabel("Current tenant").selectOption("ops");
+  await expect(page.getByRole("region", { name: "Destinations" })).toContainText("alarms");
   const { settings } = await broker.api("GET", "/tenants/ops/connectors/alarms");
-  expect(settings).toEqual({ url: [target.url], format: "raw", topics: ["$SYS-alarms"] });
+  expect(settings).toEqual({ url: [target.url], format: "discord", topics: ["$SYS-alarms"] });
 });

@@ -63,6 +63,7 @@ test("keeps a rule's action when editing it, and deletes all rules", async ({ pa
   await ui.press("Edit");
   await ui.save({ Name: "renamed" });
   await expect(ui.row("renamed")).toContainText("subscribe-literal");
+  await expect(page.getByText("Everything else")).toContainText("deny");
   await ui.press("Delete all rules");
   await ui.save();
   await expect(page.getByText("No stored rules.")).toBeVisible();
@@ -102,7 +103,8 @@ test("imports a UTF-16 file only once all rows are valid", async ({ page, ui, br
   await ui.submit();
   await ui.expectFieldError("Rows", /row 3: .*row 4: /);
   expect(await broker.api("GET", "/tenants/default/users")).toMatchObject({ items: [] });
-  await ui.submit({ Rows: valid });
+  await ui.submit({ Rows: valid.replace("enabled", "notes") });
+  await expect(ui.dialog).toContainText("Ignored columns: notes");
   await ui.dismiss("Created 1 user.");
   await expect(ui.row("zoë")).toContainText("pumps, north");
 });

@@ -46,7 +46,7 @@ test("finds the noisiest client and topic in one step", async ({ page, ui, broke
     .poll(() => broker.api("GET", "/busiest"))
     .toMatchObject({ clients: [{ client: "chatty" }, {}], topics: [{ topic: "site/ticks" }, {}] });
 
-  await ui.open("Busiest");
+  await page.getByRole("link", { name: "Busiest" }).click();
   const ranking = page.getByRole("table").getByRole("link");
   await expect(ranking).toHaveText(["chatty", "bulky", "site/ticks", "site/image"]);
   await page.getByLabel("Rank by").selectOption("By bytes");
@@ -91,4 +91,23 @@ test("an operator sends a command and sees its reply or a timeout", async ({ pag
   await ui.submit({ "Command topic": "valve/cmd", Timeout: "1" });
   await expect(ui.dialog.getByRole("alert")).toContainText(/no reply arrived on valve.cmd.reply.*may have received/);
   await expect(reply).toBeHidden();
+});
+
+test("names a mistyped topic, and disconnects the clients of a disabled user", async ({ page, ui, broker }) => {
+  await broker.api("POST", "/tenants/default/users", { name: "pump", password: "correct" });
+  const pump = await broker.connect({ clientId: "pump-7", username: "pump", password: "correct" });
+  await pump.publishAsync("stie/flow", "3", { qos: 1 });
+  await ui.logIn(`${broker.consoleUrl}#/clients?client=pump-7`, broker.token());
+  await ui.polled(expect(page.getByRole("region", { name: "Why do its messages" })).toContainText("stie/flow"));
+  await ui.tab("Published topics");
+  await expect(ui.row("stie/flow")).toContainText("None");
+
+  await ui.open("Users");
+  await ui.press("Edit");
+  await ui.dialog.getByLabel("Enabled").uncheck();
+  await ui.submit();
+  await expect(ui.dialog).toContainText("1 client is still connected");
+  expect(pump.connected).toBe(true);
+  await ui.save();
+  await expect.poll(() => pump.connected).toBe(false);
 });

@@ -24,7 +24,7 @@ test("follows an alarm to its limit, and turns presence on", async ({ page, ui, 
   await broker.connect({ clientId: "meter" });
   await ui.logIn(`${broker.consoleUrl}#/alarms`, broker.token());
   await page.getByRole("alert").getByRole("link", { name: "See limits" }).click();
-  await ui.polled(expect(ui.row("1 of 1")).toContainText("connections"));
+  await ui.polled(expect(ui.row("1 of 1")).toContainText("Connections"));
   await expect(ui.row("Node default").first()).toBeVisible();
 
   await ui.open("Presence");
@@ -36,7 +36,7 @@ test("follows an alarm to its limit, and turns presence on", async ({ page, ui, 
   await expect(ui.row("$presence/meter")).toBeVisible();
 });
 
-test("turns Sparkplug certificates on in two steps", async ({ page, ui, broker }) => {
+test("turns Sparkplug certificates on", async ({ page, ui, broker }) => {
   await ui.logIn(broker.consoleUrl, broker.token());
   await ui.open("Presence");
   await page.getByRole("switch", { name: "Sparkplug" }).click();

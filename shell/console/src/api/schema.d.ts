@@ -192,6 +192,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/client-certificates": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_client_certificates"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/cluster": {
         parameters: {
             query?: never;
@@ -1820,6 +1836,7 @@ export interface components {
         };
         ConfiguredRules: {
             acl_files: components["schemas"]["AclText"][];
+            default_access: string;
             rules: components["schemas"]["RuleSpec"][];
         };
         ConnectionView: {
@@ -1859,6 +1876,7 @@ export interface components {
         ConnectorTest: {
             addresses: components["schemas"]["AddressTest"][];
             ok: boolean;
+            sent_message: boolean;
         };
         ConnectorView: {
             backlog?: number | null;
@@ -1877,6 +1895,7 @@ export interface components {
             oldest?: number | null;
             owner: string;
             received: number;
+            rejecting?: boolean;
             revision: number;
             settings: {
                 [key: string]: unknown;
@@ -1942,6 +1961,22 @@ export interface components {
             topic: string;
             why: string;
         };
+        DeviceBan: {
+            id: string;
+            is_revocation: boolean;
+            reason: string;
+            until?: number | null;
+        };
+        DeviceCertificate: {
+            expires: number;
+            subject: string;
+        };
+        DeviceDenial: {
+            action: string;
+            last: number;
+            topic: string;
+            why: string;
+        };
         DeviceEvent: {
             address?: string | null;
             at: number;
@@ -1951,10 +1986,26 @@ export interface components {
             node?: string | null;
             user?: string | null;
         };
-        DeviceView: {
+        DeviceEvidence: {
+            alarms?: components["schemas"]["Alarm"][];
+            ban?: null | components["schemas"]["DeviceBan"];
+            certificate?: null | components["schemas"]["DeviceCertificate"];
+            denied?: components["schemas"]["DeviceDenial"][];
+            receiver_drops?: components["schemas"]["DropEntry"][];
+            topics?: components["schemas"]["DeviceTopic"][];
+        };
+        DeviceTopic: {
+            last: number;
+            messages: number;
+            offline_subscriber?: string | null;
+            subscribed?: boolean | null;
+            topic: string;
+        };
+        DeviceView: components["schemas"]["DeviceEvidence"] & {
             client: string;
             drops: components["schemas"]["DropEntry"][];
             events: components["schemas"]["DeviceEvent"][];
+            findings: components["schemas"]["Finding"][];
             missing?: string[] | null;
             session?: null | components["schemas"]["SessionView"];
             traffic: components["schemas"]["ClientTraffic"];
@@ -2031,6 +2082,18 @@ export interface components {
             not_reached: string[];
             session: boolean;
         };
+        ExpiringCertificate: {
+            client: string;
+            expires: number;
+            subject: string;
+            tenant: string;
+        };
+        ExpiringCertificates: {
+            items: components["schemas"]["ExpiringCertificate"][];
+            limit: number;
+            missing?: string[] | null;
+            more: boolean;
+        };
         Explanation: {
             allowed: boolean;
             why: string;
@@ -2039,6 +2102,10 @@ export interface components {
             file?: string | null;
             name: string;
             source: string;
+        };
+        Finding: {
+            cause: string;
+            text: string;
         };
         FoundDevice: {
             client: string;
@@ -2112,6 +2179,7 @@ export interface components {
         };
         Imported: {
             credentials?: string | null;
+            ignored_columns?: string[];
             imported: number;
             incomplete?: string | null;
             skipped?: number | null;
@@ -2320,6 +2388,7 @@ export interface components {
             history: components["schemas"]["Sample"][];
             missing?: string[] | null;
             now: components["schemas"]["Sample"];
+            unrouted?: number;
             version: string;
         };
         Page_Alarm: {
@@ -2404,6 +2473,7 @@ export interface components {
                 oldest?: number | null;
                 owner: string;
                 received: number;
+                rejecting?: boolean;
                 revision: number;
                 settings: {
                     [key: string]: unknown;
@@ -3704,6 +3774,37 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Busiest"];
+                };
+            };
+        };
+    };
+    list_client_certificates: {
+        parameters: {
+            query?: {
+                limit?: number;
+                tenant?: string;
+                within?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ExpiringCertificates"];
                 };
             };
         };
@@ -5203,6 +5304,7 @@ export interface operations {
                 after?: string;
                 client_type?: "device" | "application";
                 connected?: boolean;
+                internal?: boolean;
                 limit?: number;
                 min_backlog?: number;
                 min_drops?: number;
@@ -7357,6 +7459,7 @@ export interface operations {
             query?: {
                 after?: string;
                 filter?: string;
+                internal?: boolean;
                 limit?: number;
                 search?: string;
                 topic?: string;

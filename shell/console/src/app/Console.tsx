@@ -6,7 +6,7 @@ import { SuspensionNotice } from "../pages/tenants/suspension";
 import { DialogHost } from "../ui/dialog";
 import { Loading, Page } from "../ui/Page";
 import { Frame } from "./Frame";
-import { needsTenant, PAGES } from "./pages";
+import { findPage, MENU, needsTenant } from "./pages";
 import { useRoute } from "./route";
 import { ScopeContext } from "./scope";
 
@@ -24,11 +24,11 @@ export function Console({ caller }: { caller: Schemas["Scope"] }) {
   const tenant = chosen || (names.includes("default") ? "default" : (names[0] ?? "default"));
   const selectedTenant = chosen || needsTenant(route.page, route.params) ? tenant : "";
   const role = !isGlobal && suspended.has(tenant) ? "viewer" : caller.role;
-  const pages = PAGES.filter((page) => isGlobal || !page.globalOnly);
-  const View = route.page === "profile" ? Profile : (pages.find((page) => page.path === route.page)?.View ?? NotFound);
+  const menu = MENU.filter((entry) => isGlobal || !entry.globalOnly);
+  const View = route.page === "profile" ? Profile : (findPage(menu, route.page)?.View ?? NotFound);
   return (
     <ScopeContext value={{ tenant, tenantChosen: Boolean(chosen), selectedTenant, isGlobal, role, caller }}>
-      <Frame pages={pages} tenants={names} suspended={suspended}>
+      <Frame menu={menu} tenants={names} suspended={suspended}>
         <DialogHost key={route.visit}>
           {suspended.has(selectedTenant) && <SuspensionNotice tenant={selectedTenant} />}
           {caller.bootstrap && ["overview", "accounts", "profile"].includes(route.page) && <FirstAccount />}

@@ -15,10 +15,11 @@ import { Building2, LogOut, Moon, Sun, UserRound } from "lucide-react";
 import { useEffect, useRef, useState, type ReactNode } from "react";
 import { logOut } from "../api/login";
 import { describeCaller } from "../pages/accounts/Profile";
+import { AlarmBadge } from "../pages/alarms/AlarmBadge";
 import { ErrorAlert } from "../ui/alerts";
 import { Status } from "../ui/values";
 import { Logo } from "./Logo";
-import { needsTenant, SECTIONS, type PageEntry } from "./pages";
+import { findPage, needsTenant, SECTIONS, type MenuEntry } from "./pages";
 import { href, navigate, useRoute } from "./route";
 import { useScope } from "./scope";
 
@@ -34,18 +35,19 @@ function ThemeSwitch() {
 }
 
 interface Props {
-  pages: PageEntry[];
+  menu: MenuEntry[];
   tenants: string[];
   suspended: ReadonlySet<string>;
   children: ReactNode;
 }
 
 /** The top bar and navigation around a page. */
-export function Frame({ pages, tenants, suspended, children }: Props) {
+export function Frame({ menu, tenants, suspended, children }: Props) {
   const { page, params } = useRoute();
   const subject = params.get("client") ?? params.get("group");
   const { tenant, tenantChosen, selectedTenant, isGlobal, caller } = useScope();
   const linkTo = (path: string) => href(path, tenantChosen ? { tenant } : {});
+  const current = menu.find((entry) => findPage([entry], page));
   const offersAll = !needsTenant(page, params);
   const choices = [...new Set([...tenants, tenant])].map((value) => ({
     value,
@@ -104,22 +106,24 @@ export function Frame({ pages, tenants, suspended, children }: Props) {
           <LogOut size={16} />
         </ActionIcon>
       </header>
-      <nav className="sidebar" data-open={menuOpen}>
+      <nav className="sidebar" aria-label="Main" data-open={menuOpen}>
         {SECTIONS.map((section) => (
           <div key={section}>
             <Text size="xs" fw={600} c="dimmed" px="sm" pt="md" pb={4}>
               {section}
             </Text>
-            {pages
+            {menu
               .filter((entry) => entry.section === section)
-              .map(({ path, label, Icon }) => (
+              .map(({ label, Icon, pages: [{ path }] }) => (
                 <NavLink
                   key={path}
                   py={4}
                   label={label}
                   href={linkTo(path)}
                   leftSection={<Icon size={16} />}
-                  aria-current={path === page ? "page" : undefined}
+                  rightSection={path === "alarms" && <AlarmBadge />}
+                  active={label === current?.label}
+                  aria-current={label === current?.label}
                   onClick={() => setMenuOpen(false)}
                 />
               ))}
@@ -127,6 +131,15 @@ export function Frame({ pages, tenants, suspended, children }: Props) {
         ))}
       </nav>
       <main className="content" ref={main} tabIndex={-1}>
+        {current && current.pages.length > 1 && (
+          <nav className="page-tabs" aria-label="Tabs">
+            {current.pages.map(({ path, label }) => (
+              <a key={path} href={linkTo(path)} aria-current={path === page ? "page" : undefined}>
+                {label}
+              </a>
+            ))}
+          </nav>
+        )}
         {logout.error && (
           <Box mb="md">
             You are still logged in.

@@ -1,30 +1,17 @@
 import {
   Activity,
-  BadgeCheck,
-  Ban,
   Bell,
   Building2,
   Cable,
   CircleHelp,
-  Eraser,
-  Fingerprint,
-  Flame,
   Gauge,
-  History,
-  KeyRound,
   ListTree,
   Network,
   Plug,
-  Radio,
-  Receipt,
-  Rss,
-  ScrollText,
   Send,
   Settings2,
   ShieldCheck,
-  Split,
   UserRoundCog,
-  UsersRound,
   Waypoints,
   type LucideIcon,
 } from "lucide-react";
@@ -35,6 +22,7 @@ import { Audit } from "../pages/Audit";
 import { Authenticators } from "../pages/authenticators/Authenticators";
 import { Bans } from "../pages/bans/Bans";
 import { Busiest } from "../pages/Busiest";
+import { Certificates } from "../pages/clients/Certificates";
 import { Clients } from "../pages/clients/Clients";
 import { Cluster } from "../pages/Cluster";
 import { Connectors } from "../pages/connectors/Connectors";
@@ -59,56 +47,141 @@ import { Why } from "../pages/why/Why";
 
 export const SECTIONS = ["Monitor", "Tenant settings", "Administration"] as const;
 
-export interface PageEntry {
+interface PageEntry {
   path: string;
+  label: string;
+  View: ComponentType;
+  /** It shows one tenant at a time. */
+  perTenant?: boolean;
+}
+
+export interface MenuEntry {
   label: string;
   section: (typeof SECTIONS)[number];
   Icon: LucideIcon;
-  View: ComponentType;
   globalOnly?: boolean;
+  /** The entry opens the first page. Several pages are shown as tabs. */
+  pages: [PageEntry, ...PageEntry[]];
 }
 
-const MONITORS_ALL_TENANTS = ["overview", "alarms", "clients", "busiest"];
+export const findPage = (menu: MenuEntry[], path: string) =>
+  menu.flatMap((entry) => entry.pages).find((page) => page.path === path);
 
 /** Whether the page can show only one tenant, so that the top bar cannot offer "All tenants". */
 export const needsTenant = (path: string, params: URLSearchParams): boolean =>
-  MONITORS_ALL_TENANTS.includes(path)
-    ? params.has("client")
-    : PAGES.some((page) => page.path === path && page.section !== "Administration");
+  params.has("client") || Boolean(findPage(MENU, path)?.perTenant);
 
-export const PAGES: PageEntry[] = [
-  { path: "overview", label: "Overview", section: "Monitor", Icon: Activity, View: Overview },
-  { path: "alarms", label: "Alarms", section: "Monitor", Icon: Bell, View: Alarms },
-  { path: "clients", label: "Clients", section: "Monitor", Icon: Plug, View: Clients },
-  { path: "busiest", label: "Busiest", section: "Monitor", Icon: Flame, View: Busiest },
-  { path: "subscriptions", label: "Subscriptions", section: "Monitor", Icon: Rss, View: Subscriptions },
-  { path: "groups", label: "Groups", section: "Monitor", Icon: Split, View: Groups },
-  { path: "topics", label: "Topics", section: "Monitor", Icon: ListTree, View: Topics },
-  { path: "why", label: "Why", section: "Monitor", Icon: CircleHelp, View: Why },
-  { path: "mqtt", label: "MQTT client", section: "Monitor", Icon: Send, View: MqttClient },
-  { path: "users", label: "Users", section: "Tenant settings", Icon: UsersRound, View: Users },
-  { path: "identity", label: "Identity", section: "Tenant settings", Icon: BadgeCheck, View: Identity },
-  { path: "rules", label: "Rules", section: "Tenant settings", Icon: ShieldCheck, View: Rules },
-  { path: "connectors", label: "Connectors", section: "Tenant settings", Icon: Waypoints, View: Connectors },
-  { path: "streams", label: "Streams", section: "Tenant settings", Icon: History, View: Streams },
-  { path: "presence", label: "Presence", section: "Tenant settings", Icon: Radio, View: Presence },
-  { path: "limits", label: "Limits", section: "Tenant settings", Icon: Gauge, View: Limits },
-  { path: "erasures", label: "Erasures", section: "Tenant settings", Icon: Eraser, View: Erasures },
-  { path: "tenants", label: "Tenants", section: "Administration", Icon: Building2, View: Tenants, globalOnly: true },
+/** The menu must fit a laptop's screen without scrolling, so add a new page as a tab. */
+export const MENU: MenuEntry[] = [
   {
-    path: "authenticators",
-    label: "Authenticators",
-    section: "Administration",
-    Icon: Fingerprint,
-    View: Authenticators,
-    globalOnly: true,
+    label: "Overview",
+    section: "Monitor",
+    Icon: Activity,
+    pages: [
+      { path: "overview", label: "Overview", View: Overview },
+      { path: "busiest", label: "Busiest", View: Busiest },
+    ],
   },
-  { path: "listeners", label: "Listeners", section: "Administration", Icon: Cable, View: Listeners, globalOnly: true },
-  { path: "bans", label: "Bans", section: "Administration", Icon: Ban, View: Bans },
-  { path: "accounts", label: "Accounts", section: "Administration", Icon: UserRoundCog, View: Accounts },
-  { path: "tokens", label: "Tokens", section: "Administration", Icon: KeyRound, View: Tokens },
-  { path: "usage", label: "Usage", section: "Administration", Icon: Receipt, View: Usage },
-  { path: "audit", label: "Audit", section: "Administration", Icon: ScrollText, View: Audit },
-  { path: "cluster", label: "Cluster", section: "Administration", Icon: Network, View: Cluster, globalOnly: true },
-  { path: "settings", label: "Settings", section: "Administration", Icon: Settings2, View: Settings, globalOnly: true },
+  { label: "Alarms", section: "Monitor", Icon: Bell, pages: [{ path: "alarms", label: "Alarms", View: Alarms }] },
+  {
+    label: "Clients",
+    section: "Monitor",
+    Icon: Plug,
+    pages: [
+      { path: "clients", label: "Clients", View: Clients },
+      { path: "subscriptions", label: "Subscriptions", View: Subscriptions, perTenant: true },
+      { path: "groups", label: "Groups", View: Groups, perTenant: true },
+      { path: "certificates", label: "Certificates", View: Certificates },
+      { path: "presence", label: "Presence", View: Presence, perTenant: true },
+      { path: "erasures", label: "Erasures", View: Erasures, perTenant: true },
+    ],
+  },
+  {
+    label: "Topics",
+    section: "Monitor",
+    Icon: ListTree,
+    pages: [
+      { path: "topics", label: "Topics", View: Topics, perTenant: true },
+      { path: "streams", label: "Streams", View: Streams, perTenant: true },
+    ],
+  },
+  {
+    label: "Why",
+    section: "Monitor",
+    Icon: CircleHelp,
+    pages: [{ path: "why", label: "Why", View: Why, perTenant: true }],
+  },
+  {
+    label: "MQTT client",
+    section: "Monitor",
+    Icon: Send,
+    pages: [{ path: "mqtt", label: "MQTT client", View: MqttClient, perTenant: true }],
+  },
+  {
+    label: "Access",
+    section: "Tenant settings",
+    Icon: ShieldCheck,
+    pages: [
+      { path: "users", label: "Users", View: Users, perTenant: true },
+      { path: "rules", label: "Rules", View: Rules, perTenant: true },
+      { path: "identity", label: "Identity", View: Identity, perTenant: true },
+      { path: "bans", label: "Bans", View: Bans },
+    ],
+  },
+  {
+    label: "Connectors",
+    section: "Tenant settings",
+    Icon: Waypoints,
+    pages: [{ path: "connectors", label: "Connectors", View: Connectors, perTenant: true }],
+  },
+  {
+    label: "Limits",
+    section: "Tenant settings",
+    Icon: Gauge,
+    pages: [
+      { path: "limits", label: "Limits", View: Limits, perTenant: true },
+      { path: "usage", label: "Usage", View: Usage },
+    ],
+  },
+  {
+    label: "Tenants",
+    section: "Administration",
+    Icon: Building2,
+    globalOnly: true,
+    pages: [{ path: "tenants", label: "Tenants", View: Tenants }],
+  },
+  {
+    label: "Listeners",
+    section: "Administration",
+    Icon: Cable,
+    globalOnly: true,
+    pages: [
+      { path: "listeners", label: "Listeners", View: Listeners },
+      { path: "authenticators", label: "Authenticators", View: Authenticators },
+    ],
+  },
+  {
+    label: "Accounts",
+    section: "Administration",
+    Icon: UserRoundCog,
+    pages: [
+      { path: "accounts", label: "Accounts", View: Accounts },
+      { path: "tokens", label: "Tokens", View: Tokens },
+      { path: "audit", label: "Audit", View: Audit },
+    ],
+  },
+  {
+    label: "Cluster",
+    section: "Administration",
+    Icon: Network,
+    globalOnly: true,
+    pages: [{ path: "cluster", label: "Cluster", View: Cluster }],
+  },
+  {
+    label: "Settings",
+    section: "Administration",
+    Icon: Settings2,
+    globalOnly: true,
+    pages: [{ path: "settings", label: "Settings", View: Settings }],
+  },
 ];

@@ -9,6 +9,7 @@ import { formatBytes, formatCount } from "../ui/format";
 import { Heading, Loading, Note, Page } from "../ui/Page";
 import { chosen, UrlChoice, type Menu } from "../ui/UrlChoice";
 import { ClientLink } from "./clients/ClientLink";
+import { isInternal } from "./clients/internal";
 import { TopicLink } from "./topics/TopicLink";
 
 type Measure = Schemas["Measure"];
@@ -23,6 +24,7 @@ const MEASURES: Menu<Measure> = {
   ],
 };
 
+const MAX_ROWS = 100;
 const LIMITS: Menu = {
   label: "Rows",
   param: "limit",
@@ -56,11 +58,18 @@ function recentColumns(entries: Entry[], by: Measure, showsTenant: boolean): Tab
 export function Busiest() {
   const tenant = useTenantFilter();
   const { params } = useRoute();
-  const query = { tenant, by: chosen(MEASURES, params).value, limit: Number(chosen(LIMITS, params).value) };
+  const rows = Number(chosen(LIMITS, params).value);
+  // Internal sessions take places in the ranking, so request more than is shown.
+  const query = { tenant, by: chosen(MEASURES, params).value, limit: MAX_ROWS };
   const { data, error, isPending } = useQuery({
     queryKey: ["busiest", query],
     queryFn: () => bodyOf(api.GET("/busiest", { params: { query } })),
     placeholderData: keepPreviousData,
+    select: (ranking) => ({
+      ...ranking,
+      clients: ranking.clients.filter(({ client }) => !isInternal(client)).slice(0, rows),
+      topics: ranking.topics.slice(0, rows),
+    }),
   });
   return (
     <Page

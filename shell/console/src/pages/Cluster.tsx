@@ -59,7 +59,7 @@ async function loadCluster(): Promise<Schemas["ClusterView"]> {
   }
 }
 
-function DrainButton({ node }: { node: Schemas["NodeView"] }) {
+function DrainButton({ node, nodes }: { node: Schemas["NodeView"]; nodes: Schemas["NodeView"][] }) {
   if (node.role !== "edge" || node.state === "cut_off" || node.state === "stopped") return null;
   const params = { path: { node: node.name } };
   if (node.state === "draining") {
@@ -75,6 +75,7 @@ function DrainButton({ node }: { node: Schemas["NodeView"] }) {
       </RowButton>
     );
   }
+  const isLast = !nodes.some((other) => other !== node && other.role === "edge" && other.state === "ready");
   return (
     <ConfirmButton
       verb="Drain"
@@ -89,7 +90,8 @@ function DrainButton({ node }: { node: Schemas["NodeView"] }) {
     >
       The edge moves its clients to other edges and refuses new ones until it restarts or you resume it.
       <TextInput name="rate" type="number" min={1} label="Clients per second" placeholder="As configured" />
-      <Checkbox name="force" label="Drain even if no other edge accepts clients" />
+      {isLast && <Warning>No other edge is ready, so the clients cannot reconnect.</Warning>}
+      <Checkbox name="force" required={isLast} label="Drain even if no other edge accepts clients" />
     </ConfirmButton>
   );
 }
@@ -163,7 +165,7 @@ export function Cluster() {
             Address: (node) => <Literal>{node.address}</Literal>,
             Version: (node) => node.version ?? "–",
           }}
-          actions={(node) => <DrainButton node={node} />}
+          actions={(node) => <DrainButton node={node} nodes={data.nodes} />}
         />
       )}
       {data && data.nodes.length > 0 && <Storage cluster={data} />}

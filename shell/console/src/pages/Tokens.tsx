@@ -1,5 +1,7 @@
+import { useQuery } from "@tanstack/react-query";
 import { api, bodyOf, hasCode, type Schemas } from "../api/client";
 import { logIn } from "../api/login";
+import { loadPage } from "../api/paging";
 import { useScope, useTenantFilter, type Role } from "../app/scope";
 import { Warning } from "../ui/alerts";
 import { CopyButton } from "../ui/CopyButton";
@@ -55,8 +57,22 @@ function TokenForm() {
   );
 }
 
+const isGlobalAdmin = (token: Schemas["TokenView"]) => !token.tenant && token.role === "admin";
+
+/** Returns a test for the broker's rule that one global admin token without an expiry must remain. */
+function useIsLastToken(enabled: boolean) {
+  const { data } = useQuery({
+    queryKey: ["all-tokens"],
+    queryFn: () => loadPage((query) => api.GET("/tokens", { params: { query } }), Infinity),
+    enabled,
+  });
+  const permanent = data?.items.filter((token) => isGlobalAdmin(token) && !token.expires);
+  return (token: Schemas["TokenView"]) => isGlobalAdmin(token) && permanent?.every(({ id }) => id === token.id);
+}
+
 export function Tokens() {
   const tenant = useTenantFilter();
+  const isLastToken = useIsLastToken(!tenant);
   return (
     <Page
       title="Tokens"
@@ -81,11 +97,12 @@ export function Tokens() {
           Created: (token) => <Time ms={token.created} />,
           Expires: (token) => <Time ms={token.expires} absent="Never" />,
         }}
-        actions={({ id, description }) => (
+        actions={(token) => (
           <ConfirmButton
             verb="Revoke"
-            subject={description || id}
-            submit={() => api.DELETE("/tokens/{id}", { params: { path: { id } } })}
+            subject={token.description || token.id}
+            unavailable={isLastToken(token) && "Create another admin token for all tenants first, without an expiry."}
+            submit={() => api.DELETE("/tokens/{id}", { params: { path: { id: token.id } } })}
           >
             The token stops working immediately, and consoles that use it are logged out.
           </ConfirmButton>

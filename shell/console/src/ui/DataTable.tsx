@@ -20,6 +20,8 @@ export interface TableProps<Item> {
   /** Keeps keyboard focus on the same item when rows move. Default: the position. */
   rowKey?: (item: Item) => string | number;
   selection?: Selection<Item>;
+  /** A last row across all columns. */
+  footer?: ReactNode;
 }
 
 export const Empty = ({ children }: { children: string }) => (
@@ -52,6 +54,7 @@ export function DataTable<Item>({
   actions,
   rowKey,
   selection,
+  footer,
   items,
 }: TableProps<Item> & { items: Item[] }) {
   if (items.length === 0) return <Empty>{empty}</Empty>;
@@ -99,6 +102,7 @@ export function DataTable<Item>({
           ))}
         </Table.Tbody>
       </Table>
+      {footer && <div className="table-footer">{footer}</div>}
     </Paper>
   );
 }

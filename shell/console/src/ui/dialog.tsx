@@ -30,14 +30,20 @@ export function DialogHost({ children }: { children: ReactNode }) {
   );
 }
 
-type OpenerProps = Omit<ButtonProps, "children"> & { label: string; needs?: Role; children: ReactNode };
+type OpenerProps = Omit<ButtonProps, "children"> & {
+  label: string;
+  needs?: Role;
+  /** The reason why the broker would refuse the action now. It disables the button and becomes its tooltip. */
+  unavailable?: string | false;
+  children: ReactNode;
+};
 
 /** A button that opens its child dialog. It is hidden from roles below `needs`. */
-export function DialogButton({ label, needs = "admin", children, ...props }: OpenerProps) {
+export function DialogButton({ label, needs = "admin", unavailable, children, ...props }: OpenerProps) {
   const show = useContext(ShowDialog);
   if (!useHasRole(needs)) return null;
   return (
-    <Button {...props} onClick={() => show(children)}>
+    <Button {...props} disabled={Boolean(unavailable)} title={unavailable || undefined} onClick={() => show(children)}>
       {label}
     </Button>
   );
@@ -83,12 +89,14 @@ interface FormProps {
   title: string;
   verb?: string;
   danger?: boolean;
+  /** Shown while a slow change is running. */
+  progress?: string;
   /** Sends the change. If it resolves to an element, that dialog opens next. If it fails, the input stays. */
   submit: (form: FormValues) => Promise<unknown>;
   children: ReactNode;
 }
 
-export function FormDialog({ title, verb = "Save", danger, submit, children }: FormProps) {
+export function FormDialog({ title, verb = "Save", danger, progress, submit, children }: FormProps) {
   const show = useContext(ShowDialog);
   const change = useMutation({ mutationFn: submit, onSettled: () => cache.invalidateQueries() });
   const send = (form: FormValues) =>
@@ -99,6 +107,7 @@ export function FormDialog({ title, verb = "Save", danger, submit, children }: F
         {children}
         <Stack className="form-footer">
           <FormError />
+          {progress && change.isPending && <div role="status">{progress}</div>}
           <Group justify="end" gap="xs">
             <Button variant="default" onClick={() => show(null)}>
               Cancel
@@ -113,12 +122,13 @@ export function FormDialog({ title, verb = "Save", danger, submit, children }: F
   );
 }
 
-type ConfirmProps = Pick<FormProps, "submit" | "children"> & { verb: string; subject: string; needs?: Role };
+type ConfirmProps = Pick<FormProps, "submit" | "children"> &
+  Pick<OpenerProps, "needs" | "unavailable"> & { verb: string; subject: string };
 
 /** A destructive row action. The children explain its consequence. */
-export function ConfirmButton({ verb, subject, needs, ...form }: ConfirmProps) {
+export function ConfirmButton({ verb, subject, needs, unavailable, ...form }: ConfirmProps) {
   return (
-    <RowButton label={verb} needs={needs} color="red">
+    <RowButton label={verb} needs={needs} unavailable={unavailable} color="red">
       <FormDialog danger title={`${verb} ${subject}?`} verb={verb} {...form} />
     </RowButton>
   );

@@ -23,7 +23,8 @@ const PAGE_BY_KIND: Record<string, string> = {
 
 /** An alarm's message, with a link to the page that explains it. */
 export function AlarmText({ alarm: { kind, subject, message, tenant } }: { alarm: Alarm }) {
-  const page = PAGE_BY_KIND[kind];
+  // A tenant's certificates belong to its identity, and its logins cannot open the listeners.
+  const page = tenant && PAGE_BY_KIND[kind] === "listeners" ? "identity" : PAGE_BY_KIND[kind];
   const params = { ...(tenant && { tenant }), ...(kind === "memory" && { sort: "backlog" }) };
   // The messages of limits and connectors name their subject.
   const text = kind === "limit" || kind === "connector" ? message : `${subject}: ${message}`;

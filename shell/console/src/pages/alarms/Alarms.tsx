@@ -7,6 +7,7 @@ import { PagedTable } from "../../ui/PagedTable";
 import { Detail, Status, Time } from "../../ui/values";
 import { ActiveAlarms } from "./ActiveAlarms";
 import { AlarmText } from "./AlarmText";
+import { Destinations } from "./Destinations";
 import { WebhookForm } from "./WebhookForm";
 
 export function Alarms() {
@@ -16,12 +17,13 @@ export function Alarms() {
       title="Alarms"
       summary={`Active and past alarms of ${describeTenants(tenant)}.`}
       actions={
-        <DialogButton label="Send alarms to a webhook" variant="default">
+        <DialogButton label="Send alarms to a chat or webhook" variant="default">
           <WebhookForm />
         </DialogButton>
       }
     >
       <ActiveAlarms tenant={tenant} none={<Status color="green">No active alarms</Status>} />
+      <Destinations />
       <Heading>Last 30 days</Heading>
       <PagedTable
         label="Past alarms"

@@ -1,27 +1,38 @@
+import { useState } from "react";
 import { useTenantNames } from "../../api/tenants";
 import { useScope } from "../../app/scope";
 import { Warning } from "../../ui/alerts";
-import { Dialog, FormDialog } from "../../ui/dialog";
+import { Dialog, DialogButton, FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { NativeSelect, TextInput } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
 import { PageLink } from "../../ui/PageLink";
 import { Literal } from "../../ui/values";
+import { CHATS, guessChat } from "../connectors/chats";
 import { checkSchemes, createConnector } from "../connectors/ConnectorForm";
+import { ConnectionTest } from "../connectors/dialogs";
+
+const FORMATS = [
+  { value: "raw", label: "Other webhook (JSON)" },
+  ...Object.entries(CHATS).map(([value, { label }]) => ({ value, label })),
+];
 
 export function WebhookForm() {
   const { tenant: current, isGlobal } = useScope();
   const tenants = useTenantNames().data ?? [current];
+  const [guessed, setGuessed] = useState<string>();
+  const [selected, setSelected] = useState<string>();
+  const format = selected ?? guessed ?? "raw";
 
   async function create(form: FormValues) {
     const tenant = form.optional("tenant") ?? current;
     const name = form.text("name");
     const url = [form.text("url").trim()];
     checkSchemes("http", url);
-    const { warnings } = await createConnector(tenant, name, { url, format: "raw", topics: ["$SYS-alarms"] });
+    const connector = await createConnector(tenant, name, { url, format, topics: ["$SYS-alarms"] });
     return (
       <Dialog title="Webhook created">
-        {warnings?.map((warning) => (
+        {connector.warnings?.map((warning) => (
           <Warning key={warning}>{warning}</Warning>
         ))}
         <span>
@@ -32,27 +43,38 @@ export function WebhookForm() {
           </PageLink>
           .
         </span>
+        <DialogButton label="Send a test message" mr="auto">
+          <ConnectionTest tenant={tenant} connector={connector} />
+        </DialogButton>
       </Dialog>
     );
   }
 
   return (
-    <FormDialog title="Send alarms to a webhook" verb="Create" submit={create}>
+    <FormDialog title="Send alarms to a chat or webhook" verb="Create" submit={create}>
       <TextInput
         name="url"
         label="URL"
-        description="Receives one JSON request for each raised or cleared alarm."
+        description="Receives one message for each raised or cleared alarm."
         placeholder="https://chat.example.com/hooks/KEY"
         required
         data-autofocus
+        onChange={(event) => setGuessed(guessChat(event.target.value))}
+      />
+      <NativeSelect
+        name="format"
+        label="Service"
+        data={FORMATS}
+        value={format}
+        onChange={(event) => setSelected(event.target.value)}
       />
       <div className="columns">
         {isGlobal && <NativeSelect name="tenant" label="Tenant" data={tenants} defaultValue={current} />}
         <TextInput name="name" label="Connector name" defaultValue="alarms" required />
       </div>
       <Note>
-        A tenant receives its own alarms. Those of the nodes, the cluster and other tenants reach only the tenant named
-        in <Literal>alarms.tenant</Literal> in the configuration file.
+        A tenant receives its own alarms. Those of the nodes, the cluster and other tenants go to the tenant named in{" "}
+        <Literal>alarms.tenant</Literal> in the configuration file, or to the only tenant.
       </Note>
     </FormDialog>
   );

@@ -13,7 +13,10 @@ import { EraseForm } from "../erasures/EraseForm";
 import { SUBSCRIPTION_COLUMNS } from "../subscriptions/SubscriberTable";
 import { DropTable } from "../why/Drops";
 import { Diagnosis } from "./Diagnosis";
-import { SessionFacts, TrafficFacts } from "./facts";
+import { AccessFacts, SessionFacts, TrafficFacts } from "./facts";
+import { Findings } from "./Findings";
+import { isInternal } from "./internal";
+import { PublishedTopics } from "./PublishedTopics";
 import { Queue } from "./Queue";
 import { RevokeForm } from "./RevokeForm";
 import { Timeline } from "./Timeline";
@@ -31,7 +34,9 @@ export function ClientDetail({ client }: { client: string }) {
     queryFn: () => bodyOf(api.GET("/tenants/{tenant}/devices/{client}", { params })),
   });
   const session = device?.session;
-  const actions = (
+  const internal = isInternal(client);
+  const list = internal ? "connectors" : "clients";
+  const actions = !internal && (
     <>
       {session?.connected && (
         <DialogButton label="Disconnect" needs="operator" variant="default">
@@ -57,7 +62,13 @@ export function ClientDetail({ client }: { client: string }) {
           </FormDialog>
         </DialogButton>
       )}
-      <DialogButton label="Ban" needs="operator" color="red" variant="light">
+      <DialogButton
+        label="Ban"
+        needs="operator"
+        color="red"
+        variant="light"
+        unavailable={Boolean(device?.ban) && "This client is already banned."}
+      >
         <BanForm client={client} />
       </DialogButton>
       <DialogButton label="Revoke" needs="operator" color="red" variant="light">
@@ -72,8 +83,8 @@ export function ClientDetail({ client }: { client: string }) {
     <Page
       title={client}
       summary={
-        <Anchor inherit href={href("clients", { tenant })}>
-          ← All clients
+        <Anchor inherit href={href(list, { tenant })}>
+          ← All {list}
         </Anchor>
       }
       actions={actions}
@@ -81,13 +92,16 @@ export function ClientDetail({ client }: { client: string }) {
       <ErrorAlert error={error} />
       <MissingEdges edges={device?.missing} />
       {!isFetched && <Loading />}
-      {device && <Diagnosis device={device} />}
+      {device && !internal && <Findings device={device} />}
+      {device && !internal && <Diagnosis device={device} />}
+      {device && <AccessFacts device={device} />}
       {session && <SessionFacts session={session} />}
       {device && <TrafficFacts traffic={device.traffic} />}
       {device && (
         <TabSet
           tabs={{
             Events: <Timeline device={device} />,
+            "Published topics": <PublishedTopics device={device} />,
             ...(session && {
               Subscriptions: (
                 <PagedTable

@@ -8,6 +8,7 @@ import { ConnectionState, Time } from "../../ui/values";
 import { ClientLink } from "./ClientLink";
 import { DeviceActions } from "./DeviceActions";
 import { EventBadge, EventDetail } from "./events";
+import { isInternal } from "./internal";
 
 const LIST_LIMIT = 50;
 const MAX_LIMIT = 250;
@@ -22,7 +23,8 @@ interface Props {
 
 /** Searches sessions and recently seen client IDs, so it also finds ended clean sessions and refused logins. */
 export function DeviceTable({ search, tenant, offlineOnly }: Props) {
-  const query = { search, tenant, limit: offlineOnly ? MAX_LIMIT : LIST_LIMIT };
+  // Internal sessions count against the limit, and are removed below.
+  const query = { search, tenant, limit: MAX_LIMIT };
   const { data, error } = useQuery({
     ...ON_DEMAND,
     gcTime: 0,
@@ -31,7 +33,8 @@ export function DeviceTable({ search, tenant, offlineOnly }: Props) {
     placeholderData: keepPreviousData,
   });
   if (!data) return error ? <ErrorAlert error={error} /> : <Loading />;
-  const devices = data.items.filter((device) => !(offlineOnly && device.connected));
+  const devices = data.items.filter((device) => !isInternal(device.client) && !(offlineOnly && device.connected));
+  const limit = offlineOnly ? MAX_LIMIT : LIST_LIMIT;
   return (
     <>
       <ErrorAlert error={error} />
@@ -41,7 +44,7 @@ export function DeviceTable({ search, tenant, offlineOnly }: Props) {
         <DataTable<Schemas["FoundDevice"]>
           label="Devices"
           empty="No devices found. The Why page lists logins that were refused before their tenant was known."
-          items={devices}
+          items={devices.slice(0, limit)}
           rowKey={(device) => `${device.tenant}/${device.client}`}
           columns={{
             "Client ID": (device) => <ClientLink client={device.client} tenant={device.tenant} />,
@@ -59,7 +62,7 @@ export function DeviceTable({ search, tenant, offlineOnly }: Props) {
           actions={(device) => <DeviceActions tenant={device.tenant} client={device.client} />}
         />
       )}
-      {data.more && <Note>More than {data.limit} devices match. Narrow the search to see the others.</Note>}
+      {(data.more || devices.length > limit) && <Note>More devices match. Narrow the search to see the others.</Note>}
     </>
   );
 }

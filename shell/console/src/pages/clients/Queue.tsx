@@ -10,6 +10,7 @@ import { PagedTable } from "../../ui/PagedTable";
 import { fromBase64, PayloadButton, PayloadPreview } from "../../ui/Payload";
 import { RefreshButton } from "../../ui/RefreshButton";
 import { Literal, Status, Time } from "../../ui/values";
+import { isInternal } from "./internal";
 
 /** The oldest messages of a session or group. */
 export function QueueTable({
@@ -54,7 +55,7 @@ export function Queue({ client }: { client: string }) {
     <>
       <Group gap="xs">
         <RefreshButton />
-        <DialogButton label="Purge" color="red" variant="light" needs="operator">
+        <DialogButton label="Purge" color="red" variant="light" needs={isInternal(client) ? "admin" : "operator"}>
           <FormDialog danger title={`Purge the queue of ${client}?`} verb="Purge" submit={purge}>
             Unsent messages are permanently dropped. Messages in flight and those of shared groups stay.
           </FormDialog>

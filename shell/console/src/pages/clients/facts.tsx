@@ -1,7 +1,8 @@
 // The figures on a device's page.
 import type { Schemas } from "../../api/client";
 import { formatBytes, formatCount, yesNo } from "../../ui/format";
-import { ConnectionState, Facts, Time } from "../../ui/values";
+import { PageLink } from "../../ui/PageLink";
+import { ConnectionState, Facts, Status, Time } from "../../ui/values";
 
 export function SessionFacts({ session }: { session: Schemas["SessionView"] }) {
   const { connection } = session;
@@ -40,6 +41,30 @@ export function TrafficFacts({ traffic }: { traffic: Schemas["ClientTraffic"] })
         "Messages to the client": formatCount(traffic.messages_out),
         "Bytes to the client": formatBytes(traffic.bytes_out),
         "Messages in the last minute": `${formatCount(traffic.recent_messages)} (${formatBytes(traffic.recent_bytes)})`,
+      }}
+    />
+  );
+}
+
+export function AccessFacts({ device: { certificate, ban } }: { device: Schemas["DeviceView"] }) {
+  if (!certificate && !ban) return null;
+  return (
+    <Facts
+      facts={{
+        ...(ban && {
+          Access: (
+            <>
+              <Status color="red">{ban.is_revocation ? "Revoked" : "Banned"}</Status>{" "}
+              <PageLink page="bans">See bans</PageLink>
+            </>
+          ),
+          Reason: ban.reason || "–",
+          "Ban expires": <Time ms={ban.until} absent="Never" />,
+        }),
+        ...(certificate && {
+          Certificate: certificate.subject,
+          "Certificate expires": <Time ms={certificate.expires} />,
+        }),
       }}
     />
   );

@@ -6,5 +6,7 @@ export type Filters = NonNullable<Routes["/tenants/{tenant}/clients"]["get"]["pa
 
 export function searchClients(tenant: string, filters: Filters): PageLoader<Client> {
   return (page) =>
-    api.GET("/tenants/{tenant}/clients", { params: { path: { tenant }, query: { ...filters, ...page } } });
+    api.GET("/tenants/{tenant}/clients", {
+      params: { path: { tenant }, query: { ...filters, ...page, internal: false } },
+    });
 }

@@ -8,6 +8,7 @@ import { formatAge, formatCount } from "../../ui/format";
 import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Detail, Locked, Status } from "../../ui/values";
+import { ClientDetail } from "../clients/ClientDetail";
 import { ConnectorForm } from "./ConnectorForm";
 import { DeadLetters } from "./DeadLetters";
 import { ConnectionTest, ConnectorDetails } from "./dialogs";
@@ -69,10 +70,11 @@ function LastError({ connector: { last_error, last_error_at } }: { connector: Co
 }
 
 /** Green means delivering or idle. A connector can be connected and still deliver nothing. */
-function statusOf(connector: Connector): ReactNode {
+export function statusOf(connector: Connector): ReactNode {
   const { state, stalled_since, waiting, delivered, received, dead_lettered, dead_letters, dropped } = connector;
   if (stalled_since) return <Status color="red">Stalled</Status>;
   if (state !== "connected") return STATES[state];
+  if (connector.rejecting) return <Status color="red">Target rejects all</Status>;
   if (waiting) return <Status color="yellow">Topics failing</Status>;
   // The drops of a connector that receives messages may be inbound.
   const hasFailures = dead_lettered || dead_letters || (dropped && !received);
@@ -96,7 +98,10 @@ function State({ connector }: { connector: Connector }): ReactNode {
 }
 
 export function Connectors(): ReactNode {
-  const name = useRoute().params.get("dead-letters");
+  const { params } = useRoute();
+  const client = params.get("client");
+  if (client) return <ClientDetail client={client} />;
+  const name = params.get("dead-letters");
   return name ? <DeadLetters name={name} /> : <ConnectorList />;
 }
 
@@ -161,7 +166,7 @@ function ConnectorList(): ReactNode {
         actions={(connector) => (
           <>
             <RowButton label="Test" needs="operator">
-              <ConnectionTest connector={connector} />
+              <ConnectionTest tenant={tenant} connector={connector} />
             </RowButton>
             {connector.owner === "file" ? <Locked /> : <Changes connector={connector} />}
           </>

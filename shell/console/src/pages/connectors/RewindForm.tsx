@@ -2,14 +2,16 @@ import { useState } from "react";
 import { api, bodyOf } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { Warning } from "../../ui/alerts";
-import { Dialog, FormDialog } from "../../ui/dialog";
+import { Dialog, DialogButton, FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { formatCount } from "../../ui/format";
 import { useCloseSignal } from "../../ui/useCloseSignal";
+import { overlap, useStreamFilters } from "../streams/filters";
 import { RewindField } from "../streams/RewindField";
+import type { Connector } from "./keys";
 
 /** Repeats the request, which the broker limits in time, until the rewind ends or the dialog closes. */
-export function RewindForm({ name }: { name: string }) {
+function RewindForm({ name }: { name: string }) {
   const path = { tenant: useScope().tenant, name };
   const closeSignal = useCloseSignal();
   const [progress, setProgress] = useState<{ added: number; isWaiting: boolean }>();
@@ -48,5 +50,31 @@ export function RewindForm({ name }: { name: string }) {
         </div>
       )}
     </FormDialog>
+  );
+}
+
+/** Whether a route may send topics of the stream. A route with quoted text is left to the broker to judge. */
+function maySend(route: string, stream: string): boolean {
+  const words = route
+    .trim()
+    .split(/\s+/)
+    .map((word) => (word === '""' ? "" : word));
+  const [pattern = "", direction, , localPrefix = ""] = words;
+  if (!pattern || words.some((word) => word.includes('"'))) return true;
+  return direction !== "in" && overlap(localPrefix + pattern, stream);
+}
+
+export function RewindButton({ connector: { name, settings } }: { connector: Connector }) {
+  const routes = [settings.topics ?? []].flat().map(String);
+  const lacksStream = useStreamFilters()?.every((stream) => !routes.some((route) => maySend(route, stream)));
+  return (
+    <DialogButton
+      label="Rewind"
+      variant="default"
+      mr="auto"
+      unavailable={lacksStream && "No stream keeps the topics of this connector."}
+    >
+      <RewindForm name={name} />
+    </DialogButton>
   );
 }

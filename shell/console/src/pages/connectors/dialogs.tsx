@@ -2,9 +2,8 @@ import { Alert } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { ON_DEMAND } from "../../api/cache";
 import { api, bodyOf } from "../../api/client";
-import { useScope } from "../../app/scope";
 import { ErrorAlert } from "../../ui/alerts";
-import { Dialog, DialogButton } from "../../ui/dialog";
+import { Dialog } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 import { Loading, Note } from "../../ui/Page";
 import { TabSet } from "../../ui/TabSet";
@@ -12,7 +11,7 @@ import { CodeBlock, Facts, Time } from "../../ui/values";
 import { ClientLink } from "../clients/ClientLink";
 import { typeOf, TYPES, type Connector, type ConnectorType } from "./keys";
 import { Preview } from "./Preview";
-import { RewindForm } from "./RewindForm";
+import { RewindButton } from "./RewindForm";
 import { TableDefinition } from "./TableDefinition";
 
 const TEST_SCOPES: Partial<Record<ConnectorType, string>> = {
@@ -42,9 +41,7 @@ export function ConnectorDetails({ connector }: { connector: Connector }) {
           "Time of the error": last_error_at ? <Time ms={last_error_at} /> : null,
         }}
       />
-      <DialogButton label="Rewind" variant="default" mr="auto">
-        <RewindForm name={connector.name} />
-      </DialogButton>
+      <RewindButton connector={connector} />
       <TabSet
         tabs={{
           Settings: <CodeBlock>{settings.join("\n")}</CodeBlock>,
@@ -63,17 +60,21 @@ export function ConnectorDetails({ connector }: { connector: Connector }) {
 }
 
 /** Tests the stored settings once, when it opens. */
-export function ConnectionTest({ connector }: { connector: Connector }) {
+export function ConnectionTest({ tenant, connector }: { tenant: string; connector: Connector }) {
   const { name } = connector;
-  const { tenant } = useScope();
+
   const { data, error, isPending } = useQuery({
     queryKey: ["connector-test", tenant, name],
+    // A refresh of the page's data must not send another test message.
+    staleTime: "static",
     queryFn: () => bodyOf(api.POST("/tenants/{tenant}/connectors/{name}/test", { params: { path: { tenant, name } } })),
     ...ON_DEMAND,
     gcTime: 0,
   });
   // A PostgreSQL test can also fail after connecting, because of the table.
-  const failure = connector.type === "postgres" ? "Cannot write to" : "Cannot connect to";
+  const connectFailure = connector.type === "postgres" ? "Cannot write to" : "Cannot connect to";
+  const failure = data?.sent_message ? "The test message did not reach" : connectFailure;
+  const success = data?.sent_message ? "Sent a test message to" : "Connected to";
   return (
     <Dialog title={`Connection test of ${name}`}>
       <ErrorAlert error={error} />
@@ -84,12 +85,17 @@ export function ConnectionTest({ connector }: { connector: Connector }) {
           key={index}
           className="wrap"
           color={error ? "red" : "green"}
-          title={`${error ? failure : "Connected to"} ${address}`}
+          title={`${error ? failure : success} ${address}`}
         >
           {error}
         </Alert>
       ))}
-      <Note>{TEST_SCOPES[typeOf(connector)] ?? "The test connects and logs in. It sends no message."}</Note>
+      {data?.sent_message && data.ok && (
+        <Note>Check that it appears: some services accept a message without showing it.</Note>
+      )}
+      {data && !data.sent_message && (
+        <Note>{TEST_SCOPES[typeOf(connector)] ?? "The test connects and logs in. It sends no message."}</Note>
+      )}
     </Dialog>
   );
 }

@@ -1,5 +1,6 @@
 // The settings of each connector type. They follow `ConnectorKeys` in the broker's config/connector.rs.
 import type { Schemas } from "../../api/client";
+import { CHATS } from "./chats";
 
 export type Connector = Schemas["ConnectorView"];
 export type ConnectorType = keyof typeof TYPES;
@@ -152,8 +153,8 @@ const ADVANCED: Record<string, Key[]> = {
     {
       name: "format",
       label: "Format",
-      input: ["auto", "raw", "json", "jsoneachrow", "influx"],
-      help: "auto: json. jsoneachrow: ClickHouse. influx: line protocol.",
+      input: ["auto", "raw", "json", "jsoneachrow", "influx", ...Object.keys(CHATS)],
+      help: "auto: json. jsoneachrow: ClickHouse. influx: line protocol. The others are chats, which take no client events.",
       types: ["http"],
     },
     {

@@ -15,6 +15,7 @@ import { ConnectionState, Facts, Literal, Locked } from "../../ui/values";
 import { ClientLink } from "../clients/ClientLink";
 import { QueueTable } from "../clients/Queue";
 import { settingOf, type Declaration } from "../streams/declaration";
+import { covers, useStreamFilters } from "../streams/filters";
 import { RewindField } from "../streams/RewindField";
 import { GroupForm } from "./GroupForm";
 import { describeOrder } from "./order";
@@ -50,6 +51,7 @@ function Actions({ group }: { group: Group }) {
   const { name, filter } = group;
   const path = { tenant: useScope().tenant, name };
   const declared = declarationOf(group);
+  const lacksStream = useStreamFilters()?.every((stream) => !covers(stream, filter));
   async function purge() {
     const { purged } = await bodyOf(api.DELETE(`${ROUTE}/queue`, { params: { path, query: { filter } } }));
     return <Dialog title="Backlog purged">Messages dropped: {formatCount(purged)}</Dialog>;
@@ -64,7 +66,12 @@ function Actions({ group }: { group: Group }) {
         </DialogButton>
       )}
       {declared && (
-        <DialogButton label="Rewind" variant="default" needs="operator">
+        <DialogButton
+          label="Rewind"
+          unavailable={lacksStream && "No stream keeps all topics of this group."}
+          variant="default"
+          needs="operator"
+        >
           <FormDialog title={`Rewind ${name}`} verb="Rewind" submit={rewind}>
             The group receives its messages since this time again. A stream must hold them.
             <RewindField />

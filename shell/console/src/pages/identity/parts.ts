@@ -93,6 +93,7 @@ export const PARTS: Part[] = [
       { name: "jwks_refresh", label: "Refresh interval", fallback: "5m" },
       { name: "jwks_pause", label: "Pause between fetches", fallback: "10s" },
       { name: "user_claim", label: "User claim", fallback: "sub" },
+      { name: "client_id_claim", label: "Client ID claim" },
       { name: "groups_claim", label: "Groups claim" },
       { name: "attributes_claim", label: "Attributes claim" },
       { name: "superuser_claim", label: "Superuser claim" },

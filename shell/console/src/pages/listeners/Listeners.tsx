@@ -8,13 +8,11 @@ import { Detail, Literal, Literals, Locked, Status, Time } from "../../ui/values
 import { ListenerForm } from "./forms";
 import { ClientCertificates, TlsDetails, TlsForm } from "./tls";
 
-/** The broker raises an alarm at the same time. */
-const EXPIRY_WARNING_MS = 30 * 86_400_000;
-
+/** It gives no warning of its own, because the alarm depends on the certificate's lifetime. */
 function describeExpiry(ms: number): ReactNode {
   const left = ms - Date.now();
   if (left <= 0) return <Status color="red">Expired</Status>;
-  return left < EXPIRY_WARNING_MS && <Status color="yellow">In {formatDuration(left)}</Status>;
+  return <Detail>in {formatDuration(left)}</Detail>;
 }
 
 function Actions({ listener }: { listener: Schemas["ListenerView"] }) {

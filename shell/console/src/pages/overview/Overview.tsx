@@ -42,13 +42,23 @@ const CHARTS: Record<string, Series<Sample>[]> = {
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 4 });
 const formatTotal = (value: number) => (value < 1e6 ? formatCount(value) : compact.format(value));
 
-function Totals({ sample }: { sample: Sample }) {
+function Totals({ sample, unrouted }: { sample: Sample; unrouted: number }) {
   const totals = {
     Connections: formatTotal(sample.connections),
     Subscriptions: formatTotal(sample.subscriptions),
     "Retained topics": formatTotal(sample.retained),
     "Message storage": formatBytes(sample.log_bytes),
-    "Total received": formatTotal(sample.published),
+    "Total received": (
+      <>
+        {formatTotal(sample.published)}
+        {unrouted > 0 && (
+          <Text size="xs" c="dimmed">
+            {formatTotal(unrouted)} had no subscriber
+          </Text>
+        )}
+      </>
+    ),
+
     "Total dropped": formatTotal(sample.dropped),
   };
   return (
@@ -93,7 +103,7 @@ export function Overview() {
         <>
           <MissingEdges edges={latest.missing} />
           {latest.connections <= 1 && latest.published === 0 && <FirstClient />}
-          <Totals sample={latest} />
+          <Totals sample={latest} unrouted={data?.unrouted ?? 0} />
           {range.value ? (
             <UsageCharts tenant={tenant} count={Number(range.value)} now={latest.at} />
           ) : (

@@ -14,7 +14,9 @@ export function useSamples(tenant?: string) {
     queryKey: ["samples", tenant],
     refetchInterval: POLL_INTERVAL_MS,
     async queryFn({ queryKey }) {
-      const { now, history, missing, version } = await bodyOf(api.GET("/overview", { params: { query: { tenant } } }));
+      const { now, history, missing, version, unrouted } = await bodyOf(
+        api.GET("/overview", { params: { query: { tenant } } }),
+      );
       const earlier = cache.getQueryData<{ live: Sample[] }>(queryKey)?.live ?? [];
       // Samples less than a second apart would give erratic rates.
       const live = [
@@ -23,7 +25,7 @@ export function useSamples(tenant?: string) {
       ];
       const gaps = history.filter(({ at }) => live.every((sample) => Math.abs(sample.at - at) > POLL_INTERVAL_MS));
       const samples: Sample[] = [...gaps, ...live].sort((a, b) => a.at - b.at);
-      return { live, samples, version };
+      return { live, samples, version, unrouted };
     },
   });
 }

@@ -1,5 +1,5 @@
 import { Group, Paper } from "@mantine/core";
-import { Fragment } from "react";
+import { Fragment, type ReactNode } from "react";
 import type { Schemas } from "../../api/client";
 import { Warning } from "../../ui/alerts";
 import { DataTable } from "../../ui/DataTable";
@@ -14,7 +14,7 @@ const LockedHeading = ({ children }: { children: string }) => (
   </Group>
 );
 
-export function FileRules({ configured }: { configured: Schemas["ConfiguredRules"] }) {
+export function FileRules({ configured, footer }: { configured: Schemas["ConfiguredRules"]; footer: ReactNode }) {
   return (
     <>
       {configured.rules.length > 0 && (
@@ -25,6 +25,7 @@ export function FileRules({ configured }: { configured: Schemas["ConfiguredRules
             empty="No configured rules."
             items={configured.rules}
             columns={RULE_COLUMNS}
+            footer={footer}
           />
         </>
       )}

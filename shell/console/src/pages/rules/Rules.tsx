@@ -1,5 +1,6 @@
 import { Group } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
+import type { ReactNode } from "react";
 import { api, bodyOf } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { ErrorAlert, Warning } from "../../ui/alerts";
@@ -8,11 +9,12 @@ import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
 import { Loading, Page } from "../../ui/Page";
 import { TabSet } from "../../ui/TabSet";
 import { RULE_COLUMNS } from "./columns";
+import { DefaultAccess } from "./DefaultAccess";
 import { FileRules } from "./FileRules";
 import { RuleForm } from "./RuleForm";
 import { loadRules, removeRules, replaceRules } from "./ruleList";
 
-function RuleTable({ tenant }: { tenant: string | null }) {
+function RuleTable({ tenant, footer }: { tenant: string | null; footer: ReactNode }) {
   const { data: list, error } = useQuery({ queryKey: ["rules", tenant], queryFn: () => loadRules(tenant) });
   if (!list) return error ? <ErrorAlert error={error} /> : <Loading />;
   return (
@@ -44,6 +46,7 @@ function RuleTable({ tenant }: { tenant: string | null }) {
         items={list.rules}
         empty={list.revision > 0 ? "The list is empty and grants no access." : "No stored rules."}
         columns={RULE_COLUMNS}
+        footer={footer}
         actions={(rule, index) => (
           <>
             <RowButton label="Edit">
@@ -76,11 +79,12 @@ function AllRules({ tenant }: { tenant: string | null }) {
     refetchInterval: false,
   });
   if (!isFetched) return <Loading />;
+  const footer = data && <DefaultAccess configured={data} ofNode={tenant === null} />;
   return (
     <>
       <ErrorAlert error={error} />
-      {!data?.rules.length && <RuleTable tenant={tenant} />}
-      {data && <FileRules configured={data} />}
+      {!data?.rules.length && <RuleTable tenant={tenant} footer={footer} />}
+      {data && <FileRules configured={data} footer={footer} />}
     </>
   );
 }

@@ -18,11 +18,7 @@ export function ScheduledBackups() {
       ))}
       <PagedTable
         label="Scheduled backups"
-        empty={
-          failures.length > 0
-            ? "No scheduled backups."
-            : "No scheduled backups. Set backup.dir in the configuration file to turn them on."
-        }
+        empty="No scheduled backups."
         load={() => api.GET("/backups")}
         columns={{
           Created: ({ created }) => <Time ms={created} />,

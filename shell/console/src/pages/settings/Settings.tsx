@@ -1,35 +1,15 @@
-import { Alert, Group } from "@mantine/core";
-import { api, bodyOf, type Schemas } from "../../api/client";
+import { Group } from "@mantine/core";
 import { useConsoleSettings } from "../../api/login";
 import { useBranding } from "../../app/branding";
-import { ErrorAlert, MissingEdges } from "../../ui/alerts";
-import { Dialog, DialogButton, FormDialog } from "../../ui/dialog";
+import { ErrorAlert } from "../../ui/alerts";
+import { DialogButton, FormDialog } from "../../ui/dialog";
 import { Heading, Note, Page } from "../../ui/Page";
 import { Facts, Locked } from "../../ui/values";
 import { BackupForm } from "./BackupForm";
 import { BrandingForm } from "./BrandingForm";
+import { reload } from "./reload";
 import { ScheduledBackups } from "./ScheduledBackups";
-
-async function reload() {
-  const { items, missing }: Schemas["Page_Reloaded"] & { missing?: string[] | null } = await bodyOf(
-    api.POST("/reload"),
-  );
-  return (
-    <Dialog title="Reload result">
-      <MissingEdges edges={missing} />
-      {items.map(({ node, error, warnings }) => (
-        <Alert
-          key={node}
-          className="wrap"
-          color={error ? "red" : warnings.length ? "yellow" : "green"}
-          title={`${node} ${error ? "keeps its previous" : "reloaded its"} configuration`}
-        >
-          {error ?? warnings.join("\n")}
-        </Alert>
-      ))}
-    </Dialog>
-  );
-}
+import { ScheduleForm } from "./ScheduleForm";
 
 export function Settings() {
   const { data, error } = useConsoleSettings();
@@ -75,7 +55,12 @@ export function Settings() {
         </DialogButton>
       </Group>
       <Note>An admin can save the whole broker or one tenant to a file while clients stay connected.</Note>
-      <Heading>Scheduled backups</Heading>
+      <Group justify="space-between">
+        <Heading>Scheduled backups</Heading>
+        <DialogButton label="Schedule backups" variant="default">
+          <ScheduleForm />
+        </DialogButton>
+      </Group>
       <ScheduledBackups />
     </Page>
   );

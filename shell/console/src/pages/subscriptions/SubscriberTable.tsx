@@ -26,7 +26,9 @@ export function SubscriberTable(filters: { topic?: string; search?: string }) {
       empty="No subscriptions found."
       inputs={[tenant, filters]}
       load={(page) =>
-        api.GET("/tenants/{tenant}/subscribers", { params: { path: { tenant }, query: { ...page, ...filters } } })
+        api.GET("/tenants/{tenant}/subscribers", {
+          params: { path: { tenant }, query: { ...page, ...filters, internal: false } },
+        })
       }
       columns={{
         "Client ID": ({ client }) => <ClientLink client={client} />,

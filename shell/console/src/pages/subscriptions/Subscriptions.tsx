@@ -2,10 +2,8 @@ import { Group } from "@mantine/core";
 import { useState } from "react";
 import { useScope } from "../../app/scope";
 import { SearchField } from "../../ui/fields";
-import { Page } from "../../ui/Page";
+import { Note, Page } from "../../ui/Page";
 import { RefreshButton } from "../../ui/RefreshButton";
-import { TabSet } from "../../ui/TabSet";
-import { GroupTable } from "../groups/GroupTable";
 import { SubscriberTable } from "./SubscriberTable";
 
 function ByTopic() {
@@ -18,6 +16,7 @@ function ByTopic() {
         <SearchField label="Text in filter or client ID" onSearch={setSearch} />
       </Group>
       <SubscriberTable topic={topic} search={search} />
+      <Note>Connectors and declared groups also receive messages. They are listed on their own pages.</Note>
     </>
   );
 }
@@ -30,7 +29,7 @@ export function Subscriptions() {
       summary={`The clients that receive each topic in tenant ${tenant}.`}
       actions={<RefreshButton />}
     >
-      <TabSet tabs={{ "By topic": <ByTopic />, "Shared groups": <GroupTable /> }} />
+      <ByTopic />
     </Page>
   );
 }

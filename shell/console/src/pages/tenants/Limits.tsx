@@ -1,22 +1,46 @@
 import { Checkbox } from "@mantine/core";
-import { api, ifMatch, type Schemas } from "../../api/client";
+import { api, ifMatch } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { ConfirmButton, FormDialog, RowButton } from "../../ui/dialog";
-import { formatBytes, formatCount } from "../../ui/format";
-import { TextInput } from "../../ui/inputs";
+import { formatCount } from "../../ui/format";
+import { NativeSelect, TextInput } from "../../ui/inputs";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { Literal, Locked, Meter, Status } from "../../ui/values";
+import { Locked, Meter, Status } from "../../ui/values";
+import { formatAmount, labelOf, type Limit } from "./limitText";
 
-type Limit = Schemas["LimitView"];
+/** These divide resources between tenants, so they have no hits to observe. */
+const SHARES = ["weight", "reserved_memory", "reserved_storage"];
 
-function formatAmount({ unit }: Limit, value: number) {
-  if (unit === "bytes") return formatBytes(value);
-  return unit === "count" ? formatCount(value) : `${formatCount(value)} ${unit}`;
+const CHOICES: Record<string, string[]> = { "true or false": ["Not allowed", "Allowed"], "0, 1 or 2": ["0", "1", "2"] };
+const INPUT_LABELS: Record<string, string> = {
+  bytes: "Value in bytes",
+  "bytes per second": "Value in bytes per second",
+  "per second": "Value per second",
+  time: "Value in seconds",
+};
+
+/** The API reports an explicit "none" as the largest 64-bit number. */
+const finite = (value?: number | null) => (value != null && value < 2 ** 64 ? value : undefined);
+
+function ValueField({ limit }: { limit: Limit }) {
+  const value = finite(limit.value);
+  const choices = CHOICES[limit.unit]?.map((label, index) => ({ label, value: String(index) }));
+  const props = {
+    name: "value",
+    label: INPUT_LABELS[limit.unit] ?? "Value",
+    description: `The configuration file and the command line call this limit ${limit.name}.`,
+    required: true,
+  };
+  if (choices)
+    return <NativeSelect {...props} data={choices} defaultValue={value ?? limit.node_default ?? 0} data-autofocus />;
+  return <TextInput {...props} type="number" min={0} defaultValue={value} data-autofocus />;
 }
 
 function LimitValue({ limit }: { limit: Limit }) {
-  const value = limit.value ?? limit.node_default;
+  // The node's storage limit per tenant is off at 0.
+  const nodeDefault = limit.name === "log_bytes" && limit.node_default === 0 ? null : limit.node_default;
+  const value = finite(limit.value ?? nodeDefault);
   return (
     <>
       {value == null ? "None" : formatAmount(limit, value)}{" "}
@@ -37,7 +61,7 @@ function LimitActions({ limit }: { limit: Limit }) {
       {limit.source === "api" && (
         <ConfirmButton
           verb="Remove"
-          subject={`the ${limit.name} limit`}
+          subject={`the limit "${labelOf(limit)}"`}
           submit={() => api.DELETE("/tenants/{tenant}/limits/{name}", target)}
         >
           The default for all tenants applies again.
@@ -45,7 +69,7 @@ function LimitActions({ limit }: { limit: Limit }) {
       )}
       <RowButton label="Set">
         <FormDialog
-          title={`Limit ${limit.name}`}
+          title={labelOf(limit)}
           submit={(form) =>
             api.PUT("/tenants/{tenant}/limits/{name}", {
               ...target,
@@ -54,21 +78,15 @@ function LimitActions({ limit }: { limit: Limit }) {
             })
           }
         >
-          <TextInput
-            name="value"
-            type="number"
-            min={0}
-            label={`Value (${limit.unit})`}
-            defaultValue={limit.value ?? ""}
-            required
-            data-autofocus
-          />
-          <Checkbox
-            name="observe"
-            label="Observe only"
-            description="Count hits without enforcing the limit."
-            defaultChecked={limit.observe}
-          />
+          <ValueField limit={limit} />
+          {!SHARES.includes(limit.name) && (
+            <Checkbox
+              name="observe"
+              label="Observe only"
+              description="Count hits without enforcing the limit."
+              defaultChecked={limit.observe}
+            />
+          )}
         </FormDialog>
       </RowButton>
     </>
@@ -85,13 +103,13 @@ export function Limits() {
         inputs={[tenant]}
         load={() => api.GET("/tenants/{tenant}/limits", { params: { path: { tenant } } })}
         columns={{
-          Name: (limit) => <Literal>{limit.name}</Literal>,
+          Name: (limit) => <span title={limit.name}>{labelOf(limit)}</span>,
           Limit: (limit) => <LimitValue limit={limit} />,
           Usage: (limit) => (
             <Meter
-              label={limit.name}
+              label={labelOf(limit)}
               used={limit.used}
-              limit={limit.value}
+              limit={finite(limit.value)}
               format={(value) => formatAmount(limit, value)}
             />
           ),

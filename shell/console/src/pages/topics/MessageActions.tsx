@@ -1,10 +1,11 @@
 import { useQuery } from "@tanstack/react-query";
-import { api, bodyOf } from "../../api/client";
+import { api, bodyOf, hasCode } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { ErrorAlert } from "../../ui/alerts";
 import { ConfirmButton, Dialog, RowButton } from "../../ui/dialog";
 import { Loading } from "../../ui/Page";
 import { fromBase64, Payload } from "../../ui/Payload";
+import { useRetainedValue, type Retained } from "./RetainedValue";
 
 function Message({ topic }: { topic: string }) {
   const params = { path: { tenant: useScope().tenant }, query: { topic } };
@@ -23,21 +24,24 @@ function Message({ topic }: { topic: string }) {
   );
 }
 
-export function MessageActions({ topic }: { topic: string }) {
+export function MessageActions({ topic, size }: Retained) {
+  const isDenied = hasCode(useRetainedValue({ topic, size }).error, "denied");
   const params = { path: { tenant: useScope().tenant }, query: { topic } };
   return (
     <>
-      <RowButton label="View" needs="viewer">
+      <RowButton label="View" needs="viewer" unavailable={isDenied && "A node rule hides this message."}>
         <Message topic={topic} />
       </RowButton>
-      <ConfirmButton
-        verb="Delete"
-        needs="operator"
-        subject={topic}
-        submit={() => api.DELETE("/tenants/{tenant}/retained/message", { params })}
-      >
-        New subscribers will no longer receive this message.
-      </ConfirmButton>
+      {!topic.startsWith("$SYS/") && (
+        <ConfirmButton
+          verb="Delete"
+          needs="operator"
+          subject={topic}
+          submit={() => api.DELETE("/tenants/{tenant}/retained/message", { params })}
+        >
+          New subscribers will no longer receive this message.
+        </ConfirmButton>
+      )}
     </>
   );
 }

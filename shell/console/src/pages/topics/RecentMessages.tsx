@@ -14,6 +14,7 @@ import { Note } from "../../ui/Page";
 import { fromBase64, PayloadButton, PayloadPreview } from "../../ui/Payload";
 import { chosen, UrlChoice, type Menu } from "../../ui/UrlChoice";
 import { Literal, Time } from "../../ui/values";
+import { overlap, useStreamFilters } from "../streams/filters";
 import { StreamForm } from "../streams/StreamForm";
 import { loadHistory, timeOf, type History, type Progress, type StoredMessage } from "./history";
 import { Plot } from "./Plot";
@@ -33,6 +34,17 @@ const RANGES: Menu = {
 
 function NoStream({ filter }: { filter: string }) {
   const mayCreate = useHasRole("admin");
+  const partial = useStreamFilters()?.find((stream) => overlap(stream, filter));
+  if (/^\$(SYS|share\/|since\/)/.test(filter)) return <Alert role="note" title="Streams cannot keep these topics" />;
+  // Streams cannot overlap, so the broker would refuse a new one.
+  if (partial) {
+    return (
+      <Alert role="note" title="No single stream keeps all these messages">
+        Narrow the filter to the topics of a stream, such as <Literal>{partial}</Literal>.
+      </Alert>
+    );
+  }
+
   return (
     <Alert role="note" title="No stream keeps these messages">
       <Group justify="space-between">

@@ -3,10 +3,11 @@ import { ChevronDown, ChevronRight, Dot } from "lucide-react";
 import { useState } from "react";
 import { ErrorAlert, MissingEdges } from "../../ui/alerts";
 import { Empty } from "../../ui/DataTable";
-import { formatBytes, formatCount } from "../../ui/format";
-import { Loading, Note } from "../../ui/Page";
+import { formatCount } from "../../ui/format";
+import { Loading } from "../../ui/Page";
 import { Literal, Status } from "../../ui/values";
 import { MessageActions } from "./MessageActions";
+import { RetainedValue } from "./RetainedValue";
 import { useTopicLevel, type TopicNode } from "./topicLevel";
 import { TopicLink } from "./TopicLink";
 
@@ -32,11 +33,13 @@ function Branch({ topic, retainedBytes, descendants, published, recentMessages }
         <Group gap={4} ml="auto" role="group" aria-label={topic}>
           {retainedBytes !== undefined && (
             <>
-              <Note>{formatBytes(retainedBytes)} retained</Note>
-              <MessageActions topic={topic} />
+              <RetainedValue topic={topic} size={retainedBytes} />
+              <MessageActions topic={topic} size={retainedBytes} />
             </>
           )}
-          {(published || retainedBytes !== undefined) && <TopicLink topic={topic} label="History" />}
+          {(published || retainedBytes !== undefined) && !topic.startsWith("$SYS") && (
+            <TopicLink topic={topic} label="History" />
+          )}
           <span className="tree-rate">{recentMessages ? `${formatCount(recentMessages)}/min` : ""}</span>
         </Group>
       </div>

@@ -11,6 +11,7 @@ import { TabSet } from "../../ui/TabSet";
 import { Literal, Time } from "../../ui/values";
 import { MessageActions } from "./MessageActions";
 import { RecentMessages } from "./RecentMessages";
+import { RetainedValue } from "./RetainedValue";
 import { TopicTree } from "./TopicTree";
 
 function RetainedMessages({ filter }: { filter: string }) {
@@ -27,11 +28,12 @@ function RetainedMessages({ filter }: { filter: string }) {
       rowKey={(message) => message.topic}
       columns={{
         Topic: (message) => <Literal>{message.topic}</Literal>,
+        Value: ({ topic, size }) => <RetainedValue topic={topic} size={size} />,
         Size: (message) => formatBytes(message.size),
         QoS: (message) => message.qos,
         Expires: (message) => <Time ms={message.expires} absent="Never" />,
       }}
-      actions={({ topic }) => <MessageActions topic={topic} />}
+      actions={({ topic, size }) => <MessageActions topic={topic} size={size} />}
     />
   );
 }
@@ -64,7 +66,10 @@ export function Topics() {
       ) : (
         <>
           <TopicTree />
-          <Note>Live topics come from samples, so a topic that a fast publisher rarely uses may be missing.</Note>
+          <Note>
+            The values are retained messages; Refresh reads them again. Live topics come from samples, so a topic that a
+            fast publisher rarely uses may be missing.
+          </Note>
         </>
       )}
     </Page>

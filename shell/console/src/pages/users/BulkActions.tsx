@@ -9,6 +9,7 @@ import { DialogButton, FormDialog } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 import { Note } from "../../ui/Page";
 import { useCloseSignal } from "../../ui/useCloseSignal";
+import { stillConnectedDialog } from "./stillConnected";
 
 type Action = Schemas["UserAction"];
 
@@ -28,13 +29,14 @@ function BulkForm({ action, verb, effect, names, onChanged }: FormProps) {
   const [done, setDone] = useState(0);
   const closeSignal = useCloseSignal();
 
-  async function send(): Promise<void> {
+  async function send() {
     for (let start = done; start < names.length && !closeSignal().aborted; start += NAMES_PER_REQUEST) {
       const part = names.slice(start, start + NAMES_PER_REQUEST);
       await api.POST("/tenants/{tenant}/user-batch", { params: { path: { tenant } }, body: { action, names: part } });
       setDone(start + part.length);
       onChanged(part);
     }
+    return action === "enable" ? null : stillConnectedDialog(tenant, names);
   }
 
   const total = formatCount(names.length);

@@ -1,4 +1,5 @@
 import { useState } from "react";
+import { Warning } from "../../ui/alerts";
 import { readCsv } from "../../ui/csv";
 import { Textarea, TextInput } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
@@ -60,4 +61,8 @@ export function CsvFields({ csv, setCsv, placeholder }: Props) {
       />
     </>
   );
+}
+
+export function IgnoredColumns({ names }: { names?: string[] | null }) {
+  return names?.length ? <Warning>Ignored columns: {names.join(", ")}</Warning> : null;
 }

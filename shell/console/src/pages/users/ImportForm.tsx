@@ -3,7 +3,7 @@ import { api, bodyOf, fieldError } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { Dialog, FormDialog } from "../../ui/dialog";
 import { Note } from "../../ui/Page";
-import { CsvFields } from "./CsvFields";
+import { CsvFields, IgnoredColumns } from "./CsvFields";
 
 export function ImportForm() {
   const { tenant } = useScope();
@@ -11,18 +11,24 @@ export function ImportForm() {
 
   async function send() {
     if (!csv) throw fieldError("csv", "Choose a file or paste its rows.");
-    const { imported } = await bodyOf(
+    const { imported, ignored_columns } = await bodyOf(
       api.POST("/tenants/{tenant}/user-import", { params: { path: { tenant } }, body: { csv } }),
     );
     return (
       <Dialog title="Import complete">
         Created {imported} {imported === 1 ? "user" : "users"}.
+        <IgnoredColumns names={ignored_columns} />
       </Dialog>
     );
   }
 
   return (
-    <FormDialog title={`Import users into ${tenant}`} verb="Import" submit={send}>
+    <FormDialog
+      title={`Import users into ${tenant}`}
+      verb="Import"
+      progress="Importing… Hashing many plain passwords takes a while."
+      submit={send}
+    >
       <Note>
         The first row names the columns: name, password or hash, and optionally client_type, groups, client_id,
         superuser, enabled and attribute.NAME. If any row is invalid, nothing is imported.

@@ -9,7 +9,7 @@ import type { FormValues } from "../../ui/form";
 import { formatCount } from "../../ui/format";
 import { NativeSelect } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
-import { CsvFields } from "./CsvFields";
+import { CsvFields, IgnoredColumns } from "./CsvFields";
 import { numberedCsv, NumberedNames } from "./NumberedNames";
 
 const SOURCES = [
@@ -34,6 +34,7 @@ function Outcome({ tenant, result }: { tenant: string; result: Schemas["Imported
           {skipped ? `Skipped ${formatCount(skipped)} that already existed.` : ""}
         </div>
       )}
+      <IgnoredColumns names={result.ignored_columns} />
       {credentials ? (
         <>
           <div>
@@ -71,7 +72,12 @@ export function OnboardForm() {
   }
 
   return (
-    <FormDialog title={`Onboard devices in ${tenant}`} verb="Create and download" submit={send}>
+    <FormDialog
+      title={`Onboard devices in ${tenant}`}
+      verb="Create and download"
+      progress="Creating the users…"
+      submit={send}
+    >
       <Note>Each device gets a user with a random password. You can download the passwords only once.</Note>
       <NativeSelect label="Names from" data={SOURCES} onChange={(event) => setFromCsv(event.target.value === "csv")} />
       {fromCsv ? (

@@ -15,7 +15,7 @@ import { RotationForm } from "./RotationForm";
 
 type Listing = Schemas["Rotations"] & { missing?: string[] | null };
 
-function RotationTable({ listing }: { listing: Listing }) {
+function RotationTable({ listing, locked }: { listing: Listing; locked?: boolean }) {
   const { tenant } = useScope();
   const isPartial = listing.incomplete || Boolean(listing.missing?.length);
   const countOld = (user: string) => listing.clients.filter((client) => client.user === user && client.uses_old).length;
@@ -34,7 +34,7 @@ function RotationTable({ listing }: { listing: Listing }) {
       }}
       actions={({ user }) => (
         <>
-          <RowButton label="Change deadline">
+          <RowButton label="Change deadline" unavailable={locked && "A password file holds the users of this tenant."}>
             <RotationForm user={user} inProgress />
           </RowButton>
           <ConfirmButton
@@ -53,14 +53,19 @@ function RotationTable({ listing }: { listing: Listing }) {
   );
 }
 
-export function Rotations() {
+export function useRotations(enabled = true) {
   const { tenant } = useScope();
-  const { data, error, isPending } = useQuery<Listing>({
+  return useQuery<Listing>({
     queryKey: ["rotations", tenant],
     queryFn: () => bodyOf(api.GET("/tenants/{tenant}/rotations", { params: { path: { tenant } } })),
     ...ON_DEMAND,
     gcTime: 0,
+    enabled,
   });
+}
+
+export function Rotations({ locked }: { locked?: boolean }) {
+  const { data, error, isPending } = useRotations();
   return (
     <>
       <Group justify="space-between">
@@ -73,7 +78,7 @@ export function Rotations() {
       {data?.incomplete && (
         <Warning>More clients may use an old password: the list is full, or a node has restarted.</Warning>
       )}
-      {data && <RotationTable listing={data} />}
+      {data && <RotationTable listing={data} locked={locked} />}
       {data && data.rotations.length > 0 && (
         <>
           <Heading>Their clients</Heading>

@@ -5,11 +5,12 @@ import { FormDialog } from "../../ui/dialog";
 import { toLines, type FormValues } from "../../ui/form";
 import { formatPairs } from "../../ui/format";
 import { NativeSelect, Textarea, TextInput } from "../../ui/inputs";
+import { stillConnectedDialog } from "./stillConnected";
 
 /** Edits `user`, or creates one. */
 export function UserForm({ user }: { user?: Schemas["UserView"] }) {
   const { tenant } = useScope();
-  function save(form: FormValues) {
+  async function save(form: FormValues) {
     const fields = {
       password: form.optional("password"),
       client_type: form.optional("client_type") as Schemas["ClientType"] | undefined,
@@ -18,16 +19,18 @@ export function UserForm({ user }: { user?: Schemas["UserView"] }) {
       enabled: form.checked("enabled"),
       superuser: form.checked("superuser"),
     };
-    return user
-      ? api.PATCH("/tenants/{tenant}/users/{user}", {
-          params: { path: { tenant, user: user.name } },
-          headers: ifMatch(user),
-          body: { ...fields, client_id: form.text("client_id") },
-        })
-      : api.POST("/tenants/{tenant}/users", {
-          params: { path: { tenant } },
-          body: { ...fields, name: form.text("name"), client_id: form.optional("client_id") },
-        });
+    if (!user) {
+      return api.POST("/tenants/{tenant}/users", {
+        params: { path: { tenant } },
+        body: { ...fields, name: form.text("name"), client_id: form.optional("client_id") },
+      });
+    }
+    await api.PATCH("/tenants/{tenant}/users/{user}", {
+      params: { path: { tenant, user: user.name } },
+      headers: ifMatch(user),
+      body: { ...fields, client_id: form.text("client_id") },
+    });
+    return fields.enabled ? null : stillConnectedDialog(tenant, [user.name]);
   }
   // The API cannot unset a client type.
   const types = [{ value: "", label: "Default", disabled: Boolean(user?.client_type) }, "device", "application"];

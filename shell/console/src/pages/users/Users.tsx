@@ -17,13 +17,15 @@ import { FileUsers } from "./FileUsers";
 import { ImportForm } from "./ImportForm";
 import { OnboardForm } from "./OnboardForm";
 import { RotationForm, ROTATIONS_TAB } from "./RotationForm";
-import { Rotations } from "./Rotations";
+import { Rotations, useRotations } from "./Rotations";
+import { stillConnectedDialog } from "./stillConnected";
 import { UserForm } from "./UserForm";
 
 function UserList({ locked }: { locked?: boolean }) {
   const { tenant } = useScope();
   const search = useRoute().params.get("search") ?? undefined;
   const maySelect = useHasRole("admin") && !locked;
+  const rotations = useRotations(maySelect).data?.rotations;
   const [selected, setSelected] = useState<ReadonlySet<string>>(new Set());
   const load: PageLoader<Schemas["UserView"]> = (page) =>
     api.GET("/tenants/{tenant}/users", { params: { path: { tenant }, query: { ...page, search } } });
@@ -43,7 +45,6 @@ function UserList({ locked }: { locked?: boolean }) {
 
   return (
     <>
-      {" "}
       <Group gap="xs">
         <SearchField label="Name, group or attribute" initial={search} onSearch={changeSearch} />
         {selected.size > 0 && <BulkActions selected={selected} load={load} select={setSelected} deselect={deselect} />}
@@ -68,30 +69,40 @@ function UserList({ locked }: { locked?: boolean }) {
           "Client ID pattern": (user) => <Literal>{user.client_id}</Literal>,
           Attributes: (user) => <Literals values={pairLines(user.attributes)} />,
         }}
-        actions={(user) => (
-          <>
-            <RowButton label="Edit">
-              <UserForm user={user} />
-            </RowButton>
-            <RowButton label="Rotate">
-              <RotationForm user={user.name} />
-            </RowButton>
-            <ConfirmButton
-              verb="Delete"
-              subject={user.name}
-              submit={() =>
-                api
-                  .DELETE("/tenants/{tenant}/users/{user}", {
-                    params: { path: { tenant, user: user.name } },
-                    headers: ifMatch(user),
-                  })
-                  .then(() => deselect([user.name]))
-              }
-            >
-              The user can no longer log in. Existing sessions remain until they end.
-            </ConfirmButton>
-          </>
-        )}
+        actions={(user) =>
+          locked ? (
+            <Locked />
+          ) : (
+            <>
+              <RowButton label="Edit">
+                <UserForm user={user} />
+              </RowButton>
+              <RowButton
+                label="Rotate"
+                unavailable={
+                  rotations?.some((rotation) => rotation.user === user.name) && "Finish the rotation in progress first."
+                }
+              >
+                <RotationForm user={user.name} />
+              </RowButton>
+              <ConfirmButton
+                verb="Delete"
+                subject={user.name}
+                submit={() =>
+                  api
+                    .DELETE("/tenants/{tenant}/users/{user}", {
+                      params: { path: { tenant, user: user.name } },
+                      headers: ifMatch(user),
+                    })
+                    .then(() => deselect([user.name]))
+                    .then(() => stillConnectedDialog(tenant, [user.name]))
+                }
+              >
+                The user can no longer log in. Existing sessions remain until they end.
+              </ConfirmButton>
+            </>
+          )
+        }
       />
       <FileUsers search={search} />
     </>
@@ -131,7 +142,7 @@ export function Users() {
       <TabSet
         initial={params.get("tab")}
         onChange={(tab) => replaceParams({ tab })}
-        tabs={{ Users: <UserList locked={locked} />, [ROTATIONS_TAB]: <Rotations /> }}
+        tabs={{ Users: <UserList locked={locked} />, [ROTATIONS_TAB]: <Rotations locked={locked} /> }}
       />
     </Page>
   );
