@@ -3,7 +3,7 @@
 import mqtt
 from client_steps import CLIENTS, NOT_AUTHORIZED, send
 from model import DEVICES, SUPERUSER, TOPICS, Authorization
-from steps import only_if, step
+from steps import only_if, perform, step
 from waiting import require, wait_while
 from world import ADMINISTRATIVE_ACTION, TENANT, password_hash
 
@@ -70,6 +70,21 @@ def set_password(world, to):
     tenant.former_passwords += tenant.passwords
     tenant.passwords = [password]
     try_passwords(world, edge=1)
+
+
+@step("rotations", weight=1, routes=["DELETE users/{user}"], edge=[0, 1], crashes=[0, 1])
+def replace_user(world, edge, crashes):
+    """A session is protected while its user exists, and no longer. It ends with the step."""
+    name = f"owner-{next(world.numbers)}"
+    world.admit(name, edge)
+    world.api("POST", f"{TENANT}/users", {"name": name, "hash": password_hash("secret")})
+    world.check_login(mqtt.connect_packet(name, name, expiry=0xFFFFFFFF), 0, 0)
+    if crashes:
+        perform(world, "crash")
+    successor = mqtt.connect_packet(name, SUPERUSER)
+    world.check_login(successor, edge, NOT_AUTHORIZED)
+    world.api("DELETE", f"{TENANT}/users/{name}")
+    world.check_login(successor, edge, 0)
 
 
 @step("rotations", weight=1, edge=[0, 1])

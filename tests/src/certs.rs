@@ -66,7 +66,7 @@ impl Authority {
         self.sign(params, ExtendedKeyUsagePurpose::ServerAuth)
     }
 
-    /// Issues a server certificate that expires in `days` days, or has already expired if `days` is negative.
+    /// Issues an old server certificate that expires in `days` days, or has already expired if `days` is negative.
     pub fn server_for_days(&self, ip: std::net::IpAddr, days: i64) -> Pair {
         let mut params = params_with_cn("mast test broker");
         params.subject_alt_names = vec![SanType::IpAddress(ip)];
@@ -75,7 +75,7 @@ impl Authority {
             let step = std::time::Duration::from_secs(n.unsigned_abs() * 86_400);
             if n < 0 { now - step } else { now + step }
         };
-        (params.not_before, params.not_after) = (day(days.min(0) - 1).into(), day(days).into());
+        (params.not_before, params.not_after) = (day(days.min(0) - 80).into(), day(days).into());
         self.sign(params, ExtendedKeyUsagePurpose::ServerAuth)
     }
 

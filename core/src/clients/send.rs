@@ -107,7 +107,8 @@ impl Clients {
 
             self.followups.push(Followup::Moved(id));
         }
-        if session.feed().is_behind() || session.feed().is_full(settings.queue_messages, settings.queue_bytes)
+        if session.feed().is_behind()
+            || session.feed().is_loaded(settings.queue_messages, settings.queue_bytes)
         {
             session.feed_mut().fall_behind(&self.head);
             if qos == QoS::AtMostOnce {
@@ -235,7 +236,8 @@ impl Clients {
         let tenant = conn.tenant();
         let is_restricted = || restrictions.of(tenant).is_some_and(|restriction| restriction.output);
         let has_backlog_room = || {
-            !is_restricted() && session.feed().has_room_for_qos0(&self.settings, options.qos0_backlog_bytes())
+            !is_restricted()
+                && session.feed().qos0_backlog().has_room(&self.settings, options.qos0_backlog_bytes())
         };
         let is_blocked = conn.is_slow(self.settings.out_high_water);
         let slow = is_blocked && !has_backlog_room() || conn.is_slow(SHED_MIN_BYTES) && is_restricted();
@@ -326,6 +328,10 @@ impl Clients {
             let (feed, window) = session.feed_and_window_mut();
             let Some(next) = feed.pending().front() else { break };
             if conn.out().len() >= self.settings.out_high_water {
+                // A QoS 0 backlog may never end, so log reads and retained scans do not wait for that.
+                if feed.qos0_backlog().messages() == feed.pending().len() {
+                    break;
+                }
                 return;
             }
             if next.message.is_expired(self.now.wall) {

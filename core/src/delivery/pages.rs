@@ -190,8 +190,9 @@ pub(crate) fn log_read(clients: &mut Clients, id: SessionId) -> Option<Reader> {
     let (max_messages, max_bytes) = (settings.queue_messages, settings.queue_bytes);
     let session = clients.session(id)?;
     let filters = session.log_filters();
-    let room = max_messages.saturating_sub(session.feed().pending().len()).clamp(1, PAGE_MESSAGES);
-    let bytes = max_bytes.saturating_sub(session.feed().pending_bytes()).clamp(1, PAGE_BYTES as usize);
+    let (queued, queued_bytes) = session.feed().load();
+    let room = max_messages.saturating_sub(queued).clamp(1, PAGE_MESSAGES);
+    let bytes = max_bytes.saturating_sub(queued_bytes).clamp(1, PAGE_BYTES as usize);
     let read = LogRead {
         tenant: session.tenant(),
         filters,

@@ -482,8 +482,7 @@ impl Groups {
             return;
         }
         let logged = item.pos.is_some();
-        let may_exceed = live_only && group.feed.has_room_for_qos0(settings, cx.options.qos0_backlog_bytes());
-        if group.feed.is_behind() || group.feed.is_full(max_messages, max_bytes) && !may_exceed {
+        if group.feed.is_behind() || group.feed.is_full(max_messages, max_bytes) {
             if live_only {
                 let lost = Lost::parts(&item.parts, QoS::AtMostOnce);
                 cx.clients.dropped(Drop::SlowConsumerQos0, &group.party(), &lost);

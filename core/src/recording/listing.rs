@@ -62,7 +62,10 @@ impl Listing {
             _ => match take_event(kind, &mut from, &mut Vec::new())? {
                 Event::Input(input) => see(now, Seen::Input(&input)),
                 Event::Unread { conn, unread } => see(now, Seen::Unread { conn, unread }),
-                Event::Options(_) | Event::Restrict(_) | Event::OwnerChecked { .. } => {}
+                Event::Options(_)
+                | Event::Restrict(_)
+                | Event::ListedUser(_)
+                | Event::OwnerChecked { .. } => {}
             },
         }
         self.now = now;

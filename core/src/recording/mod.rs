@@ -185,6 +185,10 @@ impl Recorder {
                 self.step(kind::RESTRICT, now);
                 restrictions.put(&mut self.out);
             }
+            Event::ListedUser(conn) => {
+                self.step(kind::LISTED_USER, now);
+                conn.put(&mut self.out);
+            }
             Event::OwnerChecked { conn, status } => {
                 self.step(kind::OWNER_CHECKED, now);
                 conn.put(&mut self.out);

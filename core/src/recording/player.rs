@@ -208,7 +208,10 @@ impl Player {
                         self.checksum.observe_input(input);
                     }
                     &Event::Unread { conn, unread } => see(now, Seen::Unread { conn, unread }),
-                    Event::Options(_) | Event::Restrict(_) | Event::OwnerChecked { .. } => {}
+                    Event::Options(_)
+                    | Event::Restrict(_)
+                    | Event::ListedUser(_)
+                    | Event::OwnerChecked { .. } => {}
                 }
                 self.shard.apply(now, event);
                 self.block = block;

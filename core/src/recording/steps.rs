@@ -26,6 +26,7 @@ pub(super) mod kind {
     pub const SNAPSHOT: u8 = 6;
     /// A poll that left the pending work for later.
     pub const POLL_EFFECTS: u8 = 7;
+    pub const LISTED_USER: u8 = 12;
     pub const OWNER_CHECKED: u8 = 13;
     pub const OPTIONS: u8 = 14;
     pub const RESTRICT: u8 = 15;
@@ -151,6 +152,7 @@ pub(super) fn put_input(input: &Input<'_>, stream: Option<&mut Stream>, out: &mu
 pub(super) fn take_event<'b>(kind: u8, from: &mut Source<'_>, block: &'b mut Vec<u8>) -> Option<Event<'b>> {
     Some(match kind {
         kind::OPTIONS => Event::Options(Field::take(from)?),
+        kind::LISTED_USER => Event::ListedUser(take_conn(from)?),
         kind::OWNER_CHECKED => Event::OwnerChecked { conn: take_conn(from)?, status: Field::take(from)? },
         kind::RESTRICT => Event::Restrict(Field::take(from)?),
         kind::UNREAD => Event::Unread { conn: take_conn(from)?, unread: Field::take(from)? },

@@ -324,8 +324,9 @@ impl Scans {
         let settings = &cx.clients.settings;
         let (queue, bytes, high) = (settings.queue_messages, settings.queue_bytes, settings.out_high_water);
         let room = cx.clients.session(session_id).map(|s| {
-            let free = (queue / 2).max(1).saturating_sub(s.feed().pending().len());
-            (if s.feed().pending_bytes() >= bytes / 2 { 0 } else { free }, s.conn(), s.tenant())
+            let (queued, queued_bytes) = s.feed().load();
+            let free = (queue / 2).max(1).saturating_sub(queued);
+            (if queued_bytes >= bytes / 2 { 0 } else { free }, s.conn(), s.tenant())
         });
         let (room, conn, tenant) = match room {
             Some((room, Some(conn), tenant)) => (room, conn, tenant),
@@ -334,7 +335,10 @@ impl Scans {
                 return;
             }
         };
-        let blocked = cx.clients.conn(conn).is_none_or(|c| c.out().len() >= high / 2);
+        // A QoS 0 backlog keeps the socket buffer full.
+        let has_backlog =
+            cx.clients.session(session_id).is_some_and(|s| s.feed().qos0_backlog().messages() > 0);
+        let blocked = cx.clients.conn(conn).is_none_or(|c| c.out().len() >= high / 2 && !has_backlog);
         let Some(scan) = self.scans.get_mut(&token).debug_expect("a ready scan exists") else { return };
         if room == 0 || blocked {
             // `pump` wakes it when there is room.

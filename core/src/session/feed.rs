@@ -8,16 +8,20 @@
 //! only, which then reads it in turn.
 
 use crate::erasure::{Erasure, erase};
+use crate::field::Added;
 use crate::ids::OpId;
 use crate::message::{Message, QoS};
 use crate::peer::GroupRef;
-use crate::settings::Settings;
+use crate::session::qos0_backlog::Qos0Backlog;
 use crate::store::port::CommitResult;
 use crate::store::position::{EMBEDDED, Partition, Position, Seq};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use core::hash::BuildHasher;
 use smallvec::SmallVec;
+
+/// An empty queue with room for more messages than this is freed. Only a QoS 0 backlog grows so large by default.
+const MAX_IDLE_CAPACITY: usize = 1024;
 
 /// The origin of a queued message, which determines what is updated when its delivery ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +62,8 @@ pub(crate) struct Feed {
     pending: VecDeque<Queued>,
     pending_bytes: usize,
     /// Number of QoS 0 messages in `pending`. Live QoS 0 messages must not overtake them.
-    pending_qos0: usize,
+    pending_qos0: u32,
+    qos0_backlog: Added<Qos0Backlog>,
     /// The receiver reads from the log. Live logged messages are skipped, and unlogged ones are spilled to
     /// the log.
     behind: bool,
@@ -88,7 +93,7 @@ pub(crate) struct Feed {
 
 crate::field::fields! {
     Feed {
-        pending, pending_bytes, pending_qos0, behind, read_pos, offered, due, overflows_from, reading, spills, waits,
+        pending, pending_bytes, pending_qos0, qos0_backlog, behind, read_pos, offered, due, overflows_from, reading, spills, waits,
         left_qos0,
     }
 }
@@ -142,13 +147,18 @@ impl Feed {
 
     fn recount(&mut self) {
         self.pending_bytes = self.pending.iter().map(|q| q.message.size()).sum();
-        self.pending_qos0 = self.pending.iter().filter(|q| q.qos == QoS::AtMostOnce).count();
+        self.pending_qos0 = self.pending.iter().filter(|q| q.qos == QoS::AtMostOnce).count() as u32;
+        *self.qos0_backlog = Qos0Backlog::default();
+        for queued in &self.pending {
+            self.qos0_backlog.add(queued);
+        }
     }
 
     /// Queues a message that a group member returned: a logged one in log order, any other at the front.
     pub fn put_back(&mut self, queued: Queued) {
         self.pending_bytes += queued.message.size();
-        self.pending_qos0 += usize::from(queued.qos == QoS::AtMostOnce);
+        self.pending_qos0 += u32::from(queued.qos == QoS::AtMostOnce);
+        self.qos0_backlog.add(&queued);
         let at = match (queued.source, queued.pos) {
             (Source::Log, Some((partition, seq))) => self
                 .pending
@@ -184,7 +194,7 @@ impl Feed {
         self.behind
             && !self.waits
             && !self.is_reading()
-            && !self.is_full(max_messages.max(1), max_bytes.max(1))
+            && !self.is_loaded(max_messages.max(1), max_bytes.max(1))
     }
 
     /// Records a read. The result of any earlier one will be ignored.
@@ -213,29 +223,47 @@ impl Feed {
 
     pub fn push(&mut self, queued: Queued) {
         self.pending_bytes += queued.message.size();
-        self.pending_qos0 += usize::from(queued.qos == QoS::AtMostOnce);
+        self.pending_qos0 += u32::from(queued.qos == QoS::AtMostOnce);
+        self.qos0_backlog.add(&queued);
         self.pending.push_back(queued);
     }
 
     pub fn push_front(&mut self, queued: Queued) {
         self.pending_bytes += queued.message.size();
-        self.pending_qos0 += usize::from(queued.qos == QoS::AtMostOnce);
+        self.pending_qos0 += u32::from(queued.qos == QoS::AtMostOnce);
+        self.qos0_backlog.add(&queued);
         self.pending.push_front(queued);
     }
 
     pub fn pop(&mut self) -> Option<Queued> {
         let queued = self.pending.pop_front()?;
         self.pending_bytes -= queued.message.size();
-        self.pending_qos0 -= usize::from(queued.qos == QoS::AtMostOnce);
+        self.pending_qos0 -= u32::from(queued.qos == QoS::AtMostOnce);
+        self.qos0_backlog.remove(&queued);
+        if self.pending.is_empty() && self.pending.capacity() > MAX_IDLE_CAPACITY {
+            self.pending = VecDeque::new();
+        }
         Some(queued)
     }
 
-    /// Whether a QoS 0 message may join a backlog that can use `memory` bytes. The log cannot hold it, so it is refused only
-    /// when the queue has reached both limits: a burst may have many small messages or a few large ones.
-    pub fn has_room_for_qos0(&self, settings: &Settings, memory: usize) -> bool {
-        const ENTRY_BYTES: usize = 192;
-        let used = self.pending_bytes + self.pending.len() * ENTRY_BYTES;
-        used < memory && (self.pending_qos0 < settings.queue_messages || used < settings.queue_bytes)
+    pub fn qos0_backlog(&self) -> Qos0Backlog {
+        *self.qos0_backlog
+    }
+
+    /// The messages and bytes in the queue, apart from the QoS 0 backlog.
+    pub fn load(&self) -> (usize, usize) {
+        (self.pending.len() - self.qos0_backlog.messages(), self.pending_bytes - self.qos0_backlog.bytes())
+    }
+
+    /// Whether the [load](Feed::load) has reached either limit.
+    pub fn is_loaded(&self, max_messages: usize, max_bytes: usize) -> bool {
+        let (messages, bytes) = self.load();
+        messages >= max_messages || bytes >= max_bytes
+    }
+
+    /// Returns the number of messages.
+    pub fn drop_qos0_backlog(&mut self) -> usize {
+        self.retain(|queued| !Qos0Backlog::includes(queued))
     }
 
     /// Whether the queue has reached either limit.

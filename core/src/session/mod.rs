@@ -16,6 +16,7 @@ pub(crate) mod feed;
 pub(crate) mod maybe_sent;
 pub(crate) mod outgoing;
 pub(crate) mod presence;
+mod qos0_backlog;
 pub(crate) mod record;
 pub(crate) mod replay_progress;
 pub(crate) mod replays;

@@ -34,6 +34,8 @@ const FORMAT_PARTITIONS: u8 = 4;
 
 /// In [`SessionRecord::kind`], from cluster level 5: the session is offline, and only waits for its client or its expiry.
 pub(crate) const DORMANT: u8 = 4;
+/// In [`SessionRecord::kind`]: its user was a password user at its last login. Releases up to 0.1.3 ignore it.
+pub(crate) const LISTED_OWNER: u8 = 16;
 
 /// A session's identity, owner, expiry and will. Stored in [`crate::store::key::Space::Session`].
 #[derive(Clone, Debug, PartialEq)]
@@ -60,7 +62,7 @@ pub(crate) struct SessionRecord {
     pub claims: Claims,
     pub will: Option<Will>,
     /// Flags, which a release ignores unless it knows them: [`crate::report::client_events::OWES_DISCONNECT`],
-    /// [`super::presence::OWES_PRESENCE`], [`DORMANT`] and [`super::maybe_sent::UNLISTED_DELIVERIES`].
+    /// [`super::presence::OWES_PRESENCE`], [`DORMANT`], [`LISTED_OWNER`] and [`super::maybe_sent::UNLISTED_DELIVERIES`].
     pub kind: u8,
 }
 

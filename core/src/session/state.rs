@@ -22,7 +22,7 @@ use crate::session::feed::{Feed, Queued, Source};
 use crate::session::inbound::InboundIds;
 use crate::session::maybe_sent::{MaybeSent, UNLISTED_DELIVERIES};
 use crate::session::presence::{OWES_PRESENCE, Presence};
-use crate::session::record::SessionRecord;
+use crate::session::record::{LISTED_OWNER, SessionRecord};
 use crate::session::replays::Replays;
 use crate::session::stored::Stored;
 use crate::session::will::Will;
@@ -61,6 +61,8 @@ pub(crate) struct Session {
     client_id: Box<str>,
     /// The user that owns the session; `None` if anonymous.
     principal: Option<Box<str>>,
+    /// See [`LISTED_OWNER`].
+    has_listed_owner: Added<bool>,
     /// Claims from the credential of its last connection.
     claims: Claims,
     /// Its permissions; `None` if everything is allowed.
@@ -106,7 +108,7 @@ pub(crate) struct Session {
 
 crate::field::fields! {
     Session {
-        conn, mount, uid, feed, window, maybe_sent, persistent, client_id, principal, claims, permissions, expiry_secs, epoch, stored,
+        conn, mount, uid, feed, window, maybe_sent, persistent, client_id, has_listed_owner, principal, claims, permissions, expiry_secs, epoch, stored,
         subscriptions, inbound, will, away, presence, redirected, backlog, reloading, scans, replays, busy, waiting, log_filters,
         newest_start, last_disconnect;
         subscription_bytes(put_skipped, take_default), shared_index(put_skipped, take_default)
@@ -266,6 +268,7 @@ impl Session {
             uid,
             feed: Feed::default(),
             maybe_sent: Added::default(),
+            has_listed_owner: Added::default(),
             window: DeliveryWindow::default(),
             persistent: false,
             client_id,
@@ -304,6 +307,7 @@ impl Session {
         now: Now,
     ) -> Session {
         let mut session = Session {
+            has_listed_owner: (record.kind & LISTED_OWNER != 0).into(),
             claims: record.claims,
             persistent: record.persistent,
             expiry_secs: record.expiry_secs,
@@ -326,6 +330,9 @@ impl Session {
         }
         if !self.maybe_sent.is_empty() {
             kind |= UNLISTED_DELIVERIES;
+        }
+        if *self.has_listed_owner {
+            kind |= LISTED_OWNER;
         }
         SessionRecord {
             uid: self.uid,
@@ -411,7 +418,12 @@ impl Session {
 
 /// Connecting and disconnecting.
 impl Session {
-    pub fn set_principal(&mut self, principal: Option<&str>) {
+    pub fn has_listed_owner(&self) -> bool {
+        *self.has_listed_owner
+    }
+
+    pub fn set_owner(&mut self, principal: Option<&str>, is_listed: bool) {
+        *self.has_listed_owner = is_listed;
         if self.principal() != principal {
             self.principal = principal.map(Box::from);
         }
@@ -446,6 +458,7 @@ impl Session {
     /// lost. `head` is the log position offered to all sessions.
     pub fn suspend_deliveries(&mut self, head: &Position) -> u64 {
         debug_assert!(self.conn.is_none());
+        let unsent = self.feed.drop_qos0_backlog() as u64;
         if !self.feed.is_behind() && self.feed.pending().is_empty() && self.replays.iter().next().is_none() {
             // Whatever is still unacknowledged is in the window now.
             *self.maybe_sent = MaybeSent::default();
@@ -455,7 +468,7 @@ impl Session {
         self.window.mark_all_unsent();
         self.feed.cancel_read();
         (self.reloading, self.scans) = (false, 0);
-        self.feed.rewind(head)
+        unsent + self.feed.rewind(head)
     }
 
     /// Stops a connector's deliveries, and frees the messages after the packet ID `last_kept` that the log can supply

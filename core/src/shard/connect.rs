@@ -25,7 +25,7 @@ use crate::session::presence::Presence;
 use crate::session::will::Will;
 use crate::session::{Login, Session};
 use crate::shard::close::for_each_qos0;
-use crate::shard::owner_checks::OwnerStatus;
+use crate::shard::owner_checks::{self, OwnerStatus};
 use crate::shard::presence;
 use crate::shard::{Shard, timeouts};
 use crate::store::port::{CommitResult, Refusal, Write};
@@ -138,10 +138,13 @@ impl Shard {
                 match self.owner_checks.status(id, session.principal()) {
                     OwnerStatus::Protected => {
                         let owner = session.principal().map(Box::from);
-                        return self.check_owner(id, owner, Box::new(admission.clone()));
+                        let is_listed = session.has_listed_owner();
+                        return owner_checks::begin(self, id, owner, is_listed, Box::new(admission.clone()));
                     }
                     // Rules apply to every delivery, but a service has allowed the subscriptions only for the former user.
-                    OwnerStatus::Gone => may_resume = self.cx.options.service(mount.tenant()).is_none(),
+                    OwnerStatus::Gone => {
+                        may_resume = user.is_some() && self.cx.options.service(mount.tenant()).is_none()
+                    }
                     OwnerStatus::Renamed => {}
                 }
             }
@@ -253,7 +256,7 @@ impl Shard {
             || client_events::is_wanted(&self.cx, (mount.tenant(), client_id), ClientEvent::Disconnect);
         let Some(session) = self.cx.clients.live_session(session_id) else { return };
         let persists = !session.is_persistent() && expiry > 0;
-        session.set_principal(user);
+        session.set_owner(user, self.owner_checks.is_listed(id));
         let replaced = session.attach(login);
         *session.presence_mut() = Presence::new(owes_presence);
         // The will to put back if the commit fails.

@@ -17,6 +17,9 @@ pub enum Event<'a> {
     Options(ShardOptions),
     /// Replaces the restrictions of the tenants that hold too much memory.
     Restrict(Restrictions),
+    /// Precedes the admission of a connection whose user is in a password file or in the store.
+    #[doc(hidden)]
+    ListedUser(ConnId),
     /// The response to [`Shard::owner_check`](super::Shard::owner_check).
     #[doc(hidden)]
     OwnerChecked {

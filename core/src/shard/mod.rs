@@ -206,9 +206,10 @@ impl Shard {
                 self.adapt_lease();
                 self.groups.follow_declarations(&mut self.cx);
             }
+            Event::ListedUser(conn) => self.owner_checks.note_listed(conn),
             Event::OwnerChecked { conn, status } => {
                 self.set_time(now);
-                self.owner_checked(conn, status);
+                owner_checks::finish(self, conn, status);
                 self.settle();
             }
             Event::Restrict(restrictions) => *self.cx.restrictions = restrictions,
@@ -330,6 +331,13 @@ impl Shard {
     /// nodes that the most expensive one visited. A driver can read less from such a tenant at a time.
     pub fn pop_expensive_tenant(&mut self) -> Option<(crate::ids::TenantId, usize)> {
         self.fanout_load.pop_expensive()
+    }
+
+    /// The next request that the driver has yet to respond to with [`Event::OwnerChecked`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn owner_check(&self) -> Option<owner_checks::OwnerCheck<'_>> {
+        self.owner_checks.first_waiting()
     }
 
     /// The connection that a CONNECT with this client ID would take over.

@@ -6,7 +6,7 @@ use crate::conn::handshake::Admission;
 use crate::ids::{ConnId, TenantId};
 use crate::shard::Shard;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 
 /// A request to the driver, which responds with [`Event::OwnerChecked`](super::event::Event::OwnerChecked).
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +18,8 @@ pub struct OwnerCheck<'a> {
     pub tenant: TenantId,
     /// The session's user; `None` if it is anonymous.
     pub owner: Option<&'a str>,
+    /// The owner was a password user at its last login, so the driver can tell whether it still exists.
+    pub is_listed: bool,
     /// The connection's user; `None` if it is anonymous.
     pub newcomer: Option<&'a str>,
 }
@@ -40,10 +42,11 @@ crate::field::variants! { OwnerStatus { 0 Protected, 1 Gone, 2 Renamed } }
 struct Waiting {
     conn: ConnId,
     owner: Option<Box<str>>,
+    is_listed: bool,
     admission: Box<Admission>,
 }
 
-crate::field::fields! { Waiting { conn, owner, admission } }
+crate::field::fields! { Waiting { conn, owner, is_listed, admission } }
 
 impl PartialEq for Waiting {
     fn eq(&self, other: &Waiting) -> bool {
@@ -64,9 +67,11 @@ crate::field::fields! { Checked { owner, status } }
 pub(crate) struct OwnerChecks {
     waiting: BTreeMap<u32, Waiting>,
     checked: BTreeMap<u32, Checked>,
+    /// The connections of password users that are not online yet.
+    listed: BTreeSet<u32>,
 }
 
-crate::field::fields! { OwnerChecks { waiting, checked } }
+crate::field::fields! { OwnerChecks { waiting, checked, listed } }
 
 impl OwnerChecks {
     /// An owner is protected unless the driver has reported otherwise for this connection.
@@ -77,43 +82,54 @@ impl OwnerChecks {
         }
     }
 
+    pub fn note_listed(&mut self, conn: ConnId) {
+        self.listed.insert(conn.idx);
+    }
+
+    pub fn is_listed(&self, conn: ConnId) -> bool {
+        self.listed.contains(&conn.idx)
+    }
+
     pub fn forget(&mut self, conn: ConnId) {
+        self.listed.remove(&conn.idx);
         self.waiting.remove(&conn.idx);
         self.checked.remove(&conn.idx);
     }
-}
 
-impl Shard {
-    /// The next request that the driver has yet to respond to.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn owner_check(&self) -> Option<OwnerCheck<'_>> {
-        let (_, waiting) = self.owner_checks.waiting.first_key_value()?;
+    pub fn first_waiting(&self) -> Option<OwnerCheck<'_>> {
+        let (_, waiting) = self.waiting.first_key_value()?;
         Some(OwnerCheck {
             conn: waiting.conn,
             tenant: waiting.admission.identity.tenant,
             owner: waiting.owner.as_deref(),
+            is_listed: waiting.is_listed,
             newcomer: waiting.admission.identity.principal.as_deref(),
         })
     }
+}
 
-    pub(super) fn check_owner(&mut self, conn: ConnId, owner: Option<Box<str>>, admission: Box<Admission>) {
-        if self.cx.options.checks_owners() && self.is_still_connecting(conn) {
-            self.owner_checks.waiting.insert(conn.idx, Waiting { conn, owner, admission });
-        } else {
-            self.refuse_admission(conn, Reason::NOT_AUTHORIZED);
-        }
+pub(super) fn begin(
+    shard: &mut Shard,
+    conn: ConnId,
+    owner: Option<Box<str>>,
+    is_listed: bool,
+    admission: Box<Admission>,
+) {
+    if shard.cx.options.checks_owners() && shard.is_still_connecting(conn) {
+        shard.owner_checks.waiting.insert(conn.idx, Waiting { conn, owner, is_listed, admission });
+    } else {
+        shard.refuse_admission(conn, Reason::NOT_AUTHORIZED);
     }
+}
 
-    pub(super) fn owner_checked(&mut self, conn: ConnId, status: OwnerStatus) {
-        let Some(Waiting { owner, admission, .. }) = self.owner_checks.waiting.remove(&conn.idx) else {
-            return;
-        };
-        if status == OwnerStatus::Protected {
-            self.refuse_admission(conn, Reason::NOT_AUTHORIZED);
-        } else {
-            self.owner_checks.checked.insert(conn.idx, Checked { owner, status });
-            self.retry_connect(conn, admission);
-        }
+pub(super) fn finish(shard: &mut Shard, conn: ConnId, status: OwnerStatus) {
+    let Some(Waiting { owner, admission, .. }) = shard.owner_checks.waiting.remove(&conn.idx) else {
+        return;
+    };
+    if status == OwnerStatus::Protected {
+        shard.refuse_admission(conn, Reason::NOT_AUTHORIZED);
+    } else {
+        shard.owner_checks.checked.insert(conn.idx, Checked { owner, status });
+        shard.retry_connect(conn, admission);
     }
 }

@@ -90,8 +90,12 @@ impl AlarmEvents {
             connectors.iter().filter_map(|(target, _)| admin.control.tenant(&target.connector.tenant)),
         );
         let operator = operator_tenant(admin);
+        let is_configured = admin.control.config().settings().alarms.tenant.is_some();
         for past in changes {
-            let names = BTreeSet::from_iter(past.alarm.tenant.iter().chain(&operator));
+            // The last tenant must not learn about those that were deleted.
+            let operator =
+                if is_configured || past.alarm.tenant.is_none() { operator.as_ref() } else { None };
+            let names = BTreeSet::from_iter(past.alarm.tenant.iter().chain(operator));
             for tenant in names.into_iter().filter_map(|name| admin.control.tenant(name)) {
                 self.waiting.entry(tenant).or_default().push_back(payload(
                     past,

@@ -6,17 +6,22 @@ use mast_config::UsernameFrom;
 use mast_config::tenant_identity::Part;
 use mast_core::shard::owner_checks::{OwnerCheck, OwnerStatus};
 use mast_core::time::Wall;
-use mast_net::auth::changing_names::{differ_only_in_time, is_token};
+use mast_net::auth::changing_names::is_renewal;
 
 /// Begins the user name of a client that a console user or an API token has opened.
 pub const CONSOLE_USER_PREFIX: &str = "console:";
 
-/// Whether a tenant can have users that the broker cannot list, other than those of an HTTP authenticator.
-fn has_tokens_or_certificates(admin: &Admin, tenant: &str) -> bool {
+/// Whether a tenant can have users that the broker cannot list. A disabled authenticator still has its users.
+fn has_unlisted_users(admin: &Admin, tenant: &str) -> bool {
     let auth = &admin.control.auth;
     let config = admin.control.config();
-    auth.tokens().is_some()
-        || [Part::Jwt, Part::Ca].into_iter().any(|part| auth.identities().get(tenant, part).is_some())
+    let has_stored_authenticator = !admin.state().authenticators.is_empty();
+    has_stored_authenticator
+        || auth.http().is_some()
+        || auth.tokens().is_some()
+        || [Part::Jwt, Part::Ca, Part::Http]
+            .into_iter()
+            .any(|part| auth.identities().get(tenant, part).is_some())
         || !config.certificate_rules.is_empty()
         || config.listeners.iter().any(|listener| listener.proxy_identity)
         || admin
@@ -31,16 +36,17 @@ pub fn status(admin: &Admin, check: OwnerCheck<'_>) -> OwnerStatus {
     let Some(tenant) = registry.name(check.tenant) else { return OwnerStatus::Protected };
     let auth = &admin.control.auth;
     let is_stored = admin.state().get::<UserObject>(&[tenant, owner]).is_some();
-    if is_stored || auth.has_file_user(tenant, owner) || owner.starts_with(CONSOLE_USER_PREFIX) {
+    if is_stored || auth.has_password_user(tenant, owner) || owner.starts_with(CONSOLE_USER_PREFIX) {
         return OwnerStatus::Protected;
     }
-    if auth.http().is_some() || auth.identities().http(tenant).is_some() {
-        return match check.newcomer {
-            Some(newcomer) if differ_only_in_time(owner, newcomer, Wall(admin.now())) => OwnerStatus::Renamed,
-            // Releases up to 0.1.3 stored a short token as the user, which no login can have now.
-            Some(_) if is_token(owner) => OwnerStatus::Gone,
-            Some(_) | None => OwnerStatus::Protected,
-        };
+    if check.is_listed || !has_unlisted_users(admin, tenant) {
+        return OwnerStatus::Gone;
     }
-    if has_tokens_or_certificates(admin, tenant) { OwnerStatus::Protected } else { OwnerStatus::Gone }
+    let has_service = auth.http().is_some() || auth.identities().http(tenant).is_some();
+    match check.newcomer {
+        Some(newcomer) if has_service && is_renewal(owner, newcomer, Wall(admin.now())) => {
+            OwnerStatus::Renamed
+        }
+        Some(_) | None => OwnerStatus::Protected,
+    }
 }

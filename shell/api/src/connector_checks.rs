@@ -148,7 +148,7 @@ fn stored_input<'a>(tenant: &'a str, message: &'a Message) -> Input<'a> {
     input
 }
 
-/// Connects to each of a connector's addresses and logs in. A chat, or a webhook that takes alarms, gets a test message;
+/// Connects to each of a connector's addresses and logs in. A webhook that takes alarms gets a test message, and a chat the sample;
 /// for another webhook it checks only TCP and TLS. For PostgreSQL it checks
 /// the table, and inserts a message in a transaction that it rolls back. A connected bridge is reported as working, because a
 /// second login would take its session over.

@@ -237,6 +237,11 @@ async fn read_device(
     let subject =
         Subject { tenant: &tenant, tenant_id: id, client: &client, device: &device, events: &events };
     let evidence = Evidence::collect(&caller, subject, &drops).await?;
+    if let Some(ban) = evidence.ban.as_ref().filter(|ban| ban.is_revocation) {
+        for event in events.iter_mut().take_while(|event| event.event != "connected") {
+            event.detail += &format!("; the device is revoked ({})", ban.reason);
+        }
+    }
     drops.retain(|entry| entry.client == client && entry.role != "group");
     drops.sort_by_key(|entry| Reverse(entry.last));
     drops.truncate(MAX_DROP_ENTRIES);

@@ -77,6 +77,10 @@ async fn user_to_ban(
         return Ok(None);
     }
     let Some(user) = sessions.user_of(client).await? else { return Ok(None) };
+    // The same token would be another user under another client ID.
+    if user.starts_with(mast_net::auth::changing_names::CLIENT_USER_PREFIX) {
+        return Ok(None);
+    }
     if ban_user.is_none()
         && let Some(other) = sessions.other_client_of(&user, client).await?
     {

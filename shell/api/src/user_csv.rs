@@ -13,10 +13,13 @@ const COLUMNS: [&str; 8] =
     ["name", "password", "hash", "client_type", "groups", "client_id", "superuser", "enabled"];
 const ATTRIBUTE: &str = "attribute.";
 /// A column with such a word in its name may hold a credential or restrict a user, so ignoring it could grant access.
-const ACCESS_WORDS: [&str; 22] = [
-    "pass", "pw", "hash", "salt", "secret", "able", "activ", "lock", "ban", "delet", "expir", "revok",
-    "suspend", "status", "valid", "admin", "role", "acl", "tenant", "group", "attr", "client",
+const ACCESS_WORDS: [&str; 24] = [
+    "allow", "aktiv", "pass", "pw", "hash", "salt", "secret", "able", "activ", "lock", "ban", "delet",
+    "expir", "revok", "suspend", "status", "valid", "admin", "role", "acl", "tenant", "group", "attr",
+    "client",
 ];
+/// An unknown column with such a value may say whether a user has access.
+const STATES: [&str; 8] = ["false", "f", "disabled", "inactive", "blocked", "locked", "deleted", "revoked"];
 /// The labels that spreadsheets give a row of totals.
 const TOTALS: [&str; 12] = [
     "total",
@@ -198,6 +201,12 @@ fn user_of(header: &[String], row: &csv::StringRecord) -> Result<NewUser, Proble
     for (at, cell) in row.iter().enumerate().filter(|(_, cell)| !cell.trim().is_empty()) {
         let (column, text) = (header.get(at).map_or("", String::as_str), cell.trim());
         if is_unknown(column) {
+            if STATES.iter().any(|state| text.eq_ignore_ascii_case(state)) {
+                return Err(rejected(format!(
+                    "column {} may say that this user has no access; name it enabled, or remove it",
+                    at + 1
+                )));
+            }
             // A note may have several lines, but an unclosed quote would swallow the following users.
             if cell
                 .lines()

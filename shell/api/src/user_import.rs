@@ -76,6 +76,8 @@ struct Imported {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     ignored_columns: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
 }
 
 /// A valid table.
@@ -220,6 +222,16 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<Checked, Problem>
     }
 }
 
+/// A bare digest cannot be refused, because a generated password can look the same.
+fn digest_warning(users: &[NewUser]) -> Option<&'static str> {
+    let is_digest = |text: &String| {
+        [32, 40, 64, 128].contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+    };
+    users.iter().filter_map(|user| user.password.as_ref()).any(is_digest).then_some(
+        "a password looks like a hexadecimal digest; if it is one, its text now logs in and the real password does not",
+    )
+}
+
 const fn needs_password(user: &NewUser) -> bool {
     user.password.is_none() && user.hash.is_none()
 }
@@ -341,6 +353,7 @@ async fn import_users(
         let (admin, name) = (Arc::clone(&caller.admin), tenant.clone());
         let checked = task::spawn_blocking(move || check(&admin, &name, bytes)).await;
         let Checked { mut rows, skipped, ignored_columns } = checked.map_err(|_| Problem::slow())??;
+        let warning = digest_warning(&rows);
         let credentials = generate_passwords(&caller, &mut rows).await?;
         if !credentials.is_empty() {
             // If the caller has left, nobody would ever know them.
@@ -354,7 +367,8 @@ async fn import_users(
             };
             users.push(new_user(tenant.clone(), user, hash, caller.admin.now()));
         }
-        let imported = Imported { imported: users.len(), skipped, ignored_columns, ..Imported::default() };
+        let imported =
+            Imported { imported: users.len(), skipped, ignored_columns, warning, ..Imported::default() };
         let (requester, import) = (caller.requester(), Import { caller, tenant, users });
         let check = move || import.caller.admin.check_room(&import.tenant, &import.users).map(|()| import);
         Arc::new(requester.compute(check).await?).run().await.map(|()| imported)

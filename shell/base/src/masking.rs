@@ -35,7 +35,7 @@ fn secret_path_start(url: &str) -> Option<usize> {
     let (_, rest) = path.split_once("hook")?.1.split_once('/')?;
     let is_discord = is_in("discord.com")
         || is_in("discordapp.com")
-        || path.starts_with("api/v") && path.contains("/webhooks/");
+        || rest.split_once('/').is_some_and(|(id, _)| id.parse::<u64>().is_ok());
     (is_discord || rest.split('/').any(|segment| segment.len() >= MIN_KEY_BYTES))
         .then(|| url.len() - rest.len())
 }
@@ -145,7 +145,7 @@ mod tests {
             ("https://discordapp.com/api/webhooks/1/S", "https://discordapp.com/api/webhooks/*"),
             ("https://ptb.discord.com/api/v10/webhooks/1/S", "https://ptb.discord.com/api/v10/webhooks/*"),
             ("https://ann:S@chat.example/hooks/SSSSSSSSSSSSSSSSSSSSSSSSSS", "https://*@chat.example/hooks/*"),
-            ("https://example.com/hooks/mqtt", "https://example.com/hooks/mqtt"),
+            ("https://example.com/api/v1/webhooks/mqtt", "https://example.com/api/v1/webhooks/mqtt"),
             ("http://h?password=${password}", "http://h?password=${password}"),
             ("a\n-----BEGIN EC PRIVATE KEY-----\nS\n-----END EC PRIVATE KEY-----\nb", "a\n*\nb"),
             (r#"{"cert":"-----BEGIN PRIVATE KEY-----\nS"#, r#"{"cert":"*"#),

@@ -119,7 +119,7 @@ impl Target {
         nats::check(self)
     }
 
-    /// Connects to each address and logs in, and tries the `sample` if that leaves no trace. Returns each one's outcome.
+    /// Connects to each address and logs in, and tries the `sample` if that leaves no trace or is meant for people. Returns each one's outcome.
     pub fn test(
         self: Arc<Self>,
         account: Arc<Account>,

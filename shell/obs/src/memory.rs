@@ -108,13 +108,17 @@ impl Pressure {
         &self.output
     }
 
-    /// The memory that the QoS 0 backlog of one slow receiver may use. There is none once half of the budget is in use.
+    /// The memory that the QoS 0 backlog of one slow receiver may use. It is small once half of the budget is in use, and
+    /// a tenant whose output is restricted gets none.
     #[doc(hidden)]
     pub fn qos0_backlog_bytes(&self) -> usize {
         const BUDGET_PARTS: u64 = 32;
+        const TIGHT_BUDGET_PARTS: u64 = 512;
         const MAX_BYTES: u64 = 128 << 20;
         match self.budget.load(Ordering::Relaxed) {
-            _ if self.is_tight.load(Ordering::Relaxed) => 0,
+            budget if self.is_tight.load(Ordering::Relaxed) => {
+                (budget / TIGHT_BUDGET_PARTS).min(MAX_BYTES) as usize
+            }
             // The budget is unknown, or not measured yet.
             0 => 16 << 20,
             budget => (budget / BUDGET_PARTS).min(MAX_BYTES) as usize,

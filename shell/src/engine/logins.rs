@@ -52,6 +52,10 @@ impl TenantLogins for ShardLogins {
         self.authenticator.state.activity().add_publications(publications);
     }
 
+    fn is_listed(&self, identity: &mast_core::identity::Identity) -> bool {
+        self.authenticator.is_password_user(identity)
+    }
+
     fn owner_status(&self, check: OwnerCheck<'_>) -> OwnerStatus {
         let admin = self.admin.upgrade().and_then(|handle| handle.load_full());
         admin.map_or(OwnerStatus::Protected, |admin| session_owners::status(&admin, check))

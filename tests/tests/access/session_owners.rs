@@ -61,8 +61,10 @@ fn a_user_name_that_changes_with_each_login_keeps_its_session() {
     let service = Server::start(|_| Response::ok(json!({ "result": "allow", "tenant": "default" })));
     let broker = Broker::with(&format!("[http_auth]\nurl = '{}'", service.url("/")));
     let now = std::time::UNIX_EPOCH.elapsed().expect("a time").as_secs();
+    let date = mast_base::timestamp::rfc3339(now * 1000);
     let token = |subject, expiry| jwt(JWT_SECRET.as_bytes(), &json!({ "sub": subject, "exp": expiry }));
     for [first, renewed, stranger] in [
+        ["d1@2020-01-01T00:00:00Z".to_owned(), format!("d1@{date}"), format!("d2@{date}")],
         ["a".repeat(600), "b".repeat(600), "bob".to_owned()],
         [token("d1", 1), token("d1", 2), token("d2", 2)],
         [format!("d1|{}", now - 900_000), format!("d1|{now}"), format!("d2|{}", now + 1)],
@@ -76,16 +78,26 @@ fn a_user_name_that_changes_with_each_login_keeps_its_session() {
 }
 
 #[test]
-fn a_token_user_keeps_its_session_against_a_password_user() {
-    let broker = start_after(
-        &format!("echo {JWT_SECRET} > secret"),
-        "[jwt]\nsecret_file = '{dir}/secret'\nalgorithms = ['HS256']",
+fn beside_tokens_only_a_deleted_password_user_frees_its_client_id() {
+    let mut broker = Broker::start();
+    sh(
+        &broker,
+        &format!(
+            "echo {JWT_SECRET} > secret; mast authenticator set jwt secret_file=$PWD/secret algorithms=HS256
+         for name in old new; do echo pw | mast user create $name; done"
+        ),
     );
-    sh(&broker, "echo pw | mast user create bob");
-    Connect::v5("device")
+    Connect::v5("app")
         .persistent()
         .login("", &jwt(JWT_SECRET.as_bytes(), &json!({})))
         .open(&broker)
         .disconnect();
-    device("bob").expect_refusal(&broker, 0x87);
+    device("old").open(&broker).disconnect();
+    sh(&broker, "mast user delete old");
+    broker.restart();
+    assert!(device("new").open(&broker).connack().session_present());
+    for state in ["on", "off"] {
+        sh(&broker, &format!("mast authenticator {state} jwt"));
+        Connect::v5("app").login("new", "pw").expect_refusal(&broker, 0x87);
+    }
 }

@@ -22,7 +22,7 @@ fn generated_credentials_work_although_two_tenants_have_the_name() {
         let row = sh(
             &broker,
             &format!(
-                "mast user import users.csv -t {tenant} --generate-passwords {tenant}.csv > out; tail -1 {tenant}.csv"
+                "mast user import users.csv -t {tenant} --generate-passwords {tenant}.csv &> out; tail -1 {tenant}.csv"
             ),
         );
         let (name, password) = row.trim().split_once(',').expect("two cells");

@@ -160,6 +160,8 @@ fn a_user_table_may_have_notes_but_no_hash_as_a_password() {
         );
     }
     assert_contains(&import("name,password,notes\nann,pw,\"open\nbob,pw,x\n").1, &["check its quotes"]);
+    assert_contains(&import("name,password,state\nann,pw,Disabled\n").1, &["name it enabled"]);
+    assert_contains(&import(&format!("name,password\nhex,{}\n", "ab".repeat(32))).1, &["hexadecimal digest"]);
     let (_, output) = import("id,name,password,Notes,enabled\n1,ann,pw,\"two\nlines\",t\n2,bob,pw,,f\n");
     assert_contains(&output, &["imported 2 users; ignored columns: id,notes"]);
     assert_eq!([login(&broker, "ann", "pw"), login(&broker, "bob", "pw")], [0, 0x86]);

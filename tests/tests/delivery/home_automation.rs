@@ -64,3 +64,32 @@ fn a_subscriber_that_pauses_gets_a_whole_burst_of_qos_0_in_order() {
         }
     }
 }
+
+#[test]
+fn a_qos_0_backlog_does_not_reorder_other_messages_and_ends_with_its_connection() {
+    let broker = Broker::with("[node]\nshards = 1");
+    let connect = mast_tests::Connect::v5("hub").persistent();
+    let mut hub = connect.open(&broker);
+    hub.subscribe("#", 1);
+    let mut bridge = broker.client("bridge");
+    let burst = |bridge: &mut mast_tests::Client| {
+        for _ in 0..7000 {
+            bridge.publish("noise", [0; 900], 0);
+        }
+        bridge.ping();
+    };
+    burst(&mut bridge);
+    bridge.retain("state", "offline", 1);
+    bridge.retain("state", "online", 0);
+    let messages = hub.messages(7002);
+    assert_eq!([messages[7000].text(), messages[7001].text()], ["offline", "online"]);
+    hub.disconnect();
+
+    let stalled = connect.open(&broker);
+    burst(&mut bridge);
+    burst(&mut bridge);
+    stalled.reset();
+    broker.until("the drops", || broker.dropped("offline_qos0") > 0.0);
+    bridge.publish("marker", "", 1);
+    assert_eq!(connect.open(&broker).message().topic, "marker");
+}

@@ -20,9 +20,9 @@ use crate::persistence::cursor_pages::copy_from_page;
 use crate::report::client_events;
 use crate::session::ClientKey;
 use crate::session::maybe_sent::{UNLISTED_DELIVERIES, has_unlisted_deliveries};
-use crate::session::record::{DORMANT, SessionRecord};
+use crate::session::record::{DORMANT, LISTED_OWNER, SessionRecord};
 use crate::shard::Shard;
-use crate::shard::owner_checks::OwnerStatus;
+use crate::shard::owner_checks::{self, OwnerStatus};
 use crate::store::key::{Key, Space};
 use crate::store::partitioned::{Query, owner_key};
 use crate::store::port::{CommitResult, Expect, Read, ReadResult, Refusal, Write};
@@ -458,7 +458,13 @@ impl Shard {
         if let Some((conn, admission)) =
             takeover.and_then(|takeover| takeover.waiting.take_if(needs_owner_check))
         {
-            self.check_owner(conn, record.principal.clone(), admission);
+            owner_checks::begin(
+                self,
+                conn,
+                record.principal.clone(),
+                record.kind & LISTED_OWNER != 0,
+                admission,
+            );
         }
         let wanted = self.takeover_mut(&client).is_some_and(|b| b.waiting.is_some());
         let has_groups = filters_in(records, &client.1).any(|filter| filter.starts_with("$share/"));

@@ -99,6 +99,9 @@ impl Findings {
         }
         for published in &device.evidence.topics {
             let topic = &published.topic;
+            if denied.iter().any(|denial| denial.topic == *topic && denial.last >= published.last) {
+                continue;
+            }
             if published.subscribed == Some(false) {
                 self.add("no_subscriber", format!("It publishes to {topic:?}, which has no subscriber"));
             } else if let Some(client) = &published.offline_subscriber {

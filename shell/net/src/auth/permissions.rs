@@ -19,7 +19,7 @@ use mast_config::{Config, DefaultAccess, RuleLists};
 
 /// The warning about a rule list without a grant.
 pub const ONLY_DENIALS: &str = "no rule allows anything, so every topic is denied by default unless another list allows it; \
-                                end the list with an allow rule, or set auth.default_access";
+                                end the list with an allow rule";
 
 /// The audience of an explanation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

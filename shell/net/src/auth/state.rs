@@ -336,11 +336,12 @@ impl AuthState {
         self.passwords.load_full()
     }
 
-    /// Whether a password file that may apply to a tenant has this user.
+    /// Whether this is an enabled stored user of a tenant, or is in a password file that may apply to it.
     #[doc(hidden)]
-    pub fn has_file_user(&self, tenant: &str, user: &str) -> bool {
+    pub fn has_password_user(&self, tenant: &str, user: &str) -> bool {
         let has_user = |logins: &Logins| logins.has_file_user(tenant, user);
-        has_user(&self.verifier.logins())
+        self.stored.find(tenant, user).is_some_and(|found| found.known)
+            || has_user(&self.verifier.logins())
             || self.listener_logins.load().values().any(|logins| has_user(logins))
     }
 

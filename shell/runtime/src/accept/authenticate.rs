@@ -71,6 +71,15 @@ impl Authenticator {
         self.registry.load().is_spread(tenant)
     }
 
+    #[doc(hidden)]
+    pub fn is_password_user(&self, identity: &Identity) -> bool {
+        let Some(user) = &identity.principal else { return false };
+        self.registry
+            .load()
+            .name(identity.tenant)
+            .is_some_and(|tenant| self.state.has_password_user(tenant, user))
+    }
+
     /// The tenants that accept clients.
     pub(super) fn tenants(&self) -> arc_swap::Guard<Arc<Registry>> {
         self.registry.load()

@@ -133,6 +133,9 @@ impl Driver {
         };
         self.slots[id.idx as usize].io = Some(io);
         self.trace_arrival(id, &admission);
+        if self.setup.logins.as_ref().is_some_and(|logins| logins.is_listed(&admission.identity)) {
+            self.shard.apply(self.now, mast_core::shard::event::Event::ListedUser(id));
+        }
         self.feed(Input::Admit { conn: id, admission });
         self.mark_dirty(id);
         Some(id)

@@ -59,6 +59,11 @@ pub trait TenantLogins: Send + Sync {
     /// Records what they have published.
     #[doc(hidden)]
     fn published(&self, _publications: mast_core::activity::Publications) {}
+    /// Whether a client's user is in a password file or in the store.
+    #[doc(hidden)]
+    fn is_listed(&self, _identity: &mast_core::identity::Identity) -> bool {
+        false
+    }
     /// Looks up the user whose session another user's CONNECT would take over.
     #[doc(hidden)]
     fn owner_status(&self, _check: OwnerCheck<'_>) -> OwnerStatus {

@@ -88,7 +88,7 @@ enum ConnectorCommand {
     Create(WithSettings),
     /// Change some of a connector's settings.
     Set(WithSettings),
-    /// Check that the target accepts a connection, a PostgreSQL table fits, and a chat accepts a test message. Exits with 1 if not.
+    /// Check that the target accepts a connection, a PostgreSQL table fits, and a webhook for alarms accepts a test message. Exits with 1 if not.
     Test {
         /// Connector name.
         name: String,

@@ -132,14 +132,22 @@ pub fn logins(args: LoginsArgs) -> Result<(), Failure> {
     if job.json {
         return job.show(&list["items"]);
     }
+    let mut of_only_tenant = Vec::new();
     if of.is_empty() {
-        eprintln!(
-            "Showing logins with no known tenant. For a tenant's logins, add --tenant (such as `default`)."
-        );
+        if let [only] = &job.all("/api/v1/tenants", 2)?[..] {
+            let path = format!("/api/v1/tenants/{}/logins/refused", show::cell(&only["name"]));
+            of_only_tenant = super::devices::items(&job.client.send("GET", &path, None)?["items"]).to_vec();
+        } else {
+            eprintln!(
+                "Showing logins with no known tenant. For a tenant's logins, add --tenant (such as `default`)."
+            );
+        }
     }
     let unresponsive = list["missing"].as_array().into_iter().flatten();
     warn_missing(&unresponsive.filter_map(Value::as_str).map(str::to_owned).collect());
     let Value::Array(mut items) = list["items"].take() else { return Ok(()) };
+    items.append(&mut of_only_tenant);
+    items.sort_by_key(|item| std::cmp::Reverse(item["last"].as_u64()));
     for item in &mut items {
         let reasons = item["reasons"].as_array().map_or(&[][..], Vec::as_slice).iter();
         let text = |reason: &Value| {

@@ -79,7 +79,7 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
             &rules,
             None,
             format!(
-                "deleted {owner}; a client to which no other rule or ACL applies may now use every topic"
+                "deleted {owner}; a client to which no other rule, ACL or authorization service applies may now use every topic"
             ),
         ),
         RuleCommand::Denied if tenant.is_none() => {
