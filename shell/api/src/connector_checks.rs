@@ -94,6 +94,9 @@ pub(super) fn alarm_warnings(caller: &Caller, tenant: &str, name: &str) -> Vec<S
         return warnings;
     };
     let connector = &target.connector;
+    if connector.routes.local_filters().any(|filter| filter == "-alarms") {
+        warnings.push("a shell has probably removed $SYS from the topic -alarms; write 'topics=$SYS-alarms' in single quotes".to_owned());
+    }
     if connector.routes.to_remote(ALARM_TOPIC).is_none() {
         return warnings;
     }

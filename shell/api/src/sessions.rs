@@ -121,10 +121,12 @@ pub struct SubscriptionQuery {
     after: Option<String>,
 }
 
+pub(crate) const NORMAL_DISCONNECT: &str = "by the client";
+
 pub(super) fn describe_disconnect(how: Disconnected) -> String {
     match how {
         Disconnected::Lost => "connection lost".to_owned(),
-        Disconnected::ByClient(Reason::SUCCESS) => "by the client".to_owned(),
+        Disconnected::ByClient(Reason::SUCCESS) => NORMAL_DISCONNECT.to_owned(),
         Disconnected::ByClient(reason) => format!("by the client: {} ({:#04x})", reason.name(), reason.0),
         Disconnected::ByBroker(reason) => format!("by the broker: {} ({:#04x})", reason.name(), reason.0),
     }

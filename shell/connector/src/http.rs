@@ -90,7 +90,7 @@ impl Webhook {
         target.timed(token.header(target, None)).await?;
         target.timed(senders[0].get_mut().connect()).await?;
         let records_per_request = if is_encoded(&target.connector) { keys.batch } else { 1 };
-        let idle = Mutex::new(Vec::from_iter(senders[0].get_mut().connection.take()));
+        let idle = Mutex::new(Vec::from_iter(senders[0].get_mut().reusable_connection()));
         Ok(Webhook { senders, idle, records_per_request, _connections: connections })
     }
 
@@ -137,7 +137,7 @@ impl Sink for Webhook {
                     sender.connection = self.idle.lock().await.pop();
                 }
                 let reply = sender.post(&records).await;
-                self.idle.lock().await.extend(sender.connection.take());
+                self.idle.lock().await.extend(sender.reusable_connection());
                 vec![(id, reply)]
             };
             replies.push(send.boxed());
@@ -147,6 +147,17 @@ impl Sink for Webhook {
 }
 
 impl Sender {
+    /// Alarms are rare, and an idle connection would keep a server with one thread from taking a test message.
+    fn reusable_connection(&mut self) -> Option<Connection> {
+        let connection = self.connection.take();
+        if self.target.connector.routes.local_filters().eq([ALARM_TOPIC]) && self.target.connector.events == 0
+        {
+            None
+        } else {
+            connection
+        }
+    }
+
     async fn connect(&mut self) -> Result<&mut SendRequest<Full<Bytes>>, Failure> {
         let connection = match self.connection.take() {
             Some(connection) => connection,

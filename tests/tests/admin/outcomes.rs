@@ -196,3 +196,17 @@ fn as_root_offline_commands_leave_the_files_to_the_directorys_owner() {
         "outside\nservice/old/of-root\n"
     );
 }
+
+#[test]
+fn a_change_that_something_else_overrides_draws_a_warning() {
+    let broker = start_after("mast passwd -c -b users bob pw", "[auth]\npassword_file = '{dir}/users'");
+    for (command, warning) in [
+        ("echo other | mast user create bob", "a password file has a user bob"),
+        ("mast user disable bob", "a password file has a user bob"),
+        (r#"echo '{"rules":[{"effect":"allow"}]}' | mast rule set -"#, "overrides the tenants' rules"),
+        ("mast rule list -t default", "the node has rules"),
+        ("mast connector create c url=http://127.0.0.1:1 enabled=false topics=$SYS-alarms", "single quotes"),
+    ] {
+        assert_contains(&sh(&broker, command), &[warning]);
+    }
+}

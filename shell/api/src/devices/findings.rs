@@ -59,7 +59,10 @@ impl Findings {
             last.map(|event| format!(" since {} ({})", rfc3339(event.at), event.detail)).unwrap_or_default();
         let messages = match session {
             Some(session) => {
-                format!("messages waiting for it: {}", session.queued.saturating_add(session.inflight))
+                format!(
+                    "only QoS 1 and 2 wait by default; messages waiting for it: {}",
+                    session.queued.saturating_add(session.inflight)
+                )
             }
             None => "it has no persistent session, so no message waits for it".to_owned(),
         };
@@ -103,7 +106,10 @@ impl Findings {
                 continue;
             }
             if published.subscribed == Some(false) {
-                self.add("no_subscriber", format!("It publishes to {topic:?}, which has no subscriber"));
+                self.add(
+                    "no_subscriber",
+                    format!("It publishes to {topic:?}, which has no subscriber in this tenant"),
+                );
             } else if let Some(client) = &published.offline_subscriber {
                 self.add("subscribers_offline", format!("All subscribers of {topic:?} are offline, such as {client:?}; by default, QoS 0 does not wait for them"));
             }
@@ -161,7 +167,10 @@ pub(super) fn of(device: &DeviceView) -> Vec<Finding> {
     let mut findings = Findings::default();
     let session = Session::deserialize(&device.session).ok();
     let online = session.as_ref().filter(|session| session.connected);
-    if online.is_none() {
+    // A sensor that connects only to publish is usually offline.
+    let has_left = device.evidence.ban.is_none()
+        && device.events.first().is_some_and(|event| event.detail == crate::sessions::NORMAL_DISCONNECT);
+    if online.is_none() && !has_left {
         findings.check_offline(device, session.as_ref());
     }
     findings.check_disconnects(device);
@@ -169,6 +178,8 @@ pub(super) fn of(device: &DeviceView) -> Vec<Finding> {
     findings.check_drops(device);
     if let Some(session) = online {
         findings.check_online(device, session);
+    } else if has_left {
+        findings.check_offline(device, session.as_ref());
     }
     for alarm in &device.evidence.alarms {
         findings.add("alarm", format!("Its tenant has an alarm: {}", alarm.message));

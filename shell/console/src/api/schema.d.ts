@@ -2183,6 +2183,7 @@ export interface components {
             imported: number;
             incomplete?: string | null;
             skipped?: number | null;
+            warning?: string | null;
         };
         KeyChange: {
             after: unknown;

@@ -19,7 +19,7 @@ use mast_config::{Config, DefaultAccess, RuleLists};
 
 /// The warning about a rule list without a grant.
 pub const ONLY_DENIALS: &str = "no rule allows anything, so every topic is denied by default unless another list allows it; \
-                                end the list with an allow rule";
+                                add allow rules to each tenant's list";
 
 /// The audience of an explanation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -311,6 +311,8 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
             job.show(&if job.json { outcome.clone() } else { json!({ "ok": outcome["ok"] }) })?;
             if errors.is_empty() && outcome["sent_message"] == true {
                 job.report("the target accepted a test message; check that it is shown");
+            } else if errors.is_empty() {
+                job.report("the target accepted a connection; no message was delivered");
             }
             if errors.is_empty() { Ok(()) } else { Err(Failure::new(errors)) }
         }

@@ -149,8 +149,11 @@ pub fn run(args: GroupArgs) -> Result<(), Failure> {
             None,
             format!("rewound the group {name} to {to}; its members receive the messages since then again"),
         ),
-        GroupCommand::Delete { name } => {
-            job.change("DELETE", &at(&name), None, format!("deleted the declared group {name}"))
-        }
+        GroupCommand::Delete { name } => job.change(
+            "DELETE",
+            &at(&name),
+            None,
+            format!("deleted the declared group {name}; messages wait only while it still has members"),
+        ),
     }
 }

@@ -89,11 +89,13 @@ pub fn publish(args: PublishArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let body =
         json!({ "topic": args.topic, "payload": args.payload, "qos": args.qos, "retain": args.retain });
+    let effect =
+        if args.retain && body["payload"] == "" { ", which deletes its retained message" } else { "" };
     job.change(
         "POST",
         &format!("{}/publish", args.scope.base(&job)?),
         Some(&body),
-        format!("published 1 message to {}", args.topic),
+        format!("published 1 message to {}{effect}", args.topic),
     )
 }
 

@@ -286,7 +286,9 @@ fn settings_body(mut settings: Value) -> Value {
 
 fn warn_withheld(count: u64) {
     if count > 0 {
-        eprintln!("mast: {count} messages were left out, because a node rule denies them");
+        eprintln!(
+            "mast: {count} messages were left out, because a node rule denies them or they were erased"
+        );
     }
 }
 
@@ -401,7 +403,16 @@ pub fn token(args: TokenArgs) -> Result<(), Failure> {
         TokenCommand::Reset { data_dir } => reset_token(&args.access, data_dir),
         TokenCommand::List { tenant } => {
             let columns = ["id", "tenant", "read_only", "expires", "description", "role"];
-            job()?.list(&of_tenant("/api/v1/tokens", tenant), &columns, u64::MAX)
+            let job = job()?;
+            let mut tokens = job.all(&of_tenant("/api/v1/tokens", tenant), u64::MAX)?;
+            for token in &mut tokens {
+                if !job.json
+                    && token["expires"].as_u64().is_some_and(|time| time <= mast_base::clock::Clock::wall().0)
+                {
+                    token["expires"] = json!("expired");
+                }
+            }
+            job.table(tokens, &columns)
         }
         TokenCommand::Create { tenant, read_only, role, expires_in, until, description } => {
             let expires_in = expires_in

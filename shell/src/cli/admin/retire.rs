@@ -52,6 +52,12 @@ pub struct EraseArgs {
     list: bool,
 }
 
+fn is_unknown(job: &Job, device_path: &str) -> bool {
+    job.client
+        .send("GET", device_path, None)
+        .is_ok_and(|device| device["session"].is_null() && device["events"][0].is_null())
+}
+
 /// Advice for a client ID that matched nothing.
 fn where_else(job: &Job, client: &str) -> String {
     let mut tenants =
@@ -72,14 +78,13 @@ pub fn revoke(args: RevokeArgs) -> Result<(), Failure> {
     let body = json!({ "ban_user": ban_user, "reason": args.reason.unwrap_or_default() });
     // The lookup follows the ban, so that it cannot delay it.
     job.change_with("POST", &format!("{path}/revoke"), Some(&body), |revoked| {
-        let is_unknown = |device: Value| device["session"].is_null() && device["events"][0].is_null();
         match revoked["user"].as_str() {
             Some(user) => {
                 format!("revoked {client} and its user {user}; it is disconnected, and its data stays")
             }
-            None if job.client.send("GET", &path, None).is_ok_and(is_unknown) => {
+            None if is_unknown(&job, &path) => {
                 format!(
-                    "no known device matched {client}, but that client ID is now banned; {}",
+                    "no known device matched {client}, but that client ID is banned until `mast ban remove`; {}",
                     where_else(&job, client)
                 )
             }
@@ -106,7 +111,8 @@ fn matches_nothing(result: &Value) -> bool {
 
 pub fn erase(args: EraseArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let path = format!("{}/erasures", args.scope.base(&job)?);
+    let base = args.scope.base(&job)?;
+    let path = format!("{base}/erasures");
     if args.list {
         return job.list(&path, &["id", "client", "filter", "requested", "finished"], u64::MAX);
     }
@@ -128,7 +134,12 @@ pub fn erase(args: EraseArgs) -> Result<(), Failure> {
     if !args.dry_run && !args.yes {
         confirm(&format!("Erase {selection}, with {matches}? It cannot be undone."))?;
     }
-    let is_empty = counts.as_ref().is_some_and(matches_nothing);
+    // A device that has left may still have messages in queues.
+    let is_empty = counts.as_ref().is_some_and(matches_nothing)
+        && args
+            .client
+            .as_ref()
+            .is_none_or(|client| is_unknown(&job, &format!("{base}/devices/{}", escape(client))));
     let result = match counts {
         Some(counts) if args.dry_run => counts,
         Some(_) | None => request(false)?,

@@ -46,6 +46,11 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
             } else {
                 print(without_rules(&list).map_or_else(|| table(&list), str::to_owned).as_bytes())?;
             }
+            if tenant.is_none() {
+                job.report("this is the node's list; -t shows a tenant's");
+            } else if job.client.send("GET", "/api/v1/rules", None).is_ok_and(|node| node["revision"] != 0) {
+                job.report("the node has rules, which are evaluated first; `mast rule list` without -t shows them");
+            }
             if has_files || list["revision"] != 0 {
                 job.report(final_default(&files, tenant.as_deref()));
             }
@@ -55,7 +60,7 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
             let read = user_file::read_text_or_stdin(&file);
             let text = read.map_err(|e| Failure::new(format!("{}: {e}", file.display())))?;
             let parsed: RulesFile = serde_json::from_str(&text)
-                .map_err(|e| Failure::new(format!("{}: {e}; write {{\"rules\": [...]}}", file.display())))?;
+                .map_err(|e| Failure::new(format!("{}: {e}; expected JSON, so write {{\"rules\": [...]}}", file.display())))?;
             let mut body = json!({ "rules": parsed.rules });
             if parsed.rules.is_empty() && parsed.revision == 0 {
                 body["revision"] = json!(0);
@@ -111,6 +116,17 @@ pub(super) fn warn_about(job: &Job, tenant: Option<&str>, rules: &[Value]) {
         rule["effect"].as_str().is_some_and(|effect| effect.trim().eq_ignore_ascii_case("allow"))
     };
     for (number, rule) in (1..).zip(rules).filter(|(_, rule)| allows(rule)) {
+        let is_for_all = rule.as_object().is_some_and(|keys| {
+            keys.keys().all(|key| ["name", "effect", "action", "topics"].contains(&&**key))
+        });
+        if tenant.is_none()
+            && is_for_all
+            && (rule["topics"].is_null() || items(&rule["topics"]).contains(&json!("#")))
+        {
+            eprintln!(
+                "mast: warning: rule {number} of the node allows every topic, so it overrides the tenants' rules and all ACLs"
+            );
+        }
         for (key, _) in rule.as_object().into_iter().flatten().filter(|(_, value)| **value == json!([])) {
             eprintln!(
                 "mast: warning: rule {number} of {owner}: {key} is empty, which matches all; to allow none, remove the rule"

@@ -9,6 +9,7 @@ use super::{Failure, Job, read_password};
 use super::{print, progress, show};
 use mast_base::user_file::{self, Limit};
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -142,9 +143,27 @@ fn change_all(job: &Job, base: &str, action: &str, names: &[String]) -> Result<(
     job.show(&json!({ "changed": changed }))
 }
 
+/// A password file takes precedence over a stored user of the same name.
+fn warn_about_file_users(job: &Job, base: &str, names: &[String]) {
+    let query = if let [name] = names { format!("?search={}", escape(name)) } else { String::new() };
+    let names = BTreeSet::from_iter(names.iter().map(String::as_str));
+    for user in job.all(&format!("{base}/file-users{query}"), u64::MAX).unwrap_or_default() {
+        if let Some(name) = user["name"].as_str().filter(|name| names.contains(name)) {
+            job.report(format!("warning: a password file has a user {name}, which keeps logging in with its own password; change it with `mast passwd`"));
+        }
+    }
+}
+
 /// Disables or deletes users, and deals with their connected clients.
 fn lock_out(job: &Job, base: &str, action: &str, names: &[String], disconnect: bool) -> Result<(), Failure> {
+    warn_about_file_users(job, base, names);
     change_all(job, base, action, names)?;
+    if action == "delete"
+        && !job.json
+        && job.all(&format!("{base}/users"), 1).is_ok_and(|left| left.is_empty())
+    {
+        job.report("no stored user is left; if no other credentials are configured, a listener that allows anonymous clients accepts any password");
+    }
     if disconnect {
         UserSessions::find(job, base, names)?.disconnect(job)?;
     } else if !job.json {
@@ -228,6 +247,7 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
         UserCommand::Rotations { name } => rotations(&job, &base, name),
         UserCommand::Show { name } => job.get(&at(&name)),
         UserCommand::Create { name, fields } => {
+            warn_about_file_users(&job, &base, std::slice::from_ref(&name));
             let (scram, mut body) = (fields.scram, fields.body()?);
             if !body.contains_key("hash") {
                 body.extend([password_field(scram)?]);
@@ -236,6 +256,7 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
             job.change("POST", &users, Some(&Value::Object(body)), format!("created the user {name}"))
         }
         UserCommand::Set { name, fields, password, remove_attribute, replace_attributes } => {
+            warn_about_file_users(&job, &base, std::slice::from_ref(&name));
             let (scram, mut body) = (fields.scram, fields.body()?);
             if password || scram {
                 body.extend([password_field(scram)?]);

@@ -1,6 +1,7 @@
 import { useState } from "react";
 import { api, bodyOf, fieldError } from "../../api/client";
 import { useScope } from "../../app/scope";
+import { Warning } from "../../ui/alerts";
 import { Dialog, FormDialog } from "../../ui/dialog";
 import { Note } from "../../ui/Page";
 import { CsvFields, IgnoredColumns } from "./CsvFields";
@@ -11,12 +12,13 @@ export function ImportForm() {
 
   async function send() {
     if (!csv) throw fieldError("csv", "Choose a file or paste its rows.");
-    const { imported, ignored_columns } = await bodyOf(
+    const { imported, ignored_columns, warning } = await bodyOf(
       api.POST("/tenants/{tenant}/user-import", { params: { path: { tenant } }, body: { csv } }),
     );
     return (
       <Dialog title="Import complete">
         Created {imported} {imported === 1 ? "user" : "users"}.
+        {warning && <Warning>{warning}</Warning>}
         <IgnoredColumns names={ignored_columns} />
       </Dialog>
     );

@@ -23,9 +23,10 @@ function downloadPasswords(tenant: string, credentials: string): void {
 }
 
 function Outcome({ tenant, result }: { tenant: string; result: Schemas["Imported"] }) {
-  const { imported, skipped, credentials, incomplete } = result;
+  const { imported, skipped, credentials, incomplete, warning } = result;
   return (
     <Dialog title={incomplete ? "Onboarding is incomplete" : "Onboarding complete"}>
+      {warning && <Warning>{warning}</Warning>}
       {incomplete ? (
         <Warning>Some users in the file may not exist yet: {incomplete}. Keep this file either way.</Warning>
       ) : (
