@@ -1,6 +1,7 @@
 //! mast as the test broker of another crate.
 
 mod client;
+mod guide;
 mod process;
 mod surface;
 

@@ -15,7 +15,8 @@ def home_assistant(guide: Guide) -> None:
 
 
 def embedding(guide: Guide) -> None:
-    guide.skip("[dev-dependencies]", "mast::Broker::start()", reason="needs a compiler")
+    guide.skip("[dev-dependencies]", reason="needs a second build, with other features")
+    guide.leave_to("tests/embedding/guide.rs", "rust")
 
 
 def install(guide: Guide) -> None:
