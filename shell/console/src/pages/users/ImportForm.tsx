@@ -17,8 +17,7 @@ export function ImportForm() {
     );
     return (
       <Dialog title="Import complete">
-        Created {imported} {imported === 1 ? "user" : "users"}.
-        {warning && <Warning>{warning}</Warning>}
+        Created {imported} {imported === 1 ? "user" : "users"}.{warning && <Warning>{warning}</Warning>}
         <IgnoredColumns names={ignored_columns} />
       </Dialog>
     );
