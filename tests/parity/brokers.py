@@ -52,9 +52,12 @@ class Broker(ABC):
             raise Failure(f"the broker exited: {text[-500:]}")
         return line in text
 
+    def request_stop(self, process: subprocess.Popen[bytes]) -> None:
+        process.terminate()
+
     def restart(self) -> None:
         assert self.process
-        self.process.terminate()
+        self.request_stop(self.process)
         if status := self.process.wait(TIMEOUT):
             raise Failure(f"the broker exited with {status}")
         self.start()
@@ -101,6 +104,14 @@ class Mosquitto(Broker):
         if self.passwords.exists():
             text += "password_file passwd\n"
         (self.directory / "mosquitto.conf").write_text(text)
+
+    def request_stop(self, process: subprocess.Popen[bytes]) -> None:
+        # Mosquitto 2.0.11 can miss a SIGTERM that arrives just after it logs that it is running.
+        def has_stopped() -> bool:
+            process.terminate()
+            return process.poll() is not None
+
+        wait_for("the stop", has_stopped)
 
     def reload(self) -> None:
         # After SIGHUP invalidates an offline session's credentials, Mosquitto 2.0.11 can expire an unrelated client.
