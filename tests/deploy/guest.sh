@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs release files in an emulated Debian 12 machine, and cuts its power. Needs root on Debian for x86-64.
 #
-#   bash tests/deploy/guest.sh RELEASE PREVIOUS_RELEASE [systemd] [docker] [compose] [pods]
+#   bash tests/deploy/guest.sh RELEASE PREVIOUS_RELEASE [guide] [systemd] [docker] [compose] [pods]
 #
 # Both releases are output directories of release.sh, with a deb and an image. The machine has no access to any network.
 set -euo pipefail
@@ -11,7 +11,7 @@ fail() {
   exit 1
 }
 
-[[ -d "${1:-}" && -d "${2:-}" ]] || fail "usage: guest.sh RELEASE PREVIOUS_RELEASE [systemd] [docker] [compose] [pods]"
+[[ -d "${1:-}" && -d "${2:-}" ]] || fail "usage: guest.sh RELEASE PREVIOUS_RELEASE [guide] [systemd] [docker] [compose] [pods]"
 for tool in qemu-system-x86_64:qemu-system-x86 debootstrap:debootstrap mke2fs:e2fsprogs ssh:openssh-client ip:iproute2 \
   mosquitto_pub:mosquitto-clients openssl:openssl micromamba:micromamba; do
   command -v "${tool%:*}" >/dev/null || fail "${tool%:*} is missing; install ${tool#*:}"
@@ -21,14 +21,15 @@ cache="$(realpath -m "${CARGO_TARGET_DIR:-$here/../../target}/guest")"
 root="$cache/root"
 
 create_machine() {
-  local packages=systemd-sysv,dbus,udev,kmod,iproute2,openssh-server,docker.io,apparmor,containernetworking-plugins,busybox-static,curl
+  local packages=systemd-sysv,dbus,udev,kmod,iproute2,openssh-server,docker.io,apparmor,containernetworking-plugins,busybox-static,curl,sudo,ca-certificates
   rm -rf --one-file-system "$cache"
   mkdir -p "$cache"
   micromamba create --quiet --yes --prefix "$cache/tools" --override-channels -c conda-forge \
     kubernetes=1.34 kubernetes-helm=4.2 etcd coredns docker-compose
   unshare --mount debootstrap --variant=minbase --include="$packages,linux-image-cloud-amd64" bookworm "$root" >"$cache/debootstrap.log"
   rm "$root"/var/cache/apt/archives/*.deb
-  install -t "$root/usr/local/bin" "$cache"/tools/bin/{kubelet,kube-proxy,coredns,docker-compose}
+  install -t "$root/usr/local/bin" "$cache"/tools/bin/{kubelet,kube-proxy,coredns}
+  install -D -t "$root/usr/local/lib/docker/cli-plugins" "$cache/tools/bin/docker-compose"
   ssh-keygen -q -t ed25519 -N '' -f "$cache/key"
   install -D -m 600 "$cache/key.pub" "$root/root/.ssh/authorized_keys"
   printf 'GatewayPorts clientspecified\nUsePAM no\n' >"$root/etc/ssh/sshd_config.d/test.conf"

@@ -11,6 +11,7 @@ from pathlib import Path
 import processes
 from chart import ROOT
 from guest import Guest
+from guest_guide import check_install_guide
 from guest_pods import check_pods
 from guest_queue import Queue
 from processes import CheckError, expect, run
@@ -82,7 +83,7 @@ def check_docker(guest: Guest, release: Path, _previous: Path) -> None:
 
 def check_compose(guest: Guest, release: Path, _previous: Path) -> None:
     guest.copy(ROOT / "shell/deploy/compose/compose.yaml", "compose.yaml")
-    guest.run(f"MAST_IMAGE={load_image(guest, release)} MAST_CLUSTER_SECRET={'5e' * 32} docker-compose up --wait")
+    guest.run(f"MAST_IMAGE={load_image(guest, release)} MAST_CLUSTER_SECRET={'5e' * 32} docker compose up --wait")
     mast = check_power_cut(guest, "mast-edge1-1")
     guest.wait_for("[ $(docker ps -q -f health=healthy | wc -l) = 5 ]")
     guest.run(f"{mast} cluster verify")
@@ -92,7 +93,13 @@ def check_chart(guest: Guest, release: Path, previous: Path) -> None:
     check_pods(guest, {"previous": find(previous, IMAGE), "current": find(release, IMAGE)})
 
 
-CHECKS = {"systemd": check_systemd, "docker": check_docker, "compose": check_compose, "pods": check_chart}
+CHECKS = {
+    "guide": check_install_guide,
+    "systemd": check_systemd,
+    "docker": check_docker,
+    "compose": check_compose,
+    "pods": check_chart,
+}
 
 
 def main() -> int:

@@ -20,10 +20,7 @@ def embedding(guide: Guide) -> None:
 
 
 def install(guide: Guide) -> None:
-    guide.skip("apt install", reason="needs a release build")
-    guide.skip("systemctl enable", reason="needs systemd")
-    guide.skip("docker load", "docker run", "token reset", "user create", reason="needs Docker")
-    guide.skip("COMPOSE_FILE", "MAST_CLUSTER_SECRET", "compose up", "compose exec", reason="needs Docker")
+    guide.leave_to("tests/deploy/guest_guide.py", "sh")
 
 
 def kubernetes(guide: Guide) -> None:
