@@ -2,7 +2,7 @@
 
 use super::mosquitto::Acl;
 use super::ordered::RuleList;
-use super::principal::{Layer, Principal, Verdict};
+use super::principal::{Decider, Layer, Principal, Verdict};
 use crate::identity::Claims;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -93,12 +93,13 @@ impl Policy<'_> {
     /// Describes what decided a verdict, for the client.
     #[must_use]
     pub fn reason(&self, verdict: Verdict) -> String {
+        let Decider::Broker(layer) = verdict.decider() else { return "the authorization service".into() };
         let mut out = String::new();
         let name = |list: Option<&RuleList>| {
             let rule = verdict.rule.and_then(|n| list?.rules().get(n as usize));
             rule.map_or_else(|| String::from("a deleted rule"), |r| alloc::format!("rule {}", r.name))
         };
-        match verdict.layer {
+        match layer {
             Layer::Open => out.push_str("there are no rules"),
             Layer::Reserved => out.push_str("the topic is the broker's own"),
             Layer::Node => {
@@ -114,9 +115,6 @@ impl Policy<'_> {
                     let written = write!(out, ", line {}", rule.line);
                     debug_assert!(written.is_ok());
                 }
-            }
-            Layer::Credential if verdict == Verdict::NOT_GRANTED_BY_SERVICE => {
-                out.push_str("the authorization service")
             }
             Layer::Credential => out.push_str("the ACL of the credential"),
             Layer::Listener => out.push_str("the listener's access control list"),

@@ -119,15 +119,27 @@ impl Verdict {
         reserved.then_some(Verdict::RESERVED)
     }
 
-    /// An erased message. The released [`Layer`] has no variant for it.
-    pub(crate) const ERASED: Verdict = Verdict::RESERVED;
-    /// The authorization service has denied it or has failed. The released [`Layer`] has no variant for that.
-    pub(crate) const NOT_GRANTED_BY_SERVICE: Verdict =
-        Verdict { allowed: false, layer: Layer::Credential, rule: None };
     /// The verdict when there are no rules.
     pub const OPEN: Verdict = Verdict { allowed: true, layer: Layer::Open, rule: None };
     /// The verdict for a topic that no client may publish to, regardless of the rules.
     pub const RESERVED: Verdict = Verdict { allowed: false, layer: Layer::Reserved, rule: None };
+}
+
+/// Who has made a decision. The released [`Layer`] has no variant for the service, so a [`Verdict`] encodes it as
+/// [`Layer::Credential`] without a rule.
+pub(super) enum Decider {
+    Broker(Layer),
+    Service,
+}
+
+impl Verdict {
+    /// The authorization service has denied it or has failed.
+    pub(crate) const NOT_GRANTED_BY_SERVICE: Verdict =
+        Verdict { allowed: false, layer: Layer::Credential, rule: None };
+
+    pub(super) fn decider(self) -> Decider {
+        if self == Verdict::NOT_GRANTED_BY_SERVICE { Decider::Service } else { Decider::Broker(self.layer) }
+    }
 }
 
 /// The rules of one client.

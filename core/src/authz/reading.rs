@@ -20,11 +20,8 @@ pub fn ruled_topic<'a>(topic: &'a str, stored_props: &'a [u8]) -> &'a str {
 impl Principal {
     /// Whether it may read a message with this topic and these properties.
     #[doc(hidden)]
-    pub fn check_read(&self, topic: &str, stored_props: &[u8]) -> Verdict {
-        if self.is_erased(topic, stored_props) {
-            return Verdict::ERASED;
-        }
-        self.check_topic(ruled_topic(topic, stored_props))
+    pub fn may_read(&self, topic: &str, stored_props: &[u8]) -> bool {
+        !self.is_erased(topic, stored_props) && self.check_topic(ruled_topic(topic, stored_props)).allowed
     }
 
     /// Whether the rules let it read a topic.

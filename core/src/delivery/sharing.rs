@@ -5,6 +5,7 @@
 //! another member can receive it. It also reports the member's *presence*: how many unacknowledged messages
 //! it may hold (its window), which is 0 while it cannot receive.
 
+use crate::authz::reading::ruled_topic;
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::delivery::permissions;
@@ -89,9 +90,10 @@ pub(crate) fn deliver(
 /// The outcome with which a session returns a message that it may not receive; `None` if it may.
 fn refusal(cx: &mut Context, id: SessionId, group: GroupRef, message: &Message) -> Option<Outcome> {
     let session = cx.clients.session(id)?;
-    let verdict = session.permissions()?.check_read(message.topic(), message.stored_props());
+    let principal = session.permissions()?;
+    let verdict = principal.check_topic(ruled_topic(message.topic(), message.stored_props()));
     // No other member may receive an erased message either.
-    if verdict.allowed || verdict == crate::authz::Verdict::ERASED {
+    if verdict.allowed || principal.is_erased(message.topic(), message.stored_props()) {
         return None;
     }
     cx.meter.charge(session.rule_work());

@@ -566,8 +566,7 @@ impl Session {
 
     #[inline]
     pub fn may_receive(&self, topic: &str, props: &[u8]) -> bool {
-        self.permissions()
-            .map_or_else(|| !crate::erasure::is_blank(props), |p| p.check_read(topic, props).allowed)
+        self.permissions().map_or_else(|| !crate::erasure::is_blank(props), |p| p.may_read(topic, props))
     }
 
     /// The work that one check of its permissions is charged. A few rules are free, so that ordinary traffic never ends a step.
@@ -588,7 +587,7 @@ impl Session {
         let removed = self.feed.retain(|queued| {
             let is_logged = queued.source == Source::Log;
             let stays = is_logged && holds_cursor
-                || permissions.check_read(queued.message.topic(), queued.message.stored_props()).allowed;
+                || permissions.may_read(queued.message.topic(), queued.message.stored_props());
             holds_cursor |= is_logged && stays;
             if !stays {
                 denied(&receiver, queued);

@@ -52,7 +52,7 @@ impl MessageAccess {
     }
 
     pub fn may_read(&self, message: &Message) -> bool {
-        self.0.check_read(message.topic(), message.stored_props()).allowed
+        self.0.may_read(message.topic(), message.stored_props())
     }
 
     pub fn may_read_topic(&self, topic: &str) -> bool {
