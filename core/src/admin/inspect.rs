@@ -11,6 +11,7 @@ use crate::history::Replay;
 use crate::ids::{SessionUid, TenantId};
 use crate::pending::ops::{AdminRead, Op};
 use crate::persistence::Persistence;
+use crate::store::partitioned::{HistoryReader, Measurement};
 use crate::store::port::{LogFilter, LogRead};
 use crate::store::position::{EMBEDDED, Position};
 use crate::store::reads::Reader;
@@ -139,7 +140,7 @@ pub(crate) fn run(
             else {
                 return Some(Answer::Inspected(Inspected::Count(0)));
             };
-            let read = group.measurement(&cx.clients, queue::NO_LIMIT, u64::MAX);
+            let read = group.measurement(&cx.clients, Measurement::Count);
             cx.read(Op::Inspect { token, purpose: AdminRead::Count }, read);
             return None;
         }
@@ -163,7 +164,8 @@ pub(crate) fn run(
                 max_bytes: HISTORY_PAGE_BYTES,
                 now: cx.clients.now.wall,
             };
-            let read = Reader::new(read, &after, cx.is_partitioned(), true).history(Some(since), true);
+            let read = Reader::new(read, &after, cx.is_partitioned(), true)
+                .history(Some(since), HistoryReader::Admin);
             cx.read(Op::Inspect { token, purpose: AdminRead::History(cx.clients.head.clone()) }, read);
             return None;
         }

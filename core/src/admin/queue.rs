@@ -10,7 +10,7 @@ use crate::pending::ops::{AdminRead, Op};
 use crate::persistence::Persistence;
 use crate::quota::Quotas;
 use crate::session::feed::Source;
-use crate::store::port::{CommitResult, LogEntry, ReadResult, Refusal};
+use crate::store::port::{LogEntry, ReadResult};
 use crate::store::position::Position;
 use crate::store::reads;
 use crate::sys::Drop;
@@ -19,8 +19,6 @@ use alloc::vec::Vec;
 
 /// The most messages that are shown.
 const MAX_SHOWN: usize = 100;
-/// A limit that never applies. Without one, a cluster would read every message instead of counting.
-pub(super) const NO_LIMIT: u64 = crate::store::partitioned::Measurement::COUNT;
 
 pub(super) fn peek(cx: &mut Context, token: u64, id: SessionId) -> Option<Answer> {
     // A connected session may have paused because its window does not fit into memory.
@@ -121,7 +119,7 @@ pub(crate) fn finish(
     (op, token): (OpId, u64),
     result: ReadResult,
 ) -> Option<Answer> {
-    let failed = Some(Answer::Failed(CommitResult::Refused(Refusal::Unavailable)));
+    let failed = Some(Answer::read_failed());
     match purpose {
         AdminRead::Count => {
             reads::measured(result).map(|found| Answer::Inspected(Inspected::Count(found.kept))).or(failed)

@@ -82,9 +82,8 @@ pub(crate) fn count_backlog(
     };
     let limits = quotas.offline_limits(&cx.clients, id);
     let limited = limits.when_full == WhenFull::DropOldest && !cx.clients.is_attached(id);
-    // Without any limit a cluster would read every message instead of counting.
-    let (max_count, max_bytes) =
-        if limited { (limits.max_messages, limits.max_bytes) } else { (Measurement::COUNT, u64::MAX) };
+    let limit = Measurement::Limit { max_count: limits.max_messages, max_bytes: limits.max_bytes };
+    let measurement = if limited { limit } else { Measurement::Count };
     // Messages can move between memory and the log during the read, so both parts are counted from the same position.
     let session = cx.clients.session(id)?;
     let in_memory = BacklogInMemory {
@@ -92,7 +91,7 @@ pub(crate) fn count_backlog(
         queued: session.feed().pending().len() as u32,
         queued_bytes: session.feed().pending_bytes() as u64,
     };
-    cx.read(Op::Count { session: id, token, in_memory }, read.bound(max_count, max_bytes));
+    cx.read(Op::Count { session: id, token, in_memory }, read.bound(measurement));
     None
 }
 

@@ -14,7 +14,7 @@ use crate::codec::{Reason, SubOptions, Version};
 use crate::identity::ClientType;
 use crate::ids::{ConnId, NodeId, TenantId};
 use crate::message::Message;
-use crate::store::port::CommitResult;
+use crate::store::port::{CommitResult, Refusal};
 use crate::sys::drops::TenantDrops;
 use crate::sys::{TenantCounters, TenantUsage};
 use crate::time::Wall;
@@ -219,6 +219,13 @@ pub enum Answer {
         /// Number of sessions, plus retained messages on the home shard.
         count: u64,
     },
+}
+
+impl Answer {
+    /// The store could not be read. The released enum has no variant for that, so it is encoded as a refused commit.
+    pub(crate) const fn read_failed() -> Answer {
+        Answer::Failed(CommitResult::Refused(Refusal::Unavailable))
+    }
 }
 
 /// A snapshot of a session, for the admin API.

@@ -154,7 +154,7 @@ impl ExpirySweep {
             return false;
         };
         // Do not skip over damaged messages, or a gap that the store remembers. They are counted when the client returns.
-        let has_gap = if clustered { page.trimmed > 0 } else { page.first.0 > after.0 + 1 };
+        let has_gap = if clustered { page.trimmed > 0 } else { page.uncounted.extends_past(after) };
         if has_gap || !page.lost.is_empty() || cx.clients.session(id).is_some_and(|s| s.feed().is_reading()) {
             return false;
         }

@@ -18,7 +18,7 @@ use crate::pending::timer::Timer;
 use crate::quota::Quotas;
 use crate::session::{Session, Sub, SubKey, Target};
 use crate::settings::{Settings, WhenFull};
-use crate::store::partitioned::Measured;
+use crate::store::partitioned::{Measured, Measurement};
 use crate::store::port::ReadResult;
 use crate::store::position::Seq;
 use crate::store::reads;
@@ -105,7 +105,7 @@ fn measure_backlog(cx: &mut Context, id: SessionId) {
         return;
     }
     let Some(read) = pages::log_read(&mut cx.clients, id).debug_expect("the session exists") else { return };
-    let read = read.bound(u64::MAX, u64::MAX);
+    let read = read.bound(Measurement::Limit { max_count: u64::MAX, max_bytes: u64::MAX });
     let op = cx.read(Op::Backlog { session: id }, read);
     if let Some(backlog) = cx.clients.session(id).and_then(Session::backlog_mut) {
         backlog.begin_measurement(op);

@@ -21,7 +21,7 @@ use crate::session::outgoing::Grant;
 use crate::session::window::{Inflight, Stage};
 use crate::session::{SubKey, Subscription};
 use crate::settings::WhenFull;
-use crate::store::partitioned::Measured;
+use crate::store::partitioned::{Measured, Measurement};
 use crate::store::port::{Append, CommitResult, Durability, LogRead, ReadResult, Write};
 use crate::store::position::{EMBEDDED, Partition, Seq};
 use crate::store::reads::{self, Page, Reader};
@@ -152,7 +152,7 @@ fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
         return;
     }
     let Some(read) = log_read(&mut cx.clients, id).debug_expect("the session exists") else { return };
-    let read = read.bound(limits.max_messages, limits.max_bytes);
+    let read = read.bound(Measurement::Limit { max_count: limits.max_messages, max_bytes: limits.max_bytes });
     let op = cx.read(Op::Bound { session: id }, read);
     if let Some(session) = cx.clients.session(id) {
         session.feed_mut().begin_read(op);
@@ -270,7 +270,11 @@ pub(crate) fn take_page(
     cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(page.trimmed, None));
     let Some(session) = cx.clients.live_session(id) else { return };
     let after = session.feed().read_pos().get(EMBEDDED);
-    if page.first.0 > after.0 + 1 && session.is_persistent() && !session.only_shares() && !cx.is_clustered() {
+    if page.uncounted.extends_past(after)
+        && session.is_persistent()
+        && !session.only_shares()
+        && !cx.is_clustered()
+    {
         // The gap was trimmed by age or by the tenant's byte limit. In a cluster, gaps can also be other
         // records.
         cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(1, None));

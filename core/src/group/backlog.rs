@@ -12,8 +12,8 @@ use crate::group::{Finished, Group, Groups};
 use crate::history::Replay;
 use crate::ids::{OpId, TenantId};
 use crate::pending::ops::{GroupRead, Op};
-use crate::store::partitioned::Measured;
-use crate::store::port::{CommitResult, ReadResult, Refusal};
+use crate::store::partitioned::{Measured, Measurement, SeekResult};
+use crate::store::port::ReadResult;
 use crate::store::reads;
 use crate::sys::Drop;
 use crate::sys::discards::Cause;
@@ -93,9 +93,9 @@ impl Group {
         }
     }
 
-    /// Measures the backlog in place of the next page. `limits` are the messages and bytes that may stay.
-    fn measure(&mut self, cx: &mut Context, id: (u32, u32), limits: (u64, u64), purpose: GroupRead) {
-        let read = self.measurement(&cx.clients, limits.0, limits.1);
+    /// Measures the backlog in place of the next page.
+    fn measure(&mut self, cx: &mut Context, id: (u32, u32), measurement: Measurement, purpose: GroupRead) {
+        let read = self.measurement(&cx.clients, measurement);
         self.feed.begin_read(cx.read(Op::GroupRead { id, purpose }, read));
     }
 
@@ -122,8 +122,9 @@ impl Group {
             return;
         }
 
-        let (at_most, limits) =
-            (managed.backlog.at_most, (managed.policy.max_messages, managed.policy.max_bytes));
+        let at_most = managed.backlog.at_most;
+        let policy = &managed.policy;
+        let limits = Measurement::Limit { max_count: policy.max_messages, max_bytes: policy.max_bytes };
         let is_due = now >= managed.backlog.due;
         if is_due && at_most.is_none_or(|logged| self.is_over(logged)) {
             // The measurement may miss the messages that arrive from now on, so they are added to its result.
@@ -163,7 +164,7 @@ impl Group {
             // The rest of a rewind is cancelled. Its messages were delivered before, so they are not drops.
             let base = self.finished.base.clone();
             self.finish_rewinds();
-            self.measure(cx, id, (0, 0), GroupRead::Purge(token));
+            self.measure(cx, id, Measurement::Purge, GroupRead::Purge(token));
             // The read can still fail.
             self.finished.base = base;
             return None;
@@ -183,7 +184,7 @@ impl Group {
             return;
         };
         if self.feed.is_behind() && cx.serves(self.tenant) {
-            cx.read(Op::GroupRead { id, purpose }, self.measurement(&cx.clients, 0, 0));
+            cx.read(Op::GroupRead { id, purpose }, self.measurement(&cx.clients, Measurement::Purge));
         }
     }
 
@@ -248,7 +249,7 @@ impl Groups {
         purpose: GroupRead,
         result: ReadResult,
     ) {
-        let unavailable = Answer::Failed(CommitResult::Refused(Refusal::Unavailable));
+        let failed = Answer::read_failed();
         let Some(group) = self.get(id) else {
             let count = reads::measured(result).map_or(0, |measured| measured.dropped + measured.kept);
             match purpose {
@@ -283,20 +284,20 @@ impl Groups {
                     let purged = group.purge_measured(cx, &measured);
                     self.confirm(cx, id, token, Change::Purge { dropped: purged });
                 }
-                _ => cx.effects.push(Effect::Answer { token, answer: unavailable }),
+                _ => cx.effects.push(Effect::Answer { token, answer: failed }),
             },
-            GroupRead::Rewind(token, since) => match reads::found(result) {
+            GroupRead::Rewind(token, since) => match SeekResult::decode(result) {
                 Some(found) => {
-                    group.rewind(cx, &found, since);
+                    group.rewind(cx, &found.position, since);
                     self.confirm(cx, id, token, Change::Rewind);
                 }
-                None => cx.effects.push(Effect::Answer { token, answer: unavailable }),
+                None => cx.effects.push(Effect::Answer { token, answer: failed }),
             },
             GroupRead::Discarded(..) | GroupRead::Unsubscribed(..) => {
                 debug_assert!(false, "the group has ended")
             }
             GroupRead::Peek(token) => {
-                let answer = reads::page(result).map_or(unavailable, |page| group.oldest(&page.entries));
+                let answer = reads::page(result).map_or(failed, |page| group.oldest(&page.entries));
                 cx.effects.push(Effect::Answer { token, answer });
             }
         }

@@ -14,6 +14,7 @@ use crate::planted::ClusterBug;
 use crate::session::feed::{Queued, Source};
 use crate::session::record::{GroupCursor, UnfinishedDelivery};
 use crate::store::key::Space;
+use crate::store::partitioned::{HistoryReader, Measurement};
 use crate::store::port::{
     Append, CommitResult, Durability, Expect, LogFilter, LogRead, Read, ReadResult, Write,
 };
@@ -34,10 +35,10 @@ impl Group {
     }
 
     /// Measures the backlog in the log. Before the stored cursor, that is only [`Group::unread`].
-    pub(crate) fn measurement(&self, clients: &Clients, max_messages: u64, max_bytes: u64) -> Read {
+    pub(crate) fn measurement(&self, clients: &Clients, measurement: Measurement) -> Read {
         let mut from = self.feed.read_pos().clone();
         from.raise_to(&self.finished.base);
-        self.reader_from(clients, &from).bound(max_messages, max_bytes)
+        self.reader_from(clients, &from).bound(measurement)
     }
 
     /// The unfinished messages of the stored cursor that have not been read again yet.
@@ -94,7 +95,7 @@ impl Group {
         let reader = self.reader(&cx.clients);
         match self.managed.as_ref().map(|managed| managed.replay_since) {
             Some(since) if since.is_some() || cx.options.is_in_stream(self.tenant, &self.filter) => {
-                reader.history(since, false)
+                reader.history(since, HistoryReader::Group)
             }
             _ => reader.page(),
         }
@@ -227,7 +228,8 @@ impl Groups {
             });
         }
         // A single node's store reports only that its limits have trimmed past the group's position.
-        let has_gap = group.managed.is_some() && page.first.0 > group.feed.read_pos().get(EMBEDDED).0 + 1;
+        let has_gap =
+            group.managed.is_some() && page.uncounted.extends_past(group.feed.read_pos().get(EMBEDDED));
         group.feed.page_ended(&page.upto);
         if ClusterBug::ReplayGoesLiveEarly.is_injected()
             && group.managed.iter().any(|managed| managed.replay_since.is_some())

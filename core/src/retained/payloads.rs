@@ -9,7 +9,7 @@ use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
 use crate::pending::retained_page::{Entries, Page, Receiver};
 use crate::store::partitioned::{Query, Response};
-use crate::store::port::{CommitResult, ReadResult, Refusal};
+use crate::store::port::ReadResult;
 use crate::store::position::Seq;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -35,8 +35,7 @@ pub(super) fn read_done(cx: &mut Context, page: Page, result: ReadResult) -> Opt
     if let Some(Response::Retained { entries, .. }) = result.into_response() {
         finish(cx, page, entries.into_iter().map(|entry| (entry.seq, entry.message)).collect());
     } else if let Receiver::Admin { token, .. } = page.receiver {
-        let answer = Answer::Failed(CommitResult::Refused(Refusal::Unavailable));
-        cx.effects.push(Effect::Answer { token, answer });
+        cx.effects.push(Effect::Answer { token, answer: Answer::read_failed() });
     } else if cx.serves(page.tenant) {
         cx.arm_retry();
         return Some(page);

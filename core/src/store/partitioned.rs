@@ -114,11 +114,10 @@ pub enum Query {
     /// The retained messages with these topics and sequences, as [`Response::Retained`] in the same order. One that has been
     /// replaced is missing or newer. Only a single node's store receives this.
     Payloads { tenant: TenantId, wanted: Vec<(Box<str>, Seq)> },
-    /// Like [`Query::Log`] for one filter, but it includes the history of a stream, and skips the messages that were
-    /// received before `since`. With `catch_up`, it covers everything that was acknowledged before the request. Both stores
-    /// receive this.
+    /// Like [`Query::Log`] for one filter, but it includes the history of a stream. `since` encodes a [`Since`], and `catch_up`
+    /// a [`HistoryReader`]. Both stores receive this.
     History { read: LogRead, from: Position, since: Wall, catch_up: bool },
-    /// Finds a position shortly before a filter's first message since a time, as [`Response::found`].
+    /// Finds a position shortly before a filter's first message since a time, as a [`SeekResult`].
     /// Both stores receive this.
     Seek { read: LogRead, since: Wall },
     /// Like [`Read::Barrier`], and with the same response, but it need not wait for messages that match none of the filters.
@@ -153,19 +152,29 @@ pub enum Measurement {
     /// Drops all messages.
     Purge,
     /// Applies a limit, which ignores the messages that [only a history](crate::origin::Origin::is_history_only) holds.
-    Limit,
+    #[allow(missing_docs, reason = "the messages and bytes that may stay")]
+    Limit { max_count: u64, max_bytes: u64 },
 }
 
 impl Measurement {
-    /// The `max_count` of a [`Measurement::Count`].
-    pub const COUNT: u64 = u32::MAX as u64;
+    /// A limit that never applies. Without one, a cluster would read every message instead of counting.
+    const COUNT: u64 = u32::MAX as u64;
 
-    /// Reads the purpose from a request's `max_count`.
-    pub const fn decode(max_count: u64) -> Measurement {
+    /// A request's `max_count` and `max_bytes`.
+    pub(crate) const fn encode(self) -> (u64, u64) {
+        match self {
+            Measurement::Purge => (0, 0),
+            Measurement::Count => (Self::COUNT, u64::MAX),
+            Measurement::Limit { max_count, max_bytes } => (max_count, max_bytes),
+        }
+    }
+
+    /// Reads the purpose from a request.
+    pub const fn decode(max_count: u64, max_bytes: u64) -> Measurement {
         match max_count {
             0 => Measurement::Purge,
             Self::COUNT => Measurement::Count,
-            _ => Measurement::Limit,
+            _ => Measurement::Limit { max_count, max_bytes },
         }
     }
 }
@@ -185,12 +194,91 @@ pub struct Measured {
     pub upto: Position,
 }
 
-impl Response {
-    /// The response to [`Query::Seek`], which has no variant of its own. `has_gap` is true if the stream has evicted messages
-    /// after both the time and the filter's start.
-    #[doc(hidden)]
-    pub const fn found(position: Position, has_gap: bool) -> Response {
-        Response::Log { entries: Vec::new(), upto: position, trimmed: has_gap as u64 }
+/// Where a read of a history starts. The time 0 encodes [`Since::Start`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Since {
+    /// The reader wants every message after its position, so each evicted one is a loss.
+    Start,
+    /// Messages that were received earlier are neither returned nor lost.
+    Time(Wall),
+}
+
+impl Since {
+    /// The earliest receive time that is included, which is also the encoding.
+    pub const fn earliest(self) -> Wall {
+        if let Since::Time(time) = self { time } else { Wall(0) }
+    }
+
+    /// Reads a request's `since`.
+    pub const fn decode(since: Wall) -> Since {
+        if since.0 == 0 { Since::Start } else { Since::Time(since) }
+    }
+}
+
+/// Who sends a [`Query::History`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HistoryReader {
+    /// A group or a replay, whose backlog can also be in the offline queues.
+    Group,
+    /// An admin request. It has no backlog, and must see everything that was acknowledged before it.
+    Admin,
+}
+
+impl HistoryReader {
+    pub(crate) const fn encode(self) -> bool {
+        matches!(self, HistoryReader::Admin)
+    }
+
+    /// Reads a request's `catch_up`.
+    pub const fn decode(catch_up: bool) -> HistoryReader {
+        if catch_up { HistoryReader::Admin } else { HistoryReader::Group }
+    }
+}
+
+/// The result of a [`Query::Seek`].
+#[derive(Clone, Debug)]
+pub struct SeekResult {
+    /// Reading starts after this.
+    pub position: Position,
+    /// Whether the stream has evicted messages after both the time and the filter's start.
+    pub has_gap: bool,
+}
+
+impl SeekResult {
+    /// The released [`Response`] has no variant for it, so it travels as an empty page.
+    pub fn encode(self) -> Response {
+        Response::Log { entries: Vec::new(), upto: self.position, trimmed: self.has_gap.into() }
+    }
+
+    /// `None` if the read failed.
+    pub(crate) fn decode(result: ReadResult) -> Option<SeekResult> {
+        let Response::Log { upto, trimmed, .. } = result.into_response()? else { return None };
+        Some(SeekResult { position: upto, has_gap: trimmed > 0 })
+    }
+}
+
+/// What a single node's store may have trimmed without counting it. A [`LogPage`](super::port::LogPage) encodes it in `first`.
+#[derive(Clone, Copy, Debug)]
+pub enum UncountedLoss {
+    /// None of the reader's messages.
+    Nothing,
+    /// Any message up to this sequence.
+    UpTo(Seq),
+}
+
+impl UncountedLoss {
+    /// A page's `first`.
+    pub const fn encode(self) -> Seq {
+        if let UncountedLoss::UpTo(end) = self { Seq(end.0 + 1) } else { Seq(0) }
+    }
+
+    /// Reads a page's `first`.
+    pub const fn decode(first: Seq) -> UncountedLoss {
+        if first.0 == 0 { UncountedLoss::Nothing } else { UncountedLoss::UpTo(Seq(first.0 - 1)) }
+    }
+
+    pub(crate) fn extends_past(self, after: Seq) -> bool {
+        matches!(self, UncountedLoss::UpTo(end) if end > after)
     }
 }
 

@@ -2,7 +2,9 @@
 //! [`Read`] for a single node's store, and [`Query`] for the partitioned store.
 
 use crate::ids::TenantId;
-use crate::store::partitioned::{Measured, Query, Response};
+use crate::store::partitioned::{
+    HistoryReader, Measured, Measurement, Query, Response, Since, UncountedLoss,
+};
 use crate::store::port::LogFilter;
 use crate::store::port::LogPage;
 use crate::store::port::{LogEntry, LogRead, Read, ReadResult};
@@ -36,10 +38,11 @@ impl Reader {
     }
 
     /// Reads the next page, including the history of a stream. With `since`, earlier and expired messages are skipped.
-    pub fn history(self, since: Option<Wall>, catch_up: bool) -> Read {
+    pub fn history(self, since: Option<Wall>, reader: HistoryReader) -> Read {
         let from = self.from.unwrap_or_else(|| Position::at(self.read.partition, self.read.after));
         let read = if since.is_some() { self.read } else { self.read.with_expired() };
-        Query::History { read, from, since: since.unwrap_or_default(), catch_up }.into()
+        let since = since.map_or(Since::Start, Since::Time);
+        Query::History { read, from, since: since.earliest(), catch_up: reader.encode() }.into()
     }
 
     /// Finds the position of a time.
@@ -53,9 +56,9 @@ impl Reader {
         self.page()
     }
 
-    /// Measures the reader's backlog, and finds how many of its oldest messages must be dropped to fit these
-    /// limits.
-    pub fn bound(self, max_count: u64, max_bytes: u64) -> Read {
+    /// Measures the reader's backlog, and finds how many of its oldest messages must be dropped.
+    pub fn bound(self, measurement: Measurement) -> Read {
+        let (max_count, max_bytes) = measurement.encode();
         let read = self.read;
         match self.from {
             Some(from) => Query::Bound { read, from, max_count, max_bytes }.into(),
@@ -84,8 +87,7 @@ pub(crate) struct Page {
     pub lost: Vec<Seq>,
     /// The position after which the next read starts.
     pub upto: Position,
-    /// The lowest sequence still in a single node's log; 0 for a partitioned store.
-    pub first: Seq,
+    pub uncounted: UncountedLoss,
     /// The number of messages up to `upto` that a partitioned store has deleted because of an age or size
     /// limit.
     pub trimmed: u64,
@@ -94,10 +96,11 @@ pub(crate) struct Page {
 /// `None` if the read failed.
 pub(crate) fn page(result: ReadResult) -> Option<Page> {
     if let ReadResult::Page(LogPage { entries, lost, upto, first }) = result {
-        return Some(Page { entries, lost, upto: Position::from_iter([upto]), first, trimmed: 0 });
+        let uncounted = UncountedLoss::decode(first);
+        return Some(Page { entries, lost, upto: Position::from_iter([upto]), uncounted, trimmed: 0 });
     }
     let Response::Log { entries, upto, trimmed } = result.into_response()? else { return None };
-    Some(Page { entries, lost: Vec::new(), upto, first: Seq(0), trimmed })
+    Some(Page { entries, lost: Vec::new(), upto, uncounted: UncountedLoss::Nothing, trimmed })
 }
 
 /// `None` if the read failed.
@@ -108,11 +111,6 @@ pub(crate) fn measured(result: ReadResult) -> Option<Measured> {
     }
     let Response::Bound(measured) = result.into_response()? else { return None };
     Some(measured)
-}
-
-/// The position in a [`Response::found`]; `None` if the read failed.
-pub(crate) fn found(result: ReadResult) -> Option<Position> {
-    page(result).map(|page| page.upto)
 }
 
 /// Asks whether the stream of `filter` has evicted messages after `start`. It reads no messages.
@@ -128,9 +126,4 @@ pub(crate) fn find_gap(tenant: TenantId, filter: &str, start: Position, since: W
         now: Wall(0),
     };
     Query::Seek { read, since }.into()
-}
-
-/// The result of [`find_gap`]; false if the read failed.
-pub(crate) fn has_gap(result: ReadResult) -> bool {
-    page(result).is_some_and(|page| page.trimmed > 0)
 }

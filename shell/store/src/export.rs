@@ -10,6 +10,7 @@ use mast_base::model::usage;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
 use mast_core::store::key::Key;
+use mast_core::store::partitioned::Since;
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::time::Wall;
 use mast_core::transfer::Transfer;
@@ -176,6 +177,7 @@ impl Export for StoreClient {
         head: &Position,
         each: Each<'_, Arc<Message>>,
     ) -> io::Result<()> {
+        let since = Since::decode(since);
         let mut after = 0;
         let upto = head.get(Partition(0)).0;
         while after < upto {

@@ -4,8 +4,8 @@ use crate::reader::select_for;
 use crate::shared::Shared;
 use mast_core::ids::ShardIx;
 use mast_core::store::notice::{Notices, StoreNotice};
-use mast_core::store::partitioned::{Measurement, Response};
-use mast_core::store::port::{LogRead, ReadResult, Refusal};
+use mast_core::store::partitioned::{Measurement, Response, UncountedLoss};
+use mast_core::store::port::{LogPage, LogRead, ReadResult, Refusal};
 use mast_core::store::position::{Position, Seq};
 
 /// How often a count is tried while a sweep removes its messages from the index.
@@ -50,13 +50,13 @@ pub(super) fn add_gap(
     result: ReadResult,
 ) -> Result<ReadResult, Refusal> {
     let ReadResult::Page(page) = &result else { return Ok(result) };
-    let end = page.first.0.saturating_sub(1).min(announced);
-    if page.first.0 <= read.after.0 + 1 {
-        return Ok(result);
-    }
+    let end = match UncountedLoss::decode(page.first) {
+        UncountedLoss::UpTo(end) if end > read.after => end.0.min(announced),
+        _ => return Ok(result),
+    };
     Ok(match count_all(Measurement::Count, shared, read, end)? {
         (0, false) => result,
-        (0, true) => ReadResult::Page(mast_core::store::port::LogPage { first: Seq(0), ..page.clone() }),
+        (0, true) => ReadResult::Page(LogPage { first: UncountedLoss::Nothing.encode(), ..page.clone() }),
         // The trim may have overtaken the read, so the page's messages are left to the next one.
         (trimmed, _) => {
             Response::Log { entries: Vec::new(), upto: Position::from_iter([Seq(end)]), trimmed }.into()

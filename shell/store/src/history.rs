@@ -7,7 +7,7 @@ use super::index::tenants::Tenant;
 use super::reader;
 use super::shared::Shared;
 use mast_core::ids::TenantId;
-use mast_core::store::partitioned::Response;
+use mast_core::store::partitioned::{Response, SeekResult, Since};
 use mast_core::store::port::{LogEntry, LogFilter, LogRead, Refusal};
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::time::Wall;
@@ -52,12 +52,13 @@ fn is_evicted_since(timeline: &Timeline, evicted: Wall, since: Wall) -> bool {
 pub(super) fn page(
     shared: &Shared,
     read: &LogRead,
-    since: Wall,
+    since: Since,
     upto: u64,
 ) -> Result<(Vec<LogEntry>, u64, u64), Refusal> {
     let timeline = shared.clock().timeline();
+    let time = since.earliest();
     let after =
-        read.after.0.max(shared.index().seq_before(timeline.moment_of(since))).min(upto.max(read.after.0));
+        read.after.0.max(shared.index().seq_before(timeline.moment_of(time))).min(upto.max(read.after.0));
     let oldest = || {
         let index = shared.index();
         let tenant = index.tenants.get(index.tenants.slot_of(read.tenant)?);
@@ -67,18 +68,19 @@ pub(super) fn page(
     let (mut entries, lost, end) =
         reader::page(shared, &LogRead { after: Seq(after), ..read.clone() }, upto, Some(floor))?;
     entries.retain(|entry| {
-        since == Wall(0) || entry.message.origin().is_some_and(|origin| timeline.is_since(origin.time, since))
+        since == Since::Start
+            || entry.message.origin().is_some_and(|origin| timeline.is_since(origin.time, time))
     });
     // Afterwards, because an eviction may have overtaken the read.
     let has_gap =
-        oldest().is_some_and(|(mark, evicted)| after < mark && is_evicted_since(&timeline, evicted, since));
+        oldest().is_some_and(|(mark, evicted)| after < mark && is_evicted_since(&timeline, evicted, time));
     // A group's backlog can be older than the stream.
     let evicted = if after < floor {
         super::gaps::evicted(shared, &LogRead { after: Seq(after), ..read.clone() }, end).0
     } else {
         0
     };
-    let is_wanted = has_gap || since == Wall(0);
+    let is_wanted = has_gap || since == Since::Start;
     Ok((entries, end, lost.len() as u64 + if is_wanted { evicted.max(has_gap.into()) } else { 0 }))
 }
 
@@ -86,7 +88,7 @@ pub(super) fn page(
 pub(super) fn respond(
     shared: &Shared,
     read: &LogRead,
-    since: Wall,
+    since: Since,
     announced: u64,
 ) -> Result<Response, Refusal> {
     let (entries, end, trimmed) = page(shared, read, since, announced)?;
@@ -105,7 +107,7 @@ pub(super) fn seek(shared: &Shared, read: &LogRead, since: Wall) -> Response {
     let has_gap = tenant
         .and_then(|tenant| start_of(tenant, read))
         .is_some_and(|(intact, evicted)| after < intact && is_evicted_since(&timeline, evicted, since));
-    Response::found(Position::from_iter([Seq(after.max(mark.unwrap_or(0)))]), has_gap)
+    SeekResult { position: Position::from_iter([Seq(after.max(mark.unwrap_or(0)))]), has_gap }.encode()
 }
 
 /// The bytes of history that each tenant with streams must give up, by slot: `factor` times its excess over its own limit,

@@ -16,7 +16,7 @@ use super::shared::{Event, ReadRequest, Shared};
 use super::stats::add;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
-use mast_core::store::partitioned::{Measurement, Query};
+use mast_core::store::partitioned::{Measurement, Query, Since, UncountedLoss};
 use mast_core::store::port::{LogEntry, LogPage, LogRead, Read, ReadResult, Refusal};
 use mast_core::store::position::Seq;
 use mast_core::time::Wall;
@@ -53,13 +53,14 @@ pub fn serve(shared: &Shared, request: ReadRequest) {
         Read::Partitioned(query) => match &*query {
             Query::Payloads { tenant, wanted } => super::retained::read(shared, *tenant, wanted),
             Query::History { read, since, .. } if !shared.index().has_failed() => {
-                super::history::respond(shared, read, *since, announced).map(ReadResult::from)
+                super::history::respond(shared, read, Since::decode(*since), announced).map(ReadResult::from)
             }
             Query::Log { read, .. } => read_log(shared, read, announced)
                 .and_then(|page| super::gaps::add_gap(shared, read, announced, page)),
             Query::Bound { read, max_count, max_bytes, .. } => measure(read, *max_count, *max_bytes)
                 .and_then(|result| {
-                    super::gaps::add_skipped(shared, read, Measurement::decode(*max_count), result)
+                    let purpose = Measurement::decode(*max_count, *max_bytes);
+                    super::gaps::add_skipped(shared, read, purpose, result)
                 }),
             Query::Seek { read, since } => Ok(super::history::seek(shared, read, *since).into()),
 
@@ -108,7 +109,7 @@ pub(super) fn select_for(
     loop {
         let index = shared.index();
         let mut on_pick = |seq: u64, place: &super::index::blocks::Place| {
-            if purpose == Measurement::Limit && index.blocks.is_history_only(seq) {
+            if matches!(purpose, Measurement::Limit { .. }) && index.blocks.is_history_only(seq) {
                 return true;
             }
             take(Pick { seq, place: *place, message: index.ring.get(seq) })
@@ -151,11 +152,12 @@ pub(super) fn page(
 /// Reads the next page of a session's or group's backlog, up to the sequence `announced`.
 fn read_log(shared: &Shared, read: &LogRead, announced: u64) -> Result<ReadResult, Refusal> {
     let (entries, lost, upto) = page(shared, read, announced, None)?;
-    let first = {
+    let loss = {
         let index = shared.index();
-        index.tenants.slot_of(read.tenant).map_or(0, |slot| index.tenants.trimmed(slot) + 1)
+        let slot = index.tenants.slot_of(read.tenant);
+        slot.map_or(UncountedLoss::Nothing, |slot| UncountedLoss::UpTo(Seq(index.tenants.trimmed(slot))))
     };
-    Ok(ReadResult::Page(LogPage { entries, lost, upto: Seq(upto), first: Seq(first) }))
+    Ok(ReadResult::Page(LogPage { entries, lost, upto: Seq(upto), first: loss.encode() }))
 }
 
 /// Reads one page of a tenant's log for an export: the messages after `after` and up to `upto`, whatever their topic or
@@ -205,7 +207,7 @@ fn read_sequences(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> 
     }
     let (entries, lost) = fetch(shared, picks, None)?;
     let upto = seqs.last().copied().unwrap_or_default();
-    Ok(ReadResult::Page(LogPage { entries, lost, upto, first: Seq(0) }))
+    Ok(ReadResult::Page(LogPage { entries, lost, upto, first: UncountedLoss::Nothing.encode() }))
 }
 
 /// Finds how many of the oldest messages to drop so that a backlog fits the limits. Returns `None` if a concurrent trim
@@ -221,7 +223,7 @@ fn bound_backlog(
         let index = shared.index();
         index.tenants.slot_of(read.tenant).map(|slot| index.tenants.trimmed(slot).max(read.after.0))
     };
-    let purpose = Measurement::decode(max_count);
+    let purpose = Measurement::decode(max_count, max_bytes);
     let before = trimmed();
     // Two passes, so that memory does not grow with the backlog. The first counts messages (`left`) and bytes
     // (`total`). The second subtracts the oldest ones until the rest fits; `floor` is the last sequence that it drops.

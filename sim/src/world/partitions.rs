@@ -14,7 +14,7 @@ use mast_core::shard::input::Input;
 use mast_core::store::key::Key;
 use mast_core::store::key::Space;
 use mast_core::store::partitioned::{
-    ALL_TOPICS, CURRENT_PAGE, Measured, OFFLINE, Query, Response, parse_owner_key,
+    ALL_TOPICS, CURRENT_PAGE, Measured, OFFLINE, Query, Response, SeekResult, parse_owner_key,
 };
 use mast_core::store::port::CommitResult;
 use mast_core::store::port::LogEntry;
@@ -321,7 +321,7 @@ impl World {
                 for partition in layout.partitions().skip(1).map(Partition) {
                     upto.lower(partition, Seq::through(partition, found));
                 }
-                Response::Log { entries: Vec::new(), upto, trimmed: 0 }
+                SeekResult { position: upto, has_gap: false }.encode()
             }
             Query::Session { .. }
             | Query::LowWater { .. }

@@ -11,7 +11,7 @@ use mast_core::ids::{OpId, TenantId};
 use mast_core::shard::input::Input;
 use mast_core::store::key::Space;
 use mast_core::store::needs::LogNeeds;
-use mast_core::store::partitioned::{Query, Response};
+use mast_core::store::partitioned::{Query, Response, SeekResult};
 use mast_core::store::port::{
     Append, CommitResult, Durability, Expect, LogEntry, LogPage, Read, ReadResult, Refusal, Write,
 };
@@ -308,7 +308,7 @@ impl SimStore {
             }
             Read::Partitioned(query) if let Query::Seek { read, since } = &**query => {
                 let upto = Position::at(read.partition, Seq(self.state.seek(*since).min(self.announced)));
-                Response::Log { entries: Vec::new(), upto, trimmed: 0 }.into()
+                SeekResult { position: upto, has_gap: false }.encode().into()
             }
             // Barriers go through the commit queue, and a single node never reads a client's records.
             Read::Client { .. } | Read::Barrier | Read::Partitioned(_) => {

@@ -8,6 +8,7 @@ use crate::shared::Shared;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use mast_base::sync::lock;
 use mast_core::ids::{OpId, ShardIx};
+use mast_core::store::partitioned::UncountedLoss;
 use mast_core::store::port::{LogEntry, LogPage, LogRead, Read, ReadResult, Refusal};
 use mast_core::store::position::Seq;
 use std::sync::Arc;
@@ -125,5 +126,5 @@ async fn read_at(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> {
     let found: Vec<Option<LogEntry>> = found.buffered(MAX_CONCURRENT_GETS).try_collect().await?;
     let entries = found.into_iter().flatten().collect();
     let upto = seqs.last().copied().unwrap_or_default();
-    Ok(ReadResult::Page(LogPage { entries, lost: Vec::new(), upto, first: Seq(0) }))
+    Ok(ReadResult::Page(LogPage { entries, lost: Vec::new(), upto, first: UncountedLoss::Nothing.encode() }))
 }

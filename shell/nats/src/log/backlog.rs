@@ -139,7 +139,7 @@ impl Reader {
             self.filters.iter().map(|(filter, start)| (&**filter, self.covered.max(*start))).collect();
         // A reader without a stored cursor may have its messages in the tenant-wide queue.
         filters.extend((!self.stored).then_some((ALL_TOPICS, self.covered)));
-        filters.retain(|_| !self.history.is_exclusive);
+        filters.retain(|_| !self.history.skips_offline_queues);
         let (mut chunks, end) = chunk::list(log, &self.token, self.position.partition(), &filters).await?;
         self.history.extend(log, &self.token, self.covered, end, &mut chunks).await?;
         Ok((chunks, end))

@@ -49,7 +49,9 @@ struct Counted {
 }
 
 fn is_ignored(entry: &LogEntry, purpose: Measurement) -> bool {
-    purpose == Measurement::Limit && !entry.spilled && origin::is_history_only(entry.message.stored_props())
+    matches!(purpose, Measurement::Limit { .. })
+        && !entry.spilled
+        && origin::is_history_only(entry.message.stored_props())
 }
 
 /// The messages in a range of one partition.
@@ -217,7 +219,7 @@ async fn tail(
     start: Sizes,
     limit: Amount,
 ) -> Result<Sizes, ApiError> {
-    let purpose = Measurement::decode(limit.count);
+    let purpose = Measurement::decode(limit.count, limit.bytes);
     let (all, all_lost) = estimate(log, read, after).await?;
     // `rest` is the estimate for the tail after `low`.
     let mut low = after;
@@ -286,7 +288,7 @@ fn cut(layout: &Layout, partitions: &[Sizes], limit: Amount) -> Measured {
         .flat_map(|sizes| &sizes.skipped)
         .filter(|(seq, _)| floor.covers(seq.partition(), *seq));
     // A purge keeps nothing, and skips to the end.
-    let is_purge = Measurement::decode(limit.count) == Measurement::Purge;
+    let is_purge = Measurement::decode(limit.count, limit.bytes) == Measurement::Purge;
     let trailing: u64 = if is_purge { partitions.iter().map(|sizes| sizes.trimmed).sum() } else { 0 };
     Measured {
         dropped: order.len() as u64 + trailing + skipped.map(|(_, count)| count).sum::<u64>(),
@@ -304,7 +306,7 @@ pub(super) async fn measure(
     from: &Position,
     limit: Amount,
 ) -> Result<Measured, ApiError> {
-    let purpose = Measurement::decode(limit.count);
+    let purpose = Measurement::decode(limit.count, limit.bytes);
     let upto = log.head();
     let ranges = ranges(from, &upto);
     let mut partitions = Vec::new();

@@ -15,7 +15,7 @@ use mast_base::model::declared::{HistoryUse, StreamObject};
 use mast_base::model::records::{Object, decode, parts_of};
 use mast_base::sync::lock;
 use mast_core::store::key::Key;
-use mast_core::store::partitioned::Response;
+use mast_core::store::partitioned::{Response, SeekResult};
 use mast_core::store::port::LogRead;
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::time::Wall;
@@ -148,17 +148,17 @@ pub(super) struct Selection {
     streams: Vec<Arc<StreamObject>>,
     /// Earlier messages are skipped.
     pub since: Wall,
-    /// The reader has no backlog, so it skips the offline queues.
-    pub is_exclusive: bool,
+    /// Set for a reader that has no backlog.
+    pub skips_offline_queues: bool,
 }
 
 impl Selection {
     /// The streams that overlap the filters of `read`.
-    pub fn new(log: &Log, read: &LogRead, since: Wall, is_exclusive: bool) -> Selection {
+    pub fn new(log: &Log, read: &LogRead, since: Wall, skips_offline_queues: bool) -> Selection {
         let registry = log.state.registry.load();
         let mut streams = log.catalog.streams.of_tenant(registry.name(read.tenant).unwrap_or_default());
         streams.retain(|stream| read.filters.iter().any(|own| topic::overlap(&stream.filter, &own.filter)));
-        Selection { streams, since, is_exclusive }
+        Selection { streams, since, skips_offline_queues }
     }
 
     /// `from`, but not before the start of a restored history.
@@ -256,7 +256,7 @@ pub(super) async fn seek(log: &Log, read: &LogRead, since: Wall) -> Result<Respo
         let first = chunks.iter().rfind(|chunk| chunk.amount().is_some());
         upto.lower(start.partition(), first.map_or(end, |chunk| Seq(chunk.first().0 - 1)));
     }
-    Ok(Response::found(selection.start(&upto), has_gap))
+    Ok(SeekResult { position: selection.start(&upto), has_gap }.encode())
 }
 
 impl Log {

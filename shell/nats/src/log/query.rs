@@ -9,7 +9,7 @@ use crate::link::on_behalf_of;
 use futures_util::future::BoxFuture;
 use mast_base::sync::lock;
 use mast_core::ids::{OpId, ShardIx, TenantId};
-use mast_core::store::partitioned::{Query, Response};
+use mast_core::store::partitioned::{HistoryReader, Query, Response};
 use mast_core::store::port::{LogPage, Read, ReadResult, Refusal};
 use mast_core::store::position::Seq;
 use std::sync::Arc;
@@ -96,7 +96,9 @@ impl Log {
             Read::Partitioned(query) => *query,
             Read::Log(_) | Read::At { .. } | Read::Bound { .. } => return Err(single_node_only()),
         };
-        if let Query::History { catch_up: true, .. } = query {
+        if let Query::History { catch_up, .. } = query
+            && HistoryReader::decode(catch_up) == HistoryReader::Admin
+        {
             self.barriers.wait().await?;
         }
         // Backlogs must not delay CONNECT and SUBSCRIBE.
@@ -113,9 +115,9 @@ impl Log {
                 backlog::page(self, &read, &from, stored, &Selection::default()).await?
             }
             Query::History { read, from, since, catch_up } => {
-                // Only admin requests catch up, and they have no backlog.
-                backlog::page(self, &read, &from, false, &Selection::new(self, &read, since, catch_up))
-                    .await?
+                let skips_offline_queues = HistoryReader::decode(catch_up) == HistoryReader::Admin;
+                let selection = Selection::new(self, &read, since, skips_offline_queues);
+                backlog::page(self, &read, &from, false, &selection).await?
             }
             Query::Barrier { tenant, filters } => {
                 return self.barrier(barriers::wait_for_filters(self, tenant, &filters)).await;
