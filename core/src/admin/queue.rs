@@ -149,7 +149,7 @@ pub(crate) fn finish(
         AdminRead::History(end) => reads::page(result)
             .map(|page| {
                 Answer::Inspected(Inspected::History(HistoryPage {
-                    has_gap: page.trimmed > 0,
+                    has_gap: page.trimmed > 0 || !page.lost.is_empty(),
                     is_last: page.upto.covers_all(&end),
                     messages: page.entries.into_iter().map(|entry| entry.message).collect(),
                     upto: page.upto,

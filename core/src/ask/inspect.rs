@@ -104,7 +104,7 @@ pub struct MemberState {
     pub acknowledged: u64,
 }
 
-/// The next page follows `upto`. `has_gap` if messages before it have been evicted.
+/// The next page follows `upto`. `has_gap` if messages before it are evicted or damaged.
 #[derive(Clone, Debug)]
 pub struct HistoryPage {
     pub messages: Vec<Arc<Message>>,

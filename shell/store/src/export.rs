@@ -182,9 +182,9 @@ impl Export for StoreClient {
         let upto = head.get(Partition(0)).0;
         while after < upto {
             let page = history::page(&self.shared, &history::read_of(tenant, filter, after), since, upto);
-            let entries;
-            (entries, after, _) = page.map_err(|_| io::Error::other("the log cannot be read"))?;
-            entries.into_iter().try_for_each(|entry| each(entry.message))?;
+            let (page, _) = page.map_err(|_| io::Error::other("the log cannot be read"))?;
+            after = page.upto.0;
+            page.entries.into_iter().try_for_each(|entry| each(entry.message))?;
         }
         Ok(())
     }

@@ -7,8 +7,8 @@ use super::index::tenants::Tenant;
 use super::reader;
 use super::shared::Shared;
 use mast_core::ids::TenantId;
-use mast_core::store::partitioned::{Response, SeekResult, Since};
-use mast_core::store::port::{LogEntry, LogFilter, LogRead, Refusal};
+use mast_core::store::partitioned::{Response, SeekResult, Since, UncountedLoss};
+use mast_core::store::port::{LogFilter, LogPage, LogRead, ReadResult, Refusal};
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::time::Wall;
 use mast_core::timeline::Timeline;
@@ -47,14 +47,13 @@ fn is_evicted_since(timeline: &Timeline, evicted: Wall, since: Wall) -> bool {
     since != evicted && timeline.is_since(evicted, since)
 }
 
-/// The messages of one page, the sequence at which it ends, and how many were evicted or damaged. A gap in what had been
-/// delivered counts as one.
+/// One page, and how many messages before it were evicted. A gap in what had been delivered counts as one.
 pub(super) fn page(
     shared: &Shared,
     read: &LogRead,
     since: Since,
     upto: u64,
-) -> Result<(Vec<LogEntry>, u64, u64), Refusal> {
+) -> Result<(LogPage, u64), Refusal> {
     let timeline = shared.clock().timeline();
     let time = since.earliest();
     let after =
@@ -81,7 +80,8 @@ pub(super) fn page(
         0
     };
     let is_wanted = has_gap || since == Since::Start;
-    Ok((entries, end, lost.len() as u64 + if is_wanted { evicted.max(has_gap.into()) } else { 0 }))
+    let page = LogPage { entries, lost, upto: Seq(end), first: UncountedLoss::Nothing.encode() };
+    Ok((page, if is_wanted { evicted.max(has_gap.into()) } else { 0 }))
 }
 
 /// Responds to `Query::History`.
@@ -90,9 +90,17 @@ pub(super) fn respond(
     read: &LogRead,
     since: Since,
     announced: u64,
-) -> Result<Response, Refusal> {
-    let (entries, end, trimmed) = page(shared, read, since, announced)?;
-    Ok(Response::Log { entries, upto: Position::from_iter([Seq(end)]), trimmed })
+) -> Result<ReadResult, Refusal> {
+    let (mut page, trimmed) = page(shared, read, since, announced)?;
+    if let Some(&damaged) = page.lost.first() {
+        if trimmed == 0 {
+            return Ok(ReadResult::Page(page));
+        }
+        // No response can report both kinds of loss, so the damage is left to the next read.
+        page.entries.retain(|entry| entry.seq < damaged);
+        page.upto = Seq(damaged.0 - 1);
+    }
+    Ok(Response::Log { entries: page.entries, upto: Position::from_iter([page.upto]), trimmed }.into())
 }
 
 /// Responds to `Query::Seek`.

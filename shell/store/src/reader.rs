@@ -53,7 +53,7 @@ pub fn serve(shared: &Shared, request: ReadRequest) {
         Read::Partitioned(query) => match &*query {
             Query::Payloads { tenant, wanted } => super::retained::read(shared, *tenant, wanted),
             Query::History { read, since, .. } if !shared.index().has_failed() => {
-                super::history::respond(shared, read, Since::decode(*since), announced).map(ReadResult::from)
+                super::history::respond(shared, read, Since::decode(*since), announced)
             }
             Query::Log { read, .. } => read_log(shared, read, announced)
                 .and_then(|page| super::gaps::add_gap(shared, read, announced, page)),

@@ -1,8 +1,9 @@
-//! How startup and `mast salvage` handle a damaged store.
+//! How startup, replays and `mast salvage` handle a damaged store.
 
 use crate::support::*;
 use mast_tests::{Api, Broker, Client, Connect};
 use serde_json::json;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 const CONFIG: &str = "[store]\nsegment_size = '1MiB'\nmin_age = '0s'\ncheckpoint_interval = '1h'\n";
@@ -332,4 +333,30 @@ fn every_lost_part_of_the_journal_is_reported() {
     reset(&mut broker);
     flip(&first, "<payload 7>", 1);
     assert_eq!(losses(&salvage(&mut broker, 3)), ["queued message: tenant default \"queue\""]);
+}
+
+#[test]
+fn a_replay_counts_damaged_history_as_damaged_and_not_as_trimmed() {
+    let broker = Broker::with("[store]\nsegment_size = '1MiB'\ntail_ring = '1MiB'\n");
+    sh(&broker, "mast stream create m 'm/#' --keep 30d");
+    publish_many(&mut broker.client("meter"), 3, |n, id| publish("m/1", id, &format!("<payload {n}>")));
+    // These displace the first three from the cache.
+    publish_many(&mut broker.client("filler"), 80, |_, id| publish("m/2", id, &"x".repeat(16_000)));
+    let api = Api::bootstrap(&broker);
+    let history = || api.get("/api/v1/tenants/default/history?filter=m/1").ok();
+    assert_eq!(history()["incomplete"], false);
+
+    // In place, because the broker is using the file.
+    let segment = segments(&broker).remove(0);
+    let at = find(&std::fs::read(&segment).expect("a segment"), "<payload 1>")[0];
+    let file = std::fs::File::options().write(true).open(segment).expect("a writable file");
+    file.write_all_at(b"?", at as u64).expect("a changed byte");
+
+    let mut reader = broker.client("reader");
+    assert_eq!(reader.subscribe("$since/earliest/m/1", 1), 1);
+    assert_eq!(reader.message().text(), "<payload 0>");
+    assert_eq!(reader.message().text(), "<payload 2>");
+    broker.until("the damage is counted", || broker.dropped("store_damaged") == 1.0);
+    assert_eq!(broker.dropped("log_trimmed"), 0.0);
+    assert_eq!(history()["incomplete"], true);
 }
