@@ -126,8 +126,16 @@ impl Declaration for StreamObject {
     }
 
     fn complete(mut self, admin: &Admin, former: Option<&Self>) -> Result<Self, Problem> {
-        if let Some(StreamObject { id, created, starts_after, restored, evicted, gap_before, .. }) =
-            former.cloned()
+        if let Some(StreamObject {
+            id,
+            created,
+            starts_after,
+            restored,
+            evicted,
+            gap_before,
+            created_after,
+            ..
+        }) = former.cloned()
         {
             self.id = id;
             self.created = created;
@@ -135,6 +143,7 @@ impl Declaration for StreamObject {
             self.restored = restored;
             self.evicted = evicted;
             self.gap_before = gap_before;
+            self.created_after = created_after;
             return Ok(self);
         }
         let state = admin.state();
@@ -147,6 +156,7 @@ impl Declaration for StreamObject {
         let id = format!("{:016x}", mast_base::entropy::entropy().map_err(|_| Problem::no_random())?);
         self.id = id;
         self.created = admin.now();
+        self.created_after = admin.control.store().embedded_head();
         Ok(self)
     }
 

@@ -176,6 +176,16 @@ impl StoreHandle {
         }
     }
 
+    /// The sequence at which a single node's log ends. `None` in a cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn embedded_head(&self) -> Option<u64> {
+        match self {
+            StoreHandle::Own(store) => Some(store.head()),
+            StoreHandle::Shared(_) => None,
+        }
+    }
+
     /// Replaces the streams of all tenants. A cluster's store reads them from the admin records.
     #[doc(hidden)]
     pub fn set_streams(&self, streams: &[StreamObject]) {

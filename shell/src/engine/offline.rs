@@ -181,6 +181,13 @@ pub(crate) fn back_up(config: &Config, only: Option<String>, out: impl io::Write
             format!("unknown tenants: {}; pass the broker's configuration with -c", missing.join(", "));
         return Err(io::Error::other(text));
     }
+    // The store has to know where each history starts, but a backup must not evict any of it.
+    let mut streams = mast_admin::declared::all_streams(&offline.state);
+    for stream in &mut streams {
+        stream.keep_ms = u64::MAX;
+        stream.max_bytes = u64::MAX;
+    }
+    offline.store.set_streams(&streams);
     let tenants = offline.registry.ids().filter_map(|id| Some((id, offline.registry.name(id)?.to_owned())));
     mast_runtime::backup::write(
         &offline.store,

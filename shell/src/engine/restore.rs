@@ -314,6 +314,7 @@ impl Backup {
             let mut restored = stream.clone();
             restored.id = id;
             restored.starts_after = starts_after;
+            restored.created_after = None;
             restored.restored = mast_base::clock::Clock::wall().0;
             if self.gaps.mark(&mut restored, mast_base::clock::Clock::wall()) {
                 mast_base::warn!(

@@ -210,6 +210,13 @@ impl StoreClient {
         self.shared.index().tenants.set_limits(registry, limits);
     }
 
+    /// The last sequence that was announced to all shards.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn head(&self) -> u64 {
+        self.shared.head.load(Ordering::Acquire)
+    }
+
     /// Replaces the streams of all tenants.
     #[doc(hidden)]
     pub fn set_streams(&self, streams: &[StreamObject]) {

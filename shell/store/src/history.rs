@@ -1,9 +1,9 @@
 //! Reads the history of streams, and evicts it by age and size. See `index/streams.rs`.
 
-use super::index::DISK_OVERHEAD;
 use super::index::holds::Holds;
 use super::index::select::Pick;
 use super::index::tenants::Tenant;
+use super::index::{DISK_OVERHEAD, Index};
 use super::reader;
 use super::shared::Shared;
 use mast_core::ids::TenantId;
@@ -42,6 +42,15 @@ fn start_of(tenant: &Tenant, read: &LogRead) -> Option<(u64, Wall)> {
     Some((stream.intact_after(filter, tenant.trimmed), stream.evicted))
 }
 
+/// The sequence after which the stream of a read was created; 0 if that is unknown.
+fn created_after(index: &Index, read: &LogRead) -> u64 {
+    let stream = index.tenants.slot_of(read.tenant).and_then(|slot| {
+        let tenant = index.tenants.get(slot);
+        tenant.streams.get(tenant.stream_of(&read.filters.first()?.filter)?)
+    });
+    stream.map_or(0, |stream| stream.created_after)
+}
+
 /// Whether a read from `since` would have returned the evicted message with this receive time.
 fn is_evicted_since(timeline: &Timeline, evicted: Wall, since: Wall) -> bool {
     since != evicted && timeline.is_since(evicted, since)
@@ -56,8 +65,10 @@ pub(super) fn page(
 ) -> Result<(LogPage, u64), Refusal> {
     let timeline = shared.clock().timeline();
     let time = since.earliest();
-    let after =
-        read.after.0.max(shared.index().seq_before(timeline.moment_of(time))).min(upto.max(read.after.0));
+    // A group's backlog, which has no `since`, and a replay that is under way can be older than the stream.
+    let is_first_page = since != Since::Start && read.after.0 == 0;
+    let start = if is_first_page { created_after(&shared.index(), read) } else { read.after.0 };
+    let after = start.max(shared.index().seq_before(timeline.moment_of(time))).min(upto.max(read.after.0));
     let oldest = || {
         let index = shared.index();
         let tenant = index.tenants.get(index.tenants.slot_of(read.tenant)?);
@@ -111,7 +122,7 @@ pub(super) fn seek(shared: &Shared, read: &LogRead, since: Wall) -> Response {
     let mark =
         tenant.and_then(|tenant| Some(tenant.streams[tenant.stream_of(&read.filters.first()?.filter)?].mark));
     let start = read.filters.first().map_or(0, |filter| filter.start.get(Partition(0)).0);
-    let after = start.max(index.seq_before(timeline.moment_of(since)));
+    let after = start.max(created_after(&index, read)).max(index.seq_before(timeline.moment_of(since)));
     let has_gap = tenant
         .and_then(|tenant| start_of(tenant, read))
         .is_some_and(|(intact, evicted)| after < intact && is_evicted_since(&timeline, evicted, since));

@@ -63,6 +63,11 @@ pub struct StreamObject {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap_before: Option<u64>,
+    /// The end of a single node's log when the stream was created there. The history has no earlier messages, whatever their
+    /// receive time.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_after: Option<u64>,
 }
 
 impl StreamObject {

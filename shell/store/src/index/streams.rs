@@ -20,6 +20,8 @@ pub(crate) struct Stream {
     pub filter: Box<str>,
     pub keep_ms: u64,
     pub max_bytes: u64,
+    /// Messages up to this sequence are older than the stream. They can still be a group's backlog.
+    pub created_after: u64,
     /// Its messages up to this sequence have left the history.
     pub mark: u64,
     /// None of those was received later.
@@ -40,6 +42,7 @@ impl Stream {
             filter: filter.into(),
             keep_ms: u64::MAX,
             max_bytes: u64::MAX,
+            created_after: 0,
             mark,
             evicted: Wall(0),
             intact: BTreeMap::new(),
@@ -102,6 +105,7 @@ impl Index {
                 tenant.streams.push(Stream {
                     keep_ms: object.keep_ms,
                     max_bytes: object.max_bytes,
+                    created_after: object.created_after.unwrap_or(0),
                     ..stream
                 });
             }
