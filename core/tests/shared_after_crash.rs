@@ -50,10 +50,83 @@ fn a_group_redelivers_exactly_the_unacknowledged_messages_after_out_of_order_ack
         }
     }
     again.sort_unstable();
-    // At QoS 1, an in-flight message may be resent by both the session and the group.
-    again.dedup();
     let expected: Vec<u8> = (0..12).filter(|n| !acknowledged.contains(n)).collect();
     assert_eq!(again, expected);
+}
+
+/// A node whose offline client `member` has not acknowledged the returned deliveries, one for each group.
+fn node_with_unacknowledged(shards: u16, groups: &[&str]) -> (Node, Vec<(u16, u8)>) {
+    let mut node = Node::new(shards, Settings::default());
+    let member = node.connect(Version::V5, "member", 1000);
+    for group in groups {
+        node.subscribe(member, &format!("$share/{group}/t"), 1);
+    }
+    let publisher = node.connect(Version::V5, "p", 0);
+    // This uses up the packet IDs that a new delivery would get.
+    node.publish(publisher, "t", b"a", 1);
+    assert_eq!(node.messages(member).len(), groups.len());
+    node.publish(publisher, "t", b"b", 1);
+    let held = received(&mut node, member);
+    assert_eq!(held.len(), groups.len());
+    let other = node.connect(Version::V5, "other", 1000);
+    node.subscribe(other, "$share/g/t", 1);
+    node.drop_socket(member);
+    node.advance_ms(3000);
+    (node, held)
+}
+
+/// Crashes the node. As in the broker, each shard restores its records before it reads its mailbox.
+fn restart(node: &mut Node, shards: u16) {
+    (0..shards).for_each(|shard| node.pause_mailbox(shard));
+    node.crash();
+    (0..shards).for_each(|shard| node.resume_mailbox(shard));
+}
+
+/// [MQTT-4.4.0-1]
+#[test]
+fn a_restored_member_alone_gets_its_messages_again_with_their_packet_ids() {
+    for shards in [1, 3] {
+        for groups in [&["g"][..], &["g", "h"]] {
+            let (mut node, held) = node_with_unacknowledged(shards, groups);
+            restart(&mut node, shards);
+            let other = node.connect(Version::V5, "other", 1000);
+            let member = node.connect(Version::V5, "member", 1000);
+            assert_eq!(received(&mut node, member), held);
+            for (id, _) in held {
+                node.send(member, &packet(0x40, &[&id.to_be_bytes()]));
+            }
+            node.advance_ms(3000);
+            assert!(node.messages(other).is_empty());
+            restart(&mut node, shards);
+            let member = node.connect(Version::V5, "member", 1000);
+            assert!(node.messages(member).is_empty(), "the groups have stored the acknowledgements");
+        }
+    }
+}
+
+#[test]
+fn a_restored_member_that_stays_offline_loses_its_message_to_another() {
+    let (mut node, _) = node_with_unacknowledged(3, &["g"]);
+    restart(&mut node, 3);
+    node.advance_ms(Settings::default().share_absence_ms + 1000);
+    let other = node.connect(Version::V5, "other", 1000);
+    assert_eq!(node.messages(other), ["b"]);
+    let member = node.connect(Version::V5, "member", 1000);
+    assert!(node.messages(member).is_empty());
+}
+
+#[test]
+fn a_restored_member_that_acknowledges_before_its_group_has_read_gets_no_copy() {
+    let (mut node, _) = node_with_unacknowledged(1, &["g"]);
+    node.delayed_reads = Some(Vec::new());
+    node.crash();
+    assert!(node.delayed_reads.as_ref().is_some_and(|reads| !reads.is_empty()));
+    let reads = node.delayed_reads.take();
+    let member = node.connect(Version::V5, "member", 1000);
+    assert_eq!(node.messages(member), ["b"]);
+    node.delayed_reads = reads;
+    node.resume_reads();
+    assert!(node.messages(member).is_empty());
 }
 
 /// After a restart, other shards can accept publishes before the group's leader has learned of its members.

@@ -8,4 +8,5 @@ pub(crate) mod offline;
 pub(crate) mod pages;
 pub(crate) mod permissions;
 pub(crate) mod qos;
+pub(crate) mod restored_shares;
 pub(crate) mod sharing;

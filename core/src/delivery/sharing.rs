@@ -8,7 +8,7 @@
 use crate::authz::reading::ruled_topic;
 use crate::clients::Clients;
 use crate::context::Context;
-use crate::delivery::permissions;
+use crate::delivery::{permissions, restored_shares};
 use crate::history::STORED_PREFIX;
 use crate::ids::{SessionId, SessionUid};
 use crate::message::{Message, QoS};
@@ -36,6 +36,12 @@ pub(crate) fn deliver(
     seq: Option<(Partition, Seq)>,
     qos: QoS,
 ) {
+    if delivery.is_claimed()
+        && let Some(at) = seq
+        && restored_shares::link(cx, group, delivery, member, &message, at)
+    {
+        return;
+    }
     let id = member.session;
     let here = cx.clients.is_attached(id) && cx.clients.session(id).is_some_and(|s| s.uid() == member.uid);
     if !here {

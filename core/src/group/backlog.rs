@@ -226,6 +226,7 @@ impl Group {
         self.feed.rewind_to(head, found);
         self.finished = Finished { unfinished, ..Finished::default() };
         self.assigned = Default::default();
+        self.claims = Default::default();
     }
 }
 

@@ -255,6 +255,7 @@ impl Groups {
             was_declared: false,
             assigned: Default::default(),
             withheld: Default::default(),
+            claims: Default::default(),
             leavers: Default::default(),
             rewinds,
             confirmations: Default::default(),

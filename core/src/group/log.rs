@@ -159,13 +159,18 @@ impl Groups {
         }
     }
 
-    /// Requests the next page if the group is behind, has room and has a member that can receive.
+    /// Requests the next page if the group is behind, has room and has a member that can receive or has claimed messages.
     pub(super) fn read_next(&mut self, cx: &mut Context, id: (u32, u32)) {
         let (max_messages, max_bytes) =
             (cx.clients.settings.queue_messages / 2, cx.clients.settings.queue_bytes / 2);
+        let awaits_claims = self.awaits_claims(cx);
         let Some(group) = self.get(id) else { return };
-        let all_offline = group.members.iter().all(|m| m.window == 0);
-        if all_offline || !group.feed.wants_page(max_messages, max_bytes) {
+        group.claims.forget_passed(&group.feed);
+        let has_receiver = group.members.iter().any(|m| m.window > 0) || !group.claims.is_empty();
+        if !has_receiver || !group.feed.wants_page(max_messages, max_bytes) {
+            return;
+        }
+        if awaits_claims && group.unread().next().is_some() {
             return;
         }
         let read = group.next_page(cx);
@@ -218,14 +223,18 @@ impl Groups {
             replayed += 1;
             let qos = entry.message.qos;
             let retain = entry.message.retain;
-            group.feed.push(Queued {
+            let queued = Queued {
                 message: entry.message,
                 pos: Some(entry.seq.located()),
                 source: Source::Log,
                 qos,
                 retain,
                 sub_ids: SmallVec::new(),
-            });
+            };
+            match group.take_claim(entry.seq) {
+                Some(member) => group.resume_delivery(cx, id, member, queued),
+                None => group.feed.push(queued),
+            }
         }
         // A single node's store reports only that its limits have trimmed past the group's position.
         let has_gap =

@@ -9,6 +9,7 @@
 //! side is in `delivery/sharing.rs`.
 
 mod backlog;
+mod claims;
 mod confirmations;
 mod deliveries;
 pub(crate) mod election;
@@ -141,6 +142,7 @@ pub(crate) struct Group {
     /// Covers every message that was assigned to a member or dropped.
     pub assigned: Position,
     pub withheld: refusals::Withheld,
+    pub claims: Added<claims::Claims>,
     pub leavers: leavers::Leavers,
     pub rewinds: crate::session::rewinds::Rewinds,
     pub confirmations: confirmations::Confirmations,

@@ -1,10 +1,12 @@
 //! What a group's leader and its members tell each other about a delivery, and its encoding in the released [`PeerMsg`].
 //!
-//! The field `delivery` has the number in its low 58 bits. The leader sets three flags above them, which the member
+//! The field `delivery` has the number in its low 56 bits. The leader sets four flags above them, which the member
 //! echoes, and the member adds three for the outcomes that [`Settled`] lacks. A [`Recall::Stalled`] names the session ID 0.
+//! A [`Claim`] has a flag of its own, and a sequence in place of the number. Only a single node uses claims.
 
 use super::{GroupRef, MemberRef, PeerMsg, Settled};
 use crate::ids::SessionUid;
+use crate::store::position::Seq;
 
 const ORDERED: u64 = 1 << 63;
 const STARTS_RUN: u64 = 1 << 62;
@@ -12,7 +14,9 @@ const KEPT: u64 = 1 << 61;
 const REFUSABLE: u64 = 1 << 60;
 const REFUSED: u64 = 1 << 59;
 const DENIED_TO_ALL: u64 = 1 << 58;
-const NUMBER: u64 = DENIED_TO_ALL - 1;
+const CLAIMED: u64 = 1 << 57;
+const CLAIM: u64 = 1 << 56;
+const NUMBER: u64 = CLAIM - 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
@@ -53,6 +57,15 @@ impl Delivery {
     /// Whether the leader takes the message back if the rules deny it to the member. Earlier releases do not.
     pub const fn is_refusable(self) -> bool {
         self.0 & REFUSABLE != 0
+    }
+
+    /// Marks the response to a [`Claim`].
+    pub const fn claimed(self) -> Delivery {
+        Delivery(self.0 | CLAIMED)
+    }
+
+    pub const fn is_claimed(self) -> bool {
+        self.0 & CLAIMED != 0
     }
 
     pub const fn without_order(self) -> Delivery {
@@ -105,6 +118,21 @@ impl Outcome {
             Settled::Unsure => Outcome::Unsure,
         };
         (delivery & NUMBER, outcome)
+    }
+}
+
+/// A restored member's report that it has this message in flight at QoS 1.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Claim(pub Seq);
+
+impl Claim {
+    pub const fn encode(self, group: GroupRef, member: MemberRef) -> PeerMsg {
+        PeerMsg::GroupSettled { group, delivery: self.0.0 | CLAIM, member, outcome: Settled::Done }
+    }
+
+    /// `None` if the [`PeerMsg::GroupSettled`] holds an [`Outcome`].
+    pub const fn decode(delivery: u64) -> Option<Claim> {
+        if delivery & CLAIM == 0 { None } else { Some(Claim(Seq(delivery & NUMBER))) }
     }
 }
 

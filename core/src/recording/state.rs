@@ -67,7 +67,7 @@ fields! {
     Finished { base, unfinished }
     Group {
         tenant, name, filter, uid, members, feed, outstanding, next_delivery, turn, managed, durable, finished, moved, inherited,
-        start, stores_cursor, assigned, withheld, leavers, rewinds, confirmations, was_declared,
+        start, stores_cursor, assigned, withheld, leavers, rewinds, confirmations, claims, was_declared,
     }
     Waiting { left, to, reply }
     RemoteSession { owner, uid, revision, offline, seen }

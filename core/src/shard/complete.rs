@@ -9,7 +9,7 @@ use crate::conn::service::Decision;
 use crate::delivery::{offline, pages, sharing};
 use crate::effect::{Effect, LogEvent};
 use crate::ids::{OpId, SessionId, ShardIx};
-use crate::peer::delivery::{Delivery, Outcome, Recall};
+use crate::peer::delivery::{Claim, Delivery, Outcome, Recall};
 use crate::peer::{InterestChange, InterestKind, MemberRef, PeerMsg};
 use crate::pending::ops::Op;
 use crate::persistence::{self, Fenced, filters};
@@ -413,6 +413,9 @@ impl Shard {
                 sharing::deliver(&mut self.cx, group, Delivery::decode(delivery), member, message, seq, qos);
             }
             PeerMsg::GroupSettled { group, delivery, member, outcome } => {
+                if let Some(Claim(seq)) = Claim::decode(delivery) {
+                    return self.groups.claim(&mut self.cx, group, member, seq);
+                }
                 let (number, outcome) = Outcome::decode(delivery, outcome);
                 self.groups.settled(&mut self.cx, group, number, member, outcome);
             }
@@ -450,6 +453,7 @@ impl Shard {
     pub(crate) fn interest(&mut self, from: ShardIx, token: u64, changes: Vec<InterestChange>) {
         if changes.is_empty() {
             self.cx.restoring_shards.remove(&from);
+            self.groups.read_claimed(&mut self.cx);
             self.quotas.answer_early_requests(&mut self.cx);
         }
         for change in changes {

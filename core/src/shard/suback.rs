@@ -409,8 +409,13 @@ impl Shard {
             filter = Some(name);
         } else if let Some(name) = rejoined {
             filter = Some(name);
-            if !self.cx.is_clustered() && !self.groups.is_rejoining() {
-                self.announce_restored();
+            if !self.cx.is_clustered() {
+                // First, because the announcement tells the leaders that they have all claims.
+                crate::delivery::restored_shares::claim(&mut self.cx, member, group);
+                if !self.groups.is_rejoining() {
+                    self.announce_restored();
+                    self.groups.read_claimed(&mut self.cx);
+                }
             }
         } else if ok {
             sharing::joined_again(&mut self.cx, member, group);
