@@ -8,8 +8,9 @@ use super::Log;
 use super::batch::{Put, is_conflict};
 use super::pack::{self, ANY_TENANT};
 use super::rewrite::Bucket;
-use super::scan::{Scan, retry};
+use super::scan::{Scan, last_of, retry};
 use crate::api::{Api, ApiError};
+use crate::wire::Stored;
 use mast_base::model::erasure::ErasureObject;
 use mast_base::sync::lock;
 use mast_core::erasure::{Erasure, erase};
@@ -27,6 +28,8 @@ const FILLER_DIVISOR: u64 = 8;
 /// nats-server compacts files and Raft logs at least every three minutes.
 const COMPACTION_TIME: Duration = Duration::from_secs(200);
 const TRIM_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Each concurrent erasure writes a chunk at most twice.
+const BLANK_ATTEMPTS: u32 = 16;
 
 /// Returns the sequence of the last message.
 async fn write_filler(api: &Api, subject: &str, bytes: u64) -> Result<u64, ApiError> {
@@ -57,6 +60,20 @@ fn blanked(chunk: &[u8], erasures: &[Erasure]) -> Option<Vec<u8>> {
         pack::push(&mut result, Some(entry.seq), &entry.append);
     }
     has_erased.then_some(result)
+}
+
+/// Blanks the erased messages of a chunk, even if another edge moves it or blanks other messages meanwhile.
+async fn blank_chunk(api: &Api, mut stored: Stored, erasures: &[Erasure]) -> Result<(), ApiError> {
+    for _ in 0..BLANK_ATTEMPTS {
+        let Some(chunk) = blanked(&stored.body, erasures) else { return Ok(()) };
+        match Put::new(stored.subject.clone(), chunk).after(stored.seq).store(api).await {
+            Err(error) if is_conflict(&error) => {}
+            result => return result.map(drop),
+        }
+        let Some(current) = last_of(api, &stored.subject).await? else { return Ok(()) };
+        stored = current;
+    }
+    Err(ApiError::local("a chunk with erased messages keeps changing"))
 }
 
 impl Log {
@@ -103,19 +120,7 @@ impl Log {
             let mut scan = Scan::keys(&self.reads.queues, self.names().in_queues(&format!("{token}.{keys}")));
             while let Some(page) = scan.next().await? {
                 for stored in page {
-                    let Some(chunk) = blanked(&stored.body, erasures) else { continue };
-                    let result = Put::new(stored.subject.clone(), chunk)
-                        .after(stored.seq)
-                        .store(&self.writes.queues)
-                        .await;
-                    let Err(error) = result else { continue };
-                    // The chunk may have been deleted meanwhile.
-                    let current = super::scan::last_of(&self.writes.queues, &stored.subject).await?;
-                    if !is_conflict(&error)
-                        || current.is_some_and(|current| blanked(&current.body, erasures).is_some())
-                    {
-                        return Err(error);
-                    }
+                    blank_chunk(&self.writes.queues, stored, erasures).await?;
                 }
             }
         }

@@ -300,11 +300,6 @@ impl RetainedUsage {
         self.totals(token).stored
     }
 
-    /// The same for all tenants.
-    pub fn total_stored_bytes(&self) -> u64 {
-        lock(&self.records).values().map(|record| record.totals.stored).sum()
-    }
-
     fn insert(&self, name: &str, record: Record) {
         let mut records = lock(&self.records);
         if records.get(name).is_none_or(|known| known.revision < record.revision) {

@@ -10,6 +10,7 @@
 use super::batch::{self, MAX_PUTS, Put, is_conflict};
 use super::names::{Names, tenant_name};
 use super::pack::ANY_TENANT;
+use super::records::Amount;
 use super::scan::{Scan, retry};
 use super::{Log, copier};
 use crate::api::ApiError;
@@ -39,11 +40,19 @@ fn cost(page: &[Stored]) -> Duration {
     Duration::from_micros(sizes.sum::<usize>() as u64 * 1_000_000 / REWRITE_BYTES_PER_SECOND)
 }
 
+/// The longest that values take at the fixed pace: the pauses, and as much work as does not lengthen them.
+fn seconds_for(values: Amount) -> u64 {
+    let pauses = (values.bytes + values.count * MIN_VALUE_BYTES as u64) / REWRITE_BYTES_PER_SECOND;
+    pauses + pauses / u64::from(PAUSE_FACTOR)
+}
+
 impl Log {
-    /// An estimate of how long an erasure takes to rewrite the buckets.
+    /// An estimate of how long an erasure takes to rewrite the buckets, into which it first trims the log.
     pub fn rewrite_seconds(&self) -> u64 {
-        let queued: u64 = self.usage().values().map(|usage| usage.bytes).sum();
-        (queued + self.quotas.retained_usage.total_stored_bytes()) / REWRITE_BYTES_PER_SECOND
+        let sizes = self.quotas.space.sizes();
+        let mut values = sizes.message_buckets;
+        values.bytes += sizes.logged;
+        seconds_for(values)
     }
 }
 
@@ -135,6 +144,15 @@ impl Bucket {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_estimate_exceeds_the_pauses_for_small_and_large_values() {
+        for size in [1, 1000, 100_000] {
+            let value = Stored { body: vec![0_u8; size].into(), ..Stored::default() };
+            let estimate = seconds_for(Amount { bytes: 1_000_000 * size as u64, count: 1_000_000 });
+            assert!(estimate > (cost(&[value]) * 1_000_000).as_secs(), "{size}");
+        }
+    }
 
     #[test]
     fn the_pace_bounds_both_bytes_and_values() {
