@@ -43,7 +43,7 @@ const NOT_REACHED: [&str; 5] = [
 const NOT_REACHED_IN_CLUSTER: [&str; 3] = [
     "the copies that a core node keeps in nats/damaged after a repair",
     "the files of a core node that is down, until it has caught up",
-    "its deleted session record and will, in a nats-server file that is over half full of other records",
+    "former session records and their wills, in a nats-server file that is half full of other records",
 ];
 const NOT_REACHED_BY_TIME: &str =
     "messages with a later receive time, because this cluster is below format level 6";
