@@ -144,11 +144,12 @@ fn count(admin: &Admin, tenant: TenantId, object: &ErasureObject) -> io::Result<
     let (_, head) = store.export().sessions(tenant)?;
     let started = Instant::now();
     let read = streams.iter().try_for_each(|filter| {
-        store.export().history(tenant, filter, Wall(0), &head, &mut |message| {
+        let damaged = store.export().history(tenant, filter, Wall(0), &head, &mut |message| {
             let props = message.stored_props();
             counts.history += u64::from(!is_blank(props) && is_covered(erasures, message.topic(), props));
             if started.elapsed() < COUNT_TIMEOUT { Ok(()) } else { Err(io::ErrorKind::TimedOut.into()) }
-        })
+        });
+        damaged.map(drop)
     });
     counts.incomplete |= read.is_err();
     Ok(counts)

@@ -60,6 +60,7 @@ pub trait Export {
     ) -> io::Result<()>;
 
     /// Passes to `each` the history of a stream's `filter` from `since` up to `head`, in order within a topic.
+    /// Returns the number of damaged messages that it has skipped.
     fn history(
         &self,
         tenant: TenantId,
@@ -67,7 +68,7 @@ pub trait Export {
         since: Wall,
         head: &Position,
         each: Each<'_, Arc<Message>>,
-    ) -> io::Result<()>;
+    ) -> io::Result<u64>;
 
     /// The receive time of the newest message that a limit has deleted from the stream with this ID.
     fn evicted(&self, stream: &str) -> io::Result<Wall>;
@@ -176,17 +177,23 @@ impl Export for StoreClient {
         since: Wall,
         head: &Position,
         each: Each<'_, Arc<Message>>,
-    ) -> io::Result<()> {
+    ) -> io::Result<u64> {
         let since = Since::decode(since);
         let mut after = 0;
+        let mut damaged = 0;
         let upto = head.get(Partition(0)).0;
         while after < upto {
             let page = history::page(&self.shared, &history::read_of(tenant, filter, after), since, upto);
             let (page, _) = page.map_err(|_| io::Error::other("the log cannot be read"))?;
             after = page.upto.0;
+            damaged += page.lost.len() as u64;
             page.entries.into_iter().try_for_each(|entry| each(entry.message))?;
         }
-        Ok(())
+        // An index that has lost entries omits messages without a trace.
+        if self.shared.index().has_failed() {
+            return Err(io::Error::other("the log's index cannot be read"));
+        }
+        Ok(damaged)
     }
 
     fn logged(

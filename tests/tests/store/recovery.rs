@@ -336,7 +336,7 @@ fn every_lost_part_of_the_journal_is_reported() {
 }
 
 #[test]
-fn a_replay_counts_damaged_history_as_damaged_and_not_as_trimmed() {
+fn replays_and_backups_report_damaged_history() {
     let broker = Broker::with("[store]\nsegment_size = '1MiB'\ntail_ring = '1MiB'\n");
     sh(&broker, "mast stream create m 'm/#' --keep 30d");
     publish_many(&mut broker.client("meter"), 3, |n, id| publish("m/1", id, &format!("<payload {n}>")));
@@ -359,4 +359,10 @@ fn a_replay_counts_damaged_history_as_damaged_and_not_as_trimmed() {
     broker.until("the damage is counted", || broker.dropped("store_damaged") == 1.0);
     assert_eq!(broker.dropped("log_trimmed"), 0.0);
     assert_eq!(history()["incomplete"], true);
+
+    assert_contains(&sh(&broker, "mast backup backup"), &["already lost 1 "]);
+    let restored = crate::operations::backups::restore(&broker, Broker::prepared());
+    let page = Api::bootstrap(&restored).get("/api/v1/tenants/default/history?filter=m/1").ok();
+    assert_eq!(page["items"].as_array().map(Vec::len), Some(2));
+    assert_eq!(page["incomplete"], true);
 }

@@ -255,7 +255,7 @@ impl Export for NatsClient {
         since: Wall,
         head: &Position,
         each: Each<'_, Arc<Message>>,
-    ) -> io::Result<()> {
+    ) -> io::Result<u64> {
         let read = read_of(tenant, [(filter, Seq(0))].into_iter());
         self.run(async |log| {
             let history = Selection::new(log, &read, since, true);
@@ -271,7 +271,8 @@ impl Export for NatsClient {
                     }
                 }
             }
-            Ok(())
+            // nats-server does not report damage to a reader.
+            Ok(0)
         })
     }
 

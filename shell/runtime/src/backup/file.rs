@@ -235,7 +235,7 @@ pub struct Totals {
     pub retained_messages: u64,
     #[serde(skip_serializing_if = "is_zero")]
     pub history_messages: u64,
-    /// Queued messages that the store had already lost to a limit or to damage.
+    /// Messages of queues and streams that the store had already lost to a limit or to damage.
     pub lost_messages: u64,
     pub bytes: u64,
 }
@@ -265,7 +265,10 @@ impl fmt::Display for Totals {
             write!(f, ", messages of streams: {}", self.history_messages)?;
         }
         if *lost_messages > 0 {
-            write!(f, "; the store had already lost {lost_messages} queued messages to limits or damage")?;
+            write!(
+                f,
+                "; the store had already lost {lost_messages} messages of queues or streams to limits or damage"
+            )?;
         }
         Ok(())
     }

@@ -93,14 +93,21 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
         records.into_iter().try_for_each(|(key, value)| write(Frame::Record(key, value)))?;
         for stream in contents.streams.iter().filter(|stream| stream.tenant == name) {
             let since = stream.policy(Wall(0)).start_on(&timeline, now);
-            store.history(tenant, &stream.filter, since, &head, &mut |message| {
+            let damaged = store.history(tenant, &stream.filter, since, &head, &mut |message| {
                 if message.is_expired(now) { Ok(()) } else { write(Frame::History(message)) }
             })?;
             // Afterwards, because an eviction may have overtaken the read.
             let evicted = store.evicted(&stream.id)?;
+            let mut stream = stream.clone();
             if evicted > since {
-                let mut stream = stream.clone();
                 stream.evicted = evicted.0;
+            }
+            if damaged > 0 {
+                write(Frame::Logged(Logged::Lost(damaged)))?;
+                // The receive time of a damaged message is unknown.
+                stream.gap_before = stream.gap_before.max(Some(Clock::wall().0));
+            }
+            if evicted > since || damaged > 0 {
                 write(Frame::Object(key(&stream), encode(&stream)?))?;
             }
         }
