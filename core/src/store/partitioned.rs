@@ -160,6 +160,17 @@ impl Measurement {
     /// A limit that never applies. Without one, a cluster would read every message instead of counting.
     const COUNT: u64 = u32::MAX as u64;
 
+    /// Like [`Measurement::Count`], but only with the messages that a limit counts.
+    #[doc(hidden)]
+    pub const QUEUED: Measurement = Measurement::Limit { max_count: Self::COUNT - 1, max_bytes: u64::MAX };
+
+    /// Whether it includes the messages that only a history holds.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn includes_history_only(self) -> bool {
+        !matches!(self, Measurement::Limit { .. })
+    }
+
     /// A request's `max_count` and `max_bytes`.
     pub(crate) const fn encode(self) -> (u64, u64) {
         match self {

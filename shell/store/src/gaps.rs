@@ -13,11 +13,15 @@ const ATTEMPTS: u32 = 3;
 
 /// The number of a read's messages up to `upto` that have left the index, and whether those are known to be all.
 pub(super) fn evicted(shared: &Shared, read: &LogRead, upto: u64) -> (u64, bool) {
+    evicted_for(Measurement::Count, shared, read, upto)
+}
+
+fn evicted_for(purpose: Measurement, shared: &Shared, read: &LogRead, upto: u64) -> (u64, bool) {
     let index = shared.index();
     index
         .tenants
         .slot_of(read.tenant)
-        .map_or((0, true), |slot| index.tenants.get(slot).evicted.count(read, upto))
+        .map_or((0, true), |slot| index.tenants.get(slot).evicted.count(purpose, read, upto))
 }
 
 /// Like [`evicted`], but with the messages that are still in the index, even if they have expired.
@@ -29,13 +33,13 @@ fn count_all(
 ) -> Result<(u64, bool), Refusal> {
     let read = read.clone().with_expired();
     for _ in 0..ATTEMPTS {
-        let (gone, is_complete) = evicted(shared, &read, upto);
+        let (gone, is_complete) = evicted_for(purpose, shared, &read, upto);
         let mut indexed = 0;
         select_for(purpose, shared, &read, upto, Some(0), &mut |_| {
             indexed += 1;
             true
         })?;
-        if evicted(shared, &read, upto).0 == gone {
+        if evicted_for(purpose, shared, &read, upto).0 == gone {
             return Ok((gone + indexed, is_complete));
         }
     }
@@ -54,7 +58,7 @@ pub(super) fn add_gap(
         UncountedLoss::UpTo(end) if end > read.after => end.0.min(announced),
         _ => return Ok(result),
     };
-    Ok(match count_all(Measurement::Count, shared, read, end)? {
+    Ok(match count_all(Measurement::QUEUED, shared, read, end)? {
         (0, false) => result,
         (0, true) => ReadResult::Page(LogPage { first: UncountedLoss::Nothing.encode(), ..page.clone() }),
         // The trim may have overtaken the read, so the page's messages are left to the next one.

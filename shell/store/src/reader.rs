@@ -109,7 +109,7 @@ pub(super) fn select_for(
     loop {
         let index = shared.index();
         let mut on_pick = |seq: u64, place: &super::index::blocks::Place| {
-            if matches!(purpose, Measurement::Limit { .. }) && index.blocks.is_history_only(seq) {
+            if !purpose.includes_history_only() && index.blocks.is_history_only(seq) {
                 return true;
             }
             take(Pick { seq, place: *place, message: index.ring.get(seq) })

@@ -11,4 +11,5 @@ mod kill_nine;
 mod recovery;
 mod salvage;
 mod space;
+mod stream_qos0;
 mod victim;

@@ -49,7 +49,7 @@ struct Counted {
 }
 
 fn is_ignored(entry: &LogEntry, purpose: Measurement) -> bool {
-    matches!(purpose, Measurement::Limit { .. })
+    !purpose.includes_history_only()
         && !entry.spilled
         && origin::is_history_only(entry.message.stored_props())
 }
@@ -59,6 +59,8 @@ fn is_ignored(entry: &LogEntry, purpose: Measurement) -> bool {
 struct Sizes {
     messages: Vec<Counted>,
     total: Amount,
+    /// The messages that the measurement ignores. An estimate includes them.
+    ignored: Amount,
     /// Runs of messages that were deleted or not read, each as a sequence at or after its end, and its message count.
     skipped: Vec<(Seq, u64)>,
     /// The number of deleted or expired messages after the last one that was read.
@@ -68,7 +70,11 @@ struct Sizes {
 impl Sizes {
     fn add(&mut self, found: &Found, now: Wall, purpose: Measurement) {
         self.trimmed += found.trimmed;
-        let Some(entry) = found.entry.as_ref().filter(|entry| !is_ignored(entry, purpose)) else { return };
+        let Some(entry) = &found.entry else { return };
+        if is_ignored(entry, purpose) {
+            self.ignored.add(Amount { bytes: entry.message.size() as u64, count: 1 });
+            return;
+        }
         if entry.message.is_expired(now) {
             self.trimmed += 1;
             return;
@@ -87,8 +93,20 @@ impl Sizes {
         self.messages.extend(later.messages);
         self.skipped.extend(later.skipped);
         self.total.add(later.total);
+        self.ignored.add(later.ignored);
         Sizes { trimmed: later.trimmed, ..self }
     }
+}
+
+/// Reduces an estimate by the share of ignored messages among those that were read.
+fn without_ignored(estimated: Amount, samples: &[Sizes]) -> Amount {
+    let reduce = |of: fn(Amount) -> u64| {
+        let counted: u64 = samples.iter().map(|sizes| of(sizes.total)).sum();
+        let ignored: u64 = samples.iter().map(|sizes| of(sizes.ignored)).sum();
+        let share = ignored as f64 / (counted + ignored).max(1) as f64;
+        (of(estimated) as f64 * (1.0 - share)).round() as u64
+    };
+    Amount { bytes: reduce(|amount| amount.bytes), count: reduce(|amount| amount.count) }
 }
 
 /// Reads the sizes of a range's messages.
@@ -250,6 +268,7 @@ async fn tail(
     if load(end.total, limit) <= 1.0 {
         return read_rest.await;
     }
+    let all = without_ignored(all, std::slice::from_ref(&end));
     end.skipped.push((low, (all.count + all_lost).saturating_sub(end.total.count + rest.1)));
     Ok(end)
 }
@@ -326,6 +345,7 @@ pub(super) async fn measure(
             estimated.add(estimate(log, read, *after).await?.0);
         }
         if load(estimated, limit).max(load(total, limit)) <= 1.0 {
+            let estimated = without_ignored(estimated, &partitions);
             return Ok(Measured {
                 kept: estimated.count,
                 kept_bytes: estimated.bytes,

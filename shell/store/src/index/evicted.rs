@@ -3,14 +3,15 @@
 //! The store knows no subscriptions, so it keeps the sequences by topic. A checkpoint stores them too.
 
 use mast_core::ids::SessionUid;
+use mast_core::store::partitioned::Measurement;
 use mast_core::store::port::LogRead;
 use mast_core::store::position::Partition;
 use mast_core::topic::matches;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Above this much memory, each topic's further messages share one run.
-const EXACT_BYTES: usize = 512 << 10;
+/// Above this much memory, each topic's further messages share one run of each kind.
+const EXACT_BYTES: usize = 704 << 10;
 /// Above this much, further topics are not remembered.
 const MAX_BYTES: usize = 4 << 20;
 /// The estimated memory of a topic, apart from its name and runs.
@@ -29,6 +30,8 @@ struct Run {
     first: u64,
     last: u64,
     count: u64,
+    /// They were stored only for a stream, so no queue has lost them.
+    is_history_only: bool,
 }
 
 impl Run {
@@ -39,12 +42,13 @@ impl Run {
     }
 }
 
-/// Writes each run as its distance from the previous one, its span and its count.
+/// Writes each run as its distance from the previous one, its span, its count and, if it is history only, a 1.
 fn encode_runs(runs: &[Run]) -> String {
     let mut end = 0;
     let encode = |run: &Run| {
         let distance = run.first.wrapping_sub(std::mem::replace(&mut end, run.last));
-        format!("{distance}:{}:{}", run.last - run.first, run.count)
+        let kind = if run.is_history_only { ":1" } else { "" };
+        format!("{distance}:{}:{}{kind}", run.last - run.first, run.count)
     };
     Vec::from_iter(runs.iter().map(encode)).join(",")
 }
@@ -56,7 +60,8 @@ fn decode_runs(text: &str) -> Option<Vec<Run>> {
         let first = end.wrapping_add(numbers.next()?);
         end = first.checked_add(numbers.next()?)?;
         let count = numbers.next()?;
-        (first > 0).then_some(Run { first, last: end, count })
+        let is_history_only = numbers.next() == Some(1);
+        (first > 0).then_some(Run { first, last: end, count, is_history_only })
     };
     text.split(',').map(decode).collect()
 }
@@ -116,20 +121,22 @@ impl Evicted {
     }
 
     /// The messages of a topic must come in order.
-    pub(super) fn insert(&mut self, topic: &str, seq: u64) {
+    pub(super) fn insert(&mut self, topic: &str, seq: u64, is_history_only: bool) {
         self.has_news = true;
-        let run = Run { first: seq, last: seq, count: 1 };
+        let run = Run { first: seq, last: seq, count: 1, is_history_only };
         match self.topics.get_mut(topic) {
-            Some(runs) => match runs.last_mut() {
-                Some(last) if self.bytes >= EXACT_BYTES || last.first + last.count == seq => {
-                    last.last = seq;
-                    last.count += 1;
+            Some(runs) => {
+                match runs.iter_mut().rev().take(2).find(|run| run.is_history_only == is_history_only) {
+                    Some(last) if self.bytes >= EXACT_BYTES || last.first + last.count == seq => {
+                        last.last = seq;
+                        last.count += 1;
+                    }
+                    _ => {
+                        runs.push(run);
+                        self.bytes += size_of::<Run>();
+                    }
                 }
-                _ => {
-                    runs.push(run);
-                    self.bytes += size_of::<Run>();
-                }
-            },
+            }
             None if self.bytes >= MAX_BYTES => self.unknown_upto = self.unknown_upto.max(seq),
             None => self.add_topic(topic, vec![run]),
         }
@@ -156,7 +163,7 @@ impl Evicted {
     }
 
     /// How many messages up to `upto` a read has lost, and whether those are known to be all.
-    pub fn count(&self, read: &LogRead, upto: u64) -> (u64, bool) {
+    pub fn count(&self, purpose: Measurement, read: &LogRead, upto: u64) -> (u64, bool) {
         let reader = read.spill_of.map(name_of_reader);
         let mut starts = BTreeMap::from_iter(reader.as_deref().map(|name| (name, 0)));
         let mut visits = read.filters.iter().flat_map(|own| {
@@ -174,7 +181,8 @@ impl Evicted {
         }
         let mut count = 0;
         for (topic, start) in starts {
-            for run in self.topics.get(topic).into_iter().flatten() {
+            let runs = self.topics.get(topic).into_iter().flatten();
+            for run in runs.filter(|run| !run.is_history_only || purpose.includes_history_only()) {
                 count += run.count_up_to(upto).saturating_sub(run.count_up_to(start.max(read.after.0)));
             }
         }
@@ -198,44 +206,70 @@ mod tests {
     #[test]
     fn counts_stay_exact_for_an_earlier_reader_while_memory_is_bounded() {
         let mut evicted = Evicted::default();
-        (1..=200_000).for_each(|seq| evicted.insert(["a/0", "a/1"][seq as usize % 2], seq));
+        (1..=200_000).for_each(|seq| evicted.insert(["a/0", "a/1"][seq as usize % 2], seq, false));
         assert!(evicted.bytes < 2 * EXACT_BYTES);
-        assert_eq!(evicted.count(&read_of(TenantId(0), "a/#", 0), u64::MAX), (200_000, true));
-        assert_eq!(evicted.count(&read_of(TenantId(0), "+/1", 10), u64::MAX), (99_995, true));
-        assert_eq!(evicted.count(&read_of(TenantId(0), "b", 0), u64::MAX), (0, true));
+        assert_eq!(
+            evicted.count(Measurement::Count, &read_of(TenantId(0), "a/#", 0), u64::MAX),
+            (200_000, true)
+        );
+        assert_eq!(
+            evicted.count(Measurement::Count, &read_of(TenantId(0), "+/1", 10), u64::MAX),
+            (99_995, true)
+        );
+        assert_eq!(evicted.count(Measurement::Count, &read_of(TenantId(0), "b", 0), u64::MAX), (0, true));
         evicted.prune(200_000);
         assert_eq!(evicted.bytes, 0);
     }
 
     #[test]
+    fn a_queue_does_not_lose_the_messages_of_a_history() {
+        let mut evicted = Evicted::default();
+        (1..=200_000).for_each(|seq| evicted.insert("a", seq, seq & 3 != 0));
+        assert!(evicted.bytes < 2 * EXACT_BYTES);
+        evicted.end_sweep(200_000);
+        let mut opened = Evicted::opened_at(200_000);
+        evicted.rows(200_000).iter().for_each(|(name, value)| opened.restore_row(name, *value));
+        let read = read_of(TenantId(0), "a", 0);
+        assert_eq!(opened.count(Measurement::QUEUED, &read, u64::MAX), (50_000, true));
+        assert_eq!(opened.count(Measurement::Count, &read, u64::MAX), (200_000, true));
+    }
+
+    #[test]
     fn counts_survive_a_checkpoint() {
         let mut evicted = Evicted::default();
-        (1..=10).for_each(|seq| evicted.insert("a b", 2 * seq));
+        (1..=10).for_each(|seq| evicted.insert("a b", 2 * seq, false));
         evicted.end_sweep(30);
         let mut opened = Evicted::opened_at(30);
-        assert_eq!(opened.count(&read_of(TenantId(0), "#", 0), 30), (0, false));
+        assert_eq!(opened.count(Measurement::Count, &read_of(TenantId(0), "#", 0), 30), (0, false));
         evicted.rows(30).iter().for_each(|(name, value)| opened.restore_row(name, *value));
-        assert_eq!(opened.count(&read_of(TenantId(0), "#", 0), 30), (10, true));
+        assert_eq!(opened.count(Measurement::Count, &read_of(TenantId(0), "#", 0), 30), (10, true));
     }
 
     #[test]
     fn a_checkpoint_keeps_the_count_exact_for_every_position() {
         let mut evicted = Evicted::default();
         let sequences = [3, 4, 5, 40, 41, 90, 92, 93];
-        sequences.iter().for_each(|seq| evicted.insert("a", *seq));
+        sequences.iter().for_each(|seq| evicted.insert("a", *seq, false));
         evicted.end_sweep(100);
         let mut opened = Evicted::opened_at(100);
         evicted.rows(100).iter().for_each(|(name, value)| opened.restore_row(name, *value));
         for after in 0..100 {
             let lost = sequences.iter().filter(|seq| **seq > after).count() as u64;
-            assert_eq!(opened.count(&read_of(TenantId(0), "a", after), 100), (lost, true), "after {after}");
+            assert_eq!(
+                opened.count(Measurement::Count, &read_of(TenantId(0), "a", after), 100),
+                (lost, true),
+                "after {after}"
+            );
         }
     }
 
     #[test]
     fn a_count_says_when_topics_were_not_remembered() {
         let mut evicted = Evicted::default();
-        (1..=50_000).for_each(|seq| evicted.insert(&format!("a/{seq}"), seq));
-        assert_eq!(evicted.count(&read_of(TenantId(0), "a/50000", 0), u64::MAX), (0, false));
+        (1..=50_000).for_each(|seq| evicted.insert(&format!("a/{seq}"), seq, false));
+        assert_eq!(
+            evicted.count(Measurement::Count, &read_of(TenantId(0), "a/50000", 0), u64::MAX),
+            (0, false)
+        );
     }
 }

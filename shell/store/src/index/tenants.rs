@@ -459,9 +459,9 @@ impl Tenants {
     }
 
     /// Notes that a limit has deleted a topic's message, which a reader may still need.
-    pub(super) fn note_evicted(&mut self, ix: u32, seq: u64) {
+    pub(super) fn note_evicted(&mut self, ix: u32, seq: u64, is_history_only: bool) {
         let topic = &self.topics[ix as usize];
-        self.tenants[topic.tenant as usize].evicted.insert(&topic.name, seq);
+        self.tenants[topic.tenant as usize].evicted.insert(&topic.name, seq, is_history_only);
     }
 
     /// Frees a topic that has no messages, or releases the spare capacity of one that has shrunk.

@@ -128,7 +128,7 @@ impl Index {
         let Some(tenant) = self.tenants.topic_at(topic).map(|topic| topic.tenant) else { return false };
         let Some(seq) = self.tenants.pop(topic, floor) else { return false };
         if seq > needed_after {
-            self.tenants.note_evicted(topic, seq);
+            self.tenants.note_evicted(topic, seq, self.blocks.is_history_only(seq));
         }
         self.forget(tenant, seq);
         true
@@ -225,7 +225,7 @@ impl Index {
             tenant.spills.retain(|reader, list| {
                 let cut = list.partition_point(|&s| s <= floor);
                 for seq in list.drain(..cut).filter(|seq| *seq > unneeded_upto) {
-                    tenant.evicted.insert(&super::evicted::name_of_reader(*reader), seq);
+                    tenant.evicted.insert(&super::evicted::name_of_reader(*reader), seq, false);
                 }
                 !list.is_empty()
             });
