@@ -6,7 +6,7 @@ use crate::clients::{Clients, Followup};
 use crate::context::Context;
 use crate::delivery::{offline, pages};
 use crate::ids::{OpId, SessionId};
-use crate::pending::ops::{AdminRead, Op};
+use crate::pending::ops::{AdminRead, Op, PeekProgress};
 use crate::persistence::Persistence;
 use crate::quota::Quotas;
 use crate::session::feed::Source;
@@ -15,10 +15,15 @@ use crate::store::position::Position;
 use crate::store::reads;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 /// The most messages that are shown.
 const MAX_SHOWN: usize = 100;
+/// A peek reads at most this many pages to get past the messages that only a history holds.
+const MAX_FURTHER_PAGES: u64 = 128;
+/// It reads no further page once it holds this much.
+const ENOUGH_BYTES: usize = 256 << 10;
 
 pub(super) fn peek(cx: &mut Context, token: u64, id: SessionId) -> Option<Answer> {
     // A connected session may have paused because its window does not fit into memory.
@@ -41,12 +46,42 @@ fn peek_with(cx: &mut Context, token: u64, id: SessionId, bodies: Vec<LogEntry>)
     None
 }
 
+/// Adds a page to a peek. Returns `None` if another read follows.
+fn peek_page(
+    cx: &mut Context,
+    token: u64,
+    id: SessionId,
+    mut progress: PeekProgress,
+    result: ReadResult,
+) -> Option<Answer> {
+    let Some(page) = reads::page(result) else { return Some(Answer::read_failed()) };
+    let is_last = page.upto.covers_all(&cx.clients.head);
+    let Some(session) = cx.clients.session(id) else { return Some(Answer::Missing) };
+    let mut has_skipped = progress.further_pages > 0;
+    for entry in page.entries {
+        if session.receives_only_live(entry.message.stored_props()) {
+            has_skipped = true;
+        } else {
+            progress.queued.push(entry);
+        }
+    }
+    let bytes: usize = progress.queued.iter().map(|entry| entry.message.size()).sum();
+    let has_enough = progress.queued.len() >= MAX_SHOWN || bytes >= ENOUGH_BYTES;
+    let is_done = is_last || has_enough || progress.further_pages >= MAX_FURTHER_PAGES;
+    // Another read would hide a change of the filters from the session's own read.
+    if is_done || !has_skipped || session.have_log_filters_changed() {
+        return shown(&mut cx.clients, id, &progress.bodies, &progress.queued);
+    }
+    progress.further_pages += 1;
+    let read = pages::log_read(&mut cx.clients, id)?.search_after(page.upto);
+    cx.read(Op::Inspect { token, purpose: AdminRead::PeekFurther(id, Box::new(progress)) }, read);
+    None
+}
+
 fn shown(clients: &mut Clients, id: SessionId, bodies: &[LogEntry], logged: &[LogEntry]) -> Option<Answer> {
     let (now, session) = (clients.now.wall, clients.session(id)?);
-    let unread = logged
-        .iter()
-        .filter(|entry| !session.feed().read_pos().covers(entry.seq.partition(), entry.seq))
-        .filter(|entry| !session.receives_only_live(entry.message.stored_props()));
+    let unread =
+        logged.iter().filter(|entry| !session.feed().read_pos().covers(entry.seq.partition(), entry.seq));
     let unsent = session
         .feed()
         .pending()
@@ -124,16 +159,15 @@ pub(crate) fn finish(
         AdminRead::Count => {
             reads::measured(result).map(|found| Answer::Inspected(Inspected::Count(found.kept))).or(failed)
         }
-        AdminRead::Peek(id) => reads::page(result)
-            .map(|page| shown(&mut cx.clients, id, &[], &page.entries).unwrap_or(Answer::Missing))
-            .or(failed),
+        AdminRead::Peek(id) => peek_page(cx, token, id, PeekProgress::default(), result),
         AdminRead::Bodies(id) if cx.clients.session(id).is_none() => Some(Answer::Missing),
         AdminRead::Bodies(id) => {
             reads::page(result).map_or(failed, |page| peek_with(cx, token, id, page.entries))
         }
-        AdminRead::PeekWithBodies(id, bodies) => reads::page(result)
-            .map(|page| shown(&mut cx.clients, id, &bodies, &page.entries).unwrap_or(Answer::Missing))
-            .or(failed),
+        AdminRead::PeekWithBodies(id, bodies) => {
+            peek_page(cx, token, id, PeekProgress { bodies, ..PeekProgress::default() }, result)
+        }
+        AdminRead::PeekFurther(id, progress) => peek_page(cx, token, id, *progress, result),
         AdminRead::Purge(id, end, count) if pages::take_read(&mut cx.clients, op, id) => {
             let answer = reads::page(result).map_or(failed, |page| {
                 let mut dropped = 0;

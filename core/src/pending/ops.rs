@@ -10,6 +10,7 @@ use crate::pending::fallback::Fallback;
 use crate::session::ClientKey;
 use crate::session::will::Will;
 use crate::slab::Slab;
+use crate::store::port::LogEntry;
 use crate::store::position::Position;
 use crate::time::Mono;
 use alloc::boxed::Box;
@@ -269,8 +270,23 @@ pub(crate) enum AdminRead {
     /// The in-flight messages that a peek lacks.
     Bodies(SessionId),
     /// A peek that has read them.
-    PeekWithBodies(SessionId, alloc::vec::Vec<crate::store::port::LogEntry>),
+    PeekWithBodies(SessionId, Vec<LogEntry>),
+    /// A peek that reads on, past messages that only a history holds.
+    PeekFurther(SessionId, Box<PeekProgress>),
 }
+
+/// What a peek has read so far.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PeekProgress {
+    /// The in-flight messages that were not in memory.
+    pub bodies: Vec<LogEntry>,
+    /// The queued messages from the log.
+    pub queued: Vec<LogEntry>,
+    /// The number of pages requested after the first.
+    pub further_pages: u64,
+}
+
+crate::field::fields! { PeekProgress { bodies, queued, further_pages } }
 
 /// The purpose of an [`Op::GroupRead`]. Admin requests have their token.
 #[derive(Debug)]
@@ -290,7 +306,7 @@ pub(crate) enum GroupRead {
 crate::field::variants! {
     AdminRead {
         0 Count, 1 Peek(session), 2 Purge(session, end, count), 3 History(end), 4 Bodies(session),
-        5 PeekWithBodies(session, bodies)
+        5 PeekWithBodies(session, bodies), 6 PeekFurther(session, progress)
     }
     GroupRead {
         0 Limits, 1 Purge(token), 2 Peek(token), 3 Rewind(token, since), 4 Discarded(tenant, name),

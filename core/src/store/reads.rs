@@ -14,6 +14,9 @@ use crate::store::position::Seq;
 use crate::time::Wall;
 use alloc::vec::Vec;
 
+const SEARCH_MESSAGES: u32 = 4096;
+const SEARCH_BYTES: u32 = 1 << 20;
+
 /// A reader's filters and position.
 pub(crate) struct Reader {
     read: LogRead,
@@ -48,6 +51,17 @@ impl Reader {
     /// Finds the position of a time.
     pub fn seek(self, since: Wall) -> Read {
         Query::Seek { read: self.read, since }.into()
+    }
+
+    /// Reads a large page after `position`, for a caller that expects to skip most of it.
+    pub fn search_after(mut self, position: Position) -> Read {
+        self.read.after = position.get(self.read.partition);
+        self.read.max_entries = SEARCH_MESSAGES;
+        self.read.max_bytes = SEARCH_BYTES;
+        if self.from.is_some() {
+            self.from = Some(position);
+        }
+        self.page()
     }
 
     /// Reads only the next message.

@@ -35,5 +35,6 @@ fn stream_qos0_neither_lengthens_nor_hides_a_queue() {
     for broker in node_and_cluster("[offline]\nwhen_full = 'refuse-new'\n") {
         let api = fill(&broker);
         broker.until("the queue's length", || api.get(SESSION).ok()["queued"] == 2);
+        assert_eq!(api.get(&format!("{SESSION}/queue")).items("topic"), ["m/1", "m/1"]);
     }
 }
