@@ -59,7 +59,7 @@ pub struct StreamObject {
     /// The receive time of the newest message that a limit had deleted before that backup.
     #[serde(default)]
     pub evicted: u64,
-    /// A restore could not place some messages from before this time, because a wrong clock had dated them.
+    /// A restore lacks some messages from before this time, because they were damaged or a wrong clock had dated them.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap_before: Option<u64>,
