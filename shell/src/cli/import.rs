@@ -36,10 +36,10 @@ pub enum ImportCommand {
         /// The acl.conf to use if the export does not contain its rules.
         #[arg(long, value_name = "FILE")]
         acl: Option<PathBuf>,
-        /// A CSV file with users of the built-in database. It can be repeated.
+        /// A CSV or JSON file with users of the built-in database. It can be repeated.
         #[arg(long, value_name = "FILE")]
         users: Vec<PathBuf>,
-        /// EMQX's etc directory, for the certificates in it.
+        /// EMQX's etc directory, for its certificates, acl.conf and bootstrap file of users.
         #[arg(long, value_name = "DIR")]
         etc: Option<PathBuf>,
         #[command(flatten)]

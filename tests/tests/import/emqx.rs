@@ -38,14 +38,14 @@ pub fn import(broker: &Broker, arguments: &str, exit_code: u8) -> String {
 }
 
 #[track_caller]
-fn import_and_start(broker: &mut Broker, arguments: &str, exit_code: u8) -> String {
+pub fn import_and_start(broker: &mut Broker, arguments: &str, exit_code: u8) -> String {
     let report = import(broker, &format!("emqx.conf {arguments}"), exit_code);
     sh(broker, "rm -rf data; ln -s out/data data; cp out/mast.toml .");
     broker.launch();
     report
 }
 
-fn user(name: &str, client_id: &str) -> Connect {
+pub fn user(name: &str, client_id: &str) -> Connect {
     Connect::v5(client_id).login(name, &format!("{name}-pw"))
 }
 
@@ -53,13 +53,13 @@ fn open(broker: &Broker, connect: Connect) -> Client {
     connect.open_on(tcp(broker.at(PORT)))
 }
 
-fn accepts(broker: &Broker, connect: Connect) -> bool {
+pub fn accepts(broker: &Broker, connect: Connect) -> bool {
     connect.attempt_on(tcp(broker.at(PORT))).1.reason() == 0
 }
 
 /// Each line of the table has a user, a client ID, an operation, a QoS, a topic and the decision. Users must not share a
 /// client ID, because one cannot take over the session of another.
-fn assert_decisions(broker: &Broker, table: &str) {
+pub fn assert_decisions(broker: &Broker, table: &str) {
     for line in table.lines() {
         let [name, client_id, operation, qos, topic, decision] = Vec::from_iter(line.split_whitespace())[..]
         else {

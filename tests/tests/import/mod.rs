@@ -5,4 +5,5 @@ pub mod cases;
 mod data;
 mod differential;
 mod emqx;
+mod emqx_files;
 mod emqx_input;

@@ -43,6 +43,9 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation) -> Chain {
                 plan.leave_out(node, subject, "enhanced authentication is not converted");
                 continue;
             }
+            ("password_based", "mysql" | "postgresql" | "mongodb" | "redis" | "ldap") => {
+                Err("mast cannot query it; put an HTTP service in front of it".into())
+            }
             _ if has_ended => {
                 Err("an earlier authenticator is incomplete, and might refuse its clients".into())
             }

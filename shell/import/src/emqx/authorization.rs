@@ -5,13 +5,14 @@ use super::format::node::Node;
 use super::format::term::Term::{self, Atom, Integer, List, Tuple};
 use super::format::{MAX_TEXT_BYTES, SyntaxError, consult};
 use super::http;
-use super::installation::{Installation, Tables, UNKNOWN_RECORD};
+use super::installation::{EMPTY_FILE, Installation, Tables, UNKNOWN_RECORD};
 use super::plan::Plan;
 use super::rule::{Parts, Rule, Unknown};
 use crate::report::{Outcome, Place};
 use std::slice;
 
 const TABLE: &str = "emqx_acl";
+const DEFAULT_FILE: &str = "etc/acl.conf";
 
 pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation, has_anonymous: bool) {
     let config = &emqx.config;
@@ -31,30 +32,28 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation, has_anonymou
     // The HTTP source, and the number of rules before it.
     let mut service = None;
     let mut seen = Vec::new();
+    let mut why_unreachable = "left out, because an earlier rule decides everything";
+    // An emqx.conf that was not passed may name other sources.
+    let default_file = emqx.has_main_file.then_some(DEFAULT_FILE);
     for (kind, node) in sources {
         let subject = format!("authorization source {kind:.32}");
         if rules.last().is_some_and(Rule::decides_all) {
             node.mark_reported();
-            plan.report.add(
-                Outcome::Changed,
-                node.place(),
-                &subject,
-                "left out, because an earlier rule decides everything",
-            );
+            plan.report.add(Outcome::Changed, node.place(), &subject, why_unreachable);
             continue;
         }
         let is_repeated = seen.contains(&kind);
         seen.push(kind);
         let converted = match kind {
-            _ if is_repeated => Err("it appears twice"),
-            _ if node.text("precondition").is_some() => Err("mast has no preconditions"),
-            "file" => from_file(plan, node, unknown),
-            "built_in_database" => from_table(plan, &mut emqx.tables, unknown),
+            _ if is_repeated => Err("it appears twice".to_owned()),
+            _ if node.text("precondition").is_some() => Err("mast has no preconditions".to_owned()),
+            "file" => from_file(plan, node, default_file, unknown),
+            "built_in_database" => from_table(plan, &mut emqx.tables, unknown).map_err(str::to_owned),
             "http" => {
                 service = Some((node, rules.len()));
                 continue;
             }
-            _ => Err("mast cannot query it"),
+            _ => Err("mast cannot query it".to_owned()),
         };
         match converted {
             Ok(mut own) => {
@@ -67,7 +66,10 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation, has_anonymou
                 );
                 rules.extend(own);
             }
-            Err(reason) => rules.push(deny_instead(plan, node, &subject, reason)),
+            Err(reason) => {
+                why_unreachable = "left out, because it follows a source that is not converted";
+                rules.push(deny_instead(plan, node, &subject, &reason));
+            }
         }
     }
     if let Some(path) = &plan.inputs.acl
@@ -135,7 +137,12 @@ fn add_service(
     }
 }
 
-fn from_file(plan: &mut Plan<'_>, source: &Node, unknown: Unknown) -> Result<Vec<Rule>, &'static str> {
+fn from_file(
+    plan: &mut Plan<'_>,
+    source: &Node,
+    default_file: Option<&str>,
+    unknown: Unknown,
+) -> Result<Vec<Rule>, String> {
     source.mark_reported();
     // An export has the active rules. The file in `etc` is stale once the dashboard has changed them.
     let (start, text) = match (source.get("rules"), &plan.inputs.acl) {
@@ -151,9 +158,19 @@ fn from_file(plan: &mut Plan<'_>, source: &Node, unknown: Unknown) -> Result<Vec
             (node.place().clone(), Ok(source.text("rules").unwrap_or_default().to_owned()))
         }
         (None, Some(path)) => (Place::file(path), plan.source.text(path)),
-        (None, None) => return Err("pass its acl.conf with --acl"),
+        (None, None) => {
+            let setting = source.text("path").or(default_file).ok_or("pass its acl.conf with --acl")?;
+            let (path, text) = plan
+                .read_from_etc(setting)
+                .map_err(|reason| format!("{reason}, or pass the file with --acl"))?;
+            plan.report.add(Outcome::CarriedOver, &Place::file(&path), "ACL", "found with --etc");
+            (Place::file(&path), Ok(text))
+        }
     };
     let text = plan.checked(&start, "cannot be read", text).ok_or("it cannot be read")?;
+    if text.trim().is_empty() && source.get("rules").is_none() {
+        plan.report.add(Outcome::Decision, &start, "ACL", EMPTY_FILE);
+    }
     let terms = consult::parse(&text).map_err(|SyntaxError { line, problem }| {
         plan.report.add(Outcome::Error, &start.at(start.line + line), "ACL", problem);
         "it is invalid"

@@ -9,6 +9,7 @@ use crate::report::Outcome;
 use std::collections::BTreeSet;
 
 const MAX_CONNECTORS: usize = 256;
+const OTHER_TYPE: &str = "only HTTP, Kafka and PostgreSQL actions are converted";
 /// The fields of EMQX's messages, each with mast's expression.
 const FIELDS: [(&str, &str); 8] = [
     ("id", "id"),
@@ -51,7 +52,8 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
             );
             continue;
         }
-        let query = Query::parse(rule.text("sql").unwrap_or_default());
+        let sql = rule.text("sql").unwrap_or_default();
+        let query = Query::parse(sql);
         let stem = format!("{id:.50}").replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-");
         for action in actions {
             let label = action.scalar().or_else(|| action.get("function")?.scalar()).unwrap_or_default();
@@ -63,9 +65,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
                     Err("this built-in action is not converted".into())
                 }
                 _ if count == MAX_CONNECTORS => Err(format!("only {MAX_CONNECTORS} actions are converted")),
-                None => {
-                    Err("its SQL does more than select and compare fields; see docs/expressions.md".into())
-                }
+                None => Err(why_not_converted(sql).into()),
                 Some(query) => {
                     count += 1;
                     if label == "republish" {
@@ -88,14 +88,27 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
             for (name, node) in config.entries(&format!("{section}.{kind}")) {
                 let is_used = used.contains(&(current_type(kind), name));
                 if node.is_enabled() && !is_used {
-                    plan.leave_out(
-                        node,
-                        &format!("{section}.{kind:.64}.{name:.64}"),
-                        "no enabled rule feeds it",
-                    );
+                    let is_converted_type =
+                        ["http", "kafka_producer", "pgsql", "timescale"].contains(&current_type(kind));
+                    let reason = if is_converted_type { "no enabled rule feeds it" } else { OTHER_TYPE };
+                    plan.leave_out(node, &format!("{section}.{kind:.64}.{name:.64}"), reason);
                 }
             }
         }
+    }
+}
+
+/// The reason for SQL that is not a [`Query`].
+fn why_not_converted(sql: &str) -> &'static str {
+    let has_source = |prefix: &str| sql.split(['"', '\'']).any(|part| part.starts_with(prefix));
+    if has_source("$events/") {
+        "it reads events instead of messages; see docs/connectors.md#client-events"
+    } else if has_source("$bridges/") || has_source("$sources/") {
+        "it reads from a bridge or a source; see docs/bridges.md"
+    } else if has_source("$") {
+        "it reads a topic that starts with $"
+    } else {
+        "its SQL has a field, function or clause that is not converted; see docs/expressions.md"
     }
 }
 
@@ -134,7 +147,7 @@ fn connector(
         "http" => (Outcome::Changed, target.webhook(query, table)?),
         "kafka_producer" => (Outcome::Changed, target.kafka(query, table)?),
         "pgsql" | "timescale" => (Outcome::Decision, target.postgres(query, table)?),
-        _ => return Err("only HTTP, Kafka and PostgreSQL actions are converted".into()),
+        _ => return Err(OTHER_TYPE.into()),
     };
     if let Some(ssl) = connector.get("ssl")
         && target.has_tls()

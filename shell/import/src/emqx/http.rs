@@ -9,6 +9,7 @@ use mast_admin::tenant_identity::IdentityObject;
 use mast_config::authorization::AuthorizationSettings;
 use mast_config::given::Settings;
 use mast_config::tenant_identity::Part;
+use mast_config::unfilled;
 use std::collections::BTreeMap;
 
 /// The HTTP client sets these itself.
@@ -23,6 +24,15 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
+    /// Fails if mast would send a placeholder without filling it in.
+    fn settings(&self, part: Part) -> Result<Settings, String> {
+        let mut settings = Settings::new();
+        settings.extend(self.texts.map(|(key, text)| (key.into(), text.into())));
+        settings.extend(self.lists.clone().map(|(key, list)| (key.into(), list.into())));
+        unfilled::check_change(part, &settings, &Settings::new()).map_err(|problem| problem.what)?;
+        Ok(settings)
+    }
+
     fn has_placeholder(&self, name: &str) -> bool {
         let lines = self.lists.iter().flat_map(|(_, list)| list).map(String::as_str);
         let texts = self.texts.iter().map(|(_, text)| *text).chain(lines);
@@ -55,6 +65,11 @@ fn request(node: &Node) -> Result<Request<'_>, &'static str> {
     for (name, value) in node.entries("body") {
         body.push(format!("{name}={}", value.scalar().ok_or("mast cannot send a nested body")?));
     }
+    if !url.starts_with("https:")
+        && let Some(unused) = node.get("ssl")
+    {
+        unused.mark_reported();
+    }
     let ssl = if url.starts_with("https:") { node.get("ssl") } else { None };
     if ssl.is_some_and(|ssl| ssl.text("certfile").is_some()) {
         return Err("mast cannot present a client certificate to the service");
@@ -73,6 +88,7 @@ fn request(node: &Node) -> Result<Request<'_>, &'static str> {
 
 pub(super) fn authenticator(plan: &mut Plan<'_>, node: &Node) -> Result<(), String> {
     let request = request(node)?;
+    request.settings(Part::Http)?;
     let mut document = Document::default();
     // EMQX asks at every login, so a service may accept a password only once.
     let table = document.table("http_auth", node.place()).set("cache_ttl", "0s");
@@ -103,9 +119,7 @@ pub(super) fn authorizer(
     if unknown.attributes && request.has_placeholder("client_attrs") {
         return Err("it decides by attributes, and client_attrs_init is not converted".into());
     }
-    let mut settings = Settings::new();
-    settings.extend(request.texts.map(|(key, text)| (key.into(), text.into())));
-    settings.extend(request.lists.map(|(key, list)| (key.into(), list.into())));
+    let mut settings = request.settings(Part::Authorization)?;
     settings.insert("no_match".into(), if allows_ignored { "allow" } else { "deny" }.into());
     if config.flag("authorization.cache.enable") == Some(false)
         || !config.items("authorization.cache.excludes").is_empty()

@@ -9,6 +9,8 @@ use mast_base::user_file;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+pub(super) const EMPTY_FILE: &str =
+    "the file is empty, so it restricts nothing; check that it was copied completely";
 pub(super) const UNKNOWN_RECORD: &str = "a record does not have the form of EMQX 5";
 
 /// A later layer overrides an earlier one.
@@ -36,6 +38,10 @@ pub(super) struct Tables {
 impl Tables {
     pub fn place(&self, table: &str) -> Place {
         self.place_of_file(&format!("mnesia/{table}"))
+    }
+
+    pub fn export(&self) -> Option<&Path> {
+        self.export.as_deref()
     }
 
     pub fn has_records(&self, table: &str) -> bool {
@@ -91,6 +97,9 @@ impl Installation {
                 layers.push((Layer::Cluster, tables.load(plan, path, &bytes)));
                 continue;
             }
+            if bytes.trim_ascii().is_empty() {
+                plan.report.add(Outcome::Decision, &place, "configuration", EMPTY_FILE);
+            }
             let layer = match &*name {
                 "base.hocon" => Layer::Base,
                 "cluster.hocon" => Layer::Cluster,
@@ -118,6 +127,10 @@ impl Installation {
         let note = "not read; if they change access control, pass their settings in a further file";
         plan.report.add(Outcome::Changed, self.config.place(), unseen, note);
         plan.report.add(Outcome::Changed, self.config.place(), "sessions", "EMQX does not export them");
+        if self.tables.export.is_none() {
+            let subject = "bans and retained messages";
+            plan.report.add(Outcome::Changed, self.config.place(), subject, "they are only in an export");
+        }
         self.config.report_rest("", false, &mut plan.report);
         for (name, bytes) in &self.tables.files {
             let place = self.tables.place_of_file(name);

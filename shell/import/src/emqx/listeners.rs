@@ -5,12 +5,16 @@ use super::authentication::Chain;
 use super::format::node::Node;
 use super::plan::Plan;
 use crate::document::Document;
-use crate::report::Outcome;
+use crate::report::{Outcome, Place};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 /// Each type, with the port of the listener `default`, which EMQX runs unless it is disabled.
 const TYPES: [(&str, u16); 4] = [("tcp", 1883), ("ssl", 8883), ("ws", 8083), ("wss", 8084)];
 const MAX_PER_TYPE: usize = 256;
+const DEFAULT_CERTIFICATE: &str = "etc/certs/cert.pem";
+const DEFAULT_KEY: &str = "etc/certs/key.pem";
+const DEFAULT_CA: &str = "etc/certs/cacert.pem";
 
 struct Listener<'a> {
     config: &'a Node,
@@ -59,13 +63,12 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node, chain: &Chain) -> bool
                 plan.report.add(Outcome::NotNeeded, node.place(), &subject, "disabled");
                 continue;
             }
-            if listener.is_secure() && node.is_empty() {
-                plan.report.add(
-                    Outcome::Changed,
-                    node.place(),
-                    &subject,
-                    "left out, because it names no certificate; set ssl_options.certfile and keyfile to keep it",
-                );
+            if listener.is_secure()
+                && node.is_empty()
+                && let Err(reason) = plan.read_from_etc(DEFAULT_CERTIFICATE)
+            {
+                let note = format!("left out, because it needs EMQX's default certificate: {reason}");
+                plan.report.add(Outcome::Changed, node.place(), &subject, note);
                 continue;
             }
             let access = listener.access(plan, chain);
@@ -142,7 +145,7 @@ impl Listener<'_> {
 
     fn access<'c>(&self, plan: &Plan<'_>, chain: &'c Chain) -> Access<'c> {
         if let Some(key) = self.obstacle() {
-            return Access::Closed(format!("{key} is not converted"));
+            return Access::Closed(format!("its setting `{key}` is not converted"));
         }
         let mode = self.node.text("enable_authn");
         let chain = if mode == Some("false") { &Chain::Open } else { chain };
@@ -179,6 +182,15 @@ impl Listener<'_> {
         Some(SocketAddr::new(host.parse().ok()?, port.parse().ok()?))
     }
 
+    fn pem_file(&self, plan: &mut Plan<'_>, key: &'static str, default: &str) -> Result<PathBuf, String> {
+        let path = plan.pem_file_of(key, self.node.text_or(&format!("ssl_options.{key}"), default))?;
+        if path.ends_with(default.trim_start_matches("etc/")) {
+            let note = "replace it if it is EMQX's example, whose private keys are public";
+            plan.report.add(Outcome::Changed, &Place::file(&path), key, note);
+        }
+        Ok(path)
+    }
+
     fn write(&self, plan: &mut Plan<'_>, access: &Access<'_>) -> Result<(), String> {
         let node = self.node;
         let address = self.address().ok_or("bind must be a port, or an IP address with a port")?;
@@ -203,13 +215,12 @@ impl Listener<'_> {
             }
         };
         if self.is_secure() {
-            let options = node.get("ssl_options").ok_or("it names no certificate")?;
             let tls = document.table(&format!("{}.tls", self.table), node.place());
-            tls.set_path("cert", &plan.pem_file(options, "certfile")?);
-            tls.set_path("key", &plan.pem_file(options, "keyfile")?);
+            tls.set_path("cert", &self.pem_file(plan, "certfile", DEFAULT_CERTIFICATE)?);
+            tls.set_path("key", &self.pem_file(plan, "keyfile", DEFAULT_KEY)?);
             if self.verifies_clients() {
-                tls.set_path("client_ca", &plan.pem_file(options, "cacertfile")?);
-                tls.set("require_client_cert", options.flag("fail_if_no_peer_cert") == Some(true));
+                tls.set_path("client_ca", &self.pem_file(plan, "cacertfile", DEFAULT_CA)?);
+                tls.set("require_client_cert", node.flag("ssl_options.fail_if_no_peer_cert") == Some(true));
             }
             if matches!(access, Access::CommonName) {
                 tls.set("username_from", "cn");

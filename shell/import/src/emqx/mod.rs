@@ -41,7 +41,7 @@ pub struct Inputs {
     pub files: Vec<PathBuf>,
     pub acl: Option<PathBuf>,
     pub users: Vec<PathBuf>,
-    /// The directory that replaces EMQX's `etc` in the paths of certificates.
+    /// The directory that replaces EMQX's `etc` in the paths of the configuration.
     pub etc: Option<PathBuf>,
 }
 

@@ -10,7 +10,7 @@ use mast_base::model::records::{self, Object};
 use mast_base::user_file::Limit;
 use mast_base::user_file::pki::Pem;
 use mast_core::store::port::{Expect, Write};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 /// The ways in which a configuration names EMQX's `etc` directory.
 const ETC_PREFIXES: [&str; 5] = ["${EMQX_ETC_DIR}/", "etc/", "./etc/", "/etc/emqx/", "/opt/emqx/etc/"];
@@ -105,14 +105,35 @@ impl<'a> Plan<'a> {
         path
     }
 
+    /// The path and the text of a file that a setting names in EMQX's `etc` directory.
+    pub fn read_from_etc(&self, setting: &str) -> Result<(PathBuf, String), String> {
+        let name = ETC_PREFIXES.iter().find_map(|prefix| setting.strip_prefix(prefix)).map(Path::new);
+        let name = name
+            .filter(|name| name.components().all(|part| matches!(part, Component::Normal(_))))
+            .ok_or_else(|| format!("{setting:.200} is outside EMQX's etc directory; correct the path"))?;
+        let path = self.inputs.etc.as_ref().ok_or("name EMQX's etc directory with --etc")?.join(name);
+        let text =
+            self.source.text(&path).map_err(|error| format!("{}: {error}; check --etc", path.display()))?;
+        Ok((path, text))
+    }
+
     /// The path under which mast finds the PEM data of a setting. A file is not copied, so that renewals keep working.
     pub fn pem_file(&mut self, options: &Node, key: &'static str) -> Result<PathBuf, String> {
-        let PemSetting { text, path } = self.pem(options, key)?;
+        self.pem_file_of(key, options.text(key))
+    }
+
+    /// Like [`Plan::pem_file`], for the setting's value.
+    pub fn pem_file_of(&mut self, key: &'static str, value: Option<&str>) -> Result<PathBuf, String> {
+        let PemSetting { text, path } = self.pem_of(key, value)?;
         Ok(path.unwrap_or_else(|| self.add_file(key, text.as_bytes())))
     }
 
     pub fn pem(&self, options: &Node, key: &'static str) -> Result<PemSetting, String> {
-        let value = options.text(key).ok_or_else(|| format!("{key} is not set"))?;
+        self.pem_of(key, options.text(key))
+    }
+
+    fn pem_of(&self, key: &'static str, value: Option<&str>) -> Result<PemSetting, String> {
+        let value = value.ok_or_else(|| format!("{key} is not set"))?;
         let check = |bytes: &[u8]| {
             let parsed = Pem::decode(bytes).and_then(|pem| match key {
                 "keyfile" => pem.private_key().map(drop),

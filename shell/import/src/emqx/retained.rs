@@ -4,7 +4,7 @@ use super::format::term::Term::{self, Atom, Bytes, List};
 use super::global::MAX_PACKET_SIZE;
 use super::installation::{Tables, UNKNOWN_RECORD};
 use super::plan::Plan;
-use crate::report::Outcome;
+use crate::report::{Outcome, Place};
 use mast_base::clock::Clock;
 use mast_core::codec::{Property, PropsBuf};
 use mast_core::ids::{SessionUid, TenantId};
@@ -45,13 +45,8 @@ pub(super) fn convert(plan: &mut Plan<'_>, tables: &mut Tables) {
         Ok(())
     });
     let place = tables.place(TABLE);
-    if !exists {
-        plan.report.add(
-            Outcome::Changed,
-            &place,
-            "retained messages",
-            "none, because no export has this table",
-        );
+    if !exists && let Some(export) = tables.export() {
+        plan.report.add(Outcome::Changed, &Place::file(export), "retained messages", "the export has none");
     }
     for ((outcome, what), count) in counts {
         plan.report.add(outcome, &place, what, count.to_string());

@@ -1,8 +1,9 @@
-//! Converts the built-in user database and user CSV files.
+//! Converts the built-in user database and user files.
 
 use super::TENANT;
 use super::format::node::Node;
 use super::format::term::Term::{Atom, Bytes};
+use super::format::user_file::{self, Credential, Superuser, UserFile};
 use super::installation::{Tables, UNKNOWN_RECORD};
 use super::plan::Plan;
 use crate::report::{Outcome, Place};
@@ -13,7 +14,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 pub(super) const TABLE: &str = "emqx_authn_mnesia";
-/// Further users that are left out are only counted.
+const DEFAULT_BOOTSTRAP_FILE: &str = "${EMQX_ETC_DIR}/auth-built-in-db-bootstrap.csv";
+/// Further users that need a decision are only counted.
 const MAX_LISTED: usize = 20;
 
 struct User {
@@ -23,26 +25,89 @@ struct User {
     is_superuser: bool,
 }
 
+/// The users of all sources. The first entry for a name is kept.
+#[derive(Default)]
+struct Users {
+    by_name: BTreeMap<String, User>,
+    decisions: usize,
+    is_incomplete: bool,
+}
+
+impl Users {
+    fn report(&mut self, plan: &mut Plan<'_>, place: &Place, name: &str, note: &str) {
+        self.decisions += 1;
+        if self.decisions <= MAX_LISTED {
+            plan.report.add(Outcome::Decision, place, &format!("user {name:.64}"), note);
+        }
+    }
+
+    fn leave_out(&mut self, plan: &mut Plan<'_>, place: &Place, name: &str, reason: &str) {
+        self.is_incomplete = true;
+        self.report(plan, place, name, &format!("left out: {reason}"));
+    }
+
+    /// `precedence` explains which entry of a repeated user is kept.
+    fn add_file(&mut self, plan: &mut Plan<'_>, path: &Path, file: UserFile, format: &str, precedence: &str) {
+        let origin = Place::file(path);
+        if !file.ignored_columns.is_empty() {
+            let names = format!("{:.200}", file.ignored_columns.join(", "));
+            plan.report.add(Outcome::Decision, &origin, "ignored columns", names);
+        }
+        for row in file.rows {
+            let place = origin.at(row.line);
+            if row.has_namespace {
+                self.leave_out(plan, &place, &row.name, "namespaces are not converted to tenants");
+                continue;
+            }
+            if let Some(kept) = self.by_name.get(&row.name) {
+                let note = format!("a duplicate of the entry in {}; {precedence}", kept.place);
+                self.report(plan, &place, &row.name, &note);
+                continue;
+            }
+            if row.superuser == Superuser::Unclear {
+                let note = "not a superuser, because EMQX accepts only `true`, in lower case";
+                self.report(plan, &place, &row.name, note);
+            }
+            let hash = match &row.credential {
+                Credential::Password(password) if password.is_empty() => Err("it has no password".into()),
+                Credential::Password(password) => hash_password(password.as_bytes()),
+                Credential::Hash { digest, salt } => convert_hash(format, digest.as_bytes(), salt.as_bytes()),
+            };
+            let is_superuser = row.superuser == Superuser::Yes;
+            self.by_name.insert(row.name, User { place, hash, is_superuser });
+        }
+    }
+}
+
 /// Stores the users of the built-in authenticator. Returns whether all of them were converted.
 pub(super) fn convert(plan: &mut Plan<'_>, authenticator: &Node, tables: &mut Tables) -> bool {
     let format = hash_format(authenticator);
     let origin = authenticator.place();
-    let mut users = BTreeMap::new();
-    for path in &plan.inputs.users {
-        let result = plan.source.text(path).map_err(|error| error.to_string());
-        let result = result.and_then(|text| read_csv(path, &text, &format, &mut users));
-        plan.checked(&Place::file(path), "users", result);
+    let mut users = Users::default();
+    let has_table = read_table(plan, tables, &format, &mut users.by_name);
+    let inputs = plan.inputs;
+    for path in inputs.users.iter().rev() {
+        let text = plan.source.text(path).map_err(|error| error.to_string());
+        let parsed = text.and_then(|text| user_file::parse(&text));
+        let Some(mut file) = plan.checked(&Place::file(path), "users", parsed) else { continue };
+        if file.rows.is_empty() {
+            plan.report.add(Outcome::Decision, &Place::file(path), "users", "the file has none");
+        }
+        file.rows.reverse();
+        let precedence =
+            if has_table { "the export's entry is used, or else the last" } else { "the last entry is used" };
+        users.add_file(plan, path, file, &format, precedence);
     }
-    // As with EMQX's bootstrap file, the database has the newer password.
-    let has_table = read_table(plan, tables, &format, &mut users);
-    let has_source = has_table || !plan.inputs.users.is_empty();
-    if !has_source {
-        plan.report.add(
-            Outcome::Decision,
-            origin,
-            "users",
-            "none were given; pass an export, or a CSV file with --users",
-        );
+    let bootstrap = Bootstrap::of(authenticator);
+    // EMQX has loaded this file into its database, so a user that the export lacks has been deleted.
+    if !has_table && let Err(reason) = bootstrap.read(plan, &format, &mut users) {
+        users.is_incomplete = true;
+        plan.report.add(Outcome::Decision, origin, "bootstrap_file", format!("left out: {reason}"));
+    }
+    if !has_table && inputs.users.is_empty() && users.by_name.is_empty() {
+        users.is_incomplete = true;
+        let note = "none were given; pass an export, or a CSV or JSON file with --users";
+        plan.report.add(Outcome::Decision, origin, "users", note);
     }
     let by_client_id = authenticator.text("user_id_type") == Some("clientid");
     if by_client_id {
@@ -54,9 +119,8 @@ pub(super) fn convert(plan: &mut Plan<'_>, authenticator: &Node, tables: &mut Ta
         );
     }
     let created = Clock::wall().0;
-    let total = users.len();
-    let mut left_out = 0;
-    for (name, User { place, mut hash, is_superuser }) in users {
+    let mut stored = 0;
+    for (name, User { place, mut hash, is_superuser }) in std::mem::take(&mut users.by_name) {
         if name.is_empty() || name.len() > 256 || name.contains(char::is_control) {
             hash = Err("a user name is 1 to 256 bytes without control characters".into());
         } else if by_client_id && name.contains(['*', '%']) {
@@ -65,15 +129,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, authenticator: &Node, tables: &mut Ta
         let hash = match hash {
             Ok(hash) => hash,
             Err(problem) => {
-                left_out += 1;
-                if left_out <= MAX_LISTED {
-                    plan.report.add(
-                        Outcome::Decision,
-                        &place,
-                        &format!("user {name:.64}"),
-                        format!("left out: {problem}"),
-                    );
-                }
+                users.leave_out(plan, &place, &name, &problem);
                 continue;
             }
         };
@@ -90,12 +146,14 @@ pub(super) fn convert(plan: &mut Plan<'_>, authenticator: &Node, tables: &mut Ta
             created,
         };
         plan.store(&place, &user);
+        stored += 1;
     }
-    plan.report.add(Outcome::CarriedOver, origin, "users", format!("{} ({format})", total - left_out));
-    if left_out > MAX_LISTED {
-        plan.report.add(Outcome::Decision, origin, "users left out", left_out.to_string());
+    plan.report.add(Outcome::CarriedOver, origin, "users", format!("{stored} ({format})"));
+    if users.decisions > MAX_LISTED {
+        let subject = "further users that are left out, repeated or changed";
+        plan.report.add(Outcome::Decision, origin, subject, (users.decisions - MAX_LISTED).to_string());
     }
-    has_source && left_out == 0
+    !users.is_incomplete
 }
 
 /// The text of a [`HashFormat`], or `plain` with the position of the salt.
@@ -166,39 +224,47 @@ fn read_table(
     exists
 }
 
-/// As in EMQX, the last row for a name counts.
-fn read_csv(path: &Path, text: &str, format: &str, users: &mut BTreeMap<String, User>) -> Result<(), String> {
-    let file = Place::file(path);
-    let mut reader = csv::ReaderBuilder::new().trim(csv::Trim::All).from_reader(text.trim_end().as_bytes());
-    let header = reader.headers().map_err(|error| error.to_string())?.clone();
-    let column = |name: &str| header.iter().position(|title| title == name);
-    let columns = ["user_id", "password", "password_hash", "salt", "is_superuser"].map(column);
-    let [name, password, hash, salt, superuser] = columns;
-    if name.is_none()
-        || password.is_some() == hash.is_some()
-        || columns.iter().flatten().count() != header.len()
-    {
-        return Err(
-            "the first line must be user_id,password,is_superuser or user_id,password_hash,salt,is_superuser"
-                .into(),
-        );
-    }
-    for row in reader.records() {
-        let row = row.map_err(|error| error.to_string())?;
-        let field = |column: Option<usize>| column.and_then(|index| row.get(index)).unwrap_or_default();
-        let line = row.position().map_or(0, |position| position.line() as usize);
-        if !["true", "false", ""].contains(&field(superuser)) {
-            return Err(format!("line {line}: is_superuser must be true or false, in lower case"));
+/// The file from which EMQX adds missing users when it starts.
+struct Bootstrap<'a> {
+    /// `None` if it is turned off.
+    path: Option<&'a str>,
+    has_hashes: bool,
+}
+
+impl<'a> Bootstrap<'a> {
+    fn of(authenticator: &'a Node) -> Bootstrap<'a> {
+        Bootstrap {
+            path: authenticator.text_or("bootstrap_file", DEFAULT_BOOTSTRAP_FILE),
+            has_hashes: authenticator.text("bootstrap_type") == Some("hash"),
         }
-        let hash = match password {
-            Some(_) if field(password).is_empty() => Err("it has no password".into()),
-            Some(_) => hash_password(field(password).as_bytes()),
-            None => convert_hash(format, field(hash).as_bytes(), field(salt).as_bytes()),
-        };
-        users.insert(
-            field(name).to_owned(),
-            User { place: file.at(line), hash, is_superuser: field(superuser) == "true" },
-        );
     }
-    Ok(())
+
+    fn read(&self, plan: &mut Plan<'_>, format: &str, users: &mut Users) -> Result<(), String> {
+        let Some(setting) = self.path else { return Ok(()) };
+        if plan.inputs.users.iter().any(|passed| passed.file_name() == Path::new(setting).file_name()) {
+            return Ok(());
+        }
+        let (path, text) = match plan.read_from_etc(setting) {
+            Ok(found) => found,
+            Err(_) if setting == DEFAULT_BOOTSTRAP_FILE => return Ok(()),
+            Err(reason) => return Err(format!("{reason}, or pass the file with --users")),
+        };
+        if text.trim().is_empty() {
+            return Ok(());
+        }
+        let place = Place::file(&path);
+        let Some(file) = plan.checked(&place, "users", user_file::parse(&text)) else { return Ok(()) };
+        if file.has_foreign_header {
+            return Err("EMQX cannot read its header; pass it with --users to import it anyway".into());
+        }
+        if file.rows.iter().any(|row| matches!(row.credential, Credential::Hash { .. }) != self.has_hashes) {
+            return Err("it does not match bootstrap_type; pass it with --users to import it anyway".into());
+        }
+        if !file.rows.is_empty() {
+            let note = "imported; later changes to users are only in an export";
+            plan.report.add(Outcome::Changed, &place, "bootstrap_file", note);
+        }
+        users.add_file(plan, &path, file, format, "a bootstrap file never replaces a user");
+        Ok(())
+    }
 }

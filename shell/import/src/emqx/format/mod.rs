@@ -10,6 +10,7 @@ pub mod mnesia;
 pub mod node;
 mod scanner;
 pub mod term;
+pub mod user_file;
 
 pub use scanner::SyntaxError;
 

@@ -140,6 +140,11 @@ impl Node {
         node.scalar().or_else(|| node.expected("a string")).filter(|text| !text.is_empty())
     }
 
+    /// Like [`Node::text`], with a default for an absent value.
+    pub fn text_or<'a>(&'a self, path: &str, default: &'a str) -> Option<&'a str> {
+        if self.get(path).is_some() { self.text(path) } else { Some(default) }
+    }
+
     pub fn flag(&self, path: &str) -> Option<bool> {
         match self.text(path)? {
             "true" | "on" => Some(true),

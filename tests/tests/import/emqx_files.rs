@@ -1,0 +1,90 @@
+//! `mast import emqx`: user files, the files in EMQX's `etc`, and the reasons in the report.
+
+use super::emqx::{accepts, assert_decisions, import, import_and_start, prepare, user};
+use crate::support::{assert_contains, sh};
+use serde_json::json;
+
+const BUILT_IN: &str = "authentication = [{mechanism = password_based, backend = built_in_database}]\n";
+const ACL: &str = r#"{allow, all, all, ["a"]}. {deny, all}."#;
+
+#[test]
+fn users_come_from_json_and_spreadsheets_and_duplicates_are_reported() {
+    let mut broker = prepare(BUILT_IN, ACL);
+    let digest = sh(&broker, "printf saltbob-pw | sha256sum | cut -c-64");
+    let users = json!([
+        { "user_id": "ann", "password": "old", "is_superuser": true },
+        { "user_id": "bob", "password_hash": digest.trim(), "salt": "salt", "is_superuser": true },
+        { "user_id": "eve", "password": "eve-pw", "namespace": "other" },
+    ]);
+    broker.write("users.json", &users.to_string());
+    broker.write(
+        "users.csv",
+        "sep=;\r\nDevices;;;\r\nUser ID;Password;IS_SUPERUSER;\r\n\"ann\";ann-pw;FALSE;\r\n;;;\r\ncy;cy-pw;TRUE;\r\n",
+    );
+    assert_contains(
+        &import_and_start(&mut broker, "--acl acl.conf --users users.json --users users.csv", 3),
+        &[
+            "users: 3 ",
+            "users.json: user ann: a duplicate of the entry in users.csv:4",
+            "users.csv:6: user cy: not a superuser",
+            "user eve: left out: namespaces",
+        ],
+    );
+    assert_decisions(&broker, "ann a publish 1 b deny\n bob b publish 1 b allow\n cy c publish 1 b deny");
+    assert!(!accepts(&broker, user("eve", "e")));
+}
+
+#[test]
+fn etc_supplies_the_files_at_their_default_paths() {
+    let mut broker = prepare(BUILT_IN, ACL);
+    sh(
+        &broker,
+        r#"mkdir -p copy/certs; mv acl.conf copy
+           printf 'user_id,password\ncy,cy-pw\ncy,later\n' > copy/auth-built-in-db-bootstrap.csv
+           new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
+           $new -keyout ca.key -out ca.pem -subj /CN=ca
+           $new -keyout copy/certs/key.pem -out copy/certs/cert.pem -subj /CN=broker -CA ca.pem -CAkey ca.key \
+               -addext subjectAltName=IP:$HOST -addext basicConstraints=CA:FALSE
+           printf 'listeners {ssl.default.bind = "%s:25103", wss.default.enable = false}' $HOST > base.hocon"#,
+    );
+    // The export lacks cy, so that user was deleted.
+    assert_contains(&import(&broker, "emqx.conf default.tar.gz --etc copy", 0), &["users: 5 "]);
+    assert_contains(&sh(&broker, "cat out/mast.toml"), &["[listener.wss_default.tls]"]);
+
+    assert_contains(
+        &import_and_start(&mut broker, "base.hocon --etc copy", 3),
+        &["csv:3: user cy: a duplicate"],
+    );
+    assert_decisions(&broker, "cy c publish 1 a allow\n cy c publish 1 b deny");
+    sh(&broker, "mast pub -V mqttv5 -h $HOST -p 25103 --cafile ca.pem -u cy -P cy-pw -q 1 -m x -t a");
+}
+
+#[test]
+fn the_report_names_the_cause() {
+    let broker = prepare(BUILT_IN, ACL);
+    broker.write("users.csv", "user_id,password\nann,ann-pw\n");
+    for (settings, cause) in [
+        ("", "the file is empty"),
+        (
+            r#"authentication.1 {backend = http, url = "http://127.0.0.1:9/", headers.x-zone = "${zone}"}"#,
+            "a header with an unknown placeholder",
+        ),
+        (
+            r#"authorization.sources = [{type = http, url = "http://127.0.0.1:9/", body {"${topic}" = a}}]"#,
+            "a placeholder in the name",
+        ),
+        ("authentication.1 {backend = redis, precondition = a}", "redis: left out: mast cannot query it"),
+        ("authentication.1 {bootstrap_file = etc/users.csv, bootstrap_type = hash}", "match bootstrap_type"),
+        ("authentication.1.bootstrap_file = etc/absent.csv", "bootstrap_file: left out: ./absent.csv"),
+        ("authorization.sources = [{type = file, path = data/authz/acl.conf}]", "is outside EMQX's etc"),
+        ("authorization.sources = [{type = file, path = etc/../acl.conf}]", "is outside EMQX's etc"),
+        ("authorization.sources = [{type = redis}, {type = file}]", "follows a source that is not converted"),
+        (
+            r#"rule_engine.rules.a {sql = "SELECT * FROM '$events/client_connected'", actions = ["http:a"]}"#,
+            "it reads events",
+        ),
+    ] {
+        broker.write("more.conf", settings);
+        assert_contains(&import(&broker, "emqx.conf more.conf --etc .", 3), &[cause]);
+    }
+}
