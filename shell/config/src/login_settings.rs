@@ -40,10 +40,14 @@ section! {
 }
 
 section! {
-    /// Binds a token to one client.
+    /// Binds a token to one client and a limited time.
     TokenBinding {
         /// Claim that must equal the client ID, such as `sub`; a token without it is refused. Empty: a token works with any client ID.
         client_id_claim: Option<String> = "", Kind::Text;
+        /// Refuse a token in the password unless the CONNECT user name equals its `user_claim`.
+        match_user_name: bool = "false", Kind::Bool;
+        /// Accept tokens without `exp`. They stay valid until their key is removed.
+        allow_no_expiry: bool = "false", Kind::Bool;
     }
 }
 
@@ -51,6 +55,10 @@ impl TokenBinding {
     /// Reads it from a `[jwt]` section of the API that is known to be valid.
     pub fn of(settings: &super::given::Settings) -> TokenBinding {
         let values = super::given::layers("jwt", settings).section(&["jwt"], TokenBinding::KEYS);
-        TokenBinding::build(&values).unwrap_or(TokenBinding { client_id_claim: None })
+        TokenBinding::build(&values).unwrap_or(TokenBinding {
+            client_id_claim: None,
+            match_user_name: false,
+            allow_no_expiry: false,
+        })
     }
 }

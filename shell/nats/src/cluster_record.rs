@@ -28,6 +28,8 @@ pub const LARGE_FLEETS: u64 = 5;
 pub const ORIGIN_FIELDS: u64 = 6;
 /// The format level with the password hashes of EMQX, Django and mosquitto-go-auth.
 pub const FOREIGN_HASHES: u64 = 6;
+/// The format level at which the stored JWT authenticator can have `match_user_name` and `allow_no_expiry`.
+pub const TOKEN_OPTIONS: u64 = 6;
 pub(crate) const NEWEST: u64 = ORIGIN_FIELDS;
 
 /// The stream was written by a newer version.

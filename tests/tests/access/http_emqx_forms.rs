@@ -283,8 +283,8 @@ fn each_claim_has_its_connack_and_other_token_settings_are_refused() {
         (json!({ "nbf": "9000000000" }), 0x86),
         (json!({ "clientid_override": "dev" }), 0),
         (json!({ "clientid_override": "other" }), 0x85),
-        // Unlike EMQX, mast requires an expiry and a user.
         (json!({ "exp": null }), 0x86),
+        // Unlike EMQX, mast requires a user.
         (json!({ "sub": null }), 0x86),
     ] {
         assert_eq!(with_token(&claims).attempt(&broker).1.reason(), code, "{claims}");
@@ -327,5 +327,22 @@ fn a_credentials_denial_covers_values_with_several_levels() {
         for login in with_fields(json!({ "acl": acl, "client_attrs": { "site": site } })) {
             assert_eq!(login.open(&broker).subscribe(topic, 0), code, "{denied}, {site}, {topic}");
         }
+    }
+}
+
+#[test]
+fn settings_make_the_expiry_optional_and_bind_the_user_name() {
+    let key = jsonwebtoken::EncodingKey::from_secret(JWT_SECRET.as_bytes()).expect("a key");
+    let claims = json!({ "sub": "ann", "tenant": "default" });
+    let token = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).expect("a token");
+    assert_eq!(with_password(&token).attempt(&start()).1.reason(), 0x86);
+
+    let config = format!("{CONFIG}allow_no_expiry = true\nmatch_user_name = true\n");
+    let broker = start_after(&format!("echo {JWT_SECRET} > secret"), &config);
+    for (name, code) in [("ann", 0), ("bob", 0x86), ("Ann", 0x86), ("", 0x86)] {
+        assert_eq!(Connect::v5("dev").login(name, &token).attempt(&broker).1.reason(), code, "{name}");
+    }
+    for expiry in [json!(1), json!(null), json!("never")] {
+        assert_eq!(with_token(&json!({ "exp": expiry })).attempt(&broker).1.reason(), 0x86, "{expiry}");
     }
 }

@@ -210,13 +210,7 @@ impl LoginGate {
                 }
                 Authenticator::Jwt => {
                     has_credentials |= credentials.password.is_some();
-                    match credentials.password {
-                        Some(password) => self.token(auth, password, credentials.source, now, trail).await,
-                        None => {
-                            trail.say(JWT, "no token was sent");
-                            None
-                        }
-                    }
+                    self.token_in_password(auth, credentials, now, trail).await
                 }
                 Authenticator::Http => {
                     has_credentials |= credentials.user.is_some() || credentials.password.is_some();
@@ -264,6 +258,28 @@ impl LoginGate {
                 Err(Denial::NotAuthorized)
             }
         }
+    }
+
+    async fn token_in_password(
+        &self,
+        auth: &AuthState,
+        credentials: Credentials<'_>,
+        now: Now,
+        trail: &mut LoginDiagnostics,
+    ) -> Option<Result<User, Denial>> {
+        let Some(password) = credentials.password else {
+            trail.say(JWT, "no token was sent");
+            return None;
+        };
+        let verdict = self.token(auth, password, credentials.source, now, trail).await?;
+        if let Ok(user) = &verdict
+            && !auth.tokens()?.accepts_user_name(user, credentials.user)
+        {
+            trail.say(JWT, "the user name differs from the token's (match_user_name)");
+            trail.owner = Some(user.tenant.clone().map_or(Owner::Default, Owner::Tenant));
+            return Some(Err(Denial::BadUserNameOrPassword));
+        }
+        Some(verdict)
     }
 
     /// Verifies a JWT. Returns `None` if `token` is not a JWT or JWT authentication is not configured.

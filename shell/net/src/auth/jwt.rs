@@ -49,6 +49,8 @@ pub struct JwtVerifier {
     algorithms: Vec<Algorithm>,
     keys: JwtKeys,
     client_id_claim: Option<String>,
+    match_user_name: bool,
+    allow_no_expiry: bool,
 }
 
 /// The result of checking a password as a JWT.
@@ -105,6 +107,8 @@ impl JwtVerifier {
             algorithms: settings.algorithms(),
             keys,
             client_id_claim: None,
+            match_user_name: false,
+            allow_no_expiry: false,
         })
     }
 
@@ -115,13 +119,25 @@ impl JwtVerifier {
             algorithms: settings.algorithms(),
             keys: JwtKeys::fixed(keys),
             client_id_claim: None,
+            match_user_name: false,
+            allow_no_expiry: false,
         }
     }
 
     #[doc(hidden)]
     #[must_use]
     pub fn with_binding(self, binding: &TokenBinding) -> Self {
-        Self { client_id_claim: binding.client_id_claim.clone(), ..self }
+        Self {
+            client_id_claim: binding.client_id_claim.clone(),
+            match_user_name: binding.match_user_name,
+            allow_no_expiry: binding.allow_no_expiry,
+            ..self
+        }
+    }
+
+    /// Whether the holder of `user`'s token may send this user name in CONNECT.
+    pub(super) fn accepts_user_name(&self, user: &User, sent: Option<&str>) -> bool {
+        !self.match_user_name || sent == Some(user.name.as_str())
     }
 
     /// A warning if a token's holder can choose the client ID that its ACL refers to.
@@ -291,8 +307,11 @@ impl JwtVerifier {
     fn user(&self, claims: &Map<String, Value>, now: Wall) -> Result<User, &'static str> {
         let settings = &self.settings;
         let leeway = u64::try_from(settings.leeway.as_millis()).unwrap_or(u64::MAX);
-        let expires = claims.get("exp").and_then(millis).ok_or("it has no expiry")?.saturating_add(leeway);
-        if expires <= now.0 {
+        let expires = match claims.get("exp") {
+            None if self.allow_no_expiry => None,
+            exp => Some(exp.and_then(millis).ok_or("it has no expiry")?.saturating_add(leeway)),
+        };
+        if expires.is_some_and(|at| at <= now.0) {
             return Err("it has expired");
         }
         match claims.get("nbf").map(millis) {
@@ -350,7 +369,7 @@ impl JwtVerifier {
             name: name.to_owned(),
             tenant: tenant.map(str::to_owned),
             client_id,
-            expires: Some(Wall(expires)),
+            expires: expires.map(Wall),
             claims: handshake::Claims {
                 superuser,
                 attributes: attributes.map_err(|_| "its attributes are malformed")?,
