@@ -3,7 +3,7 @@
 use crate::support::{JWT_SECRET, assert_contains, jwt, publish, sh, sh_fails, start_after};
 use mast_core::codec::PacketType;
 use mast_tests::http::{Response, Server};
-use mast_tests::{Broker, Connect};
+use mast_tests::{Api, Broker, Connect};
 use serde_json::{Value, json};
 
 const CONFIG: &str = "[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n\
@@ -345,4 +345,30 @@ fn settings_make_the_expiry_optional_and_bind_the_user_name() {
     for expiry in [json!(1), json!(null), json!("never")] {
         assert_eq!(with_token(&json!({ "exp": expiry })).attempt(&broker).1.reason(), 0x86, "{expiry}");
     }
+}
+
+#[test]
+fn a_status_that_suggests_a_wrong_url_or_key_denies_and_raises_the_alarm() {
+    let broker = start();
+    let api = Api::bootstrap(&broker);
+    let service = scripted_service("topic");
+    sh(&broker, &set_command("authorization", &service.url("/"), "wire=emqx no_match=allow"));
+    let mut client = with_token(&json!({})).open(&broker);
+    let has_alarm = || api.get("/api/v1/alarms").items("kind").contains(&"authorization".to_owned());
+    for (response, expected) in [("401", true), ("403", false), ("404", true), ("200 result=deny", false)] {
+        assert_eq!(client.subscribe(response, 1), 0x87, "{response}");
+        broker.until(response, || has_alarm() == expected);
+    }
+}
+
+#[test]
+fn a_response_without_a_result_leaves_the_client_to_the_next_authenticator() {
+    let service = Server::start(|_| Response::ok(json!({ "is_superuser": true })));
+    let chain =
+        CONFIG.replace("allow_anonymous = false", "allow_anonymous = true\nauthenticators = ['http', 'jwt']");
+    let config = format!("{chain}[http_auth]\nwire = 'emqx'\nurl = '{}'\n", service.url("/"));
+    let broker = start_after(&format!("echo {JWT_SECRET} > secret"), &config);
+    assert_eq!(with_password("pw").attempt(&broker).1.reason(), 0x86);
+    assert_eq!(with_token(&json!({ "acl": [] })).open(&broker).subscribe("a", 1), 0x87);
+    assert_eq!(service.seen().len(), 2);
 }

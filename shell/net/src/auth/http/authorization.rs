@@ -25,6 +25,8 @@ enum Outcome {
     Answered {
         is_allowed: bool,
     },
+    /// A 4xx status that a service for EMQX may mean as a denial. A wrong URL or API key has the same result.
+    Rejected(StatusCode),
     /// The template cannot express the client's values, so nothing was sent.
     Unsendable,
 }
@@ -90,7 +92,6 @@ fn standard_body(wire: HttpWire, tenant: &str, request: &ServiceRequest) -> Valu
 fn read_response(wire: HttpWire, status: StatusCode, body: &[u8]) -> Result<Option<bool>, String> {
     match (wire, status.as_u16()) {
         (HttpWire::Status, 200..300) if emqx::is_ignore(body) => return Ok(None),
-        (HttpWire::Emqx, _) if emqx::is_refusal(status) => return Ok(Some(false)),
         (HttpWire::Status, 200..300) | (HttpWire::Emqx, 204) => return Ok(Some(true)),
         (HttpWire::Status, 400 | 401) | (_, 403) => return Ok(Some(false)),
         (HttpWire::Status, 404) => return Ok(None),
@@ -153,6 +154,9 @@ impl AuthorizationService {
         };
         // Boxed, so that waiting requests stay small.
         let (status, body) = Box::pin(self.endpoint.send(slot, request)).await?;
+        if self.wire == HttpWire::Emqx && emqx::is_refusal(status) && status != StatusCode::FORBIDDEN {
+            return Ok(Outcome::Rejected(status));
+        }
         let result = read_response(self.wire, status, &body).map_err(RequestError::Failed)?;
         Ok(Outcome::Answered { is_allowed: result.unwrap_or(self.allows_ignored) })
     }
@@ -165,6 +169,12 @@ impl AuthorizationService {
                 Ok(Outcome::Answered { is_allowed }) => {
                     *lock(&self.failure) = None;
                     return if is_allowed { Decision::Allowed } else { Decision::Denied };
+                }
+                Ok(Outcome::Rejected(status)) => {
+                    let cause =
+                        format!("status {}; check url and headers, or deny with 403", status.as_u16());
+                    *lock(&self.failure) = Some(cause);
+                    return Decision::Denied;
                 }
                 // No later attempt could succeed, and this one says nothing about the service's health.
                 Ok(Outcome::Unsendable) => return Decision::Denied,
