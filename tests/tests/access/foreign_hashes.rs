@@ -3,6 +3,7 @@
 use crate::support::{assert_contains, login, sh};
 use mast_tests::{Api, Broker};
 use serde_json::json;
+use std::time::{Duration, Instant};
 
 const USERS: &str = "/api/v1/tenants/default/users";
 const WEAK: [&str; 10] = [
@@ -120,4 +121,15 @@ fn a_second_import_corrects_a_guessed_hash_format_and_nothing_else() {
     assert_contains(&output, &["corrected"]);
     assert_eq!([login(&broker, "ann", "secret"), login(&broker, "reset", "new")], [0, 0]);
     assert_eq!(api.get(&format!("{USERS}/ann")).ok()["superuser"], false);
+}
+
+#[test]
+fn an_unknown_user_is_checked_against_a_django_hash() {
+    let broker = Broker::start();
+    let user = json!({ "name": "ann", "hash": DJANGO.replace("10000", "1000000") });
+    Api::bootstrap(&broker).post(USERS, &user).ok();
+    let started = Instant::now();
+    assert_eq!(login(&broker, "unknown", "secret"), 0x86);
+    // No processor computes a million iterations faster.
+    assert!(started.elapsed() > Duration::from_millis(25));
 }

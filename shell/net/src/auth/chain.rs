@@ -418,6 +418,7 @@ impl LoginGate {
             password,
             client_id: credentials.circumstances.client_id,
             address: credentials.source,
+            is_final: credentials.chain.last() == Some(&Authenticator::Password),
         };
         match attempt.verify(auth, &logins, now.wall, permit).await {
             Login::Accepted(tenant) => Some(Ok(auth.user(tenant.as_deref(), user))),

@@ -225,7 +225,7 @@ impl StoredHash {
         }
     }
 
-    /// Whether the hash is too expensive to be a decoy, because checking it would delay other tenants' logins.
+    /// Whether the hash is too expensive to be the decoy of a login that may be another tenant's valid one.
     pub fn is_dear(&self) -> bool {
         self.check_cost_within(MAX_TENANT_MICROS).is_err()
     }

@@ -107,6 +107,17 @@ impl Logins {
         })
     }
 
+    /// Like [`Logins::find`], if an unknown user will be refused. Its decoy then delays no valid login, so it can be
+    /// any tenant's most expensive hash.
+    pub(super) fn find_final(&self, tenant: Option<&str>, user: &str) -> Credential {
+        let found = self.find(tenant, user);
+        if found.known || tenant.is_some() {
+            return found;
+        }
+        let decoys = found.hash.into_iter().chain(self.stored.dearest_decoy());
+        Credential { hash: decoys.max_by_key(|hash| hash.cost_us()), ..Credential::default() }
+    }
+
     pub(super) fn has_file_user(&self, tenant: &str, user: &str) -> bool {
         self.shared.iter().chain(self.tenants.get(tenant)).any(|file| file.find(user).is_some())
     }

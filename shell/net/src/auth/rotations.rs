@@ -109,6 +109,8 @@ pub(super) struct PasswordLogin<'a> {
     pub password: &'a [u8],
     pub client_id: &'a str,
     pub address: Option<IpAddr>,
+    /// Whether no other authenticator follows in the chain.
+    pub is_final: bool,
 }
 
 impl PasswordLogin<'_> {
@@ -120,9 +122,9 @@ impl PasswordLogin<'_> {
         now: Wall,
         permit: &mut Permit<'_>,
     ) -> Login {
-        let PasswordLogin { tenant, user, password, client_id, address } = self;
+        let PasswordLogin { tenant, user, password, client_id, address, is_final } = self;
         let verifier = auth.verifier();
-        let current = logins.find(tenant, user);
+        let current = if is_final { logins.find_final(tenant, user) } else { logins.find(tenant, user) };
         // A password file replaces its tenant's stored users.
         let previous =
             auth.rotations().previous(&current, user, now).filter(|previous| !logins.has_file_of(previous));

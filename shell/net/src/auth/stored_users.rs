@@ -17,6 +17,8 @@ struct Users {
     /// The tenant that each user name refers to without a `tenant:` prefix.
     holders: BTreeMap<Box<str>, Arc<str>>,
     decoys: Decoys,
+    /// Without the hashes that would delay other tenants' logins too much.
+    affordable_decoys: Decoys,
 }
 
 #[derive(Debug, Default)]
@@ -31,20 +33,22 @@ struct Entry {
     profile: Option<Box<Profile>>,
 }
 
-/// For each cost of a hash in use: how many users have it, and one such hash. Hashes that are too expensive are left
-/// out, because any tenant's login may be checked against a decoy.
+/// For each cost of a hash in use: how many users have it, and one such hash. Hashes that the admin API would
+/// refuse for their cost are left out.
 #[derive(Debug, Default)]
 struct Decoys(BTreeMap<u64, (usize, Arc<StoredHash>)>);
 
 impl Decoys {
     fn add(&mut self, hash: &Arc<StoredHash>) {
-        if !hash.is_dear() {
+        if hash.check_cost().is_ok() {
             self.0.entry(hash.cost_us()).or_insert_with(|| (0, Arc::clone(hash))).0 += 1;
         }
     }
 
     fn remove(&mut self, hash: &StoredHash) {
-        if let Some((users, _)) = self.0.get_mut(&hash.cost_us()) {
+        if hash.check_cost().is_ok()
+            && let Some((users, _)) = self.0.get_mut(&hash.cost_us())
+        {
             *users -= 1;
             if *users == 0 {
                 self.0.remove(&hash.cost_us());
@@ -80,10 +84,14 @@ impl Users {
         if let Some(former) = own.users.remove(name) {
             own.decoys.remove(&former.hash);
             self.decoys.remove(&former.hash);
+            self.affordable_decoys.remove(&former.hash);
         }
         if let Some(entry) = entry {
             own.decoys.add(&entry.hash);
             self.decoys.add(&entry.hash);
+            if !entry.hash.is_dear() {
+                self.affordable_decoys.add(&entry.hash);
+            }
             own.users.insert(name.into(), entry);
         } else if own.users.is_empty() {
             self.tenants.remove(tenant);
@@ -145,8 +153,13 @@ impl StoredUsers {
         self.read().holders.get(user).cloned()
     }
 
-    /// The most expensive hash of all tenants.
+    /// The most expensive hash that any tenant's valid login may have to wait for.
     pub fn decoy(&self) -> Option<Arc<StoredHash>> {
+        self.read().affordable_decoys.dearest()
+    }
+
+    /// The most expensive hash of all tenants.
+    pub fn dearest_decoy(&self) -> Option<Arc<StoredHash>> {
         self.read().decoys.dearest()
     }
 
@@ -158,6 +171,20 @@ impl StoredUsers {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_django_hash_is_a_decoy_except_for_valid_logins_of_other_tenants() {
+        let text = format!("pbkdf2_sha256$1000000$salt${}", "A".repeat(43));
+        let hash = Arc::new(StoredHash::parse(&text).expect("a hash"));
+        let mut all = Users::default();
+        all.set("a", "x", Some(Entry { hash, profile: None }), Some("a"));
+        let users = StoredUsers(RwLock::new(all));
+        assert!(users.find("a", "unknown").expect("a tenant").hash.is_some());
+        assert!(users.dearest_decoy().is_some());
+        assert!(users.decoy().is_none());
+        users.set("a", "x", None, None);
+        assert!(users.dearest_decoy().is_none());
+    }
 
     #[test]
     fn the_decoy_follows_the_most_expensive_hash_in_use() {
