@@ -238,6 +238,23 @@ fn tokens_and_http_services_keep_deciding() {
 }
 
 #[test]
+fn a_token_needs_no_expiry_but_must_match_its_user_name() {
+    let authenticator = json!({
+        "mechanism": "jwt", "algorithm": "hmac-based", "secret": JWT_SECRET, "verify_claims": { "name": "${username}" },
+    });
+    let mut broker = prepare("", "");
+    let settings =
+        json!({ "authentication": [authenticator], "authorization": { "no_match": "deny", "sources": [] } });
+    broker.write("base.hocon", &settings.to_string());
+    import_and_start(&mut broker, "base.hocon", 0);
+    let key = jsonwebtoken::EncodingKey::from_secret(JWT_SECRET.as_bytes()).expect("a key");
+    let claims = json!({ "name": "ann" });
+    let token = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).expect("a token");
+    assert!(accepts(&broker, Connect::v5("a").login("ann", &token)));
+    assert!(!accepts(&broker, Connect::v5("b").login("bob", &token)));
+}
+
+#[test]
 fn a_tls_listener_keeps_its_certificates() {
     let mut broker =
         prepare("mqtt.peer_cert_as_username = cn\n", r#"{allow, {user, "dev"}, all, ["a"]}. {deny, all}."#);

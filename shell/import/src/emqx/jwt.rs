@@ -26,6 +26,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, node: &Node) -> Result<(), String> {
     let table = document.table("jwt", node.place());
     table
         .set("tenant_claim", "")
+        .set("allow_no_expiry", true)
         .set("superuser_claim", "is_superuser")
         .set("attributes_claim", "client_attrs");
     table.set("acl_claim", node.text("acl_claim_name").unwrap_or("acl"));
@@ -35,6 +36,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, node: &Node) -> Result<(), String> {
     if !is_bound && plan.has_user_bans() {
         return Err("bans of user names need a claim that verify_claims compares with ${username}".into());
     }
+    table.set("match_user_name", is_bound);
     for (key, value) in &checks {
         match *key {
             "audience" => table.set(key, [value]),
@@ -51,7 +53,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, node: &Node) -> Result<(), String> {
         Outcome::Changed,
         node.place(),
         "tokens",
-        format!("they need the claims exp and {user:.64}, which is the user name"),
+        format!("they need the claim {user:.64}, which is the user name"),
     );
     Ok(())
 }
