@@ -121,6 +121,22 @@ fn an_operator_can_start_a_damaged_node_that_no_majority_can_rebuild() {
 }
 
 #[test]
+fn an_operator_can_start_a_damaged_node_that_has_used_up_its_rebuilds() {
+    let mut cluster = Cluster::start();
+    Fleet::with_commands(&cluster.edges[0]);
+    let sick = &mut cluster.cores[2];
+    sick.terminate();
+    change(&block(sick, "MAST_LOG_1"), keep_first_record);
+    // A file in place of this directory makes each rebuild fail, which counts towards the limit.
+    fs::write(sick.data_dir().join("nats/damaged"), "").expect("a write");
+    sick.spawn();
+    sick.until("the limit", || sick.log().contains("5 times in a day"));
+    assert_contains(&on_node(sick, "accept-damage"), &["will start", "MAST_LOG_1"]);
+    sick.wait_ready();
+    assert_contains(&sick.log(), &["starting with damaged replicas"]);
+}
+
+#[test]
 fn two_lost_disks_are_replaced_as_the_manual_says() {
     let mut cluster = Cluster::start();
     let mut fleet = Fleet::with_commands(&cluster.edges[0]);

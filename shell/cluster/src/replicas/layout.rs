@@ -2,6 +2,7 @@
 
 use super::files::Replica;
 use super::verdict::META;
+use std::collections::BTreeSet;
 
 const TESTED_SERIES: &str = "2.15.";
 
@@ -14,26 +15,31 @@ pub(super) fn warn_if_untested(version: &str) {
     }
 }
 
-/// Discards the findings in the files of an untested server. Describes what is unverified, if anything.
-pub(super) fn excuse(version: &str, replicas: &mut [Replica]) -> Option<String> {
+/// Discards the findings in the files of an untested server. Returns the streams that mast cannot judge.
+pub(super) fn unverified_streams(version: &str, replicas: &mut [Replica]) -> BTreeSet<String> {
     let is_tested = version.starts_with(TESTED_SERIES);
-    let mut unknown = Vec::new();
+    let mut unknown = BTreeSet::new();
     if !is_tested && replicas.is_empty() {
-        unknown.push(META.to_owned());
+        unknown.insert(META.to_owned());
     }
     for replica in replicas {
         if !is_tested && replica.damage().is_some() {
             replica.mark_unknown_layout();
         }
         if replica.has_unknown_layout() {
-            unknown.push(replica.name().to_owned());
+            unknown.insert(replica.name().to_owned());
         }
     }
-    if unknown.is_empty() {
+    unknown
+}
+
+/// Describes the unverified streams, if there are any.
+pub(super) fn describe(version: &str, streams: &BTreeSet<String>) -> Option<String> {
+    if streams.is_empty() {
         return None;
     }
     Some(format!(
         "the files of {} are unverified: mast does not know their layout in nats-server {version}; upgrade mast",
-        unknown.join(", ")
+        Vec::from_iter(streams.iter().cloned()).join(", ")
     ))
 }

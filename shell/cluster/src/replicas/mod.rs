@@ -11,6 +11,7 @@ mod disk;
 mod files;
 mod layout;
 mod peers;
+mod schedule;
 mod verdict;
 
 pub(crate) use files::{forget_election, has_had_peers};
@@ -29,6 +30,7 @@ use mast_base::task;
 use mast_nats::api::Api;
 use mast_obs::health::Component;
 use peers::{Peers, Report};
+use schedule::{SHORT_PAUSE, Schedule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -45,10 +47,6 @@ const PEER_WAIT: Duration = Duration::from_secs(2);
 const MAX_PASSES: u32 = 8;
 /// A leader cannot settle a dispute about its own replica, so it steps down if this pass still finds one.
 const HANDOVER_PASS: u32 = 2;
-const FIRST_VERIFICATION: Duration = Duration::from_secs(60);
-const VERIFICATION_INTERVAL: Duration = Duration::from_secs(600);
-/// The pause after a verification is at least this many times its duration.
-const PAUSE_FACTOR: u32 = 100;
 /// The most times that a comparison's timeout doubles.
 const MAX_DOUBLINGS: u32 = 8;
 /// After this many failed comparisons, a start does without one of the other nodes.
@@ -58,6 +56,7 @@ const MAX_REBUILDS: usize = 5;
 const REBUILD_PERIOD: Duration = Duration::from_secs(24 * 3600);
 /// A leader's clock stamps the messages that nats-server expires, so a node with more skew does not lead.
 const MAX_LEADER_SKEW_MS: u64 = 30_000;
+const LAST_RESORT: &str = "As a last resort, `mast cluster accept-damage` starts it with what is left";
 
 struct Progress {
     state: ReplicaState,
@@ -69,6 +68,12 @@ struct Progress {
     /// Why the node is not ready.
     reason: String,
     rebuilds: Vec<Instant>,
+}
+
+impl Progress {
+    fn may_rebuild(&self) -> bool {
+        self.rebuilds.iter().filter(|at| at.elapsed() < REBUILD_PERIOD).count() < MAX_REBUILDS
+    }
 }
 
 /// The damage that a running node has found, by stream.
@@ -218,7 +223,9 @@ impl Replicas {
 
     fn allow_for_layout(&self, replicas: &mut [Replica]) {
         let version = self.account.client.server_info().version;
-        let unverified = layout::excuse(&version, replicas);
+        let streams = layout::unverified_streams(&version, replicas);
+        let unverified = layout::describe(&version, &streams);
+        lock(&self.verdict).set_unverified(streams);
         if let Some(reason) = &unverified {
             mast_base::warn!("{reason}");
         }
@@ -239,7 +246,7 @@ impl Replicas {
         }
         let mut progress = lock(&self.progress);
         progress.rebuilds.retain(|at| at.elapsed() < REBUILD_PERIOD);
-        if progress.rebuilds.len() >= MAX_REBUILDS {
+        if !progress.may_rebuild() {
             return Err(format!(
                 "it was rebuilt {MAX_REBUILDS} times in a day: replace the disk, and restart this core node"
             ));
@@ -365,7 +372,11 @@ impl Replicas {
                 }
                 Step::Join(names) => match self.rebuild(replicas, &names) {
                     Ok(()) => return self.join(replicas, names),
-                    Err(obstacle) => self.stay_out(ReplicaState::Damaged, format!("{causes}; {obstacle}")),
+                    Err(_) if is_accepted => return self.join(replicas, BTreeSet::new()),
+                    Err(obstacle) => {
+                        warn_unless_recorded(self.recovery.record_obstacle(&causes));
+                        self.stay_out(ReplicaState::Damaged, format!("{causes}; {obstacle}. {LAST_RESORT}"));
+                    }
                 },
             }
             sleep(TICK).await;
@@ -379,13 +390,13 @@ impl Replicas {
         let kept = replicas.iter().filter(|replica| !set_aside.contains(replica.name()));
         match kept.filter_map(Replica::damage).map(|damage| damage.fault).max() {
             None => {}
-            Some(Fault::Doubted | Fault::Possible) => {
+            Some(Fault::Doubted | Fault::Possible) if !self.recovery.is_accepted() => {
                 mast_base::warn!(
                     "no majority has formed without this core node; starting as after a power cut"
                 );
                 lock(&self.progress).requests += 1;
             }
-            Some(Fault::Disputed | Fault::Certain) => {
+            Some(_) => {
                 mast_base::warn!("starting with damaged replicas, as requested");
             }
         }
@@ -394,8 +405,15 @@ impl Replicas {
     }
 
     /// One pass over the files of a running server. The error says why it is inconclusive.
-    async fn find_damage(&self, applied: &BTreeMap<String, Applied>, pass: u32) -> Result<Findings, String> {
+    async fn find_damage(
+        &self,
+        applied: &BTreeMap<String, Applied>,
+        pass: u32,
+        schedule: &mut Schedule,
+    ) -> Result<Findings, String> {
+        let started = Instant::now();
         let (mut replicas, timeout) = self.inspect(applied.clone()).await;
+        schedule.record_reading(started.elapsed());
         let reports = self.peers.reports(REQUEST_TIMEOUT).await;
         let compared = self.peers.compare(&mut replicas, &reports, 20 * timeout).await;
         self.allow_for_layout(&mut replicas);
@@ -421,16 +439,24 @@ impl Replicas {
     }
 
     /// Returns the damage that two passes find, because the server changes its files while they are read.
-    async fn verify(&self) -> Findings {
+    async fn verify(&self, schedule: &mut Schedule) -> Findings {
         let (own, others) = tokio::join!(self.peers.own_report(), self.peers.reports(REQUEST_TIMEOUT));
         // All passes check the same sequences, so that later ones do not miss messages that are still being written.
         let applied = own.applied(&others);
         let mut suspected = Findings::new();
         for pass in 1..=MAX_PASSES {
-            match self.find_damage(&applied, pass).await {
-                Ok(found) if found.is_empty() => break,
+            match self.find_damage(&applied, pass, schedule).await {
+                Ok(found) if found.is_empty() => {
+                    if lock(&self.progress).unverified.is_none() {
+                        schedule.record_conclusion();
+                    }
+                    break;
+                }
                 Ok(mut found) if found.keys().any(|name| suspected.contains_key(name)) => {
-                    let intact = self.peers.intact(&others);
+                    schedule.record_conclusion();
+                    // Other replicas are no help to a node that may not rebuild its own.
+                    let may_rebuild = lock(&self.progress).may_rebuild();
+                    let intact = if may_rebuild { self.peers.intact(&others) } else { Vec::new() };
                     found.retain(|name, _| {
                         suspected.contains_key(name) && lock(&self.verdict).must_leave(name, &intact)
                     });
@@ -446,7 +472,8 @@ impl Replicas {
 
     /// Verifies the replicas periodically, on request and after the server has failed to read one, until one is damaged.
     async fn watch_files(&self) -> Findings {
-        let mut due = Instant::now() + FIRST_VERIFICATION;
+        let mut schedule = Schedule::default();
+        let mut due = Instant::now() + SHORT_PAUSE;
         let mut earliest = Instant::now();
         loop {
             sleep(TICK).await;
@@ -463,9 +490,10 @@ impl Replicas {
             if !(requests > 0 || started >= due || started >= earliest && self.server.take_read_failure()) {
                 continue;
             }
-            let found = self.verify().await;
-            due = Instant::now() + VERIFICATION_INTERVAL.max(PAUSE_FACTOR * started.elapsed());
-            earliest = Instant::now() + (due - started) / 10;
+            let found = self.verify(&mut schedule).await;
+            let pause = schedule.finish();
+            due = Instant::now() + pause;
+            earliest = Instant::now() + SHORT_PAUSE.max(pause / 10);
             if !found.is_empty() {
                 return found;
             }

@@ -46,6 +46,8 @@ pub(super) struct Report {
     intact: Option<BTreeMap<String, u64>>,
     #[serde(default)]
     is_held: bool,
+    #[serde(default)]
+    awaits_leader: bool,
 }
 
 impl Report {
@@ -135,6 +137,7 @@ impl Peers {
             streams,
             intact: None,
             is_held: false,
+            awaits_leader: false,
         }
     }
 
@@ -160,7 +163,9 @@ impl Peers {
         let mut all = Vec::new();
         for report in reports {
             for (stream, replicas) in report.intact.clone().unwrap_or_else(|| report.current()) {
-                let duty = if report.is_held {
+                let duty = if report.awaits_leader {
+                    Duty::AwaitingLeader
+                } else if report.is_held {
                     Duty::Held
                 } else if report.has_caught_up && report.is_led_without(&stream, &self.monitor.name) {
                     Duty::Serving
@@ -254,6 +259,7 @@ impl Peers {
             let known = lock(verdict).clone();
             report.intact = Some(known.intact(report.current()));
             report.is_held = known.is_held();
+            report.awaits_leader = known.awaits_leader();
             let response = json!(report);
             self.account.client.publish(reply, response.to_string().into()).await.ok()?;
         }

@@ -74,7 +74,9 @@ pub(super) fn judge(claimed: u64, last: u64, opinions: &[Opinion]) -> Option<Fau
 /// What the node of an intact replica does with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Duty {
-    /// The node stays out because of another stream.
+    /// The node stays out until the others elect a leader for another stream.
+    AwaitingLeader,
+    /// The node stays out because of another stream, but needs no leader to return.
     Held,
     Voting,
     /// The replica has caught up, and has a leader other than the asking node.
@@ -116,6 +118,8 @@ pub(super) struct Verdict {
     rebuilding: BTreeSet<String>,
     /// The operator has let the node join with damage to these.
     accepted: BTreeSet<String>,
+    /// The files of these are damaged or have an unknown layout. [`META`] stands for all.
+    unverified: BTreeSet<String>,
 }
 
 impl Verdict {
@@ -127,6 +131,10 @@ impl Verdict {
     pub fn inspected(&mut self, complete: BTreeMap<String, u64>, faults: BTreeMap<String, Fault>) {
         self.complete = complete;
         self.faults = faults;
+    }
+
+    pub fn set_unverified(&mut self, streams: BTreeSet<String>) {
+        self.unverified = streams;
     }
 
     /// The node returns to standby, and must inspect its files again.
@@ -162,12 +170,20 @@ impl Verdict {
         !self.faults.is_empty()
     }
 
+    /// See [`Duty::AwaitingLeader`].
+    pub fn awaits_leader(&self) -> bool {
+        self.faults.values().any(|fault| *fault == Fault::Disputed)
+            || self.faults.get(META) == Some(&Fault::Certain)
+    }
+
     /// The replicas on which other nodes may rely. `current` has those of a server that has caught up.
     pub fn intact(&self, current: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
         let mut intact = if current.is_empty() { self.complete.clone() } else { current };
         intact.retain(|stream, _| {
             !(self.faults.get(stream).is_some_and(|fault| *fault > Fault::Doubted)
                 || self.accepted.contains(stream)
+                || self.unverified.contains(stream)
+                || self.unverified.contains(META)
                 || self.rebuilding.contains(stream)
                 || self.rebuilding.contains(META))
         });
@@ -190,15 +206,15 @@ impl Verdict {
             let is_justified = match fault {
                 Fault::Doubted => false,
                 // A leader will settle it, unless the nodes wait for each other.
-                Fault::Disputed => waited > START_WAIT && !has_majority(others, stream, Duty::Voting),
+                Fault::Disputed => waited > START_WAIT && !has_majority(others, stream, Duty::Held),
                 Fault::Possible | Fault::Certain => stream != META,
             };
-            if is_justified && has_majority(others, stream, Duty::Held) {
+            if is_justified && has_majority(others, stream, Duty::AwaitingLeader) {
                 set_aside.insert(stream.clone());
             } else if *fault < Fault::Disputed {
                 is_waiting |= waited <= MAJORITY_WAIT;
             } else if waited <= START_WAIT
-                || waited <= MAJORITY_WAIT && has_majority(others, stream, Duty::Voting)
+                || waited <= MAJORITY_WAIT && has_majority(others, stream, Duty::Held)
             {
                 is_waiting = true;
             } else if !is_accepted {

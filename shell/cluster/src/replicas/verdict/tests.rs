@@ -120,7 +120,13 @@ impl Model {
         let mut all = Vec::new();
         for node in self.peers(at) {
             let current = if node.phase == Phase::CaughtUp { self.sizes() } else { BTreeMap::new() };
-            let duty = if node.verdict.is_held() { Duty::Held } else { Duty::Voting };
+            let duty = if node.verdict.awaits_leader() {
+                Duty::AwaitingLeader
+            } else if node.verdict.is_held() {
+                Duty::Held
+            } else {
+                Duty::Voting
+            };
             for (stream, replicas) in node.verdict.intact(current) {
                 all.push(Intact { stream, replicas, duty });
             }
@@ -131,10 +137,21 @@ impl Model {
     fn set_aside(&mut self, at: usize, stream: usize) {
         let seed = self.seed;
         if !self.nodes[at].replicas[stream].is_damaged() {
-            // Files cannot tell a purge that only this node has applied from a loss.
-            let has_purged = self.logs[stream].iter().any(|entry| matches!(entry, Entry::Purge(_)));
-            let is_deadlock = self.peers(at).iter().any(|node| node.verdict.is_held());
-            assert!(has_purged && is_deadlock, "seed {seed}: an intact replica was set aside");
+            // Files cannot tell a purge from a loss. That costs a copy only if the node that could complete a majority
+            // has really lost messages of another stream, and waits for a leader itself.
+            let applied = &self.logs[stream][..self.nodes[at].replicas[stream].applied];
+            let lacks_purge = |node: &Node| {
+                applied
+                    .iter()
+                    .skip(node.replicas[stream].applied)
+                    .any(|entry| matches!(entry, Entry::Purge(_)))
+            };
+            let is_stuck = |node: &Node| {
+                node.verdict.awaits_leader()
+                    && (0..3).any(|other| other != stream && node.replicas[other].has_lost_messages)
+            };
+            assert!(self.peers(at).into_iter().any(lacks_purge), "seed {seed}: set aside without a purge");
+            assert!(self.peers(at).into_iter().any(is_stuck), "seed {seed}: set aside without a deadlock");
         }
         self.nodes[at].replicas[stream] = Replica { is_partial: true, ..Replica::default() };
         let is_whole =
@@ -275,4 +292,29 @@ fn accepted_damage_is_not_intact_after_catching_up() {
     verdict.joined(BTreeSet::new());
     let current = BTreeMap::from(STREAMS.map(|stream| (stream.to_owned(), 3)));
     assert_eq!(Vec::from_iter(verdict.intact(current).into_keys()), ["retained", "state"]);
+}
+
+#[test]
+fn an_unverified_replica_is_not_intact_and_keeps_no_node_out() {
+    let mut verdict = Verdict::default();
+    let current = BTreeMap::from(STREAMS.map(|stream| (stream.to_owned(), 3)));
+    verdict.set_unverified(["log".to_owned()].into());
+    assert_eq!(verdict.step(&[], &[], Duration::ZERO, false), Step::Join(BTreeSet::new()));
+    verdict.joined(BTreeSet::new());
+    verdict.caught_up();
+    assert_eq!(Vec::from_iter(verdict.intact(current.clone()).into_keys()), ["retained", "state"]);
+    verdict.set_unverified([META.to_owned()].into());
+    assert!(verdict.intact(current).is_empty());
+}
+
+#[test]
+fn a_disputed_replica_waits_for_nodes_that_return_without_a_leader() {
+    let mut verdict = Verdict::default();
+    verdict.inspected(BTreeMap::new(), [("log".to_owned(), Fault::Disputed)].into());
+    let step = |duty| {
+        let others = [Duty::Voting, duty].map(|duty| Intact { stream: "log".into(), replicas: 3, duty });
+        verdict.step(&[], &others, MAJORITY_WAIT, false)
+    };
+    assert_eq!(step(Duty::Held), Step::Wait);
+    assert_eq!(step(Duty::AwaitingLeader), Step::Join(["log".into()].into()));
 }

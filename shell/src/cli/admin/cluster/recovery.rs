@@ -46,7 +46,7 @@ impl LocalNode {
         let text = match &damage {
             Some(damage) => format!("this core node will start once with what is left, although {damage}"),
             None => {
-                "nothing changed: this core node is not staying out for lack of a healthy majority".to_owned()
+                "nothing changed: this core node is not staying out because of damaged replicas".to_owned()
             }
         };
         report(access, &json!({ "accepted": damage }), &text)
