@@ -251,9 +251,9 @@ impl CoreServer {
     }
 
     /// Waits until this process knows the cluster's time.
-    pub(crate) async fn wait_for_time(&self, link: &mast_obs::health::Component) {
+    pub(crate) async fn wait_for_time(&self, link: &mast_obs::health::Component, state: &Api) {
         if self.monitor.has_peers() {
-            self.clocks.wait_for_time(link).await;
+            self.clocks.wait_for_time(link, state).await;
         } else {
             self.clocks.serve_alone();
         }

@@ -174,20 +174,21 @@ pub async fn start_link(
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+    let state = api.for_stream(format!("KV_{}_state", cluster.name));
     if let Backend::Core(core) = &guard.backend {
         tokio::select! {
-            () = core.wait_for_time(&component) => {}
+            () = core.wait_for_time(&component, &state) => {}
             reason = guard.failed() => return Err(reason),
         }
     } else {
         let voter = if cluster.nats.is_some() {
-            Voter::External(Box::new(api.for_stream(format!("KV_{}_state", cluster.name))))
+            Voter::External(Box::new(state.clone()))
         } else {
             Voter::Edge { replicas: link.replicas }
         };
         let clocks = Arc::new(Clocks::new(api.client, &cluster.name, voter, health));
         tokio::select! {
-            () = clocks.wait_for_time(&component) => {}
+            () = clocks.wait_for_time(&component, &state) => {}
             reason = guard.failed() => return Err(reason),
         }
         guard.tasks.push(task::spawn(clocks.run()));

@@ -90,3 +90,19 @@ fn two_nodes_that_cannot_tell_whose_clock_is_wrong_wait_for_the_third() {
     nodes.iter_mut().for_each(Broker::wait_ready);
     nodes[1].until("the alarm on the fast node", || nodes[1].log().contains("8 days ahead"));
 }
+
+#[test]
+fn three_clocks_that_all_disagree_set_no_time_until_one_is_corrected() {
+    let mut nodes = combined_nodes();
+    use_fake_clock(&mut nodes[2]);
+    set_clock(&nodes[1], 8 * 86_400);
+    set_clock(&nodes[2], 16 * 86_400);
+    nodes.iter_mut().for_each(Broker::spawn);
+    for node in &nodes {
+        node.until("the reason for the wait", || node.log().contains("clocks disagree"));
+    }
+    set_clock(&nodes[1], 0);
+    nodes.iter_mut().for_each(Broker::wait_ready);
+    nodes[2].until("the alarm on the fast node", || nodes[2].log().contains("16 days ahead"));
+    assert!(!nodes[0].log().contains("days behind"));
+}

@@ -1,14 +1,16 @@
 //! Decides the cluster's time from the nodes' clocks, without I/O.
 //!
 //! A time that is too late expires stored data at once. One that is too early is stamped on new data, which then expires
-//! when the time is corrected. Neither is a safe guess, so a starting node waits while an absent core could settle a dispute.
+//! when the time is corrected. Neither is a safe guess, so a starting node waits until the dispute is settled.
 //!
 //! A clock is represented by its *origin*: the time that it showed, in milliseconds, when this process started.
 
-use mast_base::clock::{EARLIEST_REAL_TIME, MAX_SKEW_MS};
+use mast_base::clock::MAX_SKEW_MS;
 
 /// A difference up to this does not keep a node from starting.
 const HARMLESS_SKEW_MS: u64 = 60_000;
+/// Without a majority, a time is at most this much later than the last one that was agreed. It allows for a reboot.
+const MAX_UNCONFIRMED_DOWNTIME_MS: u64 = 600_000;
 
 /// One node's part in a comparison.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,7 +34,7 @@ pub(super) enum Verdict {
     Alone,
     /// Too few nodes have responded, but none contradicts this one.
     Unanswered,
-    /// The clocks disagree, and an absent core node has to decide.
+    /// The clocks disagree, and none has a majority.
     Disputed,
 }
 
@@ -65,17 +67,15 @@ fn starting_time(votes: &[Vote], clocks: &[u64], majority: usize) -> Option<u64>
     if let Some(agreed) = lower_median(&sorted(votes.iter().filter_map(|vote| vote.agreed))) {
         return Some(agreed);
     }
-    let not_before = votes.iter().map(|vote| vote.not_before).fold(EARLIEST_REAL_TIME.0, u64::max);
+    largest_set(clocks, HARMLESS_SKEW_MS, majority).or_else(|| resumed_time(votes, clocks, majority))
+}
+
+/// A time that continues the last agreed one, if its clocks make a majority together with those that have run backwards.
+fn resumed_time(votes: &[Vote], clocks: &[u64], majority: usize) -> Option<u64> {
+    let not_before = votes.iter().map(|vote| vote.not_before).max()?;
     let disproved = clocks.partition_point(|clock| clock.saturating_add(HARMLESS_SKEW_MS) < not_before);
-    let plausible = &clocks[disproved..];
-    // Only a minority is wrong, so a set that makes a majority together with the disproved clocks has a right one.
-    let confirmed = largest_set(clocks, HARMLESS_SKEW_MS, majority)
-        .or_else(|| largest_set(plausible, HARMLESS_SKEW_MS, majority.saturating_sub(disproved)));
-    if confirmed.is_some() || absent_cores(votes) > 0 {
-        return confirmed;
-    }
-    // There is nobody to wait for.
-    lower_median(plausible).or_else(|| lower_median(clocks))
+    largest_set(&clocks[disproved..], HARMLESS_SKEW_MS, majority.saturating_sub(disproved))
+        .filter(|origin| origin.saturating_sub(not_before) <= MAX_UNCONFIRMED_DOWNTIME_MS)
 }
 
 /// One node's view of the cluster's time. The votes that it is given include its own.
@@ -120,7 +120,7 @@ impl Agreement {
         }
         match self.origin {
             Some(origin) => Verdict::Agreed(origin),
-            None if absent == 0 => Verdict::Alone,
+            None if absent == 0 && votes.len() == 1 => Verdict::Alone,
             None if largest_set(&clocks, HARMLESS_SKEW_MS, clocks.len()).is_some() => Verdict::Unanswered,
             None => Verdict::Disputed,
         }
@@ -210,8 +210,8 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_before_the_last_run_or_slightly_off_delays_no_start() {
-        let healthy = Vote { not_before: LAST_RUN, ..core(NOW, 3) };
+    fn a_clock_before_the_last_run_or_slightly_off_delays_no_restart() {
+        let healthy = Vote { not_before: NOW - 120_000, ..core(NOW, 3) };
         assert_eq!(start(&[healthy, core(NOW - 8 * DAY, 3)]), Verdict::Agreed(NOW));
         assert_eq!(start(&[healthy, core(NOW - 5000, 3)]), Verdict::Agreed(NOW));
     }
@@ -223,8 +223,26 @@ mod tests {
     }
 
     #[test]
-    fn with_nobody_to_wait_for_the_middle_clock_counts() {
-        assert_eq!(start(&[NOW - DAY, NOW, NOW + DAY].map(|clock| core(clock, 3))), Verdict::Agreed(NOW));
+    fn any_mix_of_wrong_clocks_gives_the_time_of_a_majority_or_resumes_the_last_one() {
+        for cores in [3_usize, 5] {
+            // Each digit selects a node's clock, or its absence.
+            for mix in 0..6_usize.pow(cores as u32) {
+                for not_before in [0, LAST_RUN, NOW - 120_000] {
+                    let clocks = (0..cores as u32).filter_map(|node| CLOCKS.get(mix / 6_usize.pow(node) % 6));
+                    let votes =
+                        Vec::from_iter(clocks.map(|clock| Vote { not_before, ..core(*clock, cores) }));
+                    let Verdict::Agreed(origin) = start(&votes) else { continue };
+                    let agreeing = votes.iter().filter(|vote| vote.clock == origin).count();
+                    assert!(2 * agreeing > cores || origin == not_before + 120_000, "{votes:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_dispute_remains_even_if_every_node_has_responded() {
+        assert_eq!(start(&[NOW - DAY, NOW, NOW + DAY].map(|clock| core(clock, 3))), Verdict::Disputed);
+        assert_eq!(start(&[core(NOW, 1), Vote { is_edge: true, ..core(NOW - DAY, 1) }]), Verdict::Disputed);
         assert_eq!(start(&[core(NOW, 1)]), Verdict::Alone);
     }
 

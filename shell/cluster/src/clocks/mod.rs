@@ -12,7 +12,8 @@ use mast_base::clock::{MAX_SKEW_MS, set_agreed_origin, skew_ms, system_time, upt
 use mast_base::sync::lock;
 use mast_base::task;
 use mast_core::time::Wall;
-use mast_nats::api::Api;
+use mast_nats::api::{Api, ApiError};
+use mast_nats::cluster_record;
 use mast_obs::health::{Component, Health};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -31,8 +32,12 @@ const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_COMPARISON: u64 = 30;
 /// After this many ticks, one edge that no longer responds stops counting towards the majority.
 const TICKS_PER_DEPARTURE: u64 = 600;
-/// After this many comparisons that nobody contradicts, a node starts with its own clock. Older versions never respond.
-const MAX_UNANSWERED: usize = 3;
+/// The comparisons before a starting node reports that it is waiting, or does without a confirmed time.
+const QUICK_ATTEMPTS: usize = 3;
+/// JetStream's error code for a stream that does not exist.
+const NO_STREAM: u64 = 10059;
+const UNANSWERED: &str = "too few nodes have confirmed this node's clock; check that most core nodes are running, \
+     and respond within two seconds";
 const DISPUTED: &str = "the running nodes' clocks disagree, and no majority says which is right; correct the wrong \
      clock, or start the other core nodes";
 
@@ -83,6 +88,14 @@ fn describe(skew_ms: i64) -> String {
         "this node's clock is {} {unit} {direction} the cluster's time, which mast uses instead; check its NTP",
         (seconds + size / 2) / size
     )
+}
+
+/// Whether the cluster has no state yet, or may have nodes of a release that does not compare clocks.
+async fn may_start_unconfirmed(state: &Api) -> bool {
+    match state.stream_request("STREAM.INFO", &Value::Null).await {
+        Ok(info) => cluster_record::level(&info["config"]) < cluster_record::LARGE_FLEETS,
+        Err(error) => matches!(error, ApiError::Refused { code: NO_STREAM, .. }),
+    }
 }
 
 pub(crate) struct Clocks {
@@ -194,24 +207,49 @@ impl Clocks {
     }
 
     /// Waits until this node has a time by which it may stamp and expire data. The cluster must have a quorum.
-    pub async fn wait_for_time(&self, link: &Component) {
-        for _ in 0..MAX_UNANSWERED {
+    /// `state` addresses its state bucket.
+    pub async fn wait_for_time(&self, link: &Component, state: &Api) {
+        for _ in 0..QUICK_ATTEMPTS {
             if self.agreed_time().is_some() {
                 return;
             }
-            match self.compare().await {
-                Verdict::Agreed(_) | Verdict::Alone => return,
-                Verdict::Unanswered => tokio::time::sleep(TICK / 4).await,
-                Verdict::Disputed => return self.wait_for_majority(link).await,
+            let verdict = self.compare().await;
+            if verdict == Verdict::Alone && may_start_unconfirmed(state).await {
+                return;
+            }
+            match verdict {
+                Verdict::Agreed(_) => return,
+                Verdict::Alone | Verdict::Unanswered => tokio::time::sleep(TICK / 4).await,
+                Verdict::Disputed => return self.wait_for_majority(link, DISPUTED).await,
+            }
+        }
+        if !may_start_unconfirmed(state).await {
+            let exempted = async {
+                // The request may have failed.
+                while !may_start_unconfirmed(state).await {
+                    tokio::time::sleep(TICK).await;
+                }
+            };
+            tokio::select! {
+                () = self.wait_for_majority(link, UNANSWERED) => {}
+                () = exempted => {}
             }
         }
     }
 
-    async fn wait_for_majority(&self, link: &Component) {
-        mast_base::warn!("waiting for the cluster: {DISPUTED}");
-        link.not_ready(DISPUTED);
+    async fn wait_for_majority(&self, link: &Component, mut reason: &'static str) {
+        mast_base::warn!("waiting for the cluster: {reason}");
         let agreed = async {
-            while !matches!(self.compare().await, Verdict::Agreed(_)) {
+            loop {
+                link.not_ready(reason);
+                match self.compare().await {
+                    Verdict::Agreed(_) => return,
+                    Verdict::Disputed if reason != DISPUTED => {
+                        reason = DISPUTED;
+                        mast_base::warn!("waiting for the cluster: {reason}");
+                    }
+                    Verdict::Alone | Verdict::Unanswered | Verdict::Disputed => {}
+                }
                 tokio::time::sleep(TICK).await;
             }
         };
