@@ -15,7 +15,7 @@ ROOT = HERE.parent.parent
 CHART = ROOT / "shell/deploy/helm/mast"
 IMAGE = "--set=image.repository=registry.example/mast"
 ALL_FEATURES = f"--values={HERE / 'all-features.yaml'}"
-CLUSTER = "--set=mode=cluster"
+CLUSTER = "--set=mode=cluster,edge.kind=StatefulSet"
 
 # An argument of --set, and what the error must mention.
 BAD_VALUES = {
@@ -85,11 +85,12 @@ def check_restarts() -> None:
 
 
 def check_edge_kind(directory: Path) -> None:
-    """New edges get stable names, and an upgrade changes their kind only on request."""
+    """The edges' kind changes only on request, even if Helm cannot see the installed one."""
     chart = shutil.copytree(CHART, directory / "edge-kind")
     lookups = (CHART / "templates/_installed.tpl").read_text()
     for installed, value, expected in [
-        ("", "edge.replicas=2", "StatefulSet"),
+        ("", "edge.kind=StatefulSet", "StatefulSet"),
+        ("", "edge.replicas=2", "Deployment"),
         ("", "edge.replicas=1", "Deployment"),
         ("", "edge.replicas=null", "Deployment"),
         ("Deployment", "edge.kind=null", "Deployment"),
@@ -99,7 +100,7 @@ def check_edge_kind(directory: Path) -> None:
         found = f'eq .kind "{installed}" | ternary (dict "kind" .kind) dict'
         replaced = lookups.replace('lookup "apps/v1" .kind .root.Release.Namespace .name', found)
         (chart / "templates/_installed.tpl").write_text(replaced)
-        text = run("helm", "template", "mast", chart, IMAGE, CLUSTER, "--set", value, "-s", "templates/edges.yaml")
+        text = run("helm", "template", "mast", chart, IMAGE, f"--set=mode=cluster,{value}", "-s", "templates/edges.yaml")
         expect(f"\nkind: {expected}\n" in text, f"{value} over {installed or 'nothing'} does not give a {expected}")
 
 
@@ -109,7 +110,8 @@ def check_extra_volumes() -> None:
     mount = {"name": "backups", "mountPath": "/backups"}
     for role, mode in {"standalone": "standalone", "core": "cluster", "edge": "cluster"}.items():
         values = f"{role}.extraVolumes={json.dumps([volume])},{role}.extraVolumeMounts={json.dumps([mount])}"
-        for name, workload in of_kind(render(f"--set=mode={mode}", "--set-json", values), "StatefulSet").items():
+        manifests = render(f"--set=mode={mode}", "--set-json", values)
+        for name, workload in of_kind(manifests, "StatefulSet", "Deployment").items():
             pod = workload["spec"]["template"]["spec"]
             wanted = workload["metadata"]["labels"]["app.kubernetes.io/component"] == role
             expect((volume in pod["volumes"]) == wanted, f"{name} has the wrong volumes with {values}")

@@ -125,7 +125,7 @@ core:
 
 edge:
   # "StatefulSet": edges keep their names. "Deployment": an update starts each new edge before it stops an old one.
-  # "auto": the installed kind; without one, StatefulSet if replicas is 2 or more. A change replaces all edges at once.
+  # "auto": the installed kind; without one, or under `helm template`, Deployment. A change replaces all edges at once.
   kind: auto
   # null leaves the count to an autoscaler.
   replicas: 2

@@ -1,6 +1,6 @@
 {{/*
 The kind of the edges' workload. `auto` keeps the installed kind, because changing it replaces all edges at once.
-A StatefulSet stops an edge before it starts the replacement, so it needs two. An autoscaler names its target's kind.
+`helm template` cannot see what is installed, so the fallback must remain the Deployment of earlier charts.
 */}}
 {{- define "mast.edgeKind" -}}
 {{- $name := include "mast.workload" (dict "root" . "role" "edge") -}}
@@ -12,6 +12,6 @@ A StatefulSet stops an edge before it starts the replacement, so it needs two. A
 {{- else if include "mast.installedWorkload" (dict "root" . "kind" "StatefulSet" "name" $name) | fromJson -}}
   StatefulSet
 {{- else -}}
-  {{- ge (int .Values.edge.replicas) 2 | ternary "StatefulSet" "Deployment" -}}
+  Deployment
 {{- end -}}
 {{- end }}
