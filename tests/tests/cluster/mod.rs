@@ -16,6 +16,7 @@ mod listeners;
 mod log;
 mod members;
 mod nats_commands;
+mod pauses;
 mod pressure;
 mod reconnects;
 mod recovery;

@@ -2,14 +2,23 @@
 
 use super::damage::{block, change, on_node, times_rebuilt};
 use super::fleet::{Fleet, files, kill, status, wait_for_acknowledgement};
+use super::pauses::PauseMeter;
 use crate::support::{assert_contains, rounds};
 use mast_core::rng::Rng;
 use mast_tests::Broker;
 use mast_tests::cluster::Cluster;
 use mast_tests::cluster_kill::under_load;
+use mast_tests::nats_client::NatsClient;
+use serde_json::Value;
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::time::Duration;
+
+const MAX_PAUSE: Duration = Duration::from_secs(20);
+/// A run of this many rounds shares its machine with other tests, so it only reports the pauses.
+const SHORT_RUN: usize = 2;
 
 fn rebuilds(cluster: &Cluster) -> Vec<usize> {
     cluster.cores.iter().map(times_rebuilt).collect()
@@ -35,13 +44,16 @@ fn damage_to_different_streams_of_two_nodes_heals_by_itself() {
     let mut cluster = Cluster::start();
     let mut fleet = Fleet::with_commands(&cluster.edges[0]);
     verify(&cluster);
-    for seed in (rounds("MAST_DAMAGE_START", 0)..).take(rounds("MAST_TWO_NODE_DAMAGE_ROUNDS", 2)) {
+    let count = rounds("MAST_TWO_NODE_DAMAGE_ROUNDS", SHORT_RUN);
+    let mut longest = Duration::ZERO;
+    for seed in (rounds("MAST_DAMAGE_START", 0)..).take(count) {
         let mut rng = Rng::new(seed as u64);
         let spared = rng.below(3) as usize;
         let victims = [(spared + 1) % 3, (spared + 2) % 3];
         let is_stopped = seed % 2 == 1;
         println!("seed {seed}: damaging {victims:?}");
         fleet.send(&cluster.edges[0]);
+        let meter = PauseMeter::start(&cluster.edges[0]);
         for (victim, stream) in victims.into_iter().zip(["KV_mast_state", "MAST_LOG_1"]) {
             let core = &mut cluster.cores[victim];
             if is_stopped {
@@ -62,6 +74,9 @@ fn damage_to_different_streams_of_two_nodes_heals_by_itself() {
             wait_for_acknowledgement(&cluster.edges[0]);
         }
         verify(&cluster);
+        let pause = meter.finish();
+        println!("seed {seed}: acknowledgements paused for {pause:.1?}");
+        longest = longest.max(pause);
         let found = rebuilds(&cluster);
         assert_eq!(found[spared], 0, "seed {seed}");
         // In later rounds, compaction or trimming can remove the damage first.
@@ -78,6 +93,8 @@ fn damage_to_different_streams_of_two_nodes_heals_by_itself() {
             }
         }
     }
+    println!("longest pause in {count} rounds: {longest:.1?}");
+    assert!(count <= SHORT_RUN || longest <= MAX_PAUSE, "acknowledgements paused for {longest:.1?}");
 }
 
 #[test]
@@ -151,5 +168,14 @@ fn unreadable_files_of_an_untested_server_are_unverified_and_stay() {
     assert!(!has_passed);
     assert_contains(&errors, &["core3 is not verified: the files of MAST_LOG_1 are unverified"]);
     assert_eq!(status(&cluster)["nodes"][2]["state"], "ready");
+    let mut client = NatsClient::to(&cluster.cores[2]).expect("a server");
+    client.subscribe("reports");
+    client.writer().write_all(b"PUB mast.core.replicas.report reports 0\r\n\r\n").expect("a write");
+    let report = std::iter::from_fn(|| client.receive())
+        .map(|message| serde_json::from_slice::<Value>(&message.body).expect("JSON"))
+        .find(|report| report["node"] == "core3")
+        .expect("the report of core3");
+    let intact = report["intact"].as_object().expect("the intact replicas");
+    assert!(!intact.contains_key("MAST_LOG_1"), "{report}");
     assert_eq!(rebuilds(&cluster), [0, 0, 0]);
 }
