@@ -33,6 +33,9 @@ impl<T: Clone> TenantMap<T> {
             let chunk = Arc::make_mut(&mut self.chunks).entry(id.0 / CHUNK_IDS);
             let chunk = chunk.or_insert_with(|| Arc::new([const { None }; CHUNK_IDS as usize]));
             Arc::make_mut(chunk)[(id.0 % CHUNK_IDS) as usize] = value;
+            if chunk.iter().all(Option::is_none) {
+                Arc::make_mut(&mut self.chunks).remove(&(id.0 / CHUNK_IDS));
+            }
         }
     }
 
@@ -123,6 +126,17 @@ mod tests {
             assert_eq!(differing, [3, 5000, 5001, 20_000].map(TenantId).into());
             assert!(comparisons.take() <= CHUNK_IDS);
         }
+    }
+
+    #[test]
+    fn removed_tenants_leave_no_chunks() {
+        let mut map = TenantMap::default();
+        for id in 0..1000 {
+            map.set(TenantId(id + 1), Some(id));
+            map.set(TenantId(id), None);
+        }
+        assert_eq!(map.chunks.len(), 1);
+        assert_eq!(map.get(TenantId(1000)), Some(&999));
     }
 
     #[test]

@@ -98,6 +98,10 @@ impl Tenant {
     fn shrink(&mut self) {
         self.by_name.shrink_to_fit();
         self.spilled.shrink_to_fit();
+        self.streams.shrink_to_fit();
+        free_if_empty(&mut self.in_order);
+        free_if_empty(&mut self.spills);
+        free_if_empty(&mut self.further_readers);
     }
 
     /// Notes that one reader is done with a spilled message. Returns true if it was the last.
@@ -112,6 +116,13 @@ impl Tenant {
     #[doc(hidden)]
     pub const fn topic_memory(&self) -> u64 {
         self.topic_memory + self.evicted.memory()
+    }
+}
+
+/// A map whose entries were removed one by one keeps its root node.
+fn free_if_empty<K, V>(map: &mut BTreeMap<K, V>) {
+    if map.is_empty() {
+        *map = BTreeMap::new();
     }
 }
 
