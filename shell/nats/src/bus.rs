@@ -254,7 +254,9 @@ async fn exchange_interest(shared: Arc<Shared>, mut incoming: Subscription) {
     let mut repeat = tokio::time::interval(NOTICE_INTERVAL);
     repeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        lock(&shared.peers).set_paced(shared.is_paced());
+        let needs_channels =
+            shared.api.link().is_some_and(|link| !link.stall().is_clear() || link.is_paced());
+        lock(&shared.peers).set_paced(needs_channels);
         let due = tokio::select! {
             _ = repeat.tick() => lock(&shared.peers).due(Instant::now()),
             () = shared.notices_due.notified() => lock(&shared.peers).due(Instant::now()),
@@ -351,6 +353,9 @@ impl Bus {
     /// Handles a NATS message: a pack, or a packet of a channel.
     fn receive_message(&self, shared: &Shared, payload: &Bytes, per_shard: &mut [Vec<ShardMessage>]) {
         let Some(packet) = Packet::parse(payload) else {
+            if let Some(link) = shared.api.link() {
+                link.stall().received(payload.len());
+            }
             return self.receive(&lock(&shared.deletions), payload, per_shard);
         };
         let packs = lock(&self.channels).receive(packet, Instant::now());

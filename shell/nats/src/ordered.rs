@@ -48,13 +48,20 @@ struct Running {
 }
 
 impl Running {
-    /// The next delivery or notice, or `None` after a timeout.
+    /// The next delivery or notice, or `None` after a timeout. A direct consumer also ends when the link stalls, because it
+    /// would keep filling the link, even after a reset.
     async fn next(&mut self, api: &Api, timeout: Duration) -> Option<Message> {
         let notice = async { self.stopping.as_mut()?.next().await };
+        let is_direct = !self.messages.is_relayed();
+        let stalled = async {
+            api.link()?.stall().stalled().await;
+            Some(())
+        };
         tokio::select! {
             biased;
             Some(notice) = notice => Some(notice),
             delivery = self.messages.next_within(api, timeout) => delivery,
+            Some(()) = stalled, if is_direct => None,
         }
     }
 }
@@ -155,6 +162,11 @@ impl Ordered {
     /// JetStream may place a consumer on a server that has just failed, so further attempts start after 1/8, 1/4 and
     /// 1/2 of the request timeout. The first attempt to finish decides the result.
     async fn create_consumer_hedged(&self, first: Subscribe) -> Result<Running, ApiError> {
+        if let Some(link) = self.api.link()
+            && !link.stall().wait_until_usable().await
+        {
+            return Err(ApiError::Silence);
+        }
         let attempt = async |eighths: u32| {
             if eighths == 0 {
                 return self.create_consumer(first).await;
@@ -225,15 +237,21 @@ impl Ordered {
         let running = self.running.as_mut()?;
         if let Some(status) = message.status {
             let headers = message.headers.as_ref();
+            let seen = header(headers, "Nats-Last-Consumer").and_then(|n| n.parse().ok());
+            // After a gap, a reply would release megabytes that nobody reads.
+            if status.as_u16() != 100 || seen.is_some_and(|seen: u64| seen != running.delivered) {
+                return None;
+            }
             // Reply to a flow control request, or to a heartbeat that reports that such a reply was lost.
             let reply = message.reply.as_deref().or_else(|| header(headers, "Nats-Consumer-Stalled"));
             if let Some(reply) = reply {
                 let replied = self.api.connection().publish(reply.to_owned(), Bytes::new()).await;
                 replied.ok()?;
             }
-            let seen = header(headers, "Nats-Last-Consumer").and_then(|n| n.parse().ok());
-            let no_gap = status.as_u16() == 100 && seen.is_none_or(|seen: u64| seen == running.delivered);
-            return no_gap.then_some(None);
+            return Some(None);
+        }
+        if let Some(link) = self.api.link() {
+            link.stall().received(message.subject.len() + message.payload.len());
         }
         let (seq, number) = parse_ack_subject(message.reply.as_deref()?)?;
         let count =

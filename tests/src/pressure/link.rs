@@ -3,6 +3,7 @@
 use super::testbed::{Edge, POLL_INTERVAL, Tenant, Testbed};
 use super::traffic::{Flow, assert_no_duplicate, beside_other_tenant};
 use super::{Figures, scaled};
+use crate::shaper::Shape;
 use crate::{Client, Connect, Property};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -219,6 +220,31 @@ pub fn saturation(bed: &Testbed, size: f64, direction: Direction, qos: u8, len: 
         let ((connect, subscribe), figures) = bed.both(|| time_new_clients(bed, period), flood);
         figures.with("CONNECT", connect, "s").with_target("SUBSCRIBE", subscribe, "s", 5.0)
     })
+}
+
+/// A fast link drops to 4 Mbit/s just as QoS 0 messages start towards the edge at twice that rate. They have to wait on
+/// their own edge, where tenants take turns. On the link they would delay its pings until it is reset.
+pub fn slowdown_under_qos0(bed: &Testbed) -> Figures {
+    let slow = Shape::wide_area(4.0);
+    let flow = Flow { qos: 0, ..Flow::new(bed, 160, 50_000) }.paced(2.0 * slow.bytes_per_second);
+    let (mut publisher, mut subscriber) = clients(bed, Direction::Down, &flow);
+    beside_other_tenant(bed, Edge::Slow, || {
+        bed.shaper.change(|shape| *shape = slow);
+        flow.transfer(bed, &mut publisher, &mut subscriber);
+        Figures::default()
+    })
+}
+
+/// A fast link drops to 4 Mbit/s just as `count` stored messages of `len` bytes start towards the edge. Those that NATS has
+/// already sent can reset it, but they are not sent in that way again.
+pub fn slowdown_under_qos1(bed: &Testbed, count: usize, len: usize) {
+    let flow = Flow::new(bed, count, len);
+    let (mut publisher, mut subscriber) = clients(bed, Direction::Down, &flow);
+    bed.allow_one_reset();
+    bed.shaper.change(|shape| *shape = Shape::wide_area(4.0));
+    flow.transfer(bed, &mut publisher, &mut subscriber);
+    assert_no_duplicate(&mut subscriber);
+    bed.check();
 }
 
 /// Black-holes the link or restores it, and returns the seconds until the slow edge's `/readyz` reflects that.

@@ -85,6 +85,27 @@ fn proc_number(pid: u32, file: &str, key: &str) -> u64 {
 impl Testbed {
     /// Starts a cluster with one or two fast edges, and waits until it is ready.
     pub fn start(setup: Setup, store: Store, fast_edges: usize) -> Testbed {
+        Testbed::start_with(setup, store, fast_edges, Shape::wide_area(setup.mbit))
+    }
+
+    /// Starts a cluster whose shaper does not slow the link yet. A busy machine can make the link seem slow, so the edge gets
+    /// a few attempts to find it fast.
+    pub fn start_unshaped() -> Testbed {
+        let setup = Setup { mbit: f64::INFINITY, partitions: 1 };
+        let shape = Shape { delay: Duration::ZERO, ..Shape::wide_area(setup.mbit) };
+        let mut bed = Testbed::start_with(setup, Store::Default, 1, shape);
+        let edge = &mut bed.edges[Edge::Slow as usize];
+        for _ in 0..3 {
+            if edge.metric("mast_link_paced") == 0.0 {
+                break;
+            }
+            edge.restart();
+        }
+        bed.accept_resets();
+        bed
+    }
+
+    fn start_with(setup: Setup, store: Store, fast_edges: usize, shape: Shape) -> Testbed {
         let ip = fresh_ip();
         let limit = match store {
             Store::Default => String::new(),
@@ -93,7 +114,7 @@ impl Testbed {
         let mut cores: Vec<_> =
             (1..=3).map(|n| member(&format!("{}\n{limit}", core_config(n, 3, ip)), ip)).collect();
         let leaf_ports = [7421, 7422, 7423].map(|port| SocketAddr::from((ip, port)));
-        let shaper = Shaper::start(&leaf_ports, Shape::wide_area(setup.mbit));
+        let shaper = Shaper::start(&leaf_ports, shape);
         let mut more = format!("partitions = {}\n", setup.partitions);
         if store == Store::SmallWithLogLimit {
             more += "[tenant.a.limits]\nlog_bytes = '8MiB'\n";
@@ -153,6 +174,10 @@ impl Testbed {
         self.expected_closes.store(closed, Ordering::Relaxed);
     }
 
+    pub(super) fn allow_one_reset(&self) {
+        self.expected_closes.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Panics if the slow link was reset, or if another thread of the scenario has failed.
     pub(super) fn check(&self) {
         if self.failed.load(Ordering::Relaxed) {
@@ -161,7 +186,7 @@ impl Testbed {
         }
         let counters = self.shaper.counters();
         let expected = self.expected_closes.load(Ordering::Relaxed);
-        assert!(counters.closed == expected, "the slow link was reset: {counters:?}");
+        assert!(counters.closed <= expected, "the slow link was reset: {counters:?}");
     }
 
     /// Sleeps, but ends the scenario early if it has failed.

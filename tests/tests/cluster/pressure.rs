@@ -25,3 +25,18 @@ fn a_tenant_that_fills_the_store_with_retained_messages_is_the_only_one_refused(
 fn a_subscribe_on_a_slow_edge_waits_only_for_the_earlier_messages_that_it_matches() {
     link::subscribe_behind_burst(&Testbed::start(Setup { mbit: 1.0, partitions: 1 }, Store::Default, 1));
 }
+
+#[test]
+fn a_sudden_slowdown_under_a_qos_0_flood_loses_nothing_and_keeps_the_link() {
+    link::slowdown_under_qos0(&Testbed::start_unshaped());
+}
+
+#[test]
+fn a_sudden_slowdown_under_a_large_message_resets_the_link_at_most_once() {
+    link::slowdown_under_qos1(&Testbed::start_unshaped(), 1, link::LARGE_BYTES);
+}
+
+#[test]
+fn a_sudden_slowdown_under_a_burst_resets_the_link_at_most_once() {
+    link::slowdown_under_qos1(&Testbed::start_unshaped(), 200, 50_000);
+}

@@ -14,6 +14,7 @@ mod monitor;
 pub(super) mod operation;
 pub(super) mod relay;
 pub(super) mod session;
+mod stall;
 pub(super) mod subscriptions;
 mod tunnel;
 pub(super) mod window;
@@ -25,6 +26,7 @@ use mast_base::task;
 use mast_core::ids::TenantId;
 use monitor::{Measurements, PROBE_TIMEOUT};
 use session::Session;
+use stall::StallDetector;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -104,6 +106,7 @@ pub(super) struct Link {
     is_replicated: bool,
     paced: watch::Sender<bool>,
     measurements: Mutex<Measurements>,
+    stall: StallDetector,
     probe_requested: Notify,
     test_requested: Notify,
     last_probe: watch::Sender<Option<Probe>>,
@@ -123,6 +126,7 @@ impl Link {
             is_replicated: options.replicas > 1,
             paced: watch::Sender::new(false),
             measurements: Mutex::default(),
+            stall: StallDetector::default(),
             probe_requested: Notify::new(),
             test_requested: Notify::new(),
             last_probe: watch::Sender::new(None),
@@ -137,6 +141,10 @@ impl Link {
 
     pub fn is_paced(&self) -> bool {
         *self.paced.borrow()
+    }
+
+    pub const fn stall(&self) -> &StallDetector {
+        &self.stall
     }
 
     /// The bytes exchanged with relays so far.

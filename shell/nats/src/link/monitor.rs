@@ -4,6 +4,7 @@
 //! queue delay. A *speed test* has the relay echo incompressible data.
 
 use super::relay::{self, ECHO, discovery_subject};
+use super::stall::keep_checking;
 use super::{Link, Probe, Relay};
 use crate::api::{ApiError, EMPTY_READ};
 use async_nats::HeaderMap;
@@ -27,7 +28,7 @@ const HISTORY: usize = 15;
 /// A link with a longer round trip is paced.
 const FAR: Duration = Duration::from_millis(20);
 /// A probe that takes this long makes the link paced at once.
-const CLOGGED: Duration = Duration::from_secs(1);
+pub(super) const CLOGGED: Duration = Duration::from_secs(1);
 const TEST_INTERVAL: Duration = Duration::from_secs(10);
 /// The sizes that a speed test sends each way. It goes on to the second only if the first was quick.
 const TEST_BYTES: [usize; 2] = [16 << 10, 128 << 10];
@@ -89,13 +90,25 @@ impl Link {
         Ok((response.payload, sent.elapsed()))
     }
 
+    pub(super) async fn ask_jetstream(&self) -> Result<(), ApiError> {
+        self.request(&self.api.direct_subject(), Bytes::from_static(EMPTY_READ), PROBE_TIMEOUT)
+            .await
+            .map(drop)
+    }
+
+    pub(super) async fn ask_relays(&self) -> Result<(), ApiError> {
+        self.request(&discovery_subject(&self.root), self.node.clone().into(), PROBE_TIMEOUT).await.map(drop)
+    }
+
     /// Probes until one is answered, and returns whether a JetStream server did that.
     async fn probe(&self) -> bool {
         let attempt = async |number: u32| {
             sleep(PROBE_REPEAT * number).await;
+            if number > 0 {
+                self.stall.request_check();
+            }
             let sent = Instant::now();
-            let body = Bytes::from_static(EMPTY_READ);
-            let result = self.request(&self.api.direct_subject(), body, PROBE_TIMEOUT).await;
+            let result = self.ask_jetstream().await;
             (Probe { sent, round_trip: sent.elapsed() }, result)
         };
         let attempts = 0..PROBE_TIMEOUT.div_duration_f32(PROBE_REPEAT) as u32;
@@ -148,7 +161,7 @@ impl Link {
         Some(rate)
     }
 
-    fn set_paced(&self, paced: bool) {
+    pub(super) fn set_paced(&self, paced: bool) {
         if self.paced.send_replace(paced) != paced {
             let figures = self.figures();
             let round_trip = figures.round_trip;
@@ -156,6 +169,26 @@ impl Link {
             let change = if paced { "slow; pacing its traffic" } else { "fast again" };
             mast_base::info!(?round_trip, bytes_per_second, "store: the link to the cluster is {change}");
         }
+    }
+
+    /// Measures the link after a silence, which the relay may not have survived. One good result out of three is enough.
+    pub(super) async fn has_become_slow(&self) -> bool {
+        let mut is_slow = false;
+        for _ in 0..3 {
+            let sent = Instant::now();
+            match self.search().await {
+                Ok(address) => {
+                    self.relay.send_replace(Relay::At(address));
+                    if sent.elapsed() <= FAR && self.test_speed().await.is_none_or(|rate| rate >= SLOW_RATE) {
+                        return false;
+                    }
+                    is_slow = true;
+                }
+                Err(ApiError::Nobody) => sleep(SEARCH_PAUSE).await,
+                Err(_) => break,
+            }
+        }
+        is_slow
     }
 
     /// The first measurement, before the store reads anything.
@@ -264,5 +297,11 @@ async fn serve_while_fast(link: &Link) {
 
 /// Runs as long as the store's runtime.
 pub(super) async fn run(link: Arc<Link>) {
-    tokio::join!(keep_probing(&link), keep_testing(&link), keep_relay(&link), serve_while_fast(&link));
+    tokio::join!(
+        keep_probing(&link),
+        keep_checking(&link),
+        keep_testing(&link),
+        keep_relay(&link),
+        serve_while_fast(&link)
+    );
 }
