@@ -39,6 +39,17 @@ pub struct DeadLetter<'a> {
     pub origin: Option<Origin<'a>>,
 }
 
+/// Why a message is wrapped. The format has no field for that, so it is encoded in a [`DeadLetter`]'s `reason` and `time`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// Both fields are set.
+    Rejected,
+    /// The reason is empty.
+    Rewound,
+    /// The reason is the ticket and the original QoS, with a space between them. The time is 0.
+    SetAside { ticket: u64, had_qos0: bool },
+}
+
 impl<'a> DeadLetter<'a> {
     /// The topic on which a connector's dead letters are collected.
     #[must_use]
@@ -72,6 +83,27 @@ impl<'a> DeadLetter<'a> {
         Some(props)
     }
 
+    /// The properties with which a message is sent to the side queue.
+    pub(super) fn props_of_set_aside(delivery: &Delivery, ticket: u64, now: Mono) -> PropsBuf {
+        let Publish { topic, qos, retain, props, .. } = delivery.publish();
+        let origin = delivery.origin();
+        let qos = if origin.is_some_and(|origin| origin.is_stored_qos0) { 0 } else { qos as u8 };
+        let reason = &format!("{ticket} {qos}");
+        let mut props = forwarded(props, delivery.expiry(now));
+        DeadLetter { topic, reason, id: delivery.id(), time: Wall(0), retain, origin }.append_to(&mut props);
+        props
+    }
+
+    fn decode_cause(&self, reserved_topic: &str) -> Cause {
+        if reserved_topic.ends_with(SIDE_QUEUE_SUFFIX)
+            && let Some((ticket, qos)) = self.reason.split_once(' ')
+            && let Ok(ticket) = ticket.parse()
+        {
+            return Cause::SetAside { ticket, had_qos0: qos == "0" };
+        }
+        if self.reason.is_empty() || self.time == Wall(0) { Cause::Rewound } else { Cause::Rejected }
+    }
+
     fn parse(props: Props<'a>) -> Option<DeadLetter<'a>> {
         let [topic, reason, id, time, retain, received, client_id, username] = fields_of(props)?;
         let (id, time) = (u128::from_str_radix(id, 16).ok(), Wall(time.parse().ok()?));
@@ -83,7 +115,7 @@ impl<'a> DeadLetter<'a> {
         Some(DeadLetter { topic, reason, id, time, retain: retain == "true", origin })
     }
 
-    pub(super) fn append_to(&self, props: &mut PropsBuf) {
+    fn append_to(&self, props: &mut PropsBuf) {
         let id = self.id.map(|id| format!("{id:032x}")).unwrap_or_default();
         // A reason can quote the target, and must be valid MQTT text.
         let reason = String::from_iter(self.reason.chars().filter(|c| !is_disallowed(*c)).take(500));
@@ -164,15 +196,16 @@ impl DeadLetters {
     }
 }
 
-/// The message that a returned dead letter holds; `None` if it is malformed.
+/// The original of a wrapped message; `None` if it is malformed.
 pub(super) fn unwrapped(returned: &Delivery) -> Option<Delivery> {
     let letter = returned.publish();
-    let DeadLetter { topic, reason, id, time, retain, origin } = DeadLetter::parse(letter.props)?;
-    // A rewound message has no reason, and one that was set aside has no time.
-    let is_resent = !reason.is_empty() && time != Wall(0);
-    let is_aside = letter.topic.ends_with(SIDE_QUEUE_SUFFIX);
-    let (ticket, qos) = is_aside.then(|| super::side_queue::parse_ticket(reason)).flatten().unzip();
-    let origin = origin.map(|origin| Origin { is_stored_qos0: qos == Some("0"), ..origin });
+    let wrapper = DeadLetter::parse(letter.props)?;
+    let cause = wrapper.decode_cause(letter.topic);
+    let DeadLetter { topic, id, retain, origin, .. } = wrapper;
+    let is_resent = cause == Cause::Rejected;
+    let ticket = if let Cause::SetAside { ticket, .. } = cause { Some(ticket) } else { None };
+    let is_stored_qos0 = matches!(cause, Cause::SetAside { had_qos0: true, .. });
+    let origin = origin.map(|origin| Origin { is_stored_qos0, ..origin });
     let added = FIELDS.len() + usize::from(erasure_number_of(letter.props).is_some());
     let mut own = letter.props.user_properties().count() - added;
     let mut props = PropsBuf::new();
