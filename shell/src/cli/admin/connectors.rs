@@ -10,11 +10,9 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use mast_api::dead_letters::DeadLettersTaken;
 use mast_api::wire::Page;
+use mast_config::connector::ConnectorKeys;
+use mast_config::kind::Kind;
 use serde_json::{Map, Value, json};
-
-/// Keys that take several values.
-const LISTS: [&str; 10] =
-    ["url", "topics", "to", "events", "headers", "tls_allow", "fields", "tags", "columns", "upsert"];
 
 #[derive(Debug, Args)]
 pub struct ConnectorArgs {
@@ -148,10 +146,11 @@ fn body(arguments: &[String]) -> Result<Value, Failure> {
         let items = text
             .split(|c| c == '\n' || c == ',' && ["events", "tls_allow"].contains(&key))
             .map(|item| json!(item.trim()));
+        let is_list = ConnectorKeys::KEYS.iter().any(|known| known.name == key && known.kind == Kind::List);
         match settings.entry(key).or_insert(Value::Null) {
             value if text.is_empty() => *value = Value::Null,
             Value::Array(earlier) => earlier.extend(items),
-            value if LISTS.contains(&key) => *value = items.collect(),
+            value if is_list => *value = items.collect(),
             value => *value = json!(text),
         }
     }
