@@ -133,7 +133,7 @@ pub(super) enum Decider {
 }
 
 impl Verdict {
-    /// The authorization service has denied it or has failed.
+    /// The authorization service has not allowed it.
     pub(crate) const NOT_GRANTED_BY_SERVICE: Verdict =
         Verdict { allowed: false, layer: Layer::Credential, rule: None };
 

@@ -47,9 +47,10 @@ crate::field::fields! {
 pub enum Decision {
     /// The operation may proceed.
     Allowed,
-    /// The service has denied it.
+    /// The service has denied it, or the request's template cannot express the client's values.
     Denied,
-    /// No valid response came in time. The connection ends, so that the client tries again.
+    /// No valid response came before the request timed out or was cancelled. A connection that still waits ends, so that
+    /// the client tries again.
     Failed,
     /// The client was banned while it waited.
     Banned,

@@ -596,7 +596,8 @@ impl Shard {
 }
 
 /// Whether a client rewinds a connector or resends its dead letters. Those messages were accepted once, and are wrapped in
-/// further properties, so the limit on a packet's size does not apply again.
+/// further properties, so the limit on a packet's size does not apply again. The client ID encodes this as `/ROLE` after
+/// the connector's name.
 fn is_returning_messages(client_id: &str) -> bool {
     client_id
         .strip_prefix(crate::identity::CONNECTOR_PREFIX)

@@ -35,7 +35,8 @@ pub struct Notices {
 }
 
 impl Notices {
-    /// A single node's store also states the last sequence that it has `announced` to the shard.
+    /// A single node's store also states the last sequence that it has `announced` to the shard. Only the released
+    /// encoding uses it.
     pub const fn new(all: Vec<StoreNotice>, announced: Option<Seq>) -> Notices {
         Notices { all, announced }
     }

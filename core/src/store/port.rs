@@ -175,7 +175,7 @@ pub struct LogRead {
 }
 
 impl LogRead {
-    /// Also returns expired messages, so that the reader can count them.
+    /// Also returns expired messages, so that the reader can count them. This released type encodes that as the time 0.
     #[doc(hidden)]
     #[must_use]
     pub fn with_expired(self) -> LogRead {

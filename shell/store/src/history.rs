@@ -21,6 +21,9 @@ const MAX_LIVE_PERCENT: u64 = 70;
 /// A stream's mark overtakes the groups of at most this many filters, because each takes a row in the checkpoint.
 const MAX_OVERTAKEN_FILTERS: usize = 1024;
 
+/// Outside a stream, the receive time of a trimmed message is unknown, so it counts as later than any reader's start.
+const UNKNOWN_RECEIVE_TIME: Wall = Wall(u64::MAX);
+
 /// A read of one filter's messages after a sequence, without those that were stored for particular sessions.
 pub(super) fn read_of(tenant: TenantId, filter: &str, after: u64) -> LogRead {
     LogRead {
@@ -72,7 +75,7 @@ pub(super) fn page(
     let oldest = || {
         let index = shared.index();
         let tenant = index.tenants.get(index.tenants.slot_of(read.tenant)?);
-        Some(start_of(tenant, read).unwrap_or((tenant.trimmed, Wall(u64::MAX))))
+        Some(start_of(tenant, read).unwrap_or((tenant.trimmed, UNKNOWN_RECEIVE_TIME)))
     };
     let floor = oldest().ok_or(Refusal::Unavailable)?.0;
     let (mut entries, lost, end) =

@@ -7,11 +7,11 @@
 //! - It acknowledges a message only after the copy is stored.
 //! - It releases a slot only after the side queue has finished the slot's last ticket and stored that progress.
 
-use super::{Awaited, DeadLetter, Delivery, Session, SessionError, forwarded};
+use super::{Awaited, DeadLetter, Delivery, Session, SessionError};
 use crate::codec::{Publish, Reason, SubOptions};
 use crate::identity::{RESERVED_PREFIX, SIDE_QUEUE_SUFFIX};
 use crate::message::QoS;
-use crate::time::{Mono, Now, Wall};
+use crate::time::{Mono, Now};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -64,12 +64,6 @@ impl SideQueue {
             self.finished = delivery.ticket();
         }
     }
-}
-
-/// Reads the ticket and the original QoS, which a message in the side queue has in place of a reason.
-pub(super) fn parse_ticket(reason: &str) -> Option<(u64, &str)> {
-    let (ticket, qos) = reason.split_once(' ')?;
-    Some((ticket.parse().ok()?, qos))
 }
 
 fn topic_of(connector: &str) -> String {
@@ -249,19 +243,7 @@ impl Session {
 
     fn publish_aside(&mut self, now: Mono, delivery: &Delivery) -> Result<(), &'static str> {
         let original = delivery.publish();
-        let origin = delivery.origin();
-        let qos = if origin.is_some_and(|origin| origin.is_stored_qos0) { 0 } else { original.qos as u8 };
-        let reason = &format!("{} {qos}", self.side.last_ticket + 1);
-        let mut props = forwarded(original.props, delivery.expiry(now));
-        DeadLetter {
-            topic: original.topic,
-            reason,
-            id: delivery.id(),
-            time: Wall(0),
-            retain: original.retain,
-            origin,
-        }
-        .append_to(&mut props);
+        let props = DeadLetter::props_of_set_aside(delivery, self.side.last_ticket + 1, now);
         let topic = &self.side.topic.clone();
         let copy = Publish { topic, retain: false, props: props.as_props(), ..original };
         self.send(copy, QoS::AtLeastOnce, Awaited::SetAside(delivery.packet_id()))?;

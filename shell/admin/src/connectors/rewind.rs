@@ -33,15 +33,15 @@ pub struct Refill {
     client: InternalClient,
     topic: String,
     /// The connector's client ID.
-    own_id: String,
+    connector_id: String,
     window: u16,
 }
 
 impl Refill {
     /// It takes over the connection of an earlier rewind of this connector.
     pub async fn open(admin: &Admin, tenant: TenantId, name: &str) -> Result<Refill, ClientError> {
-        let own_id = client_id(name);
-        let connect = Session::connect_packet(&format!("{own_id}/rewind"), 1, true);
+        let connector_id = client_id(name);
+        let connect = Session::connect_packet(&format!("{connector_id}/rewind"), 1, true);
         let mut client = InternalClient::open(admin, identity(tenant, ClientType::Application), &connect)?;
         let window = match local::decode(&client.receive().await?) {
             Some(Packet::ConnAck(ack)) => ack.props.receive_maximum().unwrap_or(u16::MAX),
@@ -50,7 +50,7 @@ impl Refill {
         Ok(Refill {
             client,
             topic: DeadLetter::retry_topic(name),
-            own_id,
+            connector_id,
             window: window.clamp(1, MAX_WINDOW),
         })
     }
@@ -60,8 +60,9 @@ impl Refill {
         let mut total = 0;
         for batch in messages.chunks(self.window.into()) {
             let mut sent = 0;
-            for message in
-                batch.iter().filter(|message| message.origin().is_some_and(|by| by.client_id != self.own_id))
+            for message in batch
+                .iter()
+                .filter(|message| message.origin().is_some_and(|by| by.client_id != self.connector_id))
             {
                 let Some(props) = DeadLetter::props_of_rewound(message, now) else { continue };
                 sent += 1;
@@ -77,12 +78,13 @@ impl Refill {
                 self.client.send(Packet::Publish(publish)).await?;
             }
             total += u64::from(sent);
-            while sent > 0 {
+            let mut unacknowledged = sent;
+            while unacknowledged > 0 {
                 match local::decode(&self.client.receive().await?) {
                     Some(Packet::PubAck(ack)) if ack.reason == Reason::NO_MATCHING_SUBSCRIBERS => {
                         return Err(ClientError::NoRecipient);
                     }
-                    Some(Packet::PubAck(_)) => sent -= 1,
+                    Some(Packet::PubAck(_)) => unacknowledged -= 1,
                     _ => {}
                 }
             }
