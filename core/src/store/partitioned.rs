@@ -128,7 +128,8 @@ pub enum Query {
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum Response {
-    /// `trimmed` more messages up to `upto` were deleted because of an age or size limit.
+    /// `trimmed` more messages up to `upto` were deleted because of an age or size limit: at least that many, if the
+    /// store no longer knows the size of a gap.
     Log { entries: Vec<LogEntry>, upto: Position, trimmed: u64 },
     /// The size of the backlog, and how much of it exceeds the limits.
     Bound(Measured),

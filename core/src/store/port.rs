@@ -175,11 +175,15 @@ pub struct LogRead {
 }
 
 impl LogRead {
-    /// Also returns expired messages, so that the reader can count them. This released type encodes that as the time 0.
+    /// The value of `now` with which no message is skipped as expired.
+    #[doc(hidden)]
+    pub const WITH_EXPIRED: Wall = Wall(0);
+
+    /// Also returns expired messages, so that the reader can count them.
     #[doc(hidden)]
     #[must_use]
     pub fn with_expired(self) -> LogRead {
-        LogRead { now: Wall(0), ..self }
+        LogRead { now: LogRead::WITH_EXPIRED, ..self }
     }
 }
 

@@ -137,7 +137,7 @@ pub(crate) fn find_gap(tenant: TenantId, filter: &str, start: Position, since: W
         after: Seq(0),
         max_entries: 1,
         max_bytes: 1,
-        now: Wall(0),
+        now: LogRead::WITH_EXPIRED,
     };
     Query::Seek { read, since }.into()
 }

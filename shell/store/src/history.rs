@@ -34,7 +34,7 @@ pub(super) fn read_of(tenant: TenantId, filter: &str, after: u64) -> LogRead {
         after: Seq(after),
         max_entries: 4096,
         max_bytes: 1 << 20,
-        now: Wall(0),
+        now: LogRead::WITH_EXPIRED,
     }
 }
 

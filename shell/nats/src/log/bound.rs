@@ -134,7 +134,7 @@ async fn sizes_if_short(
     purpose: Measurement,
 ) -> Result<(Vec<Sizes>, bool), ApiError> {
     // Pages include expired messages, so that the session can count them.
-    let with_expired = LogRead { now: Wall(0), ..read.clone() };
+    let with_expired = read.clone().with_expired();
     let started = Instant::now();
     let mut partitions = Vec::new();
     let mut total = Amount::default();

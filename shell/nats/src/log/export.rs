@@ -69,7 +69,7 @@ fn read_of<'a>(tenant: TenantId, filters: impl Iterator<Item = (&'a str, Seq)>) 
         after: Seq(0),
         max_entries: u32::MAX,
         max_bytes: u32::MAX,
-        now: Wall(0),
+        now: LogRead::WITH_EXPIRED,
     }
 }
 
