@@ -32,8 +32,13 @@ pub fn deliver<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, Inf
         }
         link.set_state(State::Connecting);
         let prefers_first = kind.has_key("round_robin") && !keys.round_robin;
-        let (mut progress, mut backoff, mut return_interval) =
-            (Progress::default(), keys.retry_min, RETURN_INTERVALS.0);
+        let mut progress = Progress {
+            #[cfg(feature = "kafka")]
+            kafka: link.kafka_state(),
+            ..Progress::default()
+        };
+        let mut backoff = keys.retry_min;
+        let mut return_interval = RETURN_INTERVALS.0;
         'round: loop {
             // The dispatcher's pause applies if a request has failed, and the backoff if only connections have.
             let mut pause = None;

@@ -120,6 +120,8 @@ pub struct Link {
     own_tenant: Box<dyn OwnTenant>,
     /// The oldest message is not due yet, so the backlog has not stalled.
     is_delaying: AtomicBool,
+    #[cfg(feature = "kafka")]
+    kafka: Arc<super::kafka::State>,
 }
 
 /// Asks the broker how many messages the connector has yet to deliver.
@@ -149,7 +151,21 @@ impl Link {
             count_backlog,
             own_tenant,
             is_delaying: AtomicBool::new(false),
+            #[cfg(feature = "kafka")]
+            kafka: Arc::default(),
         }
+    }
+
+    /// Lets a side queue continue the main queue's retries. Call it before [`deliver`](super::deliver).
+    #[cfg_attr(not(feature = "kafka"), expect(unused_variables))]
+    pub fn share_target_state(&mut self, main: &Link) {
+        #[cfg(feature = "kafka")]
+        self.kafka.clone_from(&main.kafka);
+    }
+
+    #[cfg(feature = "kafka")]
+    pub(super) fn kafka_state(&self) -> Arc<super::kafka::State> {
+        Arc::clone(&self.kafka)
     }
 
     pub(super) fn own_tenant(&self) -> &dyn OwnTenant {

@@ -414,6 +414,27 @@ fn three_brokers_store_each_message_once_while_the_urls_broker_restarts() {
 }
 
 #[test]
+fn the_side_queue_stores_an_unconfirmed_batch_once_without_the_urls_broker() {
+    let kafka = Kafka::start();
+    kafka.start_broker(2);
+    kafka.create_topic(TOPIC, 4);
+    let mut settings = settings(&kafka, TOPIC, json!({}));
+    settings["url"] = json!([kafka.url_of(2)]);
+    settings["timeout"] = json!("5s");
+    let (broker, api) = started(settings);
+    send_range(&broker, 0..10, 0);
+    until_counts(&broker, &api, 10, 0);
+    kafka.stop_broker(2);
+    // Kafka stores the next batch when it resumes, after the request has timed out.
+    kafka.set_frozen(true);
+    send_range(&broker, 10..20, 0);
+    broker.until("the side queue", || api.get(PATH).ok()["waiting"].as_u64() > Some(0));
+    kafka.set_frozen(false);
+    until_counts(&broker, &api, 20, 0);
+    assert_eq!(numbers(&kafka, TOPIC), Vec::from_iter(0..20));
+}
+
+#[test]
 fn a_thousand_partitions_share_one_connection() {
     let authority = Authority::new("kafka");
     let kafka = Kafka::secured(&authority, "");

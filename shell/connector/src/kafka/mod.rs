@@ -27,20 +27,23 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// How often a connector that is sending checks the number of partitions.
 const METADATA_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_THROTTLE_MS: i32 = 300_000;
 
-/// What outlives a [`Producer`]'s connections.
+/// What outlives a [`Producer`]'s connections. A connector's main queue and side queue share it, so that a partition
+/// takes its unconfirmed batch along when it moves.
 #[derive(Default)]
 pub(super) struct State {
     token: Arc<Token>,
     seeds: Seeds,
     /// With its first epoch.
     producer_id: tokio::sync::Mutex<Option<(i64, i16)>>,
-    partitions: Mutex<BTreeMap<usize, Partition>>,
+    /// A request locks its partition, because both queues can write to one after partitions were added.
+    partitions: Mutex<BTreeMap<usize, Arc<tokio::sync::Mutex<Partition>>>>,
 }
 
 pub(super) struct Producer {
@@ -127,13 +130,13 @@ impl Producer {
         }
     }
 
-    fn partition<T>(&self, lane: usize, change: impl FnOnce(&mut Partition) -> T) -> T {
-        change(lock(&self.state.partitions).entry(lane).or_default())
+    fn partition(&self, lane: usize) -> Arc<tokio::sync::Mutex<Partition>> {
+        Arc::clone(lock(&self.state.partitions).entry(lane).or_default())
     }
 
-    async fn assign_producer_id(&self, lane: usize, broker: &Broker) -> Result<(), Failure> {
+    async fn assign_producer_id(&self, partition: &mut Partition, broker: &Broker) -> Result<(), Failure> {
         let mut shared = self.state.producer_id.lock().await;
-        if shared.is_none() || self.partition(lane, |partition| partition.is_exhausted()) {
+        if shared.is_none() || partition.is_exhausted() {
             let response = broker.call(&InitProducerIdRequest::default().with_transactional_id(None)).await?;
             *shared = match ResponseError::try_from_code(response.error_code) {
                 None => Some((response.producer_id.0, response.producer_epoch)),
@@ -145,7 +148,7 @@ impl Producer {
             };
         }
         if let Some((id, epoch)) = *shared {
-            self.partition(lane, |partition| partition.start(id, epoch));
+            partition.start(id, epoch);
         }
         Ok(())
     }
@@ -154,9 +157,14 @@ impl Producer {
     async fn produce(&self, Request { lane, records, .. }: Request) -> Reply {
         let records = Vec::from_iter(records.iter().map(|(record, _)| &**record));
         let mut reason = "timed out".to_owned();
+        // The dispatcher ignores a reply after its own timeout, and would send the records again.
+        let deadline = Instant::now() + self.target.connector.keys.timeout * 9 / 10;
+        let Ok(mut partition) = timeout_at(deadline, self.partition(lane).lock_owned()).await else {
+            return busy(reason);
+        };
         let attempts = async {
             loop {
-                match self.attempt(lane, &records).await {
+                match self.attempt(lane, &mut partition, &records).await {
                     Ok(reply) => return reply,
                     Err(failure) => reason = failure.message,
                 }
@@ -166,14 +174,18 @@ impl Producer {
                 }
             }
         };
-        // The dispatcher ignores a reply after its own timeout, and would send the records again.
-        let reply = tokio::time::timeout(self.target.connector.keys.timeout * 9 / 10, attempts).await;
-        self.partition(lane, |partition| partition.charge(&self.account));
+        let reply = timeout_at(deadline, attempts).await;
+        partition.charge(&self.account);
         reply.unwrap_or_else(|_| busy(reason))
     }
 
     /// Fails if another attempt may soon succeed.
-    async fn attempt(&self, lane: usize, records: &[&Record]) -> Result<Reply, Failure> {
+    async fn attempt(
+        &self,
+        lane: usize,
+        partition: &mut Partition,
+        records: &[&Record],
+    ) -> Result<Reply, Failure> {
         if self.cluster.leader(lane).is_none() {
             self.cluster.refresh().await?;
         }
@@ -182,7 +194,7 @@ impl Producer {
         };
         let keys = &self.target.connector.keys;
         loop {
-            let next = || self.partition(lane, |partition| partition.step(records, keys, Clock::wall()));
+            let mut next = || partition.step(records, keys, Clock::wall());
             let step = if keys.compression == Compression::None {
                 next()
             } else {
@@ -192,7 +204,7 @@ impl Producer {
             let batch = match step {
                 Step::Done => return Ok(Reply::Accepted),
                 Step::GetProducerId => {
-                    self.assign_producer_id(lane, &leader).await?;
+                    self.assign_producer_id(partition, &leader).await?;
                     continue;
                 }
                 Step::Send(batch) | Step::Resend(batch) => batch,
@@ -200,17 +212,17 @@ impl Producer {
             let receipt = leader.produce(lane as i32, batch).await?;
             self.throttle_ms.fetch_max(receipt.throttle_ms, Ordering::Relaxed);
             let Some(error) = receipt.error else {
-                self.partition(lane, Partition::confirm);
+                partition.confirm();
                 continue;
             };
             let reason = describe(&self.target, error);
             match error {
-                ResponseError::DuplicateSequenceNumber => self.partition(lane, Partition::confirm),
+                ResponseError::DuplicateSequenceNumber => partition.confirm(),
                 ResponseError::MessageTooLarge
                 | ResponseError::RecordListTooLarge
                 | ResponseError::InvalidTimestamp
                 | ResponseError::InvalidRecord => {
-                    self.partition(lane, Partition::abandon);
+                    partition.abandon();
                     // A repeated batch can have records of another request.
                     if is_first_try {
                         // Waiting only makes a record older. The other errors can be a mistake in the topic's settings.
@@ -224,7 +236,7 @@ impl Producer {
                 ResponseError::OutOfOrderSequenceNumber
                 | ResponseError::UnknownProducerId
                 | ResponseError::InvalidProducerEpoch => {
-                    self.partition(lane, Partition::abandon);
+                    partition.abandon();
                     return Err(Failure::new(reason));
                 }
                 ResponseError::NotLeaderOrFollower | ResponseError::UnknownTopicOrPartition => {
