@@ -163,6 +163,25 @@ fn a_connector_follows_changes_to_its_topic() {
     let kafka = Kafka::start();
     messages_wait_until_a_deleted_topic_is_created_again(&kafka);
     added_partitions_are_used(&kafka);
+    the_backlog_waits_while_the_topic_rejects_every_record(&kafka);
+}
+
+fn the_backlog_waits_while_the_topic_rejects_every_record(kafka: &Kafka) {
+    kafka.create_topic_with("strict", &[&[1]], &json!({ "max.message.bytes": "100" }));
+    let (broker, api) = started(settings(kafka, "strict", json!({ "enabled": false })));
+    send_range(&broker, 0..50, 100);
+    sh(&broker, "mast connector enable c");
+    broker.until("the outage", || {
+        let view = api.get(PATH).ok();
+        assert!(view["dead_lettered"].as_u64().expect("a count") <= 20, "{view}");
+        view["last_error"].to_string().contains("rejects every message: Kafka error MessageTooLarge")
+    });
+    kafka.delete_topic("strict");
+    kafka.create_topic("strict", 1);
+    broker.until("an empty backlog", || api.get(PATH).ok()["backlog"] == 0);
+    // Each queue can give up ten messages before it detects the outage.
+    let kept = Vec::from_iter(20..50);
+    broker.until("the kept messages, in order", || numbers(kafka, "strict").ends_with(&kept));
 }
 
 fn messages_wait_until_a_deleted_topic_is_created_again(kafka: &Kafka) {
