@@ -212,6 +212,10 @@ impl Producer {
             let receipt = leader.produce(lane as i32, batch).await?;
             self.throttle_ms.fetch_max(receipt.throttle_ms, Ordering::Relaxed);
             let Some(error) = receipt.error else {
+                if is_first_try {
+                    partition.complete_request();
+                    return Ok(Reply::Accepted);
+                }
                 partition.confirm();
                 continue;
             };

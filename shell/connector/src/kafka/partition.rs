@@ -63,11 +63,21 @@ impl Partition {
             self.abandon();
         }
         let Some(producer_id) = self.producer_id else { return Ok(Step::GetProducerId) };
-        self.stored = records.iter().filter_map(|record| self.stored.take(&record.id)).collect();
+        if !self.stored.is_empty() {
+            self.stored = records.iter().filter_map(|record| self.stored.take(&record.id)).collect();
+        }
         let bytes = self.encode(producer_id, &unsent, keys, now)?;
         let ids = unsent.iter().map(|record| record.id.clone()).collect();
         self.unconfirmed = Some(Batch { bytes: bytes.clone(), ids, charge: None });
         Ok(Step::Send(bytes))
+    }
+
+    /// Confirms the batch of a [`Step::Send`]. It holds the rest of its request, so no ID has to be remembered.
+    pub fn complete_request(&mut self) {
+        if let Some(batch) = self.unconfirmed.take() {
+            self.sequence += batch.ids.len() as i32;
+        }
+        self.stored = HashSet::new();
     }
 
     pub fn confirm(&mut self) {
