@@ -127,6 +127,10 @@ fn records_that_are_too_old_do_not_block_new_ones(kafka: &Kafka) {
     let sent = now();
     broker.until("a later time", || now() > sent + 10);
     sh(&broker, "mast connector enable c");
+    // Each record takes its own request, so one deadline for all would depend on the machine's speed.
+    for count in (100..1500).step_by(100) {
+        broker.until("more dead letters", || api.get(PATH).ok()["dead_lettered"].as_u64() >= Some(count));
+    }
     until_counts(&broker, &api, 0, 1500);
     assert_contains(&dead_letters(&api)[0].to_string(), &["InvalidTimestamp"]);
     kafka.delete_topic("aged");
