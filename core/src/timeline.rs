@@ -90,6 +90,19 @@ impl Timeline {
         self.periods_since(time).first().map_or(time, |period| period.steady_time(time).max(period.from))
     }
 
+    /// The milliseconds that have certainly passed since the clock showed `stamp`, which it may have done more than once.
+    #[doc(hidden)]
+    pub fn least_age(&self, stamp: Wall, now: Now) -> u64 {
+        // They differ by the drift that is too small to count as a step.
+        let steady = self.steady(now).min(self.current().steady_time(now.wall));
+        let moments = self.periods.iter().filter_map(|period| {
+            let first = period.system_time(period.from).0.saturating_sub(MIN_STEP_MS);
+            let last = period.system_time(period.until.min(steady)).0.saturating_add(MIN_STEP_MS);
+            (first..=last).contains(&stamp.0).then(|| period.steady_time(stamp))
+        });
+        steady.0.saturating_sub(moments.max().unwrap_or_else(|| self.moment_of(stamp)).0)
+    }
+
     /// Whether the clock may have shown `stamp` after it first showed `time`.
     pub fn is_since(&self, stamp: Wall, time: Wall) -> bool {
         stamp >= time
@@ -122,6 +135,15 @@ mod tests {
         assert_eq!([50, 9105, 200].map(|time| brief_jump().moment_of(Wall(time)).0), [50, 105, 200]);
         assert_eq!([50, 105, 200].map(|time| brief_jump().system_time(Wall(time)).0), [50, 9105, 200]);
         assert_eq!(brief_jump().latest(Wall(200)), Wall(9110));
+    }
+
+    #[test]
+    fn an_age_counts_from_the_last_moment_that_fits_its_stamp() {
+        let at = |wall| Now { mono: crate::time::Mono(0), wall: Wall(wall) };
+        assert_eq!(brief_jump().least_age(Wall(50), at(2000)), 1950);
+        assert_eq!(brief_jump().least_age(Wall(9105), at(2000)), 1895);
+        assert_eq!(brief_jump().least_age(Wall(9105), at(9200)), 95);
+        assert_eq!(Timeline::default().least_age(Wall(50), at(60)), 10);
     }
 
     #[test]

@@ -216,3 +216,19 @@ fn delayed_messages_survive_crashes_within_the_memory_budget() {
     }
     broker.until("an empty backlog", || api.get(PATH).ok()["backlog"] == 0);
 }
+
+#[test]
+fn a_forward_clock_step_does_not_shorten_a_delay() {
+    let mut broker = Broker::prepared();
+    use_fake_clock(&mut broker);
+    broker.configure("");
+    broker.launch();
+    run_recipe(&broker, "later");
+    sh(&broker, "mast connector set later delay=4s");
+    let mut lamp = subscriber(&broker, "commands/lamp");
+    let sent = Instant::now();
+    broker.client("").publish("later/lamp", "off", 1);
+    set_clock(&broker, 3600);
+    assert_eq!(lamp.message().text(), "off");
+    assert!(sent.elapsed() >= Duration::from_secs(4));
+}

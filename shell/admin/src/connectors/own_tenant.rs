@@ -9,6 +9,7 @@ use mast_core::ask::{Answer, Ask};
 use mast_core::identity::ClientType;
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
+use mast_core::timeline::Timeline;
 use mast_core::topic::RetainedCursor;
 use mast_nats::cluster_record::ORIGIN_FIELDS;
 use mast_runtime::accept::local;
@@ -41,6 +42,10 @@ impl OwnTenant for TenantAccess {
             connect,
             SOURCE,
         )
+    }
+
+    fn timeline(&self) -> Arc<Timeline> {
+        self.admin.timeline()
     }
 
     fn retained<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, io::Result<Option<Arc<Message>>>> {

@@ -18,7 +18,8 @@ use mast_core::codec::Reason;
 use mast_core::connector::Delivery;
 use mast_core::connector::dispatch::{self, Outcome};
 use mast_core::message::Message;
-use mast_core::time::Mono;
+use mast_core::time::{Now, Wall};
+use mast_core::timeline::Timeline;
 use mast_expression::BYTES_PER_UNIT;
 use publisher::{Publisher, Receipt};
 use std::convert::Infallible;
@@ -34,6 +35,9 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 pub trait OwnTenant: Send + Sync {
     /// Opens a connection for copies. `connect` is its encoded CONNECT.
     fn connect(&self, connect: &[u8]) -> io::Result<UnixStream>;
+
+    /// The steps of the clock that stamps its messages.
+    fn timeline(&self) -> Arc<Timeline>;
 
     /// The retained message of a topic.
     fn retained<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, io::Result<Option<Arc<Message>>>>;
@@ -110,11 +114,14 @@ pub(super) async fn run(
     }
 }
 
-/// The time until a message is due. The time spent in memory also counts, so a clock that is set back does not stop the backlog.
-fn remaining(delivery: &Delivery, delay: Duration, now: Mono, wall_ms: u64) -> Duration {
-    let in_memory = Duration::from_micros(now.micros_since(delivery.received()));
-    // The origin's time is rounded down.
-    let age = delivery.origin().map_or(0, |origin| wall_ms.saturating_sub(origin.time.0 + 1));
+/// The time until a message is due. The time spent in memory also counts, so a time from a wrong clock does not stop the backlog.
+fn remaining(delivery: &Delivery, delay: Duration, now: Now, timeline: &Timeline) -> Duration {
+    let in_memory = Duration::from_micros(now.mono.micros_since(delivery.received()));
+    if in_memory >= delay {
+        return Duration::ZERO;
+    }
+    // The origin's time and a step's size are both rounded.
+    let age = delivery.origin().map_or(0, |origin| timeline.least_age(origin.time, now).saturating_sub(2));
     delay.saturating_sub(in_memory.max(Duration::from_millis(age)))
 }
 
@@ -126,12 +133,12 @@ async fn next_due(link: &Link, delay: Duration, max: usize) -> Vec<Delivery> {
         }
         link.watch(|session| session.has_new_messages()).await;
         let mut due = Vec::new();
+        let now = Now { mono: link.now(), wall: Wall(link.wall_ms()) };
+        let timeline = link.own_tenant().timeline();
         let wait = link.update(|session| {
-            let now = link.now();
-            let wall_ms = link.wall_ms();
             let (dispatcher, pending) = session.dispatch();
             for delivery in pending.range(dispatcher.len()..).take(max) {
-                let wait = remaining(delivery, delay, now, wall_ms);
+                let wait = remaining(delivery, delay, now, &timeline);
                 if !wait.is_zero() {
                     return wait;
                 }
