@@ -149,9 +149,16 @@ pub(crate) fn may_be_copy(payload: &[u8]) -> bool {
     matches!(payload, [MARKER, flags, ..] if flags & HAS_FIELDS != 0)
 }
 
+/// Whether a local connector publishes its copies with this client ID.
+pub(crate) fn publishes_copies(client_id: &str) -> bool {
+    client_id.strip_prefix(CONNECTOR_PREFIX).is_some_and(|name| name.ends_with(COPIES_SUFFIX))
+}
+
 /// Removes the origin from the payload of a local connector's copy. `None` for every other publisher.
 pub(crate) fn take_from_copy<'a>(client_id: &str, payload: &mut &'a [u8]) -> Option<Origin<'a>> {
-    client_id.strip_prefix(CONNECTOR_PREFIX)?.strip_suffix(COPIES_SUFFIX)?;
+    if !publishes_copies(client_id) {
+        return None;
+    }
     let whole: &'a [u8] = payload;
     let origin = Origin::decode(whole)?;
     *payload = split(whole).1;

@@ -372,7 +372,10 @@ impl Shard {
             return;
         };
         self.cx.clients.counters.refusals[refused as usize] += 1;
-        if self.cx.clients.conn(id).is_some_and(|c| c.version() == Version::V5) {
+        // A local connector repeats a refused copy, so those that it has sent after it must not be accepted.
+        let is_copy =
+            self.cx.clients.session(session).is_some_and(|s| crate::origin::publishes_copies(s.client_id()));
+        if !is_copy && self.cx.clients.conn(id).is_some_and(|c| c.version() == Version::V5) {
             self.ack_in_order(id, kind, packet_id, state);
         } else {
             self.disconnect_in_order(id, kind, packet_id, Reason::QUOTA_EXCEEDED);

@@ -232,3 +232,24 @@ fn a_forward_clock_step_does_not_shorten_a_delay() {
     assert_eq!(lamp.message().text(), "off");
     assert!(sent.elapsed() >= Duration::from_secs(4));
 }
+
+#[test]
+fn no_copy_overtakes_one_that_a_limit_refuses() {
+    let (broker, api) = started(json!({
+        "url": ["local:"], "topics": ["# out 1 in/ out/"], "to": ["out/#"], "retain": true, "delay": "1d", "retry_max": "1s"
+    }));
+    sh(&broker, "mast limit set retained_messages 1 -t default");
+    let mut reader = subscriber(&broker, "out/#");
+    let level = |n: usize| if n == 20 { "refused" } else { "stored" };
+    publish_many(&mut broker.client(""), 40, |n, id| {
+        publish(&format!("in/{}", level(n)), id, &n.to_string())
+    });
+    sh(&broker, "mast connector set c delay=0s");
+    broker.until("the refusal", || {
+        api.get(PATH).ok()["last_error"].to_string().contains("cannot store a copy")
+    });
+    sh(&broker, "mast limit set retained_messages 2 -t default");
+    for n in 0..40 {
+        assert_eq!(next_line(&mut reader), format!("out/{} {n}", level(n)));
+    }
+}
