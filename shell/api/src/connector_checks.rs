@@ -5,7 +5,7 @@ use super::connector_preview::SAMPLE_ID;
 use super::message_access::MessageAccess;
 use super::wire::{Caller, Names, Params, answer};
 use axum::response::Response;
-use mast_admin::connectors::{client_id, require_local_support};
+use mast_admin::connectors::{ConnectorObject, client_id, require_local_support};
 use mast_admin::{Admin, alarm_events};
 use mast_base::model::problem::Problem;
 use mast_config::connector::{Connector, ConnectorType};
@@ -74,11 +74,15 @@ pub(super) fn check_format_level(admin: &Admin, connector: &Connector) -> Result
     admin.require_format_level(ORIGIN_FIELDS, &format!("{} connectors with {key}", connector.kind.name()))
 }
 
-/// Refuses a local connector that would close a cycle.
-pub(super) fn check_local(admin: &Admin, connector: &Connector) -> Result<(), Problem> {
-    if connector.kind != ConnectorType::Local {
-        return Ok(());
-    }
+/// The settings of a valid local connector.
+pub(super) fn local_connector(object: &ConnectorObject) -> Option<Connector> {
+    let connector = mast_config::given::connector(&object.tenant, &object.name, object.settings.expose());
+    connector.ok().filter(|connector| connector.kind == ConnectorType::Local)
+}
+
+/// Refuses a local connector that would close a cycle with those that exist.
+pub(super) fn check_local(admin: &Admin, object: &ConnectorObject) -> Result<(), Problem> {
+    let Some(connector) = local_connector(object) else { return Ok(()) };
     let others = admin.connectors.list(|(tenant, _)| *tenant == connector.tenant);
     connector
         .check_cycles(others.iter().map(|(target, _)| &target.connector))

@@ -407,7 +407,6 @@ pub(super) fn prepare(
         invalid_key(what.split(':').next().unwrap_or_default(), what.clone(), "correct the settings")
     })?;
     super::connector_checks::check_format_level(admin, &target.connector)?;
-    super::connector_checks::check_local(admin, &target.connector)?;
     object.unifies_numbers = target.connector.unify_numbers();
     let Some((former, before)) =
         former.and_then(|former| former.target(&config).ok().map(|target| (former, target)))
@@ -463,6 +462,7 @@ pub(super) async fn write(
         let former =
             admin.state().get::<ConnectorObject>(&[&names.0, &names.1]).map(|stored| stored.value.clone());
         let object = prepare(&caller, names, change, merge, trusted)?;
+        super::connector_checks::check_local(&admin, &object)?;
         if former.is_none() && room(&caller, &object.tenant) == Some(0) {
             return Err(Problem::invalid(
                 "this tenant has reached connectors.max_per_tenant",

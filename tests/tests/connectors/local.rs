@@ -253,3 +253,23 @@ fn no_copy_overtakes_one_that_a_limit_refuses() {
         assert_eq!(next_line(&mut reader), format!("out/{} {n}", level(n)));
     }
 }
+
+#[test]
+fn apply_refuses_a_planned_cycle_before_it_changes_anything() {
+    let broker = Broker::start();
+    sh(&broker, "mkdir -p fleet/tenants");
+    let declare = |numbers: std::ops::Range<usize>| {
+        let table = |n: usize| {
+            format!("[connector.c{n}]\nurl = ['local:']\ntopics = ['t{n}']\nto = ['t{}']\n", (n + 1) % 6)
+        };
+        broker.write("fleet/tenants/default.toml", &String::from_iter(numbers.map(table)));
+    };
+    let refusal = ["in a cycle", "nothing was changed"];
+    declare(0..6);
+    assert_contains(&sh_fails(&broker, "mast apply -f fleet"), &refusal);
+    declare(0..5);
+    sh(&broker, "mast apply -f fleet");
+    declare(1..6);
+    assert_contains(&sh_fails(&broker, "mast apply -f fleet"), &refusal);
+    sh(&broker, "mast apply -f fleet --prune --yes");
+}

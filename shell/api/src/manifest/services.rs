@@ -2,6 +2,7 @@
 
 use super::declarable::{Change, Declarable, Mistakes, Wanted};
 use super::format::Spec;
+use crate::connector_checks::{check_local, local_connector};
 use crate::wire::{Caller, Names};
 use crate::{connectors, declared, groups, streams, tenant_identity};
 use mast_admin::Admin;
@@ -76,7 +77,20 @@ impl Declarable for ConnectorObject {
         if former.is_none_or(|former| former.spec() != object.spec()) {
             connectors::check_destinations(caller, &object).await?;
         }
+        if !wanted.dry_run {
+            check_local(&caller.admin, &object)?;
+        } else if let Some(connector) = local_connector(&object) {
+            // Only the sender of a dry run knows which stored connectors stay.
+            let config = caller.admin.control.config();
+            connector.check_cycles(&config.connectors).map_err(|cycle| Mistakes::at("to", cycle))?;
+        }
         Ok(object)
+    }
+
+    fn check_beside(&self, earlier: &[&Self]) -> Result<(), Mistakes> {
+        let Some(connector) = local_connector(self) else { return Ok(()) };
+        let others = Vec::from_iter(earlier.iter().copied().filter_map(local_connector));
+        connector.check_cycles(&others).map_err(|cycle| Mistakes::at("to", cycle))
     }
 
     fn is_exported(&self, admin: &Admin) -> bool {

@@ -1,6 +1,7 @@
 //! `mast apply`: checks all files against the broker, shows the differences, and then makes the changes.
 
 use super::change::Change;
+use super::cycles::LocalConnectors;
 use super::read::{Declared, Report, label, read};
 use super::references::Resolver;
 use super::unread::{self, UnreadFile};
@@ -97,6 +98,7 @@ struct Planner<'a> {
     claims: BTreeMap<String, String>,
     changes: Vec<Change>,
     unread: Vec<UnreadFile>,
+    local_connectors: LocalConnectors,
 }
 
 impl<'a> Planner<'a> {
@@ -148,6 +150,10 @@ impl<'a> Planner<'a> {
             .filter(|(kind, resource)| *kind == Kind::Tenant && !declared.contains_key(&id(*kind, resource)));
         let undeclared = Vec::from_iter(undeclared.filter_map(|(_, resource)| resource.tenant.as_deref()));
         let unread = if is_one_file { Vec::new() } else { unread::find(dir, &resolver, &undeclared)? };
+        let mut local_connectors = LocalConnectors::default();
+        for (_, resource) in all.iter().filter(|(kind, _)| *kind == Kind::Connector) {
+            local_connectors.set(resource);
+        }
         let extra = all.into_iter().map(|(kind, resource)| (id(kind, &resource), resource)).collect();
         Ok(Planner {
             job,
@@ -158,6 +164,7 @@ impl<'a> Planner<'a> {
             claims: BTreeMap::new(),
             changes: Vec::new(),
             unread,
+            local_connectors,
         })
     }
 
@@ -241,6 +248,19 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Checks that no change closes a cycle of local connectors after those before it.
+    fn check_cycles(&mut self, prune: bool) {
+        let made = self.changes.iter().filter(|change| prune || change.action != Action::Delete);
+        for change in made.filter(|change| change.kind == Kind::Connector) {
+            self.local_connectors.set(&change.resource);
+            if let Some(cycle) = self.local_connectors.cycle_of(&change.resource)
+                && let Some(declared) = self.declared.get(&id(change.kind, &change.resource))
+            {
+                self.report.add(declared, "to", &cycle);
+            }
+        }
+    }
+
     /// Prints the files that were not read, but returns those that make a prune unsafe.
     fn report_unread(&self, prune: bool) -> Vec<String> {
         let deletes = prune && self.changes.iter().any(|change| change.action == Action::Delete);
@@ -295,6 +315,7 @@ impl<'a> Planner<'a> {
         }
         self.changes.sort_by_key(Change::order);
         self.check_limits(prune);
+        self.check_cycles(prune);
         refusals.extend(self.report_unread(prune));
         let mistakes = [self.report.into_lines(), refusals].concat();
         if !mistakes.is_empty() {

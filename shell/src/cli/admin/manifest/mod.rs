@@ -2,6 +2,7 @@
 
 mod apply;
 mod change;
+mod cycles;
 mod export;
 mod read;
 mod references;
