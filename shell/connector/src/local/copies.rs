@@ -2,7 +2,6 @@
 
 use super::StoredCopies;
 use crate::record::{id_of, to_lines};
-use bytes::Bytes;
 use mast_config::connector::Connector;
 use mast_core::codec::{Packet, Property, PropsBuf, Publish, Version};
 use mast_core::connector::Delivery;
@@ -12,6 +11,7 @@ use mast_core::origin::Origin;
 use mast_core::time::{Mono, Wall};
 use mast_core::topic;
 use mast_expression::{Input, Value};
+use std::borrow::Cow;
 
 /// A message that has been copied this often is in a loop.
 const MAX_HOPS: u8 = 5;
@@ -19,12 +19,12 @@ const MAX_HOPS: u8 = 5;
 const MAX_BYTES: usize = 512 << 10;
 const MAX_GROWTH: usize = 4;
 
-pub(crate) struct MessageCopy {
+pub(crate) struct MessageCopy<'a> {
     pub topic: String,
-    payload: Bytes,
+    payload: Cow<'a, [u8]>,
 }
 
-impl MessageCopy {
+impl MessageCopy<'_> {
     /// The topic and the payload, for a preview.
     pub fn line(&self) -> Vec<u8> {
         [self.topic.as_bytes(), &self.payload[..]].join(&b' ')
@@ -32,12 +32,12 @@ impl MessageCopy {
 }
 
 /// Builds the copies from the results of the expressions. `routed` is the topic with the route's prefixes applied.
-pub(crate) fn of_values(
+pub(crate) fn of_values<'a>(
     connector: &Connector,
-    input: &Input<'_>,
+    input: &Input<'a>,
     routed: &str,
     values: &[Value],
-) -> Result<Vec<MessageCopy>, Outcome> {
+) -> Result<Vec<MessageCopy<'a>>, Outcome> {
     let copy = |row: &[Value]| of_row(connector, input, routed, row).map_err(Outcome::Rejected);
     if values.is_empty() {
         return Ok(vec![copy(values)?]);
@@ -45,12 +45,12 @@ pub(crate) fn of_values(
     values.chunks(connector.mapping.fields().len()).map(copy).collect()
 }
 
-fn of_row(
+fn of_row<'a>(
     connector: &Connector,
-    input: &Input<'_>,
+    input: &Input<'a>,
     routed: &str,
     row: &[Value],
-) -> Result<MessageCopy, String> {
+) -> Result<MessageCopy<'a>, String> {
     let keys = &connector.keys;
     let (computed_topic, content) = row.split_at(usize::from(keys.topic.is_some()));
     let name = match computed_topic.first() {
@@ -64,14 +64,14 @@ fn of_row(
     if !keys.to.iter().any(|filter| topic::matches(filter, name)) {
         return Err(format!("the topic {shown:?} is outside `to`"));
     }
-    let payload = match content.first() {
-        None => Bytes::copy_from_slice(input.publish.payload),
+    let payload: Cow<'a, [u8]> = match content.first() {
+        None => Cow::Borrowed(input.publish.payload),
         Some(_) if keys.payload.is_none() => {
-            to_lines(&connector.mapping.fields()[computed_topic.len()..], content)
+            Cow::Owned(Vec::from(to_lines(&connector.mapping.fields()[computed_topic.len()..], content)))
         }
-        Some(Value::Text(text)) => Bytes::from(text.clone()),
-        Some(Value::Bytes(bytes)) => Bytes::from(bytes.clone()),
-        Some(other) => Bytes::from(other.to_json()),
+        Some(Value::Text(text)) => Cow::Owned(text.as_bytes().to_vec()),
+        Some(Value::Bytes(bytes)) => Cow::Owned(bytes.clone()),
+        Some(other) => Cow::Owned(other.to_json().into_bytes()),
     };
     Ok(MessageCopy { topic: name.to_owned(), payload })
 }
@@ -97,11 +97,13 @@ pub(super) struct Packets {
     /// Where each packet ends.
     ends: Vec<usize>,
     max_packet: usize,
+    /// The origin and payload of the copy that is being encoded.
+    payload: Vec<u8>,
 }
 
 impl Packets {
     pub const fn new(max_packet: usize) -> Packets {
-        Packets { bytes: Vec::new(), ends: Vec::new(), max_packet }
+        Packets { bytes: Vec::new(), ends: Vec::new(), max_packet, payload: Vec::new() }
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -121,7 +123,8 @@ impl Packets {
         now: Mono,
         work: &mut usize,
     ) -> Result<usize, Outcome> {
-        let id = id_of(delivery);
+        // Only expressions read the ID.
+        let id = if connector.mapping.is_empty() { String::new() } else { id_of(delivery) };
         let input = Input {
             id: &id,
             tenant: &connector.tenant,
@@ -143,15 +146,14 @@ impl Packets {
         let props = properties(connector, &input.publish, expiry);
         let retain = if connector.is_set("retain") { connector.keys.retain } else { input.publish.retain };
         let start = self.bytes.len();
-        let mut payload = Vec::new();
         let earlier = self.ends.len();
         for (index, copy) in copies.iter().enumerate() {
             if stored.contains(delivery.id(), index) {
                 continue;
             }
-            payload.clear();
-            origin.encode(&mut payload);
-            payload.extend_from_slice(&copy.payload);
+            self.payload.clear();
+            origin.encode(&mut self.payload);
+            self.payload.extend_from_slice(&copy.payload);
             let packet = Packet::Publish(Publish {
                 dup: false,
                 qos: QoS::AtLeastOnce,
@@ -160,7 +162,7 @@ impl Packets {
                 // The size of a batch keeps it far below 65,535 packets.
                 packet_id: self.ends.len() as u16 + 1,
                 props: props.as_props(),
-                payload: &payload,
+                payload: &self.payload,
             });
             if packet.encoded_len(Version::V5) > self.max_packet
                 || self.bytes.len() - start > MAX_BYTES + MAX_GROWTH * delivery.size()
@@ -176,7 +178,11 @@ impl Packets {
     }
 }
 
-fn select(connector: &Connector, input: &Input<'_>, work: &mut usize) -> Result<Vec<MessageCopy>, Outcome> {
+fn select<'a>(
+    connector: &Connector,
+    input: &Input<'a>,
+    work: &mut usize,
+) -> Result<Vec<MessageCopy<'a>>, Outcome> {
     let (routed, _) = connector.routes.to_remote(input.publish.topic).ok_or(Outcome::Skipped)?;
     let values =
         connector.mapping.apply(input, work).map_err(|error| Outcome::Rejected(error.to_string()))?;

@@ -85,7 +85,9 @@ pub(super) async fn run(
             plans
         };
         let plans = link.account().in_turn(encode).await;
-        batch_size = connector.keys.batch.min(2 * plans.len());
+        // A short backlog must not shrink the next batch, because each batch waits for the disk.
+        let least = if plans.len() == due.len() { batch_size } else { 1 };
+        batch_size = connector.keys.batch.min(least.max(2 * plans.len()));
         let receipt = publisher.send(target, &packets).await?;
         let counts = Vec::from_iter(plans.iter().map(|plan| *plan.as_ref().unwrap_or(&0)));
         let (outcomes, refusal) = outcomes_of(plans, &receipt);
