@@ -273,3 +273,22 @@ fn apply_refuses_a_planned_cycle_before_it_changes_anything() {
     assert_contains(&sh_fails(&broker, "mast apply -f fleet"), &refusal);
     sh(&broker, "mast apply -f fleet --prune --yes");
 }
+
+#[test]
+fn latest_copies_the_last_message_of_each_topic_without_retain() {
+    const COUNT: usize = 1500;
+    for broker in node_and_cluster("") {
+        run_recipe(&broker, "later");
+        sh(&broker, "mast connector set later latest=true");
+        let mut reader = subscriber(&broker, "commands/#");
+        // The successor of the first message is beyond the connector's window.
+        let topic = |n: usize| if n.is_multiple_of(COUNT - 1) { "later/rare" } else { "later/busy" };
+        publish_many(&mut broker.client(""), COUNT, |n, id| publish(topic(n), id, &n.to_string()));
+        sh(&broker, "mast connector set later delay=100ms");
+        let mut copies = [next_line(&mut reader), next_line(&mut reader)];
+        copies.sort();
+        assert_eq!(copies, ["commands/busy 1498", "commands/rare 1499"]);
+        broker.client("").publish("later/rare", "again", 0);
+        assert_eq!(next_line(&mut reader), "commands/rare again");
+    }
+}

@@ -7,15 +7,31 @@ use mast_base::model::problem::Problem;
 use mast_connector::OwnTenant;
 use mast_core::ask::{Answer, Ask};
 use mast_core::identity::ClientType;
-use mast_core::ids::TenantId;
+use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
+use mast_core::store::port::{LogEntry, LogFilter, LogRead};
+use mast_core::store::position::{Partition, Position};
+use mast_core::time::Wall;
 use mast_core::timeline::Timeline;
 use mast_core::topic::RetainedCursor;
 use mast_nats::cluster_record::ORIGIN_FIELDS;
 use mast_runtime::accept::local;
+use mast_runtime::store_handle::StoreHandle;
 use std::io;
 use std::sync::Arc;
 use tokio::net::UnixStream;
+use tokio::sync::Semaphore;
+
+const PAGE_MESSAGES: u32 = 2048;
+const PAGE_BYTES: u32 = 256 << 10;
+/// No session has this ID, so a read leaves out the messages that were stored for particular sessions.
+const NO_SESSION: SessionUid = SessionUid(u64::MAX - 1);
+/// Bounds the threads and the memory that read ahead. Connectors take turns, a page at a time.
+static LOG_READS: Semaphore = Semaphore::const_new(2);
+
+fn unreadable_log() -> io::Error {
+    io::Error::other("the backlog cannot be read")
+}
 
 /// Fails while an edge may be unable to read the origin of a copy.
 pub fn require_local_support(admin: &Admin) -> Result<(), Problem> {
@@ -46,6 +62,57 @@ impl OwnTenant for TenantAccess {
 
     fn timeline(&self) -> Arc<Timeline> {
         self.admin.timeline()
+    }
+
+    fn log_end<'a>(&'a self, filters: &'a [&'a str]) -> BoxFuture<'a, io::Result<Position>> {
+        Box::pin(async move {
+            for filter in filters {
+                if !self.admin.control.store().catch_up(self.tenant, filter).await {
+                    return Err(unreadable_log());
+                }
+            }
+            match self.admin.control.store() {
+                StoreHandle::Own(store) => Ok(store.log_end()),
+                StoreHandle::Shared(store) => Ok(store.log().ok_or_else(unreadable_log)?.announced_end()),
+            }
+        })
+    }
+
+    fn log_page<'a>(
+        &'a self,
+        filters: &'a [&'a str],
+        after: &'a Position,
+    ) -> BoxFuture<'a, io::Result<(Vec<LogEntry>, Position)>> {
+        let read = LogRead {
+            tenant: self.tenant,
+            filters: filters
+                .iter()
+                .map(|filter| LogFilter { filter: Box::from(*filter), start: Position::start() })
+                .collect(),
+            spill_of: Some(NO_SESSION),
+            partition: Partition(0),
+            after: after.get(Partition(0)),
+            max_entries: PAGE_MESSAGES,
+            max_bytes: PAGE_BYTES,
+            now: Wall(0),
+        };
+        Box::pin(async move {
+            let turn = LOG_READS.acquire().await.map_err(io::Error::other)?;
+            let page = match self.admin.control.store() {
+                StoreHandle::Own(store) => {
+                    let store = store.clone();
+                    let peek = move || {
+                        let _turn = turn;
+                        store.peek_log(&read)
+                    };
+                    tokio::task::spawn_blocking(peek).await.map_err(io::Error::other)?
+                }
+                StoreHandle::Shared(store) => {
+                    store.log().ok_or_else(unreadable_log)?.peek(&read, after).await
+                }
+            };
+            page.ok_or_else(unreadable_log)
+        })
     }
 
     fn retained<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, io::Result<Option<Arc<Message>>>> {

@@ -190,8 +190,12 @@ fn select<'a>(
     if input.size() > connector.keys.max_message_size as usize {
         return Err(Outcome::Rejected("it exceeds max_message_size".into()));
     }
-    if connector.keys.latest && !input.publish.retain {
-        return Err(Outcome::Rejected("latest needs retained messages, and this one is not retained".into()));
+    let is_stored =
+        input.publish.qos > QoS::AtMostOnce || input.origin.is_some_and(|origin| origin.is_stored_qos0);
+    if connector.keys.latest && !input.publish.retain && !is_stored {
+        return Err(Outcome::Rejected(
+            "latest needs keep_qos0=true for QoS 0 messages that are not retained".into(),
+        ));
     }
     of_values(connector, input, &routed, &values)
 }

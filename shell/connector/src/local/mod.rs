@@ -4,6 +4,7 @@
 //! reason codes are unambiguous, so a message reaches the dispatcher only when its outcome is known.
 
 pub(crate) mod copies;
+mod newest;
 mod publisher;
 mod stored;
 
@@ -18,9 +19,12 @@ use mast_core::codec::Reason;
 use mast_core::connector::Delivery;
 use mast_core::connector::dispatch::{self, Outcome};
 use mast_core::message::Message;
+use mast_core::store::port::LogEntry;
+use mast_core::store::position::Position;
 use mast_core::time::{Now, Wall};
 use mast_core::timeline::Timeline;
 use mast_expression::BYTES_PER_UNIT;
+use newest::Newest;
 use publisher::{Publisher, Receipt};
 use std::convert::Infallible;
 use std::io;
@@ -39,6 +43,16 @@ pub trait OwnTenant: Send + Sync {
     /// The steps of the clock that stamps its messages.
     fn timeline(&self) -> Arc<Timeline>;
 
+    /// A position that covers the acknowledged messages of these filters.
+    fn log_end<'a>(&'a self, filters: &'a [&'a str]) -> BoxFuture<'a, io::Result<Position>>;
+
+    /// The next stored messages of the connector's filters, and the position at which they end.
+    fn log_page<'a>(
+        &'a self,
+        filters: &'a [&'a str],
+        after: &'a Position,
+    ) -> BoxFuture<'a, io::Result<(Vec<LogEntry>, Position)>>;
+
     /// The retained message of a topic.
     fn retained<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, io::Result<Option<Arc<Message>>>>;
 }
@@ -55,15 +69,19 @@ pub(super) async fn run(
     link.set_delaying(false);
     let _socket = link.account().sockets(1)?;
     let mut publisher = Publisher::open(link, target).await?;
+    let mut newest = Newest::default();
     let mut pacer = Pacer::default();
     // Batches start small, so that each retry of a refused message does not repeat the copies that follow it.
     let mut batch_size = 1;
     link.target_connected();
     loop {
         let due = next_due(link, connector.keys.delay, batch_size).await;
+        if connector.keys.latest {
+            newest.update(link, target, &due).await?;
+        }
         let mut replaced = Vec::with_capacity(due.len());
         for delivery in &due {
-            replaced.push(connector.keys.latest && target.timed(is_replaced(link, delivery)).await?);
+            replaced.push(connector.keys.latest && target.timed(is_replaced(link, &newest, delivery)).await?);
         }
         let mut packets = Packets::new(publisher.max_packet());
         let encode = || {
@@ -157,11 +175,11 @@ async fn next_due(link: &Link, delay: Duration, max: usize) -> Vec<Delivery> {
     }
 }
 
-/// Whether a retained message has since been replaced or deleted.
-async fn is_replaced(link: &Link, delivery: &Delivery) -> Result<bool, Failure> {
+/// Whether a message has a successor on its topic. For a retained one, that includes its deletion.
+async fn is_replaced(link: &Link, newest: &Newest, delivery: &Delivery) -> Result<bool, Failure> {
     let publish = delivery.publish();
     if !publish.retain {
-        return Ok(false);
+        return Ok(newest.is_replaced(delivery));
     }
     let Some(current) = link.own_tenant().retained(publish.topic).await.map_err(Failure::new)? else {
         return Ok(!publish.payload.is_empty());

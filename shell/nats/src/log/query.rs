@@ -10,8 +10,8 @@ use futures_util::future::BoxFuture;
 use mast_base::sync::lock;
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::partitioned::{HistoryReader, Query, Response};
-use mast_core::store::port::{LogPage, Read, ReadResult, Refusal};
-use mast_core::store::position::Seq;
+use mast_core::store::port::{LogEntry, LogPage, LogRead, Read, ReadResult, Refusal};
+use mast_core::store::position::{Position, Seq};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -37,6 +37,25 @@ impl Log {
         Box::pin(
             async move { super::barriers::wait_for_filters(self, tenant, &[filter.into()]).await.is_ok() },
         )
+    }
+
+    /// The position up to which [`Log::peek`] reads.
+    pub fn announced_end(&self) -> Position {
+        self.head()
+    }
+
+    /// The next messages of a stored session's filters, and the position at which they end. `None` on failure.
+    pub fn peek<'a>(
+        &'a self,
+        read: &'a LogRead,
+        after: &'a Position,
+    ) -> BoxFuture<'a, Option<(Vec<LogEntry>, Position)>> {
+        Box::pin(on_behalf_of(Some(read.tenant), async move {
+            let _permit = self.state.reads.acquire().await.ok();
+            let response = backlog::page(self, read, after, true, &Selection::default()).await.ok()?;
+            let Response::Log { entries, upto, .. } = response else { return None };
+            Some((entries, upto))
+        }))
     }
 
     /// Whether a client has a stored session, even if no edge has loaded it. `None` on failure.

@@ -22,7 +22,7 @@ export const local: keys.Definition = {
     { name: "payload", label: "Payload of the copy", help: "A CEL expression, in place of fields. Empty: unchanged." },
     keys.fields(),
     { name: "delay", label: "Delay", fallback: "0s" },
-    { name: "latest", label: "Skip retained messages that are replaced during the delay", input: "checkbox" },
+    { name: "latest", label: "Skip messages that are replaced during the delay", input: "checkbox" },
     { name: "retain", label: "Retain every copy", input: "checkbox" },
   ],
   advanced: {
