@@ -11,6 +11,7 @@ import erase_steps  # noqa: F401 (registers its steps)
 import fleet_steps  # noqa: F401 (registers its steps)
 import history_steps  # noqa: F401 (registers its steps)
 import machine_steps  # noqa: F401 (registers its steps)
+import republish_steps  # noqa: F401 (registers its steps)
 from model import DEVICES, GROUP_FILTERS, READER, WORKERS
 from steps import STEPS, format_step
 
@@ -51,6 +52,9 @@ FEATURES = {
 }
 # These cost waiting time, and come with erasures. Each has its own draw, so its share affects no other script.
 SLOW_FEATURES = {"wrong_clock": 0.2, "erasure_ends": 0.2}
+# Their steps are inserted into the finished script, so its other steps stay the same.
+INSERTED_FEATURES = {"copies": 0.3}
+INSERTED_STEPS = 2
 # CI runs the seeds before this, and reaches the slow steps with `--every-step`.
 FIRST_SLOW_SEED = 10
 # The steps that put a feature to use at the start.
@@ -135,6 +139,12 @@ def deal(seeds, topology):
     return scripts
 
 
+def insert_steps(steps: list[str], feature: str, draw: random.Random) -> None:
+    for name in draw.choices([name for name, step in STEPS.items() if step.feature == feature], k=INSERTED_STEPS):
+        arguments = {key: draw.choice(values) for key, values in STEPS[name].choices.items()}
+        steps.insert(len(steps) - draw.randrange(LENGTH), format_step(name, arguments))
+
+
 def generate(seed):
     draw = random.Random(seed)
     features = [name for name, share in FEATURES.items() if draw.random() < share]
@@ -158,4 +168,9 @@ def generate(seed):
         return latest[key]
 
     steps = [format_step(name, {key: choose(key, own) for key, own in STEPS[name].choices.items()}) for name in names]
+    for feature, share in INSERTED_FEATURES.items():
+        own_draw = random.Random(f"{feature}-{seed}")
+        if own_draw.random() < share and seed >= FIRST_SLOW_SEED:
+            features.append(feature)
+            insert_steps(steps, feature, own_draw)
     return [" ".join(["features", *features]), *steps]
