@@ -10,7 +10,7 @@ use mast_base::model::declared::{HistoryUse, StreamObject};
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
 use mast_core::store::needs::LogNeeds;
-use mast_core::store::port::{Append, Durability, Read, Refusal, Write};
+use mast_core::store::port::{Append, Durability, LogEntry, LogRead, Read, Refusal, Write};
 use mast_core::store::position::Seq;
 use mast_core::store::position::{Partition, Position};
 use mast_core::tenant::limits::Limits;
@@ -163,6 +163,20 @@ impl StoreClient {
     #[doc(hidden)]
     pub fn timeline(&self) -> Arc<Timeline> {
         self.shared.clock().timeline()
+    }
+
+    /// The position up to which [`StoreClient::peek_log`] reads.
+    #[doc(hidden)]
+    pub fn log_end(&self) -> Position {
+        Position::at(Partition(0), Seq(self.shared.head.load(Ordering::Acquire)))
+    }
+
+    /// One page of the log and the position at which it ends; `None` on failure. It blocks on the disk.
+    #[doc(hidden)]
+    pub fn peek_log(&self, read: &LogRead) -> Option<(Vec<LogEntry>, Position)> {
+        let head = self.shared.head.load(Ordering::Acquire);
+        let (entries, _, upto) = super::reader::page(&self.shared, read, head, None).ok()?;
+        Some((entries, Position::at(Partition(0), Seq(upto))))
     }
 
     /// Replaces the set of tenants. Call this before notifying the shards of new tenants, and after notifying them of

@@ -244,7 +244,7 @@ section! {
         payload: Option<String> = "", Kind::Text;
         /// Local: how long a message waits in the backlog before it is copied.
         delay: Duration = "0s", Kind::Time { min_ms: 0, max_ms: 6 * 24 * HOUR };
-        /// Local: after the delay, copy a retained message only if it has not been replaced or deleted.
+        /// Local: after the delay, copy a message only if it is still the latest of its topic.
         latest: bool = "false", Kind::Bool;
     }
 }
