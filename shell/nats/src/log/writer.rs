@@ -19,7 +19,6 @@ use super::replacement::Condition;
 use super::scan::{last_of, latest};
 use super::{Log, LogSettings, generations, outbox, pack};
 use crate::api::{Api, ApiError, Backoff};
-use crate::linger::Linger;
 use crate::refusal::classify;
 use crate::wire::Stored;
 use mast_base::sync::lock;
@@ -38,8 +37,6 @@ use tokio::time::{Instant, sleep};
 const MAX_ITEMS: usize = 8192;
 /// For a larger batch, a fence costs less than finding out whether it needs one.
 const MAX_ITEMS_WITHOUT_FENCE: usize = 64;
-/// In a steady stream, small batches start this far apart.
-const BATCH_INTERVAL: Duration = Duration::from_micros(5500);
 /// A batch is refused once the server has reported more often than this that it missed the batch's start.
 const MAX_INCOMPLETE: u32 = 40;
 
@@ -525,14 +522,13 @@ impl Writer {
     }
 }
 
-/// Writes to a partition until it is closed.
+/// Writes to a partition until it is closed. The messages that arrive while one batch is being stored form the next.
 pub(super) async fn run(log: Arc<Log>, partition: Partition) {
     let api = log.writes.partition(partition);
     let marker = log.names().marker(partition, log.node(), "batch");
     let mut writer =
         Writer { log: Arc::clone(&log), partition, api, marker, last: 0, packs_exhausted: false };
     let mut changed = log.commits.writers.changed.subscribe();
-    let mut linger = Linger::new(BATCH_INTERVAL);
     while !log.feeds.epoch(partition).closed {
         let mut items = log.commits.writers.take(partition);
         if items.is_empty() {
@@ -541,12 +537,6 @@ pub(super) async fn run(log: Arc<Log>, partition: Partition) {
             changed.changed().await.unwrap_or_default();
             continue;
         }
-        if let Some(deadline) = linger.deadline(items.len(), Instant::now()) {
-            log.commits.writers.put_back(partition, items);
-            tokio::time::sleep_until(deadline).await;
-            items = log.commits.writers.take(partition);
-        }
-        linger.sent(items.len(), Instant::now());
         let result = writer.write(&mut items).await;
         log.commits.writers.put_back(partition, items);
         writer.set_fault(result.as_ref().err().map(ToString::to_string));
