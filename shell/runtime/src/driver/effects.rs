@@ -43,8 +43,8 @@ impl Driver {
             self.effect(effect);
         }
         self.outbox.effects = effects;
-        // `outgoing` holds the messages for other shards, which the flusher task sends.
-        if self.outgoing.iter().any(|mail| !mail.is_empty()) {
+        // The flusher task sends the messages for other shards and nodes.
+        if !self.bus_batch.is_empty() || self.outgoing.iter().any(|mail| !mail.is_empty()) {
             self.wake_flusher();
         }
     }
@@ -62,8 +62,11 @@ impl Driver {
         }
     }
 
-    /// Sends this turn's messages to the other shards, with one lock and at most one wakeup for each.
+    /// Sends this turn's messages to other nodes, and to the other shards with one lock and at most one wakeup for each.
     pub(super) fn send_to_shards(&mut self) {
+        if let Some(bus) = &self.setup.bus {
+            self.bus_batch.send(bus);
+        }
         for (to, mail) in self.outgoing.iter_mut().enumerate() {
             if mail.is_empty() {
                 continue;
@@ -102,12 +105,13 @@ impl Driver {
             // A cast is a broadcast to the shards of all other nodes.
             Effect::Cast(cast) => {
                 if let Some(bus) = &self.setup.bus {
-                    bus.send(None, &wire::Mail::Cast(cast));
+                    self.bus_batch.push(bus, None, wire::Mail::Cast(cast));
                 }
             }
             Effect::Letter { to, shard, letter } => {
                 if let Some(bus) = &self.setup.bus {
-                    bus.send(Some(to), &wire::Mail::Letter { from: self.setup.shard, to: shard, letter });
+                    let mail = wire::Mail::Letter { from: self.setup.shard, to: shard, letter };
+                    self.bus_batch.push(bus, Some(to), mail);
                 }
             }
             Effect::Commit { op, writes, class } => {

@@ -7,6 +7,7 @@
 
 pub mod metrics;
 
+mod bus_batch;
 mod conn;
 mod effects;
 mod flush;
@@ -105,6 +106,7 @@ pub(crate) struct Driver {
     peers: Vec<Arc<Mailbox>>,
     /// This turn's messages to other shards, indexed by the receiving shard.
     outgoing: Vec<Vec<ShardMessage>>,
+    bus_batch: bus_batch::BusBatch,
     store: StoreHandle,
     setup: Arc<ShardSetup>,
     /// Executing an effect gave the shard another input, so it must be polled again.
@@ -169,6 +171,7 @@ impl Driver {
                     if self.outbox.drained
                         && let Some(drained) = self.drained.take()
                     {
+                        self.send_to_shards();
                         self.finish_recording(Some(End::Drained));
                         // The caller may have stopped waiting.
                         drained.send(()).unwrap_or_default();

@@ -227,6 +227,7 @@ async fn run_shard(
         page_reads: super::reads::PageReads::default(),
         peers,
         outgoing: setup.mailboxes.iter().map(|_| Vec::new()).collect(),
+        bus_batch: super::bus_batch::BusBatch::default(),
         store,
         setup: Arc::clone(&setup),
         poll_again: false,

@@ -1,0 +1,44 @@
+//! Collects one turn's QoS 0 messages for other nodes. The bus sends whatever it has when it wakes, so messages that were
+//! handed over one by one would travel in many small packs. A turn grows with the load, and so do the packs.
+
+use mast_core::cluster::cast::Cast;
+use mast_core::cluster::wire::Mail;
+use mast_core::ids::NodeId;
+use mast_nats::bus::Bus;
+
+/// A batch with this many messages or bytes does not wait for the end of the turn.
+const MAX_MESSAGES: usize = 512;
+const MAX_BYTES: usize = 256 << 10;
+
+#[derive(Default)]
+pub(super) struct BusBatch {
+    messages: Vec<(Option<NodeId>, Mail)>,
+    bytes: usize,
+}
+
+impl BusBatch {
+    pub const fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
+    /// Adds a message for one node, or for all others. Anything but a QoS 0 publish is sent at once, after those before it.
+    pub fn push(&mut self, bus: &Bus, to: Option<NodeId>, mail: Mail) {
+        let Mail::Cast(Cast::Route(message)) = &mail else {
+            self.send(bus);
+            bus.send(to, &mail);
+            return;
+        };
+        self.bytes += message.stored_size();
+        self.messages.push((to, mail));
+        if self.messages.len() >= MAX_MESSAGES || self.bytes >= MAX_BYTES {
+            self.send(bus);
+        }
+    }
+
+    pub fn send(&mut self, bus: &Bus) {
+        self.bytes = 0;
+        for (to, mail) in self.messages.drain(..) {
+            bus.send(to, &mail);
+        }
+    }
+}
