@@ -9,7 +9,6 @@ use super::NatsClient;
 use super::bus_channels::Channels;
 use super::connection::Subscription;
 use super::deletions::Deletions;
-use super::linger::Linger;
 use super::link::channel::Packet;
 use super::link::group_of;
 use super::packs::{Pack, Packs, single, unpack};
@@ -47,8 +46,6 @@ const MESSAGE_OVERHEAD: usize = 64;
 const RECEIVE_BATCH: usize = 256;
 /// Outgoing messages that are routed and packed together.
 const SEND_BATCH: usize = 1024;
-/// In a steady stream, small batches are sent this far apart. Timers add up to a millisecond.
-const SEND_INTERVAL: Duration = Duration::from_micros(1250);
 /// The interval at which unacknowledged interest is repeated.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -176,19 +173,11 @@ impl Bus {
     }
 }
 
-/// Packs and sends the outgoing queue.
+/// Packs and sends the outgoing queue. A pack takes the messages that are already queued, and waits for no others.
 async fn send_all(bus: Arc<Bus>, client: NatsClient, mut queue: Receiver<(Option<NodeId>, wire::Mail)>) {
     let connection = client.shared.api.connection();
     let mut in_transit_bytes = 0;
-    let mut linger = Linger::new(SEND_INTERVAL);
     while let Some(first) = queue.recv().await {
-        // A sequenced message is usually one that something waits for.
-        if let Some(deadline) = linger.deadline(1 + queue.len(), Instant::now())
-            && matches!(first.1, wire::Mail::Cast(_))
-        {
-            tokio::time::sleep_until(deadline).await;
-        }
-        linger.sent(1 + queue.len(), Instant::now());
         let outgoing = std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok()));
         for Pack { to, bytes, messages } in bus.pack(&client.shared, outgoing.take(SEND_BATCH)) {
             in_transit_bytes += bytes.len() + MESSAGE_OVERHEAD;

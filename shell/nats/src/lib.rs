@@ -36,7 +36,6 @@ pub mod feed;
 pub mod format1;
 mod incoming;
 pub mod lane;
-mod linger;
 mod link;
 pub mod log;
 mod missed_groups;
