@@ -34,28 +34,19 @@ pub const JOBS: [Job; 10] = [
     Job { name: "dynsec-clients", full_size: 30_000, run: import_dynamic_security },
 ];
 
-fn measure(broker: &Broker, work: impl FnOnce(&Api)) -> f64 {
-    let before = cpu(broker);
-    work(&Api::bootstrap(broker));
-    await_checkpoint(broker);
-    cpu(broker) - before
-}
-
-/// Without this, a job that ends before the store's next checkpoint would seem cheaper than it is. The first
-/// checkpoint may have started before the job ended.
-fn await_checkpoint(broker: &Broker) {
-    for _ in 0..2 {
-        let written = broker.metric("mast_store_checkpoints_total");
-        let user = json!({ "name": format!("after{written}"), "hash": HASH });
-        Api::bootstrap(broker).post("/api/v1/tenants/default/users", &user).ok();
-        while broker.metric("mast_store_checkpoints_total") == written {
-            std::thread::sleep(std::time::Duration::from_secs(1));
-        }
-    }
+/// Includes the shutdown, which writes a checkpoint. A job that ends before the store's next checkpoint would otherwise seem
+/// cheaper than it is.
+fn measure(mut broker: Broker, work: impl FnOnce(&Api)) -> f64 {
+    let startup = cpu(&broker);
+    work(&Api::bootstrap(&broker));
+    let earlier_children = cpu_of_children();
+    let status = broker.terminate();
+    assert!(status.success(), "SIGTERM: {status}\n{}", broker.log());
+    cpu_of_children() - earlier_children - startup
 }
 
 fn with_api(work: impl FnOnce(&Api)) -> f64 {
-    measure(&Broker::start(), work)
+    measure(Broker::start(), work)
 }
 
 fn create_tenants(api: &Api, count: usize) {
@@ -101,10 +92,11 @@ fn restart_with_users(count: usize) -> f64 {
 }
 
 fn delete_tenant_with_users(count: usize) -> f64 {
-    let broker = Broker::start();
+    let mut broker = Broker::start();
     import_users(&Api::bootstrap(&broker), count);
-    await_checkpoint(&broker);
-    measure(&broker, |api| {
+    // Keeps the import's checkpoint out of the measurement.
+    broker.restart();
+    measure(broker, |api| {
         api.delete("/api/v1/tenants/t0").ok();
         while api.get("/api/v1/tenants/t0").status != 404 {
             std::thread::sleep(std::time::Duration::from_millis(200));
