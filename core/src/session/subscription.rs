@@ -13,6 +13,12 @@ use alloc::boxed::Box;
 /// One subscription of a session. Its options and start are fixed; a SUBSCRIBE that changes them replaces it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Subscription {
+    /// Boxed because a session's map allocates room for eleven values at once, and most sessions have one or two.
+    state: Box<State>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct State {
     options: SubOptions,
     /// Subscription Identifier; 0 = none.
     id: u32,
@@ -42,7 +48,8 @@ pub(crate) struct Subscription {
 }
 
 crate::field::fields! {
-    Subscription { options, id, start, own_from, downgrade, group, received, serial, is_in_order, confirmed, is_saved, leaving, doubtful }
+    Subscription { state }
+    State { options, id, start, own_from, downgrade, group, received, serial, is_in_order, confirmed, is_saved, leaving, doubtful }
 }
 
 impl Subscription {
@@ -59,37 +66,40 @@ impl Subscription {
         let start = existing.and_then(Subscription::durable_start).unwrap_or(head).clone();
         let downgrade = match existing {
             Some(e) if options.qos == QoS::AtMostOnce && e.is_durable() => {
-                Some(Box::new(Downgrade::new(e.options.qos, head)))
+                Some(Box::new(Downgrade::new(e.state.options.qos, head)))
             }
-            Some(e) if options.qos == QoS::AtMostOnce => (*e.downgrade).clone(),
+            Some(e) if options.qos == QoS::AtMostOnce => (*e.state.downgrade).clone(),
             Some(_) | None => None,
         };
         let own_from = match existing {
-            Some(e) if e.options.no_local && !options.no_local => Some(Box::new(head.clone())),
-            Some(e) => e.own_from.clone(),
+            Some(e) if e.state.options.no_local && !options.no_local => Some(Box::new(head.clone())),
+            Some(e) => e.state.own_from.clone(),
             None => None,
         };
-        Subscription {
+        let state = State {
             options,
             id,
             start,
             own_from,
             downgrade: downgrade.into(),
-            group: existing.and_then(|e| e.group),
-            received: existing.and_then(|e| e.received.clone()),
+            group: existing.and_then(|e| e.state.group),
+            received: existing.and_then(|e| e.state.received.clone()),
             serial,
-            is_in_order: existing.map(|e| e.is_in_order.clone()).unwrap_or_default(),
-            confirmed: !stored || existing.is_some_and(|e| e.confirmed),
-            is_saved: existing.is_some_and(|e| *e.is_saved && e.options == options && e.id == id).into(),
+            is_in_order: existing.map(|e| e.state.is_in_order.clone()).unwrap_or_default(),
+            confirmed: !stored || existing.is_some_and(|e| e.state.confirmed),
+            is_saved: existing
+                .is_some_and(|e| *e.state.is_saved && e.state.options == options && e.state.id == id)
+                .into(),
             leaving: false,
-            doubtful: existing.is_some_and(|e| e.doubtful),
-        }
+            doubtful: existing.is_some_and(|e| e.state.doubtful),
+        };
+        Subscription { state: Box::new(state) }
     }
 
     pub fn restored(record: FilterRecord) -> Subscription {
         let FilterRecord { options, id, start, own_from, downgrade, .. } = record;
         let downgrade = downgrade.map(Box::new).into();
-        Subscription {
+        let state = State {
             options,
             id,
             start,
@@ -103,112 +113,121 @@ impl Subscription {
             is_saved: true.into(),
             leaving: false,
             doubtful: false,
-        }
+        };
+        Subscription { state: Box::new(state) }
     }
 
     /// The stored form of the subscription. `replay` is the number of its retained
     /// replay or 0, and `written` is the current end of the log if that is partitioned.
     pub fn to_record(&self, replay: u64, written: Option<Position>) -> FilterRecord {
-        let start = self.start.clone();
-        let own_from = self.own_from.clone();
+        let start = self.state.start.clone();
+        let own_from = self.state.own_from.clone();
         let downgrade = self.downgrade().cloned();
-        FilterRecord { options: self.options, id: self.id, start, replay, downgrade, own_from, written }
+        FilterRecord {
+            options: self.state.options,
+            id: self.state.id,
+            start,
+            replay,
+            downgrade,
+            own_from,
+            written,
+        }
     }
 
     pub const fn options(&self) -> SubOptions {
-        self.options
+        self.state.options
     }
 
     pub const fn id(&self) -> u32 {
-        self.id
+        self.state.id
     }
 
     pub const fn start(&self) -> &Position {
-        &self.start
+        &self.state.start
     }
 
     pub const fn group(&self) -> Option<GroupRef> {
-        self.group
+        self.state.group
     }
 
     pub const fn serial(&self) -> u64 {
-        self.serial
+        self.state.serial
     }
 
     pub const fn is_confirmed(&self) -> bool {
-        self.confirmed
+        self.state.confirmed
     }
 
     pub fn is_saved(&self) -> bool {
-        *self.is_saved
+        *self.state.is_saved
     }
 
     pub const fn is_leaving(&self) -> bool {
-        self.leaving
+        self.state.leaving
     }
 
     pub const fn is_doubtful(&self) -> bool {
-        self.doubtful
+        self.state.doubtful
     }
 
     pub fn own_from(&self) -> Option<&Position> {
-        self.own_from.as_deref()
+        self.state.own_from.as_deref()
     }
 
     /// Whether its messages are queued while the session is offline.
     pub fn is_durable(&self) -> bool {
-        self.options.qos > QoS::AtMostOnce
+        self.state.options.qos > QoS::AtMostOnce
     }
 
     /// The position after which log reads include its messages; `None` if it is owed none.
     pub fn durable_start(&self) -> Option<&Position> {
-        (self.is_durable() || self.downgrade.is_some()).then_some(&self.start)
+        (self.is_durable() || self.state.downgrade.is_some()).then_some(&self.state.start)
     }
 
     pub fn downgrade(&self) -> Option<&Downgrade> {
-        self.downgrade.as_deref()
+        self.state.downgrade.as_deref()
     }
 
     /// Its QoS for the logged message at this position.
     pub fn qos_at(&self, pos: (Partition, Seq)) -> QoS {
-        self.downgrade().map_or(self.options.qos, |downgrade| downgrade.qos_at(pos))
+        self.downgrade().map_or(self.state.options.qos, |downgrade| downgrade.qos_at(pos))
     }
 
     /// Whether it excludes the client's own logged message at this position.
     pub fn is_no_local_at(&self, pos: (Partition, Seq)) -> bool {
         let (partition, seq) = pos;
-        self.options.no_local || self.own_from().is_some_and(|from| from.covers(partition, seq))
+        self.state.options.no_local || self.own_from().is_some_and(|from| from.covers(partition, seq))
     }
 
     /// Ends a downgrade if the session has finished the log up to its end. Returns true if it did.
     pub fn end_downgrade(&mut self, finished: &Position) -> bool {
-        self.downgrade.take_if(|downgrade| finished.covers_all(downgrade.until())).is_some()
+        self.state.downgrade.take_if(|downgrade| finished.covers_all(downgrade.until())).is_some()
     }
 
     /// Records that the SUBSCRIBE with this serial number has been stored.
     pub fn confirm(&mut self, serial: u64) {
-        *self.is_saved |= serial == self.serial && !self.leaving;
-        self.confirmed = true;
+        *self.state.is_saved |= serial == self.state.serial && !self.state.leaving;
+        self.state.confirmed = true;
     }
 
     /// Records that the store may hold it although no write was confirmed.
     pub const fn mark_doubtful(&mut self) {
-        self.doubtful = true;
+        self.state.doubtful = true;
     }
 
     pub fn join_group(&mut self, group: GroupRef) {
-        self.group = Some(group);
+        self.state.group = Some(group);
         self.interrupt_order();
     }
 
     pub fn received(&self) -> Option<&Position> {
-        self.received.as_deref()
+        self.state.received.as_deref()
     }
 
     /// Advances a replay to a message. Returns false if it was there already.
     pub fn receive(&mut self, pos: (Partition, Seq)) -> bool {
         let (partition, seq) = pos;
-        let received = self.received.get_or_insert_default();
+        let received = self.state.received.get_or_insert_default();
         let is_new = !received.covers(partition, seq);
         received.raise(partition, seq);
         is_new
@@ -217,36 +236,36 @@ impl Subscription {
     /// Records that a queued message went back to the group.
     pub fn give_back(&mut self, at: Option<(Partition, Seq)>) {
         self.interrupt_order();
-        if let Some((received, (partition, seq))) = self.received.as_mut().zip(at) {
+        if let Some((received, (partition, seq))) = self.state.received.as_mut().zip(at) {
             received.lower(partition, Seq(seq.0 - 1));
         }
     }
 
     /// Records that deliveries may have been returned or lost, so that later ones would overtake them.
     pub fn interrupt_order(&mut self) {
-        *self.is_in_order = false;
+        *self.state.is_in_order = false;
     }
 
     /// Whether a delivery of its ordered group may be accepted. With `starts_run`, no earlier one is unsettled.
     pub fn continues_order(&mut self, starts_run: bool) -> bool {
-        *self.is_in_order |= starts_run;
-        *self.is_in_order
+        *self.state.is_in_order |= starts_run;
+        *self.state.is_in_order
     }
 
     /// Forgets the group's location, without telling its leader.
     pub const fn forget_group(&mut self) -> Option<GroupRef> {
-        self.group.take()
+        self.state.group.take()
     }
 
     /// Records that an UNSUBSCRIBE is being stored. Returns the serial number of the SUBSCRIBE that it ends.
     pub fn begin_leaving(&mut self) -> u64 {
-        *self.is_saved = false;
-        self.leaving = true;
-        self.serial
+        *self.state.is_saved = false;
+        self.state.leaving = true;
+        self.state.serial
     }
 
     /// Records that the UNSUBSCRIBE failed.
     pub const fn cancel_leaving(&mut self) {
-        self.leaving = false;
+        self.state.leaving = false;
     }
 }
