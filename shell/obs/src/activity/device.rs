@@ -150,7 +150,8 @@ impl Device {
     }
 }
 
-impl Entry for Device {
+/// Boxed, because up to half of the places in a table are unused.
+impl Entry for Box<Device> {
     fn heap_bytes(&self) -> usize {
         let text = |event: &Event| match &event.what {
             Happening::Refused { reason, .. } => reason.len(),
@@ -163,6 +164,7 @@ impl Entry for Device {
             .map(|event| size_of::<Event>() + text(event) + event.user().map_or(0, |user| user.len() + 16))
             .chain(topics)
             .chain(certificates.map(|certificate| size_of::<Certificate>() + certificate.subject.len()))
+            .chain([size_of::<Device>()])
             .sum()
     }
 

@@ -98,12 +98,12 @@ impl Entry for Topic {
 /// One tenant's tables.
 #[derive(Default)]
 pub struct Tables {
-    devices: Table<Device>,
+    devices: Table<Box<Device>>,
     topics: Table<Topic>,
 }
 
 impl Tables {
-    pub const fn devices(&self) -> &BTreeMap<Box<str>, Device> {
+    pub const fn devices(&self) -> &BTreeMap<Box<str>, Box<Device>> {
         self.devices.entries()
     }
 
