@@ -145,6 +145,16 @@ class Cluster:
     def cpu(self, nodes: range) -> float:
         return sum(cpu_seconds(self._processes[node].pid) for node in nodes)
 
+    def pids(self) -> list[int]:
+        """The nodes' processes and their children."""
+        pids = []
+        for process in self._processes.values():
+            pids.append(process.pid)
+            for children in Path(f"/proc/{process.pid}/task").glob("*/children"):
+                with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                    pids += map(int, children.read_text().split())
+        return pids
+
     def log_start(self) -> int:
         """Rises with each trim."""
         return int(self._request(0, "MAST", "$JS.API.STREAM.INFO.MAST_LOG_1")["state"]["first_seq"])
