@@ -78,6 +78,16 @@ impl Connector {
         self.main.local.session.held_slots()
     }
 
+    /// The number of messages that were copied to the side queue.
+    pub fn moved(&self) -> usize {
+        self.side.local.log.len()
+    }
+
+    /// Makes each message larger.
+    pub fn pad(&mut self, bytes: usize) {
+        self.main.local.log.iter_mut().for_each(|message| message.pad(bytes));
+    }
+
     pub fn dead_letters(&self) -> Vec<usize> {
         [&self.main.local.dead_letters[..], &self.side.local.dead_letters].concat()
     }

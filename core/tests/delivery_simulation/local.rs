@@ -39,6 +39,10 @@ impl Logged {
         }
         Logged { at_ms: message.at_ms, topic: format!("t/{}", message.topic), props, number }
     }
+
+    pub fn pad(&mut self, bytes: usize) {
+        self.props.push(&Property::CorrelationData(&vec![0; bytes])).expect("a property");
+    }
 }
 
 pub struct Local {
@@ -155,7 +159,7 @@ impl Local {
             self.unacknowledged.insert(self.cursor);
             self.cursor += 1;
         }
-        self.input.extend(responses);
+        self.input.extend_from_slice(&responses);
         self.session.receive(now, &mut self.input).expect("a valid session");
     }
 

@@ -143,6 +143,16 @@ fn the_delays_of_several_failing_topics_do_not_add_up() {
     assert_passes(rules::bursts_fail_in_turn, 250);
 }
 
+#[test]
+fn hundreds_of_failing_topics_hide_no_other() {
+    assert_passes(rules::many_topics_fail, 2501);
+}
+
+#[test]
+fn an_outage_moves_one_batch_per_pause_and_costs_no_message() {
+    assert_passes(rules::every_topic_fails, 1251);
+}
+
 fn assert_passes(scenario: Scenario, seed_step: usize) {
     let failures = Vec::from_iter(
         seeds().step_by(seed_step).filter_map(|seed| Some((seed, scenario(seed, None).err()?))),

@@ -117,3 +117,62 @@ pub fn bursts_fail_in_turn(seed: u64, bug: Option<DeliveryBug>) -> Result<(), St
     }
     Ok(())
 }
+
+/// A backlog over many topics, all of which a webhook fails or rejects.
+fn failing_backlog(seed: u64, topics: u64, count: u64) -> (Vec<Published>, Target) {
+    let fault = if seed.is_multiple_of(2) { Fault::Fail } else { Fault::Reject };
+    let published = Vec::from_iter((0..count).map(|n| Published { at_ms: 0, topic: n % topics }));
+    let mut target = Target::healthy(Kind::Webhook);
+    target.poison = (0..published.len()).map(|number| (number, fault)).collect();
+    (published, target)
+}
+
+/// Repairs the target, and runs until every topic has returned to the main queue.
+fn repair(connector: &mut Connector, target: &mut Target, rng: &mut Rng) -> Result<(), String> {
+    target.poison.clear();
+    let end_ms = connector.now_ms + DRAIN_MS;
+    while !connector.is_drained() || connector.held_slots() > 0 {
+        connector.step(target, rng);
+        if connector.now_ms > end_ms {
+            return Err("the backlog does not drain after the repair".into());
+        }
+    }
+    Ok(())
+}
+
+/// A good message follows those of hundreds of failing topics.
+pub fn many_topics_fail(seed: u64, bug: Option<DeliveryBug>) -> Result<(), String> {
+    let rng = &mut Rng::new(seed);
+    let topics = 300 + rng.below(200);
+    let (mut published, mut target) = failing_backlog(seed, topics, 2 * topics);
+    published.push(Published { at_ms: 0, topic: topics });
+    let mut connector = Connector::new(&published, 64, policy(bug));
+    connector.use_side_queue();
+    while target.stored.is_empty() {
+        connector.step(&mut target, rng);
+        if connector.now_ms > MAX_DELAY_MS + 100 * topics {
+            return Err(format!("a message was delayed by {topics} failing topics"));
+        }
+    }
+    connector.crash();
+    repair(&mut connector, &mut target, rng)?;
+    check_order(&published, &[], &target)
+}
+
+/// The target responds to every request with an error, for longer than the grace period.
+pub fn every_topic_fails(seed: u64, bug: Option<DeliveryBug>) -> Result<(), String> {
+    let rng = &mut Rng::new(seed);
+    let (published, mut target) = failing_backlog(seed, any(&[3, 40, 400], rng), 800);
+    let mut connector = Connector::new(&published, 64, policy(bug));
+    connector.pad(60_000);
+    connector.use_side_queue();
+    while connector.now_ms < 60_000 {
+        connector.step(&mut target, rng);
+    }
+    // That time has at most 35 pauses, and nine messages fill a batch.
+    if connector.moved() > 35 * 9 {
+        return Err(format!("the outage has moved {} messages", connector.moved()));
+    }
+    repair(&mut connector, &mut target, rng)?;
+    check_order(&published, &[], &target)
+}

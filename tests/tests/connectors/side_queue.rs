@@ -182,3 +182,27 @@ fn a_connector_whose_side_queue_is_stalled_is_not_listed_as_connected() {
     broker.until("the alarm", || api.get(PATH).ok()["stalled_since"].is_u64());
     assert_contains(&sh(&broker, "mast connector list"), &["retrying", "STALLED_SINCE"]);
 }
+
+#[test]
+fn good_messages_pass_forty_failing_topics() {
+    let server =
+        Server::start(|request| Response::with(if request.body.contains("t/bad") { 500 } else { 200 }, ""));
+    let broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    api.put(PATH, &json!({ "settings": { "url": [server.url("/")], "topics": ["t/#"], "window": 100 } }))
+        .ok();
+    send_numbers(&broker, 350, |n| if n < 300 { format!("t/bad/{}", n % 40) } else { "t/good".into() });
+    until_only_waiting(&broker, &api, 300);
+    assert_eq!(api.get(PATH).ok()["delivered"], 50);
+}
+
+#[test]
+fn good_messages_pass_hundreds_of_rejected_topics() {
+    let server =
+        Server::start(|request| Response::with(if request.body.contains("t/bad") { 400 } else { 200 }, ""));
+    let (broker, api) =
+        started(json!({ "url": [server.url("/")], "topics": ["t/#"], "window": 100, "enabled": false }));
+    send_numbers(&broker, 500, |n| if n < 450 { format!("t/bad/{n}") } else { "t/good".into() });
+    sh(&broker, "mast connector enable c");
+    broker.until("the good messages", || api.get(PATH).ok()["delivered"] == 50);
+}

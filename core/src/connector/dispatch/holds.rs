@@ -2,17 +2,16 @@
 //!
 //! A *slot* is a key, or a lane if lanes fail separately. All messages of a *held* slot go to the side queue, which has a
 //! dispatcher of its own. Holding a slot by mistake loses nothing, so little evidence is needed.
+//!
+//! Only the messages after a run of failing ones can tell that run from an outage. Any number of slots can therefore be held,
+//! but while the target accepts nothing, their messages move no faster than a batch would be retried.
 
 use super::Dispatcher;
 use super::interface::{Channel, DeliveryBug, Outcome};
+use super::pace::Trickle;
 use crate::time::Mono;
 use alloc::collections::{BTreeMap, BTreeSet};
 
-const MAX_HELD: usize = 256;
-/// The most keys that are held in a row without an accepted message, so that an outage does not move the whole backlog.
-const MAX_UNPROVEN: usize = 32;
-/// Fewer pending messages than this are taken to be the whole backlog.
-const MIN_BLOCKING_MESSAGES: usize = 16;
 /// A held slot's messages are retried for this many times the longest pause.
 const GRACE_PAUSES: u64 = 20;
 
@@ -31,8 +30,8 @@ pub(super) enum Verdict {
 struct Hold {
     /// When it was held, or the side queue last delivered one of its messages.
     since: Mono,
-    /// The target was known to accept other messages at that time.
-    is_proven: bool,
+    /// When the target was first known to accept other messages after that. The grace period starts here.
+    passed_at: Option<Mono>,
     /// When it was held, or the side queue last gave up one of its messages.
     failed_at: Mono,
     /// The side queue has delivered a message since.
@@ -41,7 +40,8 @@ struct Hold {
 
 impl Hold {
     const fn new(now: Mono, is_proven: bool) -> Hold {
-        Hold { since: now, is_proven, failed_at: now, is_working: false }
+        let passed_at = if is_proven { Some(now) } else { None };
+        Hold { since: now, passed_at, failed_at: now, is_working: false }
     }
 }
 
@@ -63,6 +63,7 @@ pub(super) struct Holds {
     held: BTreeMap<u32, Hold>,
     /// The slots that were held without evidence since the target last accepted a message.
     unproven: usize,
+    trickle: Trickle,
     accepted_at: Mono,
     /// In the side queue: the verdict on each held slot.
     verdicts: BTreeMap<u32, Verdict>,
@@ -90,11 +91,12 @@ impl Holds {
     pub const fn accepted(&mut self, now: Mono) {
         self.accepted_at = now;
         self.unproven = 0;
+        self.trickle.reset();
     }
 
     pub fn finished(&mut self, key: u32, outcome: &Outcome) {
         let slot = self.slots.of(key);
-        if !self.verdicts.is_empty() && self.outcomes.len() < 2 * MAX_HELD {
+        if self.verdicts.contains_key(&slot) {
             self.outcomes.insert(slot, *outcome == Outcome::Delivered);
         }
     }
@@ -111,7 +113,7 @@ impl Dispatcher {
         if !self.policy.has_bug(DeliveryBug::RestartForgetsHolds) {
             self.holds.held.extend(held.map(|slot| (slot, Hold::new(now, false))));
         }
-        self.holds.unproven = self.holds.held.len().min(1);
+        self.holds.unproven = self.holds.held.len();
     }
 
     /// Does without the side queue for the grace period after `since`.
@@ -139,7 +141,6 @@ impl Dispatcher {
         // Two dispatchers would together exceed a rate.
         let is_allowed = self.can_set_aside(now)
             && self.policy.rate == 0
-            && self.holds.held.len() < MAX_HELD
             && !self.policy.has_bug(DeliveryBug::NothingWaitsAside);
         // The rejections of one key are no reason to move a whole lane.
         let is_too_wide = is_proven && slots.0.is_some();
@@ -153,17 +154,15 @@ impl Dispatcher {
         true
     }
 
-    /// Whether this many further keys may be held without evidence.
-    pub(super) const fn may_hold_unproven(&self, count: usize) -> bool {
-        self.holds.unproven + count <= MAX_UNPROVEN
-    }
-
-    /// Holds the keys of all unfinished messages if they are few, so that the backlog after them can be read.
+    /// Holds the keys of all unfinished messages, so that the backlog after them can be read.
     pub(super) fn hold_blocking_keys(&mut self, now: Mono) -> bool {
         let keys = BTreeSet::from_iter(self.queue.unfinished_keys());
-        self.len() >= MIN_BLOCKING_MESSAGES
-            && self.may_hold_unproven(keys.len())
-            && keys.into_iter().all(|key| self.holds.held_slot(key).is_some() || self.hold(now, key, false))
+        keys.into_iter().all(|key| self.holds.held_slot(key).is_some() || self.hold(now, key, false))
+    }
+
+    /// Whether a message of this size may move to the side queue now. A single failing slot is not a sign of an outage.
+    pub(in crate::connector) fn admit_move(&mut self, now: Mono, bytes: usize) -> bool {
+        self.holds.unproven <= 1 || self.holds.trickle.admit(now, bytes, &self.policy)
     }
 
     /// The slot of the oldest message, if that is to be set aside.
@@ -196,23 +195,33 @@ impl Dispatcher {
             hold.is_working = is_delivered;
             if is_delivered {
                 hold.since = now;
-                hold.is_proven = false;
+                hold.passed_at = None;
+                // A side queue that is refilled only when it is empty can catch up, so that its slots return.
+                if side.is_empty() {
+                    self.holds.trickle.reset();
+                }
             } else {
                 hold.failed_at = now;
             }
         }
         let accepted_at = self.holds.accepted_at;
-        let is_healthy = self.failures == 0 && !self.rejections.is_outage();
+        for hold in self.holds.held.values_mut().filter(|hold| accepted_at > hold.since) {
+            hold.passed_at.get_or_insert(accepted_at);
+        }
+        // An outage can get every slot held, which leaves no failure in the main queue.
+        let is_healthy = self.failures == 0 && !self.rejections.is_outage() && !self.has_unproven_holds();
         let is_recent = now <= accepted_at.after_millis(2 * self.grace_ms());
         let verdict = |hold: &Hold| {
-            if !is_healthy || !hold.is_proven && accepted_at <= hold.since {
+            let Some(passed_at) = hold.passed_at else { return Verdict::Unknown };
+            if !is_healthy {
                 Verdict::Unknown
-            } else if is_recent && now >= hold.since.after_millis(self.grace_ms()) {
+            } else if is_recent && now >= passed_at.after_millis(self.grace_ms()) {
                 Verdict::Overdue
             } else {
                 Verdict::SingledOut
             }
         };
+        side.rejections.follow(&self.rejections);
         side.holds.verdicts = self.holds.held.iter().map(|(slot, hold)| (*slot, verdict(hold))).collect();
     }
 }

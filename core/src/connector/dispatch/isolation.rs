@@ -172,7 +172,7 @@ impl Dispatcher {
             Some(suspicion) if is_on_trial && suspicion.is_witnessed() => self.hold(now, key, true),
             // The waits for several failing keys must not add up.
             Some(suspicion) if is_on_trial && (suspicion.is_lasting(now) || self.has_unproven_holds()) => {
-                self.may_hold_unproven(1) && self.hold(now, key, false)
+                self.hold(now, key, false)
             }
             Some(_) | None => false,
         };

@@ -1,5 +1,6 @@
 //! How much a connector sends at once, and when.
 
+use super::MAX_BATCH_BYTES;
 use super::interface::{Channel, DeliveryBug, Policy};
 use crate::time::Mono;
 
@@ -113,5 +114,33 @@ impl Backoff {
 
     pub const fn reset(&mut self) {
         self.doublings = 0;
+    }
+}
+
+/// Admits the bytes of one batch per pause.
+#[derive(Debug, Default)]
+pub(super) struct Trickle {
+    bytes: usize,
+    resume_at: Mono,
+    backoff: Backoff,
+}
+
+impl Trickle {
+    pub fn admit(&mut self, now: Mono, bytes: usize, policy: &Policy) -> bool {
+        if now < self.resume_at {
+            return false;
+        }
+        self.bytes += bytes;
+        if self.bytes >= MAX_BATCH_BYTES {
+            self.bytes = 0;
+            self.resume_at = now.after_millis(self.backoff.next_ms(policy.retry_min_ms, policy));
+        }
+        true
+    }
+
+    pub const fn reset(&mut self) {
+        self.bytes = 0;
+        self.resume_at = Mono(0);
+        self.backoff.reset();
     }
 }

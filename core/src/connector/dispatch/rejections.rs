@@ -32,6 +32,8 @@ pub(super) struct Rejections {
     streak: Streak,
     /// The keys whose latest message was rejected while the target accepted others.
     bad_keys: BTreeSet<u32>,
+    /// In the side queue: the main queue has found that the target rejects everything.
+    is_main_outage: bool,
 }
 
 impl Rejections {
@@ -40,7 +42,11 @@ impl Rejections {
     }
 
     pub const fn is_outage(&self) -> bool {
-        self.streak.length > MAX_STREAK
+        self.streak.length > MAX_STREAK || self.is_main_outage && self.has_streak()
+    }
+
+    pub const fn follow(&mut self, main: &Rejections) {
+        self.is_main_outage = main.is_outage();
     }
 
     pub const fn review_at(&self) -> Option<Mono> {

@@ -232,6 +232,9 @@ impl Session {
             self.expire();
             return true;
         }
+        if !self.dispatcher.admit_move(now, delivery.size()) {
+            return false;
+        }
         if let Err(why) = self.publish_aside(now, &delivery) {
             self.warn(format!("a failing message cannot be set aside: {why}"));
             self.suspend_side_queue(now);
