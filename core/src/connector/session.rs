@@ -248,7 +248,7 @@ impl Session {
     #[must_use]
     pub fn wants_input(&self) -> bool {
         self.pending_bytes < MAX_PENDING_BYTES
-            && self.pending.len() < usize::from(self.options.window) + MAX_PENDING_QOS_0
+            && self.pending.len() < usize::from(self.window()) + MAX_PENDING_QOS_0
     }
 
     /// Consumes the complete packets at the start of `input`.
@@ -341,6 +341,7 @@ impl Session {
     /// The bytes to write to the broker.
     pub fn take_output(&mut self, now: Mono) -> Vec<u8> {
         self.dead_letters.tick(now);
+        self.grow_window();
         if now >= self.ping_at {
             self.ping_at = now.after_millis(PING_INTERVAL_MS);
             Packet::PingReq.encode(Version::V5, &mut self.output).unwrap_or_default();

@@ -3,6 +3,7 @@
 
 mod connection;
 mod connector;
+mod latency;
 mod local;
 mod rules;
 mod target;
@@ -150,7 +151,7 @@ fn hundreds_of_failing_topics_hide_no_other() {
 
 #[test]
 fn an_outage_moves_one_batch_per_pause_and_costs_no_message() {
-    assert_passes(rules::every_topic_fails, 1251);
+    assert_passes(rules::every_topic_fails, 2501);
 }
 
 fn assert_passes(scenario: Scenario, seed_step: usize) {

@@ -1,15 +1,17 @@
 //! InfluxDB, NATS and OAuth servers with settings or data that a clean setup does not have.
 
-use crate::connectors::faults::{dead_letters, started, until_counts};
+use crate::connectors::faults::{dead_letters, send_numbers, started, until_counts};
 use crate::connectors::integrations::{PATH, create, with_stream};
 use crate::support::*;
 use mast_tests::certs::{self, Authority};
+use mast_tests::http::{Response, Server};
 use mast_tests::influx::Influx;
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Client};
 use serde_json::json;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
+use std::time::Duration;
 
 #[test]
 fn an_influx_url_without_a_database_keeps_the_backlog_and_the_log_has_the_reason_of_a_rejection() {
@@ -115,4 +117,18 @@ fn an_oauth_endpoint_gets_a_user_agent_and_the_pause_that_it_asks_for() {
     broker.until("the next attempt", || api.get(PATH).ok()["last_error"].to_string().contains("Retry-After"));
     issuer.set_nonblocking(true).expect("a mode");
     assert!(issuer.accept().is_err());
+}
+
+#[test]
+fn requests_outgrow_the_default_window_while_influxdb_acknowledges_slowly() {
+    let server = Server::start(|_| Response { after: Duration::from_millis(800), ..Response::ok("") });
+    let url = server.url("/api/v3/write_lp?db=iot");
+    let (broker, api) =
+        started(json!({ "url": [url], "format": "influx", "topics": ["t"], "enabled": false }));
+    send_numbers(&broker, 8000, |_| "t".into());
+    sh(&broker, "mast connector enable c");
+    until_counts(&broker, &api, 8000, 0);
+    let sizes = Vec::from_iter(server.seen().iter().map(|request| request.body.lines().count()));
+    assert_eq!(sizes.iter().sum::<usize>(), 8000);
+    assert!(sizes.iter().any(|points| *points > 1000), "{sizes:?}");
 }

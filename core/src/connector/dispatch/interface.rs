@@ -16,6 +16,9 @@ pub struct Policy {
     pub retry_max_ms: u64,
     /// The most messages per second, including retries. 0: unlimited.
     pub rate: u32,
+    /// Whether the batches of [`Channel::Lanes`] and the session's window grow with the target's latency.
+    #[doc(hidden)]
+    pub follows_latency: bool,
     /// A mistake that the simulation must find. Only debug builds and the feature `planted` make it.
     #[doc(hidden)]
     pub bug: Option<DeliveryBug>,
@@ -23,7 +26,14 @@ pub struct Policy {
 
 impl Default for Policy {
     fn default() -> Policy {
-        Policy { timeout_ms: 15_000, retry_min_ms: 500, retry_max_ms: 30_000, rate: 0, bug: None }
+        Policy {
+            timeout_ms: 15_000,
+            retry_min_ms: 500,
+            retry_max_ms: 30_000,
+            rate: 0,
+            follows_latency: false,
+            bug: None,
+        }
     }
 }
 

@@ -87,6 +87,11 @@ impl Dispatcher {
         &self.policy
     }
 
+    /// The factor by which the session's window should grow.
+    pub(super) const fn window_scale(&self) -> u16 {
+        self.window.scale()
+    }
+
     /// The number of messages that have been pushed and not popped.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -8,6 +8,10 @@ use crate::time::Mono;
 const BURST_NANOS: u64 = 20_000_000;
 /// After an overload, the number of concurrent requests still doubles up to this.
 const MIN_THRESHOLD: usize = 4;
+/// The default batch and window suit a target that responds within this time. They grow in proportion for a slower one.
+const BASE_LATENCY_MS: u64 = 100;
+/// Keeps them within the range of their settings.
+const MAX_SCALE: u16 = 8;
 
 /// The batch size and concurrency. They shrink after a failure and grow with each success.
 #[derive(Debug)]
@@ -18,11 +22,13 @@ pub(super) struct Window {
     threshold: usize,
     /// The successes since `requests` last grew.
     successes: usize,
+    /// The factor by which latency has raised the limits.
+    scale: u16,
 }
 
 impl Default for Window {
     fn default() -> Window {
-        Window { batch: usize::MAX, requests: usize::MAX, threshold: usize::MAX, successes: 0 }
+        Window { batch: usize::MAX, requests: usize::MAX, threshold: usize::MAX, successes: 0, scale: 1 }
     }
 }
 
@@ -31,8 +37,16 @@ impl Window {
     pub fn limits(&self, channel: Channel) -> (usize, usize) {
         match channel {
             Channel::Pipeline { depth } => (1, self.requests.min(depth)),
-            Channel::Lanes { count, batch, .. } => (self.batch.min(batch), self.requests.min(count)),
+            // Its format has room for only one message.
+            Channel::Lanes { count, batch: 1, .. } => (1, self.requests.min(count)),
+            Channel::Lanes { count, batch, .. } => {
+                (self.batch.min(batch.saturating_mul(self.scale.into())), self.requests.min(count))
+            }
         }
+    }
+
+    pub const fn scale(&self) -> u16 {
+        self.scale
     }
 
     /// A request with this many messages has succeeded after `millis`.
@@ -46,6 +60,11 @@ impl Window {
             self.halve_batch(messages);
         } else if millis < policy.timeout_ms / 4 {
             self.batch = self.batch.max(2 * messages);
+            if policy.follows_latency {
+                // It at most doubles, because the latency may itself grow with the batch.
+                let most = MAX_SCALE.min(2 * self.scale);
+                self.scale = (millis / BASE_LATENCY_MS).clamp(1, most.into()) as u16;
+            }
         }
     }
 

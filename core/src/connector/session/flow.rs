@@ -19,6 +19,8 @@ pub(super) struct Flow {
     discarding: usize,
     /// The limit on [`Session::buffered`]. `None` without flow control.
     limit: Option<usize>,
+    /// The largest window that the target's latency has called for.
+    grown_window: u16,
     unwritten: usize,
     finished: u64,
 }
@@ -72,10 +74,27 @@ impl Session {
         self.flow.is_paused
     }
 
+    /// The most QoS 1 messages that may be pending.
+    pub(super) fn window(&self) -> u16 {
+        self.options.window.max(self.flow.grown_window)
+    }
+
+    /// Follows the target's latency. The window never has to shrink, because the buffer limit bounds the memory.
+    pub(super) fn grow_window(&mut self) {
+        let wanted = self.options.window.saturating_mul(self.dispatcher.window_scale());
+        if wanted <= self.window() || self.flow.limit.is_none() {
+            return;
+        }
+        self.flow.grown_window = wanted;
+        if !self.flow.is_paused {
+            WindowUpdate::Open(wanted).encode(&mut self.output);
+        }
+    }
+
     /// Asks the broker for messages, starting with those that [`Session::pause`] returned.
     pub fn resume(&mut self) {
         if core::mem::take(&mut self.flow.is_paused) {
-            WindowUpdate::Open(self.options.window.max(1)).encode(&mut self.output);
+            WindowUpdate::Open(self.window().max(1)).encode(&mut self.output);
         }
     }
 

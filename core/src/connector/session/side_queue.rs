@@ -156,7 +156,7 @@ impl Session {
     fn advance_release(&mut self, now: Mono, side: &mut Session) -> Option<Release> {
         let finished = self.side.finished?;
         let lag = self.side.last_ticket - finished;
-        let can_catch_up = side.dispatcher.failures() == 0 && lag <= self.options.window.into();
+        let can_catch_up = side.dispatcher.failures() == 0 && lag <= side.window().into();
         match self.side.release {
             None => {
                 let reachable = if can_catch_up { self.side.last_ticket } else { finished };

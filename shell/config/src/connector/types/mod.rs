@@ -124,9 +124,9 @@ section! {
         events: Vec<String> = "", Kind::List;
         /// HTTP, Kafka, NATS: the bare payload or a JSON envelope. `auto` is `json` for HTTP and `raw` otherwise. HTTP also has `jsoneachrow` for ClickHouse, `influx` for line protocol, and one format for each chat.
         format: Format = "auto", Kind::Choice(Format::WORDS);
-        /// All but MQTT: the most messages that are sent at once.
+        /// All but MQTT: the most messages that are sent at once. HTTP, Kafka, PostgreSQL: unless `batch` or `window` is set, both grow up to eightfold for a slow target.
         batch: usize = "500", Kind::Int { min: 1, max: 8192 };
-        /// The most messages that await the target's acknowledgement.
+        /// The most messages that await the target's acknowledgement. Its default can grow with `batch`.
         window: u16 = "1000", Kind::Int { min: 1, max: 8192 };
         /// The most messages per second that are sent to the target. 0: unlimited.
         rate: u32 = "0", Kind::Int { min: 0, max: 10_000_000 };
