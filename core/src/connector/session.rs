@@ -160,7 +160,7 @@ pub struct Session {
     max_packet: u32,
     retain_available: bool,
     max_qos: QoS,
-    /// The filters of the subscription changes that are not acknowledged. Only the first has been sent.
+    /// The filters of the subscription changes that are not acknowledged. Only one request is outstanding.
     changes: VecDeque<(String, Option<SubOptions>)>,
     output: Vec<u8>,
     pending: VecDeque<Delivery>,
@@ -282,6 +282,10 @@ impl Session {
                 Packet::SubAck(ack) | Packet::UnsubAck(ack) => {
                     let (filter, _) = self.changes.pop_front().ok_or(SessionError::Protocol)?;
                     let code = Reason(ack.codes.first().copied().unwrap_or_default());
+                    // Any further codes are for released slots, whose records do no harm if they remain.
+                    for _ in 1..ack.codes.len() {
+                        self.changes.pop_front().ok_or(SessionError::Protocol)?;
+                    }
                     self.send_change();
                     let is_optional =
                         self.dead_letters.subscribed(&filter, code) || self.slot_recorded(now, &filter, code);

@@ -126,7 +126,10 @@ impl Local {
             }
             Packet::Unsubscribe(request) => {
                 request.filters.iter().for_each(|filter| assert!(self.filters.remove(filter)));
-                responses.extend([0xB0, 4, 0xFF, 0xFF, 0, 0]);
+                let codes = vec![0; request.filters.iter().count()];
+                let ack =
+                    codec::SubAck { packet_id: request.packet_id, props: codec::Props::EMPTY, codes: &codes };
+                Packet::UnsubAck(ack).encode(Version::V5, responses).expect("a packet");
             }
             _ => {}
         }

@@ -202,7 +202,11 @@ fn good_messages_pass_hundreds_of_rejected_topics() {
         Server::start(|request| Response::with(if request.body.contains("t/bad") { 400 } else { 200 }, ""));
     let (broker, api) =
         started(json!({ "url": [server.url("/")], "topics": ["t/#"], "window": 100, "enabled": false }));
-    send_numbers(&broker, 500, |n| if n < 450 { format!("t/bad/{n}") } else { "t/good".into() });
+    send_numbers(&broker, 350, |n| if n < 300 { format!("t/bad/{n}") } else { "t/good".into() });
     sh(&broker, "mast connector enable c");
     broker.until("the good messages", || api.get(PATH).ok()["delivered"] == 50);
+    until_counts(&broker, &api, 50, 300);
+    broker.until("the topics' return", || broker.metric_sum("mast_connector_waiting_topics") == 0.0);
+    broker.client("").publish("t/good", "", 1);
+    until_counts(&broker, &api, 51, 300);
 }

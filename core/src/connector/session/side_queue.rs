@@ -54,7 +54,7 @@ pub(super) struct SideQueue {
 }
 
 impl SideQueue {
-    fn slot_of(&self, filter: &str) -> Option<u32> {
+    pub fn slot_of(&self, filter: &str) -> Option<u32> {
         let rest = filter.strip_prefix(&self.topic)?;
         if self.topic.is_empty() { None } else { rest.strip_prefix('/')?.parse().ok() }
     }

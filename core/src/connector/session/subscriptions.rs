@@ -1,8 +1,11 @@
-//! Changes a connector's subscriptions, one at a time.
+//! Changes a connector's subscriptions, one request at a time.
 
 use super::{Retained, SUBSCRIPTION_ID, Session, subscription_options};
 use crate::codec::{FiltersBuf, NamesBuf, Packet, Props, SubOptions, Subscribe, Unsubscribe, Version};
 use alloc::string::{String, ToString};
+
+/// Bounds the commit of one UNSUBSCRIBE.
+const MAX_UNSUBSCRIBE_BYTES: u32 = 4 << 10;
 
 impl Session {
     /// Subscribes to `wanted`, and unsubscribes from the rest of `existing`. With `retained`, a new subscription also
@@ -50,6 +53,19 @@ impl Session {
         }
     }
 
+    /// How many of the next changes release a held slot and fit into one packet. An outage can leave thousands, and a paused
+    /// session resumes only after the last.
+    fn releases_in_one_packet(&self) -> usize {
+        let max_bytes = self.max_packet.min(MAX_UNSUBSCRIBE_BYTES) as usize;
+        // The fixed header, packet ID and property length.
+        let mut bytes = 8;
+        let releases = self.changes.iter().take_while(|(filter, options)| {
+            bytes += 2 + filter.len();
+            options.is_none() && self.side.slot_of(filter).is_some() && bytes <= max_bytes
+        });
+        releases.count()
+    }
+
     pub(super) fn send_change(&mut self) {
         let Some((filter, options)) = self.changes.front() else { return };
         let (mut filters, mut names) = (FiltersBuf::new(), NamesBuf::new());
@@ -61,6 +77,9 @@ impl Session {
             }
             None => {
                 names.push(filter).unwrap_or_default();
+                for (further, _) in self.changes.iter().take(self.releases_in_one_packet()).skip(1) {
+                    names.push(further).unwrap_or_default();
+                }
                 Packet::Unsubscribe(Unsubscribe { packet_id, props, filters: names.as_names() })
             }
         };
