@@ -24,7 +24,10 @@ PATTERNS = (
     r"broker::cluster::damage::(a_damaged_node_waits|damage_to_any_one_file|two_lost_disks)",
     r"broker::connectors::databases::each_message_becomes_one_row",
     r"broker::cluster_store::failures::.*freezing",
-    r"broker::connectors::kafka::.*(three_brokers_store_each|a_thousand_partitions)",
+    r"broker::connectors::kafka::.*(three_brokers_store_each|a_thousand_partitions|the_side_queue_stores)",
+    r"broker::cluster::damage::an_operator_can_start_a_damaged_node_that_has",
+    r"broker::cluster::clocks::three_clocks",
+    r".*::a_sudden_slowdown_",
     # The simulation has these scenarios too.
     r"broker::cluster::pressure::(a_tenant_that_fills|trimming)",
     # Larger sizes and further topologies.
