@@ -70,6 +70,10 @@ fn peek_page(
     let is_done = is_last || has_enough || progress.further_pages >= MAX_FURTHER_PAGES;
     // Another read would hide a change of the filters from the session's own read.
     if is_done || !has_skipped || session.have_log_filters_changed() {
+        if has_skipped && !is_last && progress.queued.is_empty() {
+            // The rest of the log may hold queued messages, so an empty list could be wrong.
+            return Some(Answer::Busy);
+        }
         return shown(&mut cx.clients, id, &progress.bodies, &progress.queued);
     }
     progress.further_pages += 1;

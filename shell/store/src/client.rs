@@ -168,14 +168,16 @@ impl StoreClient {
     /// The position up to which [`StoreClient::peek_log`] reads.
     #[doc(hidden)]
     pub fn log_end(&self) -> Position {
-        Position::at(Partition(0), Seq(self.shared.head.load(Ordering::Acquire)))
+        Position::at(Partition(0), Seq(self.head()))
     }
 
     /// One page of the log and the position at which it ends; `None` on failure. It blocks on the disk.
     #[doc(hidden)]
     pub fn peek_log(&self, read: &LogRead) -> Option<(Vec<LogEntry>, Position)> {
-        let head = self.shared.head.load(Ordering::Acquire);
-        let (entries, _, upto) = super::reader::page(&self.shared, read, head, None).ok()?;
+        let (entries, _, upto) = super::reader::page(&self.shared, read, self.head(), None).ok()?;
+        if self.shared.index().has_failed() {
+            return None;
+        }
         Some((entries, Position::at(Partition(0), Seq(upto))))
     }
 

@@ -58,7 +58,8 @@ pub(super) fn add_gap(
         UncountedLoss::UpTo(end) if end > read.after => end.0.min(announced),
         _ => return Ok(result),
     };
-    Ok(match count_all(Measurement::QUEUED, shared, read, end)? {
+    // Connectors and groups also read the messages that only a history holds.
+    Ok(match count_all(Measurement::Count, shared, read, end)? {
         (0, false) => result,
         (0, true) => ReadResult::Page(LogPage { first: UncountedLoss::Nothing.encode(), ..page.clone() }),
         // The trim may have overtaken the read, so the page's messages are left to the next one.

@@ -155,8 +155,12 @@ async fn sizes_if_short(
             if load(held, SHORT) > 1.5 {
                 while reader.next(log, seq).await?.is_some() {}
             }
-            let so_far =
+            let mut so_far =
                 Amount { bytes: total.bytes + sizes.total.bytes, count: total.count + sizes.total.count };
+            // A count may be estimated, so all that it reads counts towards its bound.
+            if purpose == Measurement::QUEUED {
+                so_far.add(sizes.ignored);
+            }
             is_short = load(so_far, SHORT) <= 1.0
                 && (so_far.bytes < SLOW_LINK_BYTES || started.elapsed() < SHORT_TIME);
         }
