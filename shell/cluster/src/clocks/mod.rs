@@ -39,7 +39,7 @@ const NO_STREAM: u64 = 10059;
 const UNANSWERED: &str = "too few nodes have confirmed this node's clock; check that most core nodes are running, \
      and respond within two seconds";
 const DISPUTED: &str = "the running nodes' clocks disagree, and no majority says which is right; correct the wrong \
-     clock, or start the other core nodes";
+     clock, or start the other core nodes or another edge";
 
 /// A [`Vote`] as it is sent, with times in place of origins. Older versions send only the first two fields.
 #[derive(Default, Serialize, Deserialize)]
@@ -240,7 +240,10 @@ impl Clocks {
     async fn wait_for_majority(&self, link: &Component, mut reason: &'static str) {
         mast_base::warn!("waiting for the cluster: {reason}");
         let agreed = async {
-            loop {
+            for tick in 1.. {
+                if tick % TICKS_PER_DEPARTURE == 0 {
+                    lock(&self.agreement).forget_one();
+                }
                 link.not_ready(reason);
                 match self.compare().await {
                     Verdict::Agreed(_) => return,

@@ -33,10 +33,11 @@ impl Schedule {
     /// Ends the current verification, and returns the pause before the next.
     pub fn finish(&mut self) -> Duration {
         let finished = std::mem::take(self);
+        let usual_pause = INTERVAL.max(PAUSE_FACTOR * finished.last_reading);
         if finished.is_conclusive {
-            return INTERVAL.max(PAUSE_FACTOR * finished.last_reading);
+            return usual_pause;
         }
-        self.backoff = (2 * finished.backoff).clamp(SHORT_PAUSE, INTERVAL);
+        self.backoff = (2 * finished.backoff).clamp(SHORT_PAUSE, usual_pause);
         self.backoff.max(RETRY_FACTOR * finished.all_readings)
     }
 }
