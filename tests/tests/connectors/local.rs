@@ -179,12 +179,13 @@ fn assert_within_budget(broker: &Broker) {
     assert!(kibibytes <= 64 << 10, "{kibibytes} KiB");
 }
 
-/// `MAST_DELAYED_MESSAGES=1000000` runs it at full size.
+/// `MAST_DELAYED_MESSAGES=1000000` runs it at full size. With a release build as `MAST_BIN`, add `MAST_DELAYED_BUDGET_MIB=64`.
 #[test]
 fn delayed_messages_survive_crashes_within_the_memory_budget() {
     let count = rounds("MAST_DELAYED_MESSAGES", 10_000);
     // The code of an unoptimised build would fill the budget by itself. Its other memory must still fit into 64 MiB.
-    let budget = if cfg!(debug_assertions) { "192MiB" } else { "64MiB" };
+    let budget =
+        format!("{}MiB", rounds("MAST_DELAYED_BUDGET_MIB", if cfg!(debug_assertions) { 192 } else { 64 }));
     let mut broker = Broker::with(&format!(
         "[limits]\nmemory_budget = '{budget}'\n[offline]\napplication_clients = ['reader']"
     ));
