@@ -20,14 +20,11 @@ use mast_runtime::store_handle::StoreHandle;
 use std::io;
 use std::sync::Arc;
 use tokio::net::UnixStream;
-use tokio::sync::Semaphore;
 
 const PAGE_MESSAGES: u32 = 2048;
 const PAGE_BYTES: u32 = 256 << 10;
 /// No session has this ID, so a read leaves out the messages that were stored for particular sessions.
 const NO_SESSION: SessionUid = SessionUid(u64::MAX - 1);
-/// Bounds the threads and the memory that read ahead. Connectors take turns, a page at a time.
-static LOG_READS: Semaphore = Semaphore::const_new(2);
 
 fn unreadable_log() -> io::Error {
     io::Error::other("the backlog cannot be read")
@@ -97,14 +94,10 @@ impl OwnTenant for TenantAccess {
             now: Wall(0),
         };
         Box::pin(async move {
-            let turn = LOG_READS.acquire().await.map_err(io::Error::other)?;
             let page = match self.admin.control.store() {
                 StoreHandle::Own(store) => {
                     let store = store.clone();
-                    let peek = move || {
-                        let _turn = turn;
-                        store.peek_log(&read)
-                    };
+                    let peek = move || store.peek_log(&read);
                     tokio::task::spawn_blocking(peek).await.map_err(io::Error::other)?
                 }
                 StoreHandle::Shared(store) => {

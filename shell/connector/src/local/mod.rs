@@ -110,6 +110,9 @@ pub(super) async fn run(
         let counts = Vec::from_iter(plans.iter().map(|plan| *plan.as_ref().unwrap_or(&0)));
         let (outcomes, refusal) = outcomes_of(plans, &receipt);
         let finished = outcomes.len();
+        if connector.keys.latest {
+            newest.finish(&due[..finished]);
+        }
         if let Some(count) = counts.get(finished) {
             let earlier: usize = counts[..finished].iter().sum();
             stored.record(due[finished].id(), receipt.acks.iter().skip(earlier).take(*count).copied());
