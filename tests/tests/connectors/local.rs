@@ -276,6 +276,20 @@ fn apply_refuses_a_planned_cycle_before_it_changes_anything() {
 }
 
 #[test]
+fn a_dry_run_reports_a_cycle_with_a_stored_connector() {
+    let broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    sh(&broker, "mast connector create there url=local: topics=a to=b");
+    let spec = json!({"url": ["local:"], "topics": ["b"], "to": ["a"]});
+    let resources = json!([{"tenant": "default", "name": "back", "spec": spec}]);
+    for (dry_run, checked, is_refused) in [(true, false, true), (true, true, false), (false, true, true)] {
+        let request = json!({"kind": "connector", "resources": resources, "dry_run": dry_run, "cycles_checked": checked});
+        let outcomes = api.post("/api/v1/apply", &request).ok().to_string();
+        assert_eq!(outcomes.contains("in a cycle"), is_refused, "{request}: {outcomes}");
+    }
+}
+
+#[test]
 fn latest_copies_the_last_message_of_each_topic_without_retain() {
     const COUNT: usize = 1500;
     for broker in node_and_cluster("") {

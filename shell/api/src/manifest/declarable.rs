@@ -18,6 +18,8 @@ pub(super) struct Wanted<'a> {
     /// Its known keys, including the stored values of those that it keeps.
     pub spec: Spec,
     pub dry_run: bool,
+    /// The sender checks its whole plan for cycles of local connectors.
+    pub cycles_checked: bool,
 }
 
 impl Wanted<'_> {

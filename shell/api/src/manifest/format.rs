@@ -171,6 +171,9 @@ pub struct ApplyRequest {
     /// Only report the mistakes and changes. The resources' tenants need not exist yet.
     #[serde(default)]
     pub dry_run: bool,
+    /// The sender checks its whole plan for cycles of local connectors, so a dry run ignores the stored connectors.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cycles_checked: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

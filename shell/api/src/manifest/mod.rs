@@ -236,7 +236,13 @@ impl<T: Declarable> Step<T> {
                 if is_reader && let Some(keys) = drift::unvalidated(kind, &spec, before.as_ref()) {
                     break 'built Some(keys);
                 }
-                let wanted = Wanted { caller, resource, spec, dry_run: request.dry_run };
+                let wanted = Wanted {
+                    caller,
+                    resource,
+                    spec,
+                    dry_run: request.dry_run,
+                    cycles_checked: request.cycles_checked,
+                };
                 match T::build(&wanted, self.former.as_ref()).await {
                     Ok(object) => self.object = Some(object).filter(|object| !object.is_void(admin)),
                     // They may only follow from the missing secret.

@@ -77,10 +77,10 @@ impl Declarable for ConnectorObject {
         if former.is_none_or(|former| former.spec() != object.spec()) {
             connectors::check_destinations(caller, &object).await?;
         }
-        if !wanted.dry_run {
+        if !wanted.dry_run || !wanted.cycles_checked {
             check_local(&caller.admin, &object)?;
         } else if let Some(connector) = local_connector(&object) {
-            // Only the sender of a dry run knows which stored connectors stay.
+            // The sender knows which stored connectors stay, but not those of the configuration file.
             let config = caller.admin.control.config();
             connector.check_cycles(&config.connectors).map_err(|cycle| Mistakes::at("to", cycle))?;
         }

@@ -74,8 +74,11 @@ fn send(
     resources: Vec<Resource>,
     dry_run: bool,
 ) -> Result<Vec<Outcome>, Failure> {
-    let response =
-        job.client.send("POST", &format!("/api/v1/{route}"), &ApplyRequest { kind, resources, dry_run })?;
+    // A broker without local connectors refuses this field, so it is sent only with them.
+    let mut specs = resources.iter().filter_map(|resource| resource.spec.as_ref());
+    let cycles_checked = kind == Kind::Connector && specs.any(|spec| spec.contains_key("to"));
+    let request = ApplyRequest { kind, resources, dry_run, cycles_checked };
+    let response = job.client.send("POST", &format!("/api/v1/{route}"), &request)?;
     Ok(parse::<Applied>(&response)?.items)
 }
 
