@@ -105,7 +105,7 @@ impl Target {
         [policy.timeout_ms, policy.retry_min_ms, policy.retry_max_ms] =
             [keys.timeout, keys.retry_min, keys.retry_max].map(|time| time.as_millis() as u64);
         policy.rate = keys.rate;
-        let has_limit = self.connector.shown.iter().any(|(key, _)| matches!(*key, "batch" | "window"));
+        let has_limit = self.connector.is_set("batch") || self.connector.is_set("window");
         let sends_batches = matches!(
             self.connector.kind,
             ConnectorType::Http | ConnectorType::Kafka | ConnectorType::Postgres
