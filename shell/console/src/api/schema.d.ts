@@ -1736,6 +1736,7 @@ export interface components {
             items: components["schemas"]["ResourceOutcome"][];
         };
         ApplyRequest: {
+            cycles_checked?: boolean;
             dry_run?: boolean;
             kind: components["schemas"]["ResourceKind"];
             resources: components["schemas"]["Resource"][];
