@@ -27,9 +27,8 @@ class Contender:
     kind: type[Cluster]
 
 
-def measure(contender: Contender, port: int, seconds: float) -> dict[str, Result]:
+def measure(contender: Contender, mqload: Path, port: int, seconds: float) -> dict[str, Result]:
     """Runs each load once, on one fresh cluster."""
-    mqload, _ = programs.load_tools()
     # nats-server has only MQTT 3.1.1, and stores every QoS 1 message. mast stores those for persistent sessions.
     is_nats = contender.kind is NatsCluster
     results = {}
@@ -62,7 +61,9 @@ def main() -> int:
     parser.add_argument("--passes", type=int, default=5)
     parser.add_argument("--secs", type=float, default=3)
     parser.add_argument("--port", type=int, default=28400, help="first of 50 loopback ports")
+    parser.add_argument("--mqload", type=programs.executable, help="default: build it")
     arguments = parser.parse_args()
+    mqload = arguments.mqload or programs.load_tools()[0]
     contenders = [Contender("mast", arguments.mast, Cluster)]
     if arguments.baseline:
         contenders.append(Contender("Baseline", arguments.baseline, Cluster))
@@ -73,7 +74,7 @@ def main() -> int:
     has_failed = False
     for _ in range(arguments.passes):
         for contender in contenders:
-            for load, run in measure(contender, arguments.port, arguments.secs).items():
+            for load, run in measure(contender, mqload, arguments.port, arguments.secs).items():
                 if problem := invalid_because(run):
                     print(f"invalid run of {contender.name} at {load}: {problem}", file=sys.stderr)
                     has_failed = True
