@@ -76,8 +76,8 @@ fn the_check_recipe_diverts_invalid_payloads() {
         broker.client("").publish("raw/7", payload, 1);
         assert_eq!(invalid.message().text(), payload);
     }
-    broker.client("").publish("raw/7", r#"{"value": 1.5}"#, 1);
-    assert_eq!(next_line(&mut valid), r#"valid/7 {"value":1.5}"#);
+    broker.client("").publish("raw/7", r#"{"value": 1.5, "unit": "C"}"#, 1);
+    assert_eq!(next_line(&mut valid), r#"valid/7 {"value": 1.5, "unit": "C"}"#);
 }
 
 #[test]
@@ -106,6 +106,8 @@ fn the_offline_recipe_skips_a_device_that_has_returned() {
     broker.client("gone").disconnect();
     sh(&broker, "mast connector set offline delay=100ms");
     assert_eq!(alerts.message().topic, "offline/gone");
+    // The preview fails for a message that would become a dead letter.
+    sh(&broker, "mast connector preview offline --topic '$presence/gone' --payload ''");
 }
 
 #[test]
