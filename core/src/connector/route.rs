@@ -227,6 +227,12 @@ impl Routes {
         self.except(Direction::In).map(|route| &*route.local.filter)
     }
 
+    /// The filters of the outbound routes, as the target names them.
+    #[doc(hidden)]
+    pub fn renamed_filters(&self) -> impl Iterator<Item = &str> {
+        self.except(Direction::In).map(|route| &*route.remote.filter)
+    }
+
     /// The filters to subscribe to on the target, each with its QoS.
     pub fn remote_filters(&self) -> impl Iterator<Item = (&str, QoS)> {
         self.except(Direction::Out).map(|route| (&*route.remote.filter, route.qos.min(QoS::AtLeastOnce)))

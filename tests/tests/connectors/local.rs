@@ -130,11 +130,12 @@ fn visible_cycles_and_invalid_settings_are_refused() {
     run_recipe(&broker, "rename");
     for (settings, error) in [
         ("topics=a/b to=a/+", "c -> c"),
-        ("topics=devices/+ to=old/+", "c -> rename -> c"),
+        ("topics=devices/+ to=old/+ topic=payload", "c -> rename -> c"),
+        ("'topics=# out 1 a/ b/' 'to=ok/#'", "matches no copy"),
         ("topics=a", "filters that cover"),
         ("topics=a 'to=$SYS/#'", "does not start with $"),
-        ("topics=a to=b latest=true", "needs a delay"),
-        ("topics=a to=b username=ann", "does not apply"),
+        ("topics=a to=b topic=payload latest=true", "needs a delay"),
+        ("topics=a to=b topic=payload username=ann", "does not apply"),
     ] {
         assert_contains(
             &sh_fails(&broker, &format!("mast connector create c url=local: {settings}")),
@@ -263,7 +264,10 @@ fn apply_refuses_a_planned_cycle_before_it_changes_anything() {
     sh(&broker, "mkdir -p fleet/tenants");
     let declare = |numbers: std::ops::Range<usize>| {
         let table = |n: usize| {
-            format!("[connector.c{n}]\nurl = ['local:']\ntopics = ['t{n}']\nto = ['t{}']\n", (n + 1) % 6)
+            format!(
+                "[connector.c{n}]\nurl = ['local:']\ntopic = 'payload'\ntopics = ['t{n}']\nto = ['t{}']\n",
+                (n + 1) % 6
+            )
         };
         broker.write("fleet/tenants/default.toml", &String::from_iter(numbers.map(table)));
     };
@@ -281,8 +285,8 @@ fn apply_refuses_a_planned_cycle_before_it_changes_anything() {
 fn a_dry_run_reports_a_cycle_with_a_stored_connector() {
     let broker = Broker::start();
     let api = Api::bootstrap(&broker);
-    sh(&broker, "mast connector create there url=local: topics=a to=b");
-    let spec = json!({"url": ["local:"], "topics": ["b"], "to": ["a"]});
+    sh(&broker, "mast connector create there url=local: topics=a to=b topic=payload");
+    let spec = json!({"url": ["local:"], "topics": ["b"], "to": ["a"], "topic": "payload"});
     let resources = json!([{"tenant": "default", "name": "back", "spec": spec}]);
     for (dry_run, checked, is_refused) in [(true, false, true), (true, true, false), (false, true, true)] {
         let request = json!({"kind": "connector", "resources": resources, "dry_run": dry_run, "cycles_checked": checked});

@@ -56,6 +56,17 @@ fn check(connector: &Connector, problems: &mut Problems) {
     if let Err(problem) = connector.check_cycles([]) {
         problems.add("to", problem);
     }
+    if keys.topic.is_none() {
+        for filter in connector.routes.renamed_filters() {
+            if !keys.to.iter().any(|to| topic::overlap(to, filter)) {
+                problems.add(
+                    "to",
+                    format!("matches no copy on {filter:?}; change it, the route's prefixes or `topic`"),
+                );
+                return;
+            }
+        }
+    }
 }
 
 /// What a cycle does to the number of copies. The highest value among its connectors decides.
