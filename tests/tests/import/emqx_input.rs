@@ -50,11 +50,13 @@ fn bad_input_is_refused_with_its_name_and_cause() {
         (r#"(echo '[{"is_superuser":'; repeat [ 9999) > bad"#, "recursion limit"),
         ("truncate -s 1G bad", "larger than the limit"),
     ];
+    let misplaced_users = [("echo user_id,password > bad.csv", "pass it with --users")];
     for (arguments, cases) in [
         ("bad.tar.gz", &archives[..]),
         ("bad", &configurations),
         ("emqx.conf --acl bad", &acls),
         ("emqx.conf --users bad", &users),
+        ("bad.csv", &misplaced_users),
     ] {
         for (script, cause) in cases {
             sh(&broker, &format!("{TOOLS}; {script}"));

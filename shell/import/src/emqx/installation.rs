@@ -105,7 +105,13 @@ impl Installation {
                 "cluster.hocon" => Layer::Cluster,
                 _ => Layer::Main,
             };
-            layers.push((layer, parse(plan, &place, &bytes)));
+            let node = parse(plan, &place, &bytes);
+            if node.is_none() && [".csv", ".json"].iter().any(|end| name.to_ascii_lowercase().ends_with(end))
+            {
+                let note = "if this file lists users, pass it with --users, beside emqx.conf or an export";
+                plan.report.add(Outcome::Error, &place, "file", note);
+            }
+            layers.push((layer, node));
         }
         layers.sort_by_key(|(layer, _)| *layer);
         let has_main_file = layers.iter().any(|(layer, _)| *layer == Layer::Main);
