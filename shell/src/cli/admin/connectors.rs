@@ -328,7 +328,10 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
             let page: Page<Value> = job.client.read(&format!("{}/dead-letters", at(&name)))?;
             let total = page.total.unwrap_or(0);
             if !job.json && total > page.items.len() {
-                eprintln!("mast: showing the oldest {} of {total}", page.items.len());
+                eprintln!(
+                    "mast: showing {} of {total}; the others are erased, hidden from you or beyond the oldest 100",
+                    page.items.len()
+                );
             }
             job.table(page.items, &["time", "id", "topic", "size", "reason"])
         }
