@@ -285,6 +285,10 @@ pub(crate) fn take_page(
             cx.clients.dropped_of(id, Role::Receiver, Drop::StoreDamaged, &Lost::unseen(1, None));
         }
     }
+    let Some(session) = cx.clients.live_session(id) else { return };
+    // A connector's window holds thousands of messages, so it is searched once for the whole page.
+    let first = page.entries.iter().map(|entry| entry.seq.located()).min();
+    let in_flight = first.map(|first| session.window().copies_from(first)).unwrap_or_default();
     for entry in page.entries {
         let Some(session) = cx.clients.live_session(id) else { return };
         if session.receives_only_live(entry.message.stored_props()) {
@@ -293,8 +297,7 @@ pub(crate) fn take_page(
         let pos = entry.seq.located();
         let comes_as_overflow = !entry.spilled && session.feed().overflows(pos);
         let injected_bug = is_planted(Planted::DuplicateOnResume);
-        if comes_as_overflow || !injected_bug && session.window().inflight().iter().any(|e| e.is_copy_of(pos))
-        {
+        if comes_as_overflow || !injected_bug && in_flight.binary_search(&pos).is_ok() {
             continue;
         }
         let Some(grant) = grant_of(cx, id, &entry.message, entry.spilled, pos) else { continue };

@@ -6,6 +6,7 @@ use crate::session::feed::Source;
 use crate::store::position::{Partition, Seq};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use smallvec::SmallVec;
 
 /// The stage of an outbound QoS 1 or 2 exchange.
@@ -78,6 +79,14 @@ impl Default for DeliveryWindow {
 impl DeliveryWindow {
     pub const fn inflight(&self) -> &VecDeque<Inflight> {
         &self.inflight
+    }
+
+    /// The positions for which [`Inflight::is_copy_of`] holds, from `first` on, in ascending order.
+    pub fn copies_from(&self, first: (Partition, Seq)) -> Vec<(Partition, Seq)> {
+        let own = self.inflight().iter().filter(|entry| entry.source == Source::Log);
+        let mut positions = Vec::from_iter(own.filter_map(|entry| entry.pos).filter(|pos| *pos >= first));
+        positions.sort_unstable();
+        positions
     }
 
     pub const fn size(&self) -> u16 {
