@@ -30,7 +30,7 @@ def string(text: str) -> bytes:
 
 async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Allows every request. Only authorization is slow."""
-    with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
+    with contextlib.closing(writer), contextlib.suppress(OSError, EOFError, asyncio.CancelledError):
         while head := await reader.readuntil(b"\r\n\r\n"):
             length = re.search(rb"content-length: (\d+)", head.lower())
             await reader.readexactly(int(length[1]) if length else 0)
