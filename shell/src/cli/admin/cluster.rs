@@ -165,8 +165,13 @@ fn wait_for_cores(job: &Job) -> Result<Vec<NodeStatus>, Failure> {
 fn verify(job: &Job) -> Result<(), Failure> {
     let before = wait_for_cores(job)?;
     let started: Verification = parse(&job.client.send("POST", "/api/v1/cluster/verify", &())?)?;
-    let is_silent =
-        |node: &NodeStatus| node.view.state == NodeState::CutOff && started.cores.contains(&node.view.name);
+    let is_silent = |node: &NodeStatus| {
+        let name = &node.view.name;
+        let has_reported =
+            before.iter().any(|earlier| earlier.view.name == *name && earlier.health.replicas.is_some());
+        (node.view.state == NodeState::CutOff && started.cores.contains(name))
+            || (has_reported && node.health.replicas.is_none())
+    };
     let is_busy = |node: &NodeStatus| {
         matches!(node.health.replicas, Some(ReplicaState::Verifying | ReplicaState::CatchingUp))
     };
