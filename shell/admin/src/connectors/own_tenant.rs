@@ -11,7 +11,6 @@ use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
 use mast_core::store::port::{LogEntry, LogFilter, LogRead};
 use mast_core::store::position::{Partition, Position};
-use mast_core::time::Wall;
 use mast_core::timeline::Timeline;
 use mast_core::topic::RetainedCursor;
 use mast_nats::cluster_record::ORIGIN_FIELDS;
@@ -91,7 +90,7 @@ impl OwnTenant for TenantAccess {
             after: after.get(Partition(0)),
             max_entries: PAGE_MESSAGES,
             max_bytes: PAGE_BYTES,
-            now: Wall(0),
+            now: LogRead::WITH_EXPIRED,
         };
         Box::pin(async move {
             let page = match self.admin.control.store() {
