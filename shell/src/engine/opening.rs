@@ -124,6 +124,10 @@ pub(super) fn open_directory(
         options.trim.tenant_bytes = config.limits.max_offline_bytes_per_tenant;
     }
     let dir = config.data_dir.join("store");
+    // Makes room for recovery, during which nothing watches the budget.
+    if platform.owns_process() {
+        reclaim::release_code();
+    }
     let opened = platform.open_store(&dir, options, tenants, sinks);
     let (store, restored) = opened.map_err(|error| {
         let kind = match error {
