@@ -15,14 +15,31 @@ pub fn register(metrics: &Metrics, node: &str) {
     });
 }
 
-/// The addresses of the read-only, executable file mapping that contains `address`.
+/// The addresses of the code that contains `address`, with the constants and relocation tables before it.
 pub(super) fn mapping_of(address: usize) -> Option<std::ops::Range<usize>> {
-    std::fs::read_to_string("/proc/self/maps").ok()?.lines().find_map(|line| {
-        let (range, rest) = line.split_once(" r-xp ")?;
+    find_code(&std::fs::read_to_string("/proc/self/maps").ok()?, address)
+}
+
+/// Of the read-only data, only the start of the file is included. The loader has written to a later part.
+fn find_code(maps: &str, address: usize) -> Option<std::ops::Range<usize>> {
+    let mut head = 0..0;
+    let mut head_path = "";
+    for line in maps.lines() {
+        let Some((fields, path)) = line.split_once(" /") else { continue };
+        let (range, attributes) = fields.split_once(' ')?;
         let (start, end) = range.split_once('-')?;
-        let range = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
-        (rest.contains(" /") && range.contains(&address)).then_some(range)
-    })
+        let mut range = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
+        if attributes.starts_with("r--p 00000000 ") {
+            head = range;
+            head_path = path;
+        } else if attributes.starts_with("r-xp ") && range.contains(&address) {
+            if head_path == path && head.end == range.start {
+                range.start = head.start;
+            }
+            return Some(range);
+        }
+    }
+    None
 }
 
 /// Writes the process metrics. A value that cannot be read is omitted rather than reported as zero.
@@ -176,6 +193,20 @@ pub fn limit_resources() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn code_includes_the_start_of_its_file_but_no_relocated_data() {
+        let maps = "1000-2000 r--p 00000000 08:01 7 /mast\n\
+                    2000-3000 r-xp 00001000 08:01 7 /mast\n\
+                    3000-4000 r--p 00002000 08:01 7 /mast\n\
+                    4000-5000 r-xp 00003000 08:01 7 /mast\n\
+                    5000-6000 r--p 00000000 08:01 8 /other\n\
+                    6000-7000 r-xp 00000000 08:01 9 /library\n";
+        assert_eq!(find_code(maps, 0x2000), Some(0x1000..0x3000));
+        assert_eq!(find_code(maps, 0x3000), None);
+        assert_eq!(find_code(maps, 0x4000), Some(0x4000..0x5000));
+        assert_eq!(find_code(maps, 0x6000), Some(0x6000..0x7000));
+    }
 
     #[test]
     fn the_memory_budget_is_no_more_than_the_machine_has() {

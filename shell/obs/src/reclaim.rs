@@ -19,10 +19,10 @@ pub fn release_free_memory() {
     unsafe { mi_collect(true) }
 }
 
-/// Unmaps the pages of the program's code. Most were needed only at startup; the rest return from the page cache when they run.
+/// Unmaps the program's code and constants. Most pages were needed only at startup; the rest return from the page cache.
 pub fn release_code() {
     let Some(code) = super::process::mapping_of(release_code as *const () as usize) else { return };
-    // SAFETY: the mapping is read-only and comes from a file, so every page returns with the same content.
+    // SAFETY: the range comes from a file and was never writable, so every page returns with the same content.
     let released = unsafe { madvise(code.start as *mut _, code.len(), DISCARD) };
     // It fails for locked memory, which is meant to stay.
     released.unwrap_or_default();
