@@ -4,7 +4,8 @@
 use super::pages::{PageId, Pages};
 use std::collections::VecDeque;
 
-pub(super) const PER_PAGE: usize = 64;
+/// Each topic keeps room for this many sequences in memory, and each page about 24 bytes. Neither can be evicted.
+pub(super) const PER_PAGE: usize = 32;
 
 pub(super) type SeqPages = Pages<{ 8 * PER_PAGE }>;
 
