@@ -292,6 +292,7 @@ impl Blocks {
 
     /// The memory of the moved messages, with `more` of them.
     pub(super) fn moved_memory(&self, more: usize) -> usize {
-        (self.moved.len() + more) * (size_of::<Place>() + 16) + self.moved_history.len() * 16
+        // Ascending insertions leave the nodes of a B-tree half full.
+        (self.moved.len() + more) * 2 * size_of::<(u64, Place)>() + self.moved_history.len() * 16
     }
 }
