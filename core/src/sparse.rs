@@ -17,6 +17,14 @@ impl<T: 'static> Empty for Vec<T> {
 #[derive(Debug, Default)]
 pub(crate) struct Sparse<T>(Option<Box<T>>);
 
+impl<T> Sparse<T> {
+    /// Mutable access for a change that would leave an empty value as it is.
+    #[inline]
+    pub fn if_allocated(&mut self) -> Option<&mut T> {
+        self.0.as_deref_mut()
+    }
+}
+
 impl<T> From<T> for Sparse<T> {
     fn from(value: T) -> Self {
         Sparse(Some(Box::new(value)))

@@ -15,6 +15,7 @@ use crate::peer::GroupRef;
 use crate::peer::delivery::Delivery;
 use crate::session::qos0_backlog::Qos0Backlog;
 use crate::session::replays::ReplayPart;
+use crate::sparse::{Empty, Sparse};
 use crate::store::port::CommitResult;
 use crate::store::position::{EMBEDDED, Partition, Position, Seq};
 use alloc::collections::VecDeque;
@@ -67,6 +68,12 @@ pub(crate) struct Feed {
     /// The last logged message that was offered live. A large fan-out reaches its receivers in several steps,
     /// so this may be ahead of the shard's head.
     offered: Option<(Partition, Seq)>,
+    lag: Sparse<Lag>,
+}
+
+/// The state that a receiver needs only once it has fallen behind.
+#[derive(Debug, Default)]
+struct Lag {
     /// The latest message that the receiver is known to need from the log. It stays behind until it has read
     /// that far.
     due: Option<(Partition, Seq)>,
@@ -85,14 +92,17 @@ pub(crate) struct Feed {
     left_qos0: u64,
 }
 
-crate::field::fields! {
-    Feed {
-        pending, pending_bytes, pending_qos0, qos0_backlog, behind, read_pos, offered, due, overflows_from, reading, spills, waits,
-        left_qos0,
-    }
+impl Empty for Lag {
+    const EMPTY: &'static Lag =
+        &Lag { due: None, overflows_from: None, reading: None, spills: 0, waits: false, left_qos0: 0 };
 }
 
-/// The bit that stands for `topic` in `Feed::left_qos0`.
+crate::field::fields! {
+    Feed { pending, pending_bytes, pending_qos0, qos0_backlog, behind, read_pos, offered, lag }
+    Lag { due, overflows_from, reading, spills, waits, left_qos0 }
+}
+
+/// The bit that stands for `topic` in `Lag::left_qos0`.
 fn bit_of(topic: &str) -> u64 {
     1 << (foldhash::fast::FixedState::with_seed(0).hash_one(topic) % 64)
 }
@@ -179,40 +189,42 @@ impl Feed {
         self.read_pos.raise_to(position);
     }
 
-    pub const fn is_reading(&self) -> bool {
-        self.reading.is_some()
+    pub fn is_reading(&self) -> bool {
+        self.lag.reading.is_some()
     }
 
     /// Whether the next page should be read now. The queue must be below both limits.
     pub fn wants_page(&self, max_messages: usize, max_bytes: usize) -> bool {
         self.behind
-            && !self.waits
+            && !self.lag.waits
             && !self.is_reading()
             && !self.is_loaded(max_messages.max(1), max_bytes.max(1))
     }
 
     /// Records a read. The result of any earlier one will be ignored.
-    pub const fn begin_read(&mut self, op: OpId) {
-        self.reading = Some(op);
+    pub fn begin_read(&mut self, op: OpId) {
+        self.lag.reading = Some(op);
     }
 
     /// Ends the read `op`. Returns false if it was cancelled or replaced.
     pub fn end_read(&mut self, op: OpId) -> bool {
-        self.reading.take_if(|reading| *reading == op).is_some()
+        self.lag.reading.take_if(|reading| *reading == op).is_some()
     }
 
-    pub(super) const fn cancel_read(&mut self) {
-        self.reading = None;
+    pub(super) fn cancel_read(&mut self) {
+        if let Some(lag) = self.lag.if_allocated() {
+            lag.reading = None;
+        }
     }
 
     /// Records that a message is being appended to the log for this receiver only.
     pub fn begin_spill(&mut self) {
         debug_assert!(self.behind);
-        self.spills += 1;
+        self.lag.spills += 1;
     }
 
-    pub const fn is_spilling(&self) -> bool {
-        self.spills > 0
+    pub fn is_spilling(&self) -> bool {
+        self.lag.spills > 0
     }
 
     pub fn push(&mut self, queued: Queued) {
@@ -303,28 +315,28 @@ impl Feed {
 
     /// Records that the receiver has to read the message at `pos` from the log.
     pub fn leave_to_log(&mut self, pos: (Partition, Seq)) {
-        if self.due.is_none_or(|due| due.0 != pos.0 || due.1 < pos.1) {
-            self.due = Some(pos);
+        if self.lag.due.is_none_or(|due| due.0 != pos.0 || due.1 < pos.1) {
+            self.lag.due = Some(pos);
         }
     }
 
     /// Records that the receiver has to read a QoS 0 message on `topic` from the log.
     pub fn leave_qos0(&mut self, topic: &str) {
-        self.left_qos0 |= bit_of(topic);
+        self.lag.left_qos0 |= bit_of(topic);
     }
 
     /// Whether a QoS 0 message on `topic`, if sent now, could overtake one that is still unread
     /// [MQTT-4.6.0-5]. Hash collisions cause occasional false positives.
     pub fn may_overtake(&self, topic: &str) -> bool {
-        self.behind && self.left_qos0 != 0 && self.left_qos0 & bit_of(topic) != 0
+        self.behind && self.lag.left_qos0 != 0 && self.lag.left_qos0 & bit_of(topic) != 0
     }
 
     /// Starts spilling every new message, including logged ones.
     pub fn begin_overflow(&mut self, head: &Position) {
-        if self.overflows_from.is_none() {
-            let due = self.due.map_or(Seq(0), |(_, seq)| seq);
+        if self.lag.overflows_from.is_none() {
+            let due = self.lag.due.map_or(Seq(0), |(_, seq)| seq);
             let from = due.max(head.get(EMBEDDED)).max(self.read_pos.get(EMBEDDED));
-            self.overflows_from = Some((EMBEDDED, from));
+            self.lag.overflows_from = Some((EMBEDDED, from));
         }
     }
 
@@ -332,19 +344,19 @@ impl Feed {
     /// the original.
     pub fn overflows(&self, pos: (Partition, Seq)) -> bool {
         let (_, seq) = pos;
-        self.overflows_from.is_some_and(|(_, from)| seq > from)
+        self.lag.overflows_from.is_some_and(|(_, from)| seq > from)
     }
 
     /// The sequence after which logged messages [overflow](Feed::overflows).
     pub fn overflow_start(&self) -> Option<Seq> {
-        self.overflows_from.map(|(_, from)| from)
+        self.lag.overflows_from.map(|(_, from)| from)
     }
 
     /// Handles the result of a spill's append.
     pub fn end_spill(&mut self, result: &CommitResult) {
         debug_assert!(self.is_spilling());
-        self.spills = self.spills.saturating_sub(1);
-        self.waits = false;
+        self.lag.spills = self.lag.spills.saturating_sub(1);
+        self.lag.waits = false;
         if let CommitResult::Done { last } = result {
             self.leave_to_log((EMBEDDED, *last));
         }
@@ -353,19 +365,19 @@ impl Feed {
     /// Advances the read position to the end of a page. If the page made no progress while spills are in
     /// flight, reading pauses until one of them completes.
     pub fn page_ended(&mut self, upto: &Position) {
-        self.waits = self.spills > 0 && self.read_pos.covers_all(upto);
+        self.lag.waits = self.lag.spills > 0 && self.read_pos.covers_all(upto);
         self.read_pos.raise_to(upto);
     }
 
     /// Goes live again if the receiver has read all its logged messages. `head` is the position offered to
     /// all receivers.
     pub fn catch_up(&mut self, head: &Position) {
-        let read = self.due.is_none_or(|(partition, seq)| self.read_pos.covers(partition, seq));
-        if self.spills == 0 && read && self.read_pos.covers_all(head) {
+        let read = self.lag.due.is_none_or(|(partition, seq)| self.read_pos.covers(partition, seq));
+        if self.lag.spills == 0 && read && self.read_pos.covers_all(head) {
             self.behind = false;
-            self.due = None;
-            self.overflows_from = None;
-            self.left_qos0 = 0;
+            self.lag.due = None;
+            self.lag.overflows_from = None;
+            self.lag.left_qos0 = 0;
         }
     }
 
@@ -405,12 +417,12 @@ impl Feed {
             Some(last) if self.pending.iter().all(is_logged) => last,
             _ => return self.fall_behind(head),
         };
-        if self.due.is_none() {
+        if self.lag.due.is_none() {
             // It may have been offered ahead of the shard's head.
             self.leave_to_log(last);
         }
         for queued in self.pending.iter().filter(|queued| queued.qos == QoS::AtMostOnce) {
-            self.left_qos0 |= bit_of(queued.message.topic());
+            self.lag.left_qos0 |= bit_of(queued.message.topic());
         }
         self.cancel_read();
         self.rewind(head);
