@@ -25,6 +25,16 @@ impl<T> Sparse<T> {
     }
 }
 
+impl<T: Empty + PartialEq> Sparse<T> {
+    /// Sets the value. It allocates only if that changes it.
+    #[inline]
+    pub fn assign(&mut self, value: T) {
+        if **self != value {
+            **self = value;
+        }
+    }
+}
+
 impl<T> From<T> for Sparse<T> {
     fn from(value: T) -> Self {
         Sparse(Some(Box::new(value)))

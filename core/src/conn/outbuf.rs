@@ -4,6 +4,7 @@
 //! 432 against 524 ns at 1 KiB, and 1103 against 620 ns at 4 KiB.
 
 use crate::field::{Field, Sink, Source};
+use crate::sparse::{Empty, Sparse};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -19,16 +20,26 @@ pub struct OutBuf {
     small: Vec<u8>,
     /// Number of bytes of `small` already written.
     head: usize,
-    /// Shared blocks, each with the offset in `small` at which it is inserted, in order.
-    shared: VecDeque<(usize, Bytes)>,
-    shared_len: usize,
+    shared: Sparse<SharedBlocks>,
+}
+
+#[derive(Debug, Default)]
+struct SharedBlocks {
+    /// Each block with the offset in `OutBuf::small` at which it is inserted, in order.
+    blocks: VecDeque<(usize, Bytes)>,
+    /// Their total size in bytes.
+    len: usize,
+}
+
+impl Empty for SharedBlocks {
+    const EMPTY: &'static SharedBlocks = &SharedBlocks { blocks: VecDeque::new(), len: 0 };
 }
 
 impl OutBuf {
     /// Number of pending bytes.
     #[inline]
     pub fn len(&self) -> usize {
-        self.small.len() - self.head + self.shared_len
+        self.small.len() - self.head + self.shared.len
     }
 
     /// Number of pending bytes, excluding shared payloads.
@@ -43,7 +54,7 @@ impl OutBuf {
 
     /// The pending payloads that other connections may hold too.
     pub(crate) fn shared_blocks(&self) -> impl Iterator<Item = &[u8]> {
-        self.shared.iter().map(|(_, block)| &**block)
+        self.shared.blocks.iter().map(|(_, block)| &**block)
     }
 
     /// Whether no bytes are pending.
@@ -66,8 +77,8 @@ impl OutBuf {
 
     /// Appends a block without copying it.
     pub fn put_shared(&mut self, block: Bytes) {
-        self.shared_len += block.len();
-        self.shared.push_back((self.small.len(), block));
+        self.shared.len += block.len();
+        self.shared.blocks.push_back((self.small.len(), block));
     }
 
     /// The next chunks to write, at most `max`, in order.
@@ -79,7 +90,7 @@ impl OutBuf {
     pub fn for_chunks<'a>(&'a self, max: usize, mut f: impl FnMut(&'a [u8])) {
         let mut at = self.head;
         let mut given = 0;
-        for (offset, block) in &self.shared {
+        for (offset, block) in &self.shared.blocks {
             if given >= max {
                 return;
             }
@@ -104,25 +115,26 @@ impl OutBuf {
     /// Removes the first `n` bytes after they have been written.
     pub fn advance(&mut self, mut n: usize) {
         loop {
-            let until = self.shared.front().map_or(self.small.len(), |(offset, _)| *offset);
+            let until = self.shared.blocks.front().map_or(self.small.len(), |(offset, _)| *offset);
             let plain = (until - self.head).min(n);
             self.head += plain;
             n -= plain;
-            let Some((offset, block)) = self.shared.front_mut() else { break };
+            let Some(shared) = self.shared.if_allocated() else { break };
+            let Some((offset, block)) = shared.blocks.front_mut() else { break };
             if self.head < *offset {
                 break;
             }
             let cut = block.len().min(n);
             if cut < block.len() {
                 *block = block.slice(cut..);
-                self.shared_len -= cut;
+                shared.len -= cut;
                 break;
             }
             n -= cut;
-            self.shared_len -= cut;
-            self.shared.pop_front();
+            shared.len -= cut;
+            shared.blocks.pop_front();
         }
-        if self.head == self.small.len() && self.shared.is_empty() {
+        if self.head == self.small.len() && self.shared.blocks.is_empty() {
             self.small.clear();
             self.head = 0;
         } else if self.head >= 64 * 1024 && self.head * 2 >= self.small.len() {
@@ -134,7 +146,7 @@ impl OutBuf {
     fn compact(&mut self) {
         let cut = self.head;
         self.small.drain(..cut);
-        for (offset, _) in &mut self.shared {
+        for (offset, _) in &mut self.shared.blocks {
             *offset -= cut;
         }
         self.head = 0;
@@ -157,7 +169,7 @@ impl OutBuf {
 /// is unknown. See [`crate::redaction::parser::Stream::behind`].
 impl Field for OutBuf {
     fn put(&self, out: &mut Sink) {
-        let OutBuf { small, head, shared, shared_len: _ } = self;
+        let OutBuf { small, head, shared } = self;
         let whole = out.whole;
         whole.put(out);
         if !whole {
@@ -165,8 +177,8 @@ impl Field for OutBuf {
         }
         out.raw(small);
         head.put(out);
-        shared.len().put(out);
-        for (offset, block) in shared {
+        shared.blocks.len().put(out);
+        for (offset, block) in &shared.blocks {
             offset.put(out);
             out.raw(block);
         }
@@ -184,8 +196,8 @@ impl Field for OutBuf {
         buf.head = Field::take(from)?;
         for _ in 0..from.number()? {
             let (offset, block) = (Field::take(from)?, Bytes::copy_from_slice(from.raw()?));
-            buf.shared_len += block.len();
-            buf.shared.push_back((offset, block));
+            buf.shared.len += block.len();
+            buf.shared.blocks.push_back((offset, block));
         }
         Some(buf)
     }

@@ -96,7 +96,7 @@ pub(crate) struct Conn {
     /// The driver has stopped reading for its own reasons.
     unread: bool,
     /// Unprocessed input: an incomplete frame, or bytes received while processing was blocked. It starts at a packet.
-    hold: Vec<u8>,
+    hold: Sparse<Vec<u8>>,
     /// In a cluster, the position of its CONNECT in the store's order.
     arrived: Seq,
     /// The client has closed its side. The connection ends once `hold` is processed.
@@ -149,10 +149,10 @@ fn put_hold(conn: &Conn, out: &mut Sink) {
     put_stream(&conn.hold, Some(&mut Stream::new(conn.version, payloads)), out);
 }
 
-fn take_hold(from: &mut Source<'_>) -> Option<Vec<u8>> {
+fn take_hold(from: &mut Source<'_>) -> Option<Sparse<Vec<u8>>> {
     let mut hold = Vec::new();
     take_stream(from, &mut hold)?;
-    Some(hold)
+    Some(hold.into())
 }
 
 /// Identity, negotiated values and the parts that keep their own invariants.
@@ -302,7 +302,7 @@ impl Conn {
             dirty: false,
             paused: false,
             unread: false,
-            hold: Vec::new(),
+            hold: Sparse::default(),
             arrived: Seq(0),
             ended: false,
             fence: Fence::Open,
@@ -349,7 +349,7 @@ impl Conn {
         let flow_control = connect.props.auth_method().filter(|_| connector).map(Box::from);
         self.auth_method = admission.auth_method.clone().or(flow_control).map(Box::new);
         self.traffic.received(Packet::Connect(*connect).encoded_len(connect.version));
-        self.hold.clone_from(&admission.leftover);
+        self.hold.assign(admission.leftover.clone());
     }
 
     pub fn is_connecting(&self) -> bool {
@@ -419,7 +419,7 @@ impl Conn {
     }
 
     pub fn take_unprocessed(&mut self) -> Vec<u8> {
-        core::mem::take(&mut self.hold)
+        self.hold.if_allocated().map(core::mem::take).unwrap_or_default()
     }
 
     /// Returns the buffer from [`Conn::take_unprocessed`], of which the first `used` bytes were processed.
@@ -428,7 +428,7 @@ impl Conn {
         hold.drain(..used);
         // An idle connection holds no large buffer.
         if !self.is_closing() && (!hold.is_empty() || hold.capacity() <= HOLD_CAPACITY_KEPT) {
-            self.hold = hold;
+            *self.hold = hold;
         }
     }
 

@@ -1,5 +1,6 @@
 //! The timestamps behind a connection's timeouts: keep alive, incomplete packets and stalled output.
 
+use crate::sparse::{Empty, Sparse};
 use crate::time::{Mono, Now, Wall};
 
 /// The allowed silence per second of keep alive, in µs [MQTT-3.1.2-22].
@@ -14,23 +15,30 @@ pub(crate) struct Activity {
     last_seen: Mono,
     /// When the CONNECT was admitted.
     since: Wall,
+    stalls: Sparse<Stalls>,
+}
+
+/// The timestamps that only a slow connection needs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Stalls {
     /// When the current packet was first seen to be incomplete.
     partial_since: Option<Mono>,
     /// Since when pending output has made no progress.
     stalled_since: Option<Mono>,
 }
 
-crate::field::fields! { Activity { keep_alive_micros, last_seen, since, partial_since, stalled_since } }
+impl Empty for Stalls {
+    const EMPTY: &'static Stalls = &Stalls { partial_since: None, stalled_since: None };
+}
+
+crate::field::fields! {
+    Activity { keep_alive_micros, last_seen, since, stalls }
+    Stalls { partial_since, stalled_since }
+}
 
 impl Activity {
-    pub(super) const fn new(now: Now) -> Activity {
-        Activity {
-            keep_alive_micros: 0,
-            last_seen: now.mono,
-            since: now.wall,
-            partial_since: None,
-            stalled_since: None,
-        }
+    pub(super) fn new(now: Now) -> Activity {
+        Activity { keep_alive_micros: 0, last_seen: now.mono, since: now.wall, stalls: Sparse::default() }
     }
 
     pub(super) fn set_keep_alive(&mut self, secs: u16) {
@@ -60,20 +68,21 @@ impl Activity {
     }
 
     pub(super) fn wrote(&mut self, now: Mono, has_more: bool) {
-        self.stalled_since = has_more.then_some(now);
+        self.stalls.assign(Stalls { stalled_since: has_more.then_some(now), ..*self.stalls });
     }
 
     /// Returns whether a packet has been `incomplete` for `timeout_micros`. That is measured from the first such check,
     /// because the silence before it was allowed.
     pub(super) fn check_packet(&mut self, incomplete: bool, now: Mono, timeout_micros: u64) -> bool {
-        let since = self.partial_since.filter(|since| incomplete && self.last_seen <= *since);
-        self.partial_since = since.or(incomplete.then_some(now));
+        let since = self.stalls.partial_since.filter(|since| incomplete && self.last_seen <= *since);
+        self.stalls.assign(Stalls { partial_since: since.or(incomplete.then_some(now)), ..*self.stalls });
         since.is_some_and(|since| now.micros_since(since) >= timeout_micros)
     }
 
     /// Returns whether `pending` output has made no progress for `timeout_micros`.
     pub(super) fn check_output(&mut self, pending: bool, now: Mono, timeout_micros: u64) -> bool {
-        self.stalled_since = pending.then(|| self.stalled_since.unwrap_or(now));
-        self.stalled_since.is_some_and(|since| now.micros_since(since) >= timeout_micros)
+        let stalled_since = pending.then(|| self.stalls.stalled_since.unwrap_or(now));
+        self.stalls.assign(Stalls { stalled_since, ..*self.stalls });
+        stalled_since.is_some_and(|since| now.micros_since(since) >= timeout_micros)
     }
 }
