@@ -418,6 +418,12 @@ impl<T: Field + Default + PartialEq, const MARKER: u8> Field for Added<T, MARKER
     }
 }
 
+impl<T, const MARKER: u8> Added<T, MARKER> {
+    pub const fn new(value: T) -> Self {
+        Added(value)
+    }
+}
+
 impl<T, const MARKER: u8> From<T> for Added<T, MARKER> {
     fn from(value: T) -> Self {
         Added(value)

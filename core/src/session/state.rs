@@ -72,7 +72,7 @@ pub(crate) struct Session {
     /// Increases with each connection.
     epoch: u64,
     /// The state of the session's writes to the store.
-    stored: Stored,
+    stored: Sparse<Stored>,
     /// Keyed by the filter as the client sent it, including any `$share/…` prefix. Ordered for determinism.
     subscriptions: BTreeMap<Box<str>, Subscription>,
     /// Their estimated memory, or 0 after a snapshot, which omits it.
@@ -197,11 +197,11 @@ impl Session {
         &mut self.window
     }
 
-    pub const fn stored(&self) -> &Stored {
+    pub fn stored(&self) -> &Stored {
         &self.stored
     }
 
-    pub const fn stored_mut(&mut self) -> &mut Stored {
+    pub fn stored_mut(&mut self) -> &mut Stored {
         &mut self.stored
     }
 
@@ -284,7 +284,7 @@ impl Session {
             permissions: None,
             expiry_secs: 0,
             epoch: 0,
-            stored: Stored::default(),
+            stored: Sparse::default(),
             subscriptions: BTreeMap::new(),
             subscription_bytes: 0,
             shared_index: SharedIndex::default(),
@@ -367,12 +367,12 @@ impl Session {
     }
 
     /// Whether the session has a record, as far as this shard knows.
-    pub const fn is_stored(&self) -> bool {
+    pub fn is_stored(&self) -> bool {
         self.stored.revision().is_some()
     }
 
     /// Whether a CONNECT has to write the record.
-    pub const fn needs_record(&self) -> bool {
+    pub fn needs_record(&self) -> bool {
         self.persistent || self.will.is_some() || self.is_stored()
     }
 
@@ -454,7 +454,9 @@ impl Session {
         self.claims = login.claims;
         self.permissions = login.permissions;
         self.window.set_size(login.window);
-        self.stored.connected_at(login.arrival);
+        if login.arrival > self.stored.since() {
+            self.stored.connected_at(login.arrival);
+        }
         core::mem::replace(&mut self.will, login.will)
     }
 
@@ -605,7 +607,7 @@ impl Session {
 impl Session {
     /// Records that the stored cursor of a persistent session is out of date. Returns true if the session has to be added
     /// to the next flush.
-    pub const fn mark_cursor_moved(&mut self) -> bool {
+    pub fn mark_cursor_moved(&mut self) -> bool {
         self.persistent && self.stored.mark_moved()
     }
 

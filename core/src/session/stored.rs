@@ -9,6 +9,7 @@
 
 use crate::field::Added;
 use crate::invariant::DebugExpect;
+use crate::sparse::Empty;
 use crate::store::port::{CommitResult, Refusal};
 use crate::store::position::Seq;
 use crate::time::Mono;
@@ -48,6 +49,26 @@ pub(crate) struct Stored {
     /// Filters whose stored state is unknown and has to be rewritten.
     uncertain: Option<Box<UncertainFilters>>,
     removed: Option<Box<RemovedFilters>>,
+}
+
+impl Empty for Stored {
+    const EMPTY: &'static Stored = &Stored {
+        revision: None,
+        since: Seq(0),
+        deleted_at: Seq(0),
+        names_page: Added::new(false),
+        unsure: false,
+        version: 0,
+        reached: 0,
+        wanted: false,
+        writing: false,
+        moved: false,
+        leaving: false,
+        changed_offline: false,
+        retry_at: None,
+        uncertain: None,
+        removed: None,
+    };
 }
 
 /// The most removed filters whose records stay.
