@@ -343,14 +343,15 @@ impl Clients {
                 self.finish_front(id, Some(Drop::Expired));
                 continue;
             }
-            let (shared, parts) = (&next.message, next.message.parts());
+            if next.qos > QoS::AtMostOnce && !window.has_room() {
+                return;
+            }
+            let shared = &next.message;
+            let parts = shared.parts();
             // The topic's earlier messages may have been queued while the subscription had QoS 2.
             let is_lowered = parts.qos == QoS::ExactlyOnce && awaits_cursor;
             if (parts.retain || is_lowered) && next.qos < QoS::ExactlyOnce && window.is_reserving(parts.topic)
             {
-                return;
-            }
-            if next.qos > QoS::AtMostOnce && !window.has_room() {
                 return;
             }
             if conn.quota().limits_deliveries()

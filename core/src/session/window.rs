@@ -126,8 +126,10 @@ impl DeliveryWindow {
         self.inflight.get_mut(index)
     }
 
+    #[inline]
     pub fn remove(&mut self, index: usize) -> Option<Inflight> {
-        self.inflight.remove(index)
+        // Clients acknowledge in order, so the general removal is rarely needed.
+        if index == 0 { self.inflight.pop_front() } else { self.inflight.remove(index) }
     }
 
     pub fn retain(&mut self, keep: impl FnMut(&Inflight) -> bool) {
