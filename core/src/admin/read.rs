@@ -6,7 +6,6 @@ use crate::clients::Clients;
 use crate::context::Context;
 use crate::delivery::pages;
 use crate::effect::Effect;
-use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{SessionId, TenantId};
 use crate::pending::ops::{BacklogInMemory, Op};
 use crate::pending::retained_page::{Entries, Receiver};
@@ -84,14 +83,7 @@ pub(crate) fn count_backlog(
     let limits = quotas.offline_limits(&cx.clients, id);
     let limited = limits.when_full == WhenFull::DropOldest && !cx.clients.is_attached(id);
     let limit = Measurement::Limit { max_count: limits.max_messages, max_bytes: limits.max_bytes };
-    let measurement = if limited {
-        limit
-    } else if client.starts_with(CONNECTOR_PREFIX) {
-        // Unlike a client, a connector also reads the QoS 0 messages of a stream from the log.
-        Measurement::Count
-    } else {
-        Measurement::QUEUED
-    };
+    let measurement = if limited { limit } else { Measurement::Count };
     // Messages can move between memory and the log during the read, so both parts are counted from the same position.
     let session = cx.clients.session(id)?;
     let in_memory = BacklogInMemory {

@@ -163,13 +163,12 @@ impl ExpirySweep {
         }
         let expired = page.entries.iter().take_while(|entry| entry.message.is_expired(now)).count();
         for entry in &page.entries[..expired] {
-            // A message that is in flight was already sent to the client, so it does not count as dropped.
+            // A message that was never queued for the client, or is in flight, does not count as dropped.
             let pos = entry.seq.located();
-            if !cx
-                .clients
-                .session(id)
-                .is_some_and(|s| s.window().inflight().iter().any(|e| e.is_copy_of(pos)))
-            {
+            if !cx.clients.session(id).is_some_and(|s| {
+                s.receives_only_live(entry.message.stored_props())
+                    || s.window().inflight().iter().any(|e| e.is_copy_of(pos))
+            }) {
                 let lost = Lost::message(&entry.message, entry.message.qos);
                 cx.clients.dropped_of(id, Role::Receiver, Drop::Expired, &lost);
             }

@@ -9,4 +9,5 @@ pub(crate) mod pages;
 pub(crate) mod permissions;
 pub(crate) mod qos;
 pub(crate) mod restored_shares;
+pub(crate) mod scope;
 pub(crate) mod sharing;

@@ -192,6 +192,10 @@ impl Ops {
             .collect()
     }
 
+    pub fn get(&self, id: OpId) -> Option<&Op> {
+        self.slab.get(id.idx, id.generation).map(|(_, op)| op)
+    }
+
     pub fn is_authorization(&self, id: OpId) -> bool {
         matches!(
             self.slab.get(id.idx, id.generation),

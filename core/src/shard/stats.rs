@@ -4,6 +4,7 @@ use crate::authz::Denials;
 use crate::conn::Conn;
 use crate::group::memberships::Place;
 use crate::shard::Shard;
+use crate::store::partitioned::BacklogScope;
 use crate::sys::Counters;
 use crate::sys::drops::TenantDrops;
 use crate::topic;
@@ -42,6 +43,13 @@ impl Shard {
     #[doc(hidden)]
     pub fn log_needs(&self) -> Option<crate::store::needs::LogNeeds> {
         super::log_needs::collect(&self.cx, &self.groups, &self.discards)
+    }
+
+    /// The messages that the store has to count for a pending read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn backlog_scope(&self, op: crate::ids::OpId) -> BacklogScope {
+        crate::delivery::scope::of_session_read(&self.cx, &self.discards, op).unwrap_or(BacklogScope::All)
     }
 
     /// The shard's cumulative counters.

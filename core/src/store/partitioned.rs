@@ -144,11 +144,39 @@ pub enum Response {
     LowWater,
 }
 
+/// The logged messages that a reader receives, and can therefore lose. The released [`Read`] has no field for it, so the
+/// driver passes it to the store separately.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BacklogScope {
+    /// Without the messages that [only a history](crate::origin::Origin::is_history_only) holds. A client receives those
+    /// only live.
+    Queued,
+    /// Every message that matches, as for a group or a connector.
+    All,
+}
+
+impl BacklogScope {
+    pub(crate) fn of_session(client_id: &str) -> BacklogScope {
+        if client_id.starts_with(crate::identity::CONNECTOR_PREFIX) {
+            BacklogScope::All
+        } else {
+            BacklogScope::Queued
+        }
+    }
+
+    /// Whether it includes the messages that only a history holds.
+    #[must_use]
+    pub const fn includes_history_only(self) -> bool {
+        matches!(self, BacklogScope::All)
+    }
+}
+
 /// The purpose of a [`Query::Bound`] or [`Read::Bound`]. These released types carry it in their `max_count`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Measurement {
-    /// Counts all messages, for an operator. A cluster may estimate a long backlog.
+    /// Counts the reader's messages, for an operator. A cluster may estimate a long backlog.
     Count,
     /// Drops all messages.
     Purge,
@@ -161,15 +189,14 @@ impl Measurement {
     /// A limit that never applies. Without one, a cluster would read every message instead of counting.
     const COUNT: u64 = u32::MAX as u64;
 
-    /// Like [`Measurement::Count`], but only with the messages that a limit counts.
-    #[doc(hidden)]
-    pub const QUEUED: Measurement = Measurement::Limit { max_count: Self::COUNT - 1, max_bytes: u64::MAX };
-
-    /// Whether it includes the messages that only a history holds.
+    /// The messages that it measures for a reader with this scope.
     #[doc(hidden)]
     #[must_use]
-    pub const fn includes_history_only(self) -> bool {
-        !matches!(self, Measurement::Limit { .. })
+    pub const fn scope(self, reader: BacklogScope) -> BacklogScope {
+        match self {
+            Measurement::Count | Measurement::Purge => reader,
+            Measurement::Limit { .. } => BacklogScope::Queued,
+        }
     }
 
     /// A request's `max_count` and `max_bytes`.

@@ -5,6 +5,7 @@ use super::log::Log;
 use super::shared::CommitOrigin;
 use futures_util::future::BoxFuture;
 use mast_core::ids::{OpId, ShardIx, TenantId};
+use mast_core::store::partitioned::BacklogScope;
 use mast_core::store::port::{Read, Refusal, Write};
 use mast_core::store::position::Seq;
 use mast_core::tenant::limits::Limits;
@@ -19,7 +20,14 @@ use tokio::runtime::Handle;
 pub(super) trait Backend: Send + Sync {
     fn commit(&self, asker: CommitOrigin, writes: Vec<Write>) -> Result<(), Refusal>;
 
-    fn start_read(self: Arc<Self>, runtime: &Handle, shard: ShardIx, op: OpId, read: Read);
+    fn start_read(
+        self: Arc<Self>,
+        runtime: &Handle,
+        shard: ShardIx,
+        op: OpId,
+        read: Read,
+        scope: BacklogScope,
+    );
 
     fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes);
 

@@ -4,7 +4,7 @@ use mast_base::model::declared::{HistoryUse, StreamObject};
 use mast_base::shares::RecentRefusals;
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
-use mast_core::store::partitioned::Query;
+use mast_core::store::partitioned::{BacklogScope, Query};
 use mast_core::store::port::{Durability, Read, Refusal, Write};
 use mast_core::store::position::Position;
 use mast_core::tenant::limits::Limits;
@@ -91,9 +91,24 @@ impl StoreHandle {
     /// # Errors
     /// The store has shut down, and no event will follow.
     pub fn read(&self, shard: ShardIx, op: OpId, read: Read) -> Result<(), Refusal> {
+        self.read_scoped(shard, op, read, BacklogScope::All)
+    }
+
+    /// Like [`Self::read`], but the result counts only the messages in `scope` as waiting or lost.
+    ///
+    /// # Errors
+    /// The store has shut down, and no event will follow.
+    #[doc(hidden)]
+    pub fn read_scoped(
+        &self,
+        shard: ShardIx,
+        op: OpId,
+        read: Read,
+        scope: BacklogScope,
+    ) -> Result<(), Refusal> {
         match self {
-            StoreHandle::Own(store) => store.read(shard, op, with_gap_size(read)),
-            StoreHandle::Shared(store) => store.read(shard, op, read),
+            StoreHandle::Own(store) => store.read_scoped(shard, op, with_gap_size(read), scope),
+            StoreHandle::Shared(store) => store.read_scoped(shard, op, read, scope),
         }
     }
 

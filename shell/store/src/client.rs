@@ -10,6 +10,7 @@ use mast_base::model::declared::{HistoryUse, StreamObject};
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
 use mast_core::store::needs::LogNeeds;
+use mast_core::store::partitioned::BacklogScope;
 use mast_core::store::port::{Append, Durability, LogEntry, LogRead, Read, Refusal, Write};
 use mast_core::store::position::Seq;
 use mast_core::store::position::{Partition, Position};
@@ -111,7 +112,22 @@ impl StoreClient {
     /// # Errors
     /// The store is shut down: no event will come.
     pub fn read(&self, shard: ShardIx, op: OpId, read: Read) -> Result<(), Refusal> {
-        let queued = self.shared.reads.push(ReadRequest { shard, op, read });
+        self.read_scoped(shard, op, read, BacklogScope::All)
+    }
+
+    /// Like [`Self::read`], but the result counts only the messages in `scope` as waiting or lost.
+    ///
+    /// # Errors
+    /// The store has shut down, and no event will follow.
+    #[doc(hidden)]
+    pub fn read_scoped(
+        &self,
+        shard: ShardIx,
+        op: OpId,
+        read: Read,
+        scope: BacklogScope,
+    ) -> Result<(), Refusal> {
+        let queued = self.shared.reads.push(ReadRequest { shard, op, read, scope });
         if queued { Ok(()) } else { Err(Refusal::Unavailable) }
     }
 

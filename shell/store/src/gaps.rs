@@ -4,7 +4,7 @@ use crate::reader::select_for;
 use crate::shared::Shared;
 use mast_core::ids::ShardIx;
 use mast_core::store::notice::{Notices, StoreNotice};
-use mast_core::store::partitioned::{Measurement, Response, UncountedLoss};
+use mast_core::store::partitioned::{BacklogScope, Measurement, Response, UncountedLoss};
 use mast_core::store::port::{LogPage, LogRead, ReadResult, Refusal};
 use mast_core::store::position::{Position, Seq};
 
@@ -13,33 +13,33 @@ const ATTEMPTS: u32 = 3;
 
 /// The number of a read's messages up to `upto` that have left the index, and whether those are known to be all.
 pub(super) fn evicted(shared: &Shared, read: &LogRead, upto: u64) -> (u64, bool) {
-    evicted_for(Measurement::Count, shared, read, upto)
+    evicted_for(BacklogScope::All, shared, read, upto)
 }
 
-fn evicted_for(purpose: Measurement, shared: &Shared, read: &LogRead, upto: u64) -> (u64, bool) {
+fn evicted_for(scope: BacklogScope, shared: &Shared, read: &LogRead, upto: u64) -> (u64, bool) {
     let index = shared.index();
     index
         .tenants
         .slot_of(read.tenant)
-        .map_or((0, true), |slot| index.tenants.get(slot).evicted.count(purpose, read, upto))
+        .map_or((0, true), |slot| index.tenants.get(slot).evicted.count(scope, read, upto))
 }
 
 /// Like [`evicted`], but with the messages that are still in the index, even if they have expired.
 fn count_all(
-    purpose: Measurement,
+    scope: BacklogScope,
     shared: &Shared,
     read: &LogRead,
     upto: u64,
 ) -> Result<(u64, bool), Refusal> {
     let read = read.clone().with_expired();
     for _ in 0..ATTEMPTS {
-        let (gone, is_complete) = evicted_for(purpose, shared, &read, upto);
+        let (gone, is_complete) = evicted_for(scope, shared, &read, upto);
         let mut indexed = 0;
-        select_for(purpose, shared, &read, upto, Some(0), &mut |_| {
+        select_for(scope, shared, &read, upto, Some(0), &mut |_| {
             indexed += 1;
             true
         })?;
-        if evicted_for(purpose, shared, &read, upto).0 == gone {
+        if evicted_for(scope, shared, &read, upto).0 == gone {
             return Ok((gone + indexed, is_complete));
         }
     }
@@ -50,6 +50,7 @@ fn count_all(
 pub(super) fn add_gap(
     shared: &Shared,
     read: &LogRead,
+    scope: BacklogScope,
     announced: u64,
     result: ReadResult,
 ) -> Result<ReadResult, Refusal> {
@@ -58,8 +59,7 @@ pub(super) fn add_gap(
         UncountedLoss::UpTo(end) if end > read.after => end.0.min(announced),
         _ => return Ok(result),
     };
-    // Connectors and groups also read the messages that only a history holds.
-    Ok(match count_all(Measurement::Count, shared, read, end)? {
+    Ok(match count_all(scope, shared, read, end)? {
         (0, false) => result,
         (0, true) => ReadResult::Page(LogPage { first: UncountedLoss::Nothing.encode(), ..page.clone() }),
         // The trim may have overtaken the read, so the page's messages are left to the next one.
@@ -69,18 +69,19 @@ pub(super) fn add_gap(
     })
 }
 
-/// Adds the expired and trimmed messages before a measurement's cut to its drops, because the reader skips them too. A purge
-/// skips to the end.
+/// Counts all of the reader's messages before a measurement's cut as drops, including those that are expired, trimmed or
+/// ignored by the limit. A purge skips to the end.
 pub(super) fn add_skipped(
     shared: &Shared,
     read: &LogRead,
+    scope: BacklogScope,
     purpose: Measurement,
     mut result: ReadResult,
 ) -> Result<ReadResult, Refusal> {
     if let ReadResult::Bound { floor, upto, dropped, .. } = &mut result {
         let cut = if purpose == Measurement::Purge { *upto } else { *floor };
         if cut > read.after {
-            *dropped = count_all(purpose, shared, read, cut.0)?.0.max(*dropped);
+            *dropped = count_all(scope, shared, read, cut.0)?.0.max(*dropped);
         }
     }
     Ok(result)

@@ -107,6 +107,7 @@ impl ReadQueue {
 mod tests {
     use super::*;
     use mast_core::ids::{OpId, ShardIx, TenantId};
+    use mast_core::store::partitioned::BacklogScope;
     use mast_core::store::port::LogRead;
     use mast_core::store::position::{Partition, Seq};
     use mast_core::time::Wall;
@@ -129,7 +130,8 @@ mod tests {
         let queue = ReadQueue::default();
         let scans = (0..100).map(|_| Read::Bound { read: log_read(1), max_count: 1, max_bytes: 1 });
         for (idx, read) in (0..).zip(scans.chain((0..20).map(|_| Read::Log(log_read(tenant))))) {
-            assert!(queue.push(ReadRequest { shard: ShardIx(0), op: OpId { idx, generation: 0 }, read }));
+            let op = OpId { idx, generation: 0 };
+            assert!(queue.push(ReadRequest { shard: ShardIx(0), op, read, scope: BacklogScope::All }));
         }
         let order: Vec<_> = std::iter::from_fn(|| queue.take()).map(|request| request.op.idx).collect();
         let (scans, pages): (Vec<u32>, Vec<u32>) = order.iter().partition(|idx| **idx < 100);

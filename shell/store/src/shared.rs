@@ -12,6 +12,7 @@ use mast_base::sync::lock;
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::key::Key;
 use mast_core::store::notice::Notices;
+use mast_core::store::partitioned::BacklogScope;
 use mast_core::store::port::{CommitResult, Committed, Durability, Read, ReadResult, Refusal, Write};
 use mast_core::tenant::registry::Registry;
 use std::collections::VecDeque;
@@ -105,6 +106,7 @@ pub struct ReadRequest {
     pub(super) shard: ShardIx,
     pub(super) op: OpId,
     pub(super) read: Read,
+    pub(super) scope: BacklogScope,
 }
 
 /// A record to be moved: its sequence and body.

@@ -21,7 +21,6 @@ fn fill(broker: &Broker) -> Api {
 }
 
 #[test]
-#[ignore = "fails: a read does not tell the store whether its reader receives these messages, so all 602 are counted"]
 fn stream_qos0_is_not_counted_as_trimmed_from_a_queue() {
     let broker = Broker::with("[node]\nshards = 1\n[offline]\nmax_age = '1s'\n[store]\nmin_age = '0s'\n");
     let api = fill(&broker);
@@ -37,5 +36,29 @@ fn stream_qos0_neither_lengthens_nor_hides_a_queue() {
         let api = fill(&broker);
         broker.until("the queue's length", || api.get(SESSION).ok()["queued"] == 2);
         assert_eq!(api.get(&format!("{SESSION}/queue")).items("topic"), ["m/1", "m/1"]);
+    }
+}
+
+#[test]
+fn stream_qos0_is_counted_when_a_group_limit_skips_it() {
+    for broker in node_and_cluster("") {
+        let api = Api::bootstrap(&broker);
+        api.run(&["stream", "create", "s", "m/#"]);
+        api.run(&["group", "create", "g", "m/#"]);
+        let mut writer = broker.client("writer");
+        // These fill the group's memory, so that the later ones are only in the log.
+        publish_many(&mut writer, 1500, |_, id| publish("m/1", id, "command"));
+        for _ in 0..50 {
+            writer.publish("m/1", "reading", 0);
+        }
+        let backlog = || api.get("/api/v1/tenants/default/groups/g").ok()["backlog"].clone();
+        broker.until("the backlog", || backlog() == 1550);
+        for _ in 0..3 {
+            writer.publish("m/1", "command", 1);
+        }
+        broker.until("the last commands", || backlog() == 1553);
+        api.run(&["group", "set", "g", "--max-messages", "1"]);
+        broker.until("the count", || broker.dropped("offline_limit") >= 1552.0);
+        assert_eq!(broker.dropped("offline_limit"), 1552.0);
     }
 }

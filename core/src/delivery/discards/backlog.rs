@@ -8,7 +8,7 @@ use crate::message::QoS;
 use crate::session::feed::Source;
 use crate::session::{Session, Subscription};
 use crate::store::needs::LogNeeds;
-use crate::store::partitioned::ALL_TOPICS;
+use crate::store::partitioned::{ALL_TOPICS, BacklogScope};
 use crate::store::port::{LogEntry, LogFilter, LogRead, Read};
 use crate::store::position::{EMBEDDED, Position, Seq};
 use crate::store::reads::{Page, Reader};
@@ -121,6 +121,10 @@ impl Backlog {
         self.tenant
     }
 
+    pub fn scope(&self) -> BacklogScope {
+        BacklogScope::of_session(&self.client_id)
+    }
+
     /// The count needs nothing from the log up to this position.
     pub const fn floor(&self) -> &Position {
         &self.from
@@ -206,7 +210,7 @@ impl Backlog {
     fn contains(&self, entry: &LogEntry) -> bool {
         let has_copy = !entry.spilled && self.overflow_start.is_some_and(|start| entry.seq > start);
         let is_only_live = crate::origin::is_history_only(entry.message.stored_props())
-            && !self.client_id.starts_with(crate::identity::CONNECTOR_PREFIX);
+            && !self.scope().includes_history_only();
         !has_copy
             && !is_only_live
             && self.was_unsent(entry.seq)

@@ -81,6 +81,11 @@ impl Discards {
             .filter(|backlog| backlog.has_unread())
     }
 
+    /// The backlog of the pending [`Op::Discarded`].
+    pub const fn reading(&self) -> Option<&Backlog> {
+        self.reading.as_ref()
+    }
+
     fn of_session(&self, cx: &Context, session: &Session, cause: Cause) -> Backlog {
         let ended = session.durable_subscriptions();
         Backlog::new(&cx.clients, session, cause, in_memory(session), ended, &self.announced)

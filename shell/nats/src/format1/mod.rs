@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use mast_base::sync::lock;
 use mast_base::task;
 use mast_core::ids::{OpId, ShardIx, TenantId};
+use mast_core::store::partitioned::BacklogScope;
 use mast_core::store::port::{Read, Refusal, Restored, Write};
 use mast_core::store::position::Seq;
 use mast_core::tenant::limits::Limits;
@@ -117,7 +118,7 @@ impl Backend for SingleStream {
         self.0.push(Request { asker, writes })
     }
 
-    fn start_read(self: Arc<Self>, runtime: &Handle, shard: ShardIx, op: OpId, read: Read) {
+    fn start_read(self: Arc<Self>, runtime: &Handle, shard: ShardIx, op: OpId, read: Read, _: BacklogScope) {
         task::spawn_on(runtime, reader::serve(Arc::clone(&self.0), shard, op, read));
     }
 

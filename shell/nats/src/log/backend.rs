@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use mast_base::sync::lock;
 use mast_base::task;
 use mast_core::ids::{OpId, ShardIx, TenantId};
+use mast_core::store::partitioned::BacklogScope;
 use mast_core::store::port::{Read, Refusal, Write};
 use mast_core::store::position::Seq;
 use mast_core::tenant::limits::Limits;
@@ -24,8 +25,15 @@ impl Backend for Log {
         Log::commit(self, asker, writes)
     }
 
-    fn start_read(self: Arc<Self>, runtime: &Handle, shard: ShardIx, op: OpId, read: Read) {
-        task::spawn_on(runtime, self.read(shard, op, read));
+    fn start_read(
+        self: Arc<Self>,
+        runtime: &Handle,
+        shard: ShardIx,
+        op: OpId,
+        read: Read,
+        scope: BacklogScope,
+    ) {
+        task::spawn_on(runtime, self.read(shard, op, read, scope));
     }
 
     fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {

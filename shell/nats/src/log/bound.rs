@@ -13,7 +13,7 @@ use super::{Log, pack};
 use crate::api::ApiError;
 use futures_util::future::try_join_all;
 use mast_core::origin::{self, Origin};
-use mast_core::store::partitioned::{Measured, Measurement};
+use mast_core::store::partitioned::{BacklogScope, Measured, Measurement};
 use mast_core::store::port::{LogEntry, LogRead};
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::time::Wall;
@@ -48,10 +48,19 @@ struct Counted {
     received: Wall,
 }
 
-fn is_ignored(entry: &LogEntry, purpose: Measurement) -> bool {
-    !purpose.includes_history_only()
-        && !entry.spilled
-        && origin::is_history_only(entry.message.stored_props())
+/// Decides which messages a measurement counts.
+#[derive(Clone, Copy)]
+struct Counting {
+    purpose: Measurement,
+    reader: BacklogScope,
+}
+
+impl Counting {
+    fn ignores(self, entry: &LogEntry) -> bool {
+        !self.purpose.scope(self.reader).includes_history_only()
+            && !entry.spilled
+            && origin::is_history_only(entry.message.stored_props())
+    }
 }
 
 /// The messages in a range of one partition.
@@ -63,15 +72,17 @@ struct Sizes {
     ignored: Amount,
     /// Runs of messages that were deleted or not read, each as a sequence at or after its end, and its message count.
     skipped: Vec<(Seq, u64)>,
-    /// The number of deleted or expired messages after the last one that was read.
+    /// The number of the reader's deleted, expired or ignored messages after the last of `messages`.
     trimmed: u64,
 }
 
 impl Sizes {
-    fn add(&mut self, found: &Found, now: Wall, purpose: Measurement) {
+    fn add(&mut self, found: &Found, now: Wall, counting: Counting) {
         self.trimmed += found.trimmed;
         let Some(entry) = &found.entry else { return };
-        if is_ignored(entry, purpose) {
+        if counting.ignores(entry) {
+            // It takes no room in the limit, but a cut after it makes this reader lose it.
+            self.trimmed += u64::from(counting.reader.includes_history_only());
             self.ignored.add(Amount { bytes: entry.message.size() as u64, count: 1 });
             return;
         }
@@ -115,12 +126,12 @@ async fn sizes(
     read: &LogRead,
     after: Seq,
     upto: Seq,
-    purpose: Measurement,
+    counting: Counting,
 ) -> Result<Sizes, ApiError> {
     let mut reader = Reader::new(log, read, after, true)?;
     let mut sizes = Sizes::default();
     while let Some(found) = reader.next(log, upto).await? {
-        sizes.add(&found, read.now, purpose);
+        sizes.add(&found, read.now, counting);
     }
     Ok(sizes)
 }
@@ -131,7 +142,7 @@ async fn sizes_if_short(
     log: &Log,
     read: &LogRead,
     ranges: &[(Seq, Seq)],
-    purpose: Measurement,
+    counting: Counting,
 ) -> Result<(Vec<Sizes>, bool), ApiError> {
     // Pages include expired messages, so that the session can count them.
     let with_expired = read.clone().with_expired();
@@ -146,7 +157,7 @@ async fn sizes_if_short(
         let mut is_short = true;
         while is_short && let Some((seq, found)) = reader.peek(log, last, upto).await? {
             last = seq;
-            sizes.add(found, read.now, purpose);
+            sizes.add(found, read.now, counting);
             held.add(Amount {
                 bytes: found.entry.as_ref().map_or(0, |entry| entry.message.size() as u64),
                 count: 1,
@@ -158,7 +169,7 @@ async fn sizes_if_short(
             let mut so_far =
                 Amount { bytes: total.bytes + sizes.total.bytes, count: total.count + sizes.total.count };
             // A count may be estimated, so all that it reads counts towards its bound.
-            if purpose == Measurement::QUEUED {
+            if counting.purpose == Measurement::Count {
                 so_far.add(sizes.ignored);
             }
             is_short = load(so_far, SHORT) <= 1.0
@@ -240,8 +251,8 @@ async fn tail(
     upto: Seq,
     start: Sizes,
     limit: Amount,
+    counting: Counting,
 ) -> Result<Sizes, ApiError> {
-    let purpose = Measurement::decode(limit.count, limit.bytes);
     let (all, all_lost) = estimate(log, read, after).await?;
     // `rest` is the estimate for the tail after `low`.
     let mut low = after;
@@ -263,17 +274,20 @@ async fn tail(
         }
     }
     let known = start.messages.last().map_or(after, |message| message.seq);
-    let read_rest = async move { Ok(start.followed_by(sizes(log, read, known, upto, purpose).await?)) };
+    let read_rest = async move { Ok(start.followed_by(sizes(log, read, known, upto, counting).await?)) };
     if low <= known {
         return read_rest.await;
     }
-    let mut end = sizes(log, read, low, upto, purpose).await?;
+    let mut end = sizes(log, read, low, upto, counting).await?;
     // The estimate was too high: the tail fits, so the cut may lie before it.
     if load(end.total, limit) <= 1.0 {
         return read_rest.await;
     }
-    let all = without_ignored(all, std::slice::from_ref(&end));
-    end.skipped.push((low, (all.count + all_lost).saturating_sub(end.total.count + rest.1)));
+    let count = match counting.reader {
+        BacklogScope::Queued => without_ignored(all, std::slice::from_ref(&end)).count,
+        BacklogScope::All => all.count.saturating_sub(end.ignored.count),
+    };
+    end.skipped.push((low, (count + all_lost).saturating_sub(end.total.count + rest.1)));
     Ok(end)
 }
 
@@ -328,18 +342,19 @@ pub(super) async fn measure(
     read: &LogRead,
     from: &Position,
     limit: Amount,
+    reader: BacklogScope,
 ) -> Result<Measured, ApiError> {
-    let purpose = Measurement::decode(limit.count, limit.bytes);
+    let counting = Counting { purpose: Measurement::decode(limit.count, limit.bytes), reader };
     let upto = log.head();
     let ranges = ranges(from, &upto);
     let mut partitions = Vec::new();
     let mut is_short = true;
     if limit == UNLIMITED {
         for &(after, upto) in &ranges {
-            partitions.push(sizes(log, read, after, upto, purpose).await?);
+            partitions.push(sizes(log, read, after, upto, counting).await?);
         }
     } else {
-        (partitions, is_short) = sizes_if_short(log, read, &ranges, purpose).await?;
+        (partitions, is_short) = sizes_if_short(log, read, &ranges, counting).await?;
     }
     if !is_short {
         let mut total = Amount::default();
@@ -361,7 +376,7 @@ pub(super) async fn measure(
         let tails = ranges
             .into_iter()
             .zip(partitions)
-            .map(|((after, upto), start)| tail(log, read, after, upto, start, limit));
+            .map(|((after, upto), start)| tail(log, read, after, upto, start, limit, counting));
         partitions = try_join_all(tails).await?;
     }
     let layout = log.catalog.layout.borrow().clone();

@@ -9,7 +9,7 @@ use crate::link::on_behalf_of;
 use futures_util::future::BoxFuture;
 use mast_base::sync::lock;
 use mast_core::ids::{OpId, ShardIx, TenantId};
-use mast_core::store::partitioned::{HistoryReader, Query, Response};
+use mast_core::store::partitioned::{BacklogScope, HistoryReader, Query, Response};
 use mast_core::store::port::{LogEntry, LogPage, LogRead, Read, ReadResult, Refusal};
 use mast_core::store::position::{Position, Seq};
 use std::sync::Arc;
@@ -63,9 +63,12 @@ impl Log {
         Box::pin(async move { Some(sessions::lookup(self, tenant, client).await.ok()?.1) })
     }
 
-    pub(super) async fn read(self: Arc<Log>, shard: ShardIx, op: OpId, read: Read) {
-        let result =
-            self.queries.progress.limit(on_behalf_of(bulk_reader(&read), self.respond(shard, read))).await;
+    pub(super) async fn read(self: Arc<Log>, shard: ShardIx, op: OpId, read: Read, scope: BacklogScope) {
+        let result = self
+            .queries
+            .progress
+            .limit(on_behalf_of(bulk_reader(&read), self.respond(shard, read, scope)))
+            .await;
         if let Err(error @ ApiError::Refused { .. }) = &result {
             mast_base::warn!(%error, "store: a read failed");
         }
@@ -94,7 +97,7 @@ impl Log {
         self.state.registry.load().name(tenant).map(str::to_owned).ok_or_else(ApiError::unknown_tenant)
     }
 
-    async fn respond(&self, shard: ShardIx, read: Read) -> Result<ReadResult, ApiError> {
+    async fn respond(&self, shard: ShardIx, read: Read, scope: BacklogScope) -> Result<ReadResult, ApiError> {
         let query = match read {
             Read::Barrier => return self.barrier(self.barriers.wait()).await,
             Read::Client { tenant, client, at_least } => {
@@ -143,7 +146,8 @@ impl Log {
             }
             Query::Seek { read, since } => history::seek(self, &read, since).await?,
             Query::Bound { read, from, max_count, max_bytes } => Response::Bound(
-                bound::measure(self, &read, &from, Amount { bytes: max_bytes, count: max_count }).await?,
+                bound::measure(self, &read, &from, Amount { bytes: max_bytes, count: max_count }, scope)
+                    .await?,
             ),
             Query::At { read, seqs } => {
                 return Ok(ReadResult::Page(LogPage {

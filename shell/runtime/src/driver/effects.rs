@@ -178,7 +178,8 @@ impl Driver {
     }
 
     fn read(&mut self, op: OpId, read: Read) {
-        if let Err(refusal) = self.store.read(self.setup.shard, op, read) {
+        let scope = self.shard.backlog_scope(op);
+        if let Err(refusal) = self.store.read_scoped(self.setup.shard, op, read, scope) {
             let failed = ReadResult::Failed(refusal);
             let now = self.now();
             self.page_reads.finished(op);

@@ -3,7 +3,7 @@
 //! The store knows no subscriptions, so it keeps the sequences by topic. A checkpoint stores them too.
 
 use mast_core::ids::SessionUid;
-use mast_core::store::partitioned::Measurement;
+use mast_core::store::partitioned::BacklogScope;
 use mast_core::store::port::LogRead;
 use mast_core::store::position::Partition;
 use mast_core::topic::matches;
@@ -163,7 +163,7 @@ impl Evicted {
     }
 
     /// How many messages up to `upto` a read has lost, and whether those are known to be all.
-    pub fn count(&self, purpose: Measurement, read: &LogRead, upto: u64) -> (u64, bool) {
+    pub fn count(&self, scope: BacklogScope, read: &LogRead, upto: u64) -> (u64, bool) {
         let reader = read.spill_of.map(name_of_reader);
         let mut starts = BTreeMap::from_iter(reader.as_deref().map(|name| (name, 0)));
         let mut visits = read.filters.iter().flat_map(|own| {
@@ -182,7 +182,7 @@ impl Evicted {
         let mut count = 0;
         for (topic, start) in starts {
             let runs = self.topics.get(topic).into_iter().flatten();
-            for run in runs.filter(|run| !run.is_history_only || purpose.includes_history_only()) {
+            for run in runs.filter(|run| !run.is_history_only || scope.includes_history_only()) {
                 count += run.count_up_to(upto).saturating_sub(run.count_up_to(start.max(read.after.0)));
             }
         }
@@ -209,14 +209,14 @@ mod tests {
         (1..=200_000).for_each(|seq| evicted.insert(["a/0", "a/1"][seq as usize % 2], seq, false));
         assert!(evicted.bytes < 2 * EXACT_BYTES);
         assert_eq!(
-            evicted.count(Measurement::Count, &read_of(TenantId(0), "a/#", 0), u64::MAX),
+            evicted.count(BacklogScope::All, &read_of(TenantId(0), "a/#", 0), u64::MAX),
             (200_000, true)
         );
         assert_eq!(
-            evicted.count(Measurement::Count, &read_of(TenantId(0), "+/1", 10), u64::MAX),
+            evicted.count(BacklogScope::All, &read_of(TenantId(0), "+/1", 10), u64::MAX),
             (99_995, true)
         );
-        assert_eq!(evicted.count(Measurement::Count, &read_of(TenantId(0), "b", 0), u64::MAX), (0, true));
+        assert_eq!(evicted.count(BacklogScope::All, &read_of(TenantId(0), "b", 0), u64::MAX), (0, true));
         evicted.prune(200_000);
         assert_eq!(evicted.bytes, 0);
     }
@@ -230,8 +230,8 @@ mod tests {
         let mut opened = Evicted::opened_at(200_000);
         evicted.rows(200_000).iter().for_each(|(name, value)| opened.restore_row(name, *value));
         let read = read_of(TenantId(0), "a", 0);
-        assert_eq!(opened.count(Measurement::QUEUED, &read, u64::MAX), (50_000, true));
-        assert_eq!(opened.count(Measurement::Count, &read, u64::MAX), (200_000, true));
+        assert_eq!(opened.count(BacklogScope::Queued, &read, u64::MAX), (50_000, true));
+        assert_eq!(opened.count(BacklogScope::All, &read, u64::MAX), (200_000, true));
     }
 
     #[test]
@@ -240,9 +240,9 @@ mod tests {
         (1..=10).for_each(|seq| evicted.insert("a b", 2 * seq, false));
         evicted.end_sweep(30);
         let mut opened = Evicted::opened_at(30);
-        assert_eq!(opened.count(Measurement::Count, &read_of(TenantId(0), "#", 0), 30), (0, false));
+        assert_eq!(opened.count(BacklogScope::All, &read_of(TenantId(0), "#", 0), 30), (0, false));
         evicted.rows(30).iter().for_each(|(name, value)| opened.restore_row(name, *value));
-        assert_eq!(opened.count(Measurement::Count, &read_of(TenantId(0), "#", 0), 30), (10, true));
+        assert_eq!(opened.count(BacklogScope::All, &read_of(TenantId(0), "#", 0), 30), (10, true));
     }
 
     #[test]
@@ -256,7 +256,7 @@ mod tests {
         for after in 0..100 {
             let lost = sequences.iter().filter(|seq| **seq > after).count() as u64;
             assert_eq!(
-                opened.count(Measurement::Count, &read_of(TenantId(0), "a", after), 100),
+                opened.count(BacklogScope::All, &read_of(TenantId(0), "a", after), 100),
                 (lost, true),
                 "after {after}"
             );
@@ -268,7 +268,7 @@ mod tests {
         let mut evicted = Evicted::default();
         (1..=50_000).for_each(|seq| evicted.insert(&format!("a/{seq}"), seq, false));
         assert_eq!(
-            evicted.count(Measurement::Count, &read_of(TenantId(0), "a/50000", 0), u64::MAX),
+            evicted.count(BacklogScope::All, &read_of(TenantId(0), "a/50000", 0), u64::MAX),
             (0, false)
         );
     }
