@@ -70,6 +70,9 @@ impl Group {
             crate::erasure::erase_in_group(erasures, &mut message);
         }
         let seq = queued.pos;
+        if let Some((partition, seq)) = seq {
+            self.assigned.raise(partition, seq);
+        }
         self.outstanding.push(number, Outstanding { queued, to, unsure: false });
         let group = group_ref(cx.me, id);
         let delivery = Delivery::new(number, Order::Any, has_others).claimed().encode();

@@ -170,7 +170,7 @@ impl Groups {
         if !has_receiver || !group.feed.wants_page(max_messages, max_bytes) {
             return;
         }
-        if awaits_claims && group.unread().next().is_some() {
+        if awaits_claims && !group.finished.unfinished.is_empty() {
             return;
         }
         let read = group.next_page(cx);

@@ -19,7 +19,7 @@ pub use tally::Tally;
 use super::downgrade::Downgrade;
 use super::record::{
     CursorRecord, FilterRecord, GroupCursor, GroupRecord, RawFilter, SessionFlags, SessionRecord, Stamp,
-    StoredFilter, StoredInflight, decode_watermark, inbound_tail, parse_inbound_tail,
+    StoredFilter, StoredInflight, UnfinishedDelivery, decode_watermark, inbound_tail, parse_inbound_tail,
 };
 use super::rewinds::Rewinds;
 use crate::history;
@@ -84,9 +84,22 @@ struct Feed {
     started: bool,
     /// The position in the new log just before that message, once it is stored.
     start: Option<Position>,
+    /// The new sequences of a group's unfinished messages that a session has in flight.
+    claimable: Vec<Seq>,
 }
 
 impl Feed {
+    /// A single node's group accepts a member's claim only to a message that its cursor lists.
+    fn claimable_deliveries(&self) -> Vec<UnfinishedDelivery> {
+        let delivery = |seq: &Seq| UnfinishedDelivery {
+            pos: seq.located(),
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            is_started: false,
+        };
+        self.claimable.iter().map(delivery).collect()
+    }
+
     fn is_owed(&self, seq: Seq, message: &Message, only: Option<&[SessionUid]>) -> bool {
         let covered = |position: &Position| position.covers(seq.partition(), seq);
         let unread = !covered(if only.is_some() { &self.base } else { &self.floor });
@@ -115,6 +128,8 @@ impl Subscriber for FeedIx {
 #[derive(Debug, Default)]
 pub struct Dependents {
     feeds: Vec<usize>,
+    /// The feeds of the groups in which a member may claim the message.
+    claimable_in: Vec<usize>,
     inflight: Vec<(usize, u16)>,
 }
 
@@ -412,13 +427,16 @@ impl Transfer {
     /// Decides how to append a logged message, if it is needed. The messages of a topic must come in order.
     pub fn plan(&mut self, seq: Seq, message: &Message, only: Option<&[SessionUid]>) -> Option<Planned> {
         let inflight = self.inflight.get(&(seq, false)).cloned().unwrap_or_default();
-        let mut dependents = Dependents { feeds: Vec::new(), inflight };
+        let mut dependents = Dependents { inflight, ..Dependents::default() };
         let mut owed = BTreeSet::new();
         let matching = self.matching(message);
         for at in &matching {
             let feed = &mut self.feeds[*at];
             if feed.is_owed(seq, message, only) {
                 owed.insert(feed.reader);
+                if feed.unfinished.contains(&seq) && !dependents.inflight.is_empty() {
+                    dependents.claimable_in.push(*at);
+                }
                 dependents.feeds.extend((!core::mem::replace(&mut feed.started, true)).then_some(*at));
             }
         }
@@ -444,6 +462,7 @@ impl Transfer {
     pub fn plan_retained(&self, seq: Seq) -> Dependents {
         Dependents {
             feeds: Vec::new(),
+            claimable_in: Vec::new(),
             inflight: self.inflight.get(&(seq, true)).cloned().unwrap_or_default(),
         }
     }
@@ -453,6 +472,9 @@ impl Transfer {
     pub fn stored(&mut self, dependents: Dependents, before: &Position, seq: Seq) {
         for at in dependents.feeds {
             self.feeds[at].start = Some(before.clone());
+        }
+        for at in dependents.claimable_in {
+            self.feeds[at].claimable.push(seq);
         }
         for (session, packet_id) in dependents.inflight {
             self.sessions[session].inflight.insert(packet_id, seq);
@@ -468,7 +490,7 @@ impl Transfer {
             let cursor = GroupCursor { restored_uid: Some(feed.reader), base, ..GroupCursor::default() };
             let value = match node {
                 Some(leader) => GroupRecord { leader, shard: ShardIx(0), cursor }.encode(),
-                None => cursor.encode(),
+                None => GroupCursor { unfinished: feed.claimable_deliveries(), ..cursor }.encode(),
             };
             (Key::new(Space::Group, &self.tenant, &[name.as_bytes(), filter.as_bytes()]), value)
         });
