@@ -38,6 +38,13 @@ impl Group {
         }
     }
 
+    /// Whether a restart would send a message twice, from this group's cursor and from that of a leaver, which cannot claim it.
+    pub(super) fn shares_messages_with_leavers(&self) -> bool {
+        self.durable
+            && !self.leavers.is_empty()
+            && self.outstanding.values().any(|sent| self.leavers.0.contains_key(&sent.to.uid))
+    }
+
     /// Asks the leavers' shards for their messages. A connected client keeps them until the group's `ack_timeout`.
     pub(super) fn recall_from_leavers(&mut self, cx: &mut Context, id: (u32, u32)) {
         if self.leavers.is_empty() {

@@ -26,7 +26,7 @@ const CHECK_INTERVAL_MS: u64 = 1000;
 const OFFLINE_MS: u64 = 2000;
 /// An idle group stores its cursor this often. Otherwise it would count the log that was trimmed meanwhile as lost.
 const CURSOR_REFRESH_MS: u64 = 60_000;
-/// How long a node that shuts down waits for its groups' QoS 2 deliveries.
+/// How long a node that shuts down waits for its groups' deliveries to be settled.
 const DRAIN_MS: u64 = 3000;
 
 #[derive(Debug)]
@@ -243,8 +243,22 @@ impl Groups {
 
     /// Starts to hand this node's groups over. They assign nothing more, so that their final cursors list no QoS 2 message
     /// that a member may still complete. The next leader would repeat it.
-    pub(crate) fn begin_drain(&self, cx: &mut Context) {
-        if cx.is_clustered() && self.slab.len() > 0 {
+    ///
+    /// A single node only takes messages back from the sessions that have unsubscribed. The periodic check repeats that for
+    /// a client that is still connected.
+    pub(crate) fn begin_drain(&mut self, cx: &mut Context) {
+        let has_to_wait = if cx.is_clustered() {
+            self.slab.len() > 0
+        } else {
+            let ids = self.ids(Group::shares_messages_with_leavers);
+            for &id in &ids {
+                if let Some(group) = self.live(id) {
+                    group.recall_from_leavers(cx, id);
+                }
+            }
+            !ids.is_empty()
+        };
+        if has_to_wait {
             *cx.drain_ends = cx.clients.now.mono.after_millis(DRAIN_MS);
             cx.set_timer(*cx.drain_ends, Timer::GroupCheck);
         }
@@ -253,9 +267,13 @@ impl Groups {
     /// Whether a drain still has to wait for an acknowledgement or a cursor write.
     pub(crate) fn is_handing_over(&self, cx: &Context) -> bool {
         let is_awaited = |group: &Group| {
-            group.moved && group.stores_cursor
-                || group.outstanding.values().any(|sent| sent.queued.qos == QoS::ExactlyOnce)
+            let has_unsettled = if cx.is_clustered() {
+                group.outstanding.values().any(|sent| sent.queued.qos == QoS::ExactlyOnce)
                     && group.members.iter().any(|member| member.held > 0 && member.qos == QoS::ExactlyOnce)
+            } else {
+                group.shares_messages_with_leavers()
+            };
+            has_unsettled || group.moved && group.stores_cursor
         };
         cx.clients.now.mono < *cx.drain_ends && self.slab.iter().any(|(_, _, group)| is_awaited(group))
     }
