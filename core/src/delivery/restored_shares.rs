@@ -5,8 +5,9 @@
 
 use crate::context::Context;
 use crate::history::STORED_PREFIX;
-use crate::ids::SessionId;
+use crate::ids::{SessionId, TenantId};
 use crate::message::{Message, QoS};
+use crate::options::ShardOptions;
 use crate::peer::delivery::{Claim, Delivery, Outcome};
 use crate::peer::{GroupRef, MemberRef};
 use crate::session::feed::Source;
@@ -21,12 +22,26 @@ fn unlinked_position(entry: &Inflight) -> Option<(Partition, Seq)> {
     if entry.source == Source::Live && entry.qos == QoS::AtLeastOnce { entry.pos } else { None }
 }
 
+/// Whether a subscription belongs to a declared group with an order.
+fn is_ordered(options: &ShardOptions, tenant: TenantId, filter: &str) -> bool {
+    let Ok(Some(shared)) = topic::split_share(filter) else { return false };
+    let policy = options.declared(tenant).and_then(|declared| declared.groups.get(shared.group));
+    policy.is_some_and(|policy| *policy.filter == *shared.filter && policy.is_ordered())
+}
+
 /// Reports a session's unlinked messages to a group that it has rejoined. The group ignores those that it has finished.
-pub(crate) fn claim(cx: &mut Context, id: SessionId, group: GroupRef) {
+pub(crate) fn claim(cx: &mut Context, id: SessionId, filter: &str, group: GroupRef) {
     let Some(session) = cx.clients.session(id) else { return };
     let member = MemberRef { shard: cx.me, session: id, uid: session.uid() };
     let positions = Vec::from_iter(session.window().inflight().iter().filter_map(unlinked_position));
     cx.meter.charge(positions.len());
+    if !positions.is_empty() && is_ordered(&cx.options, session.tenant(), filter) {
+        // A cursor lists only the deliveries from before the group had an order. Claiming another group's would break it.
+        cx.meter.charge(session.subscriptions().len());
+        if session.subscriptions().keys().any(|other| **other != *filter && other.starts_with("$share/")) {
+            return;
+        }
+    }
     for (_, seq) in positions {
         cx.send(group.leader, Claim(seq).encode(group, member));
     }

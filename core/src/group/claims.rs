@@ -44,9 +44,6 @@ impl Group {
     /// Removes the claim to a message, and returns the index of its member if that can still have it.
     pub(super) fn take_claim(&mut self, seq: Seq) -> Option<usize> {
         let uid = self.claims.members.remove(&seq)?;
-        if self.keys().is_some() {
-            return None;
-        }
         self.members.iter().position(|member| member.at.uid == uid && member.qos > QoS::AtMostOnce)
     }
 
@@ -57,6 +54,9 @@ impl Group {
         let has_others = self.members.len() > 1 || self.is_declared();
         let member = &mut self.members[index];
         member.held += 1;
+        if self.managed.is_some() {
+            member.progress.at = cx.clients.now.mono;
+        }
         let to = member.at;
         let qos = queued.qos.min(member.qos);
         let now = cx.clients.now.mono;
@@ -64,6 +64,9 @@ impl Group {
         if member.away_since.is_some_and(|since| now >= since.after_millis(absence_ms)) {
             // Its timer has fired before the message was read.
             cx.set_timer(now.after_millis(1), Timer::OfflineMember { group: id, member: to.uid.0 });
+        }
+        if let Some(keys) = self.keys_mut() {
+            keys.hold(&queued.message, to.uid);
         }
         let mut message = Arc::clone(&queued.message);
         if let Some(erasures) = cx.options.erasures(self.tenant) {
@@ -81,11 +84,12 @@ impl Group {
 }
 
 impl Groups {
-    /// Handles a member's claim. An ordered group or a replay ignores it, and assigns its messages again in order.
+    /// Handles a member's claim. A replay ignores it, and assigns its messages again in order.
     pub(crate) fn claim(&mut self, cx: &mut Context, at: GroupRef, member: MemberRef, seq: Seq) {
         let id = (at.idx, at.generation);
         let Some(group) = self.get(id) else { return };
-        if group.keys().is_none() && group.finished.unfinished.binary_search(&seq).is_ok() {
+        let is_replay = group.managed.is_some() && !group.is_declared();
+        if !is_replay && group.finished.unfinished.binary_search(&seq).is_ok() {
             group.claims.members.insert(seq, member.uid);
             self.read_next(cx, id);
         }

@@ -408,15 +408,15 @@ impl Shard {
             }
             filter = Some(name);
         } else if let Some(name) = rejoined {
-            filter = Some(name);
             if !self.cx.is_clustered() {
                 // First, because the announcement tells the leaders that they have all claims.
-                crate::delivery::restored_shares::claim(&mut self.cx, member, group);
+                crate::delivery::restored_shares::claim(&mut self.cx, member, &name, group);
                 if !self.groups.is_rejoining() {
                     self.announce_restored();
                     self.groups.read_claimed(&mut self.cx);
                 }
             }
+            filter = Some(name);
         } else if ok {
             sharing::joined_again(&mut self.cx, member, group);
         }

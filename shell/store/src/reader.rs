@@ -16,7 +16,7 @@ use super::shared::{Event, ReadRequest, Shared};
 use super::stats::add;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
-use mast_core::store::partitioned::{Measurement, Query, Since, UncountedLoss};
+use mast_core::store::partitioned::{BacklogScope, Measurement, Query, Since, UncountedLoss};
 use mast_core::store::port::{LogEntry, LogPage, LogRead, Read, ReadResult, Refusal};
 use mast_core::store::position::Seq;
 use mast_core::time::Wall;
@@ -38,12 +38,12 @@ const BOUND_ATTEMPTS: u32 = 3;
 
 /// Serves one read and delivers the result.
 pub fn serve(shared: &Shared, request: ReadRequest) {
-    let ReadRequest { shard, op, read } = request;
+    let ReadRequest { shard, op, read, scope } = request;
     // A read must not return messages that have not yet been announced to this shard.
     let announced = shared.sink(shard).map_or(0, |state| state.announced);
     let measure = |read: &LogRead, max_count, max_bytes| {
         (0..BOUND_ATTEMPTS)
-            .find_map(|_| bound_backlog(shared, read, announced, max_count, max_bytes).transpose())
+            .find_map(|_| bound_backlog(shared, read, scope, announced, max_count, max_bytes).transpose())
             .unwrap_or(Err(Refusal::Unavailable))
     };
     let result = match read {
@@ -56,11 +56,11 @@ pub fn serve(shared: &Shared, request: ReadRequest) {
                 super::history::respond(shared, read, Since::decode(*since), announced)
             }
             Query::Log { read, .. } => read_log(shared, read, announced)
-                .and_then(|page| super::gaps::add_gap(shared, read, announced, page)),
+                .and_then(|page| super::gaps::add_gap(shared, read, scope, announced, page)),
             Query::Bound { read, max_count, max_bytes, .. } => measure(read, *max_count, *max_bytes)
                 .and_then(|result| {
                     let purpose = Measurement::decode(*max_count, *max_bytes);
-                    super::gaps::add_skipped(shared, read, purpose, result)
+                    super::gaps::add_skipped(shared, read, scope, purpose, result)
                 }),
             Query::Seek { read, since } => Ok(super::history::seek(shared, read, *since).into()),
 
@@ -85,12 +85,12 @@ pub(super) fn select(
     floor: Option<u64>,
     take: &mut dyn FnMut(Pick) -> bool,
 ) -> Result<Option<u64>, Refusal> {
-    select_for(Measurement::Count, shared, read, upto, floor, take)
+    select_for(BacklogScope::All, shared, read, upto, floor, take)
 }
 
-/// Like [`select`], but only with the messages that a measurement counts.
+/// Like [`select`], but only with the messages in `scope`.
 pub(super) fn select_for(
-    purpose: Measurement,
+    scope: BacklogScope,
     shared: &Shared,
     read: &LogRead,
     upto: u64,
@@ -109,7 +109,7 @@ pub(super) fn select_for(
     loop {
         let index = shared.index();
         let mut on_pick = |seq: u64, place: &super::index::blocks::Place| {
-            if !purpose.includes_history_only() && index.blocks.is_history_only(seq) {
+            if !scope.includes_history_only() && index.blocks.is_history_only(seq) {
                 return true;
             }
             take(Pick { seq, place: *place, message: index.ring.get(seq) })
@@ -215,6 +215,7 @@ fn read_sequences(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> 
 fn bound_backlog(
     shared: &Shared,
     read: &LogRead,
+    reader: BacklogScope,
     announced: u64,
     max_count: u64,
     max_bytes: u64,
@@ -223,13 +224,13 @@ fn bound_backlog(
         let index = shared.index();
         index.tenants.slot_of(read.tenant).map(|slot| index.tenants.trimmed(slot).max(read.after.0))
     };
-    let purpose = Measurement::decode(max_count, max_bytes);
+    let scope = Measurement::decode(max_count, max_bytes).scope(reader);
     let before = trimmed();
     // Two passes, so that memory does not grow with the backlog. The first counts messages (`left`) and bytes
     // (`total`). The second subtracts the oldest ones until the rest fits; `floor` is the last sequence that it drops.
     let mut left = 0u64;
     let mut total = 0u64;
-    select_for(purpose, shared, read, announced, None, &mut |pick| {
+    select_for(scope, shared, read, announced, None, &mut |pick| {
         left += 1;
         total += u64::from(pick.place.size);
         true
@@ -239,7 +240,7 @@ fn bound_backlog(
     let mut dropped_bytes = 0;
     let is_over = |left, total| left > max_count || total > max_bytes;
     if is_over(left, total) {
-        select_for(purpose, shared, read, announced, None, &mut |Pick { seq, place, .. }| {
+        select_for(scope, shared, read, announced, None, &mut |Pick { seq, place, .. }| {
             left -= 1;
             total = total.saturating_sub(place.size.into());
             floor = seq;
