@@ -53,7 +53,8 @@ impl PendingChanges {
         if new.peek().is_some() {
             let mut records = lock(&self.records);
             records.extend(new.cloned());
-            self.received.fetch_max(records.last().map_or(0, |record| record.seq.0), Ordering::Relaxed);
+            let highest = records.iter().map(|record| record.seq.0).max().unwrap_or(0);
+            self.received.fetch_max(highest, Ordering::Relaxed);
             self.has_records.notify_one();
         }
     }

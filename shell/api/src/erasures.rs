@@ -40,13 +40,12 @@ const NOT_REACHED: [&str; 5] = [
     "its client ID and topics in the audit log, this erasure, bans, drop statistics and refused logins",
     "its user, and the disk sectors of deleted files",
 ];
-const NOT_REACHED_IN_CLUSTER: [&str; 3] = [
+const NOT_REACHED_IN_CLUSTER: [&str; 2] = [
     "the copies that a core node keeps in nats/damaged after a repair",
     "the files of a core node that is down, until it has caught up",
-    "former session records and their wills, in a nats-server file that is half full of other records",
 ];
 const NOT_REACHED_BY_TIME: &str =
-    "messages with a later receive time, because this cluster is below format level 6";
+    "former wills and messages with a later receive time, because this cluster is below format level 6";
 
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
 /// The longest time for which the client library waits for a response. [`Api::within`] gives up earlier.
@@ -155,15 +155,25 @@ fn stored(message: Message) -> Stored {
     }
 }
 
+fn find_header<'a>(headers: &'a str, name: &str) -> Option<&'a str> {
+    let mut lines = headers.lines().filter_map(|line| line.split_once(':'));
+    lines.find(|(n, _)| *n == name).map(|(_, value)| value.trim())
+}
+
+/// When the message in a `STREAM.MSG.GET` response expires, as the time since 1970.
+fn parse_expiry(message: &Value) -> Option<Duration> {
+    let headers = String::from_utf8(STANDARD.decode(message["hdrs"].as_str()?).ok()?).ok()?;
+    let lifetime = Duration::from_secs(find_header(&headers, "Nats-TTL")?.parse().ok()?);
+    let stored = async_nats::datetime::parse_rfc3339(message["time"].as_str()?).ok()?;
+    SystemTime::from(stored).duration_since(SystemTime::UNIX_EPOCH).ok()?.checked_add(lifetime)
+}
+
 /// Parses the message in a `STREAM.MSG.GET` response.
 fn parse_leader_message(message: &Value) -> Option<Stored> {
     let decoded = |name: &str| STANDARD.decode(message[name].as_str().unwrap_or_default()).ok();
     let headers = decoded("hdrs")?;
     let headers = String::from_utf8(headers).ok()?;
-    let find = |name: &str| {
-        let mut lines = headers.lines().filter_map(|line| line.split_once(':'));
-        lines.find(|(n, _)| *n == name).map(|(_, value)| value.trim().to_owned())
-    };
+    let find = |name: &str| find_header(&headers, name).map(str::to_owned);
     Some(Stored {
         seq: message["seq"].as_u64()?,
         subject: message["subject"].as_str()?.to_owned(),
@@ -302,6 +312,15 @@ impl Api {
                 .ok_or_else(|| ApiError::Refused { code: 0, text: "unreadable message".to_owned() }),
             Err(ApiError::Refused { code: NO_MESSAGE, .. }) => Ok(None),
             Err(error) => Err(error),
+        }
+    }
+
+    /// When a small message expires, as the time since 1970. `None` if it never does, or no longer exists.
+    pub(super) async fn expiry_of(&self, seq: u64) -> Result<Option<Duration>, ApiError> {
+        let request = json!({ "seq": seq });
+        match self.stream_request("STREAM.MSG.GET", &request).await {
+            Err(ApiError::Refused { code: NO_MESSAGE, .. }) => Ok(None),
+            response => Ok(parse_expiry(&response?["message"])),
         }
     }
 

@@ -26,6 +26,8 @@ pub const DECLARATIONS: u64 = 4;
 pub const LARGE_FLEETS: u64 = 5;
 /// The format level at which origins have optional fields, such as an erasure number.
 pub const ORIGIN_FIELDS: u64 = 6;
+/// The format level at which an erasure moves the keys of the state bucket.
+pub(crate) const MOVED_KEYS: u64 = 6;
 /// The format level with the password hashes of EMQX, Django and mosquitto-go-auth.
 pub const FOREIGN_HASHES: u64 = 6;
 /// The format level at which the stored JWT authenticator can have `match_user_name` and `allow_no_expiry`.

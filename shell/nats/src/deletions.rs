@@ -98,7 +98,7 @@ pub(super) async fn fence_lanes(shared: &Shared, confirmed: &BTreeSet<String>) -
         };
         // The lane still needs its marker to learn whether its last batch was stored.
         let text = String::from_utf8_lossy(&marker.body);
-        let (seq, id) = replaced_by_fence(&marker).unwrap_or((marker.seq, &text));
+        let (seq, id) = replaced_by_fence(&marker).unwrap_or((marker.revision(), &text));
         let fence = Marker { subject: subject.clone(), last: marker.seq, id: format!("{FENCED}{seq} {id}") }
             .publish();
         shared.api.publish(fence.subject, fence.headers, fence.body).await?;

@@ -5,6 +5,7 @@
 
 use super::api::ApiError;
 use super::log::Log;
+use super::log::state_moves::Repeats;
 use super::ordered::Ordered;
 use super::plan::LONG_TOMBSTONE;
 use super::shared::{Shared, empty_announcement};
@@ -66,8 +67,12 @@ pub(super) async fn follow_state(
     let kinds = log.followed_kinds().iter().map(|kind| shared.subjects.all_of(kind));
     let subjects = kinds.chain([announcer.fence.clone()]).collect();
     let mut consumer = Ordered::new(shared.feed.clone(), subjects, next);
+    let mut repeats = Repeats::new(&log, next - 1);
     loop {
         for stored in announcer.receive(&mut consumer, LONG_TOMBSTONE).await {
+            if repeats.check(&stored) {
+                continue;
+            }
             log.record_seen(&stored);
             if !announcer.is_own_fence(&stored)
                 && let Some(Named::Key(key)) = shared.subjects.read(&stored.subject)
@@ -127,7 +132,7 @@ impl<'a> Announcer<'a> {
     /// Adds a key's new value. After a tenant's deletion, waits until this edge has released the name, so that later data
     /// under it belongs to the next tenant.
     pub async fn add_record(&mut self, key: Key, stored: &Stored) {
-        let seq = Seq(stored.seq);
+        let seq = Seq(stored.revision());
         let value = (!stored.is_removal()).then(|| stored.body.clone());
         let Some(tenant) = tenant_of(&key) else {
             return self.pending.records.push(CommittedRecord { seq, key, value });
@@ -140,7 +145,7 @@ impl<'a> Announcer<'a> {
             self.pending.records.push(CommittedRecord { seq, key: key.clone(), value: None });
             let former = self.shared.registry.load().id(&tenant);
             // Alone, or the deletion could be applied to the next tenant of this name.
-            self.announce(if replaced { Seq(seq.0 - 1) } else { seq });
+            self.announce(Seq(if replaced { stored.seq - 1 } else { stored.seq }));
             if former.is_some() && !wait_for_change(self.shared, &tenant, former).await {
                 mast_base::warn!(tenant, "store: a deleted tenant is still registered on this node");
             }

@@ -25,6 +25,7 @@ use super::api::{ApiError, Backoff, parse_response};
 use super::connection::{self, Subscription};
 use super::fault::Fault;
 use super::missed_groups::MissedGroups;
+use super::moved_keys::MovedKeys;
 use super::plan::{BatchFormat, Commit, Context, Group, MAX_MESSAGES, Marker, Publish, portions};
 use super::records::last_of;
 use super::refusal::{classify, needs_space};
@@ -139,6 +140,7 @@ pub struct Lane {
     inbox: String,
     responses: Subscription,
     tombstones: Tombstones,
+    moved_keys: MovedKeys,
     /// Commits and portions that are encoded and wait for a batch, oldest first.
     ready: VecDeque<Commit>,
     response_order: ResponseOrder,
@@ -170,6 +172,7 @@ impl Lane {
             responses: responses.map_err(|_| ApiError::Silence)?,
             inbox,
             tombstones: Tombstones::default(),
+            moved_keys: MovedKeys::default(),
             ready: VecDeque::new(),
             response_order: ResponseOrder::default(),
             partly_stored: None,
@@ -307,6 +310,7 @@ impl Lane {
                 // Nothing to write, so the commits complete as soon as the earlier ones have.
                 return self.report_stored(group, self.marker.last, 0);
             }
+            group.follow_moves(&self.moved_keys);
             // `first` is the index of the first commit's first part in the batch.
             let (batch, first) =
                 shared.format.compose(group, &self.marker, &|subject| self.tombstones.get(subject));
@@ -481,6 +485,9 @@ impl Lane {
             // The keys may have been changed by this very batch.
             return None;
         }
+        for stored in found.values().filter(|stored| stored.is_moved() && !stored.is_removal()) {
+            self.moved_keys.insert(stored.revision(), stored.seq);
+        }
         let mut remaining = Vec::new();
         let mut refused = Vec::new();
         for commit in std::mem::take(&mut group.commits) {
@@ -527,13 +534,14 @@ impl Lane {
             self.fenced = true;
         }
         let is_ours = marker.is_some_and(|m| m.body == self.marker.id.as_bytes());
-        if !is_ours && marker.is_some_and(|m| !m.body.starts_with(self.run_id.as_bytes())) {
+        if !is_ours && marker.is_some_and(|m| !m.is_moved() && !m.body.starts_with(self.run_id.as_bytes())) {
             mast_base::error!(
                 node = self.shared.options.node,
                 "store: another process uses this node's name; give each a unique node.name"
             );
         }
-        self.marker.last = last;
+        // The revisions of a stored batch are counted from its marker's original sequence.
+        self.marker.last = if is_ours { marker.map_or(last, Stored::revision) } else { last };
         is_ours
     }
 
@@ -673,7 +681,7 @@ fn refused_response(asker: CommitOrigin, refusal: Refusal) -> CommitResponse {
 /// The refusal for the commit's first failed condition, if any.
 fn failed_condition(commit: &Commit, found: &HashMap<String, Stored>) -> Option<Refusal> {
     commit.conditions.iter().find_map(|condition| {
-        let current = found.get(&condition.subject).filter(|s| !s.is_removal()).map(|s| Seq(s.seq));
+        let current = found.get(&condition.subject).filter(|s| !s.is_removal()).map(|s| Seq(s.revision()));
         let holds = match condition.expect {
             Expect::Any => true,
             Expect::Absent => current.is_none(),

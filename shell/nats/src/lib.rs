@@ -39,6 +39,7 @@ pub mod lane;
 mod link;
 pub mod log;
 mod missed_groups;
+mod moved_keys;
 pub mod open;
 pub mod options;
 pub mod ordered;

@@ -30,7 +30,7 @@ impl MissedGroups {
         for condition in &commit.conditions {
             let Some(Named::Key(key)) = shared.subjects.read(&condition.subject) else { continue };
             let (seq, value) = match (found.get(&condition.subject), condition.expect) {
-                (Some(stored), _) => (stored.seq, (!stored.is_removal()).then(|| stored.body.clone())),
+                (Some(stored), _) => (stored.revision(), (!stored.is_removal()).then(|| stored.body.clone())),
                 // The tombstone has expired. This sequence removes only the revision that the shard expected.
                 (None, Expect::Revision(revision)) => (revision.0 + 1, None),
                 (None, _) => continue,

@@ -181,7 +181,7 @@ pub(super) async fn read_state(
         super::external::check_limits(&api, &fence).await?;
     }
     let head = write_marker(&api, fence.clone(), "open").await?;
-    let followed = kinds.iter().map(|kind| subjects.all_of(kind)).chain([fence]).collect();
+    let followed = kinds.iter().map(|kind| subjects.all_of(kind)).chain([fence.clone()]).collect();
     let mut kept = BTreeMap::new();
     let mut ordered = Ordered::of_latest(feed.clone(), followed);
     let report_fault = |what: Option<String>| {
@@ -189,14 +189,20 @@ pub(super) async fn read_state(
             mast_base::warn!(what, "store: cannot read the stored state yet");
         }
     };
+    let is_bucket = api.stream() != options.stream();
     let mut last = 0;
-    while last < head {
+    let mut end = head;
+    while last < end {
         for stored in ordered.next(LOAD_BATCH, &report_fault).await {
             last = stored.seq;
             // The feed announces everything after the fence.
-            if last <= head {
+            if last <= head || is_bucket && stored.revision() <= head {
                 kept.insert(stored.subject.clone(), stored);
             }
+        }
+        // An erasure may have moved keys past the fence before they were read. Those precede a second fence.
+        if is_bucket && end == head && last >= head {
+            end = write_marker(&api, fence.clone(), "open").await?;
         }
     }
     ordered.end();
@@ -220,7 +226,7 @@ pub fn restore(
     for stored in std::mem::take(&mut found.kept).into_values().filter(|s| !s.is_removal()) {
         match read(subjects.read(&stored.subject), &stored, &no_tenants) {
             Entry::Key(key, Some(value)) => {
-                keys.insert(key, (value, Seq(stored.seq)));
+                keys.insert(key, (value, Seq(stored.revision())));
             }
             Entry::Stranger(_) => messages.push(stored),
             Entry::Key(_, None) | Entry::Message(..) | Entry::Nothing => {}

@@ -8,6 +8,7 @@
 //! *carrier* message.
 
 use super::lane::MESSAGE_OVERHEAD;
+use super::moved_keys::MovedKeys;
 use super::shared::{CommitOrigin, Shared};
 use super::subjects::Subjects;
 use super::wire::{HEAD, HEADER_PROPS_MAX, REMOVED};
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use mast_core::ids::TenantId;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{Append, Expect, Refusal, Write};
+use mast_core::store::position::Seq;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -360,6 +362,17 @@ impl Group {
         self.commits.push(commit);
     }
 
+    /// Makes the conditions on moved keys name their stream sequences. No commit may join the group afterwards.
+    pub(super) fn follow_moves(&mut self, moved: &MovedKeys) {
+        for condition in self.commits.iter().flat_map(|commit| &commit.conditions) {
+            if let Expect::Revision(revision) = condition.expect
+                && let Some(seq) = moved.sequence_of(revision.0)
+            {
+                self.required.insert(condition.subject.clone(), Expect::Revision(Seq(seq)));
+            }
+        }
+    }
+
     /// Subjects of all keys that have a condition.
     pub fn required(&self) -> impl Iterator<Item = &String> {
         self.required.keys()
@@ -445,7 +458,6 @@ impl BatchFormat for KeysOnly {
 mod tests {
     use super::*;
     use mast_core::ids::{OpId, ShardIx};
-    use mast_core::store::position::Seq;
 
     const PREFIX: &str = "$KV.mast_state.clients.acme.";
 
@@ -510,6 +522,17 @@ mod tests {
     fn a_revision_check_and_a_write_of_the_same_key_merge_into_one_conditional_write() {
         assert_eq!(compose(&[&[check("a", 7), put("a", Expect::Any)]]), ["a.cursor =7", "m =9"]);
         assert!(commit(&[put("a", Expect::Any), put("a", Expect::Any)]).is_err());
+    }
+
+    #[test]
+    fn a_condition_on_a_moved_key_names_its_latest_sequence() {
+        let mut group = Group::of(vec![commit(&[check("s", 7)]).expect("the commit fits into a batch")]);
+        let mut moved = MovedKeys::default();
+        for seq in [20, 30] {
+            moved.insert(7, seq);
+            group.follow_moves(&moved);
+            assert_eq!(Vec::from_iter(group.required.values().copied()), [Expect::Revision(Seq(seq))]);
+        }
     }
 
     #[test]

@@ -122,7 +122,7 @@ pub(crate) async fn client_at(shared: &Shared, tenant: &str, client: &str, min_s
     for stored in messages {
         if let Entry::Key(key, Some(value)) = read(shared.subjects.read(&stored.subject), &stored, &registry)
         {
-            records.insert(key, (value, Seq(stored.seq)));
+            records.insert(key, (value, Seq(stored.revision())));
         }
     }
     ReadResult::Client { records: records.into_iter().map(|(k, (v, seq))| (k, v, seq)).collect() }

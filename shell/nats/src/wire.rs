@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 /// The header that describes a message.
 pub const HEAD: &str = "Mast";
-/// The header from which a retained message's log sequence is derived.
+/// The header that gives the original sequence of a copy: a retained message's log sequence, or a moved key's revision.
 pub const OFFSET: &str = "Mast-Offset";
 /// The value of [`HEAD`] in a tombstone.
 pub const REMOVED: &str = "removed";
@@ -58,6 +58,16 @@ impl Stored {
     #[must_use]
     pub fn is_removal(&self) -> bool {
         self.head.as_deref() == Some(REMOVED)
+    }
+
+    /// Whether an erasure has stored this key of the state bucket again.
+    pub(crate) const fn is_moved(&self) -> bool {
+        self.offset != 0
+    }
+
+    /// A key's revision: the sequence at which its value was first stored. Moving the key does not change it.
+    pub(crate) const fn revision(&self) -> u64 {
+        if self.is_moved() { self.offset } else { self.seq }
     }
 }
 

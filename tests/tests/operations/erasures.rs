@@ -487,3 +487,41 @@ fn erased_data_leaves_the_files_of_three_core_nodes_that_are_full_of_other_data(
         assert!(reader.messages(3 * BATCH).iter().all(|message| message.text() == payload), "{filter}");
     }
 }
+
+#[test]
+fn erased_data_leaves_the_files_of_three_core_nodes_that_are_full_of_sessions() {
+    let mut cluster = Cluster::with("trim_interval = \"2s\"");
+    let [api, _] = cluster.apis();
+    api.run(&["stream", "create", "s", "dev/#"]);
+    let padding = "x".repeat(60_000);
+    let connect = |n: usize| Connect::v5(&format!("kept-{n}")).persistent().keep_alive(3600);
+    let mut devices = Vec::new();
+    // The wills of these devices keep the files more than half in use.
+    for n in 0..150 {
+        let mut device = connect(n).will("padding", &padding, 0, false).open(&cluster.edges[0]);
+        device.subscribe(&format!("commands/{n}"), 1);
+        devices.push(device);
+        if n % 50 == 25 {
+            let mut gone =
+                Connect::v5("gone").persistent().will("dev/gone", MARKER, 1, false).open(&cluster.edges[0]);
+            gone.publish("dev/gone", MARKER, 2);
+            gone.disconnect();
+        }
+    }
+    subscribe_and_leave(&cluster.edges[1], "offline", "dev/kept");
+    devices[0].publish("dev/kept", "public", 1);
+    cluster.edges[0].until("the will", || files_with_marker(&cluster.cores[0]).contains("_state"));
+    wait_until_finished(&api, &erase(&api));
+    assert_eq!(String::from_iter(cluster.cores.iter().map(files_with_marker)), "");
+
+    // The edge still owns the sessions whose records have moved.
+    assert_eq!(devices[0].subscribe("more", 1), 1);
+    devices[1].publish("more", "later", 2);
+    assert_eq!(devices[0].message().text(), "later");
+    // A starting edge loads the moved keys, and can take the sessions over.
+    cluster.edges[1].restart();
+    let mut taken_over = connect(2).open(&cluster.edges[1]);
+    devices[1].publish("commands/2", "command", 1);
+    assert_eq!(taken_over.message().text(), "command");
+    assert_eq!(Connect::v5("offline").persistent().open(&cluster.edges[1]).message().text(), "public");
+}

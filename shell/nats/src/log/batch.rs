@@ -91,6 +91,15 @@ impl Put {
         put.with(OFFSET, seq.0.to_string())
     }
 
+    /// Stores a key of the state bucket again with its revision, unless it has changed.
+    pub fn moved(stored: &Stored) -> Put {
+        let mut put = Put::new(stored.subject.clone(), stored.body.clone());
+        if stored.is_removal() {
+            put = put.with(HEAD, REMOVED).with("KV-Operation", "DEL");
+        }
+        put.with(OFFSET, stored.revision().to_string()).after(stored.seq)
+    }
+
     fn with(mut self, header: &'static str, value: impl Into<String>) -> Put {
         let value = value.into();
         self.size += value.len();

@@ -35,7 +35,7 @@ pub(super) async fn of_client(
     let min_seq = log.state.announced();
     let request = Lookup { api: &log.reads.state, tenant, subjects, anchor, after: 0, min_seq };
     let mut found = log.queries.lookups.latest(request).await?;
-    Ok(found.remove(&subjects[0]).map(|page| (key, page.body, Seq(page.seq))))
+    Ok(found.remove(&subjects[0]).map(|page| (key, page.body.clone(), Seq(page.revision()))))
 }
 
 /// Gives each session among `records` the cursor in its page, if that is newer. See [`latest`] for the other arguments.
@@ -55,21 +55,21 @@ pub(super) async fn apply(
             sessions
                 .entry(page)
                 .or_default()
-                .push((Key::new(Space::Cursor, tenant, &[client]), Seq(stored.seq)));
+                .push((Key::new(Space::Cursor, tenant, &[client]), Seq(stored.revision())));
         }
     }
     for subjects in Vec::from_iter(sessions.keys().cloned()).chunks(BATCH) {
         for page in latest(&streams.state, subjects, anchor, revision).await?.into_values() {
             for (key, revision) in sessions.remove(&page.subject).unwrap_or_default() {
                 let Some((subject, (_, _, client))) = names.key(&key).zip(key.split()) else { continue };
-                let own = records.get(&subject).map(|own| (&own.body[..], Seq(own.seq)));
+                let own = records.get(&subject).map(|own| (&own.body[..], Seq(own.revision())));
                 if let Some(cursor) =
                     cursor_page::newer_cursor(&page.body, &String::from_utf8_lossy(client), revision, own)
                 {
                     let body = Bytes::copy_from_slice(&cursor);
                     records.insert(
                         subject.clone(),
-                        Stored { subject, body, seq: page.seq, ..Stored::default() },
+                        Stored { subject, body, seq: page.revision(), ..Stored::default() },
                     );
                 }
             }

@@ -10,6 +10,7 @@ use super::pack::{self, ANY_TENANT};
 use super::rewrite::Bucket;
 use super::scan::{Scan, last_of, retry};
 use crate::api::{Api, ApiError};
+use crate::cluster_record::MOVED_KEYS;
 use crate::wire::Stored;
 use mast_base::model::erasure::ErasureObject;
 use mast_base::sync::lock;
@@ -84,6 +85,8 @@ impl Log {
 
     /// Their sessions and retained messages must have been deleted. Any edge may run this, even beside another.
     pub async fn erase(&self, objects: &[ErasureObject]) -> Result<(), ApiError> {
+        // This precedes the trim, during which each edge reports that it has read the keys that are going to move.
+        let state_revision = start_file(&self.writes.state, self.names().in_state("filler._sys")).await?;
         let generation = self.commits.writers.generation();
         let share = self.state.options.max_bytes / FILLER_DIVISOR / u64::from(generation.count);
         for partition in generation.partitions() {
@@ -109,7 +112,9 @@ impl Log {
         Bucket::Queues.rewrite(self, revision).await?;
         let revision = start_file(&self.writes.retained, self.names().checkpoint() + "-filler").await?;
         Bucket::Retained.rewrite(self, revision).await?;
-        start_file(&self.writes.state, self.names().in_state("filler._sys")).await?;
+        if self.level() >= MOVED_KEYS {
+            Bucket::State.rewrite(self, state_revision).await?;
+        }
         sleep(COMPACTION_TIME).await;
         Ok(())
     }

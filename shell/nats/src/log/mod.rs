@@ -94,6 +94,7 @@ mod sessions;
 pub(super) mod setup;
 mod slice;
 mod space;
+pub(super) mod state_moves;
 mod subscriber_table;
 mod subscribers;
 mod tenants;
@@ -400,7 +401,7 @@ impl Log {
             None if key.starts_with("meta._sys.generation.") => {
                 if let Some(Named::Key(key)) = self.names().state.read(&stored.subject) {
                     lock(&self.catalog.tenants).record_seen(&key, &stored.body);
-                    self.quotas.retained_usage.generation_seen(&key, stored.seq);
+                    self.quotas.retained_usage.generation_seen(&key, stored.revision());
                 }
             }
             None if key.starts_with("meta._sys.stream.") => {

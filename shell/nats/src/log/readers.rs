@@ -224,6 +224,7 @@ impl Log {
 
     fn own_report(&self) -> Put {
         let mut report = lock(&self.readers.own).clone();
+        report.announced = self.state.announced();
         report.link_class = Some(self.link_class());
         report.written = largest(&report.written, &self.writes.state);
         Put::json(self.names().reader(self.node()), &report)

@@ -241,6 +241,9 @@ pub(super) struct Report {
     pub level: u64,
     /// The [`Trim`] revision that the edge has applied, after reading everything written before it.
     pub acknowledged: u64,
+    /// How far the edge's feed had read the state bucket. Older edges omit it.
+    #[serde(default)]
+    pub announced: u64,
     /// The low-water marks of lagging readers, by tenant token. For a shared group, a space and its filter follow the
     /// token.
     pub floors: BTreeMap<String, Vec<u64>>,

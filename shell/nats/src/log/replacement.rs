@@ -135,7 +135,7 @@ impl Replacement {
             after: 0,
             min_seq: log.state_barrier().await.ok()?,
         };
-        Some(log.queries.lookups.latest(lookup).await.ok()?.get(&self.record)?.seq == self.revision)
+        Some(log.queries.lookups.latest(lookup).await.ok()?.get(&self.record)?.revision() == self.revision)
     }
 
     /// Returns false if the commit has to go through the outbox. Otherwise its shard gets the result.

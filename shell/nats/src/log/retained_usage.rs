@@ -316,7 +316,7 @@ impl RetainedUsage {
         let estimate = count.saturating_mul(MESSAGE_OVERHEAD as u64).saturating_add(bytes);
         let totals = Totals { count, bytes, stored: numbers.next().unwrap_or(estimate) };
         let counted = numbers.next().or((count == 0).then_some(0));
-        self.insert(name, Record { revision: stored.seq, totals, counted });
+        self.insert(name, Record { revision: stored.revision(), totals, counted });
     }
 
     /// Notes that a tenant was deleted at `revision`. `key` stores the new generation of its name.

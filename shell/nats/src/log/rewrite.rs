@@ -12,7 +12,7 @@ use super::names::{Names, tenant_name};
 use super::pack::ANY_TENANT;
 use super::records::Amount;
 use super::scan::{Scan, retry};
-use super::{Log, copier};
+use super::{Log, copier, state_moves};
 use crate::api::ApiError;
 use crate::wire::{Stored, append_of};
 use mast_base::sync::lock;
@@ -50,17 +50,43 @@ impl Log {
     /// An estimate of how long an erasure takes to rewrite the buckets, into which it first trims the log.
     pub fn rewrite_seconds(&self) -> u64 {
         let sizes = self.quotas.space.sizes();
-        let mut values = sizes.message_buckets;
+        let mut values = sizes.buckets;
         values.bytes += sizes.logged;
         seconds_for(values)
     }
 }
 
-/// The state bucket cannot be rewritten, because sessions and leases are owned through their revisions.
+/// Whether a chunk or a retained message is about to be removed anyway.
+fn is_leaving(log: &Log, stored: &Stored) -> bool {
+    let tenant = tenant_name(stored.subject.split('.').nth(2).unwrap_or_default());
+    stored.is_removal() || lock(&log.state.deletions).is_ending(tenant)
+}
+
+/// Fence keys stay, and so does a history's index, which is searched by revision.
+fn move_chunk(log: &Log, stored: &Stored) -> Option<Put> {
+    let key = Vec::from_iter(stored.subject.split('.').skip(2));
+    match key[..] {
+        [_, "history", _, _, _, "data"] | [_, _, "data" | "index", ..] if !is_leaving(log, stored) => {
+            Some(Put::new(stored.subject.clone(), stored.body.clone()).after(stored.seq))
+        }
+        _ => None,
+    }
+}
+
+fn move_retained(log: &Log, stored: &Stored) -> Option<Put> {
+    let topic = Names::retained_topic(&stored.subject)?;
+    let append = append_of(stored.head.as_deref()?, ANY_TENANT, &topic, &stored.body)?;
+    if is_leaving(log, stored) || append.message.payload().is_empty() {
+        return None;
+    }
+    Some(Put::retained(stored.subject.clone(), Seq(stored.offset), &append, log.now()).after(stored.seq))
+}
+
 #[derive(Clone, Copy)]
 pub(super) enum Bucket {
     Queues,
     Retained,
+    State,
 }
 
 impl Bucket {
@@ -71,44 +97,23 @@ impl Bucket {
                 let source = log.names().retained("*", ALL_TOPICS).map(|subject| (subject, after));
                 Scan::new(&log.reads.retained, source, upto)
             }
+            Bucket::State => Scan::new(&log.reads.state, [(log.names().in_state(">"), after)], upto),
         }
-    }
-
-    /// The write that moves a value. `None` if it has to keep its revision, or is about to be removed anyway.
-    fn put(self, log: &Log, stored: &Stored) -> Option<Put> {
-        let key = Vec::from_iter(stored.subject.split('.').skip(2));
-        let tenant = tenant_name(key.first()?);
-        if stored.is_removal() || lock(&log.state.deletions).is_ending(tenant) {
-            return None;
-        }
-        let put = match self {
-            // Fence keys stay, and so does a history's index, which is searched by revision.
-            Bucket::Queues => match key[..] {
-                [_, "history", _, _, _, "data"] | [_, _, "data" | "index", ..] => {
-                    Put::new(stored.subject.clone(), stored.body.clone())
-                }
-                _ => return None,
-            },
-            Bucket::Retained => {
-                let topic = Names::retained_topic(&stored.subject)?;
-                let append = append_of(stored.head.as_deref()?, ANY_TENANT, &topic, &stored.body)?;
-                if append.message.payload().is_empty() {
-                    return None;
-                }
-                Put::retained(stored.subject.clone(), Seq(stored.offset), &append, log.now())
-            }
-        };
-        Some(put.after(stored.seq))
     }
 
     async fn store(self, log: &Log, page: &[Stored]) -> Result<(), ApiError> {
-        let puts = Vec::from_iter(page.iter().filter_map(|stored| self.put(log, stored)));
+        let puts = match self {
+            Bucket::Queues => Vec::from_iter(page.iter().filter_map(|stored| move_chunk(log, stored))),
+            Bucket::Retained => Vec::from_iter(page.iter().filter_map(|stored| move_retained(log, stored))),
+            Bucket::State => state_moves::puts(log, page).await?,
+        };
         if puts.is_empty() {
             return Ok(());
         }
         match self {
             Bucket::Queues => retry(|| batch::send(&log.writes.queues, &puts)).await.map(drop),
             Bucket::Retained => copier::store_again(log, puts).await,
+            Bucket::State => retry(|| batch::send(&log.writes.state, &puts)).await.map(drop),
         }
     }
 

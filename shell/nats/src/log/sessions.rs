@@ -68,7 +68,7 @@ pub(super) async fn records(
     log.state.advance_known(found.values().map(|stored| stored.seq).fold(min_seq, u64::max));
     let record = |stored: &Stored| {
         let key = key_of(names, stored).filter(|key| key.space() != Some(Space::Outbox))?;
-        (!stored.is_removal()).then(|| (key, stored.body.clone(), Seq(stored.seq)))
+        (!stored.is_removal()).then(|| (key, stored.body.clone(), Seq(stored.revision())))
     };
     let records = found.values().filter_map(record).collect();
     outbox::forward(log, found.into_values().collect()).await?;
@@ -160,8 +160,8 @@ pub(super) async fn departed_owners(log: &Log, records: &[Stored]) -> Result<Vec
         {
             restored.extend(key_of(&log.names().state, &stored).map(|key| Restored::Key {
                 key,
+                revision: Seq(stored.revision()),
                 value: if record.body.is_empty() { stored.body } else { record.body.clone() },
-                revision: Seq(stored.seq),
             }));
         }
     }

@@ -53,8 +53,8 @@ pub(super) struct Sizes {
     pub queue_room: u64,
     /// The size of the log, in bytes.
     pub logged: u64,
-    /// The values in the buckets of queues and retained messages.
-    pub message_buckets: Amount,
+    /// The values in the three buckets.
+    pub buckets: Amount,
     pub largest: Contents,
 }
 
@@ -279,9 +279,9 @@ pub(super) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
         .min(own_limit(queues) / 3 * 2);
     let values = |info: &Value| info["state"]["messages"].as_u64().unwrap_or(0);
     let sizes = Sizes {
-        message_buckets: Amount {
-            bytes: bytes(queues) + bytes(retained),
-            count: values(queues) + values(retained),
+        buckets: Amount {
+            bytes: bytes(queues) + bytes(retained) + bytes(state),
+            count: values(queues) + values(retained) + values(state),
         },
         large: logged > trim_at || partitions.iter().any(|info| bytes(info) > own_limit(info) / 3),
         worth_trimming: logged > min_trim,

@@ -28,7 +28,7 @@ fn idle_since(markers: &[Stored], revision: u64) -> Vec<&str> {
         // The name follows `$KV.<bucket>.<kind>._sys`. That of a core's janitor has a slash.
         if let Some(node) = marker.subject.split('.').nth(4).filter(|node| !node.contains('/')) {
             *is_active.entry(node).or_default() |=
-                marker.seq > revision && replaced_by_fence(marker).is_none();
+                marker.revision() > revision && replaced_by_fence(marker).is_none();
         }
     }
     is_active.into_iter().filter(|(_, is_active)| !is_active).map(|(node, _)| node).collect()
