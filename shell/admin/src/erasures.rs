@@ -43,11 +43,36 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CONCURRENT_DELETIONS: usize = 16;
 const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Charges a round to its tenants. They cannot start another for a while, but can join one that another tenant starts.
+#[derive(Default)]
+struct Cooldowns {
+    until: BTreeMap<String, Instant>,
+}
+
+impl Cooldowns {
+    fn charge(&mut self, tenants: BTreeSet<String>, until: Instant) {
+        for tenant in tenants {
+            self.until.insert(tenant, until);
+        }
+    }
+
+    fn allow_round(&mut self, tenants: &BTreeSet<String>, now: Instant) -> bool {
+        self.until.retain(|_, until| *until > now);
+        tenants.iter().any(|tenant| !self.until.contains_key(tenant))
+    }
+}
+
+/// An estimate of how long a round takes to rewrite a cluster's buckets, which is also the cooldown. Zero on a single node.
+pub fn rewrite_seconds(admin: &Admin) -> u64 {
+    admin.control.shared_store().and_then(|store| Some(store.log()?.rewrite_seconds())).unwrap_or(0)
+}
+
 #[derive(Default)]
 pub struct Progress {
     changed: Notify,
     /// The names of the unfinished erasures whose retained messages this node has deleted.
     ready: Mutex<BTreeSet<Vec<String>>>,
+    cooldowns: Mutex<Cooldowns>,
     round_failure: Mutex<Option<String>>,
     deletion_failure: Mutex<Option<String>>,
 }
@@ -342,7 +367,9 @@ async fn finish_all(admin: &Arc<Admin>) {
     let mut pause = PAUSE;
     loop {
         let objects = Work::of(admin).into_round();
-        if objects.is_empty() {
+        let tenants = BTreeSet::from_iter(objects.iter().map(|object| object.tenant.clone()));
+        let is_due = lock(&admin.erasures.cooldowns).allow_round(&tenants, Instant::now());
+        if !is_due {
             *lock(&admin.erasures.round_failure) = None;
             if unfinished(&admin.state()).next().is_none() {
                 return;
@@ -353,6 +380,9 @@ async fn finish_all(admin: &Arc<Admin>) {
         let result = round(admin, objects).await;
         if let Err(error) = &result {
             mast_base::warn!(error, "failed to remove erased data from the disk; will retry");
+        } else {
+            let until = Instant::now() + Duration::from_secs(rewrite_seconds(admin));
+            lock(&admin.erasures.cooldowns).charge(tenants, until);
         }
         pause = next_pause(pause, result.is_err());
         *lock(&admin.erasures.round_failure) = result.err();
@@ -370,5 +400,23 @@ pub(super) async fn run(admin: Arc<Admin>) {
             () = delete_in_turns(&admin) => {}
         }
         *lock(&admin.erasures.deletion_failure) = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_round_delays_the_next_one_only_for_its_own_tenants() {
+        let busy = BTreeSet::from(["busy".to_owned()]);
+        let both = BTreeSet::from(["busy".to_owned(), "other".to_owned()]);
+        let now = Instant::now();
+        let mut cooldowns = Cooldowns::default();
+        cooldowns.charge(busy.clone(), now + PAUSE);
+        assert!(!cooldowns.allow_round(&busy, now));
+        assert!(cooldowns.allow_round(&both, now));
+        assert!(cooldowns.allow_round(&busy, now + PAUSE));
+        assert!(!cooldowns.allow_round(&BTreeSet::new(), now));
     }
 }

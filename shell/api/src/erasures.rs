@@ -154,17 +154,13 @@ fn count(admin: &Admin, tenant: TenantId, object: &ErasureObject) -> io::Result<
     Ok(counts)
 }
 
-/// Covers the round in progress and the next one, at 16 MiB per second. A cluster also rewrites its buckets.
+/// Covers the round in progress and the next one, at 16 MiB per second. A cluster also rewrites its buckets in
+/// both, with a cooldown of the same length between them.
 fn removal_seconds(admin: &Admin) -> u64 {
     let stored_bytes: u64 = admin.control.store().log_use().values().map(|usage| usage.bytes).sum();
-    let rest = if admin.is_shared() {
-        let rewrite =
-            admin.control.shared_store().and_then(|store| Some(store.log()?.rewrite_seconds())).unwrap_or(0);
-        admin.control.config().cluster.trim_interval.as_secs() + 300 + rewrite
-    } else {
-        60
-    };
-    2 * (rest + (stored_bytes >> 24))
+    let rest =
+        if admin.is_shared() { admin.control.config().cluster.trim_interval.as_secs() + 300 } else { 60 };
+    2 * (rest + (stored_bytes >> 24)) + 3 * erasures::rewrite_seconds(admin)
 }
 
 fn check_room(admin: &Admin, tenant: &str) -> Result<(), Problem> {

@@ -236,6 +236,12 @@ impl NatsClient {
                 return Err(Refusal::Unavailable);
             }
         }
+        if let Some(log) = self.log()
+            && let Err(error) = log.purge_moved_keys(tenant, before.0).await
+        {
+            mast_base::warn!(%error, tenant, "store: cannot remove a tenant's moved keys");
+            return Err(Refusal::Unavailable);
+        }
         Ok(())
     }
 }
