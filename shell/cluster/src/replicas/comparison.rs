@@ -5,6 +5,7 @@
 
 use super::blocks::{Block, Record};
 use super::files::Damage;
+use super::purges::Purges;
 use super::verdict::{self, Objection, Opinion};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
@@ -65,6 +66,8 @@ pub(super) struct Contents {
     /// The highest sequence in its files.
     last: u64,
     spans: Vec<Span>,
+    #[serde(default)]
+    purges: Purges,
 }
 
 /// What another replica has found wrong with some [`Contents`].
@@ -72,6 +75,9 @@ pub(super) struct Contents {
 pub(super) struct Differences {
     /// The highest sequence that was read.
     pub last: u64,
+    /// See [`Purges::are_behind`].
+    #[serde(default)]
+    pub is_behind: bool,
     pub missing: Vec<u64>,
     /// The stream's leader has the first missing message too.
     pub is_confirmed: bool,
@@ -87,7 +93,7 @@ impl Differences {
         } else {
             self.missing.iter().max().copied().map(Objection::Missing)
         };
-        Opinion { last: self.last, objection }
+        Opinion { last: self.last, is_behind: self.is_behind, objection }
     }
 
     fn describe(&self) -> Option<String> {
@@ -106,8 +112,9 @@ impl Contents {
         sequences: RangeInclusive<u64>,
         last: u64,
         spans: Vec<Span>,
+        purges: Purges,
     ) -> Contents {
-        Contents { stream, sequences, last, spans }
+        Contents { stream, sequences, last, spans, purges }
     }
 
     pub fn stream(&self) -> &str {
@@ -122,15 +129,26 @@ impl Contents {
         while first <= *self.sequences.end() {
             let (spans, later) = rest.split_at(rest.len().min(MAX_SPANS));
             let end = later.first().map_or(*self.sequences.end(), |span| span.first - 1);
-            parts.push(Contents::new(self.stream.clone(), first..=end, self.last, spans.to_vec()));
+            parts.push(Contents::new(
+                self.stream.clone(),
+                first..=end,
+                self.last,
+                spans.to_vec(),
+                self.purges.clone(),
+            ));
             first = end + 1;
             rest = later;
         }
         parts
     }
 
-    /// Compares it with the stream in `directory`. `None` if that is damaged itself.
-    pub fn compare(&self, directory: &Path) -> Option<Differences> {
+    /// Compares it with the stream in `directory`, whose Raft log has `purges`. `None` if that stream is damaged itself.
+    pub fn compare(&self, directory: &Path, purges: &Purges) -> Option<Differences> {
+        // Files keep their highest sequence even if it is purged.
+        let is_purged = |record: &Record<'_>| {
+            record.seq <= self.last
+                && purges.explain(&self.purges, record.seq, &String::from_utf8_lossy(record.subject))
+        };
         let replaces_values = self.stream.starts_with("KV_");
         let mut own = BTreeMap::<usize, Span>::new();
         let mut missing = BTreeMap::<u64, Vec<u8>>::new();
@@ -153,7 +171,7 @@ impl Contents {
                 let at = self.spans.partition_point(|span| span.last < record.seq);
                 if self.spans.get(at).is_some_and(|span| span.first <= record.seq) {
                     own.entry(at).and_modify(|span| span.add(&record)).or_insert_with(|| Span::of(&record));
-                } else if missing.len() < MAX_MISSING && !record.expires() {
+                } else if missing.len() < MAX_MISSING && !record.expires() && !is_purged(&record) {
                     missing.insert(record.seq, record.subject.to_vec());
                     if replaces_values {
                         by_subject.insert(record.subject.to_vec(), record.seq);
@@ -171,7 +189,13 @@ impl Contents {
             .iter()
             .find(|(at, span)| span.contradicts(&self.spans[**at]))
             .map(|(_, span)| span.first..=span.last);
-        Some(Differences { last, missing: missing.into_keys().collect(), is_confirmed: false, altered })
+        Some(Differences {
+            last,
+            is_behind: purges.are_behind(&self.purges),
+            missing: missing.into_keys().collect(),
+            is_confirmed: false,
+            altered,
+        })
     }
 
     /// Why the replica is damaged, given what the other nodes have found.
@@ -192,7 +216,9 @@ mod tests {
     fn the_parts_of_a_large_replica_cover_all_its_gaps() {
         let span =
             |n: u64| Span { first: 10 * n, last: 10 * n + 2, count: 3, sequences_crc: 0, contents_crc: 0 };
-        let parts = Contents::new("S".into(), 3..=99_999, 0, (1..=2500).map(span).collect()).parts();
+        let parts =
+            Contents::new("S".into(), 3..=99_999, 0, (1..=2500).map(span).collect(), Purges::default())
+                .parts();
         assert_eq!(
             Vec::from_iter(parts.into_iter().map(|part| (part.sequences, part.spans.len()))),
             [(3..=20_009, 2000), (20_010..=99_999, 500)]

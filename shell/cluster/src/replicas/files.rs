@@ -2,6 +2,7 @@
 
 use super::blocks::{Block, Checksum, entries, name_of};
 use super::comparison::{Contents, Span};
+use super::purges::{Position, Purges};
 use super::verdict::{Fault, META};
 use crate::recovery::SET_ASIDE;
 use serde_json::Value;
@@ -119,13 +120,17 @@ impl Snapshot {
         Some(snapshot)
     }
 
-    fn latest(group: &Path) -> Result<Snapshot, String> {
+    fn latest_file(group: &Path) -> Option<(Position, PathBuf)> {
         let numbered = |path: PathBuf| {
             let name = name_of(&path);
             let (term, index) = name.strip_prefix("snap.")?.split_once('.')?;
-            Some((term.parse::<u64>().ok()?, index.parse::<u64>().ok()?, path))
+            Some((Position { term: term.parse().ok()?, index: index.parse().ok()? }, path))
         };
-        let Some((_, index, path)) = entries(&group.join("snapshots")).filter_map(numbered).max() else {
+        entries(&group.join("snapshots")).filter_map(numbered).max()
+    }
+
+    fn latest(group: &Path) -> Result<Snapshot, String> {
+        let Some((Position { index, .. }, path)) = Snapshot::latest_file(group) else {
             return Ok(Snapshot::default());
         };
         let snapshot = Snapshot::parse(&fs::read(&path).unwrap_or_default(), &Checksum::new(&name_of(group)));
@@ -287,12 +292,27 @@ impl Replica {
             let reached = last.max(indexed);
             sequences = *sequences.start()..=reached.min(*sequences.end());
         }
-        self.contents = Some(Contents::new(self.name.clone(), sequences, last, spans));
+        // They are read last, so that they include every purge that the files reflect.
+        let purges = purges_in(&self.group).shortened();
+        self.contents = Some(Contents::new(self.name.clone(), sequences, last, spans, purges));
     }
 }
 
 fn stream_of(group: &Path) -> Option<String> {
     Some(configuration(group)?["metadata"]["stream"].as_str()?.to_owned())
+}
+
+fn purges_in(group: &Path) -> Purges {
+    let purges = Purges::read(group);
+    let (snapshot, _) = Snapshot::latest_file(group).unwrap_or_default();
+    purges.with_snapshot(snapshot)
+}
+
+/// The purges in the Raft log of this node's replica of `stream`.
+pub(super) fn purges_of(home: &Path, stream: &str) -> Purges {
+    let group = entries(&home.join(GROUPS))
+        .find(|group| name_of(group).starts_with("S-") && stream_of(group).as_deref() == Some(stream));
+    group.map(|group| purges_in(&group)).unwrap_or_default()
 }
 
 /// The stream of the only group that has lost its configuration, if only one stream has no group.

@@ -11,6 +11,7 @@ mod disk;
 mod files;
 mod layout;
 mod peers;
+mod purges;
 mod schedule;
 mod verdict;
 

@@ -1,7 +1,7 @@
 //! The requests in which core nodes compare their replicas. They use core NATS only, so they work without a quorum.
 
 use super::comparison::{Contents, Differences};
-use super::files::{Applied, Replica, STREAMS};
+use super::files::{Applied, Replica, STREAMS, purges_of};
 use super::verdict::{Duty, Intact, META, Verdict};
 use crate::gather::gather;
 use crate::members::token_of;
@@ -222,7 +222,9 @@ impl Peers {
         let Comparison { node, contents } = serde_json::from_slice(request).ok()?;
         let api = self.account.for_stream(token_of(contents.stream()));
         let directory = home.join(STREAMS).join(api.stream());
-        let mut found = task::spawn_blocking(move || contents.compare(&directory)).await.ok()??;
+        let home = home.to_owned();
+        let compare = move || contents.compare(&directory, &purges_of(&home, contents.stream()));
+        let mut found = task::spawn_blocking(compare).await.ok()??;
         found.missing =
             found.missing.iter().rev().step_by(found.missing.len() / SAMPLES + 1).copied().collect();
         // Files do not show every deletion, but the leader knows them.

@@ -20,7 +20,7 @@ pub(super) enum Fault {
     Doubted,
     /// A power cut leaves the same traces, and nats-server recovers from those.
     Possible,
-    /// A current replica objects, but files do not show every deletion, and no leader has confirmed it.
+    /// A current replica objects and no purge explains it, but no leader has confirmed it.
     Disputed,
     Certain,
 }
@@ -39,6 +39,8 @@ pub(super) enum Objection {
 pub(super) struct Opinion {
     /// The highest sequence that the other node has read.
     pub last: u64,
+    /// Its Raft log may lack a purge that the replica in question has applied.
+    pub is_behind: bool,
     pub objection: Option<Objection>,
 }
 
@@ -61,7 +63,8 @@ pub(super) fn judge(claimed: u64, last: u64, opinions: &[Opinion]) -> Option<Fau
             Some(Objection::Altered) => altered += 1,
         }
         against += 1;
-        if opinion.last >= last {
+        let may_be_purged = opinion.is_behind && opinion.objection != Some(Objection::Altered);
+        if opinion.last >= last && !may_be_purged {
             fault = Fault::Disputed;
         }
     }

@@ -1,7 +1,7 @@
 //! Subjects with wildcards: whether one matches a message, and the narrowest one that covers several.
 
 /// Whether a subject with wildcards matches a literal one.
-pub(super) fn matches(filter: &str, subject: &str) -> bool {
+pub fn matches(filter: &str, subject: &str) -> bool {
     let mut tokens = subject.split('.');
     for wanted in filter.split('.') {
         match tokens.next() {

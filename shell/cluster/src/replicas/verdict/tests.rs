@@ -1,5 +1,6 @@
 //! Runs the verdicts of three and five nodes against a model that knows which replicas are damaged.
 
+use super::super::purges::{Position, Purge, Purges};
 use super::*;
 use mast_core::rng::Rng;
 
@@ -16,7 +17,11 @@ enum Entry {
 
 #[derive(Clone, Default)]
 struct Replica {
+    /// The entries that its snapshot replaces.
+    compacted: usize,
     applied: usize,
+    /// The entries that have reached its Raft log.
+    received: usize,
     last: u64,
     messages: BTreeSet<u64>,
     has_bad_checksum: bool,
@@ -29,7 +34,22 @@ impl Replica {
         self.has_bad_checksum || self.has_lost_messages
     }
 
+    /// A message's subject is its sequence.
+    fn purges(&self, log: &[Entry]) -> Purges {
+        let mut purges = Purges::default();
+        for (index, entry) in (1..).zip(&log[..self.received]).skip(self.compacted) {
+            let position = Position { term: 1, index };
+            let purge = match entry {
+                Entry::Purge(seq) => Some(Purge { position, filter: Some(seq.to_string()), before: seq + 1 }),
+                Entry::Append | Entry::Replace(_) => None,
+            };
+            purges.add_entry(position, purge);
+        }
+        purges.with_snapshot(Position { term: 1, index: self.compacted as u64 })
+    }
+
     fn apply(&mut self, log: &[Entry]) {
+        self.received = log.len();
         for entry in log.iter().skip(self.applied) {
             self.applied += 1;
             if let Entry::Replace(seq) | Entry::Purge(seq) = entry {
@@ -98,21 +118,26 @@ impl Model {
         }
         let mut leader = Replica::default();
         leader.apply(&self.logs[stream]);
+        let sent = own.purges(&self.logs[stream]);
         let mut opinions = Vec::new();
         for node in self.peers(at) {
             let other = &node.replicas[stream];
-            let mut missing = other.messages.difference(&own.messages).filter(|seq| **seq <= own.last);
+            let purges = other.purges(&self.logs[stream]);
+            let mut missing = other
+                .messages
+                .difference(&own.messages)
+                .filter(|seq| **seq <= own.last && !purges.explain(&sent, **seq, &seq.to_string()));
             let objection = if node.is_running() && self.has_leader(stream) {
                 missing.any(|seq| leader.messages.contains(seq)).then_some(Objection::Confirmed)
             } else {
                 missing.next().copied().map(Objection::Missing)
             };
             if !other.has_bad_checksum {
-                opinions.push(Opinion { last: other.last, objection });
+                opinions.push(Opinion { last: other.last, is_behind: purges.are_behind(&sent), objection });
             }
         }
         let fault = judge(own.last, own.last, &opinions);
-        assert!(own.is_damaged() || fault != Some(Fault::Certain), "seed {}: condemned", self.seed);
+        assert!(own.is_damaged() || fault <= Some(Fault::Doubted), "seed {}: condemned", self.seed);
         fault
     }
 
@@ -136,23 +161,7 @@ impl Model {
 
     fn set_aside(&mut self, at: usize, stream: usize) {
         let seed = self.seed;
-        if !self.nodes[at].replicas[stream].is_damaged() {
-            // Files cannot tell a purge from a loss. That costs a copy only if the node that could complete a majority
-            // has really lost messages of another stream, and waits for a leader itself.
-            let applied = &self.logs[stream][..self.nodes[at].replicas[stream].applied];
-            let lacks_purge = |node: &Node| {
-                applied
-                    .iter()
-                    .skip(node.replicas[stream].applied)
-                    .any(|entry| matches!(entry, Entry::Purge(_)))
-            };
-            let is_stuck = |node: &Node| {
-                node.verdict.awaits_leader()
-                    && (0..3).any(|other| other != stream && node.replicas[other].has_lost_messages)
-            };
-            assert!(self.peers(at).into_iter().any(lacks_purge), "seed {seed}: set aside without a purge");
-            assert!(self.peers(at).into_iter().any(is_stuck), "seed {seed}: set aside without a deadlock");
-        }
+        assert!(self.nodes[at].replicas[stream].is_damaged(), "seed {seed}: an intact replica is set aside");
         self.nodes[at].replicas[stream] = Replica { is_partial: true, ..Replica::default() };
         let is_whole =
             |node: &Node| !node.replicas[stream].is_partial && !node.replicas[stream].has_bad_checksum;
@@ -214,9 +223,18 @@ impl Model {
                 replica.has_lost_messages |= replica.messages.remove(&seq);
             }
             5..20 if self.nodes[at].is_running() && self.has_leader(stream) => {
-                let deletion = if stream == 0 { Entry::Purge(seq) } else { Entry::Replace(seq) };
+                let deletion =
+                    if stream == 0 || rng.below(2) == 0 { Entry::Purge(seq) } else { Entry::Replace(seq) };
                 self.logs[stream].push(if rng.below(2) == 0 { Entry::Append } else { deletion });
                 self.nodes[at].replicas[stream].apply(&self.logs[stream]);
+            }
+            20 | 21 if self.nodes[at].is_running() && self.has_leader(stream) => {
+                self.nodes[at].replicas[stream].received = self.logs[stream].len();
+            }
+            22 | 23 if self.nodes[at].is_running() => {
+                for replica in &mut self.nodes[at].replicas {
+                    replica.compacted = replica.applied;
+                }
             }
             _ => self.advance(at),
         }
@@ -240,9 +258,7 @@ fn lag_deletions_damage_and_restarts_cost_no_majority_and_heal_while_one_is_left
         let can_heal = (0..3).all(|stream| {
             let healthy = (0..count).filter(|at| {
                 let replica = &model.nodes[*at].replicas[stream];
-                // Only a leader can tell a purge of the log from a loss.
-                let is_disputed = stream == 0 && model.fault(*at, 0) == Some(Fault::Disputed);
-                !(replica.is_damaged() || replica.is_partial || is_disputed)
+                !(replica.is_damaged() || replica.is_partial)
             });
             2 * healthy.count() > count
         });
@@ -268,10 +284,18 @@ fn damaged_assignments_are_set_aside_only_while_the_others_serve_every_stream() 
 
 #[test]
 fn a_lost_end_needs_one_objection_and_altered_contents_need_two() {
-    let opinion = |objection| Opinion { last: 100, objection: Some(objection) };
+    let opinion = |objection| Opinion { last: 100, is_behind: false, objection: Some(objection) };
     assert_eq!(judge(100, 90, &[opinion(Objection::Missing(91))]), Some(Fault::Certain));
     assert_eq!(judge(100, 100, &[opinion(Objection::Altered)]), Some(Fault::Disputed));
     assert_eq!(judge(100, 100, &[opinion(Objection::Altered); 2]), Some(Fault::Certain));
+}
+
+#[test]
+fn a_replica_that_may_lack_a_purge_disputes_only_altered_contents() {
+    let opinion = |is_behind, objection| Opinion { last: 100, is_behind, objection: Some(objection) };
+    assert_eq!(judge(100, 100, &[opinion(false, Objection::Missing(7))]), Some(Fault::Disputed));
+    assert_eq!(judge(100, 100, &[opinion(true, Objection::Missing(7))]), Some(Fault::Doubted));
+    assert_eq!(judge(100, 100, &[opinion(true, Objection::Altered)]), Some(Fault::Disputed));
 }
 
 #[test]
