@@ -11,7 +11,7 @@ use super::files::is_full;
 use super::index::trim::TrimRules;
 use super::journal::make_spare;
 use super::record::{Record, body_of, claimed_len, decode};
-use super::segment::{index_name, name, read_segment_header};
+use super::segment::{id_of, index_name, name, read_segment_header};
 use super::shared::{MovedRecord, Request, Shared};
 use super::sidecar::write_index_file;
 use super::state::{Changes, State};
@@ -337,6 +337,10 @@ impl Maintenance {
         if super::gaps::announce(&self.shared) || has_deletions {
             self.schedule.want();
         }
+        let mut index = self.shared.index();
+        if let Some(active) = index.segments.keys().next_back().copied() {
+            index.tenants.retire(self.shared.head.load(Ordering::Acquire), active);
+        }
     }
 
     fn sweep(&self) {
@@ -395,6 +399,25 @@ impl Maintenance {
                 shared.health().reason = Some(format!("freeing {}: {error}", name(id)));
             }
         }
+        if let Err(error) = self.expire_marks() {
+            shared.health().reason = Some(format!("freeing segments: {error}"));
+        }
+    }
+
+    /// Drops the trim marks of deleted tenants whose segments no restart can find again.
+    fn expire_marks(&self) -> io::Result<()> {
+        if self.shared.index().tenants.retired_marks().next().is_none() {
+            return Ok(());
+        }
+        let oldest = self.shared.files.list()?.iter().filter_map(|file| id_of(file)).min();
+        self.shared.files.sync_dir()?;
+        let mut index = self.shared.index();
+        if let Some(oldest) = oldest
+            && let Some(base) = index.segments.get(&oldest).map(|segment| segment.base)
+        {
+            index.tenants.expire_marks(oldest, base);
+        }
+        Ok(())
     }
 
     /// Recycles a freed segment's file as the spare, or deletes it.

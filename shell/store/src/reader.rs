@@ -98,16 +98,21 @@ pub(super) fn select_for(
     take: &mut dyn FnMut(Pick) -> bool,
 ) -> Result<Option<u64>, Refusal> {
     let slot = shared.index().tenants.slot_of(read.tenant).ok_or(Refusal::Unavailable)?;
+    // If the tenant is deleted while the lock is released, its slot can pass to another.
+    let lock_index = || {
+        let index = shared.index();
+        if index.tenants.slot_of(read.tenant) == Some(slot) { Ok(index) } else { Err(Refusal::Unavailable) }
+    };
     let mut wanted = Wanted::new(slot, read).above(floor);
     // First resolve the read's filters against the index, then walk the messages. Both loops release the lock
     // regularly.
     let mut from = Some(0);
     while let Some(i) = from {
-        from = wanted.resolve(&shared.index(), read, i, STEPS_PER_LOCK as usize);
+        from = wanted.resolve(&*lock_index()?, read, i, STEPS_PER_LOCK as usize);
     }
     let mut after = read.after.0;
     loop {
-        let index = shared.index();
+        let index = lock_index()?;
         let mut on_pick = |seq: u64, place: &super::index::blocks::Place| {
             if !scope.includes_history_only() && index.blocks.is_history_only(seq) {
                 return true;

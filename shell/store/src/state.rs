@@ -15,6 +15,7 @@ use hashbrown::HashMap;
 use mast_core::message::Message;
 use mast_core::time::Wall;
 use redb::{Builder, Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -425,8 +426,8 @@ fn write(db: &Database, changes: &Changes) -> Result<(), redb::Error> {
             }
         }
         let mut trimmed = tx.open_table(TRIMMED)?;
-        // The rows of the streams that still exist are inserted again.
-        trimmed.retain(|name, _| !name.contains(super::index::streams::SEPARATOR))?;
+        let current = BTreeSet::from_iter(changes.trimmed.iter().map(|(name, _)| &**name));
+        trimmed.retain(|name, _| current.contains(name))?;
         for (tenant, seq) in &changes.trimmed {
             trimmed.insert(&**tenant, seq)?;
         }

@@ -174,3 +174,42 @@ fn kills_during_compaction_lose_nothing() {
         device.disconnect();
     }
 }
+
+#[test]
+fn a_deleted_tenants_messages_stay_deleted_after_its_slot_is_freed() {
+    let mut broker = Broker::with(&format!(
+        "{SMALL}[listener.main]\nbind = ['{{ip}}']\nport = 1883\nallow_anonymous = false\n\
+         [limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n"
+    ));
+    let api = Api::bootstrap(&broker);
+    let create = |name: &str| {
+        api.post("/api/v1/tenants", &serde_json::json!({ "name": name })).ok();
+        let user = serde_json::json!({ "name": name, "password": "pw" });
+        api.post(&format!("/api/v1/tenants/{name}/users"), &user).ok();
+    };
+    let device = |broker: &Broker, name: &str| Connect::v5("d").login(name, "pw").persistent().open(broker);
+    let queue = |broker: &Broker, name: &str, text: &str| {
+        let mut client = device(broker, name);
+        client.subscribe("cmd", 1);
+        client.disconnect();
+        Connect::v5("sender").login(name, "pw").open(broker).publish("cmd", text, 1);
+    };
+    create("fleet");
+    queue(&broker, "fleet", "old");
+    api.delete("/api/v1/tenants/fleet");
+    broker.until("the deletion", || api.get("/api/v1/tenants/fleet").status == 404);
+    // This deletion waits for a trim, which frees the slot of `fleet`.
+    create("other");
+    queue(&broker, "other", "old");
+    api.delete("/api/v1/tenants/other");
+    broker.until("the deletion", || api.get("/api/v1/tenants/other").status == 404);
+    create("heir");
+    queue(&broker, "heir", "own");
+    broker.restart();
+    create("fleet");
+    assert_eq!(api.get("/api/v1/tenants/fleet/usage").ok()["log_messages"], 0);
+    queue(&broker, "fleet", "own");
+    for name in ["fleet", "heir"] {
+        assert_eq!(device(&broker, name).message().text(), "own");
+    }
+}

@@ -102,6 +102,8 @@ mod transit;
 mod writer;
 
 use arc_swap::ArcSwap;
+#[doc(hidden)]
+pub use cover::matches as subject_matches;
 pub use generations::GrowError;
 pub use level::UpgradeError;
 pub use quorum::{INFO_SUBJECT, LEAVING_SUBJECT};

@@ -10,7 +10,7 @@ use mast_core::topic;
 use std::collections::BTreeMap;
 
 /// Separates the tenant, ID and filter in the name of a stream's row among the checkpoint's trim marks.
-pub(crate) const SEPARATOR: char = '\0';
+const SEPARATOR: char = '\0';
 /// A message can be received this long after the time at which the store notes an earlier one, if the clocks differ.
 const CLOCK_MARGIN_MS: u64 = 1000;
 
@@ -142,7 +142,7 @@ impl Index {
     /// Its `intact` filters, and deleted messages that a reader has yet to count,
     /// have rows of the second form, which earlier releases ignore.
     pub(crate) fn marks(&self) -> Vec<(Box<str>, u64)> {
-        let mut rows = Vec::new();
+        let mut rows = Vec::from_iter(self.tenants.retired_marks());
         for tenant in self.tenants.iter() {
             rows.push((tenant.name.clone(), tenant.trimmed));
             if tenant.unneeded_upto() < tenant.trimmed {

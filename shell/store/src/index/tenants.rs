@@ -4,6 +4,8 @@
 //! (`ix`). A topic's number is reused once it has no messages. Spilled messages, which are stored only for specific
 //! sessions, are listed by session instead of by topic.
 
+mod retirement;
+
 use super::seqs::{Older, PER_PAGE, SeqPages, Seqs};
 use super::streams::Stream;
 use foldhash::fast::FixedState;
@@ -94,7 +96,7 @@ impl Topic {
 }
 
 impl Tenant {
-    /// Frees the spare capacity of a deleted tenant. Its slot stays, because `trimmed` keeps its messages from being loaded again.
+    /// Frees the spare capacity of a deleted tenant.
     fn shrink(&mut self) {
         self.by_name.shrink_to_fit();
         self.spilled.shrink_to_fit();
@@ -138,7 +140,8 @@ pub struct Tenants {
     shards: usize,
     tenants: Vec<Tenant>,
     slots: HashMap<Box<str>, u32, FixedState>,
-    by_id: Vec<u32>,
+    retired: retirement::Retired,
+    by_id: HashMap<TenantId, u32, FixedState>,
     /// The registry that `by_id` reflects.
     registry: Registry,
     /// The limits that the tenants' `limit` fields reflect, and their registry.
@@ -159,7 +162,8 @@ impl Tenants {
             shards,
             tenants: Vec::new(),
             slots: HashMap::with_hasher(FixedState::with_seed(seed)),
-            by_id: Vec::new(),
+            retired: Default::default(),
+            by_id: HashMap::with_hasher(FixedState::with_seed(seed)),
             registry: Registry::default(),
             limits: Default::default(),
             topics: Vec::new(),
@@ -177,7 +181,7 @@ impl Tenants {
             if let Some(slot) = self.slot_of(id) {
                 self.tenants[slot as usize].id = None;
                 self.tenants[slot as usize].shrink();
-                self.by_id[id.0 as usize] = u32::MAX;
+                self.by_id.remove(&id);
             }
         }
         for id in changed {
@@ -188,11 +192,7 @@ impl Tenants {
                 tenant.floors.fill(Floor::Unknown);
                 tenant.ended = false;
             }
-            let ix = id.0 as usize;
-            if self.by_id.len() <= ix {
-                self.by_id.resize(ix + 1, u32::MAX);
-            }
-            self.by_id[ix] = slot;
+            self.by_id.insert(id, slot);
         }
     }
 
@@ -212,8 +212,7 @@ impl Tenants {
         if let Some(&slot) = self.slots.get(name) {
             return slot;
         }
-        let slot = self.tenants.len() as u32;
-        self.tenants.push(Tenant {
+        let slot = self.occupy(Tenant {
             name: name.into(),
             id: None,
             by_name: HashMap::with_hasher(FixedState::with_seed(self.seed)),
@@ -241,10 +240,10 @@ impl Tenants {
     /// The slot of a registered tenant.
     #[must_use]
     pub fn slot_of(&self, id: TenantId) -> Option<u32> {
-        self.by_id.get(id.0 as usize).copied().filter(|&s| s != u32::MAX)
+        self.by_id.get(&id).copied()
     }
 
-    /// A tenant by slot. Slots come from this table and are never reused.
+    /// A tenant by slot. A slot can be freed once its tenant has left the registry.
     #[must_use]
     pub fn get(&self, slot: u32) -> &Tenant {
         &self.tenants[slot as usize]
@@ -257,10 +256,10 @@ impl Tenants {
 
     /// All tenants.
     pub fn iter(&self) -> impl Iterator<Item = &Tenant> {
-        self.tenants.iter()
+        self.occupied()
     }
 
-    /// Number of tenants.
+    /// Number of slots, including free ones.
     #[must_use]
     pub fn len(&self) -> usize {
         self.tenants.len()
@@ -496,6 +495,8 @@ impl Tenants {
         if tenant.ended && tenant.by_name.is_empty() {
             tenant.shrink();
         }
+        topic.tenant = 0;
+        topic.stream = None;
         topic.generation = topic.generation.wrapping_add(1);
         self.capacity -= topic.seqs.capacity();
         topic.seqs = VecDeque::new();
