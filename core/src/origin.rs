@@ -190,6 +190,20 @@ pub(crate) struct PropsScratch {
 }
 
 impl PropsScratch {
+    /// The properties that were built last.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Reuses the origin that was built last for its publisher's next message.
+    #[inline]
+    pub fn set_serial(&mut self, publisher: (ConnId, SessionUid), serial: u64) {
+        debug_assert_eq!(self.origin, Some((publisher, self.bytes.len())));
+        if let Some(head) = self.bytes.first_chunk_mut::<HEAD_BYTES>() {
+            head[10..].copy_from_slice(&serial.to_le_bytes());
+        }
+    }
+
     /// Starts properties without an origin.
     pub fn start(&mut self) -> &mut Vec<u8> {
         self.origin = None;
@@ -298,6 +312,16 @@ mod tests {
         for len in 0..stored.len() - 2 {
             assert_eq!(Origin::decode(&stored[..len]), None);
         }
+    }
+
+    #[test]
+    fn a_repeated_origin_differs_only_in_its_serial() {
+        let mut scratch = PropsScratch::default();
+        let publisher = (ConnId { idx: 0, generation: 0 }, SessionUid(1));
+        let origin = Origin::new(Wall(5), "c", Some("u"));
+        scratch.start_with(publisher, origin);
+        scratch.set_serial(publisher, u64::MAX);
+        assert_eq!(Origin::decode(scratch.bytes()), Some(Origin { serial: u64::MAX, ..origin }));
     }
 
     #[test]

@@ -20,11 +20,16 @@ const NAME_MAX: usize = 256;
 /// Compares two topics. A publish does that several times, and for a short topic a call of `memcmp` costs more than the
 /// comparison.
 #[inline(always)]
-fn is_same(a: &str, b: &str) -> bool {
+pub(crate) fn is_same(a: &str, b: &str) -> bool {
+    is_same_bytes(a.as_bytes(), b.as_bytes())
+}
+
+/// Like [`is_same`], for a topic that has not been validated.
+#[inline(always)]
+pub(crate) fn is_same_bytes(a: &[u8], b: &[u8]) -> bool {
     fn ends_match<const N: usize>(a: &[u8], b: &[u8]) -> bool {
         a.first_chunk::<N>() == b.first_chunk() && a.last_chunk::<N>() == b.last_chunk()
     }
-    let (a, b) = (a.as_bytes(), b.as_bytes());
     a.len() == b.len()
         && match a.len() {
             4..8 => ends_match::<4>(a, b),

@@ -1,6 +1,7 @@
 //! The sessions and connections of a shard, with the time, settings and counters that serving them needs. Nothing here
 //! accesses a topic index or the store; such work is recorded as a [`Followup`].
 
+pub(crate) mod direct;
 pub(crate) mod rates;
 mod send;
 

@@ -26,7 +26,7 @@ use alloc::vec::Vec;
 impl Clients {
     /// Like `mark`, and also counts a PUBLISH for the connection's tenant.
     #[inline(always)]
-    fn mark_sent(dirty: &mut Vec<ConnId>, sent: &mut Vec<(TenantId, u64)>, conn: &mut Conn) {
+    pub(super) fn mark_sent(dirty: &mut Vec<ConnId>, sent: &mut Vec<(TenantId, u64)>, conn: &mut Conn) {
         Clients::mark(dirty, conn);
         let tenant = conn.tenant();
         match sent.last_mut() {
@@ -206,7 +206,8 @@ impl Clients {
         }
     }
 
-    /// Delivers a QoS 0 message without using the log, or drops and counts it.
+    /// Delivers a QoS 0 message without using the log, or drops and counts it. A new reason to hold one back also
+    /// belongs in `direct.rs`.
     #[inline]
     fn offer_qos0<'a>(
         &mut self,
@@ -522,13 +523,13 @@ impl Clients {
 }
 
 /// The PUBLISH fields that differ between deliveries of one message.
-struct Head<'a> {
-    dup: bool,
-    qos: QoS,
-    retain: bool,
-    packet_id: u16,
-    sub_ids: &'a [u32],
-    pos: Option<(Partition, Seq)>,
+pub(super) struct Head<'a> {
+    pub dup: bool,
+    pub qos: QoS,
+    pub retain: bool,
+    pub packet_id: u16,
+    pub sub_ids: &'a [u32],
+    pub pos: Option<(Partition, Seq)>,
 }
 
 /// The remaining Message Expiry Interval in seconds [MQTT-3.3.2-6]. Rounded up, because 0 would mean expired.
@@ -540,7 +541,7 @@ fn expiry_left(expires: Wall, now: Wall) -> u32 {
 /// Encodes a PUBLISH into the connection's buffer. Returns false if it exceeds the client's Maximum Packet
 /// Size [MQTT-3.1.2-24].
 #[inline(always)]
-fn put_publish(
+pub(super) fn put_publish(
     conn: &mut Conn,
     parts: &MessageParts<'_>,
     shared: Option<&Arc<Message>>,

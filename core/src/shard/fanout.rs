@@ -3,16 +3,18 @@
 //! is charged for the subscriptions that it visits, including those that receive nothing. Messages from other shards join
 //! the queue once the step is over.
 
+use crate::clients::direct::DirectReceiver;
 use crate::conn::outbuf::SHARE_FROM;
+use crate::context::Context;
 use crate::delivery::offline;
 use crate::effect::Effect;
 use crate::ids::{ConnId, SessionUid, ShardIx};
 use crate::invariant::DebugExpect;
-use crate::message::Message;
+use crate::message::{Message, MessageParts, QoS};
 use crate::peer::batch::RouteBatch;
 use crate::peer::cast::Cast;
 use crate::planted::{Planted, is_planted};
-use crate::route_cache::Peers;
+use crate::route_cache::{Peers, is_same};
 use crate::session::outgoing::{Grant, Outgoing};
 use crate::session::{Session, Sub, Target};
 use crate::shard::Shard;
@@ -20,6 +22,7 @@ use crate::slab::Slab;
 use crate::store::notice::StoreNotice;
 use crate::store::port::Committed;
 use crate::store::position::{Partition, Seq};
+use crate::tenant::mount::TenantTopic;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -53,6 +56,25 @@ pub(crate) enum Work {
         targets: Vec<(Target, Grant)>,
         next: usize,
     },
+}
+
+/// Where a publisher's consecutive QoS 0 messages on one topic go on this shard, if they need no fan-out.
+pub(super) enum LocalRoute {
+    Nobody,
+    One(DirectReceiver),
+}
+
+impl LocalRoute {
+    /// Returns false if this message needs a fan-out, after which the route is invalid.
+    #[inline(always)]
+    pub(super) fn deliver(&self, cx: &mut Context, parts: &MessageParts<'_>) -> bool {
+        let LocalRoute::One(receiver) = self else { return true };
+        let is_written = receiver.write(&mut cx.clients, parts);
+        if is_written {
+            cx.charge_rule_work();
+        }
+        is_written
+    }
 }
 
 /// The work of one delivery of a message.
@@ -126,13 +148,56 @@ impl Shard {
 
     /// Fans out a batch of unlogged messages from another shard.
     pub(crate) fn handle_routed_batch(&mut self, batch: &RouteBatch) {
+        let mut previous_source = None;
+        let mut previous_topic = "";
+        let mut repeats = 0u32;
+        let mut route: Option<LocalRoute> = None;
         for parts in batch.iter() {
-            if self.work.is_empty() && !self.cx.is_step_over() {
-                self.fan_out(&mut Outgoing::borrowed(parts));
-            } else {
+            if !self.work.is_empty() || self.cx.is_step_over() {
                 self.queue_offer(parts.to_shared());
+                continue;
             }
+            let source = Some((parts.tenant, parts.publisher));
+            if parts.qos == QoS::AtMostOnce
+                && !parts.retain
+                && source == previous_source
+                && is_same(parts.topic, previous_topic)
+            {
+                repeats += 1;
+                if repeats == 1 {
+                    route = self.local_route(parts.tenant_topic(), parts.publisher);
+                }
+                if let Some(route) = &route
+                    && route.deliver(&mut self.cx, &parts)
+                {
+                    continue;
+                }
+            } else {
+                previous_source = source;
+                previous_topic = parts.tenant_topic().local();
+                repeats = 0;
+            }
+            route = None;
+            self.fan_out(&mut Outgoing::borrowed(parts));
         }
+    }
+
+    /// The route of unlogged QoS 0 messages without RETAIN, if the topic's matches are cached.
+    pub(super) fn local_route(&self, topic: TenantTopic<'_>, publisher: SessionUid) -> Option<LocalRoute> {
+        if is_planted(Planted::MountForgotten) {
+            return None;
+        }
+        let index = self.cx.tenants.get(topic.tenant().0 as usize)?.index();
+        let lists = match &self.publisher_cache {
+            Some(own) => own.lists(topic.local(), index.generation())?,
+            None => self.routes.lists(topic.tenant(), topic.local(), index.generation())?,
+        };
+        let &[only] = lists else { return lists.is_empty().then_some(LocalRoute::Nobody) };
+        let [sub] = index.list(only) else { return None };
+        let Target::Session(session) = sub.key.target() else { return None };
+        let grant = grant_of(sub, &self.cx.clients.sessions, publisher, false)?;
+        DirectReceiver::new(&self.cx.clients, &self.cx.restrictions, topic.tenant(), session, grant)
+            .map(LocalRoute::One)
     }
 
     /// Fans out an unlogged message from another shard or node.

@@ -27,6 +27,7 @@ mod parts;
 mod presence;
 pub(crate) mod publish;
 mod receive;
+mod repeats;
 mod replay;
 mod restore;
 mod schedule;

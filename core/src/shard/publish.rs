@@ -5,12 +5,15 @@
 //! persistent subscriber may need it, if its QoS 2 packet ID has to be stored, or if it could otherwise
 //! overtake an earlier message that is being stored. A stored message is acknowledged in `publish_stored`,
 //! and delivered when the store announces it (`fanout.rs`).
+//!
+//! `repeats.rs` skips the checks whose result cannot differ from the previous packet's. Any other check belongs there too.
 
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::{AckKind, Publish, Reason, Version, Violation};
 use crate::conn::Conn;
 use crate::conn::acks::AckState;
 use crate::conn::alias::AliasError;
+use crate::context::Context;
 use crate::delivery::offline;
 use crate::delivery::permissions::{self, Requester};
 use crate::identity::{ALARM_CLIENT, ALARM_TOPIC, CONNECTOR_PREFIX, RESERVED_PREFIX};
@@ -108,6 +111,24 @@ fn is_broker_publish(client_id: &str, topic: &str) -> bool {
     }
     client_id.starts_with(CONNECTOR_PREFIX)
         && (topic.starts_with("$SYS/broker/connection/") || topic.starts_with(RESERVED_PREFIX))
+}
+
+/// Records a PUBLISH that stands for `count`, and chooses the connection's next sample.
+#[cold]
+pub(super) fn sample_publish(
+    cx: &mut Context,
+    id: ConnId,
+    session: SessionId,
+    topic: TenantTopic<'_>,
+    count: u64,
+    payload_len: usize,
+) {
+    let wall = cx.clients.system_now.wall;
+    let client = cx.clients.session(session).map_or("", |session| session.client_id());
+    let gap = cx.activity.sample(topic.tenant(), client, topic.local(), count, payload_len, wall);
+    if let Some(conn) = cx.clients.live_conn(id) {
+        conn.traffic_mut().sample_after(gap);
+    }
 }
 
 impl Shard {
@@ -231,12 +252,9 @@ impl Shard {
         let Some(mut conn) = self.cx.clients.live_conn(id) else { return Ok(()) };
         let version = conn.version();
         if let Some(count) = conn.traffic_mut().count_publish() {
-            let client = self.cx.clients.session(session_id).map_or("", |session| session.client_id());
-            let gap =
-                self.cx.activity.sample(mount.tenant(), client, topic, count, publish.payload.len(), wall);
+            sample_publish(&mut self.cx, id, session_id, mount.mount(topic), count, publish.payload.len());
             let Some(same) = self.cx.clients.live_conn(id) else { return Ok(()) };
             conn = same;
-            conn.traffic_mut().sample_after(gap);
         }
         let pending =
             publish.qos == QoS::ExactlyOnce && conn.acks().contains(AckKind::PubRec, publish.packet_id);
@@ -443,7 +461,13 @@ impl Shard {
     }
 
     /// Checks the limits for an authorized publish, then commits it or routes it directly to its subscribers.
-    fn accept(&mut self, id: ConnId, session_id: SessionId, packet_id: u16, parts: MountedMessage<'_>) {
+    pub(super) fn accept(
+        &mut self,
+        id: ConnId,
+        session_id: SessionId,
+        packet_id: u16,
+        parts: MountedMessage<'_>,
+    ) {
         let topic = parts.tenant_topic();
         let kind = match parts.qos {
             QoS::AtMostOnce => None,
@@ -674,7 +698,7 @@ impl Shard {
 
     /// Whether such messages are stored for offline sessions.
     #[inline(always)]
-    fn may_log(&self, topic: TenantTopic<'_>, qos: QoS) -> bool {
+    pub(super) fn may_log(&self, topic: TenantTopic<'_>, qos: QoS) -> bool {
         qos > QoS::AtMostOnce
             || self.cx.clients.settings.keep_qos0
             || self.cx.options.stores_qos0(topic.tenant(), topic.local())

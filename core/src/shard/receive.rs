@@ -177,8 +177,13 @@ impl Shard {
             at += frame.total;
             // A `Packet` is as large as a CONNECT, so it is neither built for a PUBLISH or PUBACK nor moved.
             let outcome = if frame.first >> 4 == PacketType::Publish as u8 {
-                codec::decode_publish(&frame, version)
-                    .and_then(|publish| self.handle_publish(id, session, &publish))
+                codec::decode_publish(&frame, version).and_then(|publish| {
+                    self.handle_publish(id, session, &publish)?;
+                    if buf.get(at) == Some(&frame.first) {
+                        at += super::repeats::handle(self, id, &frame, &publish, &buf[at..]);
+                    }
+                    Ok(())
+                })
             } else if let Some(packet_id) = codec::short_puback(&frame) {
                 qos::puback(&mut self.cx, session, packet_id)
             } else {

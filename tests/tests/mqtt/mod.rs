@@ -14,4 +14,5 @@ mod conformance_ws;
 mod hardening_listeners;
 mod hardening_traffic;
 mod real_clients;
+mod repeated_publishes;
 mod transcripts;
