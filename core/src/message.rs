@@ -103,6 +103,7 @@ impl Message {
     }
 
     /// The tenant-local topic name.
+    #[inline]
     #[must_use]
     pub fn topic(&self) -> &str {
         // The bytes came from a `&str`, so they are valid UTF-8 and the fallback is unreachable.
@@ -110,6 +111,7 @@ impl Message {
     }
 
     /// Forwardable MQTT 5 properties, raw and validated.
+    #[inline]
     #[must_use]
     pub fn props(&self) -> &[u8] {
         origin::split(self.stored_props()).1
@@ -122,12 +124,14 @@ impl Message {
     }
 
     /// The origin and the properties, as [`MessageParts::props`] takes them back.
+    #[inline]
     #[must_use]
     pub fn stored_props(&self) -> &[u8] {
         &self.body[self.topic_len as usize..self.topic_len as usize + self.props_len as usize]
     }
 
     /// Application payload.
+    #[inline]
     #[must_use]
     pub fn payload(&self) -> &[u8] {
         &self.body[self.topic_len as usize + self.props_len as usize..]
@@ -141,6 +145,7 @@ impl Message {
 
     /// Total bytes of topic, properties and payload. This is the size that limits and quotas count. Only an unusually
     /// long origin adds to it.
+    #[inline]
     #[must_use]
     pub fn size(&self) -> usize {
         self.body.len() - self.props_len as usize + origin::counted_len(self.stored_props())

@@ -167,7 +167,7 @@ impl Clients {
                     sub_ids: &grant.sub_ids,
                     pos: item.pos,
                 };
-                if put_publish(conn, &item.parts, item.shared.as_ref(), &head, self.now) {
+                if put_publish(conn, &item.parts, item.as_shared(), &head, self.now) {
                     Clients::mark_sent(&mut self.dirty, &mut self.sent, conn);
                     // A clean session never resends, so it needs no body.
                     let message = session.is_persistent().then(|| item.message());
@@ -290,7 +290,7 @@ impl Clients {
         if item.parts.payload.len() >= SHARE_FROM {
             item.message();
         }
-        if put_publish(conn, &item.parts, item.shared.as_ref(), &head, self.now) {
+        if put_publish(conn, &item.parts, item.as_shared(), &head, self.now) {
             Clients::mark_sent(&mut self.dirty, &mut self.sent, conn);
         } else {
             self.dropped_of(id, Role::Receiver, Drop::TooLargeForClient, &lost(item));

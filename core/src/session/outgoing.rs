@@ -15,23 +15,39 @@ pub(crate) struct Outgoing<'a> {
     pub pos: Option<(Partition, Seq)>,
     /// It was committed but not logged, because no subscriber was known when it was accepted.
     pub passed: bool,
-    /// The reference-counted copy, once a receiver has needed one.
-    pub shared: Option<Arc<Message>>,
+    /// The message that `parts` borrows from, if it is reference-counted already.
+    original: Option<&'a Arc<Message>>,
+    /// Otherwise a copy, once a receiver has needed one.
+    copy: Option<Arc<Message>>,
 }
 
 impl<'a> Outgoing<'a> {
     pub fn borrowed(parts: MountedMessage<'a>) -> Outgoing<'a> {
-        Outgoing { parts, pos: None, passed: false, shared: None }
+        Outgoing { parts, pos: None, passed: false, original: None, copy: None }
     }
 
+    #[inline]
     pub fn shared(message: &'a Arc<Message>, pos: Option<(Partition, Seq)>) -> Outgoing<'a> {
-        Outgoing { parts: MountedMessage::of(message), pos, passed: false, shared: Some(Arc::clone(message)) }
+        Outgoing {
+            parts: MountedMessage::of(message),
+            pos,
+            passed: false,
+            original: Some(message),
+            copy: None,
+        }
+    }
+
+    /// The reference-counted message, if there is one yet.
+    pub fn as_shared(&self) -> Option<&Arc<Message>> {
+        self.original.or(self.copy.as_ref())
     }
 
     /// The reference-counted copy of the message, which the first call allocates.
     pub fn message(&mut self) -> Arc<Message> {
-        let parts = self.parts;
-        Arc::clone(self.shared.get_or_insert_with(|| parts.to_shared()))
+        if let Some(original) = self.original {
+            return Arc::clone(original);
+        }
+        Arc::clone(self.copy.get_or_insert_with(|| self.parts.to_shared()))
     }
 }
 
