@@ -1,10 +1,11 @@
 //! The `mast` binary.
 
 use mast::cli;
+use mast_obs::allocator::Allocator;
 use std::process::ExitCode;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     cli::main(cli::run_broker)

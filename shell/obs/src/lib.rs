@@ -4,6 +4,7 @@
 //! never reaches a shard or a store.
 
 pub mod activity;
+pub mod allocator;
 pub mod budget;
 pub mod health;
 pub mod http_server;
