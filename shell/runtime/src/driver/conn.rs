@@ -2,6 +2,7 @@
 //! for writability when the socket is full.
 
 use crate::driver::flush::wake;
+use crate::driver::layers::Layers;
 use crate::driver::revocation::Revocable;
 use crate::driver::rounds::Ticket;
 use crate::driver::{Driver, EARLY_FLUSH_BYTES, READ_BUFFER_BYTES};
@@ -11,7 +12,7 @@ use mast_core::shard::event::Event;
 use mast_core::shard::input::Input;
 use mast_mailbox::{Arrival, Permit};
 use mast_net::listen::socket::{ReadOutcome, Registered};
-use mast_net::listen::transport::{Flow, Transport};
+use mast_net::listen::transport::Flow;
 use mast_obs::output_quota::BufferSize;
 use std::task::{Context, Poll, Waker};
 
@@ -44,10 +45,7 @@ pub(super) enum Closing {
 /// The I/O side of a connection.
 pub(super) struct ConnIo {
     pub socket: Registered,
-    pub transport: Transport,
-    /// TLS or WebSocket bytes to write before any further output of the shard. `raw_at` of them are already written.
-    pub raw: Vec<u8>,
-    pub raw_at: usize,
+    pub layers: Option<Box<Layers>>,
     pub waker: Option<Waker>,
     /// The socket is full, and the task waits for writability.
     pub blocked: bool,
@@ -112,9 +110,7 @@ impl Driver {
         let id = self.allocate();
         let io = ConnIo {
             socket,
-            transport,
-            raw: unwritten,
-            raw_at: 0,
+            layers: Layers::if_needed(transport, unwritten),
             waker: None,
             blocked: false,
             output_size: BufferSize::default(),
@@ -288,15 +284,10 @@ impl Driver {
             return;
         }
         io.reset_secs = 0;
-        if io.transport.is_plain() {
-            self.trace_input(id, raw);
-            self.feed(Input::Received { conn: id, bytes: raw });
-        } else {
+        if let Some(layers) = &mut io.layers {
             let mut mqtt = Vec::new();
-            let mut out = std::mem::take(&mut io.raw);
-            let flow = io.transport.receive(raw, &mut mqtt, &mut out);
-            let has_response = out.len() > io.raw_at;
-            io.raw = out;
+            let flow = layers.receive(raw, &mut mqtt);
+            let has_response = !layers.unwritten().is_empty();
             if !mqtt.is_empty() {
                 self.trace_input(id, &mqtt);
                 self.feed(Input::Received { conn: id, bytes: &mqtt });
@@ -315,6 +306,9 @@ impl Driver {
                     self.start_close(id);
                 }
             }
+        } else {
+            self.trace_input(id, raw);
+            self.feed(Input::Received { conn: id, bytes: raw });
         }
         self.flush_large();
     }

@@ -2,6 +2,7 @@
 
 use crate::driver::Driver;
 use crate::driver::conn::Closing;
+use crate::driver::layers::Layers;
 use mast_core::ids::ConnId;
 use mast_core::recording::Recorded;
 use std::io::{self, IoSlice};
@@ -49,12 +50,11 @@ impl Driver {
             if io.blocked || matches!(io.closing, Closing::Lingering | Closing::Now) {
                 return;
             }
-            let plain = io.transport.is_plain();
-            if io.raw_at == io.raw.len() && !plain {
-                io.raw.clear();
-                io.raw_at = 0;
-                let sealed = encode_output(&mut self.shard, id, io);
-                match sealed {
+            let plain = io.layers.is_none();
+            if let Some(layers) = &mut io.layers
+                && layers.unwritten().is_empty()
+            {
+                match encode_output(&mut self.shard, id, layers) {
                     Ok(0) => {}
                     Ok(n) => {
                         let now = self.now;
@@ -71,14 +71,13 @@ impl Driver {
                     }
                 }
             }
-            let result = if io.raw_at < io.raw.len() {
-                let result = write(io, &[IoSlice::new(&io.raw[io.raw_at..])]);
-                if let Ok(n) = result {
-                    io.raw_at += n;
-                    if io.raw_at == io.raw.len() {
-                        io.raw.clear();
-                        io.raw_at = 0;
-                    }
+            let unwritten = io.layers.as_deref().map(Layers::unwritten).unwrap_or_default();
+            let result = if !unwritten.is_empty() {
+                let result = write(io, &[IoSlice::new(unwritten)]);
+                if let Ok(n) = result
+                    && let Some(layers) = &mut io.layers
+                {
+                    layers.advance(n);
                 }
                 result.map(|_| 0)
             } else {
@@ -122,13 +121,10 @@ impl Driver {
         if io.closing != Closing::Flushing {
             return;
         }
-        if !io.transport.is_plain() {
-            let mut out = std::mem::take(&mut io.raw);
-            let encoded = io.transport.close(&mut out);
-            io.raw = out;
-            io.raw_at = 0;
+        if let Some(layers) = &mut io.layers {
+            let encoded = layers.close();
             // Try only once: a peer whose socket is full would not read the close messages either.
-            if encoded.is_err() || io.socket.write(&[IoSlice::new(&io.raw)]).is_err() {
+            if encoded.is_err() || io.socket.write(&[IoSlice::new(layers.unwritten())]).is_err() {
                 io.closing = Closing::Now;
                 wake(io);
                 return;
@@ -150,15 +146,13 @@ pub(super) fn wake(io: &super::conn::ConnIo) {
 }
 
 /// Encodes the shard's output for WebSocket and TLS. Returns the number of MQTT bytes consumed.
-fn encode_output(shard: &mut Recorded, id: ConnId, io: &mut super::conn::ConnIo) -> io::Result<usize> {
+fn encode_output(shard: &mut Recorded, id: ConnId, layers: &mut Layers) -> io::Result<usize> {
     let Some(out) = shard.output(id) else { return Ok(0) };
     let mut taken = 0;
     let mut result = Ok(());
-    let raw = &mut io.raw;
-    let transport = &mut io.transport;
     out.for_chunks(CHUNKS_PER_WRITE, |chunk| {
         if result.is_ok() {
-            result = transport.send(chunk, raw);
+            result = layers.send(chunk);
             taken += chunk.len();
         }
     });

@@ -12,6 +12,7 @@ mod conn;
 mod effects;
 mod flush;
 mod large_sessions;
+mod layers;
 mod memory;
 mod reads;
 mod revocation;
