@@ -66,12 +66,28 @@ pub struct Device {
     events: Vec<Event>,
     counts: Counts,
     recent: Recent,
+    details: Option<Box<Details>>,
+}
+
+/// Allocated once a device publishes or presents a certificate.
+#[derive(Clone, Debug, Default)]
+struct Details {
     /// The latest is last.
     topics: Vec<PublishedTopic>,
     certificate: Option<Box<Certificate>>,
     /// That of a connection that its shard has yet to accept.
     next_certificate: Option<Box<Certificate>>,
     certified_at: Wall,
+}
+
+impl Details {
+    fn bytes(&self) -> usize {
+        let topics = self.topics.iter().map(|known| size_of::<PublishedTopic>() + known.topic.len());
+        let certificates = self.certificate.iter().chain(&self.next_certificate);
+        let certificates =
+            certificates.map(|certificate| size_of::<Certificate>() + certificate.subject.len());
+        size_of::<Details>() + topics.chain(certificates).sum::<usize>()
+    }
 }
 
 impl Device {
@@ -90,41 +106,48 @@ impl Device {
     }
 
     pub fn topics(&self) -> &[PublishedTopic] {
-        &self.topics
+        self.details.as_ref().map(|details| details.topics.as_slice()).unwrap_or_default()
     }
 
     /// That of its latest connection.
     pub fn certificate(&self) -> Option<&Certificate> {
-        self.certificate.as_deref()
+        self.details.as_ref()?.certificate.as_deref()
     }
 
     pub(super) fn expect_certificate(&mut self, certificate: Certificate, at: Wall) {
-        self.certified_at = at;
-        self.next_certificate = Some(Box::new(certificate));
+        let details = self.details.get_or_insert_default();
+        details.certified_at = at;
+        details.next_certificate = Some(Box::new(certificate));
     }
 
     pub(super) fn note_topic(&mut self, topic: &str, messages: u64, at: Wall) {
-        let mut entry = match self.topics.iter().position(|known| *known.topic == *topic) {
-            Some(index) => self.topics.remove(index),
+        let topics = &mut self.details.get_or_insert_default().topics;
+        let mut entry = match topics.iter().position(|known| *known.topic == *topic) {
+            Some(index) => topics.remove(index),
             None => PublishedTopic { topic: topic.into(), messages: 0, last: at },
         };
         entry.messages += messages;
         entry.last = at;
-        if self.topics.len() == MAX_TOPICS {
-            self.topics.remove(0);
+        if topics.len() == MAX_TOPICS {
+            topics.remove(0);
         }
-        self.topics.reserve_exact(1);
-        self.topics.push(entry);
+        topics.reserve_exact(1);
+        topics.push(entry);
     }
 
     pub(super) fn forget_topics(&mut self, filter: &str) {
-        self.topics.retain(|known| !mast_core::topic::matches(filter, &known.topic));
+        if let Some(details) = &mut self.details {
+            details.topics.retain(|known| !mast_core::topic::matches(filter, &known.topic));
+        }
     }
 
     pub(super) fn add(&mut self, at: Wall, what: Happening) {
         // Shards report in batches, so an earlier connection may be reported after a later one's certificate.
-        if matches!(what, Happening::Connected { .. }) && at >= self.certified_at {
-            self.certificate = self.next_certificate.take();
+        if matches!(what, Happening::Connected { .. })
+            && let Some(details) = &mut self.details
+            && at >= details.certified_at
+        {
+            details.certificate = details.next_certificate.take();
         }
         if let Some(last) = self.events.last_mut().filter(|last| last.is_refusal() && last.what == what) {
             (last.at, last.count) = (at, last.count.saturating_add(1));
@@ -157,13 +180,10 @@ impl Entry for Box<Device> {
             Happening::Refused { reason, .. } => reason.len(),
             _ => 0,
         };
-        let topics = self.topics.iter().map(|known| size_of::<PublishedTopic>() + known.topic.len());
-        let certificates = self.certificate.iter().chain(&self.next_certificate);
         self.events
             .iter()
             .map(|event| size_of::<Event>() + text(event) + event.user().map_or(0, |user| user.len() + 16))
-            .chain(topics)
-            .chain(certificates.map(|certificate| size_of::<Certificate>() + certificate.subject.len()))
+            .chain(self.details.as_deref().map(Details::bytes))
             .chain([size_of::<Device>()])
             .sum()
     }
