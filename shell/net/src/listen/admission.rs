@@ -8,9 +8,10 @@
 //!
 //! After authentication, a connection is also charged to its tenant, so that one tenant cannot take all of them.
 
+mod usage;
+
 use std::{
     collections::{BTreeMap, HashMap},
-    hash::Hash,
     net::{IpAddr, Ipv6Addr},
     sync::{
         Arc, Mutex,
@@ -21,8 +22,9 @@ use std::{
 
 use tokio::sync::oneshot;
 
+use self::usage::Usage;
 use mast_base::rate::KeyedRate;
-use mast_base::shares::{Charge, Pool, ShareExceeded, Shares};
+use mast_base::shares::{Pool, ShareExceeded, Shares};
 use mast_base::sync::lock;
 use mast_config::Limits;
 use mast_obs::Metrics;
@@ -130,14 +132,11 @@ impl State {
 /// Counts a connection against the limits until it is dropped.
 pub struct Admitted {
     admission: Arc<Admission>,
-    listener: Arc<str>,
-    source: Option<IpAddr>,
+    usage: Usage,
     /// Its key in the handshake pool, until CONNACK.
     handshake: Option<u64>,
     /// Signals eviction. It is taken when the handshake starts.
     evicted: Option<oneshot::Receiver<Refusal>>,
-    /// Set after authentication.
-    tenant_charge: Option<Charge>,
 }
 
 /// Keeps descriptors from connections until it is dropped.
@@ -246,11 +245,9 @@ impl Admission {
         match self.try_admit(listener, listener_max, source, now) {
             Ok((number, evicted)) => Ok(Admitted {
                 admission: Arc::clone(self),
-                listener: Arc::clone(listener),
-                source,
+                usage: Usage::new(listener, source),
                 handshake: Some(number),
                 evicted: Some(evicted),
-                tenant_charge: None,
             }),
             Err(refusal) => Err(self.refuse(refusal)),
         }
@@ -381,7 +378,7 @@ impl Admitted {
         if is_only_tenant {
             self.force_charge(tenant);
         } else {
-            self.tenant_charge = Some(self.admission.by_tenant.try_charge(tenant, 1)?);
+            self.usage.set_charge(self.admission.by_tenant.try_charge(tenant, 1)?);
         }
         Ok(())
     }
@@ -389,7 +386,7 @@ impl Admitted {
     /// Charges the connection to `tenant`, even beyond its share.
     #[doc(hidden)]
     pub fn force_charge(&mut self, tenant: &str) {
-        self.tenant_charge = Some(self.admission.by_tenant.force_charge(tenant, 1));
+        self.usage.set_charge(self.admission.by_tenant.force_charge(tenant, 1));
     }
 
     /// Marks the handshake as started. The future resolves with the limit if a newer connection evicts this one, and never
@@ -414,10 +411,7 @@ impl Admitted {
         let client = source_of(client);
         let mut state = lock(&self.admission.state);
         state.admit_source(client, now).map_err(|refusal| self.admission.refuse(refusal))?;
-        *state.per_source.entry(client).or_default() += 1;
-        if let Some(before) = self.source.replace(client) {
-            release(&mut state.per_source, &before);
-        }
+        self.usage.move_to_source(&mut state, client);
         Ok(())
     }
 
@@ -438,24 +432,7 @@ impl Drop for Admitted {
         // If the handshake never started, this removes the connection from the count of those waiting.
         drop(self.start_handshake());
         self.established();
-        let mut state = lock(&self.admission.state);
-        state.connections -= 1;
-        if let Some(source) = &self.source {
-            release(&mut state.per_source, source);
-        }
-        if let Some(count) = state.per_listener.get_mut(&self.listener) {
-            *count -= 1;
-        }
-    }
-}
-
-/// Decrements a count, and removes its key at zero.
-fn release<K: Eq + Hash>(counts: &mut HashMap<K, usize>, key: &K) {
-    if let Some(count) = counts.get_mut(key) {
-        *count -= 1;
-        if *count == 0 {
-            counts.remove(key);
-        }
+        self.usage.give_back(&self.admission);
     }
 }
 

@@ -338,10 +338,10 @@ impl Handshaker {
     }
 
     fn hand_over(&self, pending: PendingConnection, admission: Box<Admission>) -> Result<(), HandshakeError> {
-        let PendingConnection { socket, transport, peer, mut admitted, in_force, presented, .. } = pending;
+        let PendingConnection { socket, transport, peer, admitted, in_force, presented, .. } = pending;
         let client = ClientText::new(&admission.client_id, in_force.config.limits.max_log_text);
         let peer = format!("{peer} ({client})");
-        admitted.established();
+        let permit = Permit(admitted.into_permit());
         let shards = &self.shards;
         let tenant = admission.identity.tenant;
         if let Some(certificate) = presented {
@@ -362,7 +362,7 @@ impl Handshaker {
             admission,
             unwritten: Vec::new(),
             peer: peer.into_boxed_str(),
-            permit: Some(Permit(Box::new(admitted))),
+            permit: Some(permit),
             last_look: FinalCheck(Box::new(move |admission| {
                 acceptor.authenticator.may_stay(admission, acceptor.clock.now())
             })),
