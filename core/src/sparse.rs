@@ -2,6 +2,7 @@
 
 use crate::field::{Field, Sink, Source};
 use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 /// A type whose default value exists as a constant.
@@ -11,6 +12,10 @@ pub(crate) trait Empty: Default + 'static {
 
 impl<T: 'static> Empty for Vec<T> {
     const EMPTY: &'static Self = &Vec::new();
+}
+
+impl<T: 'static> Empty for VecDeque<T> {
+    const EMPTY: &'static Self = &VecDeque::new();
 }
 
 /// A `T` that is allocated at the first mutable access. It is recorded like a plain `T`.

@@ -54,7 +54,7 @@ pub(crate) struct Queued {
 /// A receiver's queue and its read position in the log.
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
-    pending: VecDeque<Queued>,
+    pending: Sparse<VecDeque<Queued>>,
     pending_bytes: usize,
     /// Number of QoS 0 messages in `pending`. Live QoS 0 messages must not overtake them.
     pending_qos0: u32,
@@ -113,7 +113,7 @@ impl Feed {
         Feed { behind: true, read_pos: position, ..Feed::default() }
     }
 
-    pub const fn pending(&self) -> &VecDeque<Queued> {
+    pub fn pending(&self) -> &VecDeque<Queued> {
         &self.pending
     }
 
@@ -136,14 +136,16 @@ impl Feed {
     /// Keeps only the queued messages that `keep` selects. Returns the number removed.
     pub fn retain(&mut self, keep: impl FnMut(&Queued) -> bool) -> usize {
         let before = self.pending.len();
-        self.pending.retain(keep);
+        if let Some(pending) = self.pending.if_allocated() {
+            pending.retain(keep);
+        }
         self.recount();
         before - self.pending.len()
     }
 
     /// Replaces the queued messages that the erasures cover with blanks.
     pub fn erase(&mut self, erasures: &[Erasure]) {
-        for queued in &mut self.pending {
+        for queued in self.pending.if_allocated().into_iter().flatten() {
             erase(erasures, &mut queued.message);
         }
         self.recount();
@@ -153,7 +155,7 @@ impl Feed {
         self.pending_bytes = self.pending.iter().map(|q| q.message.size()).sum();
         self.pending_qos0 = self.pending.iter().filter(|q| q.qos == QoS::AtMostOnce).count() as u32;
         *self.qos0_backlog = Qos0Backlog::default();
-        for queued in &self.pending {
+        for queued in self.pending.iter() {
             self.qos0_backlog.add(queued);
         }
     }
@@ -242,12 +244,12 @@ impl Feed {
     }
 
     pub fn pop(&mut self) -> Option<Queued> {
-        let queued = self.pending.pop_front()?;
+        let queued = self.pending.if_allocated()?.pop_front()?;
         self.pending_bytes -= queued.message.size();
         self.pending_qos0 -= u32::from(queued.qos == QoS::AtMostOnce);
         self.qos0_backlog.remove(&queued);
         if self.pending.is_empty() && self.pending.capacity() > MAX_IDLE_CAPACITY {
-            self.pending = VecDeque::new();
+            self.pending = Sparse::default();
         }
         Some(queued)
     }
@@ -387,8 +389,8 @@ impl Feed {
     pub fn rewind(&mut self, head: &Position) -> u64 {
         let mut lost = 0;
         let mut at = self.offered_up_to(head);
-        let mut kept = VecDeque::new();
-        for queued in self.pending.drain(..) {
+        let mut kept = Sparse::<VecDeque<Queued>>::default();
+        for queued in self.pending.if_allocated().map(core::mem::take).unwrap_or_default() {
             match (queued.source, queued.pos) {
                 (Source::Log, Some((partition, seq))) => at.lower(partition, Seq(seq.0.saturating_sub(1))),
                 (Source::Retained { .. }, _) => lost += u64::from(queued.qos == QoS::AtMostOnce),
@@ -431,7 +433,7 @@ impl Feed {
     /// The position up to which the receiver needs nothing from the log, ignoring its in-flight messages.
     pub fn floor(&self, head: &Position) -> Position {
         let mut at = self.offered_up_to(head);
-        for queued in &self.pending {
+        for queued in self.pending.iter() {
             if let (Source::Log, Some((partition, seq))) = (queued.source, queued.pos) {
                 at.lower(partition, Seq(seq.0.saturating_sub(1)));
             }

@@ -205,7 +205,7 @@ mod tests {
         // An idle client holds one of each; a fan-out reads one `Sub` per delivery.
         assert_eq!(size_of::<Sub>(), 16);
         assert!(size_of::<Conn>() <= 384, "Conn is {} bytes", size_of::<Conn>());
-        assert!(size_of::<Session>() <= 472, "Session is {} bytes", size_of::<Session>());
+        assert!(size_of::<Session>() <= 424, "Session is {} bytes", size_of::<Session>());
         assert!(size_of::<Inflight>() <= 112, "Inflight is {} bytes", size_of::<Inflight>());
     }
 }

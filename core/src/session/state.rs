@@ -82,7 +82,7 @@ pub(crate) struct Session {
     inbound: Sparse<InboundIds>,
     will: Option<Box<Will>>,
     /// Set while the session is offline.
-    away: Option<OfflinePeriod>,
+    away: Option<Box<OfflinePeriod>>,
     presence: Added<Presence>,
     /// The client was redirected to another node, and its will is held back while it reconnects there.
     redirected: bool,
@@ -161,8 +161,8 @@ impl Session {
         self.epoch
     }
 
-    pub const fn away(&self) -> Option<OfflinePeriod> {
-        self.away
+    pub fn away(&self) -> Option<OfflinePeriod> {
+        self.away.as_deref().copied()
     }
 
     pub const fn last_disconnect(&self) -> Option<Disconnected> {
@@ -321,7 +321,7 @@ impl Session {
             epoch: record.epoch,
             will: record.will.map(Box::new),
             redirected: record.moved,
-            away: Some(OfflinePeriod::restored(record.away_since.unwrap_or(now.wall), now)),
+            away: Some(Box::new(OfflinePeriod::restored(record.away_since.unwrap_or(now.wall), now))),
             ..Session::new(mount, record.uid, client_id, record.principal)
         };
         session.stored.confirm_revision(Some(revision));
@@ -345,7 +345,7 @@ impl Session {
             cursor_page: None.into(),
             persistent: self.persistent,
             expiry_secs: self.expiry_secs,
-            away_since: self.away.map(|away| away.since),
+            away_since: self.away().map(|away| away.since),
             moved: self.redirected,
             principal: self.principal.clone(),
             claims: self.claims.clone(),
@@ -463,7 +463,7 @@ impl Session {
     /// Separates the session from its connection, if it has one, and starts the offline period unless that is running.
     pub fn detach(&mut self, now: Now) {
         self.conn = None;
-        self.away.get_or_insert(OfflinePeriod::begin(now));
+        self.away.get_or_insert_with(|| Box::new(OfflinePeriod::begin(now)));
     }
 
     /// Prepares the deliveries of a detached session for a later connection. Returns the number of QoS 0 messages that are
@@ -675,7 +675,7 @@ impl Session {
     /// failure, because the other nodes wait before they take over its sessions.
     pub fn is_over(&self, now: Now) -> bool {
         let left = |away: OfflinePeriod| away.millis_left(self.expiry_secs, now);
-        self.conn.is_none() && self.expiry_secs != u32::MAX && self.away.is_some_and(|away| left(away) == 0)
+        self.conn.is_none() && self.expiry_secs != u32::MAX && self.away().is_some_and(|away| left(away) == 0)
     }
 
     /// Identifies the client as a receiver in the drop statistics.
@@ -713,14 +713,14 @@ impl Session {
     /// Whether the client was redirected to another node and its will is still held back, for at most `hold_secs`.
     pub fn awaits_redirect(&self, hold_secs: u32, now: Now) -> bool {
         let holds_will = self.redirected && self.will.is_some() && self.conn.is_none();
-        holds_will && self.away.is_some_and(|away| away.millis_left(hold_secs, now) > 0)
+        holds_will && self.away().is_some_and(|away| away.millis_left(hold_secs, now) > 0)
     }
 
     /// Milliseconds until the session has been offline for `secs` seconds. A redirected client with a will
     /// gets at least `hold_secs`.
     pub fn offline_millis_left(&self, secs: u32, hold_secs: u32, now: Now) -> u64 {
         let secs = if self.redirected && self.will.is_some() { secs.max(hold_secs) } else { secs };
-        self.away.map_or(0, |away| away.millis_left(secs, now))
+        self.away().map_or(0, |away| away.millis_left(secs, now))
     }
 
     /// Whether the session may receive through a shared subscription. `filter` excludes the `$share/…`
