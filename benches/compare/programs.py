@@ -36,7 +36,9 @@ def executable(path: str | Path) -> Path:
 
 def build(package: str, *options: str) -> Path:
     command = ["cargo", "build", "--profile=dist", "--locked", "--target-dir", str(TARGET), "-p", package, *options]
-    if subprocess.run(command, cwd=ROOT, check=False).returncode != 0:
+    # As in a release, this drops the simulator's cfg in .cargo/config.toml.
+    environment = {"RUSTFLAGS": "", **os.environ}
+    if subprocess.run(command, cwd=ROOT, env=environment, check=False).returncode != 0:
         sys.exit(f"failed to build {package}")
     return TARGET / "dist"
 
