@@ -9,6 +9,7 @@ mod file_limits;
 mod files;
 mod first_run;
 mod hardening;
+mod idle_memory;
 mod interrupted_tools;
 mod load_balancer;
 mod memory_budget;
