@@ -8,13 +8,13 @@ import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import cli
 from device import Device
 from programs import executable
 from slow_service import CONNACK, HOST, packet, string
+from waiting import until
 
 CLIENT = "device"
 TOPIC = "commands"
@@ -22,13 +22,13 @@ BATCH = 500
 MAX_RATIO = 2
 # Both kinds of start find the broker equally idle.
 SETTLE_S = 0.5
-WAIT_TIMEOUT_S = 60
+HTTP_TIMEOUT_S = 60
 ROUND_TIMEOUT_S = 600
 
 
 def get(port: int, path: str) -> str | None:
     """None unless the admin endpoint responds with 200."""
-    connection = http.client.HTTPConnection(HOST, port + 1, timeout=WAIT_TIMEOUT_S)
+    connection = http.client.HTTPConnection(HOST, port + 1, timeout=HTTP_TIMEOUT_S)
     with contextlib.closing(connection), contextlib.suppress(ConnectionError):
         connection.request("GET", path)
         response = connection.getresponse()
@@ -43,14 +43,6 @@ def discarded(port: int) -> int:
         get(port, "/metrics") or "",
     )
     return sum(map(int, counts))
-
-
-def wait_for(what: str, is_done: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + WAIT_TIMEOUT_S
-    while not is_done():
-        if time.monotonic() > deadline:
-            raise SystemExit(f"timed out waiting for {what}")
-        time.sleep(0.1)
 
 
 async def queue_and_start(port: int, messages: int) -> float:
@@ -81,7 +73,7 @@ def measure(port: int, messages: int) -> float:
     seconds = asyncio.run(
         asyncio.wait_for(queue_and_start(port, messages), ROUND_TIMEOUT_S)
     )
-    wait_for(
+    until(
         f"{messages} messages to be counted as discarded",
         lambda: discarded(port) == expected,
     )
@@ -136,11 +128,11 @@ def main() -> int:
         with subprocess.Popen(command, cwd=directory) as broker:
             try:
                 # The token shows that this broker has started, and not only another one on the same port.
-                wait_for(
+                until(
                     "the broker to start",
                     Path(directory, "data/bootstrap-token").exists,
                 )
-                wait_for(
+                until(
                     "the broker to be ready",
                     lambda: get(options.port, "/readyz") is not None,
                 )

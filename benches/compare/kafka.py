@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import IO
 
 from kafka_processes import (
-    DEADLINE_SECONDS,
     HOST,
     JAVA,
     Kafka,
@@ -26,6 +25,7 @@ from kafka_processes import (
     port_of,
     spawn,
 )
+from waiting import DEADLINE_SECONDS
 
 KEYS = 30
 MAX_PAUSE_RATIO = 1.5

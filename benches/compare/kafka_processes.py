@@ -6,17 +6,16 @@ import socket
 import struct
 import subprocess
 import tempfile
-import time
 import urllib.request
-from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from waiting import DEADLINE_SECONDS, until
+
 HOST = f"127.76.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
 MQTT_PORT = 11883
 ADMIN_PORT = 18080
-DEADLINE_SECONDS = 180
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).parent / "../../target")).resolve()
 INSTALLED = TARGET / "real-clients/kafka"
 JAVA = [
@@ -28,14 +27,6 @@ JAVA = [
     "-Dorg.slf4j.simpleLogger.defaultLogLevel=error",
     f"--class-path={INSTALLED}/classes:{INSTALLED}/lib/*",
 ]
-
-
-def until(what: str, condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + DEADLINE_SECONDS
-    while not condition():
-        if time.monotonic() > deadline:
-            raise SystemExit(f"timed out waiting for {what}")
-        time.sleep(0.1)
 
 
 def is_listening(port: int) -> bool:
