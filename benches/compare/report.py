@@ -39,6 +39,10 @@ def figure(value: float) -> str:
     return f"{value:,.{max(0, 2 - math.floor(math.log10(value)))}f}"
 
 
+def markdown(rows: list[list[str]]) -> list[str]:
+    return [f"| {' | '.join(row)} |" for row in rows]
+
+
 class Results:
     def __init__(self, runs: list[Result]) -> None:
         labels = {run["broker"]: run["label"] for run in runs}
@@ -67,8 +71,24 @@ class Results:
             return "invalid" if total else "–"
         return figure(median(valid.values())) + (f" ({len(valid)} of {total} valid)" if len(valid) < total else "")
 
+    def median_cell(self, scenario: str, broker: str, field: str) -> str:
+        valid = [run for run in self.select(scenario, broker) if not invalid_because(run)]
+        values = [run[field] for run in valid if run.get(field) is not None]
+        return f"{median(values):,.0f}" if values else "–"
+
+    def latency_and_memory(self) -> list[list[str]]:
+        rows = [["Scenario", "Measure", *self.labels.values()], ["---", "---", *["---:"] * len(self.labels)]]
+        for scenario in self.scenarios:
+            measures = {"p50_us": "Median latency, µs", "p99_us": "p99 latency, µs"}
+            if scenario.per_connection:
+                measures["bytes_per_conn"] = "Bytes per connection"
+            for field, title in measures.items():
+                cells = [self.median_cell(scenario.name, broker, field) for broker in self.labels]
+                rows.append([scenario.title, title, *cells])
+        return rows
+
     def table(self) -> str:
-        references = self.references("roofline", "baseline", "mosquitto")
+        references = self.references("roofline", "baseline", "mosquitto", "flashmq")
         numeric = [*self.labels.values(), *(f"mast ÷ {self.labels[name]}" for name in references)]
         rows = [["Scenario", "CPU µs per", *numeric], ["---", "---", *["---:"] * len(numeric)]]
         for scenario in self.scenarios:
@@ -76,7 +96,7 @@ class Results:
             row += [self.cell(scenario.name, broker) for broker in self.labels]
             ratios = [self.ratio(scenario.name, reference) for reference in references]
             rows.append(row + ["–" if ratio is None else f"{ratio:.2f}" for ratio in ratios])
-        lines = [f"| {' | '.join(row)} |" for row in rows]
+        lines = [*markdown(rows), "", *markdown(self.latency_and_memory())]
         invalid = [
             f"- `{run['key']}`, {run['label']}, pass {run['pass']}: {' '.join(problem.split())}"
             for run in self.runs
