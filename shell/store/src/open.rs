@@ -12,10 +12,10 @@ use super::journal::Link;
 use super::options::StoreOptions;
 use super::record::{Group, Record, decode};
 use super::segment::{
-    self, HeaderError, Marks, SegmentHeader, Tail, index_name, name, read_segment_header, read_whole,
+    self, HeaderError, Marks, SegmentHeader, Tail, Walked, index_name, name, read_segment_header, read_whole,
     walk_file,
 };
-use super::sidecar::{Collector, IndexFile};
+use super::sidecar::IndexFile;
 use super::state::{self, Changes, Loaded, SeededMap, State, StoredRetained};
 use super::stats::Counters;
 use super::steady_clock::SteadyClock;
@@ -262,65 +262,69 @@ impl Opening<'_> {
     ) -> Result<u64, StoreError> {
         // The next segment's header records where this one ends. Use the index file only if it agrees.
         let recorded_end = successor.filter(|s| s.prev_id == header.id).map(|s| s.prev_end);
-        let cached = successor.and_then(|_| self.read_index_file(header));
-        let cached = cached.filter(|s| recorded_end.is_none_or(|end| end == s.index.end));
-        let (IndexFile { index: sealed, history_only }, indexed) = match cached {
-            Some(cached) if cached.index.next <= self.covers + 1 && !self.options.verify_at_open => {
+        let raw = successor.and_then(|_| self.read_index_file(header.id));
+        let cached = raw.as_deref().and_then(|raw| IndexFile::decode(raw, header));
+        let cached = cached.filter(|cached| recorded_end.is_none_or(|end| end == cached.end));
+        // The segment is listed first, so that its live messages are counted while they load.
+        let segment = Segment {
+            file: Arc::clone(&file),
+            salt: header.salt,
+            base: header.base,
+            next: header.base,
+            end: segment::HEADER,
+            wall: header.wall,
+            sealed: true,
+            indexed: cached.is_some(),
+            live_bytes: 0,
+            live_count: 0,
+        };
+        self.index.segments.insert(header.id, segment);
+        self.index.blocks.begin(header.id, header.base, 0);
+        let walked = match cached {
+            Some(cached) if cached.next <= self.covers + 1 && !self.options.verify_at_open => {
                 let len = io_at(&**self.files, &name(header.id), "inspect", file.len())?;
-                if len < cached.index.end {
+                if len < cached.end {
                     return Err(self.corrupt(
                         header.id,
                         len,
                         "the file is shorter than the data written to it",
                     ));
                 }
-                (cached, true)
+                self.index.load_file(header.id, &cached);
+                Walked { end: cached.end, next: cached.next, wall: cached.wall, tail: Tail::Clean }
             }
             cached => {
-                let indexed = cached.is_some();
-                let end = recorded_end.or(cached.map(|s| s.index.end));
-                (self.walk_segment(&*file, header, end, successor.is_none())?, indexed)
+                let end = recorded_end.or(cached.map(|cached| cached.end));
+                self.walk_segment(&*file, header, end, successor.is_none())?
             }
         };
-        let segment = Segment {
-            file,
-            salt: header.salt,
-            base: header.base,
-            next: sealed.next,
-            end: sealed.end,
-            wall: sealed.wall,
-            sealed: true,
-            indexed,
-            live_bytes: 0,
-            live_count: 0,
-        };
-        self.index.segments.insert(header.id, segment);
-        self.index.load(header.id, header.base, &sealed);
-        for seq in history_only {
-            self.index.blocks.mark_history_only(seq);
+        if let Some(segment) = self.index.segments.get_mut(&header.id) {
+            segment.next = walked.next;
+            segment.end = walked.end;
+            segment.wall = walked.wall;
         }
-        self.next = sealed.next;
-        Ok(sealed.end)
+        self.index.finish_segment(walked.next, walked.wall);
+        self.next = walked.next;
+        Ok(walked.end)
     }
 
-    fn read_index_file(&self, header: &SegmentHeader) -> Option<IndexFile> {
-        let file = self.files.open(&index_name(header.id)).ok()?;
-        IndexFile::decode(&read_whole(&*file, None).ok()?, header)
+    fn read_index_file(&self, id: u64) -> Option<Vec<u8>> {
+        let file = self.files.open(&index_name(id)).ok()?;
+        read_whole(&*file, None).ok()
     }
 
-    /// Reads a whole segment, and replays the records that the checkpoint does not cover.
+    /// Indexes a whole segment, and replays the records that the checkpoint does not cover.
     fn walk_segment(
         &mut self,
         file: &dyn File,
         header: &SegmentHeader,
         end: Option<u64>,
         last: bool,
-    ) -> Result<IndexFile, StoreError> {
+    ) -> Result<Walked, StoreError> {
         let file_name = name(header.id);
-        let mut collector = Collector::new(self.options.entropy);
         let walked = walk_file(file, header, end, |group| {
             for (offset, seq, record) in group.parts() {
-                collector.add(offset, seq, &record);
+                self.index.load_record(header.id, offset, seq, &record);
             }
             self.replay(group);
         });
@@ -334,7 +338,7 @@ impl Opening<'_> {
                 return Err(self.corrupt(header.id, walked.end, "a group that had been synced is damaged"));
             }
         }
-        Ok(collector.into_file(&walked))
+        Ok(walked)
     }
 
     /// Applies a commit's key changes and retained messages, unless the checkpoint already has them.

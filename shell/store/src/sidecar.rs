@@ -49,18 +49,22 @@ pub struct SegmentIndex {
     pub owners: BTreeMap<u64, Vec<SessionUid>>,
 }
 
-/// The contents of an index file.
-pub(crate) struct IndexFile {
-    pub index: SegmentIndex,
-    /// The sequences of the messages that only a history holds.
-    pub history_only: Vec<u64>,
+/// An intact index file. Its topics and entries are decoded when they are read.
+pub(crate) struct IndexFile<'a> {
+    pub end: u64,
+    pub next: u64,
+    pub wall: Wall,
+    pub owners: BTreeMap<u64, Vec<SessionUid>>,
+    topic_count: u32,
+    first_topic: Reader<'a>,
+    entry_count: u32,
+    first_entry: Reader<'a>,
 }
 
 /// Collects an index from records.
 #[derive(Debug)]
 pub struct Collector {
     index: SegmentIndex,
-    history_only: Vec<u64>,
     numbers: TopicNumbers,
 }
 
@@ -71,7 +75,7 @@ fn topic_numbers(seed: u64) -> TopicNumbers {
 }
 
 /// The message of a record that belongs in the index. The sessions of an imported queue are added to `owners`.
-fn indexed<'r, 'a>(
+pub(crate) fn indexed<'r, 'a>(
     seq: u64,
     record: &'r Record<'a>,
     owners: &mut BTreeMap<u64, Vec<SessionUid>>,
@@ -87,12 +91,12 @@ fn indexed<'r, 'a>(
     Some(view)
 }
 
-fn is_history_only(view: &AppendView<'_>) -> bool {
+pub(crate) fn is_history_only(view: &AppendView<'_>) -> bool {
     view.spill.is_none() && mast_core::origin::is_history_only(view.message.props)
 }
 
 impl Logged {
-    fn of(view: &AppendView<'_>, offset: u64, seq: u64, topic: u32) -> Logged {
+    pub(crate) fn of(view: &AppendView<'_>, offset: u64, seq: u64, topic: u32) -> Logged {
         let size = view.size();
         let expires = view.message.expires;
         let moved = view.moved.is_some();
@@ -113,7 +117,7 @@ impl Collector {
     /// Creates an empty collector. `seed` keys its hash table.
     #[must_use]
     pub fn new(seed: u64) -> Collector {
-        Collector { index: SegmentIndex::default(), history_only: Vec::new(), numbers: topic_numbers(seed) }
+        Collector { index: SegmentIndex::default(), numbers: topic_numbers(seed) }
     }
 
     /// Adds one record.
@@ -131,13 +135,6 @@ impl Collector {
             }
         };
         self.index.entries.push(Logged::of(view, offset, seq, topic));
-        if is_history_only(view) {
-            self.history_only.push(seq);
-        }
-    }
-
-    pub(crate) fn into_file(mut self, walked: &Walked) -> IndexFile {
-        IndexFile { history_only: std::mem::take(&mut self.history_only), index: self.finish(walked) }
     }
 
     /// Completes the index with the end of the segment from `walked`.
@@ -162,6 +159,7 @@ pub fn index_segment(raw: &[u8], header: &SegmentHeader, end: u64) -> (SegmentIn
     (collector.finish(&walked), walked)
 }
 
+#[derive(Clone, Copy)]
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -179,9 +177,25 @@ impl<'a> Reader<'a> {
         self.take(8)?.try_into().ok().map(u64::from_le_bytes)
     }
 
-    fn name(&mut self) -> Option<Box<str>> {
+    fn name(&mut self) -> Option<&'a str> {
         let len = self.u32()? as usize;
-        std::str::from_utf8(self.take(len)?).ok().map(Into::into)
+        std::str::from_utf8(self.take(len)?).ok()
+    }
+
+    /// An entry, and whether only a history holds its message.
+    fn entry(&mut self) -> Option<(Logged, bool)> {
+        let seq = self.u64()?;
+        let offset = self.u32()?;
+        let size = self.u32()?;
+        let entry = Logged {
+            seq,
+            offset,
+            size: size & !(MOVED | EXPIRES | HISTORY_ONLY),
+            topic: self.u32()?,
+            expires: if size & EXPIRES == 0 { None } else { Some(Wall(self.u64()?)) },
+            moved: size & MOVED != 0,
+        };
+        Some((entry, size & HISTORY_ONLY != 0))
     }
 }
 
@@ -248,13 +262,22 @@ impl SegmentIndex {
     /// Decodes an index file; `None` unless it is intact and belongs to the segment with `header`.
     #[must_use]
     pub fn decode(raw: &[u8], header: &SegmentHeader) -> Option<SegmentIndex> {
-        IndexFile::decode(raw, header).map(|file| file.index)
+        let file = IndexFile::decode(raw, header)?;
+        let topics = file.topics().map(|(tenant, topic)| (tenant.into(), topic.into())).collect();
+        let entries = file.entries().map(|(entry, _)| entry).collect();
+        Some(SegmentIndex {
+            end: file.end,
+            next: file.next,
+            wall: file.wall,
+            topics,
+            entries,
+            owners: file.owners,
+        })
     }
 }
 
-impl IndexFile {
-    pub fn decode(raw: &[u8], header: &SegmentHeader) -> Option<IndexFile> {
-        let mut history_only = Vec::new();
+impl<'a> IndexFile<'a> {
+    pub fn decode(raw: &'a [u8], header: &SegmentHeader) -> Option<IndexFile<'a>> {
         let mut r = Reader(raw);
         if r.take(8)? != MAGIC || r.u32()? != VERSION || r.u32()? != crc32fast::hash(raw.get(16..)?) {
             return None;
@@ -262,38 +285,44 @@ impl IndexFile {
         if r.u64()? != header.id || r.u64()? != header.salt || r.u64()? != header.base {
             return None;
         }
-        let mut index =
-            SegmentIndex { end: r.u64()?, next: r.u64()?, wall: Wall(r.u64()?), ..SegmentIndex::default() };
-        for _ in 0..r.u32()? {
-            index.topics.push((r.name()?, r.name()?));
+        let end = r.u64()?;
+        let next = r.u64()?;
+        let wall = Wall(r.u64()?);
+        let topic_count = r.u32()?;
+        let first_topic = r;
+        for _ in 0..topic_count {
+            r.name()?;
+            r.name()?;
         }
-        let count = r.u32()? as usize;
-        index.entries.reserve(count.min(raw.len() / 20));
-        for _ in 0..count {
-            let seq = r.u64()?;
-            let offset = r.u32()?;
-            let size = r.u32()?;
-            let topic = r.u32()?;
-            if topic as usize >= index.topics.len() {
+        let entry_count = r.u32()?;
+        let first_entry = r;
+        for _ in 0..entry_count {
+            if r.entry()?.0.topic >= topic_count {
                 return None;
             }
-            if size & HISTORY_ONLY != 0 {
-                history_only.push(seq);
-            }
-            index.entries.push(Logged {
-                seq,
-                offset,
-                size: size & !(MOVED | EXPIRES | HISTORY_ONLY),
-                topic,
-                expires: if size & EXPIRES == 0 { None } else { Some(Wall(r.u64()?)) },
-                moved: size & MOVED != 0,
-            });
         }
+        let mut owners = BTreeMap::new();
         while !r.0.is_empty() {
             let seq = r.u64()?;
             let count = r.u32()?;
-            index.owners.insert(seq, (0..count).map(|_| r.u64().map(SessionUid)).collect::<Option<_>>()?);
+            owners.insert(seq, (0..count).map(|_| r.u64().map(SessionUid)).collect::<Option<_>>()?);
         }
-        Some(IndexFile { index, history_only })
+        Some(IndexFile { end, next, wall, owners, topic_count, first_topic, entry_count, first_entry })
+    }
+
+    pub const fn topic_count(&self) -> usize {
+        self.topic_count as usize
+    }
+
+    /// Tenant and topic names.
+    pub fn topics(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let mut reader = self.first_topic;
+        (0..self.topic_count).map_while(move |_| Some((reader.name()?, reader.name()?)))
+    }
+
+    /// The messages in file order, each with whether only a history holds it.
+    pub fn entries(&self) -> impl Iterator<Item = (Logged, bool)> {
+        let mut reader = self.first_entry;
+        (0..self.entry_count).map_while(move |_| reader.entry())
     }
 }

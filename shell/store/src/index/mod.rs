@@ -8,6 +8,7 @@
 pub mod blocks;
 mod evicted;
 pub(crate) mod holds;
+mod loading;
 mod pages;
 pub mod ring;
 pub mod select;
@@ -17,7 +18,6 @@ pub mod tenants;
 pub mod trim;
 
 use super::files::{File, Files};
-use super::sidecar::SegmentIndex;
 use blocks::{Blocks, Place};
 use mast_core::ids::SessionUid;
 use mast_core::message::Message;
@@ -200,65 +200,6 @@ impl Index {
             self.tenants.account(tenant, -i64::from(place.size), -1);
             self.account(place.segment, -i64::from(place.size), -1);
         }
-    }
-
-    /// Adds a sealed segment's messages at startup. Segments must be loaded in ascending order, so that a moved message
-    /// replaces its older copy. Call [`Index::settle`] after the last one.
-    pub fn load(&mut self, segment: u64, base: u64, sealed: &SegmentIndex) {
-        self.blocks.begin(segment, base, 0);
-        let slots: Vec<u32> = sealed.topics.iter().map(|(tenant, _)| self.tenants.slot(tenant)).collect();
-        let stream_mark = |(slot, (_, topic)): (&u32, &(_, Box<str>))| {
-            let tenant = self.tenants.get(*slot);
-            tenant.stream_of(topic).map(|at| tenant.streams[at].mark.min(tenant.trimmed))
-        };
-        let marks: Vec<Option<u64>> = slots.iter().zip(&sealed.topics).map(stream_mark).collect();
-        let mut topics = vec![u32::MAX; sealed.topics.len()];
-        for entry in &sealed.entries {
-            let ix = entry.topic as usize;
-            let tenant = slots[ix];
-            let owners = sealed.owners.get(&entry.seq);
-            let mark = if owners.is_none() { marks[ix] } else { None };
-            if entry.seq <= mark.unwrap_or_else(|| self.tenants.trimmed(tenant)) {
-                continue;
-            }
-            if owners.is_none() && topics[ix] == u32::MAX {
-                topics[ix] = self.tenants.topic(tenant, &sealed.topics[ix].1);
-            }
-            let place = Place {
-                segment,
-                offset: entry.offset,
-                size: entry.size,
-                topic: if owners.is_some() { u32::MAX } else { topics[ix] },
-                spilled: owners.is_some(),
-                expires: entry.expires,
-            };
-            let replaced = if entry.moved {
-                self.blocks.relocate(entry.seq, place)
-            } else {
-                self.blocks.push(entry.seq, &place);
-                None
-            };
-            if let Some(old) = replaced {
-                self.account(old.segment, -i64::from(old.size), -1);
-            } else {
-                match owners {
-                    Some(owners) => self.tenants.spill(tenant, entry.seq, owners),
-                    None => self.tenants.load(topics[ix], entry.seq),
-                }
-                self.tenants.account_topic(place.topic, entry.seq, i64::from(entry.size), 1);
-                self.tenants.account(tenant, i64::from(entry.size), 1);
-            }
-            self.account(segment, i64::from(entry.size), 1);
-        }
-        self.blocks.seal();
-        if sealed.next > 0 {
-            self.note_age(sealed.wall, sealed.next - 1);
-        }
-    }
-
-    /// Finishes loading.
-    pub fn settle(&mut self) {
-        self.tenants.settle();
     }
 
     /// Whether the locations of moved messages, which stay in memory, fit into `max_bytes` with those of a segment.

@@ -11,9 +11,13 @@ use std::io;
 const HEAD_BYTES: u64 = 68;
 /// The memory for remembered topics. Any other topic is listed again for each of its messages.
 const MAX_REMEMBERED_BYTES: usize = 8 << 20;
+/// They also get at most one of this many parts of the segment's size, which follows the memory budget.
+const SEGMENT_PARTS: usize = 8;
+/// The size of an entry with an expiry time.
+const MAX_ENTRY_BYTES: usize = 28;
 /// The memory of a remembered topic besides its names.
 const TOPIC_OVERHEAD_BYTES: usize = 64;
-const WRITE_BYTES: usize = 256 << 10;
+const WRITE_BYTES: usize = 64 << 10;
 
 struct Writer<'a> {
     out: &'a dyn File,
@@ -23,10 +27,12 @@ struct Writer<'a> {
     /// Covers everything after the head.
     checksum: crc32fast::Hasher,
     numbers: TopicNumbers,
-    remembered_bytes: usize,
+    /// The memory that is left for `numbers`.
+    free_bytes: usize,
     topics: u32,
-    /// The number of entries, and their encoded form.
-    entries: (u32, Vec<u8>),
+    entry_count: u32,
+    /// The encoded entries, in chunks, because a growing buffer would leave its old copies resident.
+    entries: Vec<Vec<u8>>,
     owners: std::collections::BTreeMap<u64, Vec<mast_core::ids::SessionUid>>,
 }
 
@@ -34,16 +40,19 @@ impl Writer<'_> {
     fn add(&mut self, offset: u64, seq: u64, record: &Record<'_>) {
         let Some(view) = super::indexed(seq, record, &mut self.owners) else { return };
         let entry = Logged::of(view, offset, seq, self.number(view.tenant, view.message.topic));
-        put_entry(&entry, super::is_history_only(view), &mut self.entries.1);
-        self.entries.0 += 1;
+        let open_chunk = self.entries.pop_if(|chunk| chunk.len() + MAX_ENTRY_BYTES <= WRITE_BYTES);
+        let mut chunk = open_chunk.unwrap_or_else(|| Vec::with_capacity(WRITE_BYTES));
+        put_entry(&entry, super::is_history_only(view), &mut chunk);
+        self.entries.push(chunk);
+        self.entry_count += 1;
     }
 
     fn number(&mut self, tenant: &str, topic: &str) -> u32 {
         if let Some(number) = self.numbers.get(&NameRef(tenant, topic)) {
             return *number;
         }
-        if self.remembered_bytes < MAX_REMEMBERED_BYTES {
-            self.remembered_bytes += tenant.len() + topic.len() + TOPIC_OVERHEAD_BYTES;
+        if let Some(left) = self.free_bytes.checked_sub(tenant.len() + topic.len() + TOPIC_OVERHEAD_BYTES) {
+            self.free_bytes = left;
             self.numbers.insert((tenant.into(), topic.into()), self.topics);
         }
         [tenant, topic].into_iter().for_each(|name| put_name(name, &mut self.unwritten));
@@ -63,9 +72,11 @@ impl Writer<'_> {
     }
 
     fn finish(mut self, header: &SegmentHeader, walked: &Walked) -> io::Result<()> {
-        self.unwritten.extend_from_slice(&self.entries.0.to_le_bytes());
-        self.flush();
-        self.unwritten = std::mem::take(&mut self.entries.1);
+        self.unwritten.extend_from_slice(&self.entry_count.to_le_bytes());
+        for chunk in std::mem::take(&mut self.entries) {
+            self.flush();
+            self.unwritten = chunk;
+        }
         put_owners(&self.owners, &mut self.unwritten);
         self.flush();
         self.position?;
@@ -94,9 +105,10 @@ pub(crate) fn write_index_file(
         unwritten: Vec::new(),
         checksum: crc32fast::Hasher::new(),
         numbers: super::topic_numbers(header.salt),
-        remembered_bytes: 0,
+        free_bytes: MAX_REMEMBERED_BYTES.min(end as usize / SEGMENT_PARTS),
         topics: 0,
-        entries: Default::default(),
+        entry_count: 0,
+        entries: Vec::new(),
         owners: Default::default(),
     };
     let walked = walk_file(segment, header, Some(end), |group| {
