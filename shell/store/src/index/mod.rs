@@ -6,6 +6,7 @@
 //! spilled message is listed under its sessions instead of its topic.
 
 pub mod blocks;
+mod chunked;
 mod evicted;
 pub(crate) mod holds;
 mod loading;

@@ -6,16 +6,21 @@
 
 mod retirement;
 
+use super::chunked::Chunked;
 use super::seqs::{Older, PER_PAGE, SeqPages, Seqs};
 use super::streams::Stream;
 use foldhash::fast::FixedState;
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashTable};
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::tenant::limits::{Limit, Limits, Row};
 use mast_core::tenant::registry::Registry;
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::BuildHasher;
 use std::ops::Bound;
 use std::sync::Arc;
+
+/// A list of sequences grows by at least this many.
+const MIN_GROWTH: usize = 4;
 
 /// A shard's low-water mark: which part of a tenant's log the shard still needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +61,8 @@ pub struct Tenant {
     pub name: Box<str>,
     /// The tenant's ID in this process; `None` if it has data on disk but is not in the registry.
     pub id: Option<TenantId>,
-    by_name: HashMap<Arc<str>, u32, FixedState>,
+    /// The numbers of its topics, by the hashes of their names.
+    by_name: HashTable<u32>,
     /// The same topics sorted by name, for looking up a filter's literal prefix.
     in_order: BTreeMap<Arc<str>, u32>,
     /// Spilled messages of each session.
@@ -98,7 +104,9 @@ impl Topic {
 impl Tenant {
     /// Frees the spare capacity of a deleted tenant.
     fn shrink(&mut self) {
-        self.by_name.shrink_to_fit();
+        if self.by_name.is_empty() {
+            self.by_name = HashTable::new();
+        }
         self.spilled.shrink_to_fit();
         self.streams.shrink_to_fit();
         free_if_empty(&mut self.in_order);
@@ -128,6 +136,10 @@ fn free_if_empty<K, V>(map: &mut BTreeMap<K, V>) {
     }
 }
 
+fn hash_of(seed: u64, name: &str) -> u64 {
+    FixedState::with_seed(seed).hash_one(name)
+}
+
 /// The estimated memory of a topic in the index.
 const fn memory_of_topic(name: &str) -> u64 {
     (name.len() + size_of::<Topic>() + 128) as u64
@@ -146,7 +158,7 @@ pub struct Tenants {
     registry: Registry,
     /// The limits that the tenants' `limit` fields reflect, and their registry.
     limits: (Limits, Registry),
-    topics: Vec<Topic>,
+    topics: Chunked<Topic>,
     free: Vec<u32>,
     /// The total capacity of all topics' sequence lists.
     capacity: usize,
@@ -166,7 +178,7 @@ impl Tenants {
             by_id: HashMap::with_hasher(FixedState::with_seed(seed)),
             registry: Registry::default(),
             limits: Default::default(),
-            topics: Vec::new(),
+            topics: Chunked::new(),
             free: Vec::new(),
             capacity: 0,
             pages: SeqPages::default(),
@@ -215,7 +227,7 @@ impl Tenants {
         let slot = self.occupy(Tenant {
             name: name.into(),
             id: None,
-            by_name: HashMap::with_hasher(FixedState::with_seed(self.seed)),
+            by_name: HashTable::new(),
             in_order: BTreeMap::new(),
             spills: BTreeMap::new(),
             spilled: VecDeque::new(),
@@ -333,10 +345,10 @@ impl Tenants {
 
     /// Returns a topic's number, creating the topic if necessary.
     pub fn topic(&mut self, slot: u32, name: &str) -> u32 {
-        let tenant = &mut self.tenants[slot as usize];
-        if let Some(&topic) = tenant.by_name.get(name) {
+        if let Some(topic) = self.find(slot, name) {
             return topic;
         }
+        let tenant = &mut self.tenants[slot as usize];
         let stream = tenant.stream_of(name).map(|at| at as u16);
         let name: Arc<str> = name.into();
         let ix = match self.free.pop() {
@@ -363,7 +375,8 @@ impl Tenants {
             }
         };
         tenant.topic_memory += memory_of_topic(&name);
-        tenant.by_name.insert(name.clone(), ix);
+        let hash_at = |ix: &u32| hash_of(self.seed, &self.topics[*ix as usize].name);
+        tenant.by_name.insert_unique(hash_at(&ix), ix, hash_at);
         tenant.in_order.insert(name, ix);
         ix
     }
@@ -441,7 +454,8 @@ impl Tenants {
     /// The number of a topic that has messages.
     #[must_use]
     pub fn find(&self, slot: u32, name: &str) -> Option<u32> {
-        self.tenants[slot as usize].by_name.get(name).copied()
+        let has_name = |ix: &u32| *self.topics[*ix as usize].name == *name;
+        self.tenants[slot as usize].by_name.find(hash_of(self.seed, name), has_name).copied()
     }
 
     /// Topics of a tenant whose names begin with `prefix`, in order.
@@ -479,18 +493,17 @@ impl Tenants {
         let topic = &mut self.topics[ix as usize];
         if !topic.seqs.is_empty() {
             let capacity = topic.seqs.capacity();
-            if capacity > 64 && topic.seqs.len() < capacity / 4 {
-                topic.seqs.shrink_to(topic.seqs.len() * 2);
+            if capacity >= topic.seqs.len() + 2 * MIN_GROWTH {
+                topic.seqs.shrink_to(topic.seqs.len().next_multiple_of(MIN_GROWTH));
                 self.capacity -= capacity - topic.seqs.capacity();
             }
             return;
         }
         let tenant = &mut self.tenants[topic.tenant as usize];
-        if tenant.by_name.get(&*topic.name) != Some(&ix) {
-            return;
-        }
+        let hash = hash_of(self.seed, &topic.name);
+        let Ok(listed) = tenant.by_name.find_entry(hash, |listed| *listed == ix) else { return };
+        listed.remove();
         tenant.topic_memory -= memory_of_topic(&topic.name);
-        tenant.by_name.remove(&*topic.name);
         tenant.in_order.remove(&*topic.name);
         if tenant.ended && tenant.by_name.is_empty() {
             tenant.shrink();
@@ -500,7 +513,7 @@ impl Tenants {
         topic.generation = topic.generation.wrapping_add(1);
         self.capacity -= topic.seqs.capacity();
         topic.seqs = VecDeque::new();
-        topic.name = Arc::from("");
+        topic.name = Arc::default();
         self.free.push(ix);
     }
 
@@ -511,12 +524,12 @@ impl Tenants {
     }
 }
 
-/// Pushes a sequence, growing the list by a quarter instead of doubling it, which keeps the memory per message low.
+/// Pushes a sequence, growing the list by about an eighth instead of doubling it, which keeps the memory per message low.
 /// Returns the increase in capacity.
 fn push_with_small_growth(list: &mut VecDeque<u64>, seq: u64) -> usize {
     let capacity = list.capacity();
-    if list.len() == capacity && list.len() >= 64 {
-        list.reserve_exact(list.len() / 4);
+    if list.len() == capacity {
+        list.reserve_exact(MIN_GROWTH * (1 + list.len() / PER_PAGE));
     }
     list.push_back(seq);
     list.capacity() - capacity
@@ -525,6 +538,20 @@ fn push_with_small_growth(list: &mut VecDeque<u64>, seq: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_topic_that_drains_returns_its_memory() {
+        let mut tenants = Tenants::new(1, 1);
+        let slot = tenants.slot("acme");
+        for seq in 1..=20 {
+            tenants.push(slot, "t", seq);
+        }
+        assert_eq!(tenants.memory(), 20 * size_of::<u64>());
+        let topic = tenants.find(slot, "t").unwrap();
+        while tenants.pop(topic, 16).is_some() {}
+        tenants.release_if_empty(topic);
+        assert_eq!(tenants.memory(), 4 * size_of::<u64>());
+    }
 
     #[test]
     fn a_deleted_tenant_keeps_no_room_for_its_topics() {
