@@ -109,6 +109,7 @@ pub fn run<E: Engine + Send + 'static>(
     config: Config,
     start: impl FnOnce(Context) -> Result<E, String> + Send + 'static,
 ) -> Result<(), ServeError> {
+    mast_obs::reclaim::fit_allocator(mast_obs::budget::bytes(&config.limits));
     let log = log::start(config.node.log_level, config.node.log_format)?;
     log_panics();
     let prepared = Prepared::load(config)?;

@@ -32,6 +32,8 @@ const FAST_SAMPLES: u32 = 25;
 const SAMPLES_PER_RELEASE: u32 = 5;
 /// The time between two calls of [`release_code`] while no threshold is reached.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
+/// It is called earlier once mapped files take one of this many parts of the budget.
+const CODE_PARTS: u64 = 5;
 
 /// What happens at each level.
 const EFFECTS: [&str; 4] = [
@@ -182,13 +184,20 @@ pub async fn watch_process(
             let mut percent = used.saturating_mul(100) / budget;
             let (refuse, pause) = (settings.memory_refuse_percent, settings.memory_pause_percent);
             let due = released.is_none_or(|at| started.elapsed() > at + RELEASE_INTERVAL);
-            if owns_process && (percent >= u64::from(refuse) || percent >= TIGHT_PERCENT && due) {
+            let has_much_code = || {
+                process::private_bytes()
+                    .is_some_and(|private| used.saturating_sub(private) > budget / CODE_PARTS)
+            };
+            if owns_process
+                && (percent >= u64::from(refuse) || percent >= TIGHT_PERCENT && (due || has_much_code()))
+            {
                 released = Some(started.elapsed());
                 release_code();
                 // The kernel maps code in large pieces. Measure again without them, so that they do not cause a client to
-                // be refused.
-                if percent < u64::from(pause) {
-                    percent = process::resident_bytes().unwrap_or(used).saturating_mul(100) / budget;
+                // be refused. They count only towards pausing, and only if the other memory has reached a threshold.
+                let without_code = process::resident_bytes().unwrap_or(used).saturating_mul(100) / budget;
+                if percent < u64::from(pause) || without_code < u64::from(refuse) {
+                    percent = without_code;
                 }
             }
             // Unused reservations stop the other tenants earlier, but are no reason to disconnect anybody.

@@ -1,9 +1,10 @@
 //! Returns memory to the operating system. This is the only module of the shipped crates with unsafe code.
-#![expect(unsafe_code, reason = "neither mi_collect nor madvise has a safe interface")]
+#![expect(unsafe_code, reason = "neither mimalloc nor madvise has a safe interface")]
 
 // Linked even if the program uses another allocator; mimalloc then has nothing to release.
 use mimalloc as _;
 use rustix::mm::{Advice, madvise};
+use std::ffi::{c_int, c_long};
 
 #[cfg(target_os = "linux")]
 const DISCARD: Advice = Advice::LinuxDontNeed;
@@ -17,6 +18,24 @@ pub fn release_free_memory() {
     }
     // SAFETY: it takes no pointer and may be called at any time, on any thread.
     unsafe { mi_collect(true) }
+}
+
+/// With a small budget, makes the allocator return freed pages at once, unless `MIMALLOC_PURGE_DELAY` is set. Otherwise it
+/// reuses them for sizes that are rarely needed, and they stay resident although nearly empty. Call it before threads start.
+pub fn fit_allocator(budget: Option<u64>) {
+    /// Above this, the few MiB are not worth the page faults.
+    const SMALL_BUDGET: u64 = 128 << 20;
+    /// `mi_option_purge_delay` in mimalloc.h.
+    const PURGE_DELAY: c_int = 15;
+    unsafe extern "C" {
+        fn mi_option_set_default(option: c_int, value: c_long);
+    }
+    if budget.is_some_and(|bytes| bytes <= SMALL_BUDGET) {
+        // Without a delay, the pages that already wait would never be returned.
+        release_free_memory();
+        // SAFETY: it checks the option's number and stores one word, whose old and new values are both valid.
+        unsafe { mi_option_set_default(PURGE_DELAY, 0) }
+    }
 }
 
 /// Unmaps the program's code and constants. Most pages were needed only at startup; the rest return from the page cache.
