@@ -174,12 +174,14 @@ fn apply_restores_an_exported_local_connector() {
     broker.until("the retained copy", || try_sh(&broker, "mast retained get state/a").0);
 }
 
-/// Leaves out the pages of the executable, which is large in a test build.
-fn assert_within_budget(broker: &Broker) {
+/// Checks the peak since the broker started, and the current memory without the executable, which is large in a test build.
+fn assert_within_budget(broker: &Broker, budget_mib: usize) {
     let status = broker.proc("status");
-    let mut words = status.split_whitespace().skip_while(|word| *word != "RssAnon:");
-    let kibibytes: u64 = words.nth(1).expect("RssAnon").parse().expect("a number");
-    assert!(kibibytes <= 64 << 10, "{kibibytes} KiB");
+    for (field, max_mib) in [("VmHWM:", budget_mib), ("RssAnon:", 64)] {
+        let mut words = status.split_whitespace().skip_while(|word| *word != field);
+        let kibibytes: usize = words.nth(1).expect(field).parse().expect("a number");
+        assert!(kibibytes <= max_mib << 10, "{field} {kibibytes} KiB");
+    }
 }
 
 /// `MAST_DELAYED_MESSAGES=1000000` runs it at full size. With a release build as `MAST_BIN`, add `MAST_DELAYED_BUDGET_MIB=64`.
@@ -187,10 +189,9 @@ fn assert_within_budget(broker: &Broker) {
 fn delayed_messages_survive_crashes_within_the_memory_budget() {
     let count = rounds("MAST_DELAYED_MESSAGES", 10_000);
     // The code of an unoptimised build would fill the budget by itself. Its other memory must still fit into 64 MiB.
-    let budget =
-        format!("{}MiB", rounds("MAST_DELAYED_BUDGET_MIB", if cfg!(debug_assertions) { 192 } else { 64 }));
+    let budget_mib = rounds("MAST_DELAYED_BUDGET_MIB", if cfg!(debug_assertions) { 192 } else { 64 });
     let mut broker = Broker::with(&format!(
-        "[limits]\nmemory_budget = '{budget}'\n[offline]\napplication_clients = ['reader']"
+        "[limits]\nmemory_budget = '{budget_mib}MiB'\n[offline]\napplication_clients = ['reader']"
     ));
     let api = Api::bootstrap(&broker);
     sh(&broker, "mast connector create c url=local: 'topics=# out 1 in/ out/' 'to=out/#' delay=1d");
@@ -198,13 +199,14 @@ fn delayed_messages_survive_crashes_within_the_memory_budget() {
     // The store's index keeps each distinct topic in memory, so this budget does not allow a million of them.
     let packet = |n: usize, id: u16| publish(&format!("in/{}", n % 10_000), id, &format!("{n} {}", now()));
     publish_many(&mut broker.client("writer"), count, packet);
-    assert_within_budget(&broker);
+    assert_within_budget(&broker, budget_mib);
     broker.crash();
     broker.until("the whole backlog", || api.get(PATH).ok()["backlog"] == count);
 
     sh(&broker, "mast connector set c delay=3s");
     let mut next = 0;
     for goal in [count / 10, count] {
+        assert_within_budget(&broker, budget_mib);
         broker.crash();
         let mut reader = Connect::v5("reader").persistent().open(&broker);
         while next < goal {
@@ -217,11 +219,12 @@ fn delayed_messages_survive_crashes_within_the_memory_budget() {
             assert!(number <= next, "{next} is lost");
             next = next.max(number + 1);
             if number.is_multiple_of(1000) {
-                assert_within_budget(&broker);
+                assert_within_budget(&broker, budget_mib);
             }
         }
     }
     broker.until("an empty backlog", || api.get(PATH).ok()["backlog"] == 0);
+    assert_within_budget(&broker, budget_mib);
 }
 
 #[test]
