@@ -5,6 +5,8 @@
 //! one shard. A QoS 0 publish is a `Cast::Route`. Messages for the same node are combined into *packs*, many to one
 //! NATS message. If either node has a slow link, they go through a [paced channel](super::bus_channels) instead.
 
+mod queue;
+
 use super::NatsClient;
 use super::bus_channels::Channels;
 use super::connection::Subscription;
@@ -27,11 +29,12 @@ use mast_core::shard::peer::PeerMsg;
 use mast_core::tenant::registry::Registry;
 use mast_mailbox::{Mailbox, ShardMessage};
 use mast_obs::memory::Pressure;
+use queue::SendQueue;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::Instant;
 
 /// The capacity of the outgoing queue, in messages.
@@ -44,8 +47,6 @@ const MAX_IN_TRANSIT_BYTES: usize = 1 << 20;
 const MESSAGE_OVERHEAD: usize = 64;
 /// The most incoming messages that are collected before they are passed to the shards.
 const RECEIVE_BATCH: usize = 256;
-/// Outgoing messages that are routed and packed together.
-const SEND_BATCH: usize = 1024;
 /// The interval at which unacknowledged interest is repeated.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -54,7 +55,7 @@ pub struct Bus {
     node: NodeId,
     root: String,
     registry: Arc<ArcSwap<Registry>>,
-    out: Sender<(Option<NodeId>, wire::Mail)>,
+    out: SendQueue<(Option<NodeId>, wire::Mail)>,
     /// The core nodes do not respond. Messages are then dropped instead of pausing publishers.
     is_cut_off: AtomicBool,
     channels: Mutex<Channels>,
@@ -94,7 +95,6 @@ impl Bus {
         registry: Arc<ArcSwap<Registry>>,
         (shards, pressure): (Vec<Arc<Mailbox>>, Arc<Pressure>),
     ) -> Result<Arc<Bus>, String> {
-        let (out, queue) = channel(QUEUE_CAPACITY);
         let connection = client.shared.api.connection();
         let root = client.root().to_owned();
         let run = crc32fast::hash(client.shared.life.as_bytes());
@@ -102,7 +102,7 @@ impl Bus {
             node,
             root,
             registry,
-            out,
+            out: SendQueue::new(QUEUE_CAPACITY),
             is_cut_off: AtomicBool::new(false),
             channels: Mutex::new(Channels::new(node, run, connection.max_payload())),
             channels_changed: Notify::new(),
@@ -126,7 +126,7 @@ impl Bus {
         client.shared.notices_due.notify_one();
         task::spawn(exchange_interest(Arc::clone(&client.shared), notices));
         task::spawn(run_channels(Arc::clone(&bus), Arc::clone(&client.shared)));
-        task::spawn(send_all(Arc::clone(&bus), client, queue));
+        task::spawn(send_all(Arc::clone(&bus), client));
         Ok(bus)
     }
 
@@ -139,15 +139,21 @@ impl Bus {
 
     /// Sends to one node, or to all others. A QoS 0 message goes only to the nodes that want its topic.
     pub fn send(&self, to: Option<NodeId>, mail: &wire::Mail) {
-        if self.out.try_send((to, mail.clone())).is_err() {
-            self.count_lost();
+        self.send_together(std::iter::once((to, mail.clone())));
+    }
+
+    /// Like [`Bus::send`] for each message, with one lock and at most one wakeup.
+    #[doc(hidden)]
+    pub fn send_together(&self, messages: impl Iterator<Item = (Option<NodeId>, wire::Mail)>) {
+        let dropped = self.out.push(messages);
+        if dropped > 0 {
+            self.lost.fetch_add(dropped as u64, Ordering::Relaxed);
         }
     }
 
     /// Whether to stop reading from publishers, because they send faster than the link to the core nodes can carry.
     pub fn is_congested(&self) -> bool {
-        self.out.capacity() < QUEUE_CAPACITY - CONGESTION_THRESHOLD
-            && !self.is_cut_off.load(Ordering::Relaxed)
+        self.out.waiting() > CONGESTION_THRESHOLD && !self.is_cut_off.load(Ordering::Relaxed)
     }
 
     /// Whether to stop reading from a publisher, because too much of it or its tenant waits for this node's slow link.
@@ -174,12 +180,13 @@ impl Bus {
 }
 
 /// Packs and sends the outgoing queue. A pack takes the messages that are already queued, and waits for no others.
-async fn send_all(bus: Arc<Bus>, client: NatsClient, mut queue: Receiver<(Option<NodeId>, wire::Mail)>) {
+async fn send_all(bus: Arc<Bus>, client: NatsClient) {
     let connection = client.shared.api.connection();
     let mut in_transit_bytes = 0;
-    while let Some(first) = queue.recv().await {
-        let outgoing = std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok()));
-        for Pack { to, bytes, messages } in bus.pack(&client.shared, outgoing.take(SEND_BATCH)) {
+    let mut outgoing = VecDeque::new();
+    loop {
+        bus.out.fill(&mut outgoing).await;
+        for Pack { to, bytes, messages } in bus.pack(&client.shared, &mut outgoing) {
             in_transit_bytes += bytes.len() + MESSAGE_OVERHEAD;
             if in_transit_bytes > MAX_IN_TRANSIT_BYTES {
                 // A round trip confirms that the earlier messages have reached the core nodes.
@@ -289,11 +296,7 @@ async fn receive_all(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: Subsc
 
 impl Bus {
     /// Takes messages until their copies fill [`MAX_IN_TRANSIT_BYTES`], which bounds memory for large messages and many peers.
-    fn pack(
-        &self,
-        shared: &Shared,
-        outgoing: impl Iterator<Item = (Option<NodeId>, wire::Mail)>,
-    ) -> Vec<Pack> {
+    fn pack(&self, shared: &Shared, outgoing: &mut VecDeque<(Option<NodeId>, wire::Mail)>) -> Vec<Pack> {
         // The position is read first, so the registry is at least as new.
         let position = shared.announced();
         let mut packs = Packs::new(position, shared.api.connection().max_payload());
@@ -303,7 +306,7 @@ impl Bus {
         let registry = self.registry.load();
         let mut peers = lock(&shared.peers);
         let mut copied = 0;
-        for (to, mail) in outgoing {
+        while let Some((to, mail)) = outgoing.pop_front() {
             nodes.clear();
             nodes.extend(to);
             if let (None, wire::Mail::Cast(Cast::Route(message))) = (to, &mail) {
@@ -416,7 +419,7 @@ mod tests {
             node: NodeId(1),
             root: String::new(),
             registry: Arc::new(ArcSwap::from_pointee(registry.clone())),
-            out: channel(1).0,
+            out: SendQueue::new(1),
             is_cut_off: AtomicBool::new(false),
             channels: Mutex::new(Channels::new(NodeId(1), 1, 1 << 20)),
             channels_changed: Notify::new(),

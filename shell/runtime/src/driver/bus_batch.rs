@@ -24,8 +24,8 @@ impl BusBatch {
     /// Adds a message for one node, or for all others. Anything but a QoS 0 publish is sent at once, after those before it.
     pub fn push(&mut self, bus: &Bus, to: Option<NodeId>, mail: Mail) {
         let Mail::Cast(Cast::Route(message)) = &mail else {
+            self.messages.push((to, mail));
             self.send(bus);
-            bus.send(to, &mail);
             return;
         };
         self.bytes += message.stored_size();
@@ -37,8 +37,8 @@ impl BusBatch {
 
     pub fn send(&mut self, bus: &Bus) {
         self.bytes = 0;
-        for (to, mail) in self.messages.drain(..) {
-            bus.send(to, &mail);
+        if !self.messages.is_empty() {
+            bus.send_together(self.messages.drain(..));
         }
     }
 }
