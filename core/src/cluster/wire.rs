@@ -16,6 +16,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 const FORMAT: u8 = 1;
+/// Room for the fixed fields and a usual tenant name, so that encoding a publish allocates once.
+const HEADER_CAPACITY: usize = 128;
 
 /// An inter-node message.
 #[derive(Clone, Debug)]
@@ -36,7 +38,8 @@ pub enum Mail {
 /// Encodes a message from `node`. `None` if its tenant has been removed.
 #[must_use]
 pub fn encode(node: NodeId, mail: &Mail, registry: &Registry) -> Option<Vec<u8>> {
-    let mut out = Out::default();
+    let content = if let Mail::Cast(Cast::Route(message)) = mail { message.stored_size() } else { 0 };
+    let mut out = Out(Vec::with_capacity(HEADER_CAPACITY + content));
     out.u8(FORMAT);
     out.u64(node.0);
     match mail {
