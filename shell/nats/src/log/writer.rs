@@ -66,6 +66,8 @@ impl Item {
 struct Queues {
     generation: Generation,
     items: BTreeMap<Partition, VecDeque<Item>>,
+    /// The partitions whose writer last found nothing to write. Any other writer looks at its queue again without a wakeup.
+    idle: BTreeSet<Partition>,
 }
 
 /// The messages that wait for each partition.
@@ -76,11 +78,10 @@ pub(super) struct Writers {
 }
 
 impl Queues {
-    fn push(&mut self, item: Item) {
-        self.items
-            .entry(self.generation.partition_of(&item.token, item.append.message.topic()))
-            .or_default()
-            .push_back(item);
+    fn push(&mut self, item: Item) -> Partition {
+        let partition = self.generation.partition_of(&item.token, item.append.message.topic());
+        self.items.entry(partition).or_default().push_back(item);
+        partition
     }
 }
 
@@ -90,8 +91,13 @@ impl Writers {
     }
 
     pub fn push(&self, item: Item) {
-        lock(&self.queues).push(item);
-        self.wake_all();
+        let mut queues = lock(&self.queues);
+        let partition = queues.push(item);
+        let was_idle = queues.idle.remove(&partition);
+        drop(queues);
+        if was_idle {
+            self.wake_all();
+        }
     }
 
     pub fn wake_all(&self) {
@@ -102,7 +108,10 @@ impl Writers {
     pub fn switch(&self, generation: Generation) {
         let mut queues = lock(&self.queues);
         queues.generation = generation;
-        std::mem::take(&mut queues.items).into_values().flatten().for_each(|item| queues.push(item));
+        queues.idle.clear();
+        for item in std::mem::take(&mut queues.items).into_values().flatten() {
+            queues.push(item);
+        }
     }
 
     /// Takes the messages that can be written. One whose keys are not stored yet delays only its own publisher and topic.
@@ -127,6 +136,9 @@ impl Writers {
             }
         }
         delayed.into_iter().rev().for_each(|item| queue.push_front(item));
+        if ready.is_empty() {
+            queues.idle.insert(partition);
+        }
         ready
     }
 
