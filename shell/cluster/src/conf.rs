@@ -18,6 +18,11 @@ const CONTROL_LINE_OVERHEAD_BYTES: usize = 256;
 /// attempt.
 const MAX_STORED_SUBJECT_BYTES: usize = 65_535;
 
+/// nats-server chooses a compression level by the round trip. By default it uses the highest from 100 ms, which an overloaded
+/// machine reaches too. That level takes about a millisecond of CPU time for each write, so its threshold is out of reach here.
+const LEAF_COMPRESSION: &str =
+    "  compression: { mode: s2_auto, rtt_thresholds: [ \"10ms\", \"50ms\", \"1h\" ] }\n";
+
 /// The maximum subject length. Encoding can expand each byte of a topic to three.
 #[must_use]
 pub fn max_subject(config: &Config) -> usize {
@@ -143,7 +148,10 @@ pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
         text += &routes(cluster, credentials, &credentials.without_second());
     }
     let leaf = leaf_logins(credentials);
-    text += &format!("leafnodes {{\n  listen: {}\n{leaf}{tls}}}\n", listen(bind, cluster.leaf_port));
+    text += &format!(
+        "leafnodes {{\n  listen: {}\n{leaf}{LEAF_COMPRESSION}{tls}}}\n",
+        listen(bind, cluster.leaf_port)
+    );
     text
 }
 
@@ -197,7 +205,7 @@ pub(crate) fn leaf(config: &Config, credentials: &Credentials, run: u64, is_orde
     let cores = urls("nats-leaf", &user, &[password], &config.cluster.leaf_addresses());
     // The server reconnects only after its last write has ended. By default, a write to a silent core blocks twice for 10 s.
     text += &format!(
-        "leafnodes {{\n  reconnect: \"200ms\", write_deadline: \"4s\", write_timeout: close\n  remotes: [ {{ urls: {cores}, no_randomize: {is_ordered}, account: MAST\n{} }} ]\n}}\n",
+        "leafnodes {{\n  reconnect: \"200ms\", write_deadline: \"4s\", write_timeout: close\n  remotes: [ {{ urls: {cores}, no_randomize: {is_ordered}, account: MAST\n{LEAF_COMPRESSION}{} }} ]\n}}\n",
         tls(&config.cluster)
     );
     text
