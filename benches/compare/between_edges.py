@@ -20,6 +20,12 @@ LOADS = {
 }
 
 
+class SpreadCluster(Cluster):
+    """Each edge joins its own core node. Two that chose the same one by chance would be one server closer."""
+
+    JOINED_CORES = 1
+
+
 @dataclass(frozen=True)
 class Contender:
     name: str
@@ -64,9 +70,9 @@ def main() -> int:
     parser.add_argument("--mqload", type=programs.executable, help="default: build it")
     arguments = parser.parse_args()
     mqload = arguments.mqload or programs.load_tools()[0]
-    contenders = [Contender("mast", arguments.mast, Cluster)]
+    contenders = [Contender("mast", arguments.mast, SpreadCluster)]
     if arguments.baseline:
-        contenders.append(Contender("Baseline", arguments.baseline, Cluster))
+        contenders.append(Contender("Baseline", arguments.baseline, SpreadCluster))
     if arguments.nats_server:
         contenders.append(Contender("nats-server", arguments.nats_server, NatsCluster))
 

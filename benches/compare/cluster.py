@@ -56,6 +56,7 @@ class Cluster:
     """Nodes 0 to 2 are the core nodes."""
 
     READY_PATH = "/readyz"
+    JOINED_CORES = CORES
 
     def __init__(self, binary: Path, directory: Path, first_port: int, settings: list[str]) -> None:
         self._binary = binary
@@ -70,10 +71,11 @@ class Cluster:
     def mqtt_port(self, edge: int) -> int:
         return self._port("mqtt", CORES + edge)
 
-    def _configuration(self, node: int) -> str:
-        def cores(kind: str) -> list[str]:
-            return [f"127.0.0.1:{self._port(kind, core)}" for core in range(CORES)]
+    def _joined(self, edge: int) -> list[int]:
+        """The core nodes among which an edge chooses at random."""
+        return [(edge + offset) % CORES for offset in range(self.JOINED_CORES)]
 
+    def _configuration(self, node: int) -> str:
         values: dict[str, object] = {
             "node.name": f"n{node}",
             "node.data_dir": str(self._directory / f"n{node}"),
@@ -82,12 +84,12 @@ class Cluster:
         }
         if node < CORES:
             values["cluster.role"] = "core"
-            values["cluster.cores"] = cores("route")
+            values["cluster.cores"] = [f"127.0.0.1:{self._port('route', core)}" for core in range(CORES)]
             values["cluster.route_port"] = self._port("route", node)
             values["cluster.leaf_port"] = self._port("leaf", node)
         else:
             values["cluster.role"] = "edge"
-            values["cluster.join"] = cores("leaf")
+            values["cluster.join"] = [f"127.0.0.1:{self._port('leaf', core)}" for core in self._joined(node - CORES)]
             values["listener.main.bind"] = ["127.0.0.1"]
             values["listener.main.port"] = self._port("mqtt", node)
         lines = [f"{key} = {json.dumps(value)}" for key, value in values.items()]
