@@ -193,6 +193,8 @@ pub fn is_log_start(text: &str) -> bool {
 
 /// The start of all history, before even the messages that have no receive time.
 const EARLIEST: Wall = Wall(0);
+/// No clock stamps a message earlier. The stores take [`EARLIEST`] for the read of a backlog instead of a history.
+const FIRST_RECEIVE_TIME: Wall = Wall(1);
 
 /// Whether a message was received at or after `since`. One without an origin is older than any time.
 #[must_use]
@@ -259,6 +261,13 @@ impl<'a> Replay<'a> {
         let mut parts = name.strip_prefix("$since:")?.splitn(3, ':');
         parts.next().filter(|owner| owner.len() == 16)?;
         Some(Replay { since: Wall(parts.next()?.parse().ok()?), start: parts.next()? })
+    }
+
+    /// The group name of the same replay without its start time. `None` for the name of any other group.
+    pub fn untimed_group(name: &str) -> Option<String> {
+        let Replay { since, start } = Replay::of_group(name)?;
+        let owner = name.split(':').nth(1)?;
+        Some(format!("$since:{owner}:{}:{start}", since.min(FIRST_RECEIVE_TIME).0))
     }
 
     /// The position after which it reads until it has a cursor.

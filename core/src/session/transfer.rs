@@ -31,6 +31,7 @@ use crate::store::position::{Partition, Position, Seq};
 use crate::topic::{self, Subscriber, TopicIndex};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -77,8 +78,10 @@ struct Feed {
     own_from: Position,
     no_local: bool,
     downgrade: Option<Downgrade>,
-    /// A replay is not owed earlier messages.
+    /// A replay is not owed earlier messages of the history.
     since: crate::time::Wall,
+    /// Where a replay was subscribed to. It is owed what follows, even if a slow clock has dated that before `since`.
+    subscribed: Position,
     rewinds: Rewinds,
     /// Its first message has been planned.
     started: bool,
@@ -107,7 +110,7 @@ impl Feed {
             && only.is_none_or(|readers| readers.contains(&self.reader))
             && !self.held.contains(&seq)
             && self.downgrade.as_ref().is_none_or(|downgrade| covered(downgrade.until()))
-            && history::is_since(message, self.since)
+            && (history::is_since(message, self.since) || !covered(&self.subscribed))
             && !self.rewinds.skip(seq, message, only.is_some(), self.unfinished.contains(&seq))
             && !(message.publisher == self.reader && covered(&self.own_from))
     }
@@ -160,6 +163,14 @@ pub struct Transfer {
 
 fn unshared(filter: &str) -> &str {
     topic::split_share(filter).ok().flatten().map_or(filter, |shared| shared.filter)
+}
+
+/// The filter of a replay in the new store; `None` for any other subscription. Its cursor there selects exactly what it is
+/// owed. Its start time is left behind, because that would hide new messages while the clock shows an earlier one.
+fn untimed_replay(filter: &str) -> Option<String> {
+    let shared = topic::split_share(filter).ok()??;
+    let group = history::Replay::untimed_group(shared.group)?;
+    Some(alloc::format!("$share/{group}/{}", shared.filter))
 }
 
 /// Splits the rest of a key at its first NUL, into the client ID or group name and what follows it.
@@ -326,7 +337,7 @@ impl Transfer {
     fn join(
         &mut self,
         shared: topic::Shared<'_>,
-        start: &Position,
+        subscribed: &Position,
         member: &CursorRecord,
         records: &Records<'_>,
     ) -> usize {
@@ -334,7 +345,7 @@ impl Transfer {
         let cursor = cursor.filter(|cursor| **cursor != GroupCursor::default());
         // Without a cursor, a replay starts in the past, not where it was subscribed to.
         let replay_start = history::Replay::of_group(shared.group).map(|replay| replay.position());
-        let start = replay_start.as_ref().unwrap_or(start);
+        let start = replay_start.as_ref().unwrap_or(subscribed);
         let name = (Box::from(shared.group), Box::from(shared.filter));
         let at = self.groups.get(&name).copied().unwrap_or_else(|| {
             let unused = SessionUid::of_restored_group(records.last_group, self.feeds.len());
@@ -342,6 +353,7 @@ impl Transfer {
                 filter: shared.filter.into(),
                 reader: cursor.and_then(|cursor| cursor.restored_uid).unwrap_or(unused),
                 since: history::Replay::of_group(shared.group).map(|replay| replay.since).unwrap_or_default(),
+                subscribed: subscribed.clone(),
                 rewinds: cursor.map(|cursor| cursor.rewinds.clone()).unwrap_or_default(),
                 floor: cursor.map_or(start, |cursor| &cursor.base).clone(),
                 unfinished: cursor.map(|cursor| cursor.to_repeat().collect()).unwrap_or_default(),
@@ -492,6 +504,8 @@ impl Transfer {
                 Some(leader) => GroupRecord { leader, shard: ShardIx(0), cursor }.encode(),
                 None => GroupCursor { unfinished: feed.claimable_deliveries(), ..cursor }.encode(),
             };
+            let untimed = history::Replay::untimed_group(name);
+            let name: &str = untimed.as_deref().unwrap_or(name);
             (Key::new(Space::Group, &self.tenant, &[name.as_bytes(), filter.as_bytes()]), value)
         });
         groups.chain(self.sessions.iter().flat_map(move |session| self.records_of(session, head, node)))
@@ -528,6 +542,8 @@ impl Transfer {
             let written = node.map(|_| head.clone());
             let downgrade = feed.and_then(|feed| Some(feed.downgrade.as_ref()?.moved_to(head)));
             let value = FilterRecord { start, downgrade, own_from: None, written, ..*stored }.encode(uid);
+            let untimed = if feed.is_some() { untimed_replay(filter) } else { None };
+            let filter: &str = untimed.as_deref().unwrap_or(filter);
             records.push((key(Space::Filter, &[client, filter.as_bytes()]), value));
         }
         cursor.inflight.retain_mut(|entry| {
