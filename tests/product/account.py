@@ -188,6 +188,8 @@ class Account:
         self.unstored.append(Acknowledgement(message, qos, connection))
 
     def unexplained(self):
+        if not self.owed and not self.live:
+            return None
         if missing := [message for message in [*self.owed, *self.live] if not self.causes.get(message)]:
             return f"{self.name} lacks {len(missing)} without a cause, first {missing[:3]}"
         overflowed = Counter(message.sent for message in self.owed if self.causes[message] == {"offline_limit"})
@@ -212,6 +214,8 @@ class Account:
 
     def check_drops(self, counted, are_exact):
         drops = counted - self.counted_before
+        if not drops:
+            return
         require(set(drops) <= self.reasons, "dropped without a cause", f"{self.name}: {dict(drops)}")
         if self.has_gaps:
             del drops["log_trimmed"]

@@ -1,13 +1,15 @@
 """A webhook target, an authorization service and a slow link."""
 
 import contextlib
-import http.server
 import json
 import queue
 import socket
 import socketserver
 import threading
 import time
+from collections.abc import Callable
+from http import HTTPStatus
+from typing import Any
 
 
 class Server(socketserver.ThreadingTCPServer):
@@ -17,7 +19,13 @@ class Server(socketserver.ThreadingTCPServer):
     def __init__(self, handler):
         super().__init__(("127.0.0.1", 0), handler)
         self.address = f"127.0.0.1:{self.server_address[1]}"
-        threading.Thread(target=self.serve_forever, args=(0.1,), daemon=True).start()
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self) -> None:
+        """Sleeps between connections, where `serve_forever` would poll. `close` ends it with an error."""
+        with self.socket, contextlib.suppress(OSError):
+            while True:
+                self.process_request(*self.get_request())
 
     def finish_request(self, request, client_address):
         # Brokers are killed in the middle of requests.
@@ -25,42 +33,40 @@ class Server(socketserver.ThreadingTCPServer):
             super().finish_request(request, client_address)
 
     def close(self):
-        self.shutdown()
-        self.server_close()
+        self.socket.shutdown(socket.SHUT_RDWR)
+
+
+def json_service(respond: Callable[[str, Any], tuple[int, str]]) -> Server:
+    """`respond` gets the path and JSON of each POST, and returns a status and a body.
+
+    A run makes thousands of requests, for which the header parser of `http.server` is too slow.
+    """
+
+    class Handler(socketserver.StreamRequestHandler):
+        disable_nagle_algorithm = True
+
+        def handle(self) -> None:
+            while (request := self.rfile.readline()).startswith(b"POST ") and request.endswith(b" HTTP/1.1\r\n"):
+                length = 0
+                while header := self.rfile.readline().strip():
+                    name, _, value = header.partition(b":")
+                    if name.lower() == b"content-length":
+                        length = int(value)
+                status, body = respond(request.split()[1].decode(), json.loads(self.rfile.read(length)))
+                headers = f"content-type: application/json\r\ncontent-length: {len(body)}\r\n"
+                self.wfile.write(f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\n{headers}\r\n{body}".encode())
+
+    return Server(Handler)
 
 
 def webhook(receive):
     """`receive` gets the path and envelopes of each request, and returns the status."""
-
-    class Handler(http.server.BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
-
-        def do_POST(self):
-            envelopes = json.loads(self.rfile.read(int(self.headers["content-length"])))
-            self.send_response_only(receive(self.path, envelopes))
-            self.send_header("content-length", "0")
-            self.end_headers()
-
-    return Server(Handler)
+    return json_service(lambda path, envelopes: (receive(path, envelopes), ""))
 
 
 def authorizer(decide):
     """`decide` gets the JSON of each request, and returns whether to allow it."""
-
-    class Handler(http.server.BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
-        disable_nagle_algorithm = True
-
-        def do_POST(self):
-            request = json.loads(self.rfile.read(int(self.headers["content-length"])))
-            body = json.dumps({"allow": decide(request)}).encode()
-            self.send_response_only(200)
-            self.send_header("content-type", "application/json")
-            self.send_header("content-length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-
-    return Server(Handler)
+    return json_service(lambda _, request: (200, json.dumps({"allow": decide(request)})))
 
 
 def forward(source, sink, delay):

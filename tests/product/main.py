@@ -4,14 +4,17 @@ import argparse
 import itertools
 import sys
 import tempfile
+import time
 from collections import Counter
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, as_completed
 from pathlib import Path
 
 from deployment import PARTITIONS, Deployment
 from generator import FEATURES, INSERTED_FEATURES, SLOW_FEATURES, deal, generate, generated_steps
-from scripts import run, shrink
+from scripts import Result, run, shrink
 from steps import STEPS
+
+RUNS_PER_PROGRESS_LINE = 25
 
 
 def read_lines(path):
@@ -78,6 +81,10 @@ def scripts_for(options, topology):
     return {f"seed {seed}": script for seed, script in zip(seeds, scripts, strict=True)}
 
 
+def report_failure(title: str, result: Result) -> None:
+    print(f"{title}: {result.details}", *result.script, sep="\n    ", flush=True)
+
+
 def main():
     options = parse_arguments()
     if options.routes:
@@ -85,27 +92,33 @@ def main():
     topologies = options.on or ["node"]
     unreached = {(name, topology) for topology in topologies for name in generated_steps(topology)}
     pairs = Counter()
-    failures = 0
+    failures = {}
+    started = time.monotonic()
     with ProcessPoolExecutor(options.jobs) as pool:
         runs = {
-            (name, topology): pool.submit(run, script, topology, options.keep)
+            pool.submit(run, script, topology, options.keep): (name, topology)
             for topology in topologies
             for name, script in scripts_for(options, topology).items()
         }
-        for (name, topology), future in runs.items():
+        for done, future in enumerate(as_completed(runs), 1):
+            name, topology = runs[future]
             result = future.result()
             features, *steps = (line.split() for line in result.script)
             pairs.update((feature, step[0]) for feature in features[1:] for step in steps)
             unreached -= {(step[0], topology) for step in steps}
-            if not result.kind:
-                continue
-            failures += 1
-            if options.shrink:
-                result = shrink(result, lambda smaller, on=topology: pool.map(run, smaller, itertools.repeat(on)))
-            print(f"FAILED {name} on {topology}: {result.details}", *result.script, sep="\n    ", flush=True)
+            if result.kind:
+                failures[name, topology] = result
+                report_failure(f"FAILED {name} on {topology}", result)
+            if done % RUNS_PER_PROGRESS_LINE == 0:
+                seconds = time.monotonic() - started
+                print(f"{done} of {len(runs)} runs done in {seconds:.0f} s, {len(failures)} failed", flush=True)
+        if options.shrink:
+            for (name, topology), failure in failures.items():
+                result = shrink(failure, lambda smaller, on=topology: pool.map(run, smaller, itertools.repeat(on)))
+                report_failure(f"SHRUNK {name} on {topology}", result)
     if options.report:
         report_pairs(pairs, options.report)
-    print(f"{len(runs) - failures} of {len(runs)} runs passed")
+    print(f"{len(runs) - len(failures)} of {len(runs)} runs passed")
     if options.every_step and unreached and not failures:
         return f"these steps did not apply; add them to PREPARATIONS in generator.py: {sorted(unreached)}"
     return 1 if failures else 0

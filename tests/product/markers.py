@@ -6,6 +6,7 @@ import itertools
 import json
 import re
 from collections.abc import Iterator
+from pathlib import Path
 from urllib.parse import quote, urlencode
 
 from deployment import Deployment
@@ -14,6 +15,7 @@ from waiting import require
 MARKER = re.compile(rb"#(\d+)#mark")
 BASE64 = re.compile(rb"[A-Za-z0-9+/]{10,}")
 MAX_PAGES = 1000
+ZEROS = bytes(1 << 16)
 
 
 def marker(number: int) -> str:
@@ -31,6 +33,12 @@ def numbers_in(data: bytes) -> set[int]:
     return {int(number) for each in [data, *decoded] for number in MARKER.findall(each)}
 
 
+def contents(path: Path) -> bytes:
+    """Shortens each block of zeros to one, because most of a preallocated segment consists of them."""
+    with path.open("rb", buffering=0) as file:
+        return b"".join(b"\0" if block == ZEROS else block for block in iter(lambda: file.read(len(ZEROS)), b""))
+
+
 def files(deployment: Deployment) -> Iterator[tuple[str, bytes]]:
     """The name and contents of each file in the data directories."""
     for process in [*deployment.edges, *deployment.cores]:
@@ -38,7 +46,7 @@ def files(deployment: Deployment) -> Iterator[tuple[str, bytes]]:
             # The broker deletes files meanwhile.
             with contextlib.suppress(FileNotFoundError):
                 if path.is_file():
-                    yield str(path.relative_to(process.directory)), path.read_bytes().rstrip(b"\0")
+                    yield str(path.relative_to(process.directory)), contents(path)
 
 
 def pages(deployment: Deployment, path: str, query: dict[str, str]) -> Iterator[tuple[str, bytes]]:

@@ -5,6 +5,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
+from functools import lru_cache
 
 from account import SESSION_ENDS, Account
 from retention import EXPIRY_MS, MAX_AGE_MS, Log, older_than
@@ -33,7 +34,10 @@ RULES = {
 }
 
 
+@lru_cache(maxsize=1 << 17)
 def matches(topic_filter, topic):
+    if not topic.startswith(topic_filter.partition("+")[0].removesuffix("#").removesuffix("/")):
+        return False
     levels = topic.split("/")
     wanted = topic_filter.split("/")
     if wanted[-1] == "#":
@@ -158,8 +162,12 @@ class Tenant:
     def account_of(self, client):
         return self.accounts[WORKERS.get(client, client)]
 
+    def workers(self, group: str) -> list[str]:
+        """Its clients that have a session, subscribed or not."""
+        return [name for name, own in WORKERS.items() if own == group and name in self.sessions]
+
     def members(self, group):
-        return [name for name, session in self.sessions.items() if WORKERS.get(name) == group and session.filters]
+        return [name for name in self.workers(group) if self.sessions[name].filters]
 
     def may_receive(self, client, topic):
         if self.rule == "own":
@@ -168,10 +176,12 @@ class Tenant:
 
     def store(self, message, added_bytes=0):
         """In a cluster, each filter can have its own queue, and so its own copy."""
-        filters = {own for session in self.sessions.values() for own in session.filters}
-        queues = sum(matches(plain_filter(own), message.topic) for own in filters)
-        queues += len(self.declared) + bool(self.route) + len(self.former_routes) + bool(self.stream)
-        copies = max(queues, 1) if self.is_clustered else 1
+        copies = 1
+        if self.is_clustered:
+            filters = {own for session in self.sessions.values() for own in session.filters}
+            queues = sum(matches(plain_filter(own), message.topic) for own in filters)
+            queues += len(self.declared) + bool(self.route) + len(self.former_routes) + bool(self.stream)
+            copies = max(queues, 1)
         self.log.append(copies * (message.size + added_bytes), message)
 
     def subscribers(self, message):
@@ -370,8 +380,8 @@ class Tenant:
         """Notes what the current settings may do to the waiting messages."""
         self.apply_limits()
         for name, account in self.accounts.items():
-            waiting = account.waiting()
             if self.rule and name != CONNECTOR:
+                waiting = account.waiting()
                 account.may_drop("not_authorized", [each for each in waiting if self.is_denied(name, each.topic)])
 
     def ended_groups(self) -> list[str]:

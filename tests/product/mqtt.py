@@ -70,15 +70,19 @@ class Delivery:
 
 
 class Connection:
-    """A thread reads the socket, and calls the listener's `on_publish`, `on_release` and `on_close`."""
+    """A thread reads the socket, and calls the listener's `on_publish`, `on_release` and `on_close`.
+
+    It holds the listener's `lock` until it has handled what one read returned, and has sent the acknowledgements.
+    """
 
     def __init__(self, address, listener=None):
         self.socket = socket.create_connection(address)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.listener = listener
-        self.responses = queue.Queue()
+        self.responses = queue.SimpleQueue()
         self.deliveries = []
         self.reason = None
+        self.acknowledgements = bytearray()
         self.sending = threading.Lock()
         self.thread = threading.Thread(target=self.read, daemon=True)
         self.thread.start()
@@ -89,16 +93,25 @@ class Connection:
             self.socket.sendall(packet)
 
     def acknowledge(self, kind, packet_id):
-        self.send(struct.pack(">BBH", kind << 4 | (2 if kind == PUBREL else 0), 2, packet_id))
+        """Takes effect with `flush`. Both need the listener's lock."""
+        self.acknowledgements += struct.pack(">BBH", kind << 4, 2, packet_id)
+
+    def flush(self) -> None:
+        if self.acknowledgements:
+            self.send(bytes(self.acknowledgements))
+            self.acknowledgements.clear()
 
     def read(self):
         pending = memoryview(b"")
+        lock = self.listener.lock if self.listener else contextlib.nullcontext()
         with contextlib.suppress(OSError):
             while data := self.socket.recv(65536):
                 pending = memoryview(bytes(pending) + data)
-                while parts := split_length(pending[1:]):
-                    self.handle(pending[0], bytes(parts[0]))
-                    pending = parts[1]
+                with lock:
+                    while parts := split_length(pending[1:]):
+                        self.handle(pending[0], bytes(parts[0]))
+                        pending = parts[1]
+                    self.flush()
         with self.sending:
             self.socket.close()
         if self.listener:
@@ -122,6 +135,7 @@ class Connection:
         elif kind == DISCONNECT:
             self.reason = body[0] if body else 0
         else:
+            self.flush()
             self.responses.put((kind, body))
 
     def expect(self, wanted):
@@ -164,8 +178,7 @@ class Connection:
         responses = [self.expect(PUBACK if qos == 1 else PUBREC) + b"\0" for _ in packets]
         if qos == 2:
             accepted = [body for body in responses if body[2] < 0x80]
-            for body in accepted:
-                self.acknowledge(PUBREL, int.from_bytes(body[:2], "big"))
+            self.send(b"".join(bytes([PUBREL << 4 | 2, 2]) + body[:2] for body in accepted))
             for _ in accepted:
                 self.expect(PUBCOMP)
         return [body[2] for body in responses]

@@ -2,6 +2,7 @@
 
 import shutil
 import tempfile
+import traceback
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -49,9 +50,11 @@ def run(script, topology, keep=False):
         world.check_drops()
         world.check_neighbour()
         world.check_counters()
-    except (Violation, OSError) as error:
-        result.kind = getattr(error, "kind", "unreachable")
-        result.details = f"{error}\n  at {line}" + (f"\n  data and logs: {root}" if keep else "")
+    except Exception as error:  # noqa: BLE001 (if it left the worker, it would end the reports of all other runs)
+        is_known = isinstance(error, Violation | OSError)
+        result.kind = getattr(error, "kind", "unreachable") if is_known else type(error).__name__
+        text = str(error) if is_known else traceback.format_exc()
+        result.details = f"{text}\n  at {line}" + (f"\n  data and logs: {root}" if keep else "")
     finally:
         world.close()
         if not (keep and result.kind):

@@ -13,6 +13,7 @@ class Client:
 
     def __init__(self, world, name):
         self.world = world
+        self.lock = world.lock
         self.name = name
         self.connection = None
         self.edge = None
@@ -26,6 +27,8 @@ class Client:
 
     def keeps(self, message):
         """Whether it holds the first delivery of an earlier message on this topic."""
+        if not self.held:
+            return False
         first = self.world.tenant.account_of(self.name).first_deliveries
         return any(own.topic == message.topic and delivery in first for own, delivery in self.held)
 
@@ -46,7 +49,8 @@ class Client:
                 require(tenant.may_receive(self.name, message.topic), "denied", f"{self.name} got {message}")
             account = tenant.account_of(self.name)
             if self.name in WORKERS and account.is_ordered(message) and not self.world.evicts_members:
-                others = (each for each in self.world.clients.values() if each is not self and each.keeps(message))
+                workers = (self.world.clients[name] for name in WORKERS)
+                others = (each for each in workers if each is not self and each.keeps(message))
                 require(
                     not any(tenant.account_of(each.name) is account for each in others),
                     "order",
@@ -58,12 +62,17 @@ class Client:
                 self.held.append((message, delivery))
                 if message.sent > self.connected_at:
                     tenant.sessions[self.name].is_limited = False
-                self.acknowledge()
+                self.spend_credit()
             else:
                 rereads = self.name == READER or (self.name in WORKERS and self.world.has_rewound)
                 account.arrived_at_qos0(message, may_repeat=rereads or tenant.is_clustered)
 
     def acknowledge(self):
+        self.spend_credit()
+        if self.connection:
+            self.connection.flush()
+
+    def spend_credit(self) -> None:
         while self.held and self.credit:
             self.credit -= 1
             message, delivery = self.held.pop(0)

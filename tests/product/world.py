@@ -215,11 +215,18 @@ class World:
         if not self.are_links_up:
             return
         fits_connector = sum(message.size + GENERATED_BYTES for message in burst) <= CONNECTOR_BUFFER_BYTES
+        receivers = {}
         for message in burst:
-            for name in self.tenant.qos0_receivers(message):
-                is_connected = self.clients[name].connection if name in self.clients else self.must_drain(name)
-                if is_connected and (name != CONNECTOR or fits_connector):
-                    self.tenant.accounts[name].live.add(message)
+            # A burst has one publisher and one QoS.
+            if message.topic not in receivers:
+                receivers[message.topic] = [
+                    self.tenant.accounts[name]
+                    for name in self.tenant.qos0_receivers(message)
+                    if (self.clients[name].connection if name in self.clients else self.must_drain(name))
+                    and (name != CONNECTOR or fits_connector)
+                ]
+            for account in receivers[message.topic]:
+                account.live.add(message)
 
     def cut_links(self):
         """A process is about to stop, with the QoS 0 messages that it holds."""
@@ -262,11 +269,16 @@ class World:
     def identify(self, topic, payload, receiver="a reader"):
         known = self.tenant.certificates if topic.startswith(CERTIFICATES) else self.tenant.messages
         number = number_of(payload)
-        require(number is not None, "altered", f"{receiver} got {payload[:20]!r} on {topic}")
+        # This runs for each delivery, so it formats a text only for a failure.
+        if number is None:
+            raise Violation("altered", f"{receiver} got {payload[:20]!r} on {topic}")
         message = known.get(number)
-        require(message, "deleted", f"{payload[:8]} on {topic} belongs to a deleted tenant")
-        require((message.topic, message.payload) == (topic, payload), "altered", f"{message}: {topic} {payload[:20]}")
-        require(not message.forbidden, message.forbidden, f"{receiver} got {message}")
+        if not message:
+            raise Violation("deleted", f"{payload[:8]} on {topic} belongs to a deleted tenant")
+        if message.topic != topic or message.payload != payload:
+            raise Violation("altered", f"{message}: {topic} {payload[:20]}")
+        if message.forbidden:
+            raise Violation(message.forbidden, f"{receiver} got {message}")
         return message
 
     def mark(self, bursts_ago):
@@ -334,7 +346,7 @@ class World:
             return self.is_target_up and self.topic_status == 200
         if name not in GROUP_FILTERS:
             return self.clients[name].is_consuming()
-        workers = [worker for worker in self.tenant.sessions if WORKERS.get(worker) == name]
+        workers = self.tenant.workers(name)
         members = set(self.tenant.members(name)) - set(RESTRICTED if self.tenant.rule == "own" else [])
         return members and all(self.clients[worker].is_consuming() for worker in workers)
 
