@@ -104,6 +104,11 @@ impl Evicted {
         rows
     }
 
+    /// The rows which say that no reader has a deleted message left to count.
+    pub(super) fn rows_without_loss() -> Vec<(String, u64)> {
+        vec![(UNKNOWN_ROW.to_owned(), 0)]
+    }
+
     /// Restores one of [`Evicted::rows`], and ignores any other.
     pub(super) fn restore_row(&mut self, name: &str, value: u64) {
         if name == UNKNOWN_ROW {

@@ -145,12 +145,19 @@ impl Index {
         let mut rows = Vec::from_iter(self.tenants.retired_marks());
         for tenant in self.tenants.iter() {
             rows.push((tenant.name.clone(), tenant.trimmed));
-            if tenant.unneeded_upto() < tenant.trimmed {
-                let evicted = tenant.evicted.rows(tenant.trimmed).into_iter();
-                rows.extend(evicted.map(|(name, value)| {
+            let evicted = if tenant.unneeded_upto() < tenant.trimmed {
+                tenant.evicted.rows(tenant.trimmed)
+            } else if tenant.trimmed > 0 && !tenant.ended {
+                // An idle session's stored cursor can be before the mark. After a crash, that must not count as a loss.
+                super::evicted::Evicted::rows_without_loss()
+            } else {
+                Vec::new()
+            };
+            rows.extend(
+                evicted.into_iter().map(|(name, value)| {
                     (format!("{}{SEPARATOR}{name}{SEPARATOR}", tenant.name).into(), value)
-                }));
-            }
+                }),
+            );
             for Stream { id, filter, mark, evicted, intact, .. } in &tenant.streams {
                 let name = |filter: &str| format!("{}{SEPARATOR}{id}{SEPARATOR}{filter}", tenant.name).into();
                 rows.extend([(name(""), evicted.0), (name(filter), *mark)]);
