@@ -5,10 +5,11 @@
 //! message in flight (`delivery/restored_shares.rs`). From then on, the member is treated as if it had only disconnected.
 
 use super::leader::group_ref;
+use super::order::QueuedKeys;
 use super::{Group, Groups, Outstanding};
 use crate::context::Context;
 use crate::ids::SessionUid;
-use crate::message::QoS;
+use crate::message::{Message, QoS};
 use crate::peer::delivery::{Delivery, Order};
 use crate::peer::{GroupRef, MemberRef, PeerMsg};
 use crate::pending::timer::Timer;
@@ -42,8 +43,17 @@ impl Claims {
 
 impl Group {
     /// Removes the claim to a message, and returns the index of its member if that can still have it.
-    pub(super) fn take_claim(&mut self, seq: Seq) -> Option<usize> {
+    pub(super) fn take_claim(
+        &mut self,
+        seq: Seq,
+        message: &Message,
+        queued_keys: &mut QueuedKeys,
+    ) -> Option<usize> {
         let uid = self.claims.members.remove(&seq)?;
+        // The member's copy may be from a group that it has left. A duplicate is better than a broken order.
+        if self.keys().is_some_and(|keys| keys.would_overtake(message, &self.feed, queued_keys)) {
+            return None;
+        }
         self.members.iter().position(|member| member.at.uid == uid && member.qos > QoS::AtMostOnce)
     }
 

@@ -5,6 +5,7 @@
 
 use crate::clients::Clients;
 use crate::context::Context;
+use crate::group::order::QueuedKeys;
 use crate::group::{Group, Groups};
 use crate::ids::{OpId, TenantId};
 use crate::invariant::DebugExpect;
@@ -215,6 +216,7 @@ impl Groups {
                 unfinished.filter(|seq| gap.contains(*seq) && !is_known(group, **seq)).count() as u64;
         }
         let lost = page.lost.iter().filter(|seq| !is_known(group, **seq)).count();
+        let mut queued_keys = QueuedKeys::default();
         for entry in page.entries {
             if is_known(group, entry.seq) || group.is_outside_rewind(&entry) {
                 group.inherit((entry.seq.partition(), entry.seq), &entry.message);
@@ -231,7 +233,7 @@ impl Groups {
                 retain,
                 sub_ids: SmallVec::new(),
             };
-            match group.take_claim(entry.seq) {
+            match group.take_claim(entry.seq, &queued.message, &mut queued_keys) {
                 Some(member) => group.resume_delivery(cx, id, member, queued),
                 None => group.feed.push(queued),
             }

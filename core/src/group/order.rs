@@ -12,7 +12,7 @@ use crate::message::Message;
 use crate::planted::ClusterBug;
 use crate::session::feed::{Feed, Queued};
 use crate::store::position::{Partition, Seq};
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
@@ -90,6 +90,14 @@ pub(super) enum Next {
     Blocked,
 }
 
+/// The keys in a feed, collected on demand. It is valid only while messages are appended to that feed.
+#[derive(Default)]
+pub(super) struct QueuedKeys {
+    hashes: BTreeSet<u64>,
+    /// The number of the feed's messages that `hashes` covers.
+    scanned: usize,
+}
+
 impl Keys {
     pub fn new(policy: &GroupPolicy, seed: u64) -> Keys {
         let order = if policy.single_active { OrderKey::None } else { policy.order };
@@ -112,6 +120,16 @@ impl Keys {
             let messages = key.returned.values().chain(key.parked.iter().map(|(_, queued)| queued));
             messages.map(move |queued| (holder, queued))
         })
+    }
+
+    /// Whether a message with the same key is queued or parked.
+    pub fn would_overtake(&self, message: &Message, feed: &Feed, queued_keys: &mut QueuedKeys) -> bool {
+        for queued in feed.pending().iter().skip(queued_keys.scanned) {
+            queued_keys.hashes.insert(self.order.of(&queued.message, self.seed));
+        }
+        queued_keys.scanned = feed.pending().len();
+        let hash = self.order.of(message, self.seed);
+        self.waiting.contains_key(&hash) || queued_keys.hashes.contains(&hash)
     }
 
     pub fn erase(&mut self, erasures: &[Erasure]) {
