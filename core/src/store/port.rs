@@ -267,8 +267,10 @@ pub struct Committed {
     pub partition: Partition,
     /// The appended messages, in ascending order.
     pub entries: Vec<CommittedEntry>,
-    /// Changes to shared keys ([`super::key::Space::is_shared`]), in ascending order. Always empty for the embedded store,
-    /// which has one node.
+    /// Changes to shared keys ([`super::key::Space::is_shared`]). Always empty for the embedded store, which has one node.
+    ///
+    /// Their sequences ascend, except in a batch from the state bucket: a key that was moved there keeps its revision, so it
+    /// can follow newer records and repeat an earlier announcement. Such a batch must have no entries.
     pub records: Vec<CommittedRecord>,
     /// Everything up to this sequence has been announced, so a reader at it has caught up.
     pub upto: Seq,
