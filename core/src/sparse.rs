@@ -28,6 +28,11 @@ impl<T> Sparse<T> {
     pub fn if_allocated(&mut self) -> Option<&mut T> {
         self.0.as_deref_mut()
     }
+
+    /// The size of the allocation, without the memory that the value owns.
+    pub fn boxed_bytes(&self) -> usize {
+        self.0.as_deref().map_or(0, size_of_val)
+    }
 }
 
 impl<T: Empty + PartialEq> Sparse<T> {

@@ -60,6 +60,11 @@ impl AliasesIn {
         }
         self.topics.get(alias as usize - 1).and_then(|t| t.as_deref()).ok_or(AliasError::Unknown)
     }
+
+    /// The size of the parts that are allocated on first use, without their contents.
+    pub(crate) fn boxed_bytes(&self) -> usize {
+        self.topics.boxed_bytes()
+    }
 }
 
 /// Aliases that the broker assigns. The first topics sent each get one, until none are left.

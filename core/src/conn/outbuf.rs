@@ -163,6 +163,11 @@ impl OutBuf {
     pub fn clear(&mut self) {
         *self = OutBuf::default();
     }
+
+    /// The size of the parts that are allocated on first use, without their contents.
+    pub(crate) fn boxed_bytes(&self) -> usize {
+        self.shared.boxed_bytes()
+    }
 }
 
 /// A recording holds only the length, because the first packet may be partly sent and the start of the next

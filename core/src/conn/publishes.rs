@@ -143,6 +143,11 @@ impl Publishes {
             self.holds.swap_remove(at);
         }
     }
+
+    /// The size of the parts that are allocated on first use, without their contents.
+    pub fn boxed_bytes(&self) -> usize {
+        self.holds.boxed_bytes()
+    }
 }
 
 #[cfg(test)]

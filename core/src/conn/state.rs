@@ -284,6 +284,18 @@ impl Conn {
     pub fn controls_flow(&self) -> bool {
         self.is_connector() && self.auth_method() == Some(super::flow_control::METHOD)
     }
+
+    /// The size of the parts that are allocated on first use, without their contents.
+    pub fn boxed_bytes(&self) -> usize {
+        self.out.boxed_bytes()
+            + self.hold.boxed_bytes()
+            + self.activity.boxed_bytes()
+            + self.aliases_in.boxed_bytes()
+            + self.aliases_out.boxed_bytes()
+            + self.acks.boxed_bytes()
+            + self.publishes.boxed_bytes()
+            + self.auth_method.as_deref().map_or(0, size_of_val)
+    }
 }
 
 /// The lifecycle.

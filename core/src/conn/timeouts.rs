@@ -85,4 +85,9 @@ impl Activity {
         self.stalls.assign(Stalls { stalled_since, ..*self.stalls });
         stalled_since.is_some_and(|since| now.micros_since(since) >= timeout_micros)
     }
+
+    /// The size of the parts that are allocated on first use, without their contents.
+    pub fn boxed_bytes(&self) -> usize {
+        self.stalls.boxed_bytes()
+    }
 }

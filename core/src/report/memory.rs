@@ -83,8 +83,10 @@ impl MemorySweep {
         let new_blocks = conn.out().shared_blocks().filter(|block| self.blocks.insert(block.as_ptr().addr()));
         let output = conn.out().capacity() + new_blocks.map(<[u8]>::len).sum::<usize>();
         let footprint = self.of(conn.tenant());
-        footprint.clients +=
-            (size_of::<Conn>() + TRANSPORT_BYTES + conn.aliases_in().heap_bytes(ALIAS_BYTES)) as u64;
+        footprint.clients += (size_of::<Conn>()
+            + conn.boxed_bytes()
+            + TRANSPORT_BYTES
+            + conn.aliases_in().heap_bytes(ALIAS_BYTES)) as u64;
         footprint.clients += cx.decisions.bytes_of(conn.id()) as u64;
         footprint.input += conn.unprocessed().len() as u64;
         footprint.output += output as u64;
@@ -95,6 +97,7 @@ impl MemorySweep {
         let footprint = self.of(session.tenant());
         footprint.clients +=
             (size_of::<Session>() + SESSION_INDEX_BYTES + 3 * session.client_id().len() + will) as u64;
+        footprint.clients += session.boxed_bytes() as u64;
         if session.is_persistent() {
             footprint.clients +=
                 (session.inbound().len() * unreleased_id_bytes(session.client_id().len())) as u64;

@@ -440,4 +440,9 @@ impl Feed {
         }
         at
     }
+
+    /// The size of the parts that are allocated on first use, without their contents.
+    pub fn boxed_bytes(&self) -> usize {
+        self.pending.boxed_bytes() + self.lag.boxed_bytes()
+    }
 }

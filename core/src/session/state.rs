@@ -263,6 +263,14 @@ impl Session {
     pub fn client_type(&self, settings: &Settings) -> ClientType {
         client_type(&self.claims, &self.client_id, &settings.application_clients)
     }
+
+    /// The size of the parts that are allocated on first use, without their contents.
+    pub fn boxed_bytes(&self) -> usize {
+        self.feed.boxed_bytes()
+            + self.stored.boxed_bytes()
+            + self.inbound.boxed_bytes()
+            + self.away.as_deref().map_or(0, size_of_val)
+    }
 }
 
 /// Creation, and the stored record.
