@@ -1,7 +1,8 @@
 //! The state bucket's feed: follows the keys that all nodes share, and announces them to the shards in stream order.
 //!
 //! It also serves barriers. For each round of requests, the edge writes a numbered fence message to its own subject.
-//! When the feed reads that back, everything stored before it has been announced, and the requests complete.
+//! When the feed reads that back, everything that still precedes it has been announced, and the requests complete.
+//! [`Shared::barrier`] requests a second fence for the keys that may have moved past the first.
 
 use super::api::ApiError;
 use super::log::Log;

@@ -387,6 +387,18 @@ impl Shared {
     /// Waits until every commit that any node acknowledged before this call has been announced to all shards. Returns a
     /// sequence after those commits, or `None` if the store is closed.
     pub async fn barrier(&self) -> Option<u64> {
+        let announced = self.announced();
+        let fence = self.pass_fence().await?;
+        let is_bucket = self.api.stream() != self.options.stream();
+        // An erasure may have moved unread keys past the fence before the feed got to them. Those precede a second fence.
+        if is_bucket && fence > announced + 1 {
+            self.pass_fence().await?;
+        }
+        Some(fence)
+    }
+
+    /// Waits until the feed has read a fence that was written after this call, and returns its sequence.
+    async fn pass_fence(&self) -> Option<u64> {
         let (sender, passed) = oneshot::channel();
         lock(&self.fences).push(sender);
         self.fence_requested.notify_one();
