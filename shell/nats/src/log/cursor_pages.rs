@@ -81,9 +81,12 @@ pub(super) async fn apply(
 /// Deletes the pages that a node wrote up to `revision`. It must have owned only dormant sessions at some time after that.
 pub(super) async fn delete(log: &Log, node: NodeId, revision: u64) -> Result<(), ApiError> {
     let name = format!(".owner.{:016x}-", node.0);
-    let mut scan = Scan::new(&log.reads.state, [(log.names().in_state(KEYS), 0)], revision);
+    // An erasure may move a page to the end meanwhile.
+    let mut scan = Scan::keys(&log.reads.state, log.names().in_state(KEYS));
     while let Some(pages) = scan.next().await? {
-        let own = pages.into_iter().filter(|page| !page.is_removal() && page.subject.contains(&name));
+        let own = pages
+            .into_iter()
+            .filter(|page| page.revision() <= revision && !page.is_removal() && page.subject.contains(&name));
         for puts in Vec::from_iter(own.map(|page| Put::delete(page.subject).after(page.seq))).chunks(MAX_PUTS)
         {
             batch::send(&log.writes.state, puts).await?;
