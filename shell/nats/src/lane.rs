@@ -338,6 +338,7 @@ impl Lane {
                 }
                 SendOutcome::Conflict => {
                     let was_resent = self.sent.len() > 1 || timed_out;
+                    let known_moves = self.moved_keys.learned();
                     let mut stored = self.resolve_conflict(group).await;
                     if self.lost_marker {
                         // Only a lane with a marker can be fenced, so it writes one before it catches up.
@@ -354,7 +355,10 @@ impl Lane {
                     if self.fenced {
                         self.refuse_deleted(group).await;
                     }
-                    backoff.wait().await;
+                    // A new move explains the conflict, so the next attempt need not wait.
+                    if self.moved_keys.learned() == known_moves {
+                        backoff.wait().await;
+                    }
                 }
                 SendOutcome::TimedOut => {
                     timed_out = true;
