@@ -164,8 +164,13 @@ fn find_header<'a>(headers: &'a str, name: &str) -> Option<&'a str> {
 fn parse_expiry(message: &Value) -> Option<Duration> {
     let headers = String::from_utf8(STANDARD.decode(message["hdrs"].as_str()?).ok()?).ok()?;
     let lifetime = Duration::from_secs(find_header(&headers, "Nats-TTL")?.parse().ok()?);
-    let stored = async_nats::datetime::parse_rfc3339(message["time"].as_str()?).ok()?;
-    SystemTime::from(stored).duration_since(SystemTime::UNIX_EPOCH).ok()?.checked_add(lifetime)
+    parse_time(&message["time"])?.checked_add(lifetime)
+}
+
+/// A server's timestamp, as the time since 1970.
+fn parse_time(timestamp: &Value) -> Option<Duration> {
+    let time = async_nats::datetime::parse_rfc3339(timestamp.as_str()?).ok()?;
+    SystemTime::from(time).duration_since(SystemTime::UNIX_EPOCH).ok()
 }
 
 /// Parses the message in a `STREAM.MSG.GET` response.
@@ -313,6 +318,12 @@ impl Api {
             Err(ApiError::Refused { code: NO_MESSAGE, .. }) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// The clock of the stream's leader, as the time since 1970.
+    pub(super) async fn server_time(&self) -> Result<Duration, ApiError> {
+        let info = self.stream_request("STREAM.INFO", &Value::Null).await?;
+        parse_time(&info["ts"]).ok_or_else(|| ApiError::local("the stream's info has no readable timestamp"))
     }
 
     /// When a small message expires, as the time since 1970. `None` if it never does, or no longer exists.

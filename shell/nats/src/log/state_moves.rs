@@ -15,6 +15,7 @@ use futures_util::future::try_join_all;
 use mast_base::sync::lock;
 use serde_json::json;
 use std::time::Duration;
+use tokio::sync::OnceCell;
 
 /// The most concurrent requests for expiry times.
 const MAX_REQUESTS: usize = 64;
@@ -35,7 +36,8 @@ fn is_leaving(log: &Log, stored: &Stored) -> bool {
     }
 }
 
-async fn put(log: &Log, stored: &Stored) -> Result<Put, ApiError> {
+/// The write that moves a key. The first key that expires fetches `server_time` for the others.
+async fn put(log: &Log, stored: &Stored, server_time: &OnceCell<Duration>) -> Result<Put, ApiError> {
     let put = Put::moved(stored);
     let may_expire = stored.is_removal() || stored.subject.ends_with(".retained-totals.watermark");
     if !may_expire {
@@ -43,18 +45,20 @@ async fn put(log: &Log, stored: &Stored) -> Result<Put, ApiError> {
     }
     // If the key has gone meanwhile, the write's condition fails.
     let Some(expiry) = retry(|| log.reads.state.expiry_of(stored.seq)).await? else { return Ok(put) };
-    let remaining = expiry.saturating_sub(Duration::from_millis(log.now().0));
+    let now = server_time.get_or_try_init(|| retry(|| log.reads.state.server_time())).await?;
+    let remaining = expiry.saturating_sub(*now);
     Ok(put.expiring(remaining.max(SHORT_TOMBSTONE).as_secs()))
 }
 
 /// The writes that move a page of keys.
 pub(super) async fn puts(log: &Log, page: &[Stored]) -> Result<Vec<Put>, ApiError> {
+    let server_time = OnceCell::new();
     let mut puts = Vec::new();
     for keys in page.chunks(MAX_REQUESTS) {
         let mut requests = Vec::new();
         for stored in keys {
             if !is_leaving(log, stored) {
-                requests.push(put(log, stored));
+                requests.push(put(log, stored, &server_time));
             }
         }
         puts.extend(try_join_all(requests).await?);
