@@ -398,7 +398,7 @@ impl Shared {
     }
 
     /// Waits until the feed has read a fence that was written after this call, and returns its sequence.
-    async fn pass_fence(&self) -> Option<u64> {
+    pub(crate) async fn pass_fence(&self) -> Option<u64> {
         let (sender, passed) = oneshot::channel();
         lock(&self.fences).push(sender);
         self.fence_requested.notify_one();

@@ -365,6 +365,12 @@ impl Log {
         self.state.barrier().await.ok_or_else(ApiError::closed)
     }
 
+    /// A revision after every acknowledged commit, for reading keys from the bucket. It can take one round trip less than a
+    /// barrier, because it does not wait for moved keys to be announced.
+    async fn state_revision(&self) -> Result<u64, ApiError> {
+        self.state.pass_fence().await.ok_or_else(ApiError::closed)
+    }
+
     /// The matching keys of the state bucket, including tombstones, as of revision `min_revision` or later.
     async fn keys(
         &self,

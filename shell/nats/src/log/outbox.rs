@@ -201,7 +201,7 @@ pub(super) async fn verify(log: &Log, epoch: EpochId, items: &mut Vec<Item>) -> 
         .await?;
         forwarded.extend(found.keys().filter_map(|receipt| entries.remove(receipt)));
     }
-    let stored = log.keys(&subjects, log.state_barrier().await?).await?;
+    let stored = log.keys(&subjects, log.state_revision().await?).await?;
     forwarded
         .extend(subjects.into_iter().filter(|subject| stored.get(subject).is_none_or(Stored::is_removal)));
     items.iter_mut().flat_map(|item| &mut item.entry).for_each(|entry| entry.verified = Some(epoch));

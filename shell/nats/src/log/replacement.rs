@@ -133,7 +133,7 @@ impl Replacement {
             subjects: std::slice::from_ref(&self.record),
             anchor: &log.names().state.fence(log.node()),
             after: 0,
-            min_seq: log.state_barrier().await.ok()?,
+            min_seq: log.state_revision().await.ok()?,
         };
         Some(log.queries.lookups.latest(lookup).await.ok()?.get(&self.record)?.revision() == self.revision)
     }

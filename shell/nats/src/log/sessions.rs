@@ -25,7 +25,7 @@ use mast_core::store::position::Seq;
 /// Whether a client has a stored session, and the barrier's sequence. Its outbox is forwarded first, so that the messages of its
 /// previous connection precede those of the next.
 pub(super) async fn lookup(log: &Log, tenant: &str, client: &str) -> Result<(Seq, bool), ApiError> {
-    let at = log.state_barrier().await?;
+    let at = log.state_revision().await?;
     let subjects = &log.names().state;
     let (Some([session, _]), Some(entries)) =
         (subjects.client(tenant, client), subjects.outbox(tenant, client))
@@ -48,7 +48,7 @@ pub(super) async fn records(
     client: &str,
     at_least: u64,
 ) -> Result<ReadResult, ApiError> {
-    let min_seq = log.state_barrier().await?.max(at_least);
+    let min_seq = log.state_revision().await?.max(at_least);
     let names = &log.names().state;
     let Some([session, others]) = names.client(tenant, client) else {
         return Ok(ReadResult::Client { records: Vec::new() });
