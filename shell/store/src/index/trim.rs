@@ -189,7 +189,8 @@ impl Index {
             let Some(topic) = self.tenants.topic_at(ix) else { break };
             let needed_after = self.tenants.get(topic.tenant).unneeded_upto();
             let floor = self.tenants.mark_of(topic);
-            let mut popped = false;
+            // The previous call may have ended on this topic's last message.
+            let mut popped = ix == from;
             while self.remove_oldest(ix, floor, needed_after) {
                 popped = true;
                 left = left.saturating_sub(1);
