@@ -194,7 +194,7 @@ pub async fn watch_process(
                 released = Some(started.elapsed());
                 release_code();
                 // The kernel maps code in large pieces. Measure again without them, so that they do not cause a client to
-                // be refused. They count only towards pausing, and only if the other memory has reached a threshold.
+                // be refused. They count towards the higher levels only if the other memory has reached a threshold.
                 let without_code = process::resident_bytes().unwrap_or(used).saturating_mul(100) / budget;
                 if percent < u64::from(pause) || without_code < u64::from(refuse) {
                     percent = without_code;

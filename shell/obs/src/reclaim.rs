@@ -1,4 +1,4 @@
-//! Returns memory to the operating system. This is the only module of the shipped crates with unsafe code.
+//! Returns memory to the operating system.
 #![expect(unsafe_code, reason = "neither mimalloc nor madvise has a safe interface")]
 
 // Linked even if the program uses another allocator; mimalloc then has nothing to release.
