@@ -166,10 +166,10 @@ impl AllInOne {
             .collect();
         let (store_health, shards_health) = (health.register("store"), health.register("shards"));
         let (answers, told) = (Arc::new(PendingCommits::default()), Arc::new(PendingChanges::default()));
-        let sinks = sinks_of(&mailboxes, CommitSink(Arc::clone(&answers), Arc::clone(&told)));
+        let sinks = || sinks_of(&mailboxes, CommitSink(Arc::clone(&answers), Arc::clone(&told)));
         let clock = platform.clock();
         let (store, restored, records, registry) = match &clustered {
-            None => open_store(&config, platform, clock, sinks)?,
+            None => open_store(&config, platform, clock, sinks())?,
             Some(clustered) => open_cluster_store(&config, clustered, sinks)?,
         };
         let client = store.handle();

@@ -98,6 +98,8 @@ use std::time::Duration;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often to check whether another node's bootstrap token has arrived.
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause before an edge tries again to store the bootstrap token.
+const BOOTSTRAP_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The author, in the audit log, of changes that the broker makes itself.
 pub const SELF: &str = "mast";
 
@@ -532,6 +534,29 @@ impl Admin {
         Ok(())
     }
 
+    /// Stores the bootstrap token unless there is one. An edge waits for as long as the cluster does not respond.
+    async fn store_bootstrap_token(self: &Arc<Admin>, token: &TokenObject) -> Result<u64, Problem> {
+        loop {
+            let token = token.clone();
+            let committed = self.change(|admin| async move {
+                if !admin.state().marks.is_empty() {
+                    return Err(Problem::overtaken());
+                }
+                let mut batch = admin.batch(SELF);
+                batch.put(&admin.state(), token)?;
+                batch.put_unaudited(MarkObject { bootstrapped: true })?;
+                admin.commit(batch).await
+            });
+            match committed.await {
+                Err(problem) if self.is_shared() && matches!(problem.code, "slow" | "store_unavailable") => {
+                    mast_base::warn!("waiting for the cluster: it has not confirmed the bootstrap token");
+                }
+                result => return result,
+            }
+            tokio::time::sleep(BOOTSTRAP_RETRY_INTERVAL).await;
+        }
+    }
+
     /// At the first start, creates the bootstrap token and logs it once.
     async fn bootstrap(self: &Arc<Admin>) -> Result<(), Problem> {
         let config = self.control.config();
@@ -545,48 +570,40 @@ impl Admin {
         if let Err(error) = tokens::write_bootstrap_file(&config.data_dir, &token) {
             mast_base::error!(%error, "the bootstrap token could not be written to the data directory");
         }
-        let created = self.now();
-        let committed = self.change(|admin| async move {
-            if !admin.state().marks.is_empty() {
-                return Err(Problem::overtaken());
+        let object = TokenObject {
+            id,
+            description: "bootstrap".into(),
+            digest,
+            tenant: None,
+            read_only: false,
+            operator: false,
+            expires: None,
+            created: self.now(),
+            bootstrap: true,
+        };
+        if let Err(problem) = self.store_bootstrap_token(&object).await {
+            if !problem.is_overtaken() {
+                return Err(problem);
             }
-            let mut batch = admin.batch(SELF);
-            batch.put(
-                &admin.state(),
-                TokenObject {
-                    id,
-                    description: "bootstrap".into(),
-                    digest,
-                    tenant: None,
-                    read_only: false,
-                    operator: false,
-                    expires: None,
-                    created,
-                    bootstrap: true,
-                },
-            )?;
-            batch.put_unaudited(MarkObject { bootstrapped: true })?;
-            admin.commit(batch).await
-        });
-        if let Err(problem) = committed.await {
-            if problem.is_overtaken() {
-                tokens::remove_bootstrap_file(&config.data_dir);
-                mast_base::info!("another node created the bootstrap token: see that node's log");
-                // Wait for that token, because an operator who reads it there may use it on this node at once.
-                let known = async {
-                    while self.state().marks.is_empty() {
-                        tokio::time::sleep(BOOTSTRAP_POLL_INTERVAL).await;
-                    }
-                };
-                if tokio::time::timeout(CHANGE_TIMEOUT, known).await.is_err() {
-                    mast_base::warn!(
-                        "the bootstrap token has not reached this node yet: requests that use it are \
-                         refused until it does"
-                    );
+            // The stored token may be this node's own, from an attempt that timed out.
+            let known = async {
+                while self.state().marks.is_empty() {
+                    tokio::time::sleep(BOOTSTRAP_POLL_INTERVAL).await;
                 }
+            };
+            if tokio::time::timeout(CHANGE_TIMEOUT, known).await.is_err() {
+                mast_base::warn!(
+                    "the bootstrap token has not reached this node yet: requests that use it are \
+                     refused until it does; if no other node has logged it, it is in this node's token file"
+                );
                 return Ok(());
             }
-            return Err(problem);
+            let is_own = self.state().tokens.values().any(|stored| stored.value.digest == object.digest);
+            if !is_own {
+                tokens::remove_bootstrap_file(&config.data_dir);
+                mast_base::info!("another node created the bootstrap token: see that node's log");
+                return Ok(());
+            }
         }
         let file = config.data_dir.join(tokens::BOOTSTRAP_FILE);
         mast_base::warn!(

@@ -44,11 +44,11 @@ impl OpenStore {
 /// An open store, the records for the shards to restore, the admin state, and the tenants derived from that state.
 pub(super) type Opened = (OpenStore, Vec<Restored>, State, Registry);
 
-/// Opens the cluster's store.
+/// Opens the cluster's store, and waits for as long as JetStream does not respond.
 pub(super) fn open_cluster_store(
     config: &Config,
     clustered: &Clustered,
-    sinks: Vec<Box<dyn Sink>>,
+    new_sinks: impl Fn() -> Vec<Box<dyn Sink>>,
 ) -> Result<Opened, String> {
     let (mut state, mut registry) = (State::default(), Registry::default());
     let mut tenants = |records: &[AdminRecord]| {
@@ -56,12 +56,20 @@ pub(super) fn open_cluster_store(
         registry = registry_of(config, &state).map_err(|(name, e)| format!("tenant {name:?}: {e:?}"))?;
         Ok(registry.clone())
     };
-    let opened = NatsStore::open_partitioned(
-        clustered.stream.clone(),
-        mast_nats::LogSettings::of(config, sinks.len() - 1),
-        &mut tenants,
-        sinks,
-    );
+    let opened = loop {
+        let sinks = new_sinks();
+        let settings = mast_nats::LogSettings::of(config, sinks.len() - 1);
+        let started = tokio::time::Instant::now();
+        match NatsStore::open_partitioned(clustered.stream.clone(), settings, &mut tenants, sinks) {
+            // The store gives up earlier only on an error that waiting cannot fix.
+            Err(error @ mast_nats::NatsError::NoJetStream(_))
+                if started.elapsed() >= clustered.stream.start_patience =>
+            {
+                mast_base::warn!("waiting for the cluster: {error}");
+            }
+            result => break result,
+        }
+    };
     let (store, restored) = opened.map_err(|e| format!("the cluster's store: {e}"))?;
     Ok((OpenStore::Shared(store), restored, state, registry))
 }
