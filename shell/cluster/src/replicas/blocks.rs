@@ -68,8 +68,31 @@ impl<'a> Record<'a> {
 
     /// Whether each replica deletes this message by its own clock.
     pub fn expires(&self) -> bool {
-        self.headers.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"Nats-TTL:"))
+        has_expiry(self.headers)
     }
+}
+
+pub(super) fn has_expiry(headers: &[u8]) -> bool {
+    headers.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"Nats-TTL:"))
+}
+
+/// Decodes variable-length numbers.
+pub(super) fn numbers(bytes: &[u8]) -> impl Iterator<Item = u64> {
+    let decode =
+        |digits: &[u8]| digits.iter().rev().fold(0, |number, digit| number << 7 | u64::from(digit & 0x7F));
+    bytes.split_inclusive(|byte| *byte < 0x80).map(decode)
+}
+
+/// The entries in the body of a Raft log's record. It has the leader's ID (8 bytes), the term, three more `u64` and the
+/// number of entries (`u16`). Each entry follows its length (`u32`).
+pub(super) fn raft_entries(body: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let (count, mut rest) = body.get(40..).and_then(<[u8]>::split_first_chunk).unwrap_or((&[0, 0], &[]));
+    (0..u16::from_le_bytes(*count)).map_while(move |_| {
+        let (length, entries) = rest.split_first_chunk()?;
+        let (entry, following) = entries.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        rest = following;
+        Some(entry)
+    })
 }
 
 pub(super) struct Block {

@@ -4,7 +4,8 @@
 //! if the other has neither deleted nor replaced it, and checksums are compared where both have the same sequences.
 
 use super::blocks::{Block, Record};
-use super::files::Damage;
+use super::deletions::Subjects;
+use super::files::{Damage, purges_in, remove_deleted};
 use super::purges::Purges;
 use super::verdict::{self, Objection, Opinion};
 use serde::{Deserialize, Serialize};
@@ -142,8 +143,9 @@ impl Contents {
         parts
     }
 
-    /// Compares it with the stream in `directory`, whose Raft log has `purges`. `None` if that stream is damaged itself.
-    pub fn compare(&self, directory: &Path, purges: &Purges) -> Option<Differences> {
+    /// Compares it with the stream in `directory`, whose Raft group is in `group`. `None` if that stream is damaged itself.
+    pub fn compare(&self, directory: &Path, group: Option<&Path>) -> Option<Differences> {
+        let purges = group.map(purges_in).unwrap_or_default();
         // Files keep their highest sequence even if it is purged.
         let is_purged = |record: &Record<'_>| {
             record.seq <= self.last
@@ -151,7 +153,7 @@ impl Contents {
         };
         let replaces_values = self.stream.starts_with("KV_");
         let mut own = BTreeMap::<usize, Span>::new();
-        let mut missing = BTreeMap::<u64, Vec<u8>>::new();
+        let mut missing = Subjects::new();
         let mut by_subject = HashMap::<Vec<u8>, u64>::new();
         let mut last = 0;
         for block in Block::all(directory) {
@@ -184,6 +186,11 @@ impl Contents {
             if last >= self.last.max(*self.sequences.end()) && missing.is_empty() {
                 break;
             }
+        }
+        if let Some(group) = group
+            && !missing.is_empty()
+        {
+            remove_deleted(&mut missing, group);
         }
         let altered = own
             .iter()

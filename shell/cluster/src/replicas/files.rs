@@ -1,7 +1,8 @@
 //! Checks the files of this node's replicas, and sets replicas aside. A replica is a Raft group's directory and its stream's.
 
-use super::blocks::{Block, Checksum, entries, name_of};
+use super::blocks::{Block, Checksum, entries, name_of, numbers};
 use super::comparison::{Contents, Span};
+use super::deletions::{self, Subjects};
 use super::purges::{Position, Purges};
 use super::verdict::{Fault, META};
 use crate::recovery::SET_ASIDE;
@@ -47,13 +48,6 @@ pub(super) struct Applied {
     /// Another replica has more messages at the same sequence. That proves nothing, because each expires messages by its
     /// own timer, but it is worth comparing every gap.
     pub has_fewer: bool,
-}
-
-/// Decodes variable-length numbers.
-fn numbers(bytes: &[u8]) -> impl Iterator<Item = u64> {
-    let decode =
-        |digits: &[u8]| digits.iter().rev().fold(0, |number, digit| number << 7 | u64::from(digit & 0x7F));
-    bytes.split_inclusive(|byte| *byte < 0x80).map(decode)
 }
 
 /// The last sequence in a stream's index. The server takes earlier messages that it lacks for deleted.
@@ -102,6 +96,8 @@ struct Snapshot {
     sequences: Option<RangeInclusive<u64>>,
     /// It matches its checksum, but does not hold a stream's state in a known version.
     is_opaque: bool,
+    /// The stream's encoded state, unless it is opaque.
+    state: Vec<u8>,
 }
 
 impl Snapshot {
@@ -110,8 +106,11 @@ impl Snapshot {
             bytes.split_last_chunk().filter(|(content, stored)| checksum.of(&[content]) == **stored)?;
         let (index, rest) = content.get(8..)?.split_first_chunk()?;
         let (members_len, rest) = rest.split_first_chunk()?;
-        let mut snapshot = Snapshot { index: u64::from_le_bytes(*index), sequences: None, is_opaque: true };
-        if let [STREAM_STATE, 1 | 2, state @ ..] = rest.get(u32::from_le_bytes(*members_len) as usize..)? {
+        let mut snapshot =
+            Snapshot { index: u64::from_le_bytes(*index), is_opaque: true, ..Snapshot::default() };
+        let data = rest.get(u32::from_le_bytes(*members_len) as usize..)?;
+        if let [STREAM_STATE, 1 | 2, state @ ..] = data {
+            snapshot.state = data.to_vec();
             snapshot.is_opaque = false;
             // The first and last sequence follow the numbers of messages and bytes.
             let mut numbers = numbers(state).skip(2);
@@ -302,17 +301,25 @@ fn stream_of(group: &Path) -> Option<String> {
     Some(configuration(group)?["metadata"]["stream"].as_str()?.to_owned())
 }
 
-fn purges_in(group: &Path) -> Purges {
+pub(super) fn purges_in(group: &Path) -> Purges {
     let purges = Purges::read(group);
     let (snapshot, _) = Snapshot::latest_file(group).unwrap_or_default();
     purges.with_snapshot(snapshot)
 }
 
-/// The purges in the Raft log of this node's replica of `stream`.
-pub(super) fn purges_of(home: &Path, stream: &str) -> Purges {
-    let group = entries(&home.join(GROUPS))
-        .find(|group| name_of(group).starts_with("S-") && stream_of(group).as_deref() == Some(stream));
-    group.map(|group| purges_in(&group)).unwrap_or_default()
+/// Removes the messages that the Raft group knows to be deleted.
+pub(super) fn remove_deleted(messages: &mut Subjects, group: &Path) {
+    deletions::remove_replaced(messages, group);
+    // It is read last and retried, as in `check_group`.
+    if let Ok(snapshot) = Snapshot::latest(group).or_else(|_| Snapshot::latest(group)) {
+        deletions::remove_listed(messages, &snapshot.state);
+    }
+}
+
+/// The Raft group of this node's replica of `stream`.
+pub(super) fn group_of(home: &Path, stream: &str) -> Option<PathBuf> {
+    entries(&home.join(GROUPS))
+        .find(|group| name_of(group).starts_with("S-") && stream_of(group).as_deref() == Some(stream))
 }
 
 /// The stream of the only group that has lost its configuration, if only one stream has no group.

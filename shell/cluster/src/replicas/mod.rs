@@ -7,6 +7,7 @@
 
 mod blocks;
 mod comparison;
+mod deletions;
 mod disk;
 mod files;
 mod layout;

@@ -1,7 +1,7 @@
 //! The requests in which core nodes compare their replicas. They use core NATS only, so they work without a quorum.
 
 use super::comparison::{Contents, Differences};
-use super::files::{Applied, Replica, STREAMS, purges_of};
+use super::files::{Applied, Replica, STREAMS, group_of};
 use super::verdict::{Duty, Intact, META, Verdict};
 use crate::gather::gather;
 use crate::members::token_of;
@@ -223,7 +223,7 @@ impl Peers {
         let api = self.account.for_stream(token_of(contents.stream()));
         let directory = home.join(STREAMS).join(api.stream());
         let home = home.to_owned();
-        let compare = move || contents.compare(&directory, &purges_of(&home, contents.stream()));
+        let compare = move || contents.compare(&directory, group_of(&home, contents.stream()).as_deref());
         let mut found = task::spawn_blocking(compare).await.ok()??;
         found.missing =
             found.missing.iter().rev().step_by(found.missing.len() / SAMPLES + 1).copied().collect();

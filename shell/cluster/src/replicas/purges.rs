@@ -1,6 +1,6 @@
 //! The purges in a replica's Raft log. A purge uses no sequence, so a stream's files cannot tell it from a loss.
 
-use super::blocks::Block;
+use super::blocks::{Block, raft_entries};
 use mast_nats::log::subject_matches;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -85,16 +85,10 @@ impl Purges {
         purges
     }
 
-    /// A record has the leader's ID (8 bytes), the term, three more `u64` and the number of entries (`u16`). Each entry
-    /// follows its length (`u32`).
     fn add_record(&mut self, index: u64, body: &[u8]) -> Option<()> {
         let position = Position { term: u64::from_le_bytes(*body.get(8..)?.first_chunk()?), index };
-        let (count, mut rest) = body.get(40..)?.split_first_chunk()?;
-        for _ in 0..u16::from_le_bytes(*count) {
-            let (length, entries) = rest.split_first_chunk()?;
-            let (entry, following) = entries.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        for entry in raft_entries(body) {
             self.add_entry(position, Purge::parse(position, entry));
-            rest = following;
         }
         Some(())
     }
