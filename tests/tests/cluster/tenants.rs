@@ -1,7 +1,10 @@
 //! Deleting a tenant in a cluster disconnects its clients from every edge and removes all its data without affecting
 //! other tenants. A new tenant with the same name starts empty, even if the edge that led the deletion was killed.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use mast_tests::cluster::Cluster;
+use mast_tests::nats::Servers;
 use mast_tests::nats_client::NatsClient;
 use mast_tests::{Api, Broker, Client, Connect, Property, Reason};
 use rustix::process::Signal;
@@ -249,4 +252,46 @@ fn a_departed_edge_is_forgotten_and_one_that_was_only_cut_off_carries_on() {
     assert_eq!(apis[0].delete("/api/v1/tenants/acme").status, 202);
     wait_until_deleted(&cluster.edges[0], &apis[0], "acme");
     assert!(!filters.into_iter().any(exists));
+}
+
+/// The tenant tokens that have telemetry filters in the first partition's epoch record.
+fn packed_tokens(servers: &Servers) -> Vec<String> {
+    let request = json!({ "last_by_subj": "mast.part.1.epoch" }).to_string();
+    let response = servers.tell(0, "STREAM.MSG.GET.MAST_LOG_1", &request).expect("a response");
+    let body = STANDARD.decode(response["message"]["data"].as_str().expect("a record")).expect("base64");
+    let epoch: Value = serde_json::from_slice(&body).expect("JSON");
+    epoch["packed"].as_object().expect("the packed filters").keys().cloned().collect()
+}
+
+#[test]
+fn a_trim_drops_the_telemetry_filters_of_a_deleted_tenant_and_keeps_those_of_its_successor() {
+    let servers = Servers::start(1);
+    let broker = crate::support::edge(
+        &servers,
+        "a",
+        1,
+        "max_bytes = '64MiB'\npartitions = 1\ntelemetry = ['dev/+']\ntrim_interval = '1s'",
+    );
+    let api = Api::bootstrap(&broker);
+    let create_and_publish = |payload: &str| {
+        api.post("/api/v1/tenants", &json!({ "name": "acme" })).ok();
+        api.post("/api/v1/tenants/acme/users", &json!({ "name": "ann", "password": "pw" })).ok();
+        let mut offline = login(&broker, "ann", "offline");
+        assert_eq!(offline.subscribe("dev/+", 1), 1);
+        offline.disconnect();
+        let mut writer = login(&broker, "ann", "writer");
+        assert!(writer.publish("dev/1", payload, 1) < 0x80);
+        writer.disconnect();
+    };
+    create_and_publish("old");
+    assert_eq!(packed_tokens(&servers), ["acme"]);
+    assert_eq!(api.delete("/api/v1/tenants/acme").status, 202);
+    wait_until_deleted(&broker, &api, "acme");
+
+    create_and_publish("new");
+    broker.until("only the successor's token", || {
+        let tokens = packed_tokens(&servers);
+        tokens.len() == 1 && tokens[0].starts_with("acme=")
+    });
+    assert_eq!(login(&broker, "ann", "offline").message().text(), "new");
 }

@@ -30,6 +30,7 @@ use mast_core::planted::ClusterBug;
 use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::position::{Partition, Position, Seq};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -203,14 +204,24 @@ async fn purge(log: &Log, trimmed: &Position, waited: &mut Waited) -> Result<(),
         ClusterBug::PurgeBeforeCopy.is_injected() || log.trimmed().covers_all(trimmed),
         "only what was copied and published is purged"
     );
+    let ranges = backlog::ranges(&Position::at(Partition(0), Partition(0).end()), trimmed);
+    // Only tokens that were listed before the barrier can be judged. A later one may belong to a new tenant that this node
+    // does not know yet, and its packs would become unreadable.
+    let mut deleted_tokens = BTreeSet::new();
+    for (after, _) in &ranges {
+        deleted_tokens.extend(log.feeds.epoch(after.partition()).packed.keys().cloned());
+    }
+    let revision = log.state_barrier().await?;
+    deleted_tokens.retain(|token: &String| !lock(&log.catalog.tenants).is_current(token));
     // Receipts go too. Their outbox entries have to be gone, and a new epoch stops edges that still hold one.
-    waited.during(outbox::sweep(log, 0, log.state_barrier().await?)).await?;
-    for (after, upto) in backlog::ranges(&Position::at(Partition(0), Partition(0).end()), trimmed) {
+    waited.during(outbox::sweep(log, 0, revision)).await?;
+    for (after, upto) in ranges {
         let partition = after.partition();
         // The new epoch record is beyond the purged range. It also drops the writers that are no longer registered.
         let readers = log.readers.all();
         generations::change_epoch(log, partition, |epoch| {
-            epoch.writers.retain(|node| readers.contains_key(node))
+            epoch.writers.retain(|node| readers.contains_key(node));
+            epoch.packed.retain(|token, _| !deleted_tokens.contains(token));
         })
         .await?;
         let api = log.writes.partition(partition);

@@ -114,7 +114,7 @@ pub(super) struct Epoch {
     pub seq: u64,
     /// No more messages follow.
     pub closed: bool,
-    /// By tenant token: every filter that has ever been packed here.
+    /// By tenant token: every filter that has ever been packed here. A trim removes the tokens of deleted tenants.
     pub packed: BTreeMap<String, BTreeSet<String>>,
     /// The edges that may write.
     pub writers: BTreeSet<String>,

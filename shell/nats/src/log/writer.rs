@@ -203,8 +203,8 @@ struct Writer {
     marker: String,
     /// The sequence of the last marker; 0 for none.
     last: u64,
-    /// The epoch record has no room for more telemetry filters.
-    packs_exhausted: bool,
+    /// The epoch whose record had no room for more telemetry filters, unless some have been added since.
+    full_epoch: Option<u64>,
 }
 
 impl Writer {
@@ -215,17 +215,20 @@ impl Writer {
         let used = items.iter().filter_map(|item| Some((&*item.token, telemetry(&settings, item)?)));
         let new: BTreeSet<(&str, &String)> =
             used.filter(|(token, filter)| !is_packed(&epoch, token, filter)).collect();
-        if new.is_empty() || self.packs_exhausted {
+        if new.is_empty() || self.full_epoch == Some(epoch.seq) {
             return Ok(());
         }
         if json!([*epoch, new]).to_string().len() > pack::max_bytes(&self.api) {
-            mast_base::warn!(
-                partition = self.partition.0,
-                "store: too many telemetry filters; further ones are stored unpacked"
-            );
-            self.packs_exhausted = true;
+            if self.full_epoch.is_none() {
+                mast_base::warn!(
+                    partition = self.partition.0,
+                    "store: too many telemetry filters; further ones are stored unpacked"
+                );
+            }
+            self.full_epoch = Some(epoch.seq);
             return Ok(());
         }
+        self.full_epoch = None;
         let add = |epoch: &mut Epoch| {
             for (token, filter) in &new {
                 epoch.packed.entry((*token).to_owned()).or_default().insert((*filter).clone());
@@ -538,8 +541,7 @@ impl Writer {
 pub(super) async fn run(log: Arc<Log>, partition: Partition) {
     let api = log.writes.partition(partition);
     let marker = log.names().marker(partition, log.node(), "batch");
-    let mut writer =
-        Writer { log: Arc::clone(&log), partition, api, marker, last: 0, packs_exhausted: false };
+    let mut writer = Writer { log: Arc::clone(&log), partition, api, marker, last: 0, full_epoch: None };
     let mut changed = log.commits.writers.changed.subscribe();
     while !log.feeds.epoch(partition).closed {
         let mut items = log.commits.writers.take(partition);
