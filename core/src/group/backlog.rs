@@ -227,6 +227,7 @@ impl Group {
         self.finished = Finished { unfinished, ..Finished::default() };
         self.assigned = Default::default();
         self.claims = Default::default();
+        self.reservation.cancel();
     }
 }
 

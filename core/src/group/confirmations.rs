@@ -62,6 +62,10 @@ impl Confirmations {
         self.begun > self.ended
     }
 
+    pub(super) const fn writes_in_flight(&self) -> u64 {
+        self.begun.saturating_sub(self.ended)
+    }
+
     pub(super) const fn begin_write(&mut self) {
         self.begun += 1;
     }

@@ -259,6 +259,7 @@ impl Groups {
             leavers: Default::default(),
             rewinds,
             confirmations: Default::default(),
+            reservation: Default::default(),
         };
         group.follow(&cx.options, cx.hash_seed);
         if group.managed.is_some() {
@@ -532,7 +533,7 @@ impl Groups {
         }
         if let Some(group) = self.get(id).filter(|group| group.keys().is_some()) {
             if !group.confirmations.has_unstored_drop() {
-                group.assign_in_order(cx, id);
+                self.assign_in_order(cx, id);
             } else if !group.confirmations.is_writing() {
                 self.write_cursor(cx, id);
             }
@@ -558,6 +559,10 @@ impl Groups {
                 }
                 continue;
             };
+            if group.needs_reservation(cx, first) {
+                self.reserve(cx, id);
+                break;
+            }
             let Some(next) = group.feed.pop().debug_expect("the message was just seen") else { break };
             group.deliver(cx, id, chosen, next);
         }

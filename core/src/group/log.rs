@@ -6,6 +6,7 @@
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::group::order::QueuedKeys;
+use crate::group::reservation::is_history_only;
 use crate::group::{Group, Groups};
 use crate::ids::{OpId, TenantId};
 use crate::invariant::DebugExpect;
@@ -294,6 +295,7 @@ impl Groups {
             self.read_next(cx, id);
             let Some(group) = self.live(id) else { continue };
             group.moved = false;
+            group.expire_reservation(cx);
             // Joins may still wait for the cursor after their members have left.
             if group.stores_cursor || group.start.is_awaited() {
                 self.write_cursor(cx, id);
@@ -305,10 +307,17 @@ impl Groups {
     pub(super) fn write_cursor(&mut self, cx: &mut Context, id: (u32, u32)) {
         let Some(group) = self.live(id) else { return };
         let entry = |pos, qos, retain, is_started| UnfinishedDelivery { pos, qos, retain, is_started };
-        let base = group.cursor_base(&cx.clients.head);
+        let mut base = group.cursor_base(&cx.clients.head);
+        if let Some(end) = group.reservation.end() {
+            base.raise(EMBEDDED, end);
+        }
         let is_passed =
             |queued: &&Queued| queued.pos.is_some_and(|(partition, seq)| base.covers(partition, seq));
-        let in_memory = group.unfinished().chain(group.feed.pending().iter().filter(is_passed));
+        let uses_reservations = group.uses_reservations(cx);
+        let sent = group.outstanding.values().map(|sent| &sent.queued);
+        let sent = sent.filter(|queued| !(uses_reservations && is_history_only(queued)));
+        let unsent = group.parked().chain(group.feed.pending().iter().filter(is_passed));
+        let in_memory = sent.chain(unsent.filter(|queued| !group.reservation.includes(queued)));
         let in_memory =
             in_memory.filter_map(|queued| Some(entry(queued.pos?, queued.qos, queued.retain, false)));
         let offered = group.feed.offered_up_to(&cx.clients.head);
@@ -364,6 +373,7 @@ impl Groups {
         let Some(group) = self.get(id) else { return };
         let is_stored = matches!(result, CommitResult::Done { .. });
         let was_paused = group.confirmations.has_unstored_drop();
+        let is_reserved = group.reservation.end_write();
         group.confirmations.end_write(is_stored, &mut cx.effects);
         if !is_stored {
             group.moved = true;
@@ -374,7 +384,7 @@ impl Groups {
         } else if !group.confirmations.is_empty() {
             self.write_cursor(cx, id);
         }
-        if was_paused {
+        if was_paused || is_reserved {
             self.assign(cx, id);
         }
     }

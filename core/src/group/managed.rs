@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::declared::GroupPolicy;
 use crate::group::leader::group_ref;
 use crate::group::order::{Keys, Next};
-use crate::group::{Group, Groups};
+use crate::group::{Group, Groups, Member};
 use crate::history::Replay;
 use crate::message::{Message, QoS};
 use crate::options::ShardOptions;
@@ -138,26 +138,6 @@ impl Group {
         *self.managed = Some(Box::new(Managed { policy, replay_since, keys, backlog, refreshed }));
     }
 
-    /// Like the assignment in `leader.rs`, for an ordered group.
-    pub(super) fn assign_in_order(&mut self, cx: &mut Context, id: (u32, u32)) {
-        let (wall, may_park) = (cx.clients.now.wall, cx.restrictions.of(self.tenant).is_none());
-        while let Some(keys) = self.managed.as_mut().and_then(|managed| managed.keys.as_mut()) {
-            if self.feed.pending().front().is_some_and(|queued| queued.message.is_expired(wall)) {
-                self.drop_front(cx, Drop::Expired);
-                continue;
-            }
-            match keys.next(&mut self.feed, &self.members, self.turn, may_park) {
-                Next::Deliver(member, queued) => {
-                    keys.hold(&queued.message, self.members[member].at.uid);
-                    self.deliver(cx, id, member, queued);
-                }
-                Next::Denied(queued) => self.count_drop(cx, Drop::NotAuthorized, &queued),
-                Next::Again => {}
-                Next::Blocked => return,
-            }
-        }
-    }
-
     /// Drops the oldest message of the feed.
     pub(super) fn drop_front(&mut self, cx: &mut Context, reason: Drop) {
         if let Some(queued) = self.feed.pop() {
@@ -207,6 +187,35 @@ impl Groups {
             .filter(|(_, _, group)| chosen(group))
             .map(|(idx, generation, _)| (idx, generation))
             .collect()
+    }
+
+    /// Like the assignment in `leader.rs`, for an ordered group.
+    pub(super) fn assign_in_order(&mut self, cx: &mut Context, id: (u32, u32)) {
+        let Some(group) = self.live(id) else { return };
+        let (wall, may_park) = (cx.clients.now.wall, cx.restrictions.of(group.tenant).is_none());
+        loop {
+            if group.feed.pending().front().is_some_and(|queued| queued.message.is_expired(wall)) {
+                group.drop_front(cx, Drop::Expired);
+                continue;
+            }
+            let upcoming = group.keys().and_then(|keys| keys.upcoming(&group.feed));
+            if upcoming.is_some_and(|queued| group.needs_reservation(cx, queued)) {
+                if group.members.iter().any(Member::is_free) {
+                    self.reserve(cx, id);
+                }
+                return;
+            }
+            let Some(keys) = group.managed.as_mut().and_then(|managed| managed.keys.as_mut()) else { return };
+            match keys.next(&mut group.feed, &group.members, group.turn, may_park) {
+                Next::Deliver(member, queued) => {
+                    keys.hold(&queued.message, group.members[member].at.uid);
+                    group.deliver(cx, id, member, queued);
+                }
+                Next::Denied(queued) => group.count_drop(cx, Drop::NotAuthorized, &queued),
+                Next::Again => {}
+                Next::Blocked => return,
+            }
+        }
     }
 
     /// Applies changed declarations.

@@ -25,6 +25,7 @@ mod order;
 mod orphans;
 mod refusals;
 mod rejoin;
+mod reservation;
 
 use crate::context::Context;
 use crate::erasure::{Erasure, erase_in_group};
@@ -146,6 +147,7 @@ pub(crate) struct Group {
     pub leavers: leavers::Leavers,
     pub rewinds: crate::session::rewinds::Rewinds,
     pub confirmations: confirmations::Confirmations,
+    pub reservation: Added<reservation::Reservation, 3>,
 }
 
 impl Group {
@@ -441,7 +443,7 @@ mod tests {
     }
 
     /// A group of two members that each take one message at a time.
-    fn group() -> (Groups, Context, GroupRef) {
+    pub(super) fn group() -> (Groups, Context, GroupRef) {
         let (mut groups, mut cx) = (Groups::default(), context(1));
         for n in [1, 2] {
             let join = GroupJoin {
@@ -515,7 +517,7 @@ mod tests {
         assert_eq!(cx.links.closed_at(remote), Some((NodeId(2), ShardIx(0))));
     }
 
-    fn deliveries(cx: &mut Context) -> Vec<(MemberRef, Arc<Message>)> {
+    pub(super) fn deliveries(cx: &mut Context) -> Vec<(MemberRef, Arc<Message>)> {
         let delivery = |msg| match msg {
             PeerMsg::GroupDeliver { member, message, .. } => (member, message),
             other => panic!("{other:?}"),

@@ -239,6 +239,14 @@ impl Keys {
         }
     }
 
+    /// The message that [`Keys::next`] will consider.
+    pub fn upcoming<'a>(&'a self, feed: &'a Feed) -> Option<&'a Queued> {
+        match self.ready.front() {
+            Some(hash) => self.waiting.get(hash)?.parked.front().map(|(_, queued)| queued),
+            None => feed.pending().front(),
+        }
+    }
+
     /// Chooses the next delivery, from the parked messages or from the front of `feed`. The caller has to report it with
     /// [`Keys::hold`].
     pub fn next(&mut self, feed: &mut Feed, members: &[Member], turn: usize, may_park: bool) -> Next {

@@ -19,6 +19,8 @@ pub(crate) enum Timer {
     Retry(SessionId),
     /// Ends an empty group's wait for the members that it had under another leader.
     EmptyGroup((u32, u32)),
+    /// Ends the pause between two of a group's reservations of QoS 0 messages.
+    GroupReservation((u32, u32)),
     /// Reports tenant usage to the other nodes.
     UsageReport,
     /// Checks a session that was loaded for a connection, which may since have been refused.

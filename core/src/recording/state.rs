@@ -67,7 +67,7 @@ fields! {
     Finished { base, unfinished }
     Group {
         tenant, name, filter, uid, members, feed, outstanding, next_delivery, turn, managed, durable, finished, moved, inherited,
-        start, stores_cursor, assigned, withheld, leavers, rewinds, confirmations, claims, was_declared,
+        start, stores_cursor, assigned, withheld, leavers, rewinds, confirmations, reservation, claims, was_declared,
     }
     Waiting { left, to, reply }
     RemoteSession { owner, uid, revision, offline, seen }
@@ -182,7 +182,8 @@ variants! {
         0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),
         8 EmptyGroup(group), 9 UsageReport, 10 LoadedSession(session), 11 Joins, 12 RewriteFilters(session), 13 Backlog(session),
         14 OfflineMember { group, member }, 15 Rates(tenant), 16 RetryFailed, 17 Lease, 18 Inherit, 19 Resign, 20 Retransmit, 21 Move,
-        22 Claims, 23 GroupCheck, 24 Claim { session, repeats }, 25 EndedReplays, 26 Refused(conn), 27 Discards
+        22 Claims, 23 GroupCheck, 24 Claim { session, repeats }, 25 EndedReplays, 26 Refused(conn), 27 Discards,
+        28 GroupReservation(group)
     }
 }
 

@@ -134,6 +134,7 @@ impl Shard {
                 pages::read_next(&mut self.cx, &self.quotas, session);
             }
             Timer::EmptyGroup(id) => self.groups.end_if_empty(&mut self.cx, &self.quotas, id),
+            Timer::GroupReservation(id) => self.groups.resume_reservations(&mut self.cx, id),
             Timer::UsageReport => self.quotas.report_due(&mut self.cx),
             Timer::LoadedSession(session) => self.check_loaded_session(session),
             Timer::Joins => self.groups.joins_due(&mut self.cx, &self.quotas),
