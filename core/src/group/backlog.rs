@@ -1,6 +1,7 @@
 //! Applies a declared group's limits, and purges or rewinds its backlog.
 
 use super::confirmations::Change;
+use super::reservation::is_history_only;
 use crate::ask::Answer;
 use crate::store::position::Position;
 use alloc::vec::Vec;
@@ -56,26 +57,49 @@ impl Group {
         ((self.feed.pending().len() + parked.0) as u64, (self.feed.pending_bytes() + parked.1) as u64)
     }
 
-    /// Whether the backlog exceeds a limit if the log holds these messages and bytes of it.
-    fn is_over(&self, logged: (u64, u64)) -> bool {
-        let (count, bytes) = self.in_memory();
-        self.managed.as_ref().is_some_and(|managed| {
-            count.saturating_add(logged.0) > managed.policy.max_messages
-                || bytes.saturating_add(logged.1) > managed.policy.max_bytes
+    /// The messages and bytes that the limits count, if the log holds `logged` of them.
+    fn limited_backlog(&self, logged: (u64, u64)) -> (u64, u64) {
+        let waiting = self.feed.pending().iter().chain(self.parked());
+        waiting.filter(|queued| !is_history_only(queued)).fold(logged, |(count, bytes), queued| {
+            (count.saturating_add(1), bytes.saturating_add(queued.message.size() as u64))
         })
     }
 
-    /// Drops the oldest messages in memory while `is_over`, and returns their number.
-    fn drop_oldest(&mut self, cx: &mut Context, reason: Drop, is_over: impl Fn(&Group) -> bool) -> u64 {
-        if is_over(self) {
+    /// Whether a backlog of these messages and bytes exceeds a limit.
+    fn is_over(&self, backlog: (u64, u64)) -> bool {
+        let (count, bytes) = backlog;
+        self.managed
+            .as_ref()
+            .is_some_and(|managed| count > managed.policy.max_messages || bytes > managed.policy.max_bytes)
+    }
+
+    /// Drops the oldest messages in memory until the rest, together with `logged`, is within the limits.
+    fn drop_excess(&mut self, cx: &mut Context, logged: (u64, u64)) {
+        let (mut count, mut bytes) = self.limited_backlog(logged);
+        if self.is_over((count, bytes)) {
             self.unpark();
         }
-        let before = self.feed.pending().len();
-        while !self.feed.pending().is_empty() && is_over(self) {
+        while self.is_over((count, bytes))
+            && let Some(oldest) = self.feed.pending().front()
+        {
+            if !is_history_only(oldest) {
+                count -= 1;
+                bytes -= oldest.message.size() as u64;
+            }
+            self.drop_front(cx, Drop::OfflineLimit);
+            self.note_drop();
+        }
+    }
+
+    /// Drops the messages that wait in memory, and returns their number.
+    fn drop_waiting(&mut self, cx: &mut Context, reason: Drop) -> u64 {
+        self.unpark();
+        let count = self.feed.pending().len();
+        for _ in 0..count {
             self.drop_front(cx, reason);
             self.note_drop();
         }
-        (before - self.feed.pending().len()) as u64
+        count as u64
     }
 
     fn note_drop(&mut self) {
@@ -118,7 +142,7 @@ impl Group {
         }
         if !self.feed.is_behind() {
             managed.backlog.at_most = Some((0, 0));
-            self.drop_oldest(cx, Drop::OfflineLimit, |group| group.is_over((0, 0)));
+            self.drop_excess(cx, (0, 0));
             return;
         }
 
@@ -126,7 +150,7 @@ impl Group {
         let policy = &managed.policy;
         let limits = Measurement::Limit { max_count: policy.max_messages, max_bytes: policy.max_bytes };
         let is_due = now >= managed.backlog.due;
-        if is_due && at_most.is_none_or(|logged| self.is_over(logged)) {
+        if is_due && at_most.is_none_or(|logged| self.is_over(self.limited_backlog(logged))) {
             // The measurement may miss the messages that arrive from now on, so they are added to its result.
             self.replace_estimate(Estimate { at_most: Some((0, 0)), due: Mono(u64::MAX) });
             self.measure(cx, id, limits, GroupRead::Limits);
@@ -149,7 +173,11 @@ impl Group {
 
     fn limits_measured(&mut self, cx: &mut Context, measured: &Measured, arrived: &Estimate) {
         let Measured { floor, dropped, kept, kept_bytes, .. } = measured;
-        self.drop_oldest(cx, Drop::OfflineLimit, |group| *dropped > 0 || group.is_over((*kept, *kept_bytes)));
+        if *dropped > 0 {
+            self.drop_waiting(cx, Drop::OfflineLimit);
+        } else {
+            self.drop_excess(cx, (*kept, *kept_bytes));
+        }
         let dropped = dropped + self.skip_to(floor);
         self.count_skipped(cx, Drop::OfflineLimit, dropped);
         self.replace_estimate(Estimate {
@@ -169,7 +197,7 @@ impl Group {
             self.finished.base = base;
             return None;
         }
-        Some(self.drop_oldest(cx, Drop::Purged, |_| true))
+        Some(self.drop_waiting(cx, Drop::Purged))
     }
 
     /// Counts the backlog of a group that is ending. The rest of a replay stays in its history.
@@ -197,7 +225,7 @@ impl Group {
         let logged = measured.dropped + measured.kept + self.skip_to(&measured.upto);
         self.count_skipped(cx, Drop::Purged, logged);
 
-        logged + self.drop_oldest(cx, Drop::Purged, |_| true)
+        logged + self.drop_waiting(cx, Drop::Purged)
     }
 
     /// Moves the read position back to where the store has found `since`.
