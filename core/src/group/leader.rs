@@ -232,7 +232,10 @@ impl Groups {
             finished = Finished { base: record.base, unfinished };
         } else if let Some(replay) = Replay::of_group(&join.group) {
             feed = Feed::reading_from(replay.position());
-        } else if let Some(start) = &join.start {
+        } else if let Some(start) = &join.start
+            && (join.qos > QoS::AtMostOnce || cx.is_clustered())
+        {
+            // A restarted node owes a QoS 0 member nothing, and would repeat all that the log still holds.
             feed = Feed::reading_from(start.clone());
         }
         let mut group = Group {
