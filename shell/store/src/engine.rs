@@ -385,7 +385,7 @@ impl Engine {
                 size: message.size() as u32,
                 expires: message.expires,
             });
-            if spill.is_none() && mast_core::origin::is_history_only(message.stored_props()) {
+            if mast_core::origin::is_history_only(message.stored_props()) {
                 index.blocks.mark_history_only(staged.seq);
             }
             index.remember(staged.seq, message.clone());

@@ -92,7 +92,7 @@ pub(crate) fn indexed<'r, 'a>(
 }
 
 pub(crate) fn is_history_only(view: &AppendView<'_>) -> bool {
-    view.spill.is_none() && mast_core::origin::is_history_only(view.message.props)
+    mast_core::origin::is_history_only(view.message.props)
 }
 
 impl Logged {

@@ -58,7 +58,6 @@ struct Counting {
 impl Counting {
     fn ignores(self, entry: &LogEntry) -> bool {
         !self.purpose.scope(self.reader).includes_history_only()
-            && !entry.spilled
             && origin::is_history_only(entry.message.stored_props())
     }
 }

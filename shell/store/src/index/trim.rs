@@ -226,7 +226,8 @@ impl Index {
             tenant.spills.retain(|reader, list| {
                 let cut = list.partition_point(|&s| s <= floor);
                 for seq in list.drain(..cut).filter(|seq| *seq > unneeded_upto) {
-                    tenant.evicted.insert(&super::evicted::name_of_reader(*reader), seq, false);
+                    let name = super::evicted::name_of_reader(*reader);
+                    tenant.evicted.insert(&name, seq, self.blocks.is_history_only(seq));
                 }
                 !list.is_empty()
             });
