@@ -10,6 +10,7 @@
 //! Cursors over several partitions need not fit into one order: one session may have received the first
 //! message but not the second, and another the reverse. Such a message is appended for its receivers only.
 
+mod replays;
 mod tally;
 mod times;
 
@@ -65,6 +66,8 @@ struct Feed {
     filter: Box<str>,
     /// The ID of the session or group.
     reader: SessionUid,
+    /// This transfer has assigned `reader`. In the old log, that ID can only mean a group that has ended.
+    is_new_reader: bool,
     /// The matching messages after this position of the old log are owed.
     floor: Position,
     /// The reader's cursor position. It replaces `floor` for messages that were stored for particular
@@ -107,7 +110,7 @@ impl Feed {
         let covered = |position: &Position| position.covers(seq.partition(), seq);
         let unread = !covered(if only.is_some() { &self.base } else { &self.floor });
         (unread || self.unfinished.contains(&seq))
-            && only.is_none_or(|readers| readers.contains(&self.reader))
+            && only.is_none_or(|readers| !self.is_new_reader && readers.contains(&self.reader))
             && !self.held.contains(&seq)
             && self.downgrade.as_ref().is_none_or(|downgrade| covered(downgrade.until()))
             && (history::is_since(message, self.since) || !covered(&self.subscribed))
@@ -349,9 +352,11 @@ impl Transfer {
         let name = (Box::from(shared.group), Box::from(shared.filter));
         let at = self.groups.get(&name).copied().unwrap_or_else(|| {
             let unused = SessionUid::of_restored_group(records.last_group, self.feeds.len());
+            let restored_uid = cursor.and_then(|cursor| cursor.restored_uid);
             self.add_feed(Feed {
                 filter: shared.filter.into(),
-                reader: cursor.and_then(|cursor| cursor.restored_uid).unwrap_or(unused),
+                reader: restored_uid.unwrap_or(unused),
+                is_new_reader: restored_uid.is_none(),
                 since: history::Replay::of_group(shared.group).map(|replay| replay.since).unwrap_or_default(),
                 subscribed: subscribed.clone(),
                 rewinds: cursor.map(|cursor| cursor.rewinds.clone()).unwrap_or_default(),

@@ -357,7 +357,10 @@ impl Backup {
             if let Some(mut sessions) = records.follow(frame.as_ref())? {
                 let own =
                     plan.streams.iter().filter(|stream| target.registry.name(tenant) == Some(&stream.tenant));
-                own.for_each(|stream| sessions.add_stream(&stream.filter));
+                for stream in own {
+                    sessions.add_stream(&stream.filter);
+                    sessions.start_replays_after(&stream.filter, &stream.history_start());
+                }
                 target.loader.begin_tenant(
                     tenant,
                     target.registry.name(tenant).unwrap_or_default(),

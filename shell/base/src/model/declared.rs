@@ -94,6 +94,12 @@ impl StreamObject {
     pub fn start_position(&self) -> Position {
         self.starts_after.iter().copied().map(Seq).collect()
     }
+
+    /// The log position before its history, whether it was restored or created there.
+    #[doc(hidden)]
+    pub fn history_start(&self) -> Position {
+        self.starts_after.iter().copied().chain(self.created_after).map(Seq).collect()
+    }
 }
 
 /// What a store holds of one stream.

@@ -88,10 +88,11 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
             _ => write(frame),
         };
         let (records, head) = store.sessions(tenant)?;
-        let sessions = read_sessions(&name, &records)?;
+        let mut sessions = read_sessions(&name, &records)?;
         write(Frame::Tenant(name.clone()))?;
         records.into_iter().try_for_each(|(key, value)| write(Frame::Record(key, value)))?;
         for stream in contents.streams.iter().filter(|stream| stream.tenant == name) {
+            sessions.start_replays_after(&stream.filter, &stream.history_start());
             let since = stream.policy(Wall(0)).start_on(&timeline, now);
             let damaged = store.history(tenant, &stream.filter, since, &head, &mut |message| {
                 if message.is_expired(now) { Ok(()) } else { write(Frame::History(message)) }
