@@ -72,7 +72,10 @@ fn payload(past: &PastAlarm, later: &[PastAlarm], node: Option<&str>) -> String 
         None if past.alarm.critical => ("raised", "Critical"),
         None => ("raised", "Warning"),
     };
-    encode(past, event, label, node)
+    // An erasure does not select events, which can also be stored in the operator's tenant.
+    let mut past = past.clone();
+    past.alarm.replace_error("`mast connector show` prints the error");
+    encode(&past, event, label, node)
 }
 
 fn encode(past: &PastAlarm, event: &str, label: &str, node: Option<&str>) -> String {

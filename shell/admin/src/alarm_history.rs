@@ -64,6 +64,17 @@ impl Alarm {
         (&self.kind, &self.subject, self.critical) == (&other.kind, &other.subject, other.critical)
             && (self.tenant.is_some() || words(self) == words(other))
     }
+
+    /// Replaces a connector's error, which follows the first colon and can quote a message. Returns true if there was one.
+    pub(crate) fn replace_error(&mut self, note: &str) -> bool {
+        if self.kind == "connector"
+            && let Some((condition, _)) = self.message.split_once(": ")
+        {
+            self.message = format!("{condition} ({note})");
+            return true;
+        }
+        false
+    }
 }
 
 /// An alarm as it was raised.
@@ -77,16 +88,11 @@ pub struct PastAlarm {
     pub until: Option<u64>,
 }
 
-/// Removes the connectors' errors, which follow the first colon and can quote a message. Returns true if there were any.
+/// Removes the connectors' errors. Returns true if there were any.
 fn remove_errors(alarms: &mut [PastAlarm]) -> bool {
     let mut has_removed = false;
     for PastAlarm { alarm, .. } in alarms {
-        if alarm.kind == "connector"
-            && let Some((condition, _)) = alarm.message.split_once(": ")
-        {
-            alarm.message = format!("{condition} (an erasure has removed the error)");
-            has_removed = true;
-        }
+        has_removed |= alarm.replace_error("an erasure has removed the error");
     }
     has_removed
 }

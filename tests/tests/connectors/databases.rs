@@ -4,6 +4,7 @@ use crate::connectors::faults::{dead_letters, started, until_counts};
 use crate::connectors::integrations::{PATH, connected_owner, create};
 use crate::delivery::origin::now;
 use crate::support::*;
+use mast_tests::http::{Response, Server};
 use mast_tests::influx::Influx;
 use mast_tests::nats::Servers;
 use mast_tests::postgres::{PASSWORD, Postgres, USER};
@@ -295,6 +296,10 @@ fn an_erased_value_that_a_target_has_quoted_is_in_no_error_or_alarm() {
     let mut echo = settings(&database, json!({ "table": "e", "columns": ["v=payload.v"] }));
     echo["topics"] = json!(["echo"]);
     api.put("/api/v1/tenants/default/connectors/echo", &json!({ "settings": echo })).ok();
+    // The events stay in this connector's backlog.
+    let chat = Server::start(|_| Response::with(503, ""));
+    let url = format!("url={}", chat.url("/"));
+    api.run(&["connector", "create", "chat", &url, "format=raw", "topics=$SYS-alarms"]);
     let mut device = broker.client("device");
     device.publish("t/1", json!({ "v": format!("a\"{VALUE}") }).to_string(), 1);
     device.publish("echo", json!({ "v": ECHOED }).to_string(), 1);
@@ -304,6 +309,9 @@ fn an_erased_value_that_a_target_has_quoted_is_in_no_error_or_alarm() {
         broker.until(path, || ["for type integer", ECHOED].iter().all(|cause| text_of(path).contains(cause)));
         assert!(!text_of(path).contains(VALUE), "{path}");
     }
+    broker.until("the stored event", || {
+        try_sh(&broker, "grep -rqsaE '(Warning|Critical): default/echo' data").0
+    });
     sh(&broker, "mast erase --client device");
     broker.until("the erasure", || {
         api.get("/api/v1/tenants/default/erasures").ok()["items"][0]["finished"].is_u64()

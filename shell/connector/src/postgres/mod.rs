@@ -61,7 +61,7 @@ fn describe(error: &tokio_postgres::Error) -> String {
     }
 }
 
-/// Like [`describe`], without the value that a data exception quotes. The text reaches log files and alarm events, from which
+/// Like [`describe`], without the value that a data exception quotes. The text reaches log files, from which
 /// no erasure removes it. The other classes quote the names of columns and constraints.
 fn describe_row_error(error: &tokio_postgres::Error) -> String {
     let text = describe(error);
