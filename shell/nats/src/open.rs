@@ -1,10 +1,10 @@
 //! Opens the store: connects, prepares the streams, and invalidates the batches that this node's previous process left in
 //! transit. It then writes a fence and reads the shared records up to it. The feed starts after that fence.
 
-use super::api::{Api, ApiError, Backoff};
+use super::api::{Api, Backoff};
 use super::error::NatsError;
 use super::link::Link;
-use super::log::{LogSettings, setup};
+use super::log::{LogSettings, is_transient, setup};
 use super::options::NatsOptions;
 use super::ordered::Ordered;
 use super::subjects::Subjects;
@@ -114,7 +114,7 @@ async fn write_marker(api: &Api, subject: String, body: &str) -> Result<u64, Nat
         let headers = super::wire::replacing(&subject);
         match api.publish(subject.clone(), headers, Bytes::copy_from_slice(body.as_bytes())).await {
             Ok(ack) => return Ok(ack["seq"].as_u64().unwrap_or(0)),
-            Err(ApiError::Silence | ApiError::Nobody | ApiError::Busy(_)) => backoff.wait().await,
+            Err(error) if is_transient(&error) => backoff.wait().await,
             Err(error) => {
                 return Err(NatsError::Stream { name: api.stream().to_owned(), reason: error.to_string() });
             }

@@ -44,7 +44,7 @@ impl OpenStore {
 /// An open store, the records for the shards to restore, the admin state, and the tenants derived from that state.
 pub(super) type Opened = (OpenStore, Vec<Restored>, State, Registry);
 
-/// Opens the cluster's store, and waits for as long as JetStream does not respond.
+/// Opens the cluster's store, and waits for as long as JetStream is unavailable.
 pub(super) fn open_cluster_store(
     config: &Config,
     clustered: &Clustered,

@@ -1,4 +1,4 @@
-//! The partitioned store when the server stores a different batch than the one sent, or keeps rejecting reads.
+//! The partitioned store when the server stores a different batch than the one sent, or keeps rejecting requests.
 
 use async_nats::{Client, HeaderMap};
 use bytes::Bytes;
@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::port::{CommitResult, Durability, Expect, Refusal, Write};
 use mast_core::time::Wall;
-use mast_nats::{NatsClient, NatsOptions, Transport, open_in_memory};
+use mast_nats::{NatsClient, NatsError, NatsOptions, Transport, open_in_memory};
 use mast_sim::jetstream::{ClientId, Message, Model};
 use mast_tests::contract::{ACME, StoreEvent, TENANTS, logged, message, put};
 use mast_tests::store::shared::log_settings;
@@ -15,10 +15,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// In simulated time.
 const WAIT: Duration = Duration::from_secs(10);
+
+/// JetStream responds that it is temporarily unavailable.
+struct Outage {
+    /// A part of the subjects that it affects.
+    subject: &'static str,
+    until: Instant,
+}
 
 /// A connection to the model that injects faults.
 struct FaultyConnection {
@@ -30,6 +37,7 @@ struct FaultyConnection {
     shorten_batches: AtomicBool,
     /// Direct gets from the state bucket fail with status 408 (bad request).
     reject_reads: AtomicBool,
+    outage: Option<Outage>,
 }
 
 impl std::fmt::Debug for FaultyConnection {
@@ -49,6 +57,15 @@ impl Transport for FaultyConnection {
         if self.reject_reads.load(Ordering::Relaxed) && subject.ends_with("DIRECT.GET.KV_mast_state") {
             let response =
                 Message { subject: reply.expect("a request"), status: Some(408), ..Message::default() };
+            self.model.edit().publish(self.responder, response, self.model.now());
+            return Box::pin(async {});
+        }
+        if let Some(outage) = &self.outage
+            && subject.contains(outage.subject)
+            && Instant::now() < outage.until
+        {
+            let body = Bytes::from_static(br#"{"error":{"code":503,"err_code":10008}}"#);
+            let response = Message { subject: reply.expect("a request"), body, ..Message::default() };
             self.model.edit().publish(self.responder, response, self.model.now());
             return Box::pin(async {});
         }
@@ -87,13 +104,13 @@ struct Edge {
 }
 
 impl Edge {
-    async fn open() -> Edge {
+    async fn open(outage: Option<Outage>) -> Result<Edge, NatsError> {
         let model = Model::spawn(0);
         let link = model.edit().add_link();
         let (inner, responder) = (model.connect(link), model.edit().connect(link));
         let (shorten_batches, reject_reads) = Default::default();
         let connection =
-            Arc::new(FaultyConnection { inner, model, responder, shorten_batches, reject_reads });
+            Arc::new(FaultyConnection { inner, model, responder, shorten_batches, reject_reads, outage });
         let options = NatsOptions { replicas: 1, ..NatsOptions::new(&[], "a", Arc::new(|| Wall(1))) };
         let (transport, collector): (Arc<dyn Transport>, _) = (connection.clone(), EventCollector::default());
         let opened = open_in_memory(
@@ -103,7 +120,7 @@ impl Edge {
             |_| Ok(registry()),
             collector.sinks(),
         );
-        Edge { store: opened.await.expect("the store opens").0, connection, collector }
+        Ok(Edge { store: opened.await?.0, connection, collector })
     }
 
     /// Returns the result, or `None` if there is none within [`WAIT`].
@@ -122,9 +139,31 @@ impl Edge {
     }
 }
 
-fn simulate(test: impl AsyncFnOnce(Edge)) {
+fn on_simulated_time(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime").block_on(async { test(Edge::open().await).await });
+    runtime.expect("a runtime").block_on(test);
+}
+
+fn simulate(test: impl AsyncFnOnce(Edge)) {
+    on_simulated_time(async { test(Edge::open(None).await.expect("the store opens")).await });
+}
+
+/// A starting edge tries again after this error, and exits after any other.
+#[test]
+fn a_long_outage_during_the_setup_is_reported_as_unavailable_jetstream() {
+    on_simulated_time(async {
+        let outage = Outage { subject: "STREAM.INFO", until: Instant::now() + 100 * WAIT };
+        let error = Edge::open(Some(outage)).await.err();
+        assert!(matches!(error, Some(NatsError::NoJetStream(_))), "{error:?}");
+    });
+}
+
+#[test]
+fn the_store_opens_after_its_markers_were_temporarily_refused() {
+    on_simulated_time(async {
+        let outage = Outage { subject: ".lane.", until: Instant::now() + 6 * WAIT };
+        Edge::open(Some(outage)).await.expect("the store opens");
+    });
 }
 
 #[test]

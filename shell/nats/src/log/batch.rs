@@ -31,7 +31,7 @@ pub(super) const fn is_conflict(error: &ApiError) -> bool {
 }
 
 /// Whether the same request may succeed later.
-pub(super) fn is_transient(error: &ApiError) -> bool {
+pub(crate) fn is_transient(error: &ApiError) -> bool {
     match error {
         ApiError::Refused { code, text } => *code == INCOMPLETE || classify(*code, text).is_none(),
         ApiError::TooMany => false,

@@ -102,6 +102,7 @@ mod transit;
 mod writer;
 
 use arc_swap::ArcSwap;
+pub(super) use batch::is_transient;
 #[doc(hidden)]
 pub use cover::matches as subject_matches;
 pub use generations::GrowError;

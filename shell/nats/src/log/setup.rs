@@ -190,7 +190,7 @@ pub(crate) async fn prepare(
             || matches!(error, ApiError::Refused { code: 10005 | 10058 | NOT_FOUND, .. });
         if !temporary || failing_since.get_or_insert_with(Instant::now).elapsed() > options.start_timeout() {
             return Err(match error {
-                ApiError::Refused { .. } => {
+                ApiError::Refused { .. } if !is_transient(&error) => {
                     NatsError::Stream { name: streams.state.stream().to_owned(), reason: error.to_string() }
                 }
                 _ => NatsError::NoJetStream(error.to_string()),
