@@ -534,7 +534,8 @@ impl Admin {
         Ok(())
     }
 
-    /// Stores the bootstrap token unless there is one. An edge waits for as long as the cluster does not respond.
+    /// Stores the bootstrap token unless there is one. An edge waits for as long as the cluster does not respond, and
+    /// reports a conflict only once it has received the stored token.
     async fn store_bootstrap_token(self: &Arc<Admin>, token: &TokenObject) -> Result<u64, Problem> {
         loop {
             let token = token.clone();
@@ -548,11 +549,20 @@ impl Admin {
                 admin.commit(batch).await
             });
             match committed.await {
-                Err(problem) if self.is_shared() && matches!(problem.code, "slow" | "store_unavailable") => {
-                    mast_base::warn!("waiting for the cluster: it has not confirmed the bootstrap token");
+                Err(problem) if problem.is_overtaken() => {
+                    let known = async {
+                        while self.state().marks.is_empty() {
+                            tokio::time::sleep(BOOTSTRAP_POLL_INTERVAL).await;
+                        }
+                    };
+                    if tokio::time::timeout(CHANGE_TIMEOUT, known).await.is_ok() {
+                        return Err(problem);
+                    }
                 }
+                Err(problem) if self.is_shared() && matches!(problem.code, "slow" | "store_unavailable") => {}
                 result => return result,
             }
+            mast_base::warn!("waiting for the cluster: it has not confirmed the bootstrap token");
             tokio::time::sleep(BOOTSTRAP_RETRY_INTERVAL).await;
         }
     }
@@ -560,7 +570,17 @@ impl Admin {
     /// At the first start, creates the bootstrap token and logs it once.
     async fn bootstrap(self: &Arc<Admin>) -> Result<(), Problem> {
         let config = self.control.config();
-        if config.admin_addresses.is_empty() || !self.state().marks.is_empty() {
+        if !self.state().marks.is_empty() {
+            // Another edge may have stored its own token while this one was down, or revoked this one's.
+            if self.is_shared()
+                && let Ok(text) = std::fs::read_to_string(config.data_dir.join(tokens::BOOTSTRAP_FILE))
+                && tokens::find(&self.state(), text.trim(), self.now()).is_none()
+            {
+                tokens::remove_bootstrap_file(&config.data_dir);
+            }
+            return Ok(());
+        }
+        if config.admin_addresses.is_empty() {
             return Ok(());
         }
         let random = |_| Problem::no_random();
@@ -586,18 +606,6 @@ impl Admin {
                 return Err(problem);
             }
             // The stored token may be this node's own, from an attempt that timed out.
-            let known = async {
-                while self.state().marks.is_empty() {
-                    tokio::time::sleep(BOOTSTRAP_POLL_INTERVAL).await;
-                }
-            };
-            if tokio::time::timeout(CHANGE_TIMEOUT, known).await.is_err() {
-                mast_base::warn!(
-                    "the bootstrap token has not reached this node yet: requests that use it are \
-                     refused until it does; if no other node has logged it, it is in this node's token file"
-                );
-                return Ok(());
-            }
             let is_own = self.state().tokens.values().any(|stored| stored.value.digest == object.digest);
             if !is_own {
                 tokens::remove_bootstrap_file(&config.data_dir);

@@ -49,6 +49,17 @@ fn the_bootstrap_token_is_issued_once_and_revoked_when_another_token_is_created(
 }
 
 #[test]
+fn a_starting_edge_keeps_its_bootstrap_token_file_only_if_the_token_is_stored() {
+    let mut broker = Broker::of_cluster("");
+    let file = broker.data_dir().join("bootstrap-token");
+    broker.restart();
+    Api::bootstrap(&broker).get("/api/v1/tenants").ok();
+    std::fs::write(&file, "mast_never_stored\n").expect("the file is writable");
+    broker.restart();
+    assert!(!file.exists());
+}
+
+#[test]
 fn requests_need_a_token_and_are_limited_to_its_scope() {
     let broker = broker();
     let api = Api::bootstrap(&broker);
