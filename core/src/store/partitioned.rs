@@ -102,7 +102,8 @@ pub enum Query {
     Bound { read: LogRead, from: Position, max_count: u64, max_bytes: u64 },
     /// Like [`Read::At`], and with the same response. The filters select the offline queues to search.
     At { read: LogRead, seqs: Vec<Seq> },
-    /// A barrier for keys only, which also reports whether the client has a stored session.
+    /// Whether the client has a stored session, after every acknowledged commit. Unlike a barrier, it need not wait until all
+    /// changed keys have been announced.
     Session { tenant: TenantId, client: Box<str> },
     /// A page of the sessions that a node owns.
     Owned { node: NodeId, after: Seq },

@@ -22,7 +22,7 @@ use mast_core::store::port::ReadResult;
 use mast_core::store::port::Restored;
 use mast_core::store::position::Seq;
 
-/// Whether a client has a stored session, and the barrier's sequence. Its outbox is forwarded first, so that the messages of its
+/// Whether a client has a stored session, and the fence's sequence. Its outbox is forwarded first, so that the messages of its
 /// previous connection precede those of the next.
 pub(super) async fn lookup(log: &Log, tenant: &str, client: &str) -> Result<(Seq, bool), ApiError> {
     let at = log.state_revision().await?;

@@ -231,7 +231,7 @@ fn health_table(status: &Value) -> String {
         }
         for directory in node.health.set_aside {
             out += &format!(
-                "{} has set damaged replicas aside in {directory}; `mast cluster delete-damaged` on that node deletes them\n",
+                "{} has set damaged replicas aside in {directory}; `mast cluster delete-damaged --config FILE` on that node deletes them\n",
                 node.view.name
             );
         }
