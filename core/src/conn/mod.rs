@@ -15,6 +15,7 @@ pub(crate) mod origin;
 pub(crate) mod pipeline;
 pub(crate) mod quota;
 
+mod extras;
 mod frame;
 mod publishes;
 mod state;

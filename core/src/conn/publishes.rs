@@ -1,7 +1,7 @@
 //! Counts a connection's unfinished inbound publishes, for Receive Maximum and for ordering.
 
 use crate::invariant::DebugExpect;
-use crate::sparse::Sparse;
+use crate::sparse::{Empty, Sparse};
 use crate::time::Mono;
 use alloc::vec::Vec;
 
@@ -52,17 +52,30 @@ pub(crate) struct Publishes {
     open: u32,
     /// The broker's Receive Maximum for this client.
     receive_maximum: u16,
+    stored: Sparse<StoredPublishes>,
+}
+
+/// The publishes that go through the store.
+#[derive(Debug, Default)]
+struct StoredPublishes {
     /// By ordering key, which is a hash of topic and QoS.
-    holds: Sparse<Vec<(u64, Hold)>>,
+    holds: Vec<(u64, Hold)>,
     /// The sum of all [`Hold::Appends`].
     appends_total: u32,
 }
 
-crate::field::fields! { Publishes { open, receive_maximum, holds, appends_total } }
+impl Empty for StoredPublishes {
+    const EMPTY: &'static StoredPublishes = &StoredPublishes { holds: Vec::new(), appends_total: 0 };
+}
+
+crate::field::fields! {
+    Publishes { open, receive_maximum, stored }
+    StoredPublishes { holds, appends_total }
+}
 
 impl Publishes {
     pub(super) fn new(receive_maximum: u16) -> Publishes {
-        Publishes { open: 0, receive_maximum, holds: Sparse::default(), appends_total: 0 }
+        Publishes { open: 0, receive_maximum, stored: Sparse::default() }
     }
 
     pub const fn receive_maximum(&self) -> u16 {
@@ -89,64 +102,65 @@ impl Publishes {
     }
 
     /// Number of appends in flight.
-    pub const fn appends(&self) -> u32 {
-        self.appends_total
+    pub fn appends(&self) -> u32 {
+        self.stored.appends_total
     }
 
     /// Whether [`Publishes::must_be_stored`] can be true for any key.
     pub fn has_stored_keys(&self) -> bool {
-        !self.holds.is_empty()
+        !self.stored.holds.is_empty()
     }
 
     /// Whether a publish with this ordering key has to go through the store, because it could otherwise overtake an earlier
     /// one that did.
     pub fn must_be_stored(&mut self, key: u64, now: Mono) -> bool {
-        self.holds.retain(|(_, hold)| hold.deadline().is_none_or(|until| until > second_of(now)));
-        self.holds.iter().any(|(other, _)| *other == key)
+        self.stored.holds.retain(|(_, hold)| hold.deadline().is_none_or(|until| until > second_of(now)));
+        self.stored.holds.iter().any(|(other, _)| *other == key)
     }
 
     /// Notes that a QoS 0 message was stored in a cluster. Other nodes read it from the log, which is slower than the direct
     /// route of unstored messages.
     pub fn stored_in_cluster(&mut self, key: u64, now: Mono) {
-        self.holds.retain(|(other, hold)| *other != key || hold.deadline().is_none());
-        let recent =
-            || self.holds.iter().enumerate().filter_map(|(at, (_, hold))| Some((hold.deadline()?, at)));
+        self.stored.holds.retain(|(other, hold)| *other != key || hold.deadline().is_none());
+        let recent = || {
+            self.stored.holds.iter().enumerate().filter_map(|(at, (_, hold))| Some((hold.deadline()?, at)))
+        };
         if recent().count() >= MAX_RECENT
             && let Some((_, oldest)) = recent().min()
         {
-            self.holds.swap_remove(oldest);
+            self.stored.holds.swap_remove(oldest);
         }
-        self.holds.push((key, Hold::Until(second_of(now) + LOG_DELAY_SECS)));
+        self.stored.holds.push((key, Hold::Until(second_of(now) + LOG_DELAY_SECS)));
     }
 
     /// The index and count of a key's appends in flight.
     fn in_flight(&self, key: u64) -> Option<(usize, u32)> {
-        self.holds.iter().enumerate().find_map(|(at, entry)| match *entry {
+        self.stored.holds.iter().enumerate().find_map(|(at, entry)| match *entry {
             (other, Hold::Appends(count)) if other == key => Some((at, count)),
             _ => None,
         })
     }
 
     pub fn begin_append(&mut self, key: u64) {
-        self.appends_total += 1;
+        self.stored.appends_total += 1;
         match self.in_flight(key) {
-            Some((at, count)) => self.holds[at].1 = Hold::Appends(count + 1),
-            None => self.holds.push((key, Hold::Appends(1))),
+            Some((at, count)) => self.stored.holds[at].1 = Hold::Appends(count + 1),
+            None => self.stored.holds.push((key, Hold::Appends(1))),
         }
     }
 
     pub fn end_append(&mut self, key: u64) {
-        self.appends_total -= 1;
+        self.stored.appends_total -= 1;
         let Some((at, count)) = self.in_flight(key).debug_expect("an append ends only once") else { return };
-        self.holds[at].1 = Hold::Appends(count - 1);
+        self.stored.holds[at].1 = Hold::Appends(count - 1);
         if count == 1 {
-            self.holds.swap_remove(at);
+            self.stored.holds.swap_remove(at);
         }
     }
 
     /// The size of the parts that are allocated on first use, without their contents.
     pub fn boxed_bytes(&self) -> usize {
-        self.holds.boxed_bytes()
+        self.stored.boxed_bytes()
     }
 }
 

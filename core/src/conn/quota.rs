@@ -1,5 +1,6 @@
 //! The quota that one connection holds or waits for.
 
+use crate::sparse::{Empty, Sparse};
 use alloc::boxed::Box;
 use core::mem::take;
 
@@ -38,6 +39,12 @@ pub(crate) struct ConnQuota {
     /// The CONNECT has been checked and counted towards the rate.
     checked: bool,
     wait: Option<Wait>,
+    grants: Sparse<Grants>,
+}
+
+/// The state that only a connection of a limited tenant needs.
+#[derive(Debug, Default)]
+struct Grants {
     /// Publishes left in this connection's turn while others wait.
     turn: u32,
     /// The session is waiting for delivery tokens.
@@ -50,7 +57,15 @@ pub(crate) struct ConnQuota {
     retain: Option<Box<RetainDecision>>,
 }
 
-crate::field::fields! { ConnQuota { limited, out_limited, slot, session_slot, moved, checked, wait, turn, out_waiting, out_turn, filters, retain } }
+impl Empty for Grants {
+    const EMPTY: &'static Grants =
+        &Grants { turn: 0, out_waiting: false, out_turn: 0, filters: None, retain: None };
+}
+
+crate::field::fields! {
+    ConnQuota { limited, out_limited, slot, session_slot, moved, checked, wait, grants }
+    Grants { turn, out_waiting, out_turn, filters, retain }
+}
 crate::field::variants! { Wait { 0 Rate, 1 Home } }
 
 /// The quota that a closing connection gives back.
@@ -64,8 +79,10 @@ pub(crate) struct Released {
 impl ConnQuota {
     /// Records which kinds of limit the tenant has. The shard has just reported its usage without the grant of a waiting
     /// SUBSCRIBE, which must therefore request it again.
-    pub const fn apply_limits(&mut self, packets: bool, deliveries: bool) {
-        (self.limited, self.out_limited, self.filters) = (packets, deliveries, None);
+    pub fn apply_limits(&mut self, packets: bool, deliveries: bool) {
+        self.limited = packets;
+        self.out_limited = deliveries;
+        self.take_filters();
     }
 
     pub const fn limits_packets(&self) -> bool {
@@ -124,7 +141,7 @@ impl ConnQuota {
             slot: take(&mut self.slot),
             session_slot: take(&mut self.session_slot),
             filters: self.take_filters(),
-            retain: self.retain.take(),
+            retain: self.take_retain_answer(),
         }
     }
 
@@ -142,48 +159,54 @@ impl ConnQuota {
     }
 
     /// `granted` is `None` if the response is outdated, so that the SUBSCRIBE has to repeat its request.
-    pub const fn filters_answered(&mut self, granted: Option<u32>) {
-        (self.wait, self.filters) = (None, granted);
+    pub fn filters_answered(&mut self, granted: Option<u32>) {
+        self.wait = None;
+        self.grants.filters = granted;
     }
 
-    pub const fn has_filter_grant(&self) -> bool {
-        self.filters.is_some()
+    pub fn has_filter_grant(&self) -> bool {
+        self.grants.filters.is_some()
     }
 
     /// Uses one of the granted filters. Returns false if none is left.
     pub fn take_filter(&mut self) -> bool {
-        self.filters.as_mut().filter(|left| **left > 0).map(|left| *left -= 1).is_some()
+        let Some(grants) = self.grants.if_allocated() else { return false };
+        grants.filters.as_mut().filter(|left| **left > 0).map(|left| *left -= 1).is_some()
     }
 
     /// Ends the grant and returns the number of unused filters.
     pub fn take_filters(&mut self) -> u32 {
-        self.filters.take().unwrap_or(0)
+        self.grants.if_allocated().and_then(|grants| grants.filters.take()).unwrap_or(0)
     }
 
     pub fn retain_answered(&mut self, answer: RetainDecision) {
-        (self.wait, self.retain) = (None, Some(Box::new(answer)));
+        self.wait = None;
+        self.grants.retain = Some(Box::new(answer));
     }
 
     /// Whether the home shard has responded for a retained publish of this topic and size.
     pub fn has_retain_answer(&self, topic: &str, size: u64) -> bool {
-        self.retain.as_ref().is_some_and(|answer| *answer.topic == *topic && answer.size == size)
+        self.grants.retain.as_ref().is_some_and(|answer| *answer.topic == *topic && answer.size == size)
     }
 
-    pub const fn take_retain_answer(&mut self) -> Option<Box<RetainDecision>> {
-        self.retain.take()
+    pub fn take_retain_answer(&mut self) -> Option<Box<RetainDecision>> {
+        self.grants.if_allocated()?.retain.take()
     }
 
     /// Whether the connection may publish although others are waiting for tokens.
-    pub const fn has_publish_turn(&self) -> bool {
-        self.turn > 0
+    pub fn has_publish_turn(&self) -> bool {
+        self.grants.turn > 0
     }
 
-    pub const fn count_publish(&mut self) {
-        self.turn = self.turn.saturating_sub(1);
+    pub fn count_publish(&mut self) {
+        if let Some(grants) = self.grants.if_allocated() {
+            grants.turn = grants.turn.saturating_sub(1);
+        }
     }
 
-    pub const fn wait_to_publish(&mut self) {
-        (self.wait, self.turn) = (Some(Wait::Rate), 0);
+    pub fn wait_to_publish(&mut self) {
+        self.wait = Some(Wait::Rate);
+        self.grants.turn = 0;
     }
 
     pub fn waits_to_publish(&self) -> bool {
@@ -192,28 +215,38 @@ impl ConnQuota {
 
     pub fn begin_publish_turn(&mut self, publishes: u32) {
         debug_assert!(self.waits_to_publish());
-        (self.wait, self.turn) = (None, publishes);
+        self.wait = None;
+        self.grants.turn = publishes;
     }
 
     /// Whether the session may receive although others are waiting for tokens.
-    pub const fn has_delivery_turn(&self) -> bool {
-        self.out_turn > 0
+    pub fn has_delivery_turn(&self) -> bool {
+        self.grants.out_turn > 0
     }
 
-    pub const fn count_delivery(&mut self) {
-        self.out_turn = self.out_turn.saturating_sub(1);
+    pub fn count_delivery(&mut self) {
+        if let Some(grants) = self.grants.if_allocated() {
+            grants.out_turn = grants.out_turn.saturating_sub(1);
+        }
     }
 
-    pub const fn wait_for_delivery(&mut self) {
-        (self.out_waiting, self.out_turn) = (true, 0);
+    pub fn wait_for_delivery(&mut self) {
+        self.grants.out_waiting = true;
+        self.grants.out_turn = 0;
     }
 
-    pub const fn waits_for_delivery(&self) -> bool {
-        self.out_waiting
+    pub fn waits_for_delivery(&self) -> bool {
+        self.grants.out_waiting
     }
 
-    pub const fn begin_delivery_turn(&mut self, deliveries: u32) {
-        debug_assert!(self.out_waiting);
-        (self.out_waiting, self.out_turn) = (false, deliveries);
+    pub fn begin_delivery_turn(&mut self, deliveries: u32) {
+        debug_assert!(self.grants.out_waiting);
+        self.grants.out_waiting = false;
+        self.grants.out_turn = deliveries;
+    }
+
+    /// The size of the parts that are allocated on first use, without their contents.
+    pub fn boxed_bytes(&self) -> usize {
+        self.grants.boxed_bytes()
     }
 }

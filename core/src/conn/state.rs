@@ -3,6 +3,7 @@
 use crate::codec::{self, Connect, Packet, PacketType, Version};
 use crate::conn::acks::AckQueue;
 use crate::conn::alias::{AliasesIn, AliasesOut};
+use crate::conn::extras::Extras;
 use crate::conn::frame::complete_frame;
 use crate::conn::handshake::Admission;
 use crate::conn::origin::ConnOrigin;
@@ -117,15 +118,11 @@ pub(crate) struct Conn {
     route: Option<Box<RouteCache>>,
     acks: Sparse<AckQueue>,
     publishes: Publishes,
-    username: Option<Box<str>>,
+    /// Boxed twice, which keeps a connection in a smaller size class of the allocator.
+    username: Option<Box<Box<str>>>,
     /// Client ID and address, kept until CONNACK to log a refusal.
     applicant: Option<Box<(Box<str>, Option<IpAddr>)>>,
-    /// When the client's credential expires.
-    expires: Option<Wall>,
-    /// A bridge: its subscriptions imply No Local and Retain As Published.
-    bridge: bool,
-    /// Few clients have one, so it is boxed twice to take one word instead of two.
-    auth_method: Option<Box<Box<str>>>,
+    extras: Sparse<Extras>,
     reauth: Reauth,
     quota: ConnQuota,
     pipeline: Pipeline,
@@ -137,8 +134,8 @@ crate::field::variants! { Phase { 0 Connecting, 1 Online, 2 Closing } }
 crate::field::fields! {
     Conn {
         id, phase, version, mount, session, out, out_max, dirty, paused, unread, arrived, ended, fence, activity,
-        max_packet_out, origin, problem_info, aliases_in, aliases_out, route, acks, reauth, publishes, username, expires,
-        bridge, auth_method, max_packet_in, quota, applicant, out_largest, pipeline, traffic;
+        max_packet_out, origin, problem_info, aliases_in, aliases_out, route, acks, reauth, publishes, username, extras,
+        max_packet_in, quota, applicant, out_largest, pipeline, traffic;
         hold(put_hold, take_hold)
     }
 }
@@ -189,12 +186,12 @@ impl Conn {
         &mut self.origin
     }
 
-    pub const fn is_bridge(&self) -> bool {
-        self.bridge
+    pub fn is_bridge(&self) -> bool {
+        self.extras.is_bridge()
     }
 
-    pub const fn credential_expiry(&self) -> Option<Wall> {
-        self.expires
+    pub fn credential_expiry(&self) -> Option<Wall> {
+        self.extras.expires()
     }
 
     pub const fn activity(&self) -> &Activity {
@@ -262,16 +259,16 @@ impl Conn {
     }
 
     pub fn username(&self) -> Option<&str> {
-        self.username.as_deref()
+        self.username.as_deref().map(|name| &**name)
     }
 
     pub fn auth_method(&self) -> Option<&str> {
-        self.auth_method.as_deref().map(|method| &**method)
+        self.extras.auth_method()
     }
 
     /// Whether this is a connector's own connection. MQTT 5 has no bridge flag that a client could set.
     pub fn is_connector(&self) -> bool {
-        self.bridge && self.version == Version::V5
+        self.is_bridge() && self.version == Version::V5
     }
 
     /// Whether its deliveries get no topic alias, message ID or origin.
@@ -294,7 +291,10 @@ impl Conn {
             + self.aliases_out.boxed_bytes()
             + self.acks.boxed_bytes()
             + self.publishes.boxed_bytes()
-            + self.auth_method.as_deref().map_or(0, size_of_val)
+            + self.extras.boxed_bytes()
+            + self.quota.boxed_bytes()
+            + self.traffic.boxed_bytes()
+            + self.username.as_deref().map_or(0, size_of_val)
     }
 }
 
@@ -330,9 +330,7 @@ impl Conn {
             publishes: Publishes::new(u16::MAX),
             username: None,
             applicant: None,
-            expires: None,
-            bridge: false,
-            auth_method: None,
+            extras: Sparse::default(),
             reauth: Reauth::Idle,
             quota: ConnQuota::default(),
             pipeline: Pipeline::default(),
@@ -343,8 +341,8 @@ impl Conn {
     /// Fixes the values that apply for the whole connection. A connector has no keep alive and its own Receive Maximum.
     pub fn negotiate(&mut self, connect: &Connect<'_>, admission: &Admission, terms: Terms) {
         debug_assert!(self.is_connecting());
-        self.bridge = connect.bridge || admission.client_id.starts_with(CONNECTOR_PREFIX);
-        let connector = self.is_connector();
+        let bridge = connect.bridge || admission.client_id.starts_with(CONNECTOR_PREFIX);
+        let connector = bridge && self.version == Version::V5;
         self.publishes = Publishes::new(if connector { CONNECTOR_WINDOW } else { terms.receive_maximum });
         self.activity.set_keep_alive(if connector { 0 } else { terms.keep_alive_secs });
         self.out_max = terms.out_high_water.saturating_add(RESPONSE_BYTES_MAX);
@@ -355,11 +353,11 @@ impl Conn {
         if !terms.aliases_out.is_off() {
             self.aliases_out = terms.aliases_out.into();
         }
-        self.username.clone_from(&admission.identity.principal);
-        self.expires = admission.identity.expires;
+        self.username = admission.identity.principal.clone().map(Box::new);
         self.applicant = Some(Box::new((admission.client_id.clone(), admission.identity.claims.source)));
         let flow_control = connect.props.auth_method().filter(|_| connector).map(Box::from);
-        self.auth_method = admission.auth_method.clone().or(flow_control).map(Box::new);
+        let auth_method = admission.auth_method.clone().or(flow_control);
+        self.extras.assign(Extras::new(admission.identity.expires, bridge, auth_method));
         self.traffic.received(Packet::Connect(*connect).encoded_len(connect.version));
         self.hold.assign(admission.leftover.clone());
     }
@@ -636,8 +634,8 @@ impl Conn {
     }
 
     /// Replaces the expiry of the old credential.
-    pub const fn renew_credential(&mut self, expires: Option<Wall>) {
-        self.expires = expires;
+    pub fn renew_credential(&mut self, expires: Option<Wall>) {
+        self.extras.set_expires(expires);
     }
 }
 
