@@ -2,7 +2,7 @@
 
 use crate::field::{Field, Sink, Source};
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 /// A type whose default value exists as a constant.
@@ -16,6 +16,14 @@ impl<T: 'static> Empty for Vec<T> {
 
 impl<T: 'static> Empty for VecDeque<T> {
     const EMPTY: &'static Self = &VecDeque::new();
+}
+
+impl<K: 'static, V: 'static> Empty for BTreeMap<K, V> {
+    const EMPTY: &'static Self = &BTreeMap::new();
+}
+
+impl<T: 'static> Empty for Option<T> {
+    const EMPTY: &'static Self = &None;
 }
 
 /// A `T` that is allocated at the first mutable access. It is recorded like a plain `T`.

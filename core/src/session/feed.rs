@@ -67,7 +67,7 @@ pub(crate) struct Feed {
     read_pos: Position,
     /// The last logged message that was offered live. A large fan-out reaches its receivers in several steps,
     /// so this may be ahead of the shard's head.
-    offered: Option<(Partition, Seq)>,
+    offered: Sparse<Option<(Partition, Seq)>>,
     lag: Sparse<Lag>,
 }
 
@@ -183,7 +183,7 @@ impl Feed {
     /// Records that the logged message at `pos` was offered live.
     pub fn mark_offered(&mut self, pos: (Partition, Seq)) {
         debug_assert!(!self.behind);
-        self.offered = Some(pos);
+        *self.offered = Some(pos);
     }
 
     /// Moves the read position past messages that are dropped unread.
@@ -301,7 +301,7 @@ impl Feed {
             // A previous owner may have been ahead of this node.
             upto.raise_to(&self.read_pos);
         }
-        if let Some((partition, seq)) = self.offered {
+        if let Some((partition, seq)) = *self.offered {
             upto.raise(partition, seq);
         }
         upto
@@ -443,6 +443,6 @@ impl Feed {
 
     /// The size of the parts that are allocated on first use, without their contents.
     pub fn boxed_bytes(&self) -> usize {
-        self.pending.boxed_bytes() + self.lag.boxed_bytes()
+        self.pending.boxed_bytes() + self.offered.boxed_bytes() + self.lag.boxed_bytes()
     }
 }

@@ -28,6 +28,7 @@ pub(crate) mod will;
 pub(crate) mod window;
 
 mod inbound;
+mod log_scope;
 mod shared_index;
 mod state;
 mod stored;
@@ -205,7 +206,7 @@ mod tests {
         // An idle client holds one of each; a fan-out reads one `Sub` per delivery.
         assert_eq!(size_of::<Sub>(), 16);
         assert!(size_of::<Conn>() <= 320, "Conn is {} bytes", size_of::<Conn>());
-        assert!(size_of::<Session>() <= 424, "Session is {} bytes", size_of::<Session>());
+        assert!(size_of::<Session>() <= 336, "Session is {} bytes", size_of::<Session>());
         assert!(size_of::<Inflight>() <= 112, "Inflight is {} bytes", size_of::<Inflight>());
     }
 }

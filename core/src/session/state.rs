@@ -7,6 +7,7 @@
 
 mod subscriptions;
 
+use super::log_scope::LogScope;
 use super::shared_index::SharedIndex;
 use crate::authz::{Principal, Request};
 use crate::conn::disconnected::Disconnected;
@@ -30,14 +31,12 @@ use crate::session::window::{DeliveryWindow, Stage};
 use crate::session::{ClientKey, OfflinePeriod, Subscription, client_type};
 use crate::settings::Settings;
 use crate::sparse::Sparse;
-use crate::store::port::LogFilter;
 use crate::store::position::{Position, Seq};
 use crate::sys::drops::{Party, Role};
 use crate::tenant::mount::Mount;
 use crate::time::Now;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 /// The server-side state of one client.
@@ -74,7 +73,7 @@ pub(crate) struct Session {
     /// The state of the session's writes to the store.
     stored: Sparse<Stored>,
     /// Keyed by the filter as the client sent it, including any `$share/…` prefix. Ordered for determinism.
-    subscriptions: BTreeMap<Box<str>, Subscription>,
+    subscriptions: Sparse<BTreeMap<Box<str>, Subscription>>,
     /// Their estimated memory, or 0 after a snapshot, which omits it.
     subscription_bytes: u32,
     shared_index: SharedIndex,
@@ -98,10 +97,7 @@ pub(crate) struct Session {
     busy: bool,
     /// A connection that was admitted while the session was `busy`.
     waiting: Option<Box<(ConnId, Box<Admission>)>>,
-    /// Cached filters for log reads. Built on demand and cleared when the subscriptions change.
-    log_filters: Option<Arc<[LogFilter]>>,
-    /// Logged messages up to this position may predate one of the subscriptions.
-    newest_start: Position,
+    log_scope: Sparse<LogScope>,
     /// How the last connection ended. Not persisted.
     last_disconnect: Option<Disconnected>,
 }
@@ -109,8 +105,8 @@ pub(crate) struct Session {
 crate::field::fields! {
     Session {
         conn, mount, uid, feed, window, maybe_sent, persistent, client_id, has_listed_owner, principal, claims, permissions, expiry_secs, epoch, stored,
-        subscriptions, inbound, will, away, presence, redirected, backlog, reloading, scans, replays, busy, waiting, log_filters,
-        newest_start, last_disconnect;
+        subscriptions, inbound, will, away, presence, redirected, backlog, reloading, scans, replays, busy, waiting, log_scope,
+        last_disconnect;
         subscription_bytes(put_skipped, take_default), shared_index(put_skipped, take_default)
     }
 }
@@ -267,6 +263,9 @@ impl Session {
     /// The size of the parts that are allocated on first use, without their contents.
     pub fn boxed_bytes(&self) -> usize {
         self.feed.boxed_bytes()
+            + self.window.boxed_bytes()
+            + self.subscriptions.boxed_bytes()
+            + self.log_scope.boxed_bytes()
             + self.stored.boxed_bytes()
             + self.inbound.boxed_bytes()
             + self.away.as_deref().map_or(0, size_of_val)
@@ -293,7 +292,7 @@ impl Session {
             expiry_secs: 0,
             epoch: 0,
             stored: Sparse::default(),
-            subscriptions: BTreeMap::new(),
+            subscriptions: Sparse::default(),
             subscription_bytes: 0,
             shared_index: SharedIndex::default(),
             inbound: Sparse::default(),
@@ -307,8 +306,7 @@ impl Session {
             replays: Replays::default(),
             busy: false,
             waiting: None,
-            log_filters: None,
-            newest_start: Position::start(),
+            log_scope: Sparse::default(),
             last_disconnect: None,
         }
     }

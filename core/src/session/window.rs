@@ -3,6 +3,7 @@
 use crate::message::{Message, QoS};
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::Source;
+use crate::sparse::Sparse;
 use crate::store::position::{Partition, Seq};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -55,7 +56,7 @@ impl Inflight {
 #[derive(Debug)]
 pub(crate) struct DeliveryWindow {
     /// In order of packet ID allocation.
-    inflight: VecDeque<Inflight>,
+    inflight: Sparse<VecDeque<Inflight>>,
     /// Window size: the lower of the client's Receive Maximum and the broker's limit [MQTT-3.3.4-9].
     size: u16,
     next_id: u16,
@@ -72,12 +73,12 @@ const ID_CYCLE: u64 = 65_000;
 
 impl Default for DeliveryWindow {
     fn default() -> DeliveryWindow {
-        DeliveryWindow { inflight: VecDeque::new(), size: u16::MAX, next_id: 1, serial: 0, left_over: 0 }
+        DeliveryWindow { inflight: Sparse::default(), size: u16::MAX, next_id: 1, serial: 0, left_over: 0 }
     }
 }
 
 impl DeliveryWindow {
-    pub const fn inflight(&self) -> &VecDeque<Inflight> {
+    pub fn inflight(&self) -> &VecDeque<Inflight> {
         &self.inflight
     }
 
@@ -118,8 +119,12 @@ impl DeliveryWindow {
         self.inflight.push_back(entry);
     }
 
+    fn entries_mut(&mut self) -> impl Iterator<Item = &mut Inflight> {
+        self.inflight.if_allocated().into_iter().flatten()
+    }
+
     pub fn bodies_mut(&mut self) -> impl Iterator<Item = &mut Arc<Message>> {
-        self.inflight.iter_mut().filter_map(|entry| entry.message.as_mut())
+        self.entries_mut().filter_map(|entry| entry.message.as_mut())
     }
 
     pub fn get_mut(&mut self, index: usize) -> Option<&mut Inflight> {
@@ -128,17 +133,20 @@ impl DeliveryWindow {
 
     #[inline]
     pub fn remove(&mut self, index: usize) -> Option<Inflight> {
+        let inflight = self.inflight.if_allocated()?;
         // Clients acknowledge in order, so the general removal is rarely needed.
-        if index == 0 { self.inflight.pop_front() } else { self.inflight.remove(index) }
+        if index == 0 { inflight.pop_front() } else { inflight.remove(index) }
     }
 
     pub fn retain(&mut self, keep: impl FnMut(&Inflight) -> bool) {
-        self.inflight.retain(keep);
+        if let Some(inflight) = self.inflight.if_allocated() {
+            inflight.retain(keep);
+        }
     }
 
     /// The entries whose PUBLISH may have to be resent, so that their bodies can be reloaded.
     pub fn unacknowledged_mut(&mut self) -> impl Iterator<Item = &mut Inflight> {
-        self.inflight.iter_mut().filter(|entry| entry.stage == Stage::Sent)
+        self.entries_mut().filter(|entry| entry.stage == Stage::Sent)
     }
 
     /// Whether a QoS 2 message on `topic` has left the queue but waits for its packet ID to be stored.
@@ -149,7 +157,7 @@ impl DeliveryWindow {
 
     /// Records that the connection has ended.
     pub(super) fn mark_all_unsent(&mut self) {
-        self.inflight.iter_mut().for_each(|entry| entry.sent = false);
+        self.entries_mut().for_each(|entry| entry.sent = false);
     }
 
     /// Records that a new connection has inherited all entries.
@@ -217,6 +225,11 @@ impl DeliveryWindow {
     pub fn find(&self, packet_id: u16) -> Option<usize> {
         self.inflight.iter().position(|f| f.packet_id == packet_id)
     }
+
+    /// The size of the parts that are allocated on first use, without their contents.
+    pub fn boxed_bytes(&self) -> usize {
+        self.inflight.boxed_bytes()
+    }
 }
 
 #[cfg(test)]
@@ -224,6 +237,7 @@ mod tests {
     use super::{DeliveryWindow, Inflight, Stage};
     use crate::message::QoS;
     use crate::session::feed::Source;
+    use alloc::collections::VecDeque;
     use smallvec::SmallVec;
 
     fn entry((packet_id, serial): (u16, u64)) -> Inflight {
@@ -262,7 +276,7 @@ mod tests {
     #[test]
     fn packet_ids_in_use_are_not_reallocated_after_a_restart() {
         let mut out = DeliveryWindow {
-            inflight: [entry((1, 0)), entry((40_000, 0))].into(),
+            inflight: VecDeque::from([entry((1, 0)), entry((40_000, 0))]).into(),
             ..DeliveryWindow::default()
         };
         out.resume_ids();

@@ -13,7 +13,7 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 
 impl Session {
-    pub const fn subscriptions(&self) -> &BTreeMap<Box<str>, Subscription> {
+    pub fn subscriptions(&self) -> &BTreeMap<Box<str>, Subscription> {
         &self.subscriptions
     }
 
@@ -26,14 +26,14 @@ impl Session {
         if self.subscriptions.get(&filter).and_then(Subscription::durable_start)
             != subscription.durable_start()
         {
-            self.log_filters = None;
+            self.log_scope.clear_filters();
         }
-        self.newest_start.raise_to(subscription.start());
+        self.log_scope.add_start(subscription.start());
         if let Some(downgrade) = subscription.downgrade() {
-            self.newest_start.raise_to(downgrade.until());
+            self.log_scope.add_start(downgrade.until());
         }
         if let Some(own_from) = subscription.own_from() {
-            self.newest_start.raise_to(own_from);
+            self.log_scope.add_start(own_from);
         }
         let bytes = self.subscription_bytes() + u64::from(subscription_bytes(&filter));
         self.shared_index.remove(&filter, self.subscriptions.get(&filter).and_then(Subscription::group));
@@ -55,7 +55,7 @@ impl Session {
         let subscription = self.subscriptions.remove(filter)?;
         self.shared_index.remove(filter, subscription.group());
         self.subscription_bytes = self.subscription_bytes.saturating_sub(subscription_bytes(filter));
-        self.log_filters = None;
+        self.log_scope.clear_filters();
         self.replays.end_of_filter(filter, u64::MAX);
         Some(subscription)
     }
@@ -63,9 +63,10 @@ impl Session {
     /// Stops reading the log for the QoS 0 subscriptions whose backlog is delivered.
     pub fn end_downgrades(&mut self, head: &Position) {
         let finished = self.inflight_floor(&self.feed.floor(head));
-        for subscription in self.subscriptions.values_mut() {
+        let Some(subscriptions) = self.subscriptions.if_allocated() else { return };
+        for subscription in subscriptions.values_mut() {
             if subscription.end_downgrade(&finished) {
-                self.log_filters = None;
+                self.log_scope.clear_filters();
             }
         }
     }
@@ -111,26 +112,27 @@ impl Session {
     /// Whether the logged message at `pos` may predate one of the subscriptions.
     pub fn may_predate_subscription(&self, pos: (Partition, Seq)) -> bool {
         let (partition, seq) = pos;
-        self.newest_start.covers(partition, seq)
+        self.log_scope.may_predate(partition, seq)
     }
 
     /// The filters for a log read.
     pub fn log_filters(&mut self) -> Arc<[LogFilter]> {
-        if let Some(filters) = &self.log_filters {
+        if let Some(filters) = self.log_scope.filters() {
             return Arc::clone(filters);
         }
         let start = |s: &Subscription| {
             if is_planted(Planted::FilterStartIgnored) { Position::start() } else { s.start().clone() }
         };
-        let filters = self
+        let filters: Arc<[LogFilter]> = self
             .durable_subscriptions()
             .map(|(filter, s)| LogFilter { filter: filter.clone(), start: start(s) })
             .collect();
-        Arc::clone(self.log_filters.insert(filters))
+        self.log_scope.set_filters(Arc::clone(&filters));
+        filters
     }
 
     /// Whether the filters have changed since the last call of [`Session::log_filters`].
-    pub const fn have_log_filters_changed(&self) -> bool {
-        self.log_filters.is_none()
+    pub fn have_log_filters_changed(&self) -> bool {
+        self.log_scope.filters().is_none()
     }
 }
