@@ -113,7 +113,7 @@ impl Attempt {
         Happening::Refused {
             user: self.user.as_deref().map(Box::from),
             address: self.address,
-            reason: self.cause().into(),
+            reason: Box::new(self.cause().into()),
         }
     }
 }

@@ -30,11 +30,12 @@ pub struct Certificate {
     pub expires: Wall,
 }
 
+/// A refusal's reason is boxed twice, so that every event fits into 64 bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happening {
     Connected { user: Option<Box<str>>, address: Option<IpAddr>, version: Version, is_resumed: bool },
     Disconnected(Disconnected),
-    Refused { user: Option<Box<str>>, address: Option<IpAddr>, reason: Box<str> },
+    Refused { user: Option<Box<str>>, address: Option<IpAddr>, reason: Box<Box<str>> },
 }
 
 #[derive(Clone, Debug)]
@@ -177,7 +178,7 @@ impl Device {
 impl Entry for Box<Device> {
     fn heap_bytes(&self) -> usize {
         let text = |event: &Event| match &event.what {
-            Happening::Refused { reason, .. } => reason.len(),
+            Happening::Refused { reason, .. } => size_of::<Box<str>>() + reason.len(),
             _ => 0,
         };
         self.events

@@ -299,7 +299,8 @@ mod tests {
         log.add_from_shard(entry(0, "rare", 1, Kind::Published { messages: 1, bytes: 1 }));
         for n in 2..10_000 {
             log.add_from_shard(entry(1, &format!("t/{n}"), n, Kind::Published { messages: 1, bytes: 1 }));
-            let refusal = Happening::Refused { user: None, address: None, reason: "wrong password".into() };
+            let refusal =
+                Happening::Refused { user: None, address: None, reason: Box::new("wrong password".into()) };
             log.add_refusal(TenantId(1), &format!("guess-{n}"), Wall(n), refusal);
         }
         log.read(|tenants| {

@@ -58,7 +58,7 @@ pub(super) struct ConnIo {
     /// Seconds without progress since the peer reset the connection.
     reset_secs: u8,
     /// Dropping this cancels the latest authorization request, so a connection never has more than one.
-    pub authorization: Option<tokio::sync::oneshot::Sender<()>>,
+    pub authorization: Option<Box<tokio::sync::oneshot::Sender<()>>>,
     /// Whether it is in [`Driver::parked`].
     pub parked: bool,
     /// Set while it waits for its turn to be read.

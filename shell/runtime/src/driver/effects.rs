@@ -29,7 +29,7 @@ impl Driver {
             let tenant = self.slot(conn).map(|io| io.tenant);
             let (guard, cancelled) = tokio::sync::oneshot::channel();
             if let Some(io) = self.slot(conn) {
-                drop(io.authorization.replace(guard));
+                drop(io.authorization.replace(Box::new(guard)));
             }
             if let Some(logins) = &self.setup.logins {
                 logins.authorize(op, tenant, request, cancelled);

@@ -14,6 +14,7 @@ use mast_core::ids::{ConnId, ShardIx, TenantId};
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Mono;
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// A slice on a node with several tenants. For reading, it is multiplied by the tenant's weight.
@@ -40,7 +41,7 @@ const MIN_WAKEUPS: usize = 16;
 
 /// A connection's place in its tenant's queue. It is kept until the connection has been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Ticket(u64);
+pub(super) struct Ticket(NonZeroU64);
 
 /// One tenant's use of the shard.
 #[derive(Clone, Copy, Debug, Default)]
@@ -79,7 +80,7 @@ pub(super) struct Rounds {
     accounts: Vec<Account>,
     /// Readable connections that wait for a later round. No tenant's queue is empty.
     waiting: BTreeMap<TenantId, BTreeMap<Ticket, ConnId>>,
-    last_ticket: u64,
+    last_ticket: NonZeroU64,
     /// Counts the periods of congestion.
     congestion: u64,
     is_congested: bool,
@@ -95,7 +96,7 @@ impl Rounds {
             stage: Stage::Open,
             accounts: Vec::new(),
             waiting: BTreeMap::new(),
-            last_ticket: 0,
+            last_ticket: NonZeroU64::MIN,
             congestion: 0,
             is_congested: false,
         };
@@ -155,7 +156,7 @@ impl Rounds {
             return true;
         }
         let ticket = *ticket.get_or_insert_with(|| {
-            self.last_ticket += 1;
+            self.last_ticket = self.last_ticket.saturating_add(1);
             Ticket(self.last_ticket)
         });
         self.waiting.entry(tenant).or_default().insert(ticket, conn);

@@ -14,7 +14,8 @@ use tokio::sync::Notify;
 /// Where a task is being polled.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
-    thread: usize,
+    /// Not a `usize`, so that the state of a connection's task fits into 32 bytes.
+    thread: u32,
     /// This is its first poll on that thread after a move.
     pub moved: bool,
 }
@@ -41,13 +42,13 @@ impl Tasks {
 
     /// The shard's own thread.
     pub const fn home(&self) -> Place {
-        Place { thread: self.shard, moved: false }
+        Place { thread: self.shard as u32, moved: false }
     }
 
     /// Measures the load of the calling thread, which must be that of `place`.
     pub fn measure(&self, place: Place, now: Mono) {
         if let Some(threads) = &self.threads {
-            threads.measure(place.thread, now);
+            threads.measure(place.thread as usize, now);
         }
     }
 
@@ -74,11 +75,13 @@ impl Tasks {
         let mut task = Some(task);
         // Tokio rounds a task up to a multiple of 128 bytes, and only a pointer fits into the smallest size.
         poll_fn(Box::new(move |cx: &mut Context<'_>| {
-            if let Some((thread, runtime)) =
-                self.threads.as_ref().and_then(|threads| threads.destination(self.shard, place.thread))
+            if let Some((thread, runtime)) = self
+                .threads
+                .as_ref()
+                .and_then(|threads| threads.destination(self.shard, place.thread as usize))
                 && let Some(task) = task.take()
             {
-                Arc::clone(&self).resume(runtime, Place { thread, moved: true }, task);
+                Arc::clone(&self).resume(runtime, Place { thread: thread as u32, moved: true }, task);
             }
             let Some(task) = task.as_mut().filter(|_| !self.failed.load(Ordering::Acquire)) else {
                 return Poll::Ready(());
