@@ -31,7 +31,7 @@ EQUAL = ROOT / "tests/mutants-equal.tsv"
 SIMULATED = [["--seeds", "300", "--jobs", "1"], ["--seeds", "100", "--nodes", "3", "--jobs", "1"]]
 SCOPE = ["session/**", "clients/**", "delivery/**", "persistence/**", "tenant/**", "topic/**", "store/**", "group/log.rs",
          "context/mod.rs", "peer/batch.rs", "route_cache.rs",
-         *(f"shard/{flow}.rs" for flow in ("publish", "fanout", "lifecycle", "restore", "will"))]
+         *(f"shard/{flow}.rs" for flow in ("publish", "publish_checks", "fanout", "lifecycle", "restore", "will"))]
 # So many are judged, of as many drawn that enough of them compile.
 SAMPLE, DRAWN = 300, 350
 SWITCH = """

@@ -20,7 +20,7 @@ use crate::connector::dispatch::{Dispatcher, Outcome};
 use crate::connector::next_id;
 use crate::message::QoS;
 use crate::settings::Settings;
-use crate::shard::publish::check_publish;
+use crate::shard::publish_checks::check_publish;
 use crate::time::Mono;
 use crate::topic;
 use alloc::collections::VecDeque;

@@ -31,7 +31,7 @@ use smallvec::SmallVec;
 /// Maximum number of subscribers served without a job.
 const MAX_IMMEDIATE_FANOUT: usize = 2048;
 /// The index nodes that a match may visit without a charge, so that ordinary traffic never ends a step.
-pub(super) const FREE_MATCH_NODES: u32 = 32;
+const FREE_MATCH_NODES: u32 = 32;
 /// Copying this many bytes counts as a further delivery, which bounds what one step adds to the output buffers.
 const BYTES_PER_WORK: usize = 128;
 
@@ -108,6 +108,74 @@ impl Shard {
             return true;
         }
         self.fan_out(item) || remote
+    }
+
+    /// Whether matching the topic visits too many nodes of this shard's indexes. The matches are cached for
+    /// the later steps, so a repeat of the connection's last topic costs two comparisons.
+    #[inline(always)]
+    pub(crate) fn is_over_match_budget(&mut self, topic: TenantTopic<'_>, qos: QoS) -> bool {
+        let tenant = self.cx.tenants.get(topic.tenant().0 as usize);
+        let is_cached = tenant.zip(self.publisher_cache.as_ref()).is_some_and(|(tenant, cache)| {
+            cache.has_lists(tenant.index().generation())
+                && (tenant.durable().is_empty() || cache.has_durable(tenant.durable().generation()))
+        });
+        !is_cached && self.match_exceeds_budget(topic, qos)
+    }
+
+    /// Matches the topic in the indexes whose results are not cached.
+    fn match_exceeds_budget(&mut self, topic: TenantTopic<'_>, qos: QoS) -> bool {
+        let may_log = self.may_log(topic, qos);
+        let tenant = topic.tenant();
+        let topic = topic.local();
+        let budget = self.cx.clients.settings.max_match_nodes;
+        let Some(tenant) = self.cx.tenants.get_mut(tenant.0 as usize) else { return false };
+        let cache = &mut self.publisher_cache;
+        let live = tenant.index().generation();
+        let durable = tenant.durable().generation();
+        let mut visited = 0;
+        if !cache.as_ref().is_some_and(|c| c.has_lists(live)) {
+            self.cx.lists.clear();
+            visited = tenant.index().matches_within(topic, budget, &mut self.cx.lists);
+            self.cx.meter.charge(visited.saturating_sub(FREE_MATCH_NODES) as usize);
+            if visited <= budget
+                && let Some(cache) = cache
+            {
+                cache.set_lists(topic, live, &self.cx.lists);
+            }
+        }
+        if visited <= budget
+            && may_log
+            && !tenant.durable().is_empty()
+            && !cache.as_ref().is_some_and(|c| c.has_durable(durable))
+        {
+            self.cx.lists.clear();
+            visited = tenant.durable().matches_within(topic, budget, &mut self.cx.lists);
+            self.cx.meter.charge(visited.saturating_sub(FREE_MATCH_NODES) as usize);
+            if visited <= budget
+                && let Some(cache) = cache
+            {
+                cache.set_durable(topic, durable, !self.cx.lists.is_empty());
+            }
+        }
+        self.cx.clients.counters.match_over_budget += u64::from(visited > budget);
+        visited > budget
+    }
+
+    /// Whether a connected session or a group on any shard may subscribe to this topic.
+    pub(super) fn wants_live(&mut self, topic: TenantTopic<'_>) -> bool {
+        let tenant = topic.tenant().0 as usize;
+        let topic = topic.local();
+        let Some(tenant) = self.cx.tenants.get_mut(tenant) else { return false };
+        let known = self.publisher_cache.as_ref().and_then(|c| c.lists(topic, tenant.index().generation()));
+        let here = match known {
+            Some(lists) => !lists.is_empty(),
+            None => {
+                self.cx.lists.clear();
+                tenant.index().matches(topic, &mut self.cx.lists);
+                !self.cx.lists.is_empty()
+            }
+        };
+        here || tenant.remote.iter().any(|r| !r.live.is_empty() && r.live.may_match(topic))
     }
 
     fn queue_offer(&mut self, message: Arc<Message>) {

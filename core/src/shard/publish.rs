@@ -16,9 +16,9 @@ use crate::conn::alias::AliasError;
 use crate::context::Context;
 use crate::delivery::offline;
 use crate::delivery::permissions::{self, Requester};
-use crate::identity::{ALARM_CLIENT, ALARM_TOPIC, CONNECTOR_PREFIX, RESERVED_PREFIX};
+use crate::identity::RESERVED_PREFIX;
 use crate::ids::{ConnId, SessionId};
-use crate::message::{Message, MessageParts, QoS};
+use crate::message::{MessageParts, QoS};
 use crate::origin::Origin;
 use crate::pending::ops::{InboundId, Op, RetainReservation};
 use crate::persistence;
@@ -26,10 +26,9 @@ use crate::planted::{Planted, is_planted};
 use crate::session::outgoing::Outgoing;
 use crate::session::record::inbound_tail;
 use crate::session::will::cap_expiry;
-use crate::settings::Settings;
 use crate::shard::Shard;
 use crate::shard::complete::reason_of;
-use crate::shard::fanout::FREE_MATCH_NODES;
+use crate::shard::publish_checks::{check_publish, is_broker_publish, violation};
 use crate::store::key::Space;
 use crate::store::port::Durability;
 use crate::store::port::{Append, CommitResult, Expect, Refusal, Write};
@@ -39,79 +38,10 @@ use crate::sys::{Drop, Refused};
 use crate::tenant::limits::Row;
 use crate::tenant::memory::max_unreleased_v3;
 use crate::tenant::mount::{Content, MountedMessage, TenantTopic};
-use crate::topic;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-
-const fn violation(reason: Reason, why: &'static str, statement: &'static str) -> Violation {
-    Violation { reason, why, statement }
-}
-
-/// Runs the checks that need only the packet and the settings. With `known`, the topic has already been
-/// validated.
-#[inline(always)]
-pub(crate) fn check_publish(
-    settings: &Settings,
-    publish: &Publish<'_>,
-    topic: &str,
-    known: bool,
-) -> Result<(), Violation> {
-    if !known && let Err(error) = topic::check_name(topic, &settings.topic_limits) {
-        let reason = if topic.is_empty() { Reason::PROTOCOL_ERROR } else { Reason::TOPIC_NAME_INVALID };
-        return Err(violation(reason, error.why(), "MQTT-3.3.2-2"));
-    }
-    if publish.qos > settings.max_qos {
-        return Err(violation(Reason::QOS_NOT_SUPPORTED, "QoS above Maximum QoS", "MQTT-3.2.2-11"));
-    }
-    if publish.retain && !settings.retain_available {
-        return Err(violation(Reason::RETAIN_NOT_SUPPORTED, "RETAIN, but retain is off", "MQTT-3.2.2-14"));
-    }
-    if publish.props.is_empty() { Ok(()) } else { check_props(settings, publish, topic) }
-}
-
-fn check_props(settings: &Settings, publish: &Publish<'_>, topic: &str) -> Result<(), Violation> {
-    if publish.props.subscription_id().is_some() {
-        return Err(violation(
-            Reason::PROTOCOL_ERROR,
-            "PUBLISH from a client with a subscription identifier",
-            "MQTT-3.3.4-6",
-        ));
-    }
-    if let Some(response) = publish.props.response_topic()
-        && let Err(error) = topic::check_name(response, &settings.topic_limits)
-    {
-        return Err(violation(Reason::TOPIC_NAME_INVALID, error.why(), "MQTT-3.3.2-14"));
-    }
-    let mut count = 0u32;
-    let mut bytes = 0u32;
-    for (name, value) in publish.props.user_properties() {
-        count += 1;
-        bytes += (name.len() + value.len()) as u32;
-    }
-    // A dead letter adds properties to those of its message.
-    let is_limited = !topic.starts_with(RESERVED_PREFIX);
-    if is_limited && (count > settings.max_user_properties || bytes > settings.max_user_property_bytes) {
-        return Err(violation(Reason::QUOTA_EXCEEDED, "too many user properties", ""));
-    }
-    if settings.payload_format_check
-        && publish.props.payload_format() == Some(1)
-        && core::str::from_utf8(publish.payload).is_err()
-    {
-        return Err(violation(Reason::PAYLOAD_FORMAT_INVALID, "payload is not UTF-8 as it says", ""));
-    }
-    Ok(())
-}
-
-/// Whether one of the broker's own clients may use this reserved topic.
-fn is_broker_publish(client_id: &str, topic: &str) -> bool {
-    if topic == ALARM_TOPIC {
-        return client_id.starts_with(ALARM_CLIENT);
-    }
-    client_id.starts_with(CONNECTOR_PREFIX)
-        && (topic.starts_with("$SYS/broker/connection/") || topic.starts_with(RESERVED_PREFIX))
-}
 
 /// Records a PUBLISH that stands for `count`, and chooses the connection's next sample.
 #[cold]
@@ -409,57 +339,6 @@ impl Shard {
             .then_some(Refused::OfflineFull)
     }
 
-    /// Whether matching the topic visits too many nodes of this shard's indexes. The matches are cached for
-    /// the later steps, so a repeat of the connection's last topic costs two comparisons.
-    #[inline(always)]
-    pub(crate) fn is_over_match_budget(&mut self, topic: TenantTopic<'_>, qos: QoS) -> bool {
-        let tenant = self.cx.tenants.get(topic.tenant().0 as usize);
-        let is_cached = tenant.zip(self.publisher_cache.as_ref()).is_some_and(|(tenant, cache)| {
-            cache.has_lists(tenant.index().generation())
-                && (tenant.durable().is_empty() || cache.has_durable(tenant.durable().generation()))
-        });
-        !is_cached && self.match_exceeds_budget(topic, qos)
-    }
-
-    /// Matches the topic in the indexes whose results are not cached.
-    fn match_exceeds_budget(&mut self, topic: TenantTopic<'_>, qos: QoS) -> bool {
-        let may_log = self.may_log(topic, qos);
-        let tenant = topic.tenant();
-        let topic = topic.local();
-        let budget = self.cx.clients.settings.max_match_nodes;
-        let Some(tenant) = self.cx.tenants.get_mut(tenant.0 as usize) else { return false };
-        let cache = &mut self.publisher_cache;
-        let live = tenant.index().generation();
-        let durable = tenant.durable().generation();
-        let mut visited = 0;
-        if !cache.as_ref().is_some_and(|c| c.has_lists(live)) {
-            self.cx.lists.clear();
-            visited = tenant.index().matches_within(topic, budget, &mut self.cx.lists);
-            self.cx.meter.charge(visited.saturating_sub(FREE_MATCH_NODES) as usize);
-            if visited <= budget
-                && let Some(cache) = cache
-            {
-                cache.set_lists(topic, live, &self.cx.lists);
-            }
-        }
-        if visited <= budget
-            && may_log
-            && !tenant.durable().is_empty()
-            && !cache.as_ref().is_some_and(|c| c.has_durable(durable))
-        {
-            self.cx.lists.clear();
-            visited = tenant.durable().matches_within(topic, budget, &mut self.cx.lists);
-            self.cx.meter.charge(visited.saturating_sub(FREE_MATCH_NODES) as usize);
-            if visited <= budget
-                && let Some(cache) = cache
-            {
-                cache.set_durable(topic, durable, !self.cx.lists.is_empty());
-            }
-        }
-        self.cx.clients.counters.match_over_budget += u64::from(visited > budget);
-        visited > budget
-    }
-
     /// Checks the limits for an authorized publish, then commits it or routes it directly to its subscribers.
     pub(super) fn accept(
         &mut self,
@@ -738,48 +617,6 @@ impl Shard {
             }
         }
         tenant.remote.iter().any(|r| !r.durable.is_empty() && r.durable.may_match(topic))
-    }
-
-    /// Whether a connected session or a group on any shard may subscribe to this topic.
-    fn wants_live(&mut self, topic: TenantTopic<'_>) -> bool {
-        let tenant = topic.tenant().0 as usize;
-        let topic = topic.local();
-        let Some(tenant) = self.cx.tenants.get_mut(tenant) else { return false };
-        let known = self.publisher_cache.as_ref().and_then(|c| c.lists(topic, tenant.index().generation()));
-        let here = match known {
-            Some(lists) => !lists.is_empty(),
-            None => {
-                self.cx.lists.clear();
-                tenant.index().matches(topic, &mut self.cx.lists);
-                !self.cx.lists.is_empty()
-            }
-        };
-        here || tenant.remote.iter().any(|r| !r.live.is_empty() && r.live.may_match(topic))
-    }
-
-    /// Builds the append for a message that the broker publishes (a will), if it needs storing or `always` is
-    /// set.
-    pub(crate) fn append_of(&mut self, message: &Arc<Message>, always: bool) -> Option<Append> {
-        let retain = message.retain && self.quotas.may_retain_will(&mut self.cx, message);
-        self.append_retaining(message, retain, always)
-    }
-
-    pub(super) fn append_retaining(
-        &mut self,
-        message: &Arc<Message>,
-        retain: bool,
-        always: bool,
-    ) -> Option<Append> {
-        let topic = MountedMessage::of(message).tenant_topic();
-        let log = self.may_log(topic, message.qos)
-            && (self.wants_log(topic) || (message.retain || always) && self.wants_live(topic));
-        (log || retain || always).then(|| Append {
-            message: Arc::clone(message),
-            partition: EMBEDDED,
-            log,
-            retain,
-            spill: None,
-        })
     }
 
     /// Handles the result of deleting a stored QoS 2 packet ID after its PUBREL, and sends the PUBCOMP if

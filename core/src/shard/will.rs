@@ -3,7 +3,7 @@
 use crate::authz::{Access, Request, Verdict};
 use crate::delivery::permissions::{self, Requester};
 use crate::ids::{SessionId, TenantId};
-use crate::message::QoS;
+use crate::message::{Message, QoS};
 use crate::pending::ops::Op;
 use crate::persistence;
 use crate::planted::{Planted, is_planted};
@@ -11,11 +11,13 @@ use crate::session::deadlines::Due;
 use crate::session::outgoing::Outgoing;
 use crate::session::will::Will;
 use crate::shard::Shard;
-use crate::store::port::{CommitResult, Refusal, Write};
+use crate::store::port::{Append, CommitResult, Refusal, Write};
+use crate::store::position::EMBEDDED;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
 use crate::tenant::mount::MountedMessage;
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 /// Delay before retrying a will that the store refused, in ms.
@@ -200,6 +202,31 @@ impl Shard {
             self.cx.clients.dropped(Drop::StoreRefused, &party, &lost);
         }
         self.offline_record_stored(id, result);
+    }
+
+    /// Builds the append for a message that the broker publishes (a will), if it needs storing or `always` is
+    /// set.
+    pub(crate) fn append_of(&mut self, message: &Arc<Message>, always: bool) -> Option<Append> {
+        let retain = message.retain && self.quotas.may_retain_will(&mut self.cx, message);
+        self.append_retaining(message, retain, always)
+    }
+
+    pub(super) fn append_retaining(
+        &mut self,
+        message: &Arc<Message>,
+        retain: bool,
+        always: bool,
+    ) -> Option<Append> {
+        let topic = MountedMessage::of(message).tenant_topic();
+        let log = self.may_log(topic, message.qos)
+            && (self.wants_log(topic) || (message.retain || always) && self.wants_live(topic));
+        (log || retain || always).then(|| Append {
+            message: Arc::clone(message),
+            partition: EMBEDDED,
+            log,
+            retain,
+            spill: None,
+        })
     }
 
     /// Whether the session's client was redirected to another node and its will is still held back.
