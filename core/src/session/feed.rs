@@ -54,11 +54,7 @@ pub(crate) struct Queued {
 /// A receiver's queue and its read position in the log.
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
-    pending: Sparse<VecDeque<Queued>>,
-    pending_bytes: usize,
-    /// Number of QoS 0 messages in `pending`. Live QoS 0 messages must not overtake them.
-    pending_qos0: u32,
-    qos0_backlog: Added<Qos0Backlog>,
+    queue: Sparse<Queue>,
     /// The receiver reads from the log. Live logged messages are skipped, and unlogged ones are spilled to
     /// the log.
     behind: bool,
@@ -69,6 +65,39 @@ pub(crate) struct Feed {
     /// so this may be ahead of the shard's head.
     offered: Sparse<Option<(Partition, Seq)>>,
     lag: Sparse<Lag>,
+}
+
+/// The queued messages and their totals.
+#[derive(Debug, Default)]
+struct Queue {
+    messages: VecDeque<Queued>,
+    bytes: usize,
+    /// Number of QoS 0 messages. Live QoS 0 messages must not overtake them.
+    qos0: u32,
+    qos0_backlog: Added<Qos0Backlog>,
+}
+
+impl Empty for Queue {
+    const EMPTY: &'static Queue =
+        &Queue { messages: VecDeque::new(), bytes: 0, qos0: 0, qos0_backlog: Added::new(Qos0Backlog::NONE) };
+}
+
+impl Queue {
+    /// Adds a message to the totals.
+    #[inline]
+    fn count(&mut self, queued: &Queued) {
+        self.bytes += queued.message.size();
+        self.qos0 += u32::from(queued.qos == QoS::AtMostOnce);
+        self.qos0_backlog.add(queued);
+    }
+
+    fn recount(&mut self) {
+        let messages = core::mem::take(self).messages;
+        for queued in &messages {
+            self.count(queued);
+        }
+        self.messages = messages;
+    }
 }
 
 /// The state that a receiver needs only once it has fallen behind.
@@ -98,7 +127,8 @@ impl Empty for Lag {
 }
 
 crate::field::fields! {
-    Feed { pending, pending_bytes, pending_qos0, qos0_backlog, behind, read_pos, offered, lag }
+    Feed { queue, behind, read_pos, offered, lag }
+    Queue { messages, bytes, qos0, qos0_backlog }
     Lag { due, overflows_from, reading, spills, waits, left_qos0 }
 }
 
@@ -114,11 +144,11 @@ impl Feed {
     }
 
     pub fn pending(&self) -> &VecDeque<Queued> {
-        &self.pending
+        &self.queue.messages
     }
 
-    pub const fn pending_bytes(&self) -> usize {
-        self.pending_bytes
+    pub fn pending_bytes(&self) -> usize {
+        self.queue.bytes
     }
 
     pub const fn is_behind(&self) -> bool {
@@ -129,55 +159,45 @@ impl Feed {
         &self.read_pos
     }
 
-    pub const fn has_qos0(&self) -> bool {
-        self.pending_qos0 > 0
+    pub fn has_qos0(&self) -> bool {
+        self.queue.qos0 > 0
     }
 
     /// Keeps only the queued messages that `keep` selects. Returns the number removed.
     pub fn retain(&mut self, keep: impl FnMut(&Queued) -> bool) -> usize {
-        let before = self.pending.len();
-        if let Some(pending) = self.pending.if_allocated() {
-            pending.retain(keep);
-        }
-        self.recount();
-        before - self.pending.len()
+        let Some(queue) = self.queue.if_allocated() else { return 0 };
+        let before = queue.messages.len();
+        queue.messages.retain(keep);
+        queue.recount();
+        before - queue.messages.len()
     }
 
     /// Replaces the queued messages that the erasures cover with blanks.
     pub fn erase(&mut self, erasures: &[Erasure]) {
-        for queued in self.pending.if_allocated().into_iter().flatten() {
+        let Some(queue) = self.queue.if_allocated() else { return };
+        for queued in &mut queue.messages {
             erase(erasures, &mut queued.message);
         }
-        self.recount();
-    }
-
-    fn recount(&mut self) {
-        self.pending_bytes = self.pending.iter().map(|q| q.message.size()).sum();
-        self.pending_qos0 = self.pending.iter().filter(|q| q.qos == QoS::AtMostOnce).count() as u32;
-        *self.qos0_backlog = Qos0Backlog::default();
-        for queued in self.pending.iter() {
-            self.qos0_backlog.add(queued);
-        }
+        queue.recount();
     }
 
     /// Queues a message that a group member returned: a logged one in log order, any other at the front.
     pub fn put_back(&mut self, queued: Queued) {
-        self.pending_bytes += queued.message.size();
-        self.pending_qos0 += u32::from(queued.qos == QoS::AtMostOnce);
-        self.qos0_backlog.add(&queued);
+        self.queue.count(&queued);
         let at = match (queued.source, queued.pos) {
             (Source::Log, Some((partition, seq))) => self
-                .pending
+                .queue
+                .messages
                 .iter()
                 .position(|q| {
                     q.pos.is_some_and(|(p, s)| {
                         s > seq && (p == partition || q.message.topic() == queued.message.topic())
                     })
                 })
-                .unwrap_or(self.pending.len()),
+                .unwrap_or(self.queue.messages.len()),
             _ => 0,
         };
-        self.pending.insert(at, queued);
+        self.queue.messages.insert(at, queued);
     }
 
     /// Records that the logged message at `pos` was offered live.
@@ -230,37 +250,37 @@ impl Feed {
     }
 
     pub fn push(&mut self, queued: Queued) {
-        self.pending_bytes += queued.message.size();
-        self.pending_qos0 += u32::from(queued.qos == QoS::AtMostOnce);
-        self.qos0_backlog.add(&queued);
-        self.pending.push_back(queued);
+        self.queue.count(&queued);
+        self.queue.messages.push_back(queued);
     }
 
     pub fn push_front(&mut self, queued: Queued) {
-        self.pending_bytes += queued.message.size();
-        self.pending_qos0 += u32::from(queued.qos == QoS::AtMostOnce);
-        self.qos0_backlog.add(&queued);
-        self.pending.push_front(queued);
+        self.queue.count(&queued);
+        self.queue.messages.push_front(queued);
     }
 
     pub fn pop(&mut self) -> Option<Queued> {
-        let queued = self.pending.if_allocated()?.pop_front()?;
-        self.pending_bytes -= queued.message.size();
-        self.pending_qos0 -= u32::from(queued.qos == QoS::AtMostOnce);
-        self.qos0_backlog.remove(&queued);
-        if self.pending.is_empty() && self.pending.capacity() > MAX_IDLE_CAPACITY {
-            self.pending = Sparse::default();
+        let queue = self.queue.if_allocated()?;
+        let queued = queue.messages.pop_front()?;
+        queue.bytes -= queued.message.size();
+        queue.qos0 -= u32::from(queued.qos == QoS::AtMostOnce);
+        queue.qos0_backlog.remove(&queued);
+        if queue.messages.is_empty() && queue.messages.capacity() > MAX_IDLE_CAPACITY {
+            self.queue = Sparse::default();
         }
         Some(queued)
     }
 
     pub fn qos0_backlog(&self) -> Qos0Backlog {
-        *self.qos0_backlog
+        *self.queue.qos0_backlog
     }
 
     /// The messages and bytes in the queue, apart from the QoS 0 backlog.
     pub fn load(&self) -> (usize, usize) {
-        (self.pending.len() - self.qos0_backlog.messages(), self.pending_bytes - self.qos0_backlog.bytes())
+        (
+            self.queue.messages.len() - self.queue.qos0_backlog.messages(),
+            self.queue.bytes - self.queue.qos0_backlog.bytes(),
+        )
     }
 
     /// Whether the [load](Feed::load) has reached either limit.
@@ -276,18 +296,18 @@ impl Feed {
 
     /// Whether the queue has reached either limit.
     pub fn is_full(&self, max_messages: usize, max_bytes: usize) -> bool {
-        self.pending.len() >= max_messages || self.pending_bytes >= max_bytes
+        self.queue.messages.len() >= max_messages || self.queue.bytes >= max_bytes
     }
 
     /// Whether a live message is new to the receiver, and no other waits before it.
     pub fn is_next(&self, pos: (Partition, Seq)) -> bool {
         let (partition, seq) = pos;
-        !self.behind && self.pending.is_empty() && !self.read_pos.covers(partition, seq)
+        !self.behind && self.queue.messages.is_empty() && !self.read_pos.covers(partition, seq)
     }
 
     /// Whether the receiver is live and has no logged message queued.
     pub fn is_idle(&self) -> bool {
-        !self.behind && !self.pending.iter().any(|q| q.source == Source::Log)
+        !self.behind && !self.queue.messages.iter().any(|q| q.source == Source::Log)
     }
 
     /// The position up to which the log was offered to this receiver. `head` is that position for all
@@ -389,16 +409,15 @@ impl Feed {
     pub fn rewind(&mut self, head: &Position) -> u64 {
         let mut lost = 0;
         let mut at = self.offered_up_to(head);
-        let mut kept = Sparse::<VecDeque<Queued>>::default();
-        for queued in self.pending.if_allocated().map(core::mem::take).unwrap_or_default() {
+        let messages = self.queue.if_allocated().map(core::mem::take).unwrap_or_default().messages;
+        self.queue = Sparse::default();
+        for queued in messages {
             match (queued.source, queued.pos) {
                 (Source::Log, Some((partition, seq))) => at.lower(partition, Seq(seq.0.saturating_sub(1))),
                 (Source::Retained { .. }, _) => lost += u64::from(queued.qos == QoS::AtMostOnce),
-                (Source::Log | Source::Live | Source::Group { .. }, _) => kept.push_back(queued),
+                (Source::Log | Source::Live | Source::Group { .. }, _) => self.push(queued),
             }
         }
-        self.pending = kept;
-        self.recount();
         self.behind = true;
         self.read_pos = at;
         lost
@@ -415,15 +434,15 @@ impl Feed {
     /// because they would overtake the logged ones.
     pub(super) fn return_to_log(&mut self, head: &Position) {
         let is_logged = |queued: &Queued| queued.source == Source::Log && queued.pos.is_some();
-        let last = match self.pending.back().and_then(|queued| queued.pos) {
-            Some(last) if self.pending.iter().all(is_logged) => last,
+        let last = match self.queue.messages.back().and_then(|queued| queued.pos) {
+            Some(last) if self.queue.messages.iter().all(is_logged) => last,
             _ => return self.fall_behind(head),
         };
         if self.lag.due.is_none() {
             // It may have been offered ahead of the shard's head.
             self.leave_to_log(last);
         }
-        for queued in self.pending.iter().filter(|queued| queued.qos == QoS::AtMostOnce) {
+        for queued in self.queue.messages.iter().filter(|queued| queued.qos == QoS::AtMostOnce) {
             self.lag.left_qos0 |= bit_of(queued.message.topic());
         }
         self.cancel_read();
@@ -433,7 +452,7 @@ impl Feed {
     /// The position up to which the receiver needs nothing from the log, ignoring its in-flight messages.
     pub fn floor(&self, head: &Position) -> Position {
         let mut at = self.offered_up_to(head);
-        for queued in self.pending.iter() {
+        for queued in self.pending() {
             if let (Source::Log, Some((partition, seq))) = (queued.source, queued.pos) {
                 at.lower(partition, Seq(seq.0.saturating_sub(1)));
             }
@@ -443,6 +462,6 @@ impl Feed {
 
     /// The size of the parts that are allocated on first use, without their contents.
     pub fn boxed_bytes(&self) -> usize {
-        self.pending.boxed_bytes() + self.offered.boxed_bytes() + self.lag.boxed_bytes()
+        self.queue.boxed_bytes() + self.offered.boxed_bytes() + self.lag.boxed_bytes()
     }
 }

@@ -206,7 +206,7 @@ mod tests {
         // An idle client holds one of each; a fan-out reads one `Sub` per delivery.
         assert_eq!(size_of::<Sub>(), 16);
         assert!(size_of::<Conn>() <= 320, "Conn is {} bytes", size_of::<Conn>());
-        assert!(size_of::<Session>() <= 336, "Session is {} bytes", size_of::<Session>());
+        assert!(size_of::<Session>() <= 320, "Session is {} bytes", size_of::<Session>());
         assert!(size_of::<Inflight>() <= 112, "Inflight is {} bytes", size_of::<Inflight>());
     }
 }

@@ -17,6 +17,8 @@ pub(crate) struct Qos0Backlog {
 crate::field::fields! { Qos0Backlog { messages, bytes } }
 
 impl Qos0Backlog {
+    pub const NONE: Qos0Backlog = Qos0Backlog { messages: 0, bytes: 0 };
+
     pub fn includes(queued: &Queued) -> bool {
         queued.qos == QoS::AtMostOnce && queued.source == Source::Live
     }
