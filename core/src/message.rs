@@ -107,7 +107,15 @@ impl Message {
     #[must_use]
     pub fn topic(&self) -> &str {
         // The bytes came from a `&str`, so they are valid UTF-8 and the fallback is unreachable.
-        core::str::from_utf8(&self.body[..self.topic_len as usize]).unwrap_or_default()
+        core::str::from_utf8(self.topic_bytes()).unwrap_or_default()
+    }
+
+    /// Like [`Message::topic`], without the cost of checking UTF-8.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn topic_bytes(&self) -> &[u8] {
+        &self.body[..self.topic_len as usize]
     }
 
     /// Forwardable MQTT 5 properties, raw and validated.
@@ -152,6 +160,7 @@ impl Message {
     }
 
     /// Total bytes of topic, origin, properties and payload.
+    #[inline]
     #[must_use]
     pub fn stored_size(&self) -> usize {
         self.body.len()

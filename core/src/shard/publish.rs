@@ -417,7 +417,7 @@ impl Shard {
         if !log && !parts.retain && parts.qos > QoS::AtMostOnce {
             self.cx.activity.count_unrouted(parts.tenant);
         }
-        let mut writes = Vec::with_capacity(2);
+        let mut writes = Vec::with_capacity(if durable_id || self.cx.is_clustered() { 2 } else { 1 });
         let mut append = Append {
             message: parts.to_shared(),
             partition: EMBEDDED,

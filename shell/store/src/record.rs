@@ -206,7 +206,7 @@ impl<'a> GroupWriter<'a> {
         }
         let out = &mut *self.out;
         out.extend_from_slice(&[APPEND, flags, message.kind, tenant.len() as u8]);
-        out.extend_from_slice(&(message.topic().len() as u16).to_le_bytes());
+        out.extend_from_slice(&(message.topic_bytes().len() as u16).to_le_bytes());
         out.extend_from_slice(&(message.stored_props().len() as u32).to_le_bytes());
         out.extend_from_slice(&message.publisher.0.to_le_bytes());
         if let Some(at) = message.expires {
@@ -219,7 +219,7 @@ impl<'a> GroupWriter<'a> {
             }
         }
         out.extend_from_slice(tenant.as_bytes());
-        out.extend_from_slice(message.topic().as_bytes());
+        out.extend_from_slice(message.topic_bytes());
         out.extend_from_slice(message.stored_props());
         out.extend_from_slice(message.payload());
         self.end_record(at)
