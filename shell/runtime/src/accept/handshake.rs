@@ -289,7 +289,7 @@ impl Handshaker {
                     return Some((Reason::SERVER_BUSY, OVER_SHARE));
                 }
                 let tenants = authenticator.tenants();
-                let is_only_tenant = tenants.ids().nth(1).is_none();
+                let is_only_tenant = tenants.numbers() == 1 || tenants.ids().nth(1).is_none();
                 pending.admitted.charge(tenants.name(identity.tenant)?, is_only_tenant).err()?;
                 authenticator.record_overload(identity, client_id, CONNECTION_SHARE_USED, clock.now());
                 Some((Reason::QUOTA_EXCEEDED, CONNECTION_SHARE_USED))
