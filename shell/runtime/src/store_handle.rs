@@ -86,6 +86,22 @@ impl StoreHandle {
         }
     }
 
+    /// Like [`Self::commit`] for each. Returns those that were refused.
+    pub(crate) fn commit_all(
+        &self,
+        shard: ShardIx,
+        commits: impl Iterator<Item = (OpId, Vec<Write>, Durability)>,
+    ) -> Vec<(OpId, Refusal)> {
+        match self {
+            StoreHandle::Own(store) => store.commit_all(shard, commits),
+            StoreHandle::Shared(store) => commits
+                .filter_map(|(op, writes, class)| {
+                    store.commit(shard, op, writes, class).err().map(|refusal| (op, refusal))
+                })
+                .collect(),
+        }
+    }
+
     /// Queues a read. The result is delivered to the sink of `shard`, tagged with `op`.
     ///
     /// # Errors

@@ -85,6 +85,19 @@ impl StoreClient {
         self.shared.queue.push(CommitRequest { shard, op, writes, condition: None, class, bytes })
     }
 
+    /// Like [`StoreClient::commit`] for each, but the writer gets them together. Returns those that were refused.
+    #[doc(hidden)]
+    pub fn commit_all(
+        &self,
+        shard: ShardIx,
+        commits: impl Iterator<Item = (OpId, Vec<Write>, Durability)>,
+    ) -> Vec<(OpId, Refusal)> {
+        self.shared.queue.push_all(commits.map(|(op, writes, class)| {
+            let bytes = bytes_of(&writes);
+            CommitRequest { shard, op, writes, condition: None, class, bytes }
+        }))
+    }
+
     /// Like [`StoreClient::commit`], for a retained update that conflicts if its topic has got another after `since`.
     #[doc(hidden)]
     pub fn retain_unless_updated(

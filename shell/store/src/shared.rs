@@ -206,7 +206,30 @@ impl Queue {
     /// # Errors
     /// `Full` if a limit would be exceeded, although an empty queue accepts any commit. `Unavailable` after shutdown.
     pub fn push(&self, commit: CommitRequest) -> Result<(), Refusal> {
+        self.push_all(std::iter::once(commit)).pop().map_or(Ok(()), |(_, refusal)| Err(refusal))
+    }
+
+    /// Like [`Queue::push`] for each commit, with one lock and at most one wakeup. Returns those that were refused.
+    pub(super) fn push_all(&self, commits: impl Iterator<Item = CommitRequest>) -> Vec<(OpId, Refusal)> {
+        let mut refused = Vec::new();
         let mut state = lock(&self.state);
+        for commit in commits {
+            let op = commit.op;
+            if let Err(refusal) = self.enqueue(&mut state, commit) {
+                refused.push((op, refusal));
+            }
+        }
+        self.update_pressure(&state);
+        let wake = std::mem::take(&mut state.sleeping);
+        drop(state);
+        if wake {
+            self.condvar.notify_one();
+        }
+        refused
+    }
+
+    #[inline]
+    fn enqueue(&self, state: &mut QueueState, commit: CommitRequest) -> Result<(), Refusal> {
         if state.closed {
             return Err(Refusal::Unavailable);
         }
@@ -216,13 +239,7 @@ impl Queue {
         }
         state.commits += 1;
         state.bytes += commit.bytes;
-        self.update_pressure(&state);
         state.requests.push_back(Request::Commit(commit));
-        let wake = std::mem::take(&mut state.sleeping);
-        drop(state);
-        if wake {
-            self.condvar.notify_one();
-        }
         Ok(())
     }
 

@@ -8,10 +8,23 @@ use mast_core::ids::OpId;
 use mast_core::shard::event::{DriverRequest, Event};
 use mast_core::shard::input::{Effect, Input, LogEvent};
 use mast_core::shard::owner_checks::OwnerStatus;
-use mast_core::store::port::{CommitResult, Read, ReadResult};
+use mast_core::store::port::{CommitResult, Durability, Read, ReadResult, Write};
 use mast_core::time::Now;
 use mast_mailbox::ShardMessage;
 use mast_net::auth::refused::{Attempt, RefusalReason};
+use std::iter;
+use std::vec::Drain;
+
+/// Takes the next effect if it is a commit.
+fn next_commit(effects: &mut Drain<'_, Effect>) -> Option<(OpId, Vec<Write>, Durability)> {
+    if matches!(effects.as_slice(), [Effect::Commit { .. }, ..])
+        && let Some(Effect::Commit { op, writes, class }) = effects.next()
+    {
+        Some((op, writes, class))
+    } else {
+        None
+    }
+}
 
 impl Driver {
     /// Executes one poll's output.
@@ -39,9 +52,11 @@ impl Driver {
             return;
         }
         let mut effects = std::mem::take(&mut self.outbox.effects);
-        for effect in effects.drain(..) {
-            self.effect(effect);
+        let mut rest = effects.drain(..);
+        while let Some(effect) = rest.next() {
+            self.effect(effect, &mut rest);
         }
+        drop(rest);
         self.outbox.effects = effects;
         // The flusher task sends the messages for other shards and nodes.
         if !self.bus_batch.is_empty() || self.outgoing.iter().any(|mail| !mail.is_empty()) {
@@ -77,7 +92,8 @@ impl Driver {
         }
     }
 
-    fn effect(&mut self, effect: Effect) {
+    /// A commit also takes the commits that follow it directly from `rest`.
+    fn effect(&mut self, effect: Effect, rest: &mut Drain<'_, Effect>) {
         match effect {
             Effect::Close { conn, flush } => self.close(conn, flush),
             Effect::Pause { conn } => {
@@ -117,7 +133,8 @@ impl Driver {
             Effect::Commit { op, writes, class } => {
                 // Earlier messages to other shards must arrive before the store announces this commit.
                 self.send_to_shards();
-                if let Err(refusal) = self.store.commit(self.setup.shard, op, writes, class) {
+                let commits = iter::once((op, writes, class)).chain(iter::from_fn(|| next_commit(rest)));
+                for (op, refusal) in self.store.commit_all(self.setup.shard, commits) {
                     let refused = CommitResult::Refused(refusal);
                     let now = self.now();
                     self.shard.handle(now, Input::CommitDone { op, result: refused });
