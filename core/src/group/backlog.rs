@@ -200,8 +200,9 @@ impl Group {
         Some(self.drop_waiting(cx, Drop::Purged))
     }
 
-    /// Counts the backlog of a group that is ending. The rest of a replay stays in its history.
-    pub(super) fn count_discarded(&self, cx: &mut Context, id: (u32, u32)) {
+    /// Counts the backlog of a group that is ending. The rest of a replay or rewind stays in its history.
+    pub(super) fn count_discarded(&mut self, cx: &mut Context, id: (u32, u32)) {
+        self.finish_rewinds();
         let purpose = if self.was_declared {
             note_discarded(cx, self.tenant, &self.name, self.waiting());
             GroupRead::Discarded(self.tenant, self.name.clone())
@@ -213,6 +214,18 @@ impl Group {
         };
         if self.feed.is_behind() && cx.serves(self.tenant) {
             cx.read(Op::GroupRead { id, purpose }, self.measurement(&cx.clients, Measurement::Purge));
+        }
+    }
+
+    /// Cancels a restored group's rewind if its stream is deleted, because it would take its backlog from that history.
+    pub(super) fn cancel_orphaned_rewind(&mut self, cx: &mut Context) {
+        let is_repeating = self.feed.is_behind() && self.rewinds.is_repeating(self.feed.read_pos());
+        let has_stream = cx.options.is_in_stream(self.tenant, &self.filter);
+        if is_repeating && !has_stream && self.is_declared() && self.uid.is_of_restored_group() {
+            self.finish_rewinds();
+            self.rewinds.forget_history();
+            self.moved = true;
+            cx.arm_flush();
         }
     }
 
@@ -250,7 +263,7 @@ impl Group {
         for member in &mut self.members {
             member.holds.retain(|at| !end.covers(at.0, at.1) || active.binary_search(at).is_ok());
         }
-        self.rewinds.add(end, since, head);
+        self.rewinds.add(found, end, since, head);
         self.feed.rewind_to(head, found);
         self.finished = Finished { unfinished, ..Finished::default() };
         self.assigned = Default::default();

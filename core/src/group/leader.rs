@@ -365,7 +365,8 @@ impl Groups {
     pub(super) fn end(&mut self, cx: &mut Context, quotas: &Quotas, id: (u32, u32), record: bool) {
         self.release_joins(cx, id);
         let mut changes: Vec<_> = self.refresh_durable(cx, id).into_iter().collect();
-        let Some(group) = self.slab.remove(id.0, id.1).debug_expect("the caller has found the group") else {
+        let Some(mut group) = self.slab.remove(id.0, id.1).debug_expect("the caller has found the group")
+        else {
             return;
         };
         if record {

@@ -21,6 +21,7 @@ use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
 use mast_core::store::position::Seq;
 use mast_core::tenant::registry::check_name;
+use mast_core::time::Wall;
 use mast_nats::cluster_record::{ORIGIN, ORIGIN_FIELDS};
 use mast_runtime::backup::file::{FileError, Frame, Manifest, Reader, Totals};
 use mast_runtime::backup::history_gaps::HistoryGaps;
@@ -342,6 +343,13 @@ impl Backup {
         objects.into_iter().try_for_each(|object| target.loader.write(put(object)))
     }
 
+    /// The time at which a stream's history begins once it is restored.
+    fn complete_since(&self, stream: &StreamObject) -> Wall {
+        let mut restored = stream.clone();
+        self.gaps.mark(&mut restored, mast_base::clock::Clock::wall());
+        restored.policy(Wall(0)).complete_since
+    }
+
     fn write_tenants(
         &self,
         plan: &Plan,
@@ -360,6 +368,8 @@ impl Backup {
                 for stream in own {
                     sessions.add_stream(&stream.filter);
                     sessions.start_replays_after(&stream.filter, &stream.history_start());
+                    let since = self.complete_since(stream);
+                    sessions.add_history_start(&stream.filter, stream.history_start(), since);
                 }
                 target.loader.begin_tenant(
                     tenant,

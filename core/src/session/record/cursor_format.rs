@@ -1,12 +1,16 @@
 //! The format that the cursors of sessions and groups share.
 //!
-//! Its one list of replays also holds two other things, in entries that earlier releases ignore:
+//! Its one list of replays also holds other things, in entries that earlier releases ignore:
 //!
 //! | Entry | `filter` | `number` | `fence` |
 //! | --- | --- | --- | --- |
 //! | A session's progress in a history | The filter | 0, which no replay has | The received position |
 //! | A group's rewind | `rewind` | The time to repeat from | The end of the repetition |
+//! | The start of a group's rewinds | `head` | 1 | That start |
+//! | A group's last restored message that its history lacks | `head` | 2 | That message |
 //! | The end of the log at a group's latest rewind | `head` | 0 | That end |
+//!
+//! Release 0.1.3 takes an entry with any other name for a rewind, and uses only the last `head`.
 //!
 //! A group's `owner` is its restored ID or 0, and `released` marks the deliveries that a member has started.
 
@@ -15,7 +19,7 @@ use super::{FORMAT, FORMAT_PARTITIONS, FORMAT_REPLAYS, filter_or_cursor_format};
 use crate::ids::SessionUid;
 use crate::message::QoS;
 use crate::raw::{In, Out};
-use crate::session::rewinds::Rewinds;
+use crate::session::rewinds::{RewindParts, Rewinds};
 use crate::store::position::{Partition, Position, Seq};
 use crate::time::Wall;
 use alloc::boxed::Box;
@@ -24,7 +28,10 @@ use bytes::Bytes;
 
 const HISTORY_NUMBER: u64 = 0;
 const REWIND: &str = "rewind";
-const REWIND_HEAD: &str = "head";
+const REWIND_BOUND: &str = "head";
+const BOUND_HEAD: u64 = 0;
+const BOUND_START: u64 = 1;
+const BOUND_SOLE_COPIES: u64 = 2;
 
 struct RawCursor {
     owner: SessionUid,
@@ -85,23 +92,30 @@ impl GroupCursor {
             sub_ids: Vec::new(),
             name: None,
         }));
-        let (ranges, head) = self.rewinds.parts();
+        let RewindParts { ranges, head, start, sole_copies } = self.rewinds.parts();
         let mut replays = Vec::from_iter(ranges.iter().map(|(end, since)| list_entry(REWIND, since.0, end)));
+        for (number, position) in [(BOUND_START, start), (BOUND_SOLE_COPIES, sole_copies)] {
+            if position != Position::start() {
+                replays.push(list_entry(REWIND_BOUND, number, &position));
+            }
+        }
         if !replays.is_empty() {
-            replays.push(list_entry(REWIND_HEAD, 0, head));
+            replays.push(list_entry(REWIND_BOUND, BOUND_HEAD, &head));
         }
         let owner = self.restored_uid.unwrap_or(SessionUid(0));
         RawCursor { owner, base: self.base.clone(), stamp: 0, inflight, replays_upto: 0, replays }
     }
 
     fn from_raw(raw: RawCursor) -> GroupCursor {
-        let mut ranges = Vec::new();
-        let mut head = Position::start();
+        let mut parts = RewindParts::default();
         for entry in raw.replays {
             let position = entry.fence.unwrap_or_default();
-            match &*entry.filter {
-                REWIND_HEAD => head = position,
-                _ => ranges.push((position, Wall(entry.number))),
+            match (&*entry.filter, entry.number) {
+                (REWIND, since) => parts.ranges.push((position, Wall(since))),
+                (REWIND_BOUND, BOUND_HEAD) => parts.head = position,
+                (REWIND_BOUND, BOUND_START) => parts.start = position,
+                (REWIND_BOUND, BOUND_SOLE_COPIES) => parts.sole_copies = position,
+                _ => {}
             }
         }
         let unfinished = raw.inflight.iter().map(|&StoredInflight { pos, qos, retain, released, .. }| {
@@ -111,7 +125,7 @@ impl GroupCursor {
             restored_uid: (raw.owner != SessionUid(0)).then_some(raw.owner),
             base: raw.base,
             unfinished: unfinished.collect(),
-            rewinds: Rewinds::from_parts(ranges, head),
+            rewinds: Rewinds::from_parts(parts),
         }
     }
 }
