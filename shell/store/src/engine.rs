@@ -22,6 +22,7 @@ use mast_core::store::port::{
     Append, CommitResult, Committed, CommittedEntry, Durability, Expect, Refusal, Write,
 };
 use mast_core::store::position::{Partition, Seq};
+use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
 use std::collections::VecDeque;
 use std::io;
@@ -96,9 +97,14 @@ impl Engine {
     pub fn turn(&mut self, requests: &mut VecDeque<Request>) {
         self.batch.first = self.journal.next;
         self.wall = (self.shared.options.clock)();
+        // A tenant is registered before its first commit is queued, so one load serves all requests.
+        let registry = self.shared.registry.load_full();
+        let expected = requests.len().min(MAX_BATCH_COMMITS);
+        self.batch.results.reserve(expected);
+        self.batch.appends.reserve(expected);
         for request in requests.drain(..) {
             match request {
-                Request::Commit(commit) => self.commit(commit),
+                Request::Commit(commit) => self.commit(commit, &registry),
                 // A send fails only if the requester has stopped, and then the response is not needed.
                 Request::Changes(reply) => drop(reply.send(self.take_changes())),
                 Request::Move { from, records, reply } => drop(reply.send(self.move_records(from, &records))),
@@ -122,14 +128,14 @@ impl Engine {
         keys
     }
 
-    fn commit(&mut self, commit: CommitRequest) {
+    fn commit(&mut self, commit: CommitRequest, registry: &Registry) {
         let staged = self.batch.appends.iter().map(|staged| &staged.append);
         if let Some(condition) = &commit.condition
-            && !condition.holds(&self.shared.registry.load(), &self.changes, staged)
+            && !condition.holds(registry, &self.changes, staged)
         {
             return self.refuse(&commit, Refusal::Conflict { part: 0, current: None });
         }
-        let size = match self.admit(&commit) {
+        let size = match self.admit(&commit, registry) {
             Ok(size) => size,
             Err(refusal) => return self.refuse(&commit, refusal),
         };
@@ -144,7 +150,7 @@ impl Engine {
                 return self.refuse(&commit, refusal);
             }
         }
-        self.stage(commit);
+        self.stage(commit, registry);
     }
 
     fn refuse(&mut self, commit: &CommitRequest, refusal: Refusal) {
@@ -158,7 +164,7 @@ impl Engine {
     }
 
     /// Returns the commit's size in the journal, or the reason to refuse it.
-    fn admit(&mut self, commit: &CommitRequest) -> Result<usize, Refusal> {
+    fn admit(&mut self, commit: &CommitRequest, registry: &Registry) -> Result<usize, Refusal> {
         if self.journal.failed {
             return Err(Refusal::Unavailable);
         }
@@ -168,7 +174,6 @@ impl Engine {
             size += match write {
                 Write::Append(append) => {
                     first_append = first_append.or(Some(append));
-                    let registry = self.shared.registry.load();
                     let tenant = registry.name(append.message.tenant).ok_or(Refusal::Unavailable)?;
                     append_len(tenant, &append.message, append.spill.as_deref())
                 }
@@ -238,7 +243,7 @@ impl Engine {
     }
 
     /// Checks the commit's conditions and, if they hold, encodes it into the journal's buffer.
-    fn stage(&mut self, commit: CommitRequest) {
+    fn stage(&mut self, commit: CommitRequest, registry: &Registry) {
         let CommitRequest { shard, op, writes, class, .. } = commit;
         let undo_len = self.batch.undo.len();
         let keys_len = self.batch.keys.len();
@@ -258,7 +263,6 @@ impl Engine {
             }
             match write {
                 Write::Append(append) => {
-                    let registry = self.shared.registry.load();
                     let tenant = registry.name(append.message.tenant).unwrap_or_default();
                     let spill = append.spill.as_deref();
                     let offset = group.append(tenant, &append.message, append.log, append.retain, spill);
