@@ -223,7 +223,7 @@ impl Group {
         let has_stream = cx.options.is_in_stream(self.tenant, &self.filter);
         if is_repeating && !has_stream && self.is_declared() && self.uid.is_of_restored_group() {
             self.finish_rewinds();
-            self.rewinds.forget_history();
+            self.rewinds.clear();
             self.moved = true;
             cx.arm_flush();
         }
@@ -263,7 +263,9 @@ impl Group {
         for member in &mut self.members {
             member.holds.retain(|at| !end.covers(at.0, at.1) || active.binary_search(at).is_ok());
         }
-        self.rewinds.add(found, end, since, head);
+        // A cluster may have edges that cannot read a cursor with a start.
+        let start = if cx.is_clustered() { Position::start() } else { found.clone() };
+        self.rewinds.add(&start, end, since, head);
         self.feed.rewind_to(head, found);
         self.finished = Finished { unfinished, ..Finished::default() };
         self.assigned = Default::default();

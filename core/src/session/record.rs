@@ -449,6 +449,16 @@ mod tests {
     }
 
     #[test]
+    fn a_groups_cursor_omits_empty_fields_and_skips_unknown_ones() {
+        let mut stored = GroupCursor::default().encode().to_vec();
+        assert_eq!(CursorRecord::decode(&stored), Some(CursorRecord::default()));
+        stored.extend([200, 0, 0, 0, 1]);
+        assert_eq!(GroupCursor::decode(&stored), None);
+        stored.push(7);
+        assert_eq!(GroupCursor::decode(&stored), Some(GroupCursor::default()));
+    }
+
+    #[test]
     fn subscriptions_and_cursors_stored_in_the_first_format_are_still_readable() {
         let mut filter = vec![1, 0, 0, 0, 0, 0, 0, 0, 7, 1, 0, 0, 0, 5, 0, 0];
         let read = RawFilter::decode(&filter).map(|raw| raw.of(SessionUid(7)));

@@ -7,6 +7,7 @@
 use crate::field::Added;
 use crate::history::is_since;
 use crate::message::Message;
+use crate::raw::{In, Out};
 use crate::store::position::{Position, Seq};
 use crate::time::Wall;
 use alloc::vec::Vec;
@@ -20,22 +21,45 @@ pub(crate) struct Rewinds {
     ranges: Vec<(Position, Wall)>,
     /// The end of the log at the latest rewind.
     head: Position,
-    /// The lowest position that the store has found for a rewind. The history before it is not read again.
-    start: Added<Position, 64>,
-    /// The history does not hold the copies up to here. This outlives the rewinds.
-    sole_copies: Added<Position, 65>,
+    kept: Added<KeptCopies, 64>,
 }
 
-// The number of ranges never reaches either marker.
-crate::field::fields! { Rewinds { start, sole_copies, ranges, head } }
+// The number of ranges never reaches the marker.
+crate::field::fields! { Rewinds { kept, ranges, head } }
 
-/// The fields of [`Rewinds`], for storage.
-#[derive(Default)]
-pub(crate) struct RewindParts {
-    pub ranges: Vec<(Position, Wall)>,
-    pub head: Position,
-    pub start: Position,
-    pub sole_copies: Position,
+/// The copies that a rewind must not skip, because it does not read their messages from the history.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct KeptCopies {
+    /// The lowest position that the store has found for a rewind. The history before it is not read again.
+    start: Position,
+    /// The history does not hold the copies up to here. This outlives the rewinds.
+    sole: Position,
+}
+
+crate::field::fields! { KeptCopies { start, sole } }
+
+impl KeptCopies {
+    fn contains(&self, seq: Seq) -> bool {
+        self.start.covers(seq.partition(), seq) || self.sole.covers(seq.partition(), seq)
+    }
+
+    /// `None` if there is nothing to store.
+    pub fn encode(&self) -> Option<Vec<u8>> {
+        if *self == KeptCopies::default() {
+            return None;
+        }
+        let mut out = Out::default();
+        out.position(&self.start);
+        out.position(&self.sole);
+        Some(out.0)
+    }
+
+    pub fn decode(raw: &[u8]) -> Option<KeptCopies> {
+        let mut input = In(raw);
+        let start = input.position()?;
+        let sole = input.position()?;
+        input.end(KeptCopies { start, sole })
+    }
 }
 
 impl Rewinds {
@@ -46,9 +70,9 @@ impl Rewinds {
     /// Adds a rewind to `since`, which the store has found at `start`, by a group that has delivered everything up to `end`.
     pub fn add(&mut self, start: &Position, mut end: Position, mut since: Wall, head: &Position) {
         if self.is_empty() {
-            self.start = Added::new(start.clone());
+            self.kept.start.clone_from(start);
         } else {
-            self.start.lower_to(start);
+            self.kept.start.lower_to(start);
         }
         if let Some((_, last)) = self.ranges.get(MAX_REWINDS - 1) {
             since = since.min(*last);
@@ -73,30 +97,30 @@ impl Rewinds {
     /// Forgets the rewinds once the group needs nothing that precedes them.
     pub fn advance(&mut self, floor: &Position) {
         if floor.covers_all(&self.head) {
-            let sole_copies = core::mem::take(&mut self.sole_copies);
-            *self = Rewinds { sole_copies, ..Rewinds::default() };
+            self.clear();
         }
+    }
+
+    pub fn clear(&mut self) {
+        self.ranges.clear();
+        self.head = Position::start();
+        self.kept.start = Position::start();
     }
 
     /// Notes that the history holds neither this copy nor the earlier ones.
     pub fn add_sole_copy(&mut self, seq: Seq) {
-        self.sole_copies.raise(seq.partition(), seq);
-    }
-
-    /// Notes that the history is deleted, so that no copy is skipped.
-    pub fn forget_history(&mut self) {
-        self.sole_copies.raise_to(&self.head);
+        self.kept.sole.raise(seq.partition(), seq);
     }
 
     pub fn is_sole_copy(&self, seq: Seq) -> bool {
-        self.sole_copies.covers(seq.partition(), seq)
+        self.kept.sole.covers(seq.partition(), seq)
     }
 
     /// Whether the group skips a message. One that was in flight during the rewind is *unfinished*, and owed however old it is.
     pub fn skip(&self, seq: Seq, message: &Message, is_copy: bool, is_unfinished: bool) -> bool {
-        let is_out_of_reach = is_copy && (self.is_sole_copy(seq) || self.start.covers(seq.partition(), seq));
+        let is_kept = is_copy && self.kept.contains(seq);
         self.ranges.iter().any(|(end, since)| {
-            if is_since(message, *since) && !is_out_of_reach {
+            if is_since(message, *since) && !is_kept {
                 is_copy && self.head.covers(seq.partition(), seq)
             } else {
                 !is_unfinished && end.covers(seq.partition(), seq)
@@ -104,17 +128,20 @@ impl Rewinds {
         })
     }
 
-    pub fn parts(&self) -> RewindParts {
-        RewindParts {
-            ranges: self.ranges.clone(),
-            head: self.head.clone(),
-            start: Position::clone(&self.start),
-            sole_copies: Position::clone(&self.sole_copies),
-        }
+    /// The ranges and the head, for storage.
+    pub fn parts(&self) -> (&[(Position, Wall)], &Position) {
+        (&self.ranges, &self.head)
     }
 
-    pub fn from_parts(parts: RewindParts) -> Rewinds {
-        let RewindParts { ranges, head, start, sole_copies } = parts;
-        Rewinds { ranges, head, start: Added::new(start), sole_copies: Added::new(sole_copies) }
+    pub(super) fn kept(&self) -> &KeptCopies {
+        &self.kept
+    }
+
+    pub(super) const fn from_parts(
+        ranges: Vec<(Position, Wall)>,
+        head: Position,
+        kept: KeptCopies,
+    ) -> Rewinds {
+        Rewinds { ranges, head, kept: Added::new(kept) }
     }
 }

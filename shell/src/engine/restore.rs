@@ -360,6 +360,7 @@ impl Backup {
         let mut reader = Reader::new(BufReader::new(&self.file))?;
         let (mut records, mut tenant) = (Records::default(), TenantId(u32::MAX));
         let offset = target.store.timeline().current().offset;
+        let has_cursor_fields = target.check_level(ORIGIN_FIELDS).is_ok();
         loop {
             let frame = reader.next(tenant)?.map(|frame| mast_runtime::backup::shifted(frame, -offset));
             if let Some(mut sessions) = records.follow(frame.as_ref())? {
@@ -368,8 +369,10 @@ impl Backup {
                 for stream in own {
                     sessions.add_stream(&stream.filter);
                     sessions.start_replays_after(&stream.filter, &stream.history_start());
-                    let since = self.complete_since(stream);
-                    sessions.add_history_start(&stream.filter, stream.history_start(), since);
+                    if has_cursor_fields {
+                        let since = self.complete_since(stream);
+                        sessions.add_history_start(&stream.filter, stream.history_start(), since);
+                    }
                 }
                 target.loader.begin_tenant(
                     tenant,

@@ -1,25 +1,25 @@
 //! The format that the cursors of sessions and groups share.
 //!
-//! Its one list of replays also holds other things, in entries that earlier releases ignore:
+//! Its one list of replays also holds two other things, in entries that earlier releases ignore:
 //!
 //! | Entry | `filter` | `number` | `fence` |
 //! | --- | --- | --- | --- |
 //! | A session's progress in a history | The filter | 0, which no replay has | The received position |
 //! | A group's rewind | `rewind` | The time to repeat from | The end of the repetition |
-//! | The start of a group's rewinds | `head` | 1 | That start |
-//! | A group's last restored message that its history lacks | `head` | 2 | That message |
 //! | The end of the log at a group's latest rewind | `head` | 0 | That end |
 //!
-//! Release 0.1.3 takes an entry with any other name for a rewind, and uses only the last `head`.
-//!
 //! A group's `owner` is its restored ID or 0, and `released` marks the deliveries that a member has started.
+//!
+//! A group's cursor can end with optional fields of the form `tag u8 | length u32 | value`. Readers skip unknown tags, but
+//! release 0.1.3 rejects any field, so a cluster needs level 6 for them.
 
 use super::{CursorRecord, GroupCursor, Stamp, StoredInflight, StoredReplay, UnfinishedDelivery};
 use super::{FORMAT, FORMAT_PARTITIONS, FORMAT_REPLAYS, filter_or_cursor_format};
+use crate::field::{Added, Field, Sink, Source};
 use crate::ids::SessionUid;
 use crate::message::QoS;
 use crate::raw::{In, Out};
-use crate::session::rewinds::{RewindParts, Rewinds};
+use crate::session::rewinds::{KeptCopies, Rewinds};
 use crate::store::position::{Partition, Position, Seq};
 use crate::time::Wall;
 use alloc::boxed::Box;
@@ -28,10 +28,8 @@ use bytes::Bytes;
 
 const HISTORY_NUMBER: u64 = 0;
 const REWIND: &str = "rewind";
-const REWIND_BOUND: &str = "head";
-const BOUND_HEAD: u64 = 0;
-const BOUND_START: u64 = 1;
-const BOUND_SOLE_COPIES: u64 = 2;
+const REWIND_HEAD: &str = "head";
+const TAG_KEPT_COPIES: u8 = 1;
 
 struct RawCursor {
     owner: SessionUid,
@@ -43,7 +41,34 @@ struct RawCursor {
 }
 
 crate::field::fields! { RawCursor { owner, base, stamp, inflight, replays_upto, replays } }
-crate::field::in_raw_form!(CursorRecord, GroupCursor);
+crate::field::in_raw_form!(CursorRecord);
+
+/// Like a [`RawCursor`]. The added field precedes the stamp, which is 0 for a group and so differs from the marker.
+impl Field for GroupCursor {
+    fn put(&self, out: &mut Sink) {
+        let RawCursor { owner, base, stamp, inflight, replays_upto, replays } = self.to_raw();
+        let kept: Added<KeptCopies> = Added::new(self.rewinds.kept().clone());
+        owner.put(out);
+        base.put(out);
+        kept.put(out);
+        stamp.put(out);
+        inflight.put(out);
+        replays_upto.put(out);
+        replays.put(out);
+    }
+
+    fn take(from: &mut Source<'_>) -> Option<GroupCursor> {
+        let owner = Field::take(from)?;
+        let base = Field::take(from)?;
+        let kept: Added<KeptCopies> = Field::take(from)?;
+        let stamp = Field::take(from)?;
+        let inflight = Field::take(from)?;
+        let replays_upto = Field::take(from)?;
+        let replays = Field::take(from)?;
+        let raw = RawCursor { owner, base, stamp, inflight, replays_upto, replays };
+        Some(GroupCursor::from_raw(raw, KeptCopies::clone(&kept)))
+    }
+}
 
 fn list_entry(name: &str, number: u64, position: &Position) -> StoredReplay {
     StoredReplay { filter: name.into(), number, fence: Some(position.clone()), after: "".into() }
@@ -51,11 +76,13 @@ fn list_entry(name: &str, number: u64, position: &Position) -> StoredReplay {
 
 impl CursorRecord {
     pub fn encode(&self) -> Bytes {
-        self.to_raw().encode()
+        Bytes::from(self.to_raw().encode().0)
     }
 
     pub fn decode(raw: &[u8]) -> Option<CursorRecord> {
-        RawCursor::decode(raw).map(CursorRecord::from_raw)
+        let mut input = In(raw);
+        let cursor = RawCursor::decode(&mut input)?;
+        input.end(CursorRecord::from_raw(cursor))
     }
 
     fn to_raw(&self) -> RawCursor {
@@ -74,11 +101,25 @@ impl CursorRecord {
 
 impl GroupCursor {
     pub fn encode(&self) -> Bytes {
-        self.to_raw().encode()
+        let mut out = self.to_raw().encode();
+        if let Some(value) = self.rewinds.kept().encode() {
+            out.u8(TAG_KEPT_COPIES);
+            out.bytes(&value);
+        }
+        Bytes::from(out.0)
     }
 
     pub fn decode(raw: &[u8]) -> Option<GroupCursor> {
-        RawCursor::decode(raw).map(GroupCursor::from_raw)
+        let mut input = In(raw);
+        let cursor = RawCursor::decode(&mut input)?;
+        let mut kept = KeptCopies::default();
+        while let Some(tag) = input.u8() {
+            let value = input.bytes()?;
+            if tag == TAG_KEPT_COPIES {
+                kept = KeptCopies::decode(value)?;
+            }
+        }
+        Some(GroupCursor::from_raw(cursor, kept))
     }
 
     fn to_raw(&self) -> RawCursor {
@@ -92,30 +133,23 @@ impl GroupCursor {
             sub_ids: Vec::new(),
             name: None,
         }));
-        let RewindParts { ranges, head, start, sole_copies } = self.rewinds.parts();
+        let (ranges, head) = self.rewinds.parts();
         let mut replays = Vec::from_iter(ranges.iter().map(|(end, since)| list_entry(REWIND, since.0, end)));
-        for (number, position) in [(BOUND_START, start), (BOUND_SOLE_COPIES, sole_copies)] {
-            if position != Position::start() {
-                replays.push(list_entry(REWIND_BOUND, number, &position));
-            }
-        }
         if !replays.is_empty() {
-            replays.push(list_entry(REWIND_BOUND, BOUND_HEAD, &head));
+            replays.push(list_entry(REWIND_HEAD, 0, head));
         }
         let owner = self.restored_uid.unwrap_or(SessionUid(0));
         RawCursor { owner, base: self.base.clone(), stamp: 0, inflight, replays_upto: 0, replays }
     }
 
-    fn from_raw(raw: RawCursor) -> GroupCursor {
-        let mut parts = RewindParts::default();
+    fn from_raw(raw: RawCursor, kept: KeptCopies) -> GroupCursor {
+        let mut ranges = Vec::new();
+        let mut head = Position::start();
         for entry in raw.replays {
             let position = entry.fence.unwrap_or_default();
-            match (&*entry.filter, entry.number) {
-                (REWIND, since) => parts.ranges.push((position, Wall(since))),
-                (REWIND_BOUND, BOUND_HEAD) => parts.head = position,
-                (REWIND_BOUND, BOUND_START) => parts.start = position,
-                (REWIND_BOUND, BOUND_SOLE_COPIES) => parts.sole_copies = position,
-                _ => {}
+            match &*entry.filter {
+                REWIND_HEAD => head = position,
+                _ => ranges.push((position, Wall(entry.number))),
             }
         }
         let unfinished = raw.inflight.iter().map(|&StoredInflight { pos, qos, retain, released, .. }| {
@@ -125,13 +159,13 @@ impl GroupCursor {
             restored_uid: (raw.owner != SessionUid(0)).then_some(raw.owner),
             base: raw.base,
             unfinished: unfinished.collect(),
-            rewinds: Rewinds::from_parts(parts),
+            rewinds: Rewinds::from_parts(ranges, head, kept),
         }
     }
 }
 
 impl RawCursor {
-    fn encode(&self) -> Bytes {
+    fn encode(&self) -> Out {
         let mut out = Out::default();
         let multi_partition =
             self.replays.iter().flat_map(|replay| &replay.fence).any(|fence| fence.iter().count() > 1);
@@ -173,12 +207,11 @@ impl RawCursor {
             }
             out.bytes(replay.after.as_bytes());
         }
-        Bytes::from(out.0)
+        out
     }
 
-    fn decode(raw: &[u8]) -> Option<RawCursor> {
-        let mut input = In(raw);
-        let format = filter_or_cursor_format(&mut input)?;
+    fn decode(input: &mut In<'_>) -> Option<RawCursor> {
+        let format = filter_or_cursor_format(input)?;
         let owner = SessionUid(input.u64()?);
         let stamp = input.u64()?;
         let base = input.position()?;
@@ -219,6 +252,6 @@ impl RawCursor {
                 replays.push(StoredReplay { filter, number, fence, after: Box::from(input.str()?) });
             }
         }
-        input.end(RawCursor { owner, base, stamp, inflight, replays_upto, replays })
+        Some(RawCursor { owner, base, stamp, inflight, replays_upto, replays })
     }
 }

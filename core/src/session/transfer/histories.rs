@@ -28,7 +28,7 @@ impl Histories {
         self.0.iter().any(|history| {
             (is_known || history.after.covers(seq.partition(), seq))
                 && topic::matches(&history.filter, message.topic())
-                && message.origin().is_some_and(|origin| origin.time > history.since)
+                && message.origin().is_some_and(|origin| origin.time >= history.since)
         })
     }
 }
