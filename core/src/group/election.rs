@@ -302,7 +302,7 @@ impl Groups {
         last_heartbeat: &Position,
     ) {
         let numbers: Vec<ShardIx> = cx.links.numbers_of(node);
-        for id in self.suspend_members(cx.clients.now.mono, &numbers) {
+        for id in self.suspend_members(cx, &numbers) {
             // A persistent member's session is taken over by another node and rejoins from there.
             self.remove_members(cx, quotas, id, |m| !m.persistent && numbers.contains(&m.at.shard));
         }

@@ -182,7 +182,7 @@ impl Groups {
             }
             None => false,
         };
-        group.resolve_unsure(join.member.uid);
+        group.resolve_unsure(cx, join.member.uid);
         group.retry_withheld();
         changes.extend(self.refresh_durable(cx, id));
         let group = group_ref(cx.me, id);
@@ -340,9 +340,9 @@ impl Groups {
             group.leavers.insert(member.at.uid, cx.clients.now.mono);
             managed::arm_check(cx);
         }
-        group.remove_members(leaves);
+        group.remove_members(cx, leaves);
         group.retry_withheld();
-        group.moved = true;
+        group.cursor_moved(cx);
         let changes: Vec<_> = self.refresh_durable(cx, id).into_iter().collect();
         cx.announce(changes);
         self.end_if_empty(cx, quotas, id);
@@ -501,10 +501,7 @@ impl Groups {
         }
         if let Some(pos) = item.pos {
             group.feed.mark_offered(pos);
-            if group.stores_cursor && !group.moved {
-                group.moved = true;
-                cx.arm_flush();
-            }
+            group.cursor_moved(cx);
         }
         let queued = Queued {
             message: item.message(),
@@ -596,7 +593,7 @@ impl Groups {
             let member = group.members.iter().find(|m| m.at.uid == by.uid);
             let waits = member.is_some_and(|m| (m.at.shard, m.at.session) == (by.shard, by.session));
             if !waits {
-                group.resolve_unsure(by.uid);
+                group.resolve_unsure(cx, by.uid);
                 self.assign(cx, id);
             }
             return;
@@ -632,10 +629,7 @@ impl Groups {
         }
         kept.into_iter().for_each(|at| group.inherit(at, &outstanding.message));
         group.end_delivery(number, outstanding, is_returned);
-        if group.stores_cursor && !group.moved {
-            group.moved = true;
-            cx.arm_flush();
-        }
+        group.cursor_moved(cx);
         self.assign(cx, id);
     }
 
@@ -679,6 +673,8 @@ impl Group {
         if is_tracked {
             member.held += 1;
             self.outstanding.push(number, Outstanding { queued, to, unsure: false });
+        } else if seq.is_some() {
+            self.cursor_moved(cx);
         }
         cx.send(
             to.shard,

@@ -166,6 +166,14 @@ impl Group {
         floor
     }
 
+    /// Has the next flush store the cursor, if the group keeps one.
+    fn cursor_moved(&mut self, cx: &mut Context) {
+        if self.stores_cursor {
+            self.moved = true;
+            cx.arm_flush();
+        }
+    }
+
     /// The messages that have left the feed and are not acknowledged.
     fn unfinished(&self) -> impl Iterator<Item = &Queued> {
         self.outstanding.values().map(|sent| &sent.queued).chain(self.parked())
@@ -200,7 +208,7 @@ impl Group {
 
     /// Requeues the deliveries to members that can no longer be reached. A QoS 2 delivery to a persistent session is only
     /// marked as unsure, because the session may have started it.
-    pub fn reclaim(&mut self, gone: impl Fn(&MemberRef) -> bool) {
+    pub fn reclaim(&mut self, cx: &mut Context, gone: impl Fn(&MemberRef) -> bool) {
         let members = &self.members;
         for outstanding in self.outstanding.values_mut().filter(|o| gone(&o.to)) {
             let member = members.iter().find(|m| m.at.uid == outstanding.to.uid);
@@ -208,19 +216,21 @@ impl Group {
                 m.persistent && m.qos.min(outstanding.queued.qos) == QoS::ExactlyOnce && gone(&m.at)
             });
         }
-        self.resolve(|o| gone(&o.to) && !o.unsure);
+        self.resolve(cx, |o| gone(&o.to) && !o.unsure);
     }
 
     /// Resolves the unsure deliveries of a member that has joined from its new location.
-    pub fn resolve_unsure(&mut self, uid: SessionUid) {
-        self.resolve(|o| o.unsure && o.to.uid == uid);
+    pub fn resolve_unsure(&mut self, cx: &mut Context, uid: SessionUid) {
+        self.resolve(cx, |o| o.unsure && o.to.uid == uid);
     }
 
     /// Ends deliveries that their member will not settle. Those that it has started are done; the others are requeued.
-    fn resolve(&mut self, which: impl Fn(&Outstanding) -> bool) {
+    fn resolve(&mut self, cx: &mut Context, which: impl Fn(&Outstanding) -> bool) {
         let of: Vec<u64> =
             self.outstanding.iter().filter(|(_, o)| which(o)).map(|(number, _)| number).collect();
-        self.moved |= self.stores_cursor && !of.is_empty();
+        if !of.is_empty() {
+            self.cursor_moved(cx);
+        }
         for number in of.into_iter().rev() {
             let Some(outstanding) =
                 self.outstanding.remove(number).debug_expect("the delivery was just listed")
@@ -240,10 +250,10 @@ impl Group {
     }
 
     /// Removes members and requeues their unsure deliveries.
-    pub fn remove_members(&mut self, leaves: impl Fn(&Member) -> bool) {
+    pub fn remove_members(&mut self, cx: &mut Context, leaves: impl Fn(&Member) -> bool) {
         let gone: Vec<SessionUid> = self.members.iter().filter(|m| leaves(m)).map(|m| m.at.uid).collect();
         self.members.retain(|m| !gone.contains(&m.at.uid));
-        self.resolve(|o| o.unsure && gone.contains(&o.to.uid));
+        self.resolve(cx, |o| o.unsure && gone.contains(&o.to.uid));
     }
 }
 
@@ -492,6 +502,25 @@ mod tests {
             groups.joins_due(&mut cx, &Quotas::default());
             assert_eq!(groups.get(id).expect("the group exists").members.len(), members);
         }
+    }
+
+    #[test]
+    fn a_backlog_that_is_sent_at_qos_0_moves_the_cursor() {
+        let (mut groups, mut cx, at) = group();
+        let id = (at.idx, at.generation);
+        let group = groups.get(id).expect("the group exists");
+        group.stores_cursor = true;
+        for member in &mut group.members {
+            member.qos = QoS::AtMostOnce;
+            member.window = 0;
+        }
+        groups.offer(&mut cx, id, &mut Outgoing::shared(&message("a"), Some((EMBEDDED, Seq(1)))));
+        groups.flush_cursors(&mut cx);
+
+        groups.set_window(&mut cx, at, member(1), 1);
+
+        assert_eq!(deliveries(&mut cx).len(), 1);
+        assert!(groups.get(id).expect("the group exists").moved);
     }
 
     #[test]

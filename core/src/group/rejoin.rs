@@ -11,7 +11,6 @@ use crate::peer::{GroupJoin, GroupName, GroupRef, MemberRef, PeerMsg};
 use crate::pending::timer::Timer;
 use crate::quota::Quotas;
 use crate::store::position::Position;
-use crate::time::Mono;
 use crate::topic::{self, Shared};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -42,7 +41,7 @@ impl Groups {
     /// Like [`Groups::lease_lost`], for one remote shard. `shard` is the local number of the replaced link.
     pub(crate) fn link_reset(&mut self, cx: &mut Context, quotas: &Quotas, shard: ShardIx) {
         self.rejoin(cx, None, |m| m.group.leader == shard);
-        for id in self.suspend_members(cx.clients.now.mono, &[shard]) {
+        for id in self.suspend_members(cx, &[shard]) {
             self.assign(cx, id);
         }
         self.resend_joins(cx);
@@ -51,7 +50,8 @@ impl Groups {
 
     /// Suspends members whose shard numbers are no longer reachable. Their deliveries are reclaimed, and they receive
     /// nothing until they rejoin. Returns the affected groups.
-    pub(super) fn suspend_members(&mut self, now: Mono, numbers: &[ShardIx]) -> Vec<(u32, u32)> {
+    pub(super) fn suspend_members(&mut self, cx: &mut Context, numbers: &[ShardIx]) -> Vec<(u32, u32)> {
+        let now = cx.clients.now.mono;
         let gone = |at: &MemberRef| numbers.contains(&at.shard);
         let concerns = |group: &Group| {
             group.members.iter().any(|m| gone(&m.at)) || group.outstanding.values().any(|o| gone(&o.to))
@@ -60,7 +60,7 @@ impl Groups {
         let found: Vec<(u32, u32)> = groups.map(|(idx, generation, _)| (idx, generation)).collect();
         for id in &found {
             let Some(group) = self.live(*id) else { continue };
-            group.reclaim(gone);
+            group.reclaim(cx, gone);
             for member in group.members.iter_mut().filter(|m| gone(&m.at)) {
                 member.window = 0;
                 member.away_since = Some(now);
@@ -76,7 +76,7 @@ impl Groups {
         let mut numbers = cx.links.numbers_of(node);
         // Some members may have rejoined already.
         numbers.retain(|number| cx.links.closed_at(*number).is_some());
-        for id in self.suspend_members(cx.clients.now.mono, &numbers) {
+        for id in self.suspend_members(cx, &numbers) {
             self.assign(cx, id);
         }
         self.probe_members(cx, quotas);
@@ -90,7 +90,7 @@ impl Groups {
             members.filter(|m| m.unreachable_since.is_none() && cx.links.closed_at(m.at.shard).is_some());
         let numbers: Vec<ShardIx> = unreachable.map(|m| m.at.shard).collect();
         if !numbers.is_empty() {
-            for id in self.suspend_members(cx.clients.now.mono, &numbers) {
+            for id in self.suspend_members(cx, &numbers) {
                 self.assign(cx, id);
             }
         }
