@@ -283,8 +283,10 @@ impl Groups {
     /// QoS 1 or 2. Returns the interest change to announce.
     fn refresh_durable(&mut self, cx: &mut Context, id: (u32, u32)) -> Option<crate::peer::InterestChange> {
         let group = self.get(id)?;
+        // A restart resumes from a stored cursor, so it has to stay current even if no member needs it any more.
+        let has_cursor = !cx.is_clustered() && (group.stores_cursor || group.start.is_stored());
         let stores_cursor =
-            group.members.iter().any(|m| needs_cursor(cx.is_clustered(), m.persistent, m.qos));
+            group.members.iter().any(|m| has_cursor || needs_cursor(cx.is_clustered(), m.persistent, m.qos));
         if stores_cursor != group.stores_cursor {
             (group.stores_cursor, group.moved) = (stores_cursor, stores_cursor || group.start.is_awaited());
             if stores_cursor {

@@ -125,7 +125,8 @@ pub(crate) struct Group {
     pub turn: usize,
     /// A persistent member has QoS 1 or 2, so the log keeps the group's messages.
     pub durable: bool,
-    /// A member needs the group's position to survive a crash of this node.
+    /// A member needs the group's position to survive a crash of this node. On a single node, it stays set after
+    /// that member has left.
     pub stores_cursor: bool,
     /// What the stored cursor showed as delivered when the group was restored. Reads of the log skip these
     /// messages.
