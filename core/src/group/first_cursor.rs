@@ -5,8 +5,10 @@
 //! where the group started, and would skip messages whose publishers had already been acknowledged.
 
 use crate::context::Context;
-use crate::group::Groups;
+use crate::group::{Group, Groups};
 use crate::peer::MemberRef;
+use crate::session::feed::Feed;
+use crate::store::position::Position;
 use alloc::vec::Vec;
 
 /// Whether a group's cursor has reached the store, and the joins that wait for it.
@@ -56,6 +58,17 @@ impl FirstCursor {
         debug_assert!(!self.stored);
         self.held.push(join);
         self.held.len() == 1
+    }
+}
+
+impl Group {
+    /// Goes back to the start of a restored subscription, if a QoS 0 member has just recreated the group at the end of
+    /// the log. An imported subscription, for example, has no cursor before the first flush.
+    pub(super) fn resume_without_cursor(&mut self, start: &Position) {
+        let is_unused = self.next_delivery == 1 && self.feed.pending().is_empty() && !self.feed.is_behind();
+        if is_unused && !self.stores_cursor {
+            self.feed = Feed::reading_from(start.clone());
+        }
     }
 }
 

@@ -143,6 +143,12 @@ impl Groups {
         if group.start.holds(join.member, join.token) {
             return;
         }
+        if let Some(start) = &join.start
+            && join.qos > QoS::AtMostOnce
+            && !cx.is_clustered()
+        {
+            group.resume_without_cursor(start);
+        }
         let is_member = group.members.iter().any(|m| m.at.uid == join.member.uid);
         let waits = join.start.is_none()
             && needs_cursor(cx.is_clustered(), join.persistent, join.qos)

@@ -525,6 +525,29 @@ mod tests {
     }
 
     #[test]
+    fn a_group_without_a_cursor_keeps_its_backlog_if_a_qos_0_member_is_restored_first() {
+        let mut groups = Groups::default();
+        let mut cx = context(1);
+        for (n, qos, reads_log) in [(1, QoS::AtMostOnce, false), (2, QoS::AtLeastOnce, true)] {
+            let join = GroupJoin {
+                tenant: TENANT,
+                group: "g".into(),
+                filter: "#".into(),
+                member: member(n),
+                qos,
+                persistent: true,
+                window: 0,
+                start: Some(Position::start()),
+                since: Seq(0),
+                holds: Vec::new(),
+                token: 0,
+            };
+            groups.join(&mut cx, &mut Quotas::default(), join);
+            assert_eq!(groups.of_tenant(TENANT).any(|group| group.feed.is_behind()), reads_log);
+        }
+    }
+
+    #[test]
     fn a_rewind_is_synced_before_it_is_confirmed() {
         use crate::effect::Effect;
         use crate::store::port::Durability;
