@@ -12,7 +12,7 @@ use crate::delivery::{permissions, restored_shares};
 use crate::history::STORED_PREFIX;
 use crate::ids::{SessionId, SessionUid};
 use crate::message::{Message, QoS};
-use crate::peer::delivery::{Delivery, Outcome};
+use crate::peer::delivery::{Bounce, Delivery, Outcome};
 use crate::peer::{GroupRef, MemberRef, PeerMsg};
 use crate::session::feed::{Queued, Source};
 use crate::session::window::{Inflight, Stage};
@@ -57,6 +57,12 @@ pub(crate) fn deliver(
         && let Some(outcome) = refusal(cx, id, group, &message)
     {
         return cx.send(group.leader, outcome.encode(group, delivery, member));
+    }
+    if delivery.bounces()
+        && let Some(Outcome::Refused { is_denied_to_all }) = refusal(cx, id, group, &message)
+    {
+        let bounce = Bounce { message, pos: seq, is_denied_to_all };
+        return cx.send(group.leader, bounce.encode(group, member));
     }
 
     let Some(session) = cx.clients.live_session(id) else { return };

@@ -561,8 +561,11 @@ impl Groups {
             }
             let Some(chosen) = group.choose(strategy, first, random) else {
                 let may_withhold = cx.restrictions.of(group.tenant).is_none();
+                let is_live_only =
+                    first.qos == QoS::AtMostOnce && first.pos.is_none() && !group.is_declared();
                 match refusals::obstacle(&group.members, &first.message, group.is_declared()) {
                     Obstacle::Denied => group.drop_front(cx, Drop::NotAuthorized),
+                    Obstacle::Absent if is_live_only => group.drop_front(cx, Drop::GroupUnavailable),
                     Obstacle::Absent if may_withhold && group.withheld.take_front(&mut group.feed) => {}
                     Obstacle::Absent | Obstacle::Busy => return,
                 }
@@ -677,7 +680,9 @@ impl Group {
         }
         // A backlog would flood a member with QoS 0 unless its window applied.
         let is_tracked = qos > QoS::AtMostOnce || self.managed.is_some();
-        let delivery = Delivery::new(number, order, is_tracked && has_others).encode();
+        let delivery = Delivery::new(number, order, is_tracked && has_others);
+        let delivery = if has_others && !is_tracked { delivery.bouncing() } else { delivery };
+        let delivery = delivery.encode();
         if is_tracked {
             member.held += 1;
             self.outstanding.push(number, Outstanding { queued, to, unsure: false });

@@ -1,11 +1,17 @@
 //! Members whose permissions differ. The leader knows no member's rules, so it learns from the deliveries that a member
 //! *refuses*. A message that no connected member may receive is *withheld*, and later ones pass it.
 
-use super::{Group, Member, hash};
-use crate::erasure::{Erasure, erase};
-use crate::message::Message;
-use crate::session::feed::{Feed, Queued};
+use super::{Group, Groups, Member, hash};
+use crate::context::Context;
+use crate::erasure::{Erasure, erase, erase_in_group};
+use crate::message::{Message, QoS};
+use crate::peer::delivery::Bounce;
+use crate::peer::{GroupRef, MemberRef};
+use crate::session::feed::{Feed, Queued, Source};
+use crate::sys::Drop;
+use crate::sys::drops::{Lost, Party, Role};
 use alloc::collections::{BTreeMap, VecDeque};
+use smallvec::SmallVec;
 
 /// The most topics that are remembered per member. It exceeds the number of messages that can be withheld.
 const MAX_TOPICS: usize = 2 * super::order::MAX_PARKED.0;
@@ -119,6 +125,34 @@ impl Group {
     pub(super) fn retry_withheld(&mut self) {
         if !self.withheld.messages.is_empty() || self.keys().is_some_and(super::order::Keys::withholds) {
             self.unpark();
+        }
+    }
+}
+
+impl Groups {
+    /// Queues a refused QoS 0 delivery for the other members. A full queue takes no new messages, so it exceeds its limit
+    /// only by those that were in transit.
+    pub(crate) fn bounced(&mut self, cx: &mut Context, at: GroupRef, by: MemberRef, bounce: Bounce) {
+        let Bounce { mut message, pos, is_denied_to_all } = bounce;
+        let id = (at.idx, at.generation);
+        // A reused link number can bring a message that was meant for another leader.
+        if let Some(group) = self.get(id)
+            && group.tenant == message.tenant
+            && let Some(member) = group.members.iter_mut().find(|member| member.at.uid == by.uid)
+        {
+            member.refused.insert(&message, is_denied_to_all);
+            if let Some(erasures) = cx.options.erasures(group.tenant) {
+                erase_in_group(erasures, &mut message);
+            }
+            let source = if pos.is_some() { Source::Log } else { Source::Live };
+            let qos = message.qos;
+            let retain = message.retain;
+            group.feed.put_back(Queued { message, pos, source, qos, retain, sub_ids: SmallVec::new() });
+            group.cursor_moved(cx);
+            self.assign(cx, id);
+        } else {
+            let party = Party { tenant: message.tenant, role: Role::Group, name: "" };
+            cx.clients.dropped(Drop::NotAuthorized, &party, &Lost::message(&message, QoS::AtMostOnce));
         }
     }
 }

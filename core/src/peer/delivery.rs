@@ -1,12 +1,14 @@
 //! What a group's leader and its members tell each other about a delivery, and its encoding in the released [`PeerMsg`].
 //!
-//! The field `delivery` has the number in its low 56 bits. The leader sets four flags above them, which the member
+//! The field `delivery` has the number in its low 55 bits. The leader sets five flags above them, which the member
 //! echoes, and the member adds three for the outcomes that [`Settled`] lacks. A [`Recall::Stalled`] names the session ID 0.
 //! A [`Claim`] has a flag of its own, and a sequence in place of the number. Only a single node uses claims.
 
 use super::{GroupRef, MemberRef, PeerMsg, Settled};
 use crate::ids::SessionUid;
-use crate::store::position::Seq;
+use crate::message::{Message, QoS};
+use crate::store::position::{Partition, Seq};
+use alloc::sync::Arc;
 
 const ORDERED: u64 = 1 << 63;
 const STARTS_RUN: u64 = 1 << 62;
@@ -16,7 +18,8 @@ const REFUSED: u64 = 1 << 59;
 const DENIED_TO_ALL: u64 = 1 << 58;
 const CLAIMED: u64 = 1 << 57;
 const CLAIM: u64 = 1 << 56;
-const NUMBER: u64 = CLAIM - 1;
+const BOUNCES: u64 = 1 << 55;
+const NUMBER: u64 = BOUNCES - 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
@@ -57,6 +60,15 @@ impl Delivery {
     /// Whether the leader takes the message back if the rules deny it to the member. Earlier releases do not.
     pub const fn is_refusable(self) -> bool {
         self.0 & REFUSABLE != 0
+    }
+
+    /// Asks for a [`Bounce`] if the rules deny the message to the member. Earlier releases drop it instead.
+    pub const fn bouncing(self) -> Delivery {
+        Delivery(self.0 | BOUNCES)
+    }
+
+    pub const fn bounces(self) -> bool {
+        self.0 & BOUNCES != 0
     }
 
     /// Marks the response to a [`Claim`].
@@ -118,6 +130,30 @@ impl Outcome {
             Settled::Unsure => Outcome::Unsure,
         };
         (delivery & NUMBER, outcome)
+    }
+}
+
+/// A refused QoS 0 delivery. The leader has kept no copy, so the member sends the [`PeerMsg::GroupDeliver`] back.
+#[derive(Debug)]
+pub(crate) struct Bounce {
+    pub message: Arc<Message>,
+    pub pos: Option<(Partition, Seq)>,
+    pub is_denied_to_all: bool,
+}
+
+impl Bounce {
+    pub fn encode(self, group: GroupRef, member: MemberRef) -> PeerMsg {
+        let Bounce { message, pos, is_denied_to_all } = self;
+        let delivery = if is_denied_to_all { REFUSED | DENIED_TO_ALL } else { REFUSED };
+        PeerMsg::GroupDeliver { group, delivery, member, message, seq: pos, qos: QoS::AtMostOnce }
+    }
+
+    /// `None` if the [`PeerMsg::GroupDeliver`] is from a leader.
+    pub fn decode(delivery: u64, message: &Arc<Message>, pos: Option<(Partition, Seq)>) -> Option<Bounce> {
+        if delivery & REFUSED == 0 {
+            return None;
+        }
+        Some(Bounce { message: Arc::clone(message), pos, is_denied_to_all: delivery & DENIED_TO_ALL != 0 })
     }
 }
 

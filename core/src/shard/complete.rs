@@ -9,7 +9,7 @@ use crate::conn::service::Decision;
 use crate::delivery::{offline, pages, sharing};
 use crate::effect::{Effect, LogEvent};
 use crate::ids::{OpId, SessionId, ShardIx};
-use crate::peer::delivery::{Claim, Delivery, Outcome, Recall};
+use crate::peer::delivery::{Bounce, Claim, Delivery, Outcome, Recall};
 use crate::peer::{InterestChange, InterestKind, MemberRef, PeerMsg};
 use crate::pending::ops::Op;
 use crate::persistence::{self, Fenced, filters};
@@ -410,6 +410,9 @@ impl Shard {
                 self.groups.set_window(&mut self.cx, group, member, window)
             }
             PeerMsg::GroupDeliver { group, delivery, member, message, seq, qos } => {
+                if let Some(bounce) = Bounce::decode(delivery, &message, seq) {
+                    return self.groups.bounced(&mut self.cx, group, member, bounce);
+                }
                 sharing::deliver(&mut self.cx, group, Delivery::decode(delivery), member, message, seq, qos);
             }
             PeerMsg::GroupSettled { group, delivery, member, outcome } => {
