@@ -34,8 +34,7 @@ struct Entry {
 }
 
 struct Running {
-    /// Returns whether another edge took the connector over.
-    task: JoinHandle<bool>,
+    task: JoinHandle<()>,
     start: watch::Receiver<Start>,
 }
 
@@ -56,10 +55,15 @@ impl Entry {
         self.claim_at = Instant::now() + OWNER_TIMEOUT + Duration::from_millis(delay_ms.into());
     }
 
-    fn stop(&mut self) {
-        if self.running.take().is_some() {
-            self.status = self.status.successor();
-            self.status.stop(None);
+    /// Ends the task. If another edge has taken the connector over, this node leaves it to that edge.
+    fn stop(&mut self, admin: &Admin) {
+        let Some(running) = self.running.take() else { return };
+        let is_taken_over = *running.start.borrow() == Start::Standby;
+        drop(running);
+        self.status = self.status.successor();
+        self.status.stop(None);
+        if is_taken_over && admin.is_shared() {
+            self.defer(&admin.control.config().node_name);
         }
     }
 }
@@ -125,7 +129,7 @@ impl Connectors {
                     entry
                 });
                 if entry.target != target {
-                    entry.stop();
+                    entry.stop(admin);
                     entry.target = target;
                 }
             }
@@ -169,7 +173,7 @@ impl Connectors {
     /// Starts the connector on this node now, even if another edge has its session.
     pub(super) fn restart(&self, admin: &Arc<Admin>, name: &Name) {
         if let Some(entry) = lock(&self.entries).get_mut(name) {
-            entry.stop();
+            entry.stop(admin);
             entry.claim_at = Instant::now();
         }
         self.claim(admin);
@@ -180,7 +184,7 @@ impl Connectors {
     pub(crate) fn restart_running(&self, admin: &Arc<Admin>, tenant: &str) {
         for (_, entry) in lock(&self.entries).iter_mut().filter(|(name, _)| name.0 == tenant) {
             if entry.is_owner() {
-                entry.stop();
+                entry.stop(admin);
                 entry.claim_at = Instant::now();
             }
             entry.status.forget_error();
@@ -196,16 +200,11 @@ impl Connectors {
         let is_cut_off = admin.is_shared() && !admin.control.store().health().writable;
         let node = admin.control.config().node_name.clone();
         for entry in lock(&self.entries).values_mut() {
-            if let Some(running) = entry.running.as_mut().filter(|running| running.task.is_finished()) {
-                let taken_over = futures_util::FutureExt::now_or_never(&mut running.task)
-                    .is_some_and(|ended| ended.unwrap_or(false));
-                entry.stop();
-                if taken_over && admin.is_shared() {
-                    entry.defer(&node);
-                }
+            if entry.running.as_ref().is_some_and(|running| running.task.is_finished()) {
+                entry.stop(admin);
             }
             if is_cut_off {
-                entry.stop();
+                entry.stop(admin);
                 entry.defer(&node);
             } else if entry.running.is_none() && entry.claim_at <= Instant::now() {
                 let (report, start) = watch::channel(Start::Pending);

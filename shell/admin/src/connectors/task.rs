@@ -30,14 +30,14 @@ pub fn client_id(name: &str) -> String {
     format!("{CONNECTOR_PREFIX}{name}")
 }
 
-/// Runs a connector until its session ends. The task returns whether another edge took it over. `None` if its tenant is
-/// not served.
+/// Runs a connector until its session ends. `start` becomes `Standby` if another edge took it over. `None` if its tenant
+/// is not served.
 pub(super) fn spawn(
     admin: &Arc<Admin>,
     target: &Arc<Target>,
     status: &Arc<Status>,
     start: watch::Sender<Start>,
-) -> Option<JoinHandle<bool>> {
+) -> Option<JoinHandle<()>> {
     let tenant = admin.control.tenant(&target.connector.tenant)?;
     let runtime = admin
         .connectors
@@ -62,7 +62,6 @@ pub(super) fn spawn(
             start.send_replace(Start::Failed { error: text, new_session });
         }
         tokio::time::sleep(RESTART_PAUSE).await;
-        taken_over
     }))
 }
 
