@@ -271,6 +271,9 @@ class Tenant:
         for account in self.accounts.values():
             account.slack += 1
             account.deletions.append(deletion)
+        if any(route and matches(route, topic) for route in (self.route, *self.former_routes)):
+            # It has QoS 0, so it waits only in the connector's memory buffer.
+            self.accounts[CONNECTOR].may_drop("by the connector", [])
         self.apply_limits()
 
     def erase(self, client, topic_filter):
