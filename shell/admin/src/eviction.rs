@@ -4,6 +4,7 @@ use super::Admin;
 use super::shard_rpc::TimedOut;
 use mast_core::ask::{Answer, Ask, SessionFilter};
 use mast_core::codec::Reason;
+use mast_core::identity::CONNECTOR_PREFIX;
 use mast_core::ids::{ShardIx, TenantId};
 use mast_net::auth::{BanCandidate, Bans};
 use std::net::{IpAddr, SocketAddr};
@@ -58,6 +59,10 @@ async fn banned_on(
             break;
         };
         for (session, peer) in sessions.into_iter().zip(peers) {
+            // No ban refuses a connector, so it would only reconnect and miss the QoS 0 messages in between.
+            if session.client.starts_with(CONNECTOR_PREFIX) {
+                continue;
+            }
             let user = session.user.as_deref();
             let suspect = BanCandidate {
                 tenant: Some(name),
