@@ -20,6 +20,7 @@ mod postgres;
 pub mod preview;
 mod read_ahead;
 mod record;
+mod remainder;
 mod requests;
 mod resources;
 pub mod side_queue;

@@ -4,6 +4,7 @@ use super::Failure;
 use super::local::OwnTenant;
 use super::pacer::Pacer;
 use super::read_ahead::ReadAhead;
+use super::remainder::Remainder;
 use super::resources::Account;
 use super::status::{State, Status};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -13,8 +14,6 @@ use mast_config::connector::Connector;
 use mast_core::connector::{Session, SessionError};
 use mast_core::time::Mono;
 use mast_core::timeline::MIN_STEP_MS;
-use std::net::Shutdown;
-use std::os::fd::AsFd;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -73,30 +72,24 @@ impl Input {
 /// The socket to the broker. However it ends, it counts the QoS 0 messages that the next connection will not get.
 struct Connection<'a> {
     link: &'a Link,
-    stream: UnixStream,
+    stream: Option<UnixStream>,
     input: Input,
-}
-
-impl Connection<'_> {
-    /// Stops the broker from writing, and appends the socket's buffer to `unread`. It does not block.
-    fn read_remainder(&self, unread: &mut Vec<u8>) -> std::io::Result<usize> {
-        let mut socket = std::os::unix::net::UnixStream::from(self.stream.as_fd().try_clone_to_owned()?);
-        socket.shutdown(Shutdown::Read)?;
-        std::io::Read::read_to_end(&mut socket, unread)
-    }
 }
 
 impl Drop for Connection<'_> {
     fn drop(&mut self) {
-        let mut unread = Vec::from(std::mem::take(&mut self.input.bytes));
-        // The bytes before an error still count.
-        drop(self.read_remainder(&mut unread));
-        let lost = self.link.with_read_ahead(|session, read_ahead| {
+        let (lost, skip) = self.link.with_read_ahead(|session, read_ahead| {
             self.link.report(session, read_ahead);
-            session.unfinished_qos0(&unread)
+            (session.unfinished_qos0(), session.bytes_to_discard())
         });
         // `Snapshot::add` would take them for rejections by the target.
         self.link.status.count(|status| status.counts.dropped += lost);
+        if let Some(stream) = self.stream.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let remainder = Remainder::new(std::mem::take(&mut self.input.bytes), skip);
+            mast_base::task::spawn_on(&runtime, remainder.drain(stream, Arc::clone(&self.link.status)));
+        }
     }
 }
 
@@ -288,8 +281,8 @@ impl Link {
     /// Moves bytes between the session and the broker's socket until the connection ends.
     pub fn pump(&self, stream: UnixStream) -> BoxFuture<'_, LinkError> {
         Box::pin(async move {
-            let mut connection = Connection { link: self, stream, input: Input::default() };
-            let (mut reader, mut writer) = connection.stream.split();
+            let mut connection = Connection { link: self, stream: None, input: Input::default() };
+            let (mut reader, mut writer) = connection.stream.insert(stream).split();
             let input = &mut connection.input;
             let mut output = Bytes::new();
             let mut pacer = Pacer::default();

@@ -179,22 +179,21 @@ impl Session {
         self.count_qos0_drop();
     }
 
-    /// The number of QoS 0 messages that may be lost if the connection ends now. `unread` has the bytes from the broker
-    /// that [`Session::receive`] has not consumed.
+    /// The number of received QoS 0 messages that may be lost if the connection ends now.
     #[doc(hidden)]
     #[must_use]
-    pub fn unfinished_qos0(&self, unread: &[u8]) -> u64 {
+    pub fn unfinished_qos0(&self) -> u64 {
         let is_copy = |awaited: &&Awaited| matches!(awaited, Awaited::DeadLetter(0) | Awaited::SetAside(0));
         let mut count = self.pending.iter().filter(|delivery| delivery.packet_id() == 0).count();
         count += self.awaited.iter().filter(is_copy).count();
-        let mut offset = self.flow.discarding;
-        while let Some(rest) = unread.get(offset..)
-            && let Ok(Some(header)) = codec::header(rest)
-        {
-            count += usize::from(Session::incoming(rest).is_some_and(|message| !message.is_stored));
-            offset += header.total();
-        }
         count as u64
+    }
+
+    /// How many bytes at the start of the unconsumed input belong to a discarded packet.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn bytes_to_discard(&self) -> usize {
+        self.flow.discarding
     }
 
     fn count_qos0_drop(&mut self) {
