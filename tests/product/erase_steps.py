@@ -1,10 +1,12 @@
 """Erasure of a client's data, or of the messages on some topics."""
 
+import contextlib
 import time
 
 import mqtt
 from access_steps import await_disconnects
 from client_steps import CLIENTS, read_retained, send
+from counterparts import webhook
 from markers import files, numbers_in, responses
 from model import CONNECTOR, GROUP_FILTERS, RETAINED_TOPICS
 from operator_steps import interrupt_connector, read_presence
@@ -56,6 +58,29 @@ def erase(world, client, of, edge):
     read_presence(world)
     if tenant.cleared and not tenant.is_suspended:
         read_retained(world, 1 - edge)
+
+
+@step("mirrors", weight=0, connectors=[48], edge=[0, 1])
+def erase_mirrored(world: World, connectors: int, edge: int) -> None:
+    """The erasure restarts the connectors, and each must still pass on the deletion of a retained message."""
+    topic = f"mirrored/{next(world.numbers)}"
+    names = {f"mirror{index}" for index in range(connectors)}
+    notified = set()
+
+    def on_request(path, envelopes):
+        if any(not each["payload"] for each in envelopes):
+            notified.add(path.removeprefix("/"))
+        return 200
+
+    world.api("POST", f"{TENANT}/publish", {"topic": topic, "payload": "state", "qos": 1, "retain": True})
+    with contextlib.closing(webhook(on_request)) as target:
+        for name in names:
+            settings = {"url": [f"http://{target.address}/{name}"], "topics": [topic], "batch": 100}
+            world.api("PUT", f"{TENANT}/connectors/{name}", {"settings": settings}, edge=edge)
+        erase(world, "none", topic, 0)
+        wait_while("deletion not sent", lambda: names - notified)
+        for name in names:
+            world.api("DELETE", f"{TENANT}/connectors/{name}", edge=edge)
 
 
 @step("erasure_ends", weight=3, topologies=["node"], commands=[20, 1])

@@ -4,6 +4,7 @@
 //! Tenants take turns at deleting retained messages. Meanwhile, the store works in rounds on the erasures that have none left.
 
 use super::alarm_history::erase_stored_errors;
+use super::connectors::await_restarts;
 use super::reconcile::{Cause, Resource};
 use super::state::{Kind, State};
 use super::{Admin, SELF};
@@ -40,6 +41,8 @@ const MAX_FAILED_SCANS: u32 = 3;
 /// A tenant's turn starts no scan after this long, and deletes for at most this long after a scan.
 const TURN: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long deletions wait for the connectors that their erasure has restarted.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_DELETIONS: usize = 16;
 const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -187,6 +190,14 @@ async fn delete_retained(
     }
 }
 
+/// A deletion is not logged, so that a full store accepts it. A connector that is still restarting would miss it.
+async fn await_connectors(admin: &Admin, tenant: &str) {
+    let latest = admin.state().of_tenant::<ErasureObject>(tenant).map(|stored| stored.revision).max();
+    if let Some(revision) = latest {
+        timeout(RESTART_TIMEOUT, await_restarts(admin, tenant, revision)).await.unwrap_or_default();
+    }
+}
+
 /// The deletion of the retained messages of some erasures of one tenant. Later erasures do not join it, so it ends.
 struct Deletion {
     objects: Vec<ErasureObject>,
@@ -221,6 +232,7 @@ impl Deletion {
             if self.failed_scans == MAX_FAILED_SCANS {
                 return Err("the retained messages are still stored".to_owned());
             }
+            await_connectors(admin, name).await;
             let scanned = Instant::now();
             let delete = |topic: String| async move {
                 if scanned.elapsed() >= TURN {

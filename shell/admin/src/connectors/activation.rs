@@ -1,4 +1,4 @@
-//! Waits until a connector that was just stored has subscribed, on whichever edge runs it.
+//! Waits until a connector that was just stored or restarted has subscribed, on whichever edge runs it.
 
 use super::Name;
 use crate::{Admin, propagation};
@@ -62,4 +62,30 @@ pub async fn activate(admin: &Arc<Admin>, name: &Name, revision: u64) -> Result<
         }
     }
     Err(ActivationError::TimedOut)
+}
+
+/// Returns once the change with `revision` has restarted a tenant's connectors, and each has subscribed or failed. The
+/// caller must set a timeout.
+pub(crate) async fn await_restarts(admin: &Admin, tenant: &str, revision: u64) {
+    let connectors = admin.connectors.list(|name| name.0 == tenant);
+    if connectors.is_empty() {
+        return;
+    }
+    // A change is in the state before it is applied.
+    if admin.is_shared() {
+        drop(admin.applied(revision).await);
+    } else {
+        drop(admin.lock_changes().await);
+    }
+    for (target, _) in connectors {
+        let name = (tenant.to_owned(), target.connector.name.clone());
+        loop {
+            let others = propagation::confirm(admin, revision..=revision, Some(&name)).await;
+            if admin.connectors.start_of(&name) != Start::Pending && !others.starts.contains(&Start::Pending)
+            {
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
 }

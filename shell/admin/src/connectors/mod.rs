@@ -10,6 +10,7 @@ pub mod rewind;
 mod side_queue;
 mod task;
 
+pub(crate) use activation::await_restarts;
 pub use activation::{ActivationError, Start, activate};
 pub use own_tenant::require_local_support;
 pub use owner::{Connectors, supervise};
