@@ -94,6 +94,12 @@ pub struct NatsStore {
     lanes: Vec<JoinHandle<()>>,
 }
 
+/// Two threads wake each other for most messages. That pays off only if the shards and nats-server leave a CPU for each.
+fn thread_count() -> usize {
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    if cpus > 2 { 2 } else { 1 }
+}
+
 /// Runs `work` on the runtime and waits for it. The caller may itself be a task of another runtime.
 fn wait<T: Send + 'static>(
     runtime: &Handle,
@@ -131,8 +137,11 @@ impl NatsStore {
         opening: impl Future<Output = Result<open::InitialState, NatsError>> + Send + 'static,
         prepare: impl FnOnce(open::InitialState) -> Result<F, NatsError>,
     ) -> Result<(NatsStore, Vec<Restored>), NatsError> {
-        let threads =
-            Builder::new_multi_thread().worker_threads(2).thread_name("mast-nats").enable_all().build();
+        let threads = Builder::new_multi_thread()
+            .worker_threads(thread_count())
+            .thread_name("mast-nats")
+            .enable_all()
+            .build();
         let runtime = threads.map_err(NatsError::Thread)?;
         let found = wait(runtime.handle(), opening).flatten();
         match found.and_then(|found| wait(runtime.handle(), prepare(found)?)?) {
