@@ -106,7 +106,9 @@ pub struct Api {
 /// The value of a header.
 #[must_use]
 pub fn header<'a>(headers: Option<&'a HeaderMap>, name: &str) -> Option<&'a str> {
-    headers?.get(name).map(|value| value.as_str())
+    // `HeaderMap::get` would validate, copy and hash the name, which costs more than comparing a message's few headers.
+    let (_, values) = headers?.iter().find(|&(found, _)| AsRef::<str>::as_ref(found) == name)?;
+    values.first().map(|value| value.as_str())
 }
 
 /// The numeric value of a header; 0 if it is missing or not a number.

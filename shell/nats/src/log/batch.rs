@@ -7,7 +7,7 @@ use crate::connection;
 use crate::incoming::Incoming;
 use crate::refusal::classify;
 use crate::wire::{HEAD, OFFSET, REMOVED, Stored, body_of, head_of};
-use async_nats::HeaderMap;
+use async_nats::{HeaderMap, HeaderName};
 use bytes::Bytes;
 use mast_core::store::port::Append;
 use mast_core::store::position::Seq;
@@ -48,7 +48,8 @@ pub(super) fn miscounted() -> ApiError {
 #[derive(Clone, Debug)]
 pub(super) struct Put {
     subject: String,
-    headers: HeaderMap,
+    /// A later value replaces an earlier one of the same name.
+    headers: Vec<(&'static str, String)>,
     body: Bytes,
     size: usize,
 }
@@ -56,7 +57,7 @@ pub(super) struct Put {
 impl Put {
     pub fn new(subject: String, body: impl Into<Bytes>) -> Put {
         let body = body.into();
-        Put { size: subject.len() + body.len(), subject, headers: HeaderMap::new(), body }
+        Put { size: subject.len() + body.len(), subject, headers: Vec::new(), body }
     }
 
     pub fn json(subject: String, value: &impl Serialize) -> Put {
@@ -103,8 +104,16 @@ impl Put {
     fn with(mut self, header: &'static str, value: impl Into<String>) -> Put {
         let value = value.into();
         self.size += value.len();
-        self.headers.insert(header, value);
+        self.headers.push((header, value));
         self
+    }
+
+    fn header_map(&self) -> HeaderMap {
+        let mut map = HeaderMap::new();
+        for (name, value) in &self.headers {
+            map.insert(HeaderName::from_static(name), value.as_str());
+        }
+        map
     }
 
     pub fn expiring(self, secs: u64) -> Put {
@@ -130,17 +139,18 @@ impl Put {
 /// Sends a batch once and returns the sequence of its last message.
 pub(super) async fn send(api: &Api, puts: &[Put]) -> Result<u64, ApiError> {
     let id = api.connection().unique_id();
-    let mut messages =
-        (1..).zip(puts.iter().cloned()).map(|(number, Put { subject, mut headers, body, .. })| {
-            if puts.len() > 1 {
-                headers.insert("Nats-Batch-Id", id.as_str());
-                headers.insert("Nats-Batch-Sequence", number.to_string());
-                if number == puts.len() {
-                    headers.insert("Nats-Batch-Commit", "1");
-                }
+    let mut messages = (1..=puts.len()).map(|number| {
+        let put = &puts[number - 1];
+        let mut headers = put.header_map();
+        if puts.len() > 1 {
+            headers.insert("Nats-Batch-Id", id.as_str());
+            headers.insert("Nats-Batch-Sequence", number.to_string());
+            if number == puts.len() {
+                headers.insert("Nats-Batch-Commit", "1");
             }
-            (subject, headers, body)
-        });
+        }
+        (put.subject.clone(), headers, put.body.clone())
+    });
     let ack = if api.relays(puts.iter().map(|put| &put.body)) {
         let responses = api.responses().await?;
         let reply = |number| (number == puts.len()).then(|| responses.subject());
