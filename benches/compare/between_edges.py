@@ -7,7 +7,7 @@ from pathlib import Path
 from statistics import median
 
 import programs
-from cluster import Cluster, NatsCluster, running_cluster
+from cluster import CORES, Cluster, NatsCluster, running_cluster
 from programs import Result
 from report import cpu_us, figure, invalid_because
 
@@ -33,12 +33,14 @@ class Contender:
     kind: type[Cluster]
 
 
-def measure(contender: Contender, mqload: Path, port: int, seconds: float) -> dict[str, Result]:
-    """Runs each load once, on one fresh cluster."""
+def measure(contender: Contender, mqload: Path, port: int, seconds: float, leader: int) -> dict[str, Result]:
+    """Runs each load once, on one fresh cluster. The core node `leader` leads mast's log."""
     # nats-server has only MQTT 3.1.1, and stores every QoS 1 message. mast stores those for persistent sessions.
     is_nats = contender.kind is NatsCluster
     results = {}
     with running_cluster(contender.binary, port, [], contender.kind) as cluster:
+        if not is_nats:
+            cluster.move_log_leader(leader)
         for name, load in LOADS.items():
             if is_nats and "--rate" not in load:
                 continue
@@ -78,9 +80,11 @@ def main() -> int:
 
     valid: dict[str, dict[str, list[Result]]] = {load: {} for load in LOADS}
     has_failed = False
-    for _ in range(arguments.passes):
+    for number in range(arguments.passes):
+        # A leader on the publishers' core node saves each message a hop, so both binaries get the same one.
+        leader = number % CORES
         for contender in contenders:
-            for load, run in measure(contender, mqload, arguments.port, arguments.secs).items():
+            for load, run in measure(contender, mqload, arguments.port, arguments.secs, leader).items():
                 if problem := invalid_because(run):
                     print(f"invalid run of {contender.name} at {load}: {problem}", file=sys.stderr)
                     has_failed = True

@@ -131,7 +131,7 @@ class Cluster:
     def _server_configuration(self, core: int) -> str:
         return (self._directory / f"n{core}/nats/nats-server.conf").read_text()
 
-    def _request(self, core: int, account: str, subject: str) -> Any:
+    def _request(self, core: int, account: str, subject: str, body: str = "") -> Any:
         """Sends a NATS request to a core node. `{id}` in the subject stands for that server."""
         configuration = self._server_configuration(core)
         [(user, password)] = re.findall(account + r' \{.*user: (\w+), password: "(.*?)"', configuration)
@@ -140,7 +140,8 @@ class Cluster:
             subject = subject.format(id=json.loads(lines.readline().removeprefix(b"INFO"))["server_id"])
             login = json.dumps({"user": user, "pass": password, "verbose": False})
             inbox = f"_INBOX.{time.monotonic_ns()}"
-            server.sendall(f"CONNECT {login}\r\nSUB {inbox} 1\r\nPUB {subject} {inbox} 0\r\n\r\n".encode())
+            request = f"PUB {subject} {inbox} {len(body.encode())}\r\n{body}\r\n"
+            server.sendall(f"CONNECT {login}\r\nSUB {inbox} 1\r\n{request}".encode())
             header = next(line for line in lines if line.startswith(b"MSG"))
             return json.loads(lines.read(int(header.split()[-1])))
 
@@ -160,6 +161,20 @@ class Cluster:
     def log_start(self) -> int:
         """Rises with each trim."""
         return int(self._request(0, "MAST", "$JS.API.STREAM.INFO.MAST_LOG_1")["state"]["first_seq"])
+
+    def move_log_leader(self, core: int) -> None:
+        """Makes a core node the leader of the first partition."""
+        placement = json.dumps({"placement": {"preferred": f"n{core}"}})
+        deadline = time.monotonic() + START_TIMEOUT_S
+        while time.monotonic() < deadline:
+            # A stream does not respond during an election.
+            with contextlib.suppress(TimeoutError, StopIteration):
+                info = self._request(0, "MAST", "$JS.API.STREAM.INFO.MAST_LOG_1")
+                if info.get("cluster", {}).get("leader") == f"n{core}":
+                    return
+                self._request(0, "MAST", "$JS.API.STREAM.LEADER.STEPDOWN.MAST_LOG_1", placement)
+            time.sleep(1)
+        raise SystemExit(f"node {core} did not become the log's leader")
 
     def sent_to_edge(self, edge: int) -> int:
         """The bytes of headers and payloads that the core nodes have sent to an edge."""
