@@ -2,6 +2,7 @@
 
 import asyncio
 import asyncio.sslproto
+import gc
 import math
 import resource
 import ssl
@@ -132,6 +133,8 @@ def main() -> int:
         parser.error("--interval must not exceed --secs, so that each device sends in each phase")
     # asyncio would allocate a read buffer of 256 KiB for each TLS connection.
     asyncio.sslproto.SSLProtocol.max_size = 16 << 10
+    # A collection visits every connection, and that pause would count as the broker's latency.
+    gc.disable()
 
     columns = {}
     with tempfile.TemporaryDirectory(prefix="mast-evaluation-") as directory:
@@ -151,6 +154,7 @@ def main() -> int:
             else:
                 parser.error(f"{name} is not installed; set {name.upper()} to its path, or leave it out with --only")
         for broker in brokers:
+            gc.collect()
             print(f"running {broker.name}", file=sys.stderr)
             try:
                 columns[broker.name] = measure(launcher, broker, plan)
