@@ -12,7 +12,10 @@ use futures_util::future::try_join_all;
 use mast_core::store::position::Partition;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+
+/// A new stream waits for an election if JetStream has chosen a core node that is down as its first leader.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Why the number of partitions was not raised.
 #[derive(Debug, thiserror::Error)]
@@ -143,7 +146,8 @@ impl Log {
                 left if count > left => return Err(GrowError::Exhausted(left)),
                 _ => layout.generations.push(Generation { first, count, levels }),
             }
-            setup::create_partitions(&self.writes, layout.newest()).await?;
+            let creation = retry(|| setup::create_partitions(&self.writes, layout.newest()));
+            timeout(CREATION_TIMEOUT, creation).await.unwrap_or(Err(ApiError::Silence))?;
             placement::spread_leaders(&self.writes, layout.newest()).await;
             match Put::json(subject, &layout).after(stored.seq).store(&self.writes.state).await {
                 Err(error) if !is_conflict(&error) => return Err(error.into()),
