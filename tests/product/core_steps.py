@@ -10,16 +10,26 @@ from waiting import require, wait_while
 
 SIGNALS = {"kill": signal.SIGKILL, "stop": signal.SIGTERM}
 STORE_UNAVAILABLE = 0x80
+PARTITION_PREFIX = "MAST_LOG_"
 
 
-def await_leaders(world, stream_count):
+def open_streams(world):
+    """The names of the buckets and the current partitions. A closed partition can be deleted at any time."""
+    view = world.api("GET", "/cluster")
+    names = {stream["name"] for stream in view["streams"]}
+    partitions = [name for name in names if name.startswith(PARTITION_PREFIX)]
+    partitions.sort(key=lambda name: int(name.removeprefix(PARTITION_PREFIX)))
+    return names - set(partitions[: -view["partitions"]])
+
+
+def await_leaders(world, required):
     """Waits until each edge sees a running leader of each stream, and current replicas on the other running nodes."""
     deployment = world.deployment
     running = {core.name for core in deployment.cores if core.child}
 
     def problem(edge):
         _, view = deployment.call("GET", "/cluster", edge=edge)
-        if len(view.get("streams", [])) < stream_count:
+        if required - {stream["name"] for stream in view.get("streams", [])}:
             return view
         for stream in view["streams"]:
             leader = stream.get("leader")
@@ -52,20 +62,20 @@ def fail_core(world, core, how, edge):
     only_if(len(cores) == 3)
     if not all(each.child for each in cores):
         recover_core(world)
-    view = world.api("GET", "/cluster")
-    await_leaders(world, len(view["streams"]))
+    streams = open_streams(world)
+    await_leaders(world, streams)
     if core == "leader":
         core = [each.name for each in cores].index(world.api("GET", "/cluster")["stream"]["leader"])
     publisher = world.connect("p", edge)
     world.cut_links()
     cores[core].stop(SIGNALS[how])
     publish_during_election(world, publisher)
-    await_leaders(world, len(view["streams"]))
+    await_leaders(world, streams)
 
 
 @step("core_failures", topologies=["c3"])
 def recover_core(world):
     only_if(not all(core.child for core in world.deployment.cores))
-    stream_count = len(world.api("GET", "/cluster")["streams"])
+    streams = open_streams(world)
     world.deployment.start()
-    await_leaders(world, stream_count)
+    await_leaders(world, streams)
