@@ -342,7 +342,7 @@ impl Groups {
                 debug_assert!(false, "the group has ended")
             }
             GroupRead::Peek(token) => {
-                let answer = reads::page(result).map_or(failed, |page| group.oldest(&page.entries));
+                let answer = reads::page(result).map_or(failed, |page| group.oldest(cx, &page.entries));
                 cx.effects.push(Effect::Answer { token, answer });
             }
         }

@@ -52,11 +52,11 @@ impl Group {
     }
 
     /// The first messages of the backlog, given the next page of the log.
-    pub(super) fn oldest(&self, logged: &[LogEntry]) -> Answer {
+    pub(super) fn oldest(&self, cx: &Context, logged: &[LogEntry]) -> Answer {
         let is_unread = |entry: &&LogEntry| {
             !self.feed.read_pos().covers(entry.seq.partition(), entry.seq)
                 && !self.finished.contains(entry.seq)
-                && !self.is_outside_rewind(entry)
+                && !self.is_outside_rewind(cx, entry)
         };
         let sent = self.outstanding.values().map(|sent| (&sent.queued.message, true));
         let waiting = self.parked().chain(self.feed.pending()).map(|queued| &queued.message);
@@ -81,7 +81,7 @@ impl Groups {
         let Some(group) = self.live(id) else { return Some(Answer::Missing) };
         let (purpose, read) = match action {
             GroupAction::Show => return Some(Answer::Inspected(Inspected::Group(group.state()))),
-            GroupAction::Peek if !group.feed.is_behind() => return Some(group.oldest(&[])),
+            GroupAction::Peek if !group.feed.is_behind() => return Some(group.oldest(cx, &[])),
             GroupAction::Peek => (GroupRead::Peek(token), group.next_page(cx)),
             GroupAction::Purge => {
                 let purged = group.purge(cx, id, token)?;

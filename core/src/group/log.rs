@@ -77,9 +77,9 @@ impl Group {
         Reader::new(read, from, clients.head.is_partitioned(), false)
     }
 
-    pub(super) fn is_outside_rewind(&self, entry: &crate::store::port::LogEntry) -> bool {
+    pub(super) fn is_outside_rewind(&self, cx: &Context, entry: &crate::store::port::LogEntry) -> bool {
         let is_unfinished = self.finished.unfinished.binary_search(&entry.seq).is_ok();
-        self.rewinds.skip(entry.seq, &entry.message, entry.spilled, is_unfinished)
+        self.rewinds.skip(entry.seq, &entry.message, entry.spilled, is_unfinished, cx.options.timeline())
     }
 
     /// The position up to which the cursor lists each unfinished message. A message that was returned or withheld therefore
@@ -219,7 +219,7 @@ impl Groups {
         let lost = page.lost.iter().filter(|seq| !is_known(group, **seq)).count();
         let mut queued_keys = QueuedKeys::default();
         for entry in page.entries {
-            if is_known(group, entry.seq) || group.is_outside_rewind(&entry) {
+            if is_known(group, entry.seq) || group.is_outside_rewind(cx, &entry) {
                 group.inherit((entry.seq.partition(), entry.seq), &entry.message);
                 continue;
             }

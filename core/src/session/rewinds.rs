@@ -10,6 +10,7 @@ use crate::message::Message;
 use crate::raw::{In, Out};
 use crate::store::position::{Position, Seq};
 use crate::time::Wall;
+use crate::timeline::Timeline;
 use alloc::vec::Vec;
 
 /// A further rewind is merged with the last one, which can only repeat more messages.
@@ -117,10 +118,20 @@ impl Rewinds {
     }
 
     /// Whether the group skips a message. One that was in flight during the rewind is *unfinished*, and owed however old it is.
-    pub fn skip(&self, seq: Seq, message: &Message, is_copy: bool, is_unfinished: bool) -> bool {
+    pub fn skip(
+        &self,
+        seq: Seq,
+        message: &Message,
+        is_copy: bool,
+        is_unfinished: bool,
+        timeline: &Timeline,
+    ) -> bool {
         let is_kept = is_copy && self.kept.contains(seq);
         self.ranges.iter().any(|(end, since)| {
-            if is_since(message, *since) && !is_kept {
+            // A clock that was set back dates later messages before `since`. A copy was dated by another store's clock.
+            let is_later =
+                !is_copy && message.origin().is_some_and(|origin| timeline.is_since(origin.time, *since));
+            if is_later || (is_since(message, *since) && !is_kept) {
                 is_copy && self.head.covers(seq.partition(), seq)
             } else {
                 !is_unfinished && end.covers(seq.partition(), seq)

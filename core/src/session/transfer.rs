@@ -30,6 +30,7 @@ use crate::message::{Message, QoS};
 use crate::store::key::{Key, Space};
 use crate::store::partitioned::{OFFLINE, ONLINE, owner_key};
 use crate::store::position::{Partition, Position, Seq};
+use crate::timeline::Timeline;
 use crate::topic::{self, Subscriber, TopicIndex};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -117,7 +118,13 @@ impl Feed {
             && !self.held.contains(&seq)
             && self.downgrade.as_ref().is_none_or(|downgrade| covered(downgrade.until()))
             && (history::is_since(message, self.since) || !covered(&self.subscribed))
-            && !self.rewinds.skip(seq, message, only.is_some(), self.unfinished.contains(&seq))
+            && !self.rewinds.skip(
+                seq,
+                message,
+                only.is_some(),
+                self.unfinished.contains(&seq),
+                &Timeline::default(),
+            )
             && !(message.publisher == self.reader && covered(&self.own_from))
     }
 }
