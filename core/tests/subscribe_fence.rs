@@ -39,3 +39,23 @@ fn a_message_acknowledged_before_subscribe_is_delivered_once_as_retained() {
         }
     }
 }
+
+#[test]
+fn a_new_group_receives_no_message_that_was_acknowledged_before_subscribe() {
+    for expiry in [0, 600] {
+        let mut node = Node::new(2, Settings::default());
+        let (member, _) = node.connect_on_other_shard(0, expiry);
+        for topic in (0..16).map(|n| n.to_string()) {
+            node.pause_mailbox(0);
+            assert_eq!(node.publish_with(member, 0x33, &topic, b"earlier")[0][0], 0x40);
+            node.send(member, &packet(0x82, &[&[0, 1], &[0], &text(&format!("$share/g/{topic}")), &[1]]));
+            node.resume_mailbox_in_one_batch(0);
+            let types = Vec::from_iter(node.take(member).iter().map(|packet| packet[0]));
+            assert_eq!(types, [0x90], "topic {topic}");
+
+            let received = node.publish(member, &topic, b"later", 0);
+            assert!(matches!(&received[..], [publish] if publish.ends_with(b"later")), "{received:02x?}");
+        }
+        assert!(node.census()[0].groups > 0, "the busy shard leads some of the groups");
+    }
+}

@@ -46,6 +46,12 @@ impl Groups {
         self.join_local(cx, quotas, join.member.shard, join);
     }
 
+    /// Whether a join is a new subscription to a group that this shard does not have.
+    pub(crate) fn is_new(&self, join: &GroupJoin) -> bool {
+        let key = (join.tenant, join.group.clone(), join.filter.clone());
+        join.start.is_none() && !self.by_name.contains_key(&key)
+    }
+
     /// Handles a join for a group that this shard leads. Only a new group needs quota; a stored one was counted when it was
     /// created.
     pub(super) fn join_local(
@@ -55,9 +61,7 @@ impl Groups {
         from: ShardIx,
         join: GroupJoin,
     ) {
-        let key = (join.tenant, join.group.clone(), join.filter.clone());
-        let new = !self.by_name.contains_key(&key) && join.start.is_none();
-        if new && quotas.limit(join.tenant, Row::SharedGroups).is_some() {
+        if self.is_new(&join) && quotas.limit(join.tenant, Row::SharedGroups).is_some() {
             if cx.is_spread(join.tenant) {
                 quotas.request_group(cx, from, join);
                 return;

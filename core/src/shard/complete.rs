@@ -401,7 +401,7 @@ impl Shard {
             PeerMsg::RetainedGot { session, entries } => {
                 pages::retained_bodies_read(&mut self.cx, &self.quotas, session, &entries)
             }
-            PeerMsg::GroupJoin(join) => self.groups.join(&mut self.cx, &mut self.quotas, *join),
+            PeerMsg::GroupJoin(join) => self.admit_join(join),
             PeerMsg::Joined { token, member, group, ok } => self.join_answered(token, member, group, ok),
             PeerMsg::GroupLeave { group, member } => {
                 self.groups.leave(&mut self.cx, &self.quotas, group, member)

@@ -48,6 +48,8 @@ pub(crate) enum Work {
     Resume { conn: ConnId },
     /// An admin request that must see the commits queued before this entry.
     Admin { token: u64, ask: Box<crate::ask::Ask> },
+    /// The join that creates a group, which must not receive the messages queued before this entry.
+    Join(Box<crate::peer::GroupJoin>),
     /// A fan-out in progress.
     Job {
         message: Arc<Message>,
@@ -415,6 +417,10 @@ impl Shard {
             }
             Work::Resume { conn } => self.fanned_out(conn),
             Work::Admin { token, ask } => self.handle_admin(token, *ask),
+            Work::Join(join) => {
+                *budget = budget.saturating_sub(1);
+                self.groups.join(&mut self.cx, &mut self.quotas, *join);
+            }
             Work::Committed { batch, next } => self.step_committed(batch, next, budget),
             Work::Job { message, pos, passed, targets, next } => {
                 let mut item = Outgoing::shared(&message, pos);

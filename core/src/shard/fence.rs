@@ -11,12 +11,13 @@
 //! SUBSCRIBE, only the messages that match its filters count.
 
 use crate::authz::Request;
+use crate::cluster::links::is_remote;
 use crate::codec;
 use crate::conn::handshake::Admission;
 use crate::effect::Effect;
 use crate::ids::{ConnId, TenantId};
 use crate::message::QoS;
-use crate::peer::PeerMsg;
+use crate::peer::{GroupJoin, PeerMsg};
 use crate::pending::ops::Op;
 use crate::shard::Shard;
 use crate::shard::fanout::Work;
@@ -195,6 +196,17 @@ impl Shard {
             self.work.push(conn.tenant(), Work::Resume { conn: id }, false);
         }
         done
+    }
+
+    /// A group receives its messages on its leader's shard, which the fence on the member's shard does not cover. A
+    /// SUBSCRIBE that creates a group therefore also waits for the fan-outs that are queued there.
+    pub(super) fn admit_join(&mut self, join: Box<GroupJoin>) {
+        let is_from_other_shard = join.member.shard != self.cx.me && !is_remote(join.member.shard);
+        if is_from_other_shard && !self.work.is_empty() && self.groups.is_new(&join) {
+            self.work.push(join.tenant, Work::Join(join), false);
+        } else {
+            self.groups.join(&mut self.cx, &mut self.quotas, *join);
+        }
     }
 
     /// Resumes a connection after the fan-outs that it waited for have finished.
