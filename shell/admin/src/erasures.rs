@@ -43,6 +43,8 @@ const TURN: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long deletions wait for the connectors that their erasure has restarted.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
+/// The part of that wait for which a tenant keeps its turn.
+const RESTART_WAIT_PER_TURN: Duration = Duration::from_millis(250);
 const CONCURRENT_DELETIONS: usize = 16;
 const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -194,7 +196,25 @@ async fn delete_retained(
 async fn await_connectors(admin: &Admin, tenant: &str) {
     let latest = admin.state().of_tenant::<ErasureObject>(tenant).map(|stored| stored.revision).max();
     if let Some(revision) = latest {
-        timeout(RESTART_TIMEOUT, await_restarts(admin, tenant, revision)).await.unwrap_or_default();
+        await_restarts(admin, tenant, revision).await;
+    }
+}
+
+/// Spreads the wait for a tenant's connectors over its turns.
+#[derive(Default)]
+struct RestartWait {
+    deadline: Option<Instant>,
+}
+
+impl RestartWait {
+    /// Returns true if the wait is over. The next call then starts a new one.
+    fn finish(&mut self, have_restarted: bool, now: Instant) -> bool {
+        let deadline = *self.deadline.get_or_insert(now + RESTART_TIMEOUT);
+        let is_over = have_restarted || now >= deadline;
+        if is_over {
+            self.deadline = None;
+        }
+        is_over
     }
 }
 
@@ -204,6 +224,7 @@ struct Deletion {
     /// A hash of the topics that the last scan found.
     last_scan: Option<u64>,
     failed_scans: u32,
+    restart_wait: RestartWait,
 }
 
 impl Deletion {
@@ -226,13 +247,16 @@ impl Deletion {
             if topics.is_empty() {
                 return Ok(true);
             }
+            let have_restarted = timeout(RESTART_WAIT_PER_TURN, await_connectors(admin, name)).await.is_ok();
+            if !self.restart_wait.finish(have_restarted, Instant::now()) {
+                return Ok(false);
+            }
             let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&topics);
             self.failed_scans += u32::from(self.last_scan == Some(hash));
             self.last_scan = Some(hash);
             if self.failed_scans == MAX_FAILED_SCANS {
                 return Err("the retained messages are still stored".to_owned());
             }
-            await_connectors(admin, name).await;
             let scanned = Instant::now();
             let delete = |topic: String| async move {
                 if scanned.elapsed() >= TURN {
@@ -271,7 +295,12 @@ impl Turns {
 
     /// Continues the deletion in progress, or starts one for `objects`.
     async fn take(&mut self, admin: &Arc<Admin>, tenant: &str, objects: Vec<ErasureObject>) {
-        let deletion = self.deletion.get_or_insert(Deletion { objects, last_scan: None, failed_scans: 0 });
+        let deletion = self.deletion.get_or_insert(Deletion {
+            objects,
+            last_scan: None,
+            failed_scans: 0,
+            restart_wait: RestartWait::default(),
+        });
         let result = deletion.advance(admin, tenant).await;
         self.failure = result.as_ref().err().map(|error| format!("tenant {tenant}: {error}"));
         match &result {
@@ -418,6 +447,17 @@ pub(super) async fn run(admin: Arc<Admin>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deletion_yields_its_turns_until_the_connectors_restart_or_time_out() {
+        let start = Instant::now();
+        let mut wait = RestartWait::default();
+        assert!(!wait.finish(false, start));
+        assert!(!wait.finish(false, start + RESTART_TIMEOUT / 2));
+        assert!(wait.finish(false, start + RESTART_TIMEOUT));
+        assert!(!wait.finish(false, start + RESTART_TIMEOUT), "a later restart gets its own wait");
+        assert!(wait.finish(true, start + RESTART_TIMEOUT));
+    }
 
     #[test]
     fn a_round_delays_the_next_one_only_for_its_own_tenants() {
