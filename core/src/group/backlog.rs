@@ -73,12 +73,20 @@ impl Group {
             .is_some_and(|managed| count > managed.policy.max_messages || bytes > managed.policy.max_bytes)
     }
 
+    /// Whether [`Group::limited_backlog`] exceeds a limit. It visits the messages only if their totals do.
+    fn exceeds_limits(&self, logged: (u64, u64)) -> bool {
+        let (count, bytes) = self.in_memory();
+        let at_most = (count.saturating_add(logged.0), bytes.saturating_add(logged.1));
+        self.is_over(at_most) && self.is_over(self.limited_backlog(logged))
+    }
+
     /// Drops the oldest messages in memory until the rest, together with `logged`, is within the limits.
     fn drop_excess(&mut self, cx: &mut Context, logged: (u64, u64)) {
-        let (mut count, mut bytes) = self.limited_backlog(logged);
-        if self.is_over((count, bytes)) {
-            self.unpark();
+        if !self.exceeds_limits(logged) {
+            return;
         }
+        let (mut count, mut bytes) = self.limited_backlog(logged);
+        self.unpark();
         while self.is_over((count, bytes))
             && let Some(oldest) = self.feed.pending().front()
         {
@@ -150,7 +158,7 @@ impl Group {
         let policy = &managed.policy;
         let limits = Measurement::Limit { max_count: policy.max_messages, max_bytes: policy.max_bytes };
         let is_due = now >= managed.backlog.due;
-        if is_due && at_most.is_none_or(|logged| self.is_over(self.limited_backlog(logged))) {
+        if is_due && at_most.is_none_or(|logged| self.exceeds_limits(logged)) {
             // The measurement may miss the messages that arrive from now on, so they are added to its result.
             self.replace_estimate(Estimate { at_most: Some((0, 0)), due: Mono(u64::MAX) });
             self.measure(cx, id, limits, GroupRead::Limits);
@@ -348,5 +356,36 @@ impl Groups {
         }
         self.assign(cx, id);
         self.read_next(cx, id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::context::fixture::{TENANT, message};
+    use crate::declared::GroupPolicy;
+    use crate::group::tests::group;
+    use crate::options::ShardOptions;
+    use crate::session::outgoing::Outgoing;
+
+    #[test]
+    fn the_limits_count_the_messages_in_memory_and_in_the_log() {
+        let (mut groups, mut cx, at) = group();
+        let id = (at.idx, at.generation);
+        // Each member takes one, and the third waits.
+        for _ in 0..3 {
+            groups.offer(&mut cx, id, &mut Outgoing::shared(&message("a"), None));
+        }
+        let max_bytes = message("a").size() as u64 + 100;
+        let mut options = ShardOptions::default();
+        options.declare_group(
+            TENANT,
+            "g",
+            GroupPolicy { max_messages: 3, max_bytes, ..GroupPolicy::new("#") },
+        );
+        let group = groups.get(id).expect("the group exists");
+        group.follow(&options, 0);
+        assert!(!group.exceeds_limits((2, 100)));
+        assert!(group.exceeds_limits((3, 100)));
+        assert!(group.exceeds_limits((2, 101)));
     }
 }
