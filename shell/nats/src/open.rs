@@ -107,14 +107,20 @@ async fn leave_lame_ducks(client: Client, notice: Arc<tokio::sync::Notify>) {
     }
 }
 
-/// Writes a marker unconditionally, retrying until it is acknowledged. Returns its sequence.
-async fn write_marker(api: &Api, subject: String, body: &str) -> Result<u64, NatsError> {
+/// Writes a marker unconditionally, retrying for at most the start timeout. Returns its sequence.
+async fn write_marker(api: &Api, subject: String, options: &NatsOptions) -> Result<u64, NatsError> {
+    let started = tokio::time::Instant::now();
     let mut backoff = Backoff::default();
     loop {
         let headers = super::wire::replacing(&subject);
-        match api.publish(subject.clone(), headers, Bytes::copy_from_slice(body.as_bytes())).await {
+        match api.publish(subject.clone(), headers, Bytes::from_static(b"open")).await {
             Ok(ack) => return Ok(ack["seq"].as_u64().unwrap_or(0)),
-            Err(error) if is_transient(&error) => backoff.wait().await,
+            Err(error) if is_transient(&error) => {
+                if started.elapsed() > options.start_timeout() {
+                    return Err(NatsError::NoJetStream(format!("cannot write to {}: {error}", api.stream())));
+                }
+                backoff.wait().await;
+            }
             Err(error) => {
                 return Err(NatsError::Stream { name: api.stream().to_owned(), reason: error.to_string() });
             }
@@ -174,13 +180,13 @@ pub(super) async fn read_state(
     let subjects = subjects_of(&api, options);
     let mut markers = Vec::with_capacity(options.lanes);
     for lane in 0..options.lanes {
-        markers.push(write_marker(&api, subjects.lane(&options.node, lane), "open").await?);
+        markers.push(write_marker(&api, subjects.lane(&options.node, lane), options).await?);
     }
     let fence = subjects.fence(&options.node);
     if options.external.is_some() {
         super::external::check_limits(&api, &fence).await?;
     }
-    let head = write_marker(&api, fence.clone(), "open").await?;
+    let head = write_marker(&api, fence.clone(), options).await?;
     let followed = kinds.iter().map(|kind| subjects.all_of(kind)).chain([fence.clone()]).collect();
     let mut kept = BTreeMap::new();
     let mut ordered = Ordered::of_latest(feed.clone(), followed);
@@ -202,7 +208,7 @@ pub(super) async fn read_state(
         }
         // An erasure may have moved keys past the fence before they were read. Those precede a second fence.
         if is_bucket && end == head && last >= head {
-            end = write_marker(&api, fence.clone(), "open").await?;
+            end = write_marker(&api, fence.clone(), options).await?;
         }
     }
     ordered.end();

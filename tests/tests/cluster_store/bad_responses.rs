@@ -159,9 +159,21 @@ fn a_long_outage_during_the_setup_is_reported_as_unavailable_jetstream() {
 }
 
 #[test]
+fn markers_that_stay_refused_are_reported_with_the_cause() {
+    on_simulated_time(async {
+        let outage = Outage { subject: ".lane.", until: Instant::now() + 100 * WAIT };
+        let error = Edge::open(Some(outage)).await.err();
+        assert!(
+            matches!(&error, Some(NatsError::NoJetStream(cause)) if cause.contains("10008")),
+            "{error:?}"
+        );
+    });
+}
+
+#[test]
 fn the_store_opens_after_its_markers_were_temporarily_refused() {
     on_simulated_time(async {
-        let outage = Outage { subject: ".lane.", until: Instant::now() + 6 * WAIT };
+        let outage = Outage { subject: ".lane.", until: Instant::now() + 2 * WAIT };
         Edge::open(Some(outage)).await.expect("the store opens");
     });
 }
