@@ -232,5 +232,7 @@ fn the_backlog_of_a_deleted_group_is_counted() {
         until_group(&broker, "the backlog", |group| group["backlog"] == 2500);
         sh(&broker, "mast group delete g");
         broker.until("the count", || sh(&broker, "mast drops --totals").contains("purged: 2500"));
+        let table = sh(&broker, "mast drops --reason purged");
+        assert_contains(&Vec::from_iter(table.split_whitespace()).join(" "), &["purged group g - - 2500 - "]);
     }
 }

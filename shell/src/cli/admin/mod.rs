@@ -547,7 +547,14 @@ pub fn drops(args: DropsArgs) -> Result<(), Failure> {
         query.extend(value.map(|value| format!("{name}={}", escape(&value))));
     }
     let columns = ["reason", "role", "client", "topic", "qos", "count", "bytes", "last"];
-    job.list(&format!("{drops}?{}", query.join("&")), &columns, u64::MAX)?;
+    let mut entries: Vec<Value> = job.all(&format!("{drops}?{}", query.join("&")), u64::MAX)?;
+    for entry in &mut entries {
+        // Messages that were dropped unread have neither a topic nor a size.
+        if !job.json && entry["topic"] == "" && entry["bytes"] == 0 {
+            entry["bytes"] = Value::Null;
+        }
+    }
+    job.table(entries, &columns)?;
     if !job.json
         && let Ok(Overview { unrouted: count @ 1.., .. }) =
             job.client.read(&of_tenant("/api/v1/overview", job.scope.get().cloned()))
