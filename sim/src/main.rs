@@ -112,9 +112,21 @@ fn planted_args(_: &Options) -> (&'static str, String) {
     ("", String::new())
 }
 
+/// Without this cfg, tokio seeds `select!` from the operating system and ignores a task's panic. A joint run could then neither
+/// be repeated nor trusted.
+fn check_joint_build() -> Result<(), &'static str> {
+    if cfg!(tokio_unstable) {
+        return Ok(());
+    }
+    Err("joint runs need a build with `--cfg tokio_unstable`: unset RUSTFLAGS, or add the flag to it")
+}
+
 fn replay(options: &Options, path: &Path) -> Result<ExitCode, String> {
     let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
     let scenario = Scenario::read(&text).map_err(|e| format!("{}: {e}", path.display()))?;
+    if scenario.joint.is_some() {
+        check_joint_build()?;
+    }
     let report = run(&scenario);
     println!("hash {:016x}, {} events", report.hash, report.events);
     let Some(failure) = &report.failure else {
@@ -301,6 +313,12 @@ fn main() -> ExitCode {
     mast_core::planted::plant(options.plant);
     if options.inject.is_some_and(|bug| !bug.inject()) {
         eprintln!("--inject needs a debug build or the feature `planted`");
+        return ExitCode::from(2);
+    }
+    if options.joint
+        && let Err(error) = check_joint_build()
+    {
+        eprintln!("{error}");
         return ExitCode::from(2);
     }
     if let Some(path) = &options.replay {
