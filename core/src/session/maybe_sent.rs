@@ -1,7 +1,8 @@
 //! Decides which messages get the DUP flag after a crash or a takeover [MQTT-3.3.1-1].
 //!
 //! QoS 1 deliveries are sent before the cursor lists them. If a connection ends without a last write of the cursor, every
-//! message that was due by then may have reached the client.
+//! message that was due by then may have reached the client. In a cluster, that connection can outlast the takeover, because
+//! a node that was cut off may read the log before it learns that it has lost the session.
 
 use crate::session::feed::{Queued, Source};
 use crate::session::record::SessionRecord;
@@ -19,9 +20,9 @@ pub(crate) struct MaybeSent(Option<Box<Bounds>>);
 
 #[derive(Debug, PartialEq)]
 struct Bounds {
-    /// The end of the log when the session was loaded.
+    /// The end of the log when the session was loaded or, in a cluster, when its client returned.
     head: Position,
-    /// The number of the latest retained replay at that time.
+    /// The number of the latest retained replay when the session was loaded.
     last_replay: u64,
 }
 
@@ -31,6 +32,13 @@ crate::field::fields! { Bounds { head, last_replay } }
 impl MaybeSent {
     pub fn up_to(head: Position, last_replay: u64) -> MaybeSent {
         MaybeSent(Some(Box::new(Bounds { head, last_replay })))
+    }
+
+    /// Adds the messages up to `head`, unless all deliveries are known.
+    pub fn extend_to(&mut self, head: &Position) {
+        if let Some(bounds) = &mut self.0 {
+            bounds.head.raise_to(head);
+        }
     }
 
     pub const fn is_empty(&self) -> bool {

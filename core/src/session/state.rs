@@ -339,7 +339,7 @@ impl Session {
     pub fn to_record(&self, owner: ShardIx, node: NodeId) -> SessionRecord {
         let flags = SessionFlags {
             owes_presence: self.presence.is_owed(),
-            has_unlisted_deliveries: !self.maybe_sent.is_empty(),
+            has_unlisted_deliveries: self.has_unlisted_deliveries(),
             has_listed_owner: *self.has_listed_owner,
             ..SessionFlags::default()
         };
@@ -364,6 +364,16 @@ impl Session {
     pub fn assume_sent_up_to(&mut self, head: Position) {
         let last_replay = self.replays.iter().map(|replay| replay.number).max().unwrap_or(0);
         *self.maybe_sent = MaybeSent::up_to(head, last_replay);
+    }
+
+    /// Whether the client may have received messages that are still in its backlog.
+    pub fn has_unlisted_deliveries(&self) -> bool {
+        !self.maybe_sent.is_empty()
+    }
+
+    /// Notes that a node that lost the session while the client was connected may have gone on delivering up to `head`.
+    pub fn extend_unlisted_deliveries(&mut self, head: &Position) {
+        self.maybe_sent.extend_to(head);
     }
 
     /// Whether an earlier connection may have received the first queued message.

@@ -49,7 +49,11 @@ impl Shard {
     /// Activates a session's subscriptions and resends its unfinished deliveries once its connection is
     /// online.
     pub(crate) fn attach(&mut self, conn: ConnId, id: SessionId) {
+        let cluster_head = self.cx.is_clustered().then(|| self.cx.clients.head.clone());
         let Some(session) = self.cx.clients.live_session(id) else { return };
+        if let Some(head) = &cluster_head {
+            session.extend_unlisted_deliveries(head);
+        }
         let mount = session.mount();
         let subscriptions: Vec<(Box<str>, SubOptions, u32)> =
             session.subscriptions().iter().map(|(filter, s)| (filter.clone(), s.options(), s.id())).collect();

@@ -85,6 +85,8 @@ impl Shard {
         let client: ClientKey = (admission.identity.tenant, Box::from(&*admission.client_id));
         if self.cx.is_partitioned() && dormant::unload(self, &client) {
             self.take_over(client, Some((id, admission)));
+        } else if self.needs_end_of_log(&client, &admission) {
+            self.cx.read(Op::ConnectBarrier { conn: id, admission }, Read::Barrier);
         } else if !self.cx.is_clustered() || self.is_owned(&client) {
             self.continue_connect(id, &admission);
         } else if self.cx.is_partitioned()
@@ -185,6 +187,17 @@ impl Shard {
     fn is_owned(&mut self, client: &ClientKey) -> bool {
         let here = self.cx.tenants.session_of(client).and_then(|id| self.cx.clients.session(id));
         here.is_some_and(|s| s.is_stored())
+    }
+
+    /// Whether a CONNECT resumes a session whose previous node may have delivered messages that this shard has yet to see.
+    /// They need the DUP flag [MQTT-3.3.1-1].
+    fn needs_end_of_log(&mut self, client: &ClientKey, admission: &Admission) -> bool {
+        if !self.cx.is_clustered() || *self.cx.lacks_quorum {
+            return false;
+        }
+        let here = self.cx.tenants.session_of(client).and_then(|id| self.cx.clients.session(id));
+        here.is_some_and(|s| s.is_stored() && s.conn().is_none() && s.has_unlisted_deliveries())
+            && admission.packet().is_ok_and(|connect| !connect.clean_start)
     }
 
     fn continue_connect(&mut self, id: ConnId, admission: &Admission) {
