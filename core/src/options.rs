@@ -32,6 +32,7 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    cursor_fields: Added<bool, 13>,
     emqx_prefixes: Added<bool, 11>,
     erasure_numbers: Added<BTreeMap<TenantId, u64>, 10>,
     /// The filters of the streams that keep QoS 0 messages. The values are unused.
@@ -57,7 +58,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { emqx_prefixes, erasure_numbers, history_qos0, history_gaps, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Makes ages follow steady time. Set it before the first record is restored.
@@ -112,6 +113,16 @@ impl ShardOptions {
 
     pub(crate) fn has_cursor_pages(&self) -> bool {
         *self.cursor_pages
+    }
+
+    /// Whether every node of the cluster reads the optional fields of a group's cursor.
+    #[doc(hidden)]
+    pub fn set_cursor_fields(&mut self, on: bool) {
+        *self.cursor_fields = on;
+    }
+
+    pub(crate) fn has_cursor_fields(&self) -> bool {
+        *self.cursor_fields
     }
 
     /// Whether new messages get an origin. Every node that may read them must understand it.

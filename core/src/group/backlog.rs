@@ -225,18 +225,6 @@ impl Group {
         }
     }
 
-    /// Cancels a restored group's rewind if its stream is deleted, because it would take its backlog from that history.
-    pub(super) fn cancel_orphaned_rewind(&mut self, cx: &mut Context) {
-        let is_repeating = self.feed.is_behind() && self.rewinds.is_repeating(self.feed.read_pos());
-        let has_stream = cx.options.is_in_stream(self.tenant, &self.filter);
-        if is_repeating && !has_stream && self.is_declared() && self.uid.is_of_restored_group() {
-            self.finish_rewinds();
-            self.rewinds.clear();
-            self.moved = true;
-            cx.arm_flush();
-        }
-    }
-
     fn finish_rewinds(&mut self) {
         self.rewinds.ends().for_each(|end| self.finished.base.raise_to(end));
     }
@@ -271,9 +259,10 @@ impl Group {
         for member in &mut self.members {
             member.holds.retain(|at| !end.covers(at.0, at.1) || active.binary_search(at).is_ok());
         }
-        // A cluster may have edges that cannot read a cursor with a start.
-        let start = if cx.is_clustered() { Position::start() } else { found.clone() };
-        self.rewinds.add(&start, end, since, head);
+        for queued in self.feed.pending() {
+            self.rewinds.note_unread(&queued.message);
+        }
+        self.rewinds.add(end, since, head);
         self.feed.rewind_to(head, found);
         self.finished = Finished { unfinished, ..Finished::default() };
         self.assigned = Default::default();

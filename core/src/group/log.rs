@@ -7,18 +7,19 @@ use crate::clients::Clients;
 use crate::context::Context;
 use crate::group::order::QueuedKeys;
 use crate::group::reservation::is_history_only;
-use crate::group::{Group, Groups};
-use crate::ids::{OpId, TenantId};
+use crate::group::{Finished, Group, Groups};
+use crate::ids::{OpId, SessionUid, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
 use crate::pending::ops::Op;
 use crate::planted::ClusterBug;
 use crate::session::feed::{Queued, Source};
 use crate::session::record::{GroupCursor, UnfinishedDelivery};
+use crate::session::rewinds::Rewinds;
 use crate::store::key::Space;
 use crate::store::partitioned::{HistoryReader, Measurement};
 use crate::store::port::{
-    Append, CommitResult, Durability, Expect, LogFilter, LogRead, Read, ReadResult, Write,
+    Append, CommitResult, Durability, Expect, LogEntry, LogFilter, LogRead, Read, ReadResult, Write,
 };
 use crate::store::position::{EMBEDDED, Position, Seq};
 use crate::store::reads::{self, Reader};
@@ -30,6 +31,28 @@ use smallvec::SmallVec;
 
 /// Maximum number of messages requested per page.
 const PAGE_MESSAGES: usize = 256;
+
+impl Finished {
+    /// Whether the group `uid` still has to deliver an entry. If so, its `rewinds` note that it has read the message.
+    pub(super) fn admit(
+        &self,
+        cx: &Context,
+        uid: SessionUid,
+        rewinds: &mut Rewinds,
+        entry: &LogEntry,
+    ) -> bool {
+        let is_unfinished = self.unfinished.binary_search(&entry.seq).is_ok();
+        if self.contains(entry.seq)
+            || rewinds.skip(entry.seq, &entry.message, entry.spilled, is_unfinished, cx.options.timeline())
+        {
+            return false;
+        }
+        if !entry.spilled && uid.is_of_restored_group() {
+            rewinds.note_reread(entry.seq, &entry.message);
+        }
+        true
+    }
+}
 
 impl Group {
     pub(crate) fn reader(&self, clients: &Clients) -> Reader {
@@ -77,9 +100,15 @@ impl Group {
         Reader::new(read, from, clients.head.is_partitioned(), false)
     }
 
-    pub(super) fn is_outside_rewind(&self, cx: &Context, entry: &crate::store::port::LogEntry) -> bool {
-        let is_unfinished = self.finished.unfinished.binary_search(&entry.seq).is_ok();
-        self.rewinds.skip(entry.seq, &entry.message, entry.spilled, is_unfinished, cx.options.timeline())
+    /// The rewinds for the cursor. The messages that no member has are read again after a restart.
+    fn storable_rewinds(&self, cx: &Context) -> Rewinds {
+        let mut rewinds = self.rewinds.storable(!cx.is_clustered() || cx.options.has_cursor_fields());
+        if !rewinds.is_empty() {
+            for queued in self.parked().chain(self.feed.pending()) {
+                rewinds.note_unread(&queued.message);
+            }
+        }
+        rewinds
     }
 
     /// The position up to which the cursor lists each unfinished message. A message that was returned or withheld therefore
@@ -219,7 +248,8 @@ impl Groups {
         let lost = page.lost.iter().filter(|seq| !is_known(group, **seq)).count();
         let mut queued_keys = QueuedKeys::default();
         for entry in page.entries {
-            if is_known(group, entry.seq) || group.is_outside_rewind(cx, &entry) {
+            let is_owed = group.finished.admit(cx, group.uid, &mut group.rewinds, &entry);
+            if !is_owed || is_known(group, entry.seq) {
                 group.inherit((entry.seq.partition(), entry.seq), &entry.message);
                 continue;
             }
@@ -330,7 +360,7 @@ impl Groups {
             group.rewinds.advance(&floor);
         }
         let restored_uid = group.uid.is_of_restored_group().then_some(group.uid);
-        let record = GroupCursor { restored_uid, base, unfinished, rewinds: group.rewinds.clone() };
+        let record = GroupCursor { restored_uid, base, unfinished, rewinds: group.storable_rewinds(cx) };
         // A lost cursor only repeats messages, unless it has a rewind or purge that is about to be confirmed.
         let durability = if group.confirmations.is_empty() { Durability::Stored } else { Durability::Synced };
         if cx.is_clustered() {

@@ -223,7 +223,6 @@ impl Groups {
         for id in self.ids(|group| group.managed.is_some() || cx.options.declared(group.tenant).is_some()) {
             let Some(group) = self.live(id) else { continue };
             group.follow(&cx.options, cx.hash_seed);
-            group.cancel_orphaned_rewind(cx);
             arm_check(cx);
             self.assign(cx, id);
         }

@@ -23,6 +23,7 @@ mod qos0_backlog;
 pub(crate) mod record;
 pub(crate) mod replay_progress;
 pub(crate) mod replays;
+mod reread;
 pub(crate) mod rewinds;
 pub(crate) mod will;
 pub(crate) mod window;

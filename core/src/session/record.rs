@@ -430,9 +430,8 @@ mod tests {
     fn a_groups_rewinds_and_started_deliveries_survive_storage() {
         let at = |seq| Position::from_iter([Seq(seq)]);
         let mut rewinds = Rewinds::default();
-        rewinds.add(&at(1), at(5), Wall(0), &at(6));
-        rewinds.add(&at(2), at(7), Wall(900), &at(8));
-        rewinds.add_sole_copy(Seq(4));
+        rewinds.add(at(5), Wall(0), &at(6));
+        rewinds.add(at(7), Wall(900), &at(8));
         let started = UnfinishedDelivery {
             pos: Seq(2).located(),
             qos: QoS::ExactlyOnce,

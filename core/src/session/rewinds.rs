@@ -1,13 +1,13 @@
 //! The rewinds that a group has not completed. A store finds a time only roughly, so the group reads from an earlier
 //! position and skips what is too old. The rewinds are stored with its cursor.
 //!
-//! A restore stores a group's backlog for it alone, as *copies* after the history. A rewind skips the copy of each message
-//! that it reads from the history. Receive times alone do not identify those, because the clock may have been set back.
+//! A restore stores a group's backlog for it alone, as *copies* after the history. A rewind skips a waiting copy only
+//! if it has read the same message from the history, which may lack any of them.
 
+use super::reread::Reread;
 use crate::field::Added;
 use crate::history::is_since;
 use crate::message::Message;
-use crate::raw::{In, Out};
 use crate::store::position::{Position, Seq};
 use crate::time::Wall;
 use crate::timeline::Timeline;
@@ -22,59 +22,19 @@ pub(crate) struct Rewinds {
     ranges: Vec<(Position, Wall)>,
     /// The end of the log at the latest rewind.
     head: Position,
-    kept: Added<KeptCopies, 64>,
+    reread: Added<Reread, 64>,
 }
 
 // The number of ranges never reaches the marker.
-crate::field::fields! { Rewinds { kept, ranges, head } }
-
-/// The copies that a rewind must not skip, because it does not read their messages from the history.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct KeptCopies {
-    /// The lowest position that the store has found for a rewind. The history before it is not read again.
-    start: Position,
-    /// The history does not hold the copies up to here. This outlives the rewinds.
-    sole: Position,
-}
-
-crate::field::fields! { KeptCopies { start, sole } }
-
-impl KeptCopies {
-    fn contains(&self, seq: Seq) -> bool {
-        self.start.covers(seq.partition(), seq) || self.sole.covers(seq.partition(), seq)
-    }
-
-    /// `None` if there is nothing to store.
-    pub fn encode(&self) -> Option<Vec<u8>> {
-        if *self == KeptCopies::default() {
-            return None;
-        }
-        let mut out = Out::default();
-        out.position(&self.start);
-        out.position(&self.sole);
-        Some(out.0)
-    }
-
-    pub fn decode(raw: &[u8]) -> Option<KeptCopies> {
-        let mut input = In(raw);
-        let start = input.position()?;
-        let sole = input.position()?;
-        input.end(KeptCopies { start, sole })
-    }
-}
+crate::field::fields! { Rewinds { reread, ranges, head } }
 
 impl Rewinds {
     pub const fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
-    /// Adds a rewind to `since`, which the store has found at `start`, by a group that has delivered everything up to `end`.
-    pub fn add(&mut self, start: &Position, mut end: Position, mut since: Wall, head: &Position) {
-        if self.is_empty() {
-            self.kept.start.clone_from(start);
-        } else {
-            self.kept.start.lower_to(start);
-        }
+    /// Adds a rewind to `since`, by a group that has delivered everything up to `end`.
+    pub fn add(&mut self, mut end: Position, mut since: Wall, head: &Position) {
         if let Some((_, last)) = self.ranges.get(MAX_REWINDS - 1) {
             since = since.min(*last);
         }
@@ -98,23 +58,20 @@ impl Rewinds {
     /// Forgets the rewinds once the group needs nothing that precedes them.
     pub fn advance(&mut self, floor: &Position) {
         if floor.covers_all(&self.head) {
-            self.clear();
+            *self = Rewinds::default();
         }
     }
 
-    pub fn clear(&mut self) {
-        self.ranges.clear();
-        self.head = Position::start();
-        self.kept.start = Position::start();
+    /// Notes that the group has taken a message from the history, and so does not need its copy.
+    pub fn note_reread(&mut self, seq: Seq, message: &Message) {
+        if self.ends().any(|end| end.covers(seq.partition(), seq)) {
+            self.reread.insert(message);
+        }
     }
 
-    /// Notes that the history holds neither this copy nor the earlier ones.
-    pub fn add_sole_copy(&mut self, seq: Seq) {
-        self.kept.sole.raise(seq.partition(), seq);
-    }
-
-    pub fn is_sole_copy(&self, seq: Seq) -> bool {
-        self.kept.sole.covers(seq.partition(), seq)
+    /// Notes that a message has to be read again. The history may have lost it by then.
+    pub fn note_unread(&mut self, message: &Message) {
+        self.reread.remove(message);
     }
 
     /// Whether the group skips a message. One that was in flight during the rewind is *unfinished*, and owed however old it is.
@@ -126,17 +83,22 @@ impl Rewinds {
         is_unfinished: bool,
         timeline: &Timeline,
     ) -> bool {
-        let is_kept = is_copy && self.kept.contains(seq);
+        if is_copy && self.reread.contains(message) {
+            return true;
+        }
         self.ranges.iter().any(|(end, since)| {
-            // A clock that was set back dates later messages before `since`. A copy was dated by another store's clock.
-            let is_later =
-                !is_copy && message.origin().is_some_and(|origin| timeline.is_since(origin.time, *since));
-            if is_later || (is_since(message, *since) && !is_kept) {
-                is_copy && self.head.covers(seq.partition(), seq)
-            } else {
-                !is_unfinished && end.covers(seq.partition(), seq)
-            }
+            // A clock that was set back dates later messages before `since`.
+            let is_in_range = is_since(message, *since)
+                || message.origin().is_some_and(|origin| timeline.is_since(origin.time, *since));
+            let is_finished = !is_unfinished && end.covers(seq.partition(), seq);
+            is_finished && (is_copy || !is_in_range)
         })
+    }
+
+    /// The part that a cursor stores. The reread messages need an optional field.
+    pub fn storable(&self, has_cursor_fields: bool) -> Rewinds {
+        let reread = if has_cursor_fields { self.reread.storable() } else { Reread::default() };
+        Rewinds::from_parts(self.ranges.clone(), self.head.clone(), reread)
     }
 
     /// The ranges and the head, for storage.
@@ -144,15 +106,70 @@ impl Rewinds {
         (&self.ranges, &self.head)
     }
 
-    pub(super) fn kept(&self) -> &KeptCopies {
-        &self.kept
+    pub(super) fn reread(&self) -> &Reread {
+        &self.reread
     }
 
-    pub(super) const fn from_parts(
-        ranges: Vec<(Position, Wall)>,
-        head: Position,
-        kept: KeptCopies,
-    ) -> Rewinds {
-        Rewinds { ranges, head, kept: Added::new(kept) }
+    pub(super) const fn from_parts(ranges: Vec<(Position, Wall)>, head: Position, reread: Reread) -> Rewinds {
+        Rewinds { ranges, head, reread: Added::new(reread) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{SessionUid, TenantId};
+    use crate::message::{MessageParts, QoS};
+    use crate::origin::Origin;
+    use crate::session::record::GroupCursor;
+    use alloc::sync::Arc;
+
+    fn numbered(serial: u64) -> Arc<Message> {
+        let mut props = Vec::new();
+        Origin { serial, ..Origin::new(Wall(900), "p", None) }.encode(&mut props);
+        Message::new(&MessageParts {
+            tenant: TenantId(0),
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            expires: None,
+            publisher: SessionUid(3),
+            topic: "a",
+            props: &props,
+            payload: b"x",
+        })
+    }
+
+    /// A rewind that has read the messages 1 and 64.
+    fn under_way() -> Rewinds {
+        let mut rewinds = Rewinds::default();
+        rewinds.add(Position::from_iter([Seq(5)]), Wall(100), &Position::from_iter([Seq(9)]));
+        rewinds.note_reread(Seq(1), &numbered(1));
+        rewinds.note_reread(Seq(2), &numbered(64));
+        rewinds
+    }
+
+    fn skipped_copies(rewinds: &Rewinds) -> Vec<u64> {
+        let timeline = Timeline::default();
+        (0..200u64)
+            .filter(|serial| rewinds.skip(Seq(7), &numbered(*serial), true, false, &timeline))
+            .collect()
+    }
+
+    #[test]
+    fn a_rewind_skips_only_the_waiting_copies_whose_messages_it_has_read() {
+        let mut rewinds = under_way();
+        assert_eq!(skipped_copies(&rewinds), [1, 64]);
+        rewinds.note_unread(&numbered(1));
+        assert_eq!(skipped_copies(&rewinds), [64]);
+    }
+
+    #[test]
+    fn only_a_cursor_with_optional_fields_keeps_the_reread_messages() {
+        let stored = |has_fields: bool| {
+            let cursor = GroupCursor { rewinds: under_way().storable(has_fields), ..GroupCursor::default() };
+            GroupCursor::decode(&cursor.encode()).expect("a valid cursor").rewinds
+        };
+        assert_eq!(skipped_copies(&stored(true)), [1, 64]);
+        assert!(skipped_copies(&stored(false)).is_empty());
     }
 }

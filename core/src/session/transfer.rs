@@ -10,7 +10,6 @@
 //! Cursors over several partitions need not fit into one order: one session may have received the first
 //! message but not the second, and another the reverse. Such a message is appended for its receivers only.
 
-mod histories;
 mod replays;
 mod tally;
 mod times;
@@ -94,8 +93,6 @@ struct Feed {
     start: Option<Position>,
     /// The new sequences of a group's unfinished messages that a session has in flight.
     claimable: Vec<Seq>,
-    /// For a group's cursor in the new store.
-    new_rewinds: Rewinds,
 }
 
 impl Feed {
@@ -146,8 +143,6 @@ pub struct Dependents {
     feeds: Vec<usize>,
     /// The feeds of the groups in which a member may claim the message.
     claimable_in: Vec<usize>,
-    /// The feeds whose rewinds must not expect the message in the history.
-    sole_copy_in: Vec<usize>,
     inflight: Vec<(usize, u16)>,
 }
 
@@ -173,7 +168,6 @@ pub struct Transfer {
     inflight: BTreeMap<(Seq, bool), Vec<(usize, u16)>>,
     /// The filters of the tenant's streams.
     streams: Vec<Box<str>>,
-    histories: histories::Histories,
     tally: Tally,
 }
 
@@ -266,7 +260,6 @@ impl Transfer {
             index: TopicIndex::new(seed),
             inflight: BTreeMap::new(),
             streams: Vec::new(),
-            histories: histories::Histories::default(),
             tally: Tally::default(),
         };
         for (client, record) in core::mem::take(&mut records.sessions) {
@@ -450,6 +443,7 @@ impl Transfer {
     }
 
     /// Whether a logged message is owed or in flight. `only` lists its readers if it is stored for them alone.
+    /// [`Transfer::plan`] can still omit a restored copy, once it has planned the same message for a rewind.
     pub fn needs(&self, seq: Seq, message: &Message, only: Option<&[SessionUid]>) -> bool {
         self.inflight.contains_key(&(seq, false))
             || self.matching(message).into_iter().any(|at| self.feeds[at].is_owed(seq, message, only))
@@ -463,13 +457,14 @@ impl Transfer {
         let matching = self.matching(message);
         for at in &matching {
             let feed = &mut self.feeds[*at];
-            if feed.is_owed(seq, message, only) {
+            let is_owed = feed.is_owed(seq, message, only);
+            if only.is_none() && !feed.is_new_reader && (is_owed || feed.held.contains(&seq)) {
+                feed.rewinds.note_reread(seq, message);
+            }
+            if is_owed {
                 owed.insert(feed.reader);
                 if feed.unfinished.contains(&seq) && !dependents.inflight.is_empty() {
                     dependents.claimable_in.push(*at);
-                }
-                if self.histories.lack(seq, message, only.is_some(), &feed.rewinds) {
-                    dependents.sole_copy_in.push(*at);
                 }
                 dependents.feeds.extend((!core::mem::replace(&mut feed.started, true)).then_some(*at));
             }
@@ -497,7 +492,6 @@ impl Transfer {
         Dependents {
             feeds: Vec::new(),
             claimable_in: Vec::new(),
-            sole_copy_in: Vec::new(),
             inflight: self.inflight.get(&(seq, true)).cloned().unwrap_or_default(),
         }
     }
@@ -511,9 +505,6 @@ impl Transfer {
         for at in dependents.claimable_in {
             self.feeds[at].claimable.push(seq);
         }
-        for at in dependents.sole_copy_in {
-            self.feeds[at].new_rewinds.add_sole_copy(seq);
-        }
         for (session, packet_id) in dependents.inflight {
             self.sessions[session].inflight.insert(packet_id, seq);
         }
@@ -525,9 +516,7 @@ impl Transfer {
         let groups = self.groups.iter().map(move |((name, filter), at)| {
             let feed = &self.feeds[*at];
             let base = feed.start.as_ref().unwrap_or(head).clone();
-            let rewinds = feed.new_rewinds.clone();
-            let cursor =
-                GroupCursor { restored_uid: Some(feed.reader), base, rewinds, ..GroupCursor::default() };
+            let cursor = GroupCursor { restored_uid: Some(feed.reader), base, ..GroupCursor::default() };
             let value = match node {
                 Some(leader) => GroupRecord { leader, shard: ShardIx(0), cursor }.encode(),
                 None => GroupCursor { unfinished: feed.claimable_deliveries(), ..cursor }.encode(),

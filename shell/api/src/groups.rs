@@ -328,13 +328,8 @@ async fn rewind_group(
 ) -> Result<Response, Problem> {
     let group = Group::select(&caller, (&tenant, &name), None)?;
     caller.admin.note_evictions().await;
-    let stream = history::stream_of(&caller.admin, &tenant, &group.filter)?;
-    let oldest = history::oldest(&caller.admin, &stream);
-    let mut since = history::rewind_time(&caller.admin, &rewind.to, oldest)?;
-    // The group takes a restored backlog from the history, which has lost part of its first millisecond to an eviction.
-    if since == oldest && oldest.0 > stream.created && stream.restored > 0 {
-        since.0 += 1;
-    }
+    let oldest = history::oldest(&caller.admin, &history::stream_of(&caller.admin, &tenant, &group.filter)?);
+    let since = history::rewind_time(&caller.admin, &rewind.to, oldest)?;
     group.change(&caller, &tenant, "rewind", GroupAction::Rewind(since)).await
 }
 

@@ -60,6 +60,11 @@ impl StoreHandle {
         matches!(self, StoreHandle::Shared(store) if store.log().is_some_and(|log| log.supports(mast_nats::cluster_record::LARGE_FLEETS)))
     }
 
+    /// Whether this is a cluster whose nodes all understand the optional fields of a group's cursor.
+    pub(crate) fn reads_cursor_fields(&self) -> bool {
+        matches!(self, StoreHandle::Shared(store) if store.log().is_some_and(|log| log.supports(mast_nats::cluster_record::ORIGIN_FIELDS)))
+    }
+
     /// This node's refusals of tenants that have used their share of the store. Format 1 of a cluster has no shares.
     #[doc(hidden)]
     pub fn share_refusals(&self) -> Option<&RecentRefusals> {

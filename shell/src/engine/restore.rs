@@ -21,7 +21,6 @@ use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
 use mast_core::store::position::Seq;
 use mast_core::tenant::registry::check_name;
-use mast_core::time::Wall;
 use mast_nats::cluster_record::{ORIGIN, ORIGIN_FIELDS};
 use mast_runtime::backup::file::{FileError, Frame, Manifest, Reader, Totals};
 use mast_runtime::backup::history_gaps::HistoryGaps;
@@ -343,13 +342,6 @@ impl Backup {
         objects.into_iter().try_for_each(|object| target.loader.write(put(object)))
     }
 
-    /// The time at which a stream's history begins once it is restored.
-    fn complete_since(&self, stream: &StreamObject) -> Wall {
-        let mut restored = stream.clone();
-        self.gaps.mark(&mut restored, mast_base::clock::Clock::wall());
-        restored.policy(Wall(0)).complete_since
-    }
-
     fn write_tenants(
         &self,
         plan: &Plan,
@@ -360,7 +352,6 @@ impl Backup {
         let mut reader = Reader::new(BufReader::new(&self.file))?;
         let (mut records, mut tenant) = (Records::default(), TenantId(u32::MAX));
         let offset = target.store.timeline().current().offset;
-        let has_cursor_fields = target.check_level(ORIGIN_FIELDS).is_ok();
         loop {
             let frame = reader.next(tenant)?.map(|frame| mast_runtime::backup::shifted(frame, -offset));
             if let Some(mut sessions) = records.follow(frame.as_ref())? {
@@ -369,10 +360,6 @@ impl Backup {
                 for stream in own {
                     sessions.add_stream(&stream.filter);
                     sessions.start_replays_after(&stream.filter, &stream.history_start());
-                    if has_cursor_fields {
-                        let since = self.complete_since(stream);
-                        sessions.add_history_start(&stream.filter, stream.history_start(), since);
-                    }
                 }
                 target.loader.begin_tenant(
                     tenant,

@@ -19,7 +19,8 @@ use crate::field::{Added, Field, Sink, Source};
 use crate::ids::SessionUid;
 use crate::message::QoS;
 use crate::raw::{In, Out};
-use crate::session::rewinds::{KeptCopies, Rewinds};
+use crate::session::reread::Reread;
+use crate::session::rewinds::Rewinds;
 use crate::store::position::{Partition, Position, Seq};
 use crate::time::Wall;
 use alloc::boxed::Box;
@@ -29,7 +30,7 @@ use bytes::Bytes;
 const HISTORY_NUMBER: u64 = 0;
 const REWIND: &str = "rewind";
 const REWIND_HEAD: &str = "head";
-const TAG_KEPT_COPIES: u8 = 1;
+const TAG_REREAD: u8 = 1;
 
 struct RawCursor {
     owner: SessionUid,
@@ -47,10 +48,10 @@ crate::field::in_raw_form!(CursorRecord);
 impl Field for GroupCursor {
     fn put(&self, out: &mut Sink) {
         let RawCursor { owner, base, stamp, inflight, replays_upto, replays } = self.to_raw();
-        let kept: Added<KeptCopies> = Added::new(self.rewinds.kept().clone());
+        let reread: Added<Reread> = Added::new(self.rewinds.reread().clone());
         owner.put(out);
         base.put(out);
-        kept.put(out);
+        reread.put(out);
         stamp.put(out);
         inflight.put(out);
         replays_upto.put(out);
@@ -60,13 +61,13 @@ impl Field for GroupCursor {
     fn take(from: &mut Source<'_>) -> Option<GroupCursor> {
         let owner = Field::take(from)?;
         let base = Field::take(from)?;
-        let kept: Added<KeptCopies> = Field::take(from)?;
+        let reread: Added<Reread> = Field::take(from)?;
         let stamp = Field::take(from)?;
         let inflight = Field::take(from)?;
         let replays_upto = Field::take(from)?;
         let replays = Field::take(from)?;
         let raw = RawCursor { owner, base, stamp, inflight, replays_upto, replays };
-        Some(GroupCursor::from_raw(raw, KeptCopies::clone(&kept)))
+        Some(GroupCursor::from_raw(raw, Reread::clone(&reread)))
     }
 }
 
@@ -102,8 +103,8 @@ impl CursorRecord {
 impl GroupCursor {
     pub fn encode(&self) -> Bytes {
         let mut out = self.to_raw().encode();
-        if let Some(value) = self.rewinds.kept().encode() {
-            out.u8(TAG_KEPT_COPIES);
+        if let Some(value) = self.rewinds.reread().encode() {
+            out.u8(TAG_REREAD);
             out.bytes(&value);
         }
         Bytes::from(out.0)
@@ -112,14 +113,14 @@ impl GroupCursor {
     pub fn decode(raw: &[u8]) -> Option<GroupCursor> {
         let mut input = In(raw);
         let cursor = RawCursor::decode(&mut input)?;
-        let mut kept = KeptCopies::default();
+        let mut reread = Reread::default();
         while let Some(tag) = input.u8() {
             let value = input.bytes()?;
-            if tag == TAG_KEPT_COPIES {
-                kept = KeptCopies::decode(value)?;
+            if tag == TAG_REREAD {
+                reread = Reread::decode(value)?;
             }
         }
-        Some(GroupCursor::from_raw(cursor, kept))
+        Some(GroupCursor::from_raw(cursor, reread))
     }
 
     fn to_raw(&self) -> RawCursor {
@@ -142,7 +143,7 @@ impl GroupCursor {
         RawCursor { owner, base: self.base.clone(), stamp: 0, inflight, replays_upto: 0, replays }
     }
 
-    fn from_raw(raw: RawCursor, kept: KeptCopies) -> GroupCursor {
+    fn from_raw(raw: RawCursor, reread: Reread) -> GroupCursor {
         let mut ranges = Vec::new();
         let mut head = Position::start();
         for entry in raw.replays {
@@ -159,7 +160,7 @@ impl GroupCursor {
             restored_uid: (raw.owner != SessionUid(0)).then_some(raw.owner),
             base: raw.base,
             unfinished: unfinished.collect(),
-            rewinds: Rewinds::from_parts(ranges, head, kept),
+            rewinds: Rewinds::from_parts(ranges, head, reread),
         }
     }
 }

@@ -12,6 +12,7 @@ pub(super) struct Applied {
     settings: Arc<ShardOptions>,
     adds_origin: bool,
     cursor_pages: bool,
+    cursor_fields: bool,
     qos0_backlog_bytes: usize,
     timeline: Arc<Timeline>,
 }
@@ -22,6 +23,7 @@ impl Driver {
         let settings = self.setup.mailboxes[usize::from(self.setup.shard.0)].shard_options();
         let adds_origin = self.shard_options.adds_origin || self.store.accepts_origin();
         let cursor_pages = self.shard_options.cursor_pages || self.store.reads_cursor_pages();
+        let cursor_fields = self.shard_options.cursor_fields || self.store.reads_cursor_fields();
         let timeline = self.store.timeline();
         let qos0_backlog_bytes = self.setup.pressure.qos0_backlog_bytes();
         if qos0_backlog_bytes == self.shard_options.qos0_backlog_bytes
@@ -29,6 +31,7 @@ impl Driver {
             && Arc::ptr_eq(&settings, &self.shard_options.settings)
             && adds_origin == self.shard_options.adds_origin
             && cursor_pages == self.shard_options.cursor_pages
+            && cursor_fields == self.shard_options.cursor_fields
         {
             return;
         }
@@ -38,8 +41,10 @@ impl Driver {
         options.set_qos0_backlog_bytes(qos0_backlog_bytes);
         options.set_origin(adds_origin);
         options.set_cursor_pages(cursor_pages);
+        options.set_cursor_fields(cursor_fields);
         options.set_timeline(Timeline::clone(&timeline));
         self.shard.apply(now, Event::Options(options));
-        self.shard_options = Applied { settings, adds_origin, cursor_pages, qos0_backlog_bytes, timeline };
+        self.shard_options =
+            Applied { settings, adds_origin, cursor_pages, cursor_fields, qos0_backlog_bytes, timeline };
     }
 }
