@@ -179,7 +179,7 @@ impl Export for StoreClient {
         each: Each<'_, Arc<Message>>,
     ) -> io::Result<u64> {
         let since = Since::decode(since);
-        let mut after = 0;
+        let mut after = history::begins_after(&self.shared.index(), tenant, filter).unwrap_or(0);
         let mut damaged = 0;
         let upto = head.get(Partition(0)).0;
         while after < upto {

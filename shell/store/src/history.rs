@@ -54,6 +54,13 @@ fn created_after(index: &Index, read: &LogRead) -> u64 {
     stream.map_or(0, |stream| stream.created_after)
 }
 
+/// The sequence after which the history of a stream begins. A read also finds earlier messages that a group still holds.
+pub(super) fn begins_after(index: &Index, tenant: TenantId, filter: &str) -> Option<u64> {
+    let tenant = index.tenants.get(index.tenants.slot_of(tenant)?);
+    let stream = &tenant.streams[tenant.stream_of(filter)?];
+    Some(stream.mark.max(stream.created_after))
+}
+
 /// Whether a read from `since` would have returned the evicted message with this receive time.
 fn is_evicted_since(timeline: &Timeline, evicted: Wall, since: Wall) -> bool {
     since != evicted && timeline.is_since(evicted, since)
