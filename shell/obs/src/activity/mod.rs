@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 
 /// The most entries in the inbox, and the number at which it asks to be emptied.
 const MAX_INBOX: usize = 32_768;
-const INBOX_WAKE: usize = 2048;
+const INBOX_WAKE: usize = 512;
 /// Recent counts lose 63 percent of their weight in this time.
 const DECAY_MS: f64 = 60_000.0;
 /// Eviction frees the tables down to this percentage of their budget.

@@ -168,6 +168,10 @@ impl Driver {
                 }
             }
             Effect::Answer { token, answer } => {
+                // So much activity means that the request has collected the connections' traffic.
+                if self.shard.activity().pending() > super::ACTIVITY_BATCH {
+                    self.leftovers.note_sweep();
+                }
                 // The requester may read the activity next.
                 self.report_activity(0);
                 let peers = self.peers_of(&answer);

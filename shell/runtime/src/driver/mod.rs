@@ -13,6 +13,7 @@ mod effects;
 mod flush;
 mod large_sessions;
 mod layers;
+mod leftovers;
 mod memory;
 mod reads;
 mod revocation;
@@ -74,6 +75,7 @@ pub(crate) struct Driver {
     now: Now,
     slots: Vec<Slot>,
     free: Vec<u32>,
+    leftovers: leftovers::Leftovers,
     block: Vec<u8>,
     outbox: Outbox,
     dirty: Vec<ConnId>,

@@ -40,8 +40,6 @@ use tokio::sync::oneshot;
 
 /// Mailbox messages that the shard handles before its effects are executed. This bounds the memory of one turn.
 const MESSAGES_PER_TURN: usize = 256;
-/// Tables for up to this many connections are too small to be worth returning to the system.
-const MIN_RELEASED_SLOTS: usize = 256;
 
 /// Starts the re-authentication of a connected client.
 pub type Reauthenticate = Box<dyn Fn(OpId, AuthQuestion) + Send + Sync>;
@@ -203,6 +201,7 @@ async fn run_shard(
         clock,
         now: clock.now(),
         slots: Vec::new(),
+        leftovers: super::leftovers::Leftovers::default(),
         free: Vec::new(),
         block: Vec::new(),
         outbox: Outbox::default(),
@@ -364,14 +363,11 @@ fn spawn_publisher(tasks: &Arc<Tasks>, driver: Shared, setup: Arc<ShardSetup>) {
 
 /// Once a second: updates the heartbeat, closes reset connections, writes out the recording and publishes the counters.
 async fn publish_task(driver: Shared, setup: Arc<ShardSetup>) {
-    let mut slot_capacity = MIN_RELEASED_SLOTS;
     loop {
         setup.beat.store(setup.clock.mono().0, Ordering::Relaxed);
         {
             let mut driver = driver.lock();
-            // The tables of connections and sessions have doubled. An idle allocator would keep their old copies resident.
-            if driver.slots.capacity() > slot_capacity {
-                slot_capacity = driver.slots.capacity();
+            if driver.leftovers.take_due() {
                 release_free_memory();
             }
             driver.close_reset_connections();
@@ -437,6 +433,9 @@ fn handle_messages(driver: &mut Driver, mail: &mut Vec<Entry>) -> Vec<ConnId> {
         }
     }
     driver.run(now);
+    if driver.leftovers.note_slots(driver.slots.capacity()) {
+        release_free_memory();
+    }
     arrived
 }
 
