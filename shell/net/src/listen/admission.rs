@@ -8,6 +8,7 @@
 //!
 //! After authentication, a connection is also charged to its tenant, so that one tenant cannot take all of them.
 
+mod listeners;
 mod usage;
 
 use std::{
@@ -22,6 +23,7 @@ use std::{
 
 use tokio::sync::oneshot;
 
+use self::listeners::ListenerCounts;
 use self::usage::Usage;
 use mast_base::rate::KeyedRate;
 use mast_base::shares::{Pool, ShareExceeded, Shares};
@@ -108,7 +110,7 @@ struct State {
     connections: usize,
     /// The descriptors of connectors.
     outbound: usize,
-    per_listener: HashMap<Arc<str>, usize>,
+    per_listener: ListenerCounts,
     per_source: HashMap<IpAddr, usize>,
     rate: KeyedRate<()>,
     source_rate: KeyedRate<IpAddr>,
@@ -211,7 +213,7 @@ impl Admission {
                 bounds,
                 connections: 0,
                 outbound: 0,
-                per_listener: HashMap::new(),
+                per_listener: ListenerCounts::default(),
                 per_source: HashMap::new(),
                 rate,
                 source_rate,
@@ -243,9 +245,9 @@ impl Admission {
     ) -> Result<Admitted, Refusal> {
         let source = peer.map(source_of);
         match self.try_admit(listener, listener_max, source, now) {
-            Ok((number, evicted)) => Ok(Admitted {
+            Ok((usage, number, evicted)) => Ok(Admitted {
                 admission: Arc::clone(self),
-                usage: Usage::new(listener, source),
+                usage,
                 handshake: Some(number),
                 evicted: Some(evicted),
             }),
@@ -264,7 +266,7 @@ impl Admission {
         listener_max: usize,
         source: Option<IpAddr>,
         now: Duration,
-    ) -> Result<(u64, oneshot::Receiver<Refusal>), Refusal> {
+    ) -> Result<(Usage, u64, oneshot::Receiver<Refusal>), Refusal> {
         let mut state = lock(&self.state);
         let bounds = state.bounds;
         let most_connections = bounds.connections.min(bounds.files.saturating_sub(state.outbound));
@@ -276,8 +278,7 @@ impl Admission {
         if is_full && !may_evict {
             return Err(Refusal::Connections);
         }
-        let on_listener = state.per_listener.get(listener).copied().unwrap_or(0);
-        if listener_max != 0 && on_listener >= listener_max {
+        if listener_max != 0 && state.per_listener.of(listener) >= listener_max {
             return Err(Refusal::ListenerConnections);
         }
         let (most, bound) = bounds.handshakes;
@@ -300,7 +301,7 @@ impl Admission {
             self.refuse(bound);
         }
         state.connections += 1;
-        *state.per_listener.entry(Arc::clone(listener)).or_default() += 1;
+        let usage = Usage::new(state.per_listener.increment(listener), source);
         if let Some(source) = source {
             *state.per_source.entry(source).or_default() += 1;
         }
@@ -308,7 +309,7 @@ impl Admission {
         state.next_handshake += 1;
         state.handshakes.insert(number, evict);
         state.unstarted += 1;
-        Ok((number, evicted))
+        Ok((usage, number, evicted))
     }
 
     #[doc(hidden)]
@@ -346,7 +347,7 @@ impl Admission {
     pub fn register(self: &Arc<Self>, metrics: &Metrics) {
         let admission = Arc::clone(self);
         metrics.register(move |samples| {
-            for (listener, n) in &lock(&admission.state).per_listener {
+            for (listener, n) in lock(&admission.state).per_listener.all() {
                 let labels = &[("listener", &**listener)];
                 samples.gauge("mast_connections_open", "Open connections.", labels, *n as u64);
             }

@@ -61,11 +61,14 @@ impl Event {
     }
 }
 
+/// It fits into 64 bytes.
 #[derive(Clone, Debug, Default)]
 pub struct Device {
     /// In the order of arrival.
-    events: Vec<Event>,
-    counts: Counts,
+    events: Box<[Event]>,
+    messages_out: u64,
+    bytes_in: u64,
+    bytes_out: u64,
     recent: Recent,
     details: Option<Box<Details>>,
 }
@@ -73,6 +76,7 @@ pub struct Device {
 /// Allocated once a device publishes or presents a certificate.
 #[derive(Clone, Debug, Default)]
 struct Details {
+    messages_in: u64,
     /// The latest is last.
     topics: Vec<PublishedTopic>,
     certificate: Option<Box<Certificate>>,
@@ -97,8 +101,13 @@ impl Device {
     }
 
     /// Since the device entered the table.
-    pub const fn counts(&self) -> Counts {
-        self.counts
+    pub fn counts(&self) -> Counts {
+        Counts {
+            messages_in: self.details.as_ref().map_or(0, |details| details.messages_in),
+            messages_out: self.messages_out,
+            bytes_in: self.bytes_in,
+            bytes_out: self.bytes_out,
+        }
     }
 
     /// Both directions together.
@@ -157,19 +166,22 @@ impl Device {
         let event = Event { at, count: 1, what };
         let has_many = event.is_refusal()
             && self.events.iter().filter(|event| event.is_refusal()).count() >= MAX_REFUSALS;
-        if has_many || self.events.len() >= MAX_EVENTS {
-            self.events
-                .remove(self.events.iter().position(|event| !has_many || event.is_refusal()).unwrap_or(0));
+        let mut events = std::mem::take(&mut self.events).into_vec();
+        if has_many || events.len() >= MAX_EVENTS {
+            events.remove(events.iter().position(|event| !has_many || event.is_refusal()).unwrap_or(0));
         }
-        self.events.reserve_exact(1);
-        self.events.push(event);
+        events.reserve_exact(1);
+        events.push(event);
+        self.events = events.into_boxed_slice();
     }
 
     pub(super) fn count(&mut self, at: Wall, more: Counts) {
-        self.counts.messages_in += more.messages_in;
-        self.counts.messages_out += more.messages_out;
-        self.counts.bytes_in += more.bytes_in;
-        self.counts.bytes_out += more.bytes_out;
+        if more.messages_in > 0 {
+            self.details.get_or_insert_default().messages_in += more.messages_in;
+        }
+        self.messages_out += more.messages_out;
+        self.bytes_in += more.bytes_in;
+        self.bytes_out += more.bytes_out;
         self.recent.add(at, more.messages_in + more.messages_out, more.bytes_in + more.bytes_out);
     }
 }
@@ -192,7 +204,7 @@ impl Entry for Box<Device> {
     /// Anyone can try client IDs, so those that were only ever refused go first.
     fn worth(&self) -> u64 {
         let last = self.events.last().map_or(Wall(0), |event| event.at).max(self.recent.last());
-        let is_real = self.counts != Counts::default() || !self.events.iter().all(Event::is_refusal);
+        let is_real = self.counts() != Counts::default() || !self.events.iter().all(Event::is_refusal);
         last.0 | u64::from(is_real) << 63
     }
 }

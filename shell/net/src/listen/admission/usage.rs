@@ -1,5 +1,6 @@
 //! What one connection takes from the limits, and how it is given back.
 
+use super::listeners::ListenerId;
 use super::{Admission, Admitted, State};
 use mast_base::shares::Charge;
 use mast_base::sync::lock;
@@ -11,15 +12,15 @@ use std::sync::Arc;
 /// The counts that include a connection. The default is in none.
 #[derive(Default)]
 pub(super) struct Usage {
-    listener: Option<Arc<str>>,
+    listener: Option<ListenerId>,
     source: Option<IpAddr>,
     /// Set after authentication.
     tenant_charge: Option<Charge>,
 }
 
 impl Usage {
-    pub fn new(listener: &Arc<str>, source: Option<IpAddr>) -> Usage {
-        Usage { listener: Some(Arc::clone(listener)), source, tenant_charge: None }
+    pub fn new(listener: ListenerId, source: Option<IpAddr>) -> Usage {
+        Usage { listener: Some(listener), source, tenant_charge: None }
     }
 
     pub fn set_charge(&mut self, charge: Charge) {
@@ -40,14 +41,13 @@ impl Usage {
         if let Some(source) = &self.source {
             release(&mut state.per_source, source);
         }
-        if let Some(count) = state.per_listener.get_mut(&listener) {
-            *count -= 1;
-        }
+        state.per_listener.decrement(listener);
         drop(state);
         drop(self.tenant_charge.take());
     }
 }
 
+/// It fits into 64 bytes.
 struct Established {
     admission: Arc<Admission>,
     usage: Usage,
