@@ -43,21 +43,6 @@ fn end_with_parent() -> std::io::Result<()> {
     Err(std::io::ErrorKind::Unsupported.into())
 }
 
-/// Lets the kernel delay the server's timers slightly, unless the operator has chosen a timer slack. Whenever a message wakes
-/// the server, Go's scheduler polls with sleeps of a few microseconds, and each of them costs a context switch.
-#[cfg(target_os = "linux")]
-fn widen_timer_slack() {
-    use rustix::thread::{current_timer_slack, set_current_timer_slack};
-
-    const KERNEL_DEFAULT_NS: u64 = 50_000;
-    const SERVER_NS: u64 = 500_000;
-
-    if current_timer_slack() == Ok(KERNEL_DEFAULT_NS) {
-        // The server works with any slack.
-        _ = set_current_timer_slack(std::num::NonZeroU64::new(SERVER_NS));
-    }
-}
-
 /// Replaces this process with nats-server. Returns only on failure, with the reason.
 #[must_use]
 pub fn become_server(args: &ChildArgs) -> String {
@@ -68,8 +53,6 @@ pub fn become_server(args: &ChildArgs) -> String {
     if getppid().map(|pid| pid.as_raw_nonzero().get().unsigned_abs()) != Some(args.parent) {
         return "the mast process that started nats-server has exited".to_owned();
     }
-    #[cfg(target_os = "linux")]
-    widen_timer_slack();
     let error = Command::new(&args.program).arg0(NAME).arg("-c").arg(&args.config).exec();
     format!("{}: {error}", args.program.display())
 }

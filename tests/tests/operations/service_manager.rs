@@ -28,17 +28,3 @@ fn the_supervised_server_gets_a_memory_limit() {
     );
     assert_contains(&sh(&broker, &script), &["GOMEMLIMIT="]);
 }
-
-/// Only root may read the timer slack of another process.
-#[test]
-fn as_root_the_supervised_server_gets_a_wider_timer_slack_unless_one_was_chosen() {
-    for (inherited, expected) in [(50_000, "500000"), (1_000, "1000")] {
-        rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(inherited)).expect("a timer slack");
-        let broker = Broker::of_cluster("");
-        let script = format!(
-            "for child in $(cat /proc/{}/task/*/children); do cat /proc/$child/timerslack_ns; done",
-            broker.id()
-        );
-        assert_eq!(sh(&broker, &script).trim(), expected);
-    }
-}
