@@ -365,7 +365,9 @@ class Tenant:
     def allow_member_copies(self, group, members):
         """The group and a member can each send a message that was in that member's window."""
         account = self.accounts[group]
-        account.allow_some(account.waiting(), members * WINDOW)
+        # The window can hold the second copy from an earlier interruption, even if the first is acknowledged.
+        copies = [allowance.messages for allowance in account.allowances if allowance.count]
+        account.allow_some(account.waiting().union(*copies), members * WINDOW)
 
     def interrupt(self, is_abrupt):
         """Notes what the end of a process may repeat to the sessions and groups."""
