@@ -35,7 +35,7 @@ struct Hold {
 struct Waiting {
     /// Messages that the holder has returned, by delivery number. They go before `parked`.
     returned: BTreeMap<u64, Queued>,
-    /// Each with its number of arrival.
+    /// Each with its number of arrival, or 0 if it was returned.
     parked: VecDeque<(u64, Queued)>,
 }
 
@@ -306,15 +306,21 @@ impl Keys {
     pub fn unpark(&mut self, feed: &mut Feed, is_final: bool) {
         let mut all = Vec::new();
         for key in self.waiting.values_mut() {
-            if is_final {
-                all.extend(core::mem::take(&mut key.returned).into_values().map(|queued| (0, queued)));
+            let returned = if is_final { core::mem::take(&mut key.returned) } else { BTreeMap::new() };
+            let returned = returned.into_values().map(|queued| (0, queued));
+            // A limit drops from the front, so the returned messages of all keys are merged by age. The running maximum
+            // keeps each key's own order, even if a clock has stepped back.
+            let mut newest = (None, None);
+            for (arrival, queued) in returned.chain(key.parked.drain(..)) {
+                let received = queued.message.origin().map(|origin| origin.time);
+                newest = core::cmp::max(newest, (received, queued.pos));
+                all.push(((arrival, newest), queued));
             }
-            all.extend(key.parked.drain(..));
         }
         self.waiting.retain(|_, key| !key.is_empty());
         self.ready.clear();
         self.withholds = false;
-        all.sort_by_key(|(arrival, _)| *arrival);
+        all.sort_by_key(|(rank, _)| *rank);
         for (_, queued) in all.into_iter().rev() {
             self.parked = (self.parked.0 - 1, self.parked.1 - queued.message.size());
             feed.push_front(queued);
