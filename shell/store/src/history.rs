@@ -54,6 +54,15 @@ fn created_after(index: &Index, read: &LogRead) -> u64 {
     stream.map_or(0, |stream| stream.created_after)
 }
 
+/// Whether a read is that of a replay from before its stream was created. Other readers raise their start to that time.
+fn is_older_replay(index: &Index, read: &LogRead, since: Wall) -> bool {
+    let created = index.tenants.slot_of(read.tenant).and_then(|slot| {
+        let tenant = index.tenants.get(slot);
+        Some(tenant.streams[tenant.stream_of(&read.filters.first()?.filter)?].created)
+    });
+    created.is_some_and(|created| since < created)
+}
+
 /// The sequence after which the history of a stream begins. A read also finds earlier messages that a group still holds.
 pub(super) fn begins_after(index: &Index, tenant: TenantId, filter: &str) -> Option<u64> {
     let tenant = index.tenants.get(index.tenants.slot_of(tenant)?);
@@ -75,9 +84,11 @@ pub(super) fn page(
 ) -> Result<(LogPage, u64), Refusal> {
     let timeline = shared.clock().timeline();
     let time = since.earliest();
-    // A group's backlog, which has no `since`, and a replay that is under way can be older than the stream.
-    let is_first_page = since != Since::Start && read.after.0 == 0;
-    let start = if is_first_page { created_after(&shared.index(), read) } else { read.after.0 };
+    // A group's backlog, which has no `since`, and a replay can be older than the stream. A crash can return
+    // that replay to the start of the log.
+    let starts_with_stream =
+        since != Since::Start && read.after.0 == 0 && !is_older_replay(&shared.index(), read, time);
+    let start = if starts_with_stream { created_after(&shared.index(), read) } else { read.after.0 };
     let after = start.max(shared.index().seq_before(timeline.moment_of(time))).min(upto.max(read.after.0));
     let oldest = || {
         let index = shared.index();
