@@ -553,6 +553,8 @@ impl Shard {
         let Some(index) = self.cx.tenants.get(tenant.0 as usize).map(|t| t.index()) else { return 0 };
         let lists = &mut self.cx.lists;
         let meter = &mut self.cx.meter;
+        // A later subscription must not keep these: after a reconnect it would skip them, and nothing would count them.
+        let too_old = session.queued_before_subscriptions();
         let mut dropped = 0;
         session.retain_queued(|queued| {
             if matches!(queued.source, Source::Group { .. }) {
@@ -562,7 +564,9 @@ impl Shard {
             meter.charge(index.matches(queued.message.topic(), lists) as usize);
             let own = queued.message.publisher == uid;
             let mut subs = lists.iter().filter_map(|list| index.get_in(*list, SubKey::session(id)));
-            let stays = subs.any(|sub| !(own && sub.no_local()));
+            let is_too_old =
+                queued.source == Source::Log && queued.pos.is_some_and(|pos| too_old.contains(&pos));
+            let stays = !is_too_old && subs.any(|sub| !(own && sub.no_local()));
             dropped += u64::from(!stays && matches!(queued.source, Source::Log | Source::Live));
             stays
         });

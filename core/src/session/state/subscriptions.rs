@@ -1,15 +1,17 @@
 //! A session's subscriptions, and the filters with which it reads the log.
 
 use super::Session;
+use crate::message::QoS;
 use crate::peer::GroupRef;
 use crate::planted::{Planted, is_planted};
 use crate::session::Subscription;
+use crate::session::feed::Source;
 use crate::store::port::LogFilter;
 use crate::store::position::{Partition, Position, Seq};
 use crate::tenant::memory::subscription_bytes;
 use crate::topic;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
 impl Session {
@@ -58,6 +60,32 @@ impl Session {
         self.log_scope.clear_filters();
         self.replays.end_of_filter(filter, u64::MAX);
         Some(subscription)
+    }
+
+    /// The positions of the queued QoS 1 and 2 messages that no current subscription would read from the log, because
+    /// each one that matches started later.
+    pub fn queued_before_subscriptions(&self) -> BTreeSet<(Partition, Seq)> {
+        let mut positions = BTreeSet::new();
+        for queued in self.feed.pending() {
+            if queued.source == Source::Log
+                && queued.qos > QoS::AtMostOnce
+                && let Some((partition, seq)) = queued.pos
+                && self.may_predate_subscription((partition, seq))
+            {
+                let mut has_started = false;
+                topic::ordered::for_each_match(
+                    self.subscriptions(),
+                    queued.message.topic(),
+                    |subscription| {
+                        has_started |= !subscription.start().covers(partition, seq);
+                    },
+                );
+                if !has_started {
+                    positions.insert((partition, seq));
+                }
+            }
+        }
+        positions
     }
 
     /// Stops reading the log for the QoS 0 subscriptions whose backlog is delivered.
