@@ -160,6 +160,10 @@ def unsubscribe(world, client):
         account.live.clear()
         account.may_drop("unsubscribed", [])
         ended = [message for message, filters in session.matched.items() if filters == {topic_filter}]
+        if not session.is_persistent:
+            # An unlogged message stays queued if any subscription matches it, even a later one.
+            remaining = [plain_filter(own) for own in session.filters]
+            ended = [message for message in ended if not any(matches(own, message.topic) for own in remaining)]
         world.tenant.discard(account.name, set(ended).difference(started), {"unsubscribed"})
         for message, filters in list(session.matched.items()):
             filters.discard(topic_filter)
