@@ -295,7 +295,8 @@ class World:
                 return 503
             if self.topic_status != 200 and any(each["topic"] == FAILING_TOPIC for each in envelopes):
                 self.has_failures = True
-                self.may_have_side_queue |= self.topic_status >= 500
+                # Repeated rejections also move a topic to the side queue.
+                self.may_have_side_queue = True
                 return self.topic_status
             account = self.tenant.accounts[CONNECTOR]
             for message in messages:
