@@ -12,7 +12,9 @@ use crate::effect::Effect;
 use crate::group::{Finished, Group, Groups};
 use crate::history::Replay;
 use crate::ids::{OpId, TenantId};
+use crate::message::QoS;
 use crate::pending::ops::{GroupRead, Op};
+use crate::session::feed::Queued;
 use crate::store::partitioned::{Measured, Measurement, SeekResult};
 use crate::store::port::ReadResult;
 use crate::store::reads;
@@ -50,6 +52,11 @@ fn note_discarded(cx: &mut Context, tenant: TenantId, name: &str, count: u64) {
     }
 }
 
+/// A QoS 0 message counts only if it was logged to be queued. The others must not evict acknowledged messages.
+fn counts_toward_limits(queued: &Queued) -> bool {
+    queued.qos != QoS::AtMostOnce || (queued.pos.is_some() && !is_history_only(queued))
+}
+
 impl Group {
     /// The number and size of the messages that wait in memory.
     pub(super) fn in_memory(&self) -> (u64, u64) {
@@ -60,7 +67,7 @@ impl Group {
     /// The messages and bytes that the limits count, if the log holds `logged` of them.
     fn limited_backlog(&self, logged: (u64, u64)) -> (u64, u64) {
         let waiting = self.feed.pending().iter().chain(self.parked());
-        waiting.filter(|queued| !is_history_only(queued)).fold(logged, |(count, bytes), queued| {
+        waiting.filter(|queued| counts_toward_limits(queued)).fold(logged, |(count, bytes), queued| {
             (count.saturating_add(1), bytes.saturating_add(queued.message.size() as u64))
         })
     }
@@ -90,7 +97,7 @@ impl Group {
         while self.is_over((count, bytes))
             && let Some(oldest) = self.feed.pending().front()
         {
-            if !is_history_only(oldest) {
+            if counts_toward_limits(oldest) {
                 count -= 1;
                 bytes -= oldest.message.size() as u64;
             }
