@@ -46,6 +46,18 @@ fn count_all(
     Err(Refusal::Unavailable)
 }
 
+/// The number of messages up to `upto` that a backlog has lost. Its read skips those up to `floor`, and the trimmed ones
+/// among them count even if no sweep has removed them from the index yet.
+pub(super) fn lost_backlog(shared: &Shared, read: &LogRead, floor: u64, upto: u64) -> Result<u64, Refusal> {
+    let trimmed = {
+        let index = shared.index();
+        index.tenants.slot_of(read.tenant).map_or(0, |slot| index.tenants.get(slot).trimmed)
+    };
+    let cut = trimmed.min(floor).min(upto).max(read.after.0);
+    let skipped = count_all(BacklogScope::All, shared, read, cut)?.0;
+    Ok(skipped + evicted(shared, &LogRead { after: Seq(cut), ..read.clone() }, upto).0)
+}
+
 /// Adds the size of the gap before a page. The page stays as it is if there is no gap, or nothing is known of it.
 pub(super) fn add_gap(
     shared: &Shared,

@@ -107,7 +107,12 @@ pub(super) fn page(
         oldest().is_some_and(|(mark, evicted)| after < mark && is_evicted_since(&timeline, evicted, time));
     // A group's backlog can be older than the stream.
     let evicted = if after < floor {
-        super::gaps::evicted(shared, &LogRead { after: Seq(after), ..read.clone() }, end).0
+        let read = LogRead { after: Seq(after), ..read.clone() };
+        if since == Since::Start && read.spill_of.is_some() {
+            super::gaps::lost_backlog(shared, &read, floor, end)?
+        } else {
+            super::gaps::evicted(shared, &read, end).0
+        }
     } else {
         0
     };
