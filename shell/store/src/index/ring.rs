@@ -40,6 +40,9 @@ impl TailRing {
     /// The message with sequence `seq`, if it is still here.
     #[must_use]
     pub fn get(&self, seq: u64) -> Option<Arc<Message>> {
+        if seq < self.entries.front()?.0 {
+            return None;
+        }
         let ix = self.entries.binary_search_by_key(&seq, |e| e.0).ok()?;
         Some(self.entries[ix].1.clone())
     }

@@ -148,6 +148,10 @@ impl Wanted {
     /// charge to the budget.
     fn resolve_wildcard(&mut self, index: &Index, filter: &str, start: u64) -> usize {
         let prefix = literal_prefix(filter);
+        if index.tenants.has_more_with_prefix(self.slot, prefix, RESOLVE_LIMIT) {
+            self.broad_filters.push((filter.into(), start));
+            return RESOLVE_LIMIT;
+        }
         let mark = self.topics.len();
         // `a/#` matches its parent `a` as well (MQTT 5, 4.7.1.2), which the prefix `a/` does not.
         if let Some(parent) = filter.strip_suffix("/#")
@@ -156,12 +160,7 @@ impl Wanted {
         {
             self.add(index, ix, start);
         }
-        for (steps, (name, ix)) in index.tenants.with_prefix(self.slot, prefix).enumerate() {
-            if steps >= RESOLVE_LIMIT {
-                self.topics.truncate(mark);
-                self.broad_filters.push((filter.into(), start));
-                return steps;
-            }
+        for (name, ix) in index.tenants.with_prefix(self.slot, prefix) {
             if matches(filter, name) {
                 self.add(index, ix, start);
             }

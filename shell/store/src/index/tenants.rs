@@ -465,6 +465,18 @@ impl Tenants {
         range.map(|(name, &ix)| (&**name, ix)).take_while(move |(name, _)| name.starts_with(prefix))
     }
 
+    /// Whether more than `count` topics of a tenant begin with `prefix`. Such names are adjacent, so only a few are compared.
+    pub(super) fn has_more_with_prefix(&self, slot: u32, prefix: &str, count: usize) -> bool {
+        const STRIDE: usize = 32;
+        let in_order = &self.tenants[slot as usize].in_order;
+        if in_order.len() <= count {
+            return false;
+        }
+        let range = in_order.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        let samples = range.skip(count % STRIDE).step_by(STRIDE);
+        samples.take_while(|(name, _)| name.starts_with(prefix)).nth(count / STRIDE).is_some()
+    }
+
     /// Number of topic slots.
     #[must_use]
     pub fn topic_slots(&self) -> u32 {
@@ -551,6 +563,22 @@ mod tests {
         while tenants.pop(topic, 16).is_some() {}
         tenants.release_if_empty(topic);
         assert_eq!(tenants.memory(), 4 * size_of::<u64>());
+    }
+
+    #[test]
+    fn sampling_the_topics_with_a_prefix_agrees_with_counting_them() {
+        let mut tenants = Tenants::new(1, 1);
+        let slot = tenants.slot("acme");
+        for number in 0..193 {
+            tenants.topic(slot, &format!("{}/{number}", number % 3));
+        }
+        for prefix in ["", "0/", "1/", "1/1", "1/x", "2/", "3/"] {
+            let actual = tenants.with_prefix(slot, prefix).count();
+            for count in 0..200 {
+                let has_more = tenants.has_more_with_prefix(slot, prefix, count);
+                assert_eq!(has_more, actual > count, "{prefix} {count}");
+            }
+        }
     }
 
     #[test]
