@@ -34,6 +34,8 @@ const SAMPLES_PER_RELEASE: u32 = 5;
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 /// It is called earlier once mapped files take one of this many parts of the budget.
 const CODE_PARTS: u64 = 5;
+/// It is not called earlier below this share of the budget, because code that is in use would only be mapped again.
+const EARLY_RELEASE_PERCENT: u64 = 70;
 
 /// What happens at each level.
 const EFFECTS: [&str; 4] = [
@@ -189,7 +191,9 @@ pub async fn watch_process(
                     .is_some_and(|private| used.saturating_sub(private) > budget / CODE_PARTS)
             };
             if owns_process
-                && (percent >= u64::from(refuse) || percent >= TIGHT_PERCENT && (due || has_much_code()))
+                && (percent >= u64::from(refuse)
+                    || percent >= TIGHT_PERCENT && due
+                    || percent >= EARLY_RELEASE_PERCENT && has_much_code())
             {
                 released = Some(started.elapsed());
                 release_code();
