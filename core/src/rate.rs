@@ -4,6 +4,8 @@
 use crate::time::Mono;
 
 const PARTS: i64 = 1_000_000;
+/// A lease of this many messages takes too little time to be worth dividing.
+const UNDIVIDED_LEASE: u64 = 64;
 
 /// The bucket of one rate.
 #[derive(Clone, Debug)]
@@ -131,6 +133,12 @@ impl Rate {
             self.take(n);
         }
         ready
+    }
+
+    /// How many of `want` messages to lease next: all that are available, but at least 10 ms' worth, which accrues
+    /// within one timer tick. Saving up for all of them would release a flood in bursts that delay other tenants.
+    pub fn next_lease(&mut self, want: u64, now: Mono) -> u64 {
+        self.tokens(now).max(self.limit / 100).max(UNDIVIDED_LEASE).min(want)
     }
 
     /// Adds the tokens of a lease.

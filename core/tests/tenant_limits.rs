@@ -203,6 +203,31 @@ fn limits_on_shared_groups_and_their_members_are_enforced() {
 }
 
 #[test]
+fn a_flood_at_the_rate_limit_passes_in_small_bursts() {
+    for (shards, spread) in placements() {
+        let mut node = node(shards, spread, &[("publishes_per_second", enforce(10_000))]);
+        let listener = node.connect(Version::V311, "listener", 0);
+        node.subscribe(listener, "t", 0);
+        let sender = node.connect(Version::V311, "sender", 0);
+        let publishes = b"\x30\x04\x00\x01tx".repeat(100);
+        let mut got = 0;
+        for _ in 0..110 {
+            node.send(sender, &publishes);
+            got += node.messages(listener).len();
+        }
+        assert_eq!(got, 10_000, "{shards} {spread}");
+        for _ in 0..150 {
+            node.stall(1);
+            node.step();
+            let burst = node.messages(listener).len();
+            assert!(burst <= 300, "{burst} at once: {shards} {spread}");
+            got += burst;
+        }
+        assert_eq!(got, 11_000, "{shards} {spread}");
+    }
+}
+
+#[test]
 fn publishes_above_the_rate_limit_are_delayed_and_not_lost() {
     for version in VERSIONS {
         for (shards, spread) in placements() {

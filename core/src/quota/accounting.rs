@@ -34,6 +34,11 @@ fn counted(row: Row) -> Option<usize> {
     COUNTED.iter().position(|r| *r == row)
 }
 
+/// Whether a rate's tokens are bytes rather than messages.
+const fn counts_bytes(row: Row) -> bool {
+    matches!(row, Row::PublishBytesPerSecond | Row::DeliveryBytesPerSecond)
+}
+
 /// The home shard's accounting for one spread tenant.
 #[derive(Debug, Default)]
 pub(crate) struct Accounting {
@@ -309,13 +314,16 @@ impl Quotas {
                     served.push((*to, *rate, *want, *want - allowed));
                 }
                 Some(master) => {
-                    if blocked[index] || !master.is_ready(*want, now) {
+                    // A single message may need all of the requested bytes.
+                    let tokens =
+                        if counts_bytes(LEASED[index]) { *want } else { master.next_lease(*want, now) };
+                    if blocked[index] || !master.is_ready(tokens, now) {
                         blocked[index] = true;
-                        wait = wait.min(master.wait(*want));
+                        wait = wait.min(master.wait(tokens));
                         return true;
                     }
-                    master.take(*want);
-                    served.push((*to, *rate, *want, 0));
+                    master.take(tokens);
+                    served.push((*to, *rate, tokens, 0));
                 }
             }
             false
@@ -343,8 +351,7 @@ impl Quotas {
         if over > 0
             && let Some(quota) = self.quota(tenant)
         {
-            let bytes = matches!(row, Row::PublishBytesPerSecond | Row::DeliveryBytesPerSecond);
-            quota.hits.observed[row as usize] += if bytes { 1 } else { over };
+            quota.hits.observed[row as usize] += if counts_bytes(row) { 1 } else { over };
         }
         let target =
             if deliveries { cx.clients.delivery_rate(tenant, row) } else { self.publish_rate(tenant, row) };
