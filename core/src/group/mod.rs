@@ -25,6 +25,7 @@ mod order;
 mod orphans;
 mod refusals;
 mod rejoin;
+mod requeue;
 mod reservation;
 
 use crate::context::Context;

@@ -301,29 +301,30 @@ impl Keys {
         Some(queued)
     }
 
-    /// Returns the parked messages to the front of `feed`, in their order of arrival. Returned messages of a key that is
+    /// Returns the parked messages to `feed`, with the oldest at its front. Returned messages of a key that is
     /// still held stay, unless `is_final`, because they have to wait for the rest.
     pub fn unpark(&mut self, feed: &mut Feed, is_final: bool) {
         let mut all = Vec::new();
         for key in self.waiting.values_mut() {
-            let returned = if is_final { core::mem::take(&mut key.returned) } else { BTreeMap::new() };
-            let returned = returned.into_values().map(|queued| (0, queued));
-            // A limit drops from the front, so the returned messages of all keys are merged by age. The running maximum
-            // keeps each key's own order, even if a clock has stepped back.
-            let mut newest = (None, None);
-            for (arrival, queued) in returned.chain(key.parked.drain(..)) {
-                let received = queued.message.origin().map(|origin| origin.time);
-                newest = core::cmp::max(newest, (received, queued.pos));
-                all.push(((arrival, newest), queued));
+            if is_final {
+                all.extend(core::mem::take(&mut key.returned).into_values().map(|queued| (0, queued)));
             }
+            all.extend(key.parked.drain(..));
         }
         self.waiting.retain(|_, key| !key.is_empty());
         self.ready.clear();
         self.withholds = false;
-        all.sort_by_key(|(rank, _)| *rank);
-        for (_, queued) in all.into_iter().rev() {
+        all.sort_by_key(|(arrival, _)| *arrival);
+        let mut returned = Vec::new();
+        for (arrival, queued) in all.into_iter().rev() {
             self.parked = (self.parked.0 - 1, self.parked.1 - queued.message.size());
-            feed.push_front(queued);
+            if arrival == 0 {
+                returned.push(queued);
+            } else {
+                feed.push_front(queued);
+            }
         }
+        returned.reverse();
+        super::requeue::merge(feed, returned, |message| self.order.of(message, self.seed));
     }
 }
