@@ -1,6 +1,7 @@
 //! Applies a declared group's limits, and purges or rewinds its backlog.
 
 use super::confirmations::Change;
+use super::order::Keys;
 use super::reservation::is_history_only;
 use crate::ask::Answer;
 use crate::store::position::Position;
@@ -66,7 +67,9 @@ impl Group {
 
     /// The messages and bytes that the limits count, if the log holds `logged` of them.
     fn limited_backlog(&self, logged: (u64, u64)) -> (u64, u64) {
-        let waiting = self.feed.pending().iter().chain(self.parked());
+        // A message that cannot be dropped yet must not evict a newer one.
+        let parked = self.keys().into_iter().flat_map(Keys::droppable);
+        let waiting = self.feed.pending().iter().chain(parked).chain(self.withheld.iter());
         waiting.filter(|queued| counts_toward_limits(queued)).fold(logged, |(count, bytes), queued| {
             (count.saturating_add(1), bytes.saturating_add(queued.message.size() as u64))
         })
@@ -80,19 +83,23 @@ impl Group {
             .is_some_and(|managed| count > managed.policy.max_messages || bytes > managed.policy.max_bytes)
     }
 
-    /// Whether [`Group::limited_backlog`] exceeds a limit. It visits the messages only if their totals do.
-    fn exceeds_limits(&self, logged: (u64, u64)) -> bool {
+    /// The [`Group::limited_backlog`], if it exceeds a limit. It visits the messages only if their totals do.
+    fn excessive_backlog(&self, logged: (u64, u64)) -> Option<(u64, u64)> {
         let (count, bytes) = self.in_memory();
-        let at_most = (count.saturating_add(logged.0), bytes.saturating_add(logged.1));
-        self.is_over(at_most) && self.is_over(self.limited_backlog(logged))
+        if !self.is_over((count.saturating_add(logged.0), bytes.saturating_add(logged.1))) {
+            return None;
+        }
+        let backlog = self.limited_backlog(logged);
+        self.is_over(backlog).then_some(backlog)
+    }
+
+    fn exceeds_limits(&self, logged: (u64, u64)) -> bool {
+        self.excessive_backlog(logged).is_some()
     }
 
     /// Drops the oldest messages in memory until the rest, together with `logged`, is within the limits.
     fn drop_excess(&mut self, cx: &mut Context, logged: (u64, u64)) {
-        if !self.exceeds_limits(logged) {
-            return;
-        }
-        let (mut count, mut bytes) = self.limited_backlog(logged);
+        let Some((mut count, mut bytes)) = self.excessive_backlog(logged) else { return };
         self.unpark();
         while self.is_over((count, bytes))
             && let Some(oldest) = self.feed.pending().front()

@@ -122,6 +122,11 @@ impl Keys {
         })
     }
 
+    /// The waiting messages, except the returned ones whose key is still held.
+    pub fn droppable(&self) -> impl Iterator<Item = &Queued> {
+        self.waiting.values().flat_map(|key| &key.parked).map(|(_, queued)| queued)
+    }
+
     /// Whether a message with the same key is queued or parked.
     pub fn would_overtake(&self, message: &Message, feed: &Feed, queued_keys: &mut QueuedKeys) -> bool {
         for queued in feed.pending().iter().skip(queued_keys.scanned) {
