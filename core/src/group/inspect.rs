@@ -53,10 +53,12 @@ impl Group {
 
     /// The first messages of the backlog, given the next page of the log.
     pub(super) fn oldest(&self, cx: &Context, logged: &[LogEntry]) -> Answer {
-        let mut rewinds = self.rewinds.clone();
+        // This collects what the page itself rereads.
+        let mut rewinds = self.rewinds.without_reread();
         let is_unread = |entry: &&LogEntry| {
-            !self.feed.read_pos().covers(entry.seq.partition(), entry.seq)
-                && self.finished.admit(cx, self.uid, &mut rewinds, entry)
+            let is_read = self.feed.read_pos().covers(entry.seq.partition(), entry.seq)
+                || (entry.spilled && self.rewinds.has_reread(&entry.message));
+            !is_read && self.finished.admit(cx, self.uid, &mut rewinds, entry)
         };
         let sent = self.outstanding.values().map(|sent| (&sent.queued.message, true));
         let waiting = self.parked().chain(self.feed.pending()).map(|queued| &queued.message);

@@ -316,11 +316,12 @@ impl Groups {
         }
     }
 
-    /// The index, tenant, filter, queue and parked bytes of each group, from the index `from` on.
+    /// The index, tenant, filter, queue and further bytes of each group, from the index `from` on.
     pub(crate) fn queues_from(&self, from: u32) -> impl Iterator<Item = (u32, TenantId, &str, &Feed, usize)> {
         self.slab.iter_from(from).map(|(index, _, group)| {
             let (count, bytes) = group.parked_size();
-            (index, group.tenant, &*group.filter, &group.feed, bytes + 2 * count * size_of::<Queued>())
+            let parked = bytes + 2 * count * size_of::<Queued>();
+            (index, group.tenant, &*group.filter, &group.feed, parked + group.rewinds.heap_bytes())
         })
     }
 

@@ -11,6 +11,8 @@ use alloc::vec::Vec;
 
 /// One generation takes up to about 6 MiB.
 const GENERATION_BLOCKS: usize = 1 << 17;
+/// A block's 24 bytes, in a tree whose nodes are half full.
+const BLOCK_BYTES: usize = 48;
 /// These take 96 KiB of a cursor.
 const STORED_BLOCKS: usize = 4096;
 
@@ -53,6 +55,10 @@ impl Reread {
     pub fn contains(&self, message: &Message) -> bool {
         let Some((block, bit)) = locate(message) else { return false };
         self.newer.get(&block).into_iter().chain(self.older.get(&block)).any(|bits| (*bits & bit) != 0)
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        (self.newer.len() + self.older.len()) * BLOCK_BYTES
     }
 
     /// The part that fits into a cursor.

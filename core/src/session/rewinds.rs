@@ -74,6 +74,20 @@ impl Rewinds {
         self.reread.remove(message);
     }
 
+    pub fn has_reread(&self, message: &Message) -> bool {
+        self.reread.contains(message)
+    }
+
+    /// An estimate of the memory for the set of reread messages.
+    pub fn heap_bytes(&self) -> usize {
+        self.reread.heap_bytes()
+    }
+
+    /// A copy without the set of reread messages, which can be large.
+    pub fn without_reread(&self) -> Rewinds {
+        Rewinds::from_parts(self.ranges.clone(), self.head.clone(), Reread::default())
+    }
+
     /// Whether the group skips a message. One that was in flight during the rewind is *unfinished*, and owed however old it is.
     pub fn skip(
         &self,
@@ -83,7 +97,7 @@ impl Rewinds {
         is_unfinished: bool,
         timeline: &Timeline,
     ) -> bool {
-        if is_copy && self.reread.contains(message) {
+        if is_copy && self.has_reread(message) {
             return true;
         }
         self.ranges.iter().any(|(end, since)| {
@@ -161,6 +175,12 @@ mod tests {
         assert_eq!(skipped_copies(&rewinds), [1, 64]);
         rewinds.note_unread(&numbered(1));
         assert_eq!(skipped_copies(&rewinds), [64]);
+    }
+
+    #[test]
+    fn only_the_reread_messages_count_as_memory() {
+        assert!(under_way().heap_bytes() > 0);
+        assert_eq!(under_way().without_reread().heap_bytes(), 0);
     }
 
     #[test]
