@@ -6,10 +6,13 @@
 use super::fanout::Work;
 use crate::field::{Field, Sink, Source};
 use crate::ids::TenantId;
+use crate::peer::{GroupJoin, MemberRef};
 use crate::pending::turns::TenantTurns;
 use crate::store::notice::Notices;
 use crate::store::port::Committed;
-use alloc::collections::VecDeque;
+use alloc::boxed::Box;
+use alloc::collections::btree_map::Entry;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 
 /// Unlogged messages are set aside while more entries than this wait.
@@ -20,6 +23,38 @@ pub(crate) struct FanoutQueue {
     main: VecDeque<Work>,
     /// Each entry is later than all entries of its tenant in `main`.
     aside: TenantTurns<Work>,
+    /// Derived from the entries, and so not in a snapshot.
+    joins: QueuedJoins,
+}
+
+/// A member, and its group's name and filter.
+type JoinKey = (MemberRef, Box<str>, Box<str>);
+
+fn key_of(join: &GroupJoin) -> JoinKey {
+    (join.member, join.group.clone(), join.filter.clone())
+}
+
+/// Counts the [`Work::Join`] entries, so that a join need not search a long queue.
+#[derive(Debug, Default)]
+struct QueuedJoins(BTreeMap<JoinKey, usize>);
+
+impl QueuedJoins {
+    fn add(&mut self, work: &Work) {
+        if let Work::Join(join) = work {
+            *self.0.entry(key_of(join)).or_default() += 1;
+        }
+    }
+
+    fn remove(&mut self, work: &Work) {
+        if let Work::Join(join) = work
+            && let Entry::Occupied(mut count) = self.0.entry(key_of(join))
+        {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
 }
 
 /// In a snapshot, it precedes the entries that are set aside. No count starts with it, so released snapshots can be read.
@@ -35,8 +70,14 @@ impl Field for FanoutQueue {
     }
 
     fn take(from: &mut Source<'_>) -> Option<Self> {
-        let aside = if from.skip(&ASIDE_MARKER) { Field::take(from)? } else { TenantTurns::default() };
-        Some(FanoutQueue { aside, main: Field::take(from)? })
+        let aside: TenantTurns<Work> =
+            if from.skip(&ASIDE_MARKER) { Field::take(from)? } else { TenantTurns::default() };
+        let main: VecDeque<Work> = Field::take(from)?;
+        let mut joins = QueuedJoins::default();
+        for work in main.iter().chain(aside.iter()) {
+            joins.add(work);
+        }
+        Some(FanoutQueue { main, aside, joins })
     }
 }
 
@@ -49,8 +90,14 @@ impl FanoutQueue {
         self.main.is_empty() && self.aside.is_empty()
     }
 
+    /// Whether a join of the same member to the same group is queued.
+    pub(super) fn has_earlier_join(&self, join: &GroupJoin) -> bool {
+        self.joins.0.contains_key(&key_of(join))
+    }
+
     /// Adds an entry that concerns one tenant. `is_shared` is whether the node has others.
     pub(super) fn push(&mut self, tenant: TenantId, work: Work, is_shared: bool) {
+        self.joins.add(&work);
         let is_burst = is_shared && self.main.len() > MAX_AHEAD && matches!(work, Work::Offer { .. });
         if is_burst || self.aside.has(tenant) {
             self.aside.push(tenant, work);
@@ -74,11 +121,52 @@ impl FanoutQueue {
     }
 
     pub(super) fn pop(&mut self) -> Option<Work> {
-        self.main.pop_front().or_else(|| self.aside.pop())
+        let work = self.main.pop_front().or_else(|| self.aside.pop())?;
+        self.joins.remove(&work);
+        Some(work)
     }
 
     /// Puts the rest of the entry that has just been popped back, after the first `index` entries.
     pub(super) fn put_back(&mut self, index: usize, work: Work) {
         self.main.insert(index, work);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::context::fixture::TENANT;
+    use crate::ids::{SessionId, SessionUid, ShardIx};
+    use crate::message::QoS;
+    use crate::store::position::Seq;
+
+    fn join(group: &str) -> GroupJoin {
+        let session = SessionId { idx: 0, generation: 0 };
+        GroupJoin {
+            tenant: TENANT,
+            group: group.into(),
+            filter: "#".into(),
+            member: MemberRef { shard: ShardIx(1), session, uid: SessionUid(1) },
+            qos: QoS::AtLeastOnce,
+            persistent: false,
+            window: 1,
+            start: None,
+            since: Seq(0),
+            holds: Default::default(),
+            token: 0,
+        }
+    }
+
+    #[test]
+    fn a_join_waits_for_all_earlier_joins_of_its_member_to_its_group() {
+        let mut queue = FanoutQueue::default();
+        for _ in 0..2 {
+            queue.push(TENANT, Work::Join(Box::new(join("g"))), false);
+        }
+        assert!(!queue.has_earlier_join(&join("h")));
+        for is_queued in [true, false] {
+            assert!(queue.pop().is_some());
+            assert_eq!(queue.has_earlier_join(&join("g")), is_queued);
+        }
     }
 }

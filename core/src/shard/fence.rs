@@ -202,7 +202,11 @@ impl Shard {
     /// SUBSCRIBE that creates a group therefore also waits for the fan-outs that are queued there.
     pub(super) fn admit_join(&mut self, join: Box<GroupJoin>) {
         let is_from_other_shard = join.member.shard != self.cx.me && !is_remote(join.member.shard);
-        if is_from_other_shard && !self.work.is_empty() && self.groups.is_new(&join) {
+        // Another member may have created the group since this member's previous join was queued.
+        if is_from_other_shard
+            && !self.work.is_empty()
+            && (self.groups.is_new(&join) || self.work.has_earlier_join(&join))
+        {
             self.work.push(join.tenant, Work::Join(join), false);
         } else {
             self.groups.join(&mut self.cx, &mut self.quotas, *join);
