@@ -149,7 +149,10 @@ pub(crate) fn run(
         }
         Inspection::Find { tenant, text, from } => find(&cx.clients, tenant, &text, from),
         Inspection::Members { tenant, filter, from } => members(&cx.clients, tenant, &filter, from),
-        Inspection::History { tenant, filter, after, since, max } => {
+        Inspection::History { tenant, filter, mut after, since, max } => {
+            if max > 0 && after == Position::start() {
+                after = cx.options.history_start(tenant, &filter);
+            }
             let read = LogRead {
                 tenant,
                 filters: (max > 0)

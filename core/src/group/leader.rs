@@ -25,6 +25,7 @@ use crate::session::rewinds::Rewinds;
 use crate::session::{Sub, SubKey};
 use crate::store::key::Space;
 use crate::store::port::{Durability, Expect, Write};
+use crate::store::position::Position;
 use crate::sys::Drop;
 use crate::sys::drops::Lost;
 use crate::tenant::limits::Row;
@@ -241,7 +242,15 @@ impl Groups {
             rewinds = record.rewinds;
             finished = Finished { base: record.base, unfinished };
         } else if let Some(replay) = Replay::of_group(&join.group) {
-            feed = Feed::reading_from(replay.position());
+            let mut from = replay.position();
+            if from == Position::start() {
+                from = cx.options.history_start(join.tenant, &join.filter);
+                // A replay that is older than the stream is still owed what followed its SUBSCRIBE.
+                if let Some(subscribed) = &join.start {
+                    from.lower_to(subscribed);
+                }
+            }
+            feed = Feed::reading_from(from);
         } else if let Some(start) = &join.start
             && (join.qos > QoS::AtMostOnce || cx.is_clustered())
         {

@@ -2,6 +2,7 @@
 
 use super::index::holds::Holds;
 use super::index::select::Pick;
+use super::index::streams::Stream;
 use super::index::tenants::Tenant;
 use super::index::{DISK_OVERHEAD, Index};
 use super::reader;
@@ -38,35 +39,31 @@ pub(super) fn read_of(tenant: TenantId, filter: &str, after: u64) -> LogRead {
     }
 }
 
+fn tenant_of(index: &Index, tenant: TenantId) -> Option<&Tenant> {
+    index.tenants.slot_of(tenant).map(|slot| index.tenants.get(slot))
+}
+
+fn stream_of<'a>(tenant: &'a Tenant, filter: &str) -> Option<&'a Stream> {
+    tenant.streams.get(tenant.stream_of(filter)?)
+}
+
 /// The sequence after which the stream of a read has all its messages, and the stream's `evicted`.
 fn start_of(tenant: &Tenant, read: &LogRead) -> Option<(u64, Wall)> {
     let filter = &read.filters.first()?.filter;
-    let stream = &tenant.streams[tenant.stream_of(filter)?];
+    let stream = stream_of(tenant, filter)?;
     Some((stream.intact_after(filter, tenant.trimmed), stream.evicted))
 }
 
 /// The sequence after which the stream of a read was created; 0 if that is unknown.
 fn created_after(index: &Index, read: &LogRead) -> u64 {
-    let stream = index.tenants.slot_of(read.tenant).and_then(|slot| {
-        let tenant = index.tenants.get(slot);
-        tenant.streams.get(tenant.stream_of(&read.filters.first()?.filter)?)
-    });
+    let stream =
+        tenant_of(index, read.tenant).and_then(|tenant| stream_of(tenant, &read.filters.first()?.filter));
     stream.map_or(0, |stream| stream.created_after)
-}
-
-/// Whether a read is that of a replay from before its stream was created. Other readers raise their start to that time.
-fn is_older_replay(index: &Index, read: &LogRead, since: Wall) -> bool {
-    let created = index.tenants.slot_of(read.tenant).and_then(|slot| {
-        let tenant = index.tenants.get(slot);
-        Some(tenant.streams[tenant.stream_of(&read.filters.first()?.filter)?].created)
-    });
-    created.is_some_and(|created| since < created)
 }
 
 /// The sequence after which the history of a stream begins. A read also finds earlier messages that a group still holds.
 pub(super) fn begins_after(index: &Index, tenant: TenantId, filter: &str) -> Option<u64> {
-    let tenant = index.tenants.get(index.tenants.slot_of(tenant)?);
-    let stream = &tenant.streams[tenant.stream_of(filter)?];
+    let stream = stream_of(tenant_of(index, tenant)?, filter)?;
     Some(stream.mark.max(stream.created_after))
 }
 
@@ -84,15 +81,11 @@ pub(super) fn page(
 ) -> Result<(LogPage, u64), Refusal> {
     let timeline = shared.clock().timeline();
     let time = since.earliest();
-    // A group's backlog, which has no `since`, and a replay can be older than the stream. A crash can return
-    // that replay to the start of the log.
-    let starts_with_stream =
-        since != Since::Start && read.after.0 == 0 && !is_older_replay(&shared.index(), read, time);
-    let start = if starts_with_stream { created_after(&shared.index(), read) } else { read.after.0 };
-    let after = start.max(shared.index().seq_before(timeline.moment_of(time))).min(upto.max(read.after.0));
+    let after =
+        read.after.0.max(shared.index().seq_before(timeline.moment_of(time))).min(upto.max(read.after.0));
     let oldest = || {
         let index = shared.index();
-        let tenant = index.tenants.get(index.tenants.slot_of(read.tenant)?);
+        let tenant = tenant_of(&index, read.tenant)?;
         Some(start_of(tenant, read).unwrap_or((tenant.trimmed, UNKNOWN_RECEIVE_TIME)))
     };
     let floor = oldest().ok_or(Refusal::Unavailable)?.0;
@@ -144,9 +137,8 @@ pub(super) fn respond(
 pub(super) fn seek(shared: &Shared, read: &LogRead, since: Wall) -> Response {
     let timeline = shared.clock().timeline();
     let index = shared.index();
-    let tenant = index.tenants.slot_of(read.tenant).map(|slot| index.tenants.get(slot));
-    let mark =
-        tenant.and_then(|tenant| Some(tenant.streams[tenant.stream_of(&read.filters.first()?.filter)?].mark));
+    let tenant = tenant_of(&index, read.tenant);
+    let mark = tenant.and_then(|tenant| Some(stream_of(tenant, &read.filters.first()?.filter)?.mark));
     let start = read.filters.first().map_or(0, |filter| filter.start.get(Partition(0)).0);
     let after = start.max(created_after(&index, read)).max(index.seq_before(timeline.moment_of(since)));
     let has_gap = tenant

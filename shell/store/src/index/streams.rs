@@ -20,7 +20,6 @@ pub(crate) struct Stream {
     pub filter: Box<str>,
     pub keep_ms: u64,
     pub max_bytes: u64,
-    pub created: Wall,
     /// Messages up to this sequence are older than the stream. They can still be a group's backlog.
     pub created_after: u64,
     /// Its messages up to this sequence have left the history.
@@ -43,7 +42,6 @@ impl Stream {
             filter: filter.into(),
             keep_ms: u64::MAX,
             max_bytes: u64::MAX,
-            created: Wall(0),
             created_after: 0,
             mark,
             evicted: Wall(0),
@@ -107,7 +105,6 @@ impl Index {
                 tenant.streams.push(Stream {
                     keep_ms: object.keep_ms,
                     max_bytes: object.max_bytes,
-                    created: Wall(object.created),
                     created_after: object.created_after.unwrap_or(0),
                     ..stream
                 });
