@@ -109,6 +109,12 @@ impl Timeline {
             || self.periods_since(time).iter().skip(1).any(|period| period.system_times().contains(&stamp))
     }
 
+    /// Whether the clock was set to before `time` after it had shown it.
+    #[doc(hidden)]
+    pub fn was_set_before(&self, time: Wall) -> bool {
+        self.periods_since(time).iter().skip(1).any(|period| period.system_time(period.from) < time)
+    }
+
     /// The highest time that the clock has shown.
     pub fn latest(&self, system: Wall) -> Wall {
         self.periods

@@ -121,6 +121,25 @@ def read_history(world, since="earliest", until=0, of="m/#", page=1000, busy=0, 
         world.position = Position(pages[-1]["position"], end, world.tenant.stream, world.deployment)
 
 
+@step(weight=0)
+def overtake_read(world):
+    """Evicts the whole history of a small stream between two pages of a read."""
+    only_if(world.tenant.stream and world.tenant.stream.max_size == SIZES["100KiB"])
+
+    def read(**query):
+        return world.api("GET", f"{TENANT}/history", filter="m/#", limit=1, **query)
+
+    def starts_before(time):
+        return beginning(world, [read()]) < time and "the history is not evicted"
+
+    first = read()
+    only_if("next" in first)
+    end = instant()
+    publish(world, count=100, size=2020)
+    wait_while("stalled", lambda: starts_before(end))
+    require(read(after=first["next"])["incomplete"], "incomplete read", "the second page reports no gap")
+
+
 @step("stream", weight=4, since=STARTS, of=FILTERS, qos=[1, 2], no_local=[0, 0, 0, 1])
 def replay(world, since, of, qos, no_local):
     text, start = start_of(world, since)

@@ -95,9 +95,15 @@ pub(super) fn page(
         since == Since::Start
             || entry.message.origin().is_some_and(|origin| timeline.is_since(origin.time, time))
     });
+    // Once the clock is set back, evictions no longer raise `evicted`. A reader that began at that time has read
+    // past the mark of then, so its position shows whether it was overtaken.
+    let is_judged_by_position =
+        timeline.was_set_before(time) && read.after.0 > created_after(&shared.index(), read);
     // Afterwards, because an eviction may have overtaken the read.
-    let has_gap =
-        oldest().is_some_and(|(mark, evicted)| after < mark && is_evicted_since(&timeline, evicted, time));
+    let has_gap = oldest().is_some_and(|(mark, evicted)| {
+        after < mark
+            && (is_evicted_since(&timeline, evicted, time) || (is_judged_by_position && evicted == time))
+    });
     // A group's backlog can be older than the stream.
     let evicted = if after < floor {
         let read = LogRead { after: Seq(after), ..read.clone() };
