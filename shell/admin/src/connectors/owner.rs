@@ -25,12 +25,36 @@ const OWNER_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_DELAY_MS: u32 = 2000;
 /// How long startup and API requests wait for a connector's subscriptions.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an owner announces a connector that it is restarting. After that, another edge may try.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(12);
 
 struct Entry {
     target: Arc<Target>,
     status: Arc<Status>,
     running: Option<Running>,
     claim_at: Instant,
+    restart: Restart,
+}
+
+/// Keeps a connector on its edge while it resumes its session, which can take longer than [`OWNER_TIMEOUT`].
+#[derive(Default)]
+struct Restart {
+    deadline: Option<Instant>,
+}
+
+impl Restart {
+    /// Notes the end of a task that had reached `start`.
+    fn note_stop(&mut self, start: &Start, now: Instant) {
+        match start {
+            Start::Subscribed => self.deadline = Some(now + RESTART_TIMEOUT),
+            Start::Pending => {}
+            Start::Standby | Start::Failed { .. } => self.deadline = None,
+        }
+    }
+
+    fn is_in_progress(&self, start: &Start, now: Instant) -> bool {
+        *start == Start::Pending && self.deadline.is_some_and(|deadline| now < deadline)
+    }
 }
 
 struct Running {
@@ -49,6 +73,12 @@ impl Entry {
         self.status.snapshot().state != mast_connector::State::Standby
     }
 
+    fn is_restarting(&self) -> bool {
+        self.running
+            .as_ref()
+            .is_some_and(|running| self.restart.is_in_progress(&running.start.borrow(), Instant::now()))
+    }
+
     /// Postpones this node's claim, because another edge may own the connector.
     fn defer(&mut self, node: &str) {
         let delay_ms = crc32fast::hash(format!("{node} {}", self.target.identity).as_bytes()) % MAX_DELAY_MS;
@@ -59,6 +89,7 @@ impl Entry {
     fn stop(&mut self, admin: &Admin) {
         let Some(running) = self.running.take() else { return };
         let is_taken_over = *running.start.borrow() == Start::Standby;
+        self.restart.note_stop(&running.start.borrow(), Instant::now());
         drop(running);
         self.status = self.status.successor();
         self.status.stop(None);
@@ -122,6 +153,7 @@ impl Connectors {
                         status: Arc::default(),
                         running: None,
                         claim_at: Instant::now(),
+                        restart: Restart::default(),
                     };
                     if !claim {
                         entry.defer(&node);
@@ -217,7 +249,7 @@ impl Connectors {
     fn owned(&self) -> Vec<Name> {
         lock(&self.entries)
             .iter()
-            .filter(|(_, entry)| entry.is_owner())
+            .filter(|(_, entry)| entry.is_owner() || entry.is_restarting())
             .map(|(name, _)| name.clone())
             .collect()
     }
@@ -264,6 +296,34 @@ pub async fn supervise(admin: Arc<Admin>) {
         admin.connectors.claim(&admin);
         if round == 0 && !admin.connectors.owned().is_empty() {
             admin.connectors.announce(&admin).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Instant, OWNER_TIMEOUT, RESTART_TIMEOUT, Restart, Start};
+
+    #[test]
+    fn a_restart_outlasts_the_owner_timeout_but_is_bounded() {
+        let now = Instant::now();
+        let mut restart = Restart::default();
+        assert!(!restart.is_in_progress(&Start::Pending, now));
+        restart.note_stop(&Start::Subscribed, now);
+        restart.note_stop(&Start::Pending, now + OWNER_TIMEOUT);
+        assert!(restart.is_in_progress(&Start::Pending, now + OWNER_TIMEOUT));
+        assert!(!restart.is_in_progress(&Start::Pending, now + RESTART_TIMEOUT));
+    }
+
+    #[test]
+    fn a_takeover_or_a_failure_ends_a_restart() {
+        let now = Instant::now();
+        for end in [Start::Standby, Start::Failed { error: String::new(), new_session: false }] {
+            let mut restart = Restart::default();
+            restart.note_stop(&Start::Subscribed, now);
+            assert!(!restart.is_in_progress(&end, now));
+            restart.note_stop(&end, now);
+            assert!(!restart.is_in_progress(&Start::Pending, now));
         }
     }
 }
