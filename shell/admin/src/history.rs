@@ -110,13 +110,13 @@ impl History {
             );
             out.gauge(
                 "mast_tenant_backlog_messages",
-                "Messages in the log and in offline queues.",
+                "Messages in the log and offline queues, delivered or not.",
                 labels,
                 last.log_messages,
             );
             out.gauge(
                 "mast_tenant_backlog_bytes",
-                "Bytes in the log and in offline queues.",
+                "Bytes in the log and offline queues, delivered or not.",
                 labels,
                 last.log_bytes,
             );
