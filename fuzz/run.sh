@@ -12,10 +12,10 @@ esac
 target_dir=${CARGO_TARGET_DIR:-target}
 # Full optimisation takes minutes to compile, which only a long run repays.
 level=$((seconds < 10 ? 0 : seconds < 60 ? 1 : 3))
-# The whole workspace's features, almost as the tests have them: else every dependency is built again.
+# --workspace and --example select the same features as the tests: else dependencies are built again.
 # shellcheck disable=SC2046,SC2086
 RUSTC_WORKSPACE_WRAPPER=$PWD/fuzz/instrumented.sh \
-    cargo build --workspace --locked $(printf -- '--bin %s ' $targets) \
+    cargo build --workspace --locked --example test_features $(printf -- '--bin %s ' $targets) \
     --config "profile.dev.package.mast-core.opt-level=$level" --config "profile.dev.package.mast-sim.opt-level=$((level > 0 ? level - 1 : 0))"
 [ -z "${MAST_FUZZ_BUILD_ONLY:-}" ] || exit 0
 export target_dir seconds
