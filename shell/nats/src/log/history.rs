@@ -7,7 +7,7 @@
 use super::chunk::Chunk;
 use super::names::{self, Names};
 use super::records::{Amount, parse, position};
-use super::scan::{Scan, latest, retry};
+use super::scan::{Scan, last_of, latest, retry};
 use super::{Log, backlog};
 use crate::api::ApiError;
 use crate::wire::Stored;
@@ -185,8 +185,10 @@ impl Selection {
                 chunk.amount().is_some() || chunk.first().0 < part.first.max(part.evicted.last + 1)
             });
             let is_queued = chunks.iter().any(|chunk| chunk.first().0 <= part.evicted.last);
-            if after.0 < part.evicted.last && self.since.0 < part.evicted.newest && !is_queued {
-                chunks.push(Chunk::gap(Seq(part.evicted.last)));
+            // A trim evicts before it announces its end. What follows `end` is still read from the log.
+            let gap_end = Seq(part.evicted.last).min(end);
+            if after < gap_end && self.since.0 < part.evicted.newest && !is_queued {
+                chunks.push(Chunk::gap(gap_end));
             }
             let entries =
                 entries.into_iter().filter(|entry| entry.first <= end.0 && entry.last > part.evicted.last);
@@ -233,6 +235,10 @@ async fn list(
         }
     }
     let found = Scan::new(api, [(subject, low)], u64::MAX).collect().await?;
+    // A trim may have purged index keys that `part` does not list as evicted. It writes the state before it purges, so
+    // the leader's state accounts for every key that the scan has missed.
+    let state = last_of(api, &keys.state()).await?.as_ref().and_then(parse::<State>).unwrap_or_default();
+    let part = state.parts.get(&partition.0).copied().unwrap_or(part);
     Ok(Some((part, found.iter().filter_map(parse).filter(is_wanted).collect())))
 }
 
