@@ -140,6 +140,32 @@ def overtake_read(world):
     require(read(after=first["next"])["incomplete"], "incomplete read", "the second page reports no gap")
 
 
+@step(weight=0)
+def read_during_eviction(world):
+    """Reads the first message of the latest burst again and again, while a small stream evicts it."""
+    only_if(world.tenant.stream and world.tenant.stream.max_size == SIZES["100KiB"])
+    # With several partitions, a read can start at any of them.
+    only_if(world.deployment.partitions <= 1)
+    since = world.mark(1)
+
+    def read():
+        return world.api("GET", f"{TENANT}/history", filter="m/#", limit=1, since=since)
+
+    def is_kept():
+        page = read()
+        if page["incomplete"]:
+            return None
+        for item in page["items"]:
+            message = world.identify(item["topic"], base64.b64decode(item["payload"]).decode())
+            require(item in first, "incomplete read", f"a page skips to {message} and reports no gap")
+        return "the history is not evicted"
+
+    first = read()["items"]
+    only_if(first)
+    publish(world, count=100, size=2020)
+    wait_while("stalled", is_kept)
+
+
 @step("stream", weight=4, since=STARTS, of=FILTERS, qos=[1, 2], no_local=[0, 0, 0, 1])
 def replay(world, since, of, qos, no_local):
     text, start = start_of(world, since)
