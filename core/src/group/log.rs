@@ -237,11 +237,13 @@ impl Groups {
             |group: &Group, seq: Seq| group.finished.contains(seq) || known.binary_search(&seq).is_ok();
         // The store counts all messages in a gap. A group that rereads below its cursor has finished most of them.
         let from = group.feed.read_pos().get(EMBEDDED);
-        let is_gap = !cx.is_partitioned() && page.trimmed > 0 && page.entries.is_empty();
+        let is_gap = !cx.is_partitioned() && page.trimmed > 0;
         if is_gap && from < group.finished.base.get(EMBEDDED) {
             page.upto.lower_to(&group.finished.base);
             let gap = Seq(from.0 + 1)..=page.upto.get(EMBEDDED);
-            let unfinished = group.finished.unfinished.iter();
+            page.entries.retain(|entry| gap.contains(&entry.seq));
+            let is_missing = |seq: &&Seq| page.entries.binary_search_by_key(*seq, |entry| entry.seq).is_err();
+            let unfinished = group.finished.unfinished.iter().filter(is_missing);
             page.trimmed =
                 unfinished.filter(|seq| gap.contains(*seq) && !is_known(group, **seq)).count() as u64;
         }

@@ -16,6 +16,13 @@ pub(super) fn evicted(shared: &Shared, read: &LogRead, upto: u64) -> (u64, bool)
     evicted_for(BacklogScope::All, shared, read, upto)
 }
 
+/// Those of the [`evicted`] messages that were stored for this reader only, such as a restored backlog. No stream keeps
+/// them, so they can be missing from an intact history.
+pub(super) fn evicted_copies(shared: &Shared, read: &LogRead, upto: u64) -> u64 {
+    read.spill_of
+        .map_or(0, |_| evicted(shared, &LogRead { filters: Default::default(), ..read.clone() }, upto).0)
+}
+
 fn evicted_for(scope: BacklogScope, shared: &Shared, read: &LogRead, upto: u64) -> (u64, bool) {
     let index = shared.index();
     index

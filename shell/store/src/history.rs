@@ -89,8 +89,14 @@ pub(super) fn page(
         Some(start_of(tenant, read).unwrap_or((tenant.trimmed, UNKNOWN_RECEIVE_TIME)))
     };
     let floor = oldest().ok_or(Refusal::Unavailable)?.0;
+    let copies_before = super::gaps::evicted_copies(shared, read, upto);
     let (mut entries, lost, end) =
         reader::page(shared, &LogRead { after: Seq(after), ..read.clone() }, upto, Some(floor))?;
+    let copies = super::gaps::evicted_copies(shared, read, end);
+    if super::gaps::evicted_copies(shared, read, upto) != copies_before {
+        // The page may hold copies that now count as evicted. The group reads it again.
+        return Err(Refusal::Unavailable);
+    }
     entries.retain(|entry| {
         since == Since::Start
             || entry.message.origin().is_some_and(|origin| timeline.is_since(origin.time, time))
@@ -117,7 +123,7 @@ pub(super) fn page(
     };
     let is_wanted = has_gap || since == Since::Start;
     let page = LogPage { entries, lost, upto: Seq(end), first: UncountedLoss::Nothing.encode() };
-    Ok((page, if is_wanted { evicted.max(has_gap.into()) } else { 0 }))
+    Ok((page, if is_wanted { evicted.max(copies).max(has_gap.into()) } else { copies }))
 }
 
 /// Responds to `Query::History`.
