@@ -66,10 +66,13 @@ impl Group {
         self.reader_from(clients, &from).bound(measurement)
     }
 
-    /// The unfinished messages of the stored cursor that have not been read again yet.
+    /// The unfinished messages of the stored cursor that have not been read again yet, except those that a member holds.
     pub(super) fn unread(&self) -> impl Iterator<Item = Seq> {
-        let is_unread = |seq: &Seq| {
+        let mut held: Vec<Seq> = self.members.iter().flat_map(|m| &m.holds).map(|(_, seq)| *seq).collect();
+        held.sort_unstable();
+        let is_unread = move |seq: &Seq| {
             self.feed.is_behind()
+                && held.binary_search(seq).is_err()
                 && self.finished.base.covers(seq.partition(), *seq)
                 && !self.feed.read_pos().covers(seq.partition(), *seq)
         };
