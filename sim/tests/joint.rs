@@ -35,7 +35,7 @@ const EXTRA_SEEDS: [u64; 5] = [27, 51, 72, 182, 1651];
 fn seeds_that_exposed_bugs_pass(part: Part) {
     run_all(part.of([
         144, 175, 182, 407, 627, 726, 763, 1012, 1293, 1739, 540_485, 550_383, 560_870, 561_011, 561_643,
-        800_340, 800_478,
+        800_340, 800_478, 1_700_632,
     ]));
 }
 test_in_parts!(seeds_that_exposed_bugs_pass);

@@ -5,6 +5,7 @@
 //! one shard. A QoS 0 publish is a `Cast::Route`. Messages for the same node are combined into *packs*, many to one
 //! NATS message. If either node has a slow link, they go through a [paced channel](super::bus_channels) instead.
 
+mod identity;
 mod queue;
 
 use super::NatsClient;
@@ -19,13 +20,13 @@ use super::shared::Shared;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use identity::{Identities, split_header};
 use mast_base::fair::Flow;
 use mast_base::sync::lock;
 use mast_base::task;
 use mast_core::cluster::cast::Cast;
 use mast_core::cluster::wire::{self, decode, encode};
 use mast_core::ids::{NodeId, SessionUid, TenantId};
-use mast_core::shard::peer::PeerMsg;
 use mast_core::tenant::registry::Registry;
 use mast_mailbox::{Mailbox, ShardMessage};
 use mast_obs::memory::Pressure;
@@ -229,16 +230,10 @@ async fn run_channels(bus: Arc<Bus>, shared: Arc<Shared>) {
 
 /// The tenant that a message names, and the position in the stream at which its sender resolved that name.
 fn tenant_of(mail: &wire::Mail, position: Option<u64>) -> Option<(TenantId, u64)> {
-    match mail {
-        wire::Mail::Cast(Cast::Route(message)) => Some((message.tenant, position?)),
-        wire::Mail::Cast(Cast::Claim { tenant, at, .. }) => Some((*tenant, at.0)),
-        wire::Mail::Cast(Cast::Used(_)) => None,
-        wire::Mail::Letter { letter, .. } => match letter.msg.as_deref()? {
-            PeerMsg::GroupJoin(join) => Some((join.tenant, position?)),
-            PeerMsg::GroupDeliver { message, .. } => Some((message.tenant, position?)),
-            _ => None,
-        },
+    if let wire::Mail::Cast(Cast::Claim { tenant, at, .. }) = mail {
+        return Some((*tenant, at.0));
     }
+    identity::owner(mail).zip(position)
 }
 
 fn notice_subject(root: &str, node: NodeId) -> String {
@@ -299,6 +294,7 @@ impl Bus {
     fn pack(&self, shared: &Shared, outgoing: &mut VecDeque<(Option<NodeId>, wire::Mail)>) -> Vec<Pack> {
         // The position is read first, so the registry is at least as new.
         let position = shared.announced();
+        let identities = Identities::of(shared);
         let mut packs = Packs::new(position, shared.api.connection().max_payload());
         let mut nodes = Vec::new();
         let mut channels = lock(&self.channels);
@@ -315,23 +311,31 @@ impl Bus {
                     continue;
                 }
             }
-            let Some(bytes) = encode(self.node, &mail, &registry) else {
+            let encoded = encode(self.node, &mail, &registry);
+            let Some(bytes) = encoded.and_then(|bytes| identities.add_header(&mail, bytes)) else {
                 self.count_lost();
                 continue;
             };
             if nodes.is_empty() {
                 packs.push_bare(None, &bytes);
             }
+            let (suffix, plain) = split_header(&bytes);
             let mut alone = None;
+            let mut plain_alone = None;
             for node in &nodes {
+                let (bytes, alone) = if suffix.is_empty() || peers.lacks_identity(*node) {
+                    (plain, &mut plain_alone)
+                } else {
+                    (bytes.as_slice(), &mut alone)
+                };
                 if peers.needs_channel(*node) || channels.is_busy(*node) {
-                    let pack = alone.get_or_insert_with(|| single(position, &bytes)).clone();
+                    let pack = alone.get_or_insert_with(|| single(position, bytes)).clone();
                     channels.push(*node, &mail, pack, paced, Instant::now());
                     self.channels_changed.notify_one();
                 } else if peers.reads_packs(*node) {
-                    packs.push(*node, &bytes);
+                    packs.push(*node, bytes);
                 } else {
-                    packs.push_bare(Some(*node), &bytes);
+                    packs.push_bare(Some(*node), bytes);
                 }
             }
             copied += bytes.len() * nodes.len().max(1);
@@ -344,19 +348,33 @@ impl Bus {
 
     /// Handles a NATS message: a pack, or a packet of a channel.
     fn receive_message(&self, shared: &Shared, payload: &Bytes, per_shard: &mut [Vec<ShardMessage>]) {
+        let identities = Identities::of(shared);
+        let lacks_identity = |node: NodeId| lock(&shared.peers).lacks_identity(node);
+        let mut receive = |pack: &[u8]| {
+            self.receive(&lock(&shared.deletions), &identities, lacks_identity, pack, per_shard)
+        };
         let Some(packet) = Packet::parse(payload) else {
             if let Some(link) = shared.api.link() {
                 link.stall().received(payload.len());
             }
-            return self.receive(&lock(&shared.deletions), payload, per_shard);
+            return receive(payload);
         };
         let packs = lock(&self.channels).receive(packet, Instant::now());
         self.channels_changed.notify_one();
-        packs.iter().for_each(|pack| self.receive(&lock(&shared.deletions), pack, per_shard));
+        for pack in &packs {
+            receive(pack);
+        }
     }
 
-    /// Decodes a pack into the shards' batches.
-    fn receive(&self, deletions: &Deletions, payload: &[u8], per_shard: &mut [Vec<ShardMessage>]) {
+    /// Decodes a pack into the shards' batches. `lacks_identity` tells whether a node's release sends no identity headers.
+    fn receive(
+        &self,
+        deletions: &Deletions,
+        identities: &Identities,
+        lacks_identity: impl Fn(NodeId) -> bool,
+        payload: &[u8],
+        per_shard: &mut [Vec<ShardMessage>],
+    ) {
         let ((position, messages), registry) = (unpack(payload), self.registry.load());
         // The sender may not have learned yet that a tenant was deleted and its name reused.
         let outdated = |mail: &wire::Mail| {
@@ -364,7 +382,9 @@ impl Bus {
             Some(deletions.is_outdated(registry.name(tenant)?, position))
         };
         for message in messages {
-            match decode(message, &registry) {
+            let (suffix, message) = split_header(message);
+            let decoded = decode(message, &registry);
+            match decoded.filter(|(from, mail)| identities.matches(mail, suffix) || lacks_identity(*from)) {
                 Some((from, mail)) if outdated(&mail) != Some(true) => self.dispatch(from, mail, per_shard),
                 // Its tenant is unknown here or deleted, or it is from a later release.
                 _ => self.count_lost(),
@@ -411,24 +431,25 @@ mod tests {
     use mast_core::message::{Message, MessageParts, QoS};
     use mast_core::store::position::Seq;
 
-    #[test]
-    fn an_overloaded_shard_drops_and_counts_only_qos_0_messages() {
+    fn bus() -> Bus {
         let registry = Registry::placed(&[("acme", true)]).unwrap_or_default();
-        let shards: Vec<Arc<Mailbox>> = vec![Arc::default(), Arc::default()];
-        let bus = Bus {
+        Bus {
             node: NodeId(1),
             root: String::new(),
-            registry: Arc::new(ArcSwap::from_pointee(registry.clone())),
+            registry: Arc::new(ArcSwap::from_pointee(registry)),
             out: SendQueue::new(1),
             is_cut_off: AtomicBool::new(false),
             channels: Mutex::new(Channels::new(NodeId(1), 1, 1 << 20)),
             channels_changed: Notify::new(),
             is_backlogged: AtomicBool::new(false),
-            shards: shards.clone(),
+            shards: vec![Arc::default(), Arc::default()],
             pressure: Arc::default(),
             lost: AtomicU64::new(0),
             missed: Arc::default(),
-        };
+        }
+    }
+
+    fn route() -> wire::Mail {
         let message = Message::new(&MessageParts {
             tenant: TenantId(0),
             qos: QoS::AtMostOnce,
@@ -439,10 +460,59 @@ mod tests {
             props: &[],
             payload: b"x",
         });
+        wire::Mail::Cast(Cast::Route(message))
+    }
+
+    /// A QoS 0 message from an edge whose tenant has this token.
+    fn sent_by(token: &str) -> Vec<u8> {
+        let registry = bus().registry.load_full();
+        let bytes = encode(NodeId(2), &route(), &registry).expect("the tenant is registered");
+        Identities::with_token(token).add_header(&route(), bytes).expect("the tenant has a token")
+    }
+
+    fn is_delivered(payload: &[u8], token: &str, is_old_release: bool) -> bool {
+        let bus = bus();
+        let mut per_shard = vec![Vec::new(), Vec::new()];
+        let identities = Identities::with_token(token);
+        bus.receive(&Deletions::default(), &identities, |_| is_old_release, payload, &mut per_shard);
+        assert_eq!(bus.lost(), u64::from(per_shard[0].is_empty()));
+        !per_shard[0].is_empty()
+    }
+
+    #[test]
+    fn a_message_reaches_no_earlier_or_later_tenant_of_the_same_name() {
+        let tokens = ["acme", "acme=second", "acme=third"];
+        for sender in tokens {
+            let bare = sent_by(sender);
+            for receiver in tokens {
+                assert_eq!(is_delivered(&bare, receiver, false), sender == receiver);
+                assert_eq!(is_delivered(&single(9, &bare), receiver, false), sender == receiver);
+            }
+        }
+    }
+
+    #[test]
+    fn an_older_release_exchanges_messages_without_the_identity_header() {
+        let plain = sent_by("acme");
+        assert_eq!(split_header(&sent_by("acme=second")).1, plain.as_slice());
+        assert!(is_delivered(&plain, "acme=second", true));
+    }
+
+    #[test]
+    fn a_truncated_message_with_an_identity_header_counts_as_lost() {
+        let bytes = sent_by("acme=second");
+        assert!((0..bytes.len()).all(|end| !is_delivered(&bytes[..end], "acme=second", false)));
+    }
+
+    #[test]
+    fn an_overloaded_shard_drops_and_counts_only_qos_0_messages() {
+        let bus = bus();
+        let registry = bus.registry.load_full();
+        let shards = &bus.shards;
         let claim = Cast::Claim { tenant: TenantId(0), client: "c".into(), principal: None, at: Seq(1) };
         let letter = Letter { run: 1, number: 0, heard: (0, 0), places: Vec::new(), msg: None };
         let mails = [
-            wire::Mail::Cast(Cast::Route(message)),
+            route(),
             wire::Mail::Cast(claim),
             wire::Mail::Letter { from: ShardIx(0), to: ShardIx(0), letter },
         ];
@@ -450,7 +520,7 @@ mod tests {
             let mut per_shard = vec![Vec::new(), Vec::new()];
             for mail in &mails {
                 let bytes = encode(NodeId(2), mail, &registry).expect("the tenant is registered");
-                bus.receive(&Deletions::default(), &bytes, &mut per_shard);
+                bus.receive(&Deletions::default(), &Identities::default(), |_| false, &bytes, &mut per_shard);
             }
             (per_shard.iter().map(Vec::len).collect::<Vec<_>>(), bus.lost())
         };

@@ -35,6 +35,9 @@ pub(super) struct Notice {
     /// The receiver has not confirmed `paced` yet.
     #[serde(default)]
     wants_response: bool,
+    /// The sender writes and reads tenant identity headers. Releases without them omit it.
+    #[serde(default)]
+    identity: bool,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +56,8 @@ struct Peer {
     paced: Option<bool>,
     /// What it knows of this edge's link.
     known_paced: Option<bool>,
+    /// Its notices show a release without tenant identity headers.
+    lacks_identity: bool,
 }
 
 impl Peer {
@@ -168,6 +173,7 @@ impl Peers {
             paced: Some(self.paced),
             known_paced: peer.paced,
             wants_response: peer.has_outdated(self.paced),
+            identity: true,
         };
         Some((to, notice))
     }
@@ -193,6 +199,7 @@ impl Peers {
         let peer = self.peer(node);
         peer.paced = notice.paced;
         peer.known_paced = notice.known_paced;
+        peer.lacks_identity = !notice.identity;
         peer.last_notice = Some(now);
         peer.acknowledged = notice.applied;
         peer.waiting_since = None;
@@ -214,6 +221,12 @@ impl Peers {
     /// Whether a peer is known to be a release that reads packs.
     pub fn reads_packs(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.version > 0)
+    }
+
+    /// Whether a peer is known to be a release without tenant identity headers. An unknown peer is assumed to have them,
+    /// because an edge that returns from a partition is unknown too.
+    pub fn lacks_identity(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.lacks_identity)
     }
 
     /// Replaces `nodes` with the peers that want a topic.
@@ -272,6 +285,18 @@ mod tests {
                 edges[version as usize % 2].record_seen(&node_key(NodeId(1 - version % 2)), exists);
             }
         }
+    }
+
+    #[test]
+    fn only_a_notice_of_an_older_release_turns_identity_headers_off() {
+        let [mut edge, mut peer] = edges();
+        let now = Instant::now();
+        assert!(!edge.lacks_identity(NodeId(1)));
+        let old = serde_json::from_str(r#"{"node":1,"version":1,"applied":0}"#).expect("a valid notice");
+        edge.receive(old, now);
+        assert!(edge.lacks_identity(NodeId(1)));
+        edge.receive(peer.due(now).remove(0).1, now);
+        assert!(!edge.lacks_identity(NodeId(1)));
     }
 
     #[test]

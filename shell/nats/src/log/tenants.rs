@@ -5,7 +5,9 @@
 //! The code calls the suffix the name's *generation*. It is stored in the state bucket, in the commit that deletes the
 //! tenant. Its key is in `Space::Watermark` although it is no log position: writes to that key space reach every edge.
 
+use super::Log;
 use super::names::tenant_name;
+use mast_base::sync::lock;
 use mast_core::ids::TenantId;
 use mast_core::planted::ClusterBug;
 use mast_core::store::key::{Key, Space};
@@ -32,7 +34,7 @@ pub(super) struct Tenants {
     /// The current suffix of each name that has been deleted before. Unrelated to the generations of partitions.
     generations: BTreeMap<String, String>,
     /// An ID keeps the token that its name had when it was registered.
-    tokens: BTreeMap<TenantId, Arc<str>>,
+    tokens: Arc<BTreeMap<TenantId, Arc<str>>>,
     /// The reverse of `tokens`.
     ids: HashMap<Arc<str>, TenantId>,
     /// The registry that `tokens` reflects.
@@ -56,13 +58,13 @@ impl Tenants {
         let former = std::mem::replace(&mut self.registry, registry.clone());
         for id in registry.changed_since(&former) {
             if registry.name(id).is_none() {
-                if let Some(token) = self.tokens.remove(&id).filter(|token| self.ids.get(token) == Some(&id))
-                {
+                let removed = Arc::make_mut(&mut self.tokens).remove(&id);
+                if let Some(token) = removed.filter(|token| self.ids.get(token) == Some(&id)) {
                     self.ids.remove(&token);
                 }
             } else if !self.tokens.contains_key(&id) {
                 let token: Arc<str> = self.current(registry.name(id).unwrap_or_default()).into();
-                self.tokens.insert(id, Arc::clone(&token));
+                Arc::make_mut(&mut self.tokens).insert(id, Arc::clone(&token));
                 self.ids.insert(token, id);
             }
         }
@@ -90,5 +92,12 @@ impl Tenants {
 
     pub fn id(&self, token: &str) -> Option<TenantId> {
         self.ids.get(token).copied()
+    }
+}
+
+impl Log {
+    /// A snapshot of the registered tenants' tokens.
+    pub(crate) fn tenant_tokens(&self) -> Arc<BTreeMap<TenantId, Arc<str>>> {
+        Arc::clone(&lock(&self.catalog.tenants).tokens)
     }
 }

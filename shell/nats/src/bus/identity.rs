@@ -1,0 +1,79 @@
+//! Keeps inter-node messages from crossing between two tenants of the same name.
+//!
+//! Messages name their tenant, and an edge that missed a deletion still maps that name to the deleted one. If the tenant's token
+//! has a suffix, a header therefore precedes the message: the byte 5, the suffix's length as a `u8`, and the suffix. The receiver
+//! discards a message unless its own tenant has the same suffix, or both have none.
+
+use crate::shared::Shared;
+use mast_core::cluster::cast::Cast;
+use mast_core::cluster::wire::Mail;
+use mast_core::ids::TenantId;
+use mast_core::shard::peer::PeerMsg;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+/// Differs from the first byte of a message, a pack and a channel's packet.
+const FORMAT: u8 = 5;
+
+/// A snapshot of this edge's tenant tokens.
+#[derive(Default)]
+pub(super) struct Identities {
+    /// `None` in format 1, which has no tokens.
+    tokens: Option<Arc<BTreeMap<TenantId, Arc<str>>>>,
+}
+
+impl Identities {
+    pub fn of(shared: &Shared) -> Identities {
+        Identities { tokens: shared.log.get().and_then(Weak::upgrade).map(|log| log.tenant_tokens()) }
+    }
+
+    /// The suffix that a message must carry, which may be empty. `None` if its tenant has been removed.
+    fn suffix(&self, mail: &Mail) -> Option<&[u8]> {
+        let Some((tokens, tenant)) = self.tokens.as_ref().zip(owner(mail)) else { return Some(&[]) };
+        Some(tokens.get(&tenant)?.split_once('=').map_or("", |(_, suffix)| suffix).as_bytes())
+    }
+
+    /// Puts the header, if `mail` needs one, before its encoding. `None` if its tenant has been removed.
+    pub fn add_header(&self, mail: &Mail, encoded: Vec<u8>) -> Option<Vec<u8>> {
+        let suffix = self.suffix(mail)?;
+        if suffix.is_empty() {
+            return Some(encoded);
+        }
+        let start = [FORMAT, u8::try_from(suffix.len()).ok()?];
+        Some([start.as_slice(), suffix, encoded.as_slice()].concat())
+    }
+
+    /// Whether a message that arrived with `suffix` belongs to the tenant for which it was decoded.
+    pub fn matches(&self, mail: &Mail, suffix: &[u8]) -> bool {
+        self.suffix(mail) == Some(suffix)
+    }
+}
+
+/// The suffix, which is empty without a header, and the message. After a truncated header, the message is empty and unreadable.
+pub(super) fn split_header(bytes: &[u8]) -> (&[u8], &[u8]) {
+    match bytes {
+        [FORMAT, length, rest @ ..] => rest.split_at_checked(usize::from(*length)).unwrap_or_default(),
+        _ => (&[], bytes),
+    }
+}
+
+/// The tenant whose publishes a message carries or requests. Claims and usage do neither, and are broadcast to all releases.
+pub(super) fn owner(mail: &Mail) -> Option<TenantId> {
+    match mail {
+        Mail::Cast(Cast::Route(message)) => Some(message.tenant),
+        Mail::Cast(Cast::Claim { .. } | Cast::Used(_)) => None,
+        Mail::Letter { letter, .. } => match letter.msg.as_deref()? {
+            PeerMsg::GroupJoin(join) => Some(join.tenant),
+            PeerMsg::GroupDeliver { message, .. } => Some(message.tenant),
+            _ => None,
+        },
+    }
+}
+
+#[cfg(test)]
+impl Identities {
+    /// An edge whose only tenant has ID 0 and this token.
+    pub fn with_token(token: &str) -> Identities {
+        Identities { tokens: Some(Arc::new(BTreeMap::from([(TenantId(0), Arc::from(token))]))) }
+    }
+}
