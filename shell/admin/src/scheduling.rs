@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use mast_base::model::problem::Problem;
 use mast_base::shares::{Charge, Pool, ShareExceeded, Shares, Turn, Turns};
 use mast_base::task;
+use mast_core::ids::TenantId;
 use mast_core::tenant::registry::OWN;
 use std::any::Any;
 use std::sync::Arc;
@@ -49,13 +50,15 @@ fn throttled(exceeded: ShareExceeded) -> Problem {
 pub struct Requester {
     admin: Arc<Admin>,
     account: String,
+    /// See [`Requester::created_before`].
+    next_tenant: Option<TenantId>,
 }
 
 impl Admin {
     /// `tenant` is `None` for a global caller.
     #[doc(hidden)]
     pub fn on_behalf_of(self: &Arc<Admin>, tenant: Option<&str>) -> Requester {
-        Requester { admin: Arc::clone(self), account: tenant.unwrap_or(GLOBAL).to_owned() }
+        Requester { admin: Arc::clone(self), account: tenant.unwrap_or(GLOBAL).to_owned(), next_tenant: None }
     }
 
     /// Takes the change lock for work of the broker itself, which cannot be refused.
@@ -70,6 +73,13 @@ impl Admin {
 }
 
 impl Requester {
+    /// Refuses a change unless the tenant still exists when its turn comes, with an ID below `next_tenant`. While a request
+    /// waits, or the edge catches up, the name may pass to another tenant.
+    #[must_use]
+    pub fn created_before(self, next_tenant: TenantId) -> Requester {
+        Requester { next_tenant: Some(next_tenant), ..self }
+    }
+
     /// Takes a place for a request that holds much memory while it waits.
     pub fn admit_large_request(&self) -> Result<Charge, Problem> {
         self.admin.scheduler.large_requests.try_charge(&self.account, 1).map_err(throttled)
@@ -88,7 +98,7 @@ impl Requester {
     }
 
     async fn run_change(self, work: BoxFuture<'static, AnyResult>) -> AnyResult {
-        let Requester { admin, account } = self;
+        let Requester { admin, account, next_tenant } = self;
         let deadline = Instant::now() + super::CHANGE_TIMEOUT;
         admin.catch_up().await;
         let turn = timeout_at(deadline, admin.scheduler.changes.wait(&account)).await;
@@ -96,6 +106,12 @@ impl Requester {
         let task = task::spawn(async move {
             let _change_lock = turn;
             admin.next.store(admin.state().next_change(), Ordering::Relaxed);
+            // A deletion that arrives after this check has used that audit number, which fails the commit.
+            if let Some(next) = next_tenant
+                && admin.control.id_of(&account).is_none_or(|id| id.0 >= next.0)
+            {
+                return (Err(Problem::missing("tenant")), None);
+            }
             (work.await, admin.progress.take_stored())
         });
         let Ok(Ok((done, stored))) = timeout_at(deadline, task).await else { return Err(Problem::slow()) };

@@ -186,7 +186,8 @@ impl Caller {
 
     /// Runs changes and computations, and charges their time to the caller's tenant.
     pub(crate) fn requester(&self) -> Requester {
-        self.admin.on_behalf_of(self.tenant.as_deref())
+        let requester = self.admin.on_behalf_of(self.tenant.as_deref());
+        if self.tenant.is_some() { requester.created_before(self.next_tenant) } else { requester }
     }
 
     /// Fails if the caller is read-only.

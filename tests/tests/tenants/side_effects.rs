@@ -61,6 +61,23 @@ fn a_request_that_spans_the_re_creation_of_its_tenant_is_refused() {
 }
 
 #[test]
+fn a_change_that_spans_the_re_creation_of_its_tenant_deletes_nothing_of_the_successor() {
+    let broker = Broker::with("");
+    sh(&broker, "mast tenant create a");
+    let api = Api::bootstrap(&broker);
+    let body = json!({ "kind": "rule", "resources": [{ "tenant": "a", "spec": null }] }).to_string();
+    let headers = format!("Content-Length: {}\r\nExpect: 100-continue\r\n", body.len());
+    let mut request = start_request(&broker, &api.for_tenant("a"), "POST /api/v1/apply", &headers);
+    assert_eq!(status(&mut request), "100");
+    sh(&broker, RECREATE);
+    let rules = json!({ "rules": [{ "name": "x", "effect": "allow", "action": "all", "topics": ["t"] }] });
+    api.put("/api/v1/tenants/a/rules", &rules).ok();
+    request.get_mut().write_all(body.as_bytes()).expect("the body");
+    assert_eq!(status(&mut request), "404");
+    assert_eq!(api.get("/api/v1/tenants/a/rules").ok()["rules"][0]["name"], "x");
+}
+
+#[test]
 fn unread_responses_are_charged_to_their_tenant() {
     let broker = Broker::with(
         "[limits]\nmemory_budget = '256MiB'\n[tenants]\ndefault = 'a'\n[tenant.a.stream.s]\nfilter = 't'\n[tenant.b.stream.s]\nfilter = 't'\n",
