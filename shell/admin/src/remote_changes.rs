@@ -44,6 +44,8 @@ pub struct PendingChanges {
     tenants: Mutex<BTreeSet<String>>,
     /// Deleted tenants whose names are already free, but of which the shards may still hold data.
     unfinished_deletions: Mutex<Vec<TenantId>>,
+    /// The names of deleted tenants whose statistics and traces this node may still have.
+    freed_names: Mutex<BTreeSet<String>>,
 }
 
 impl PendingChanges {
@@ -103,6 +105,16 @@ impl Admin {
         }
     }
 
+    /// Has a tenant's objects applied again, now that it has its ID. The store keeps only the last write of a key, so a
+    /// lagging edge can receive them before the tenant's record.
+    fn requeue_objects_of(&self, tenant: &str) {
+        let owned = self.state().owned_by(&self.catalog(), tenant);
+        if !owned.is_empty() {
+            self.pending.requeue(owned);
+            self.pending.has_changes.notify_one();
+        }
+    }
+
     /// Updates the in-memory state with the announced records. `own` holds the sequences of a change by this node; its
     /// caller applies that change, so it is not queued for `apply_changes`.
     pub(super) fn process_announced(&self, own: Option<RangeInclusive<u64>>) {
@@ -115,10 +127,18 @@ impl Admin {
                 mast_base::error!(error, "failed to apply a change from another node");
             } else {
                 if let (None, Some(tenant)) = (&record.value, tenant_of(&record.key)) {
+                    // An edge that was cut off misses the tombstones that have expired or were overwritten.
+                    let mut leftovers = state.owned_by(&catalog, &tenant);
+                    leftovers.retain(|_, revision| *revision < record.seq.0);
+                    for key in leftovers.keys() {
+                        catalog.track(&mut state, key, |state| state.remove(key));
+                    }
+                    changed.extend(leftovers);
                     let unfinished_deletions = self.control.free_name(&tenant);
                     if !self.deletions.over(&tenant) {
                         lock(&self.pending.unfinished_deletions).extend(unfinished_deletions);
                     }
+                    lock(&self.pending.freed_names).insert(tenant);
                 }
                 lock(&self.pending.tenants).extend(tenant_of(&record.key));
                 changed.insert(record.key, record.seq.0);
@@ -155,9 +175,17 @@ pub async fn receive_changes(admin: Arc<Admin>) {
         };
         lock(&admin.pending.tenants).extend(ending.iter().map(|tenant| tenant.name.clone()));
         ending.into_iter().for_each(|tenant| tenant_deletion::start(&admin, tenant.name));
+        // `apply_changes` sees no deletion if the name is already in use again.
+        let freed_names = std::mem::take(&mut *lock(&admin.pending.freed_names));
+        for name in freed_names {
+            admin.forget_tenant(&name);
+        }
         if !new.is_empty() {
             let names: Vec<&str> = new.iter().map(|tenant| tenant.name.as_str()).collect();
             admin.control.open_tenants(&names);
+            for name in names {
+                admin.requeue_objects_of(name);
+            }
         }
         admin.pending.processed.send_replace(received);
     }

@@ -21,7 +21,7 @@ use mast_base::model::operators::{BrandingObject, LoginObject, OperatorObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{
     AuditObject, LimitObject, MarkObject, Object, TenantObject, TokenObject, UserObject, decode, encode, key,
-    kind_of, parts_of,
+    key_of, kind_of, parts_of,
 };
 use mast_core::store::key::Key;
 use mast_core::store::port::CommittedRecord;
@@ -205,7 +205,19 @@ macro_rules! kinds {
                 })*
             }
 
-            fn remove(&mut self, key: &Key) {
+            /// The key and revision of each object that a tenant owns, except for its own record.
+            pub(super) fn owned_by(&self, catalog: &Catalog, tenant: &str) -> BTreeMap<Key, u64> {
+                let mut owned = BTreeMap::new();
+                $(if <$kind>::KIND != TenantObject::KIND {
+                    for name in catalog.names::<$kind>(self, tenant, usize::MAX) {
+                        let stored = <$kind>::table(self).get(&name);
+                        owned.extend(stored.map(|stored| (key_of(<$kind>::KIND, &name), stored.revision)));
+                    }
+                })*
+                owned
+            }
+
+            pub(super) fn remove(&mut self, key: &Key) {
                 let Some((kind, name)) = parts_of(key) else { return };
                 $(if kind == <$kind>::KIND {
                     <$kind>::table_mut(self).remove(&name);

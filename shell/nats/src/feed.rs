@@ -5,15 +5,15 @@
 //! [`Shared::barrier`] requests a second fence for the keys that may have moved past the first.
 
 use super::api::ApiError;
-use super::log::Log;
 use super::log::state_moves::Repeats;
+use super::log::{Log, name_in_generation_key};
 use super::ordered::Ordered;
 use super::plan::LONG_TOMBSTONE;
 use super::shared::{Shared, empty_announcement};
 use super::subjects::Named;
 use super::wire::Stored;
 use bytes::Bytes;
-use mast_base::model::records::{TenantObject, decode, tenant_of};
+use mast_base::model::records::{Object, TenantObject, decode, key_of, tenant_of};
 use mast_base::sync::lock;
 use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
@@ -32,7 +32,14 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Each tenant's creation time, by name. A different time means that the tenant was deleted and created again.
 #[derive(Debug, Default)]
-pub struct TenantCreationTimes(BTreeMap<String, u64>);
+pub struct TenantCreationTimes(BTreeMap<String, KnownTenant>);
+
+#[derive(Debug)]
+struct KnownTenant {
+    created: u64,
+    /// No successor has written anything before this revision.
+    existed_at: Seq,
+}
 
 impl TenantCreationTimes {
     /// Reads the creation times from the startup records.
@@ -40,20 +47,32 @@ impl TenantCreationTimes {
     pub fn read(restored: &[Restored]) -> TenantCreationTimes {
         let mut creation_times = TenantCreationTimes::default();
         for record in restored {
-            if let Restored::Key { key, value, .. } = record
+            if let Restored::Key { key, value, revision } = record
                 && let Some(tenant) = tenant_of(key)
             {
-                creation_times.update(&tenant, value);
+                creation_times.update(&tenant, value, *revision);
             }
         }
         creation_times
     }
 
-    /// Records a tenant's creation time. Returns true if it replaces an earlier tenant of the same name.
-    fn update(&mut self, tenant: &str, record: &[u8]) -> bool {
+    /// Records a tenant's creation time. If it replaces an earlier tenant of the same name, returns the last revision at
+    /// which that one is known to have existed.
+    fn update(&mut self, tenant: &str, record: &[u8], revision: Seq) -> Option<Seq> {
         // An unreadable record is reported by the admin code that applies it.
-        let Ok(TenantObject { created, .. }) = decode(record) else { return false };
-        self.0.insert(tenant.to_owned(), created).is_some_and(|former| former != created)
+        let TenantObject { created, .. } = decode(record).ok()?;
+        let former = self.0.insert(tenant.to_owned(), KnownTenant { created, existed_at: revision })?;
+        (former.created != created).then_some(former.existed_at)
+    }
+
+    /// Notes that a tenant of this name was deleted at `revision`. Returns true if that ended the known tenant, and not a
+    /// predecessor whose key is read again.
+    fn end(&mut self, tenant: &str, revision: Seq) -> bool {
+        let Some(known) = self.0.get_mut(tenant).filter(|known| known.existed_at < revision) else {
+            return false;
+        };
+        known.existed_at = revision;
+        true
     }
 }
 
@@ -135,25 +154,47 @@ impl<'a> Announcer<'a> {
     pub async fn add_record(&mut self, key: Key, stored: &Stored) {
         let seq = Seq(stored.revision());
         let value = (!stored.is_removal()).then(|| stored.body.clone());
+        // An edge that was cut off may have missed every write of the old tenant's record. The name's new generation
+        // precedes all data of the next tenant.
+        if let Some(tenant) = name_in_generation_key(&key)
+            && value.is_some()
+            && self.creation_times.end(tenant, seq)
+        {
+            let is_closed = lock(&self.shared.deletions).is_ending(tenant);
+            if !is_closed {
+                self.creation_times.0.remove(tenant);
+                lock(&self.shared.deletions).deleted(tenant, self.shared.registry.load().id(tenant));
+                self.announce_deletion(tenant, seq, Seq(stored.seq - 1)).await;
+            }
+        }
         let Some(tenant) = tenant_of(&key) else {
             return self.pending.records.push(CommittedRecord { seq, key, value });
         };
         // An edge that was disconnected may see only the next tenant's record, and has to delete the previous one first.
-        let replaced = value.as_ref().is_some_and(|value| self.creation_times.update(&tenant, value));
-        let removed = replaced || value.is_none();
-        note_deletion(self.shared, &tenant, stored, removed);
-        if removed {
-            self.pending.records.push(CommittedRecord { seq, key: key.clone(), value: None });
-            let former = self.shared.registry.load().id(&tenant);
-            // Alone, or the deletion could be applied to the next tenant of this name.
-            self.announce(Seq(if replaced { stored.seq - 1 } else { stored.seq }));
-            if former.is_some() && !wait_for_change(self.shared, &tenant, former).await {
-                mast_base::warn!(tenant, "store: a deleted tenant is still registered on this node");
-            }
+        let replaced = value.as_ref().and_then(|value| self.creation_times.update(&tenant, value, seq));
+        note_deletion(self.shared, &tenant, stored, replaced.is_some() || value.is_none());
+        if let Some(existed_at) = replaced {
+            // The records of one announcement must be in order.
+            self.announce(Seq(stored.seq - 1));
+            self.announce_deletion(&tenant, existed_at, Seq(stored.seq - 1)).await;
         }
-        match value {
-            Some(_) => self.pending.records.push(CommittedRecord { seq, key, value }),
-            None => drop(self.creation_times.0.remove(&tenant)),
+        if value.is_some() {
+            self.pending.records.push(CommittedRecord { seq, key, value });
+        } else {
+            self.creation_times.0.remove(&tenant);
+            self.announce_deletion(&tenant, seq, Seq(stored.seq)).await;
+        }
+    }
+
+    /// Announces the deletion of a tenant, and thereby of its objects that are older than `seq`. Waits until its name is free.
+    async fn announce_deletion(&mut self, tenant: &str, seq: Seq, upto: Seq) {
+        let key = key_of(TenantObject::KIND, &[tenant.to_owned()]);
+        self.pending.records.push(CommittedRecord { seq, key, value: None });
+        let former = self.shared.registry.load().id(tenant);
+        // Alone, or the deletion could be applied to the next tenant of this name.
+        self.announce(upto);
+        if former.is_some() && !wait_for_change(self.shared, tenant, former).await {
+            mast_base::warn!(tenant, "store: a deleted tenant is still registered on this node");
         }
     }
 
@@ -253,4 +294,25 @@ async fn write_fence(shared: &Shared, number: u64) -> Result<(), ApiError> {
     let headers = super::wire::replacing(&subject);
     let body = Bytes::from(format!("{} {number}", shared.life));
     shared.api.publish(subject, headers, body).await.map(|_| ())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mast_base::model::records::encode;
+
+    #[test]
+    fn a_generation_ends_only_a_tenant_that_precedes_it() {
+        let record = |created| {
+            let tenant =
+                TenantObject { name: "a".into(), description: String::new(), created, ending: false };
+            encode(&tenant).expect("a record")
+        };
+        let mut tenants = TenantCreationTimes::default();
+        assert_eq!(tenants.update("a", &record(1), Seq(10)), None);
+        assert!(tenants.end("a", Seq(20)));
+        assert_eq!(tenants.update("a", &record(2), Seq(30)), Some(Seq(20)));
+        // An erasure has moved the key.
+        assert!(!tenants.end("a", Seq(20)));
+    }
 }

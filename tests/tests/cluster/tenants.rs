@@ -151,15 +151,8 @@ fn a_tenant_is_deleted_on_all_edges_and_its_name_can_be_reused() {
 /// One edge is partitioned while the other deletes the tenant and creates a new one with the same name.
 #[test]
 fn a_tenant_recreated_while_an_edge_is_partitioned_shares_no_data_with_the_old_one() {
-    let mut cluster = Cluster::prepared("lease = \"5s\"\ngrace = \"2s\"");
-    for edge in &mut cluster.edges {
-        edge.env("MAST__LISTENER__MAIN__ALLOW_ANONYMOUS", "false");
-        edge.env("MAST__LIMITS__LOGIN_RATE_PER_SOURCE", "0");
-        edge.env("MAST__LIMITS__LOGIN_RATE_PER_USER", "0");
-    }
-    let cluster = cluster.launched();
-    let (apis, edges) = (cluster.apis(), &cluster.edges);
-    create_tenant(edges, &apis, "acme", "ann");
+    let (cluster, apis) = cluster_with_acme();
+    let edges = &cluster.edges;
     let mut former = login(&edges[0], "ann", "former");
     assert!(former.subscribe("#", 1) < 0x80 && former.retain("r/old", "kept", 1) < 0x80);
     assert_eq!(former.message().text(), "kept");
@@ -225,6 +218,68 @@ fn state_request(core: &Broker, operation: &str, request: &Value) -> Value {
     let response: Value = serde_json::from_str(&response.expect("a response")).expect("JSON");
     assert!(response["error"].is_null(), "{response}");
     response
+}
+
+const ACME: &str = "/api/v1/tenants/acme";
+
+fn cluster_with_acme() -> (Cluster, [Api; 2]) {
+    let mut cluster = Cluster::prepared("lease = \"5s\"\ngrace = \"2s\"");
+    for edge in &mut cluster.edges {
+        edge.env("MAST__LISTENER__MAIN__ALLOW_ANONYMOUS", "false");
+        edge.env("MAST__LIMITS__LOGIN_RATE_PER_SOURCE", "0");
+        edge.env("MAST__LIMITS__LOGIN_RATE_PER_USER", "0");
+    }
+    let cluster = cluster.launched();
+    let apis = cluster.apis();
+    create_tenant(&cluster.edges, &apis, "acme", "ann");
+    (cluster, apis)
+}
+
+/// Deletes the tenant and runs `then` while the first edge is cut off. That edge reads only the last write of each key,
+/// because it loses what was sent to its server.
+fn delete_acme_during_outage(edges: &[Broker], apis: &[Api; 2], then: impl FnOnce()) {
+    edges[0].freeze_children(Signal::STOP);
+    assert_eq!(apis[1].delete(ACME).status, 202);
+    wait_until_deleted(&edges[1], &apis[1], "acme");
+    then();
+    edges[0].freeze_children(Signal::KILL);
+}
+
+#[test]
+fn a_cut_off_edge_applies_the_settings_that_precede_the_record_of_a_recreated_tenant() {
+    let (cluster, apis) = cluster_with_acme();
+    let edges = &cluster.edges;
+    delete_acme_during_outage(edges, &apis, || {
+        apis[1].post("/api/v1/tenants", &json!({ "name": "acme" })).ok();
+        apis[1].put(&format!("{ACME}/presence"), &json!({ "enabled": true })).ok();
+        apis[1].patch(ACME, &json!({ "description": "new" })).ok();
+        apis[1].post(&format!("{ACME}/users"), &json!({ "name": "eve", "password": "pw" })).ok();
+    });
+    edges[0]
+        .until("the new user", || Connect::v5("early").login("eve", "pw").attempt(&edges[0]).1.reason() == 0);
+    let _device = Connect::v5("device").login("eve", "pw").open(&edges[0]);
+    let presence = format!("{ACME}/retained/message?topic=%24presence/device");
+    edges[0].until("the device's presence", || apis[1].get(&presence).status == 200);
+}
+
+#[test]
+fn a_cut_off_edge_drops_a_deleted_tenant_and_its_tokens_without_reading_their_records() {
+    let (cluster, apis) = cluster_with_acme();
+    let edges = &cluster.edges;
+    let former_api = apis[0].for_tenant("acme");
+    let token = former_api.get("/api/v1/tokens").items("id").remove(0);
+    let mut former = Connect::v5("former").login("ann", "pw").open(&edges[0]);
+    delete_acme_during_outage(edges, &apis, || {
+        // As if the tombstones had expired, or a successor had overwritten them further on in the stream.
+        for key in ["tenant.admin.acme".to_owned(), format!("token.admin.{token}")] {
+            let request = json!({ "filter": format!("$KV.mast_state.meta._sys.{key}") });
+            assert_eq!(state_request(&cluster.cores[0], "PURGE", &request)["purged"], 1, "{key}");
+        }
+    });
+    wait_until_deleted(&edges[0], &apis[0], "acme");
+    former.expect_closed();
+    apis[1].post("/api/v1/tenants", &json!({ "name": "acme" })).ok();
+    former_api.delete(&format!("{ACME}/rules")).is(401, "token_unknown");
 }
 
 #[test]

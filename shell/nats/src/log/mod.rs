@@ -31,9 +31,11 @@ use crate::wire::Stored;
 use mast_base::sync::lock;
 use mast_base::task;
 use mast_core::ids::{SessionUid, TenantId};
+use mast_core::store::key::{Key, Space};
 use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::port::Restored;
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::tenant::registry::OWN;
 use mast_core::time::Wall;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -109,6 +111,12 @@ pub use generations::GrowError;
 pub use level::UpgradeError;
 pub use quorum::{INFO_SUBJECT, LEAVING_SUBJECT};
 use tokio::sync::watch;
+
+/// The tenant name whose [generation](tenants) `key` stores, if it stores one.
+pub(super) fn name_in_generation_key(key: &Key) -> Option<&str> {
+    let (Space::Watermark, OWN, rest) = key.split()? else { return None };
+    std::str::from_utf8(rest.strip_prefix(tenants::PREFIX)?).ok()
+}
 
 /// Settings of the partitioned log.
 #[derive(Clone, Debug, Default)]
