@@ -121,6 +121,11 @@ class Account:
             if message in self.owed and "by the connector" not in causes:
                 self.discards.append(Discard(message, reasons | causes))
 
+    def allow_accepted_discards(self, backlog: int) -> None:
+        """A connector finishes messages in order, so its `backlog` can include some that the target has accepted."""
+        undelivered = sum(count for message, count in self.owed.items() if not self.causes.get(message))
+        self.slack += min(max(backlog - undelivered, 0), len(self.unstored))
+
     def release_beyond(self, message, count):
         """Two replays can each owe a message. Only `count` deliveries stay owed."""
         owed = self.owed.pop(message, 0)

@@ -198,11 +198,26 @@ def connector(world, route):
     tenant.route = route
 
 
+def connector_backlog(world):
+    """Includes the dead letters. A connector shows no backlog while it restarts."""
+    view = {}
+
+    def unknown():
+        view.update(world.api("GET", f"{TENANT}/connectors/hook"))
+        return view.get("backlog") is None and view
+
+    wait_while("stalled", unknown)
+    return view["backlog"] + view["dead_letters"]
+
+
 @step("connector", weight=1, routes=["DELETE connectors/{name}"])
 def delete_connector(world):
     only_if(world.tenant.route)
     with world:
         world.target_path = None
+    backlog = connector_backlog(world)
+    with world:
+        world.tenant.accounts[CONNECTOR].allow_accepted_discards(backlog)
         world.tenant.route = None
         world.tenant.former_routes.clear()
         world.tenant.end_session(CONNECTOR, {"session_deleted"})

@@ -56,6 +56,16 @@ class Discards(Case):
         with self.assertRaisesRegex(Violation, "^discarded too many"):
             self.account.check_drops(Counter(clean_start=4), are_exact=True)
 
+    def test_an_accepted_message_is_discarded_only_if_the_backlog_showed_it(self):
+        for backlog, allowed in [(3, 3), (4, 4), (9, 5)]:
+            self.subscribe()
+            self.deliver(self.publish(5)[3:])
+            self.account.allow_accepted_discards(backlog)
+            self.tenant.end_session("d1")
+            self.account.check_drops(Counter(session_deleted=allowed), are_exact=True)
+            with self.assertRaisesRegex(Violation, "^discarded too many"):
+                self.account.check_drops(Counter(session_deleted=allowed + 1), are_exact=True)
+
 
 class Counts(Case):
     def test_each_discarded_message_is_counted_with_its_cause(self) -> None:
