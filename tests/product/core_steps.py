@@ -5,6 +5,7 @@ import signal
 import mqtt
 from model import TOPICS
 from operator_steps import interrupt_connector
+from progress import await_connector_failover
 from steps import only_if, step
 from waiting import require, wait_while
 
@@ -71,6 +72,7 @@ def fail_core(world, core, how, edge):
     cores[core].stop(SIGNALS[how])
     publish_during_election(world, publisher)
     await_leaders(world, streams)
+    await_connector_failover(world)
 
 
 @step("core_failures", topologies=["c3"])

@@ -8,7 +8,7 @@ from deployment import Deployment
 from markers import marker
 from model import CONNECTOR, Message
 from operator_steps import interrupt_connector
-from progress import FLUSHES, pass_time
+from progress import FLUSHES, await_connector_failover, pass_time
 from steps import only_if, step
 from waiting import instant, require, wait_while
 from world import TENANT, World, password_hash
@@ -29,7 +29,8 @@ def interrupt(world, edges, is_abrupt):
 
 
 def resume(world, has_statistics):
-    if sum(not edge.child for edge in world.deployment.edges) > 1:
+    stopped = sum(not edge.child for edge in world.deployment.edges)
+    if stopped > 1:
         # Edges that start together each claim the connector, and one takes it over from the other.
         interrupt_connector(world)
     world.deployment.start()
@@ -41,6 +42,9 @@ def resume(world, has_statistics):
     if world.tenant.route:
         path = f"{TENANT}/connectors/hook"
         wait_while("stalled", lambda: world.api("GET", path)["state"] == "standby" and "no edge runs the connector")
+    if stopped < len(world.deployment.edges):
+        # A starting edge makes its claim before it is ready, but a surviving one can do so later.
+        await_connector_failover(world)
 
 
 def shut_down(world: World) -> None:
