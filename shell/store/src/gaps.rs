@@ -12,17 +12,6 @@ use mast_core::store::position::{Position, Seq};
 const ATTEMPTS: u32 = 3;
 
 /// The number of a read's messages up to `upto` that have left the index, and whether those are known to be all.
-pub(super) fn evicted(shared: &Shared, read: &LogRead, upto: u64) -> (u64, bool) {
-    evicted_for(BacklogScope::All, shared, read, upto)
-}
-
-/// Those of the [`evicted`] messages that were stored for this reader only, such as a restored backlog. No stream keeps
-/// them, so they can be missing from an intact history.
-pub(super) fn evicted_copies(shared: &Shared, read: &LogRead, upto: u64) -> u64 {
-    read.spill_of
-        .map_or(0, |_| evicted(shared, &LogRead { filters: Default::default(), ..read.clone() }, upto).0)
-}
-
 fn evicted_for(scope: BacklogScope, shared: &Shared, read: &LogRead, upto: u64) -> (u64, bool) {
     let index = shared.index();
     index
@@ -31,7 +20,7 @@ fn evicted_for(scope: BacklogScope, shared: &Shared, read: &LogRead, upto: u64) 
         .map_or((0, true), |slot| index.tenants.get(slot).evicted.count(scope, read, upto))
 }
 
-/// Like [`evicted`], but with the messages that are still in the index, even if they have expired.
+/// Like [`evicted_for`], but with the messages that are still in the index, even if they have expired.
 fn count_all(
     scope: BacklogScope,
     shared: &Shared,
@@ -53,16 +42,15 @@ fn count_all(
     Err(Refusal::Unavailable)
 }
 
-/// The number of messages up to `upto` that a backlog has lost. Its read skips those up to `floor`, and the trimmed ones
-/// among them count even if no sweep has removed them from the index yet.
-pub(super) fn lost_backlog(shared: &Shared, read: &LogRead, floor: u64, upto: u64) -> Result<u64, Refusal> {
+/// The number of a backlog's trimmed messages up to `upto`, and the sequence at which they end. They count even if no sweep
+/// has removed them from the index yet.
+pub(super) fn trimmed_backlog(shared: &Shared, read: &LogRead, upto: u64) -> Result<(u64, Seq), Refusal> {
     let trimmed = {
         let index = shared.index();
         index.tenants.slot_of(read.tenant).map_or(0, |slot| index.tenants.get(slot).trimmed)
     };
-    let cut = trimmed.min(floor).min(upto).max(read.after.0);
-    let skipped = count_all(BacklogScope::All, shared, read, cut)?.0;
-    Ok(skipped + evicted(shared, &LogRead { after: Seq(cut), ..read.clone() }, upto).0)
+    let cut = trimmed.min(upto).max(read.after.0);
+    Ok((count_all(BacklogScope::All, shared, read, cut)?.0, Seq(cut)))
 }
 
 /// Adds the size of the gap before a page. The page stays as it is if there is no gap, or nothing is known of it.

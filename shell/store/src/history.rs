@@ -8,7 +8,7 @@ use super::index::{DISK_OVERHEAD, Index};
 use super::reader;
 use super::shared::Shared;
 use mast_core::ids::TenantId;
-use mast_core::store::partitioned::{Response, SeekResult, Since, UncountedLoss};
+use mast_core::store::partitioned::{BacklogScope, Response, SeekResult, Since, UncountedLoss};
 use mast_core::store::port::{LogFilter, LogPage, LogRead, ReadResult, Refusal};
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::time::Wall;
@@ -72,58 +72,98 @@ fn is_evicted_since(timeline: &Timeline, evicted: Wall, since: Wall) -> bool {
     since != evicted && timeline.is_since(evicted, since)
 }
 
-/// One page, and how many messages before it were evicted. A gap in what had been delivered counts as one.
+/// Like [`start_of`], but also for a read outside the streams.
+fn floor_of(tenant: &Tenant, read: &LogRead) -> (u64, Wall) {
+    start_of(tenant, read).unwrap_or((tenant.trimmed, UNKNOWN_RECEIVE_TIME))
+}
+
+/// A page whose evicted messages have yet to be counted. A sweep can run at any time before that.
+struct UncountedPage {
+    page: LogPage,
+    /// The reader wants the messages after this sequence.
+    after: u64,
+    /// The page skips the messages up to this sequence.
+    floor: u64,
+}
+
+impl UncountedPage {
+    fn read(shared: &Shared, read: &LogRead, since: Since, upto: u64) -> Result<UncountedPage, Refusal> {
+        let timeline = shared.clock().timeline();
+        let time = since.earliest();
+        let after =
+            read.after.0.max(shared.index().seq_before(timeline.moment_of(time))).min(upto.max(read.after.0));
+        let floor = floor_of(tenant_of(&shared.index(), read.tenant).ok_or(Refusal::Unavailable)?, read).0;
+        let (mut entries, lost, end) =
+            reader::page(shared, &LogRead { after: Seq(after), ..read.clone() }, upto, Some(floor))?;
+        entries.retain(|entry| {
+            since == Since::Start
+                || entry.message.origin().is_some_and(|origin| timeline.is_since(origin.time, time))
+        });
+        let page = LogPage { entries, lost, upto: Seq(end), first: UncountedLoss::Nothing.encode() };
+        Ok(UncountedPage { page, after, floor })
+    }
+
+    fn count(self, shared: &Shared, read: &LogRead, since: Since) -> Result<(LogPage, u64), Refusal> {
+        let UncountedPage { mut page, after, floor } = self;
+        let timeline = shared.clock().timeline();
+        let time = since.earliest();
+        let mut rest = LogRead { after: Seq(after), ..read.clone() };
+        let mut skipped = 0;
+        // A group's backlog can be older than the stream.
+        if after < floor && since == Since::Start && read.spill_of.is_some() {
+            (skipped, rest.after) = super::gaps::trimmed_backlog(shared, &rest, floor.min(page.upto.0))?;
+        }
+
+        // Under one lock, a swept copy is either in the page or in the count.
+        let index = shared.index();
+        let tenant = tenant_of(&index, read.tenant).ok_or(Refusal::Unavailable)?;
+        if read.spill_of.is_some() {
+            page.entries.retain(|entry| !entry.spilled || index.blocks.get(entry.seq.0).is_some());
+            page.lost.retain(|seq| index.blocks.get(seq.0).is_some());
+        }
+        // Once the clock is set back, evictions no longer raise `evicted`. A reader that began at that time has read
+        // past the mark of then, so its position shows whether it was overtaken.
+        let is_judged_by_position =
+            timeline.was_set_before(time) && read.after.0 > created_after(&index, read);
+        // An eviction may have overtaken the read.
+        let (mark, evicted) = floor_of(tenant, read);
+        let has_gap = after < mark
+            && (is_evicted_since(&timeline, evicted, time) || (is_judged_by_position && evicted == time));
+        let has_lost_history = after < floor && (has_gap || since == Since::Start);
+        // No stream keeps what was stored for this reader only, such as a restored backlog, so it can be missing from an
+        // intact history.
+        let copies = LogRead { filters: Default::default(), ..read.clone() };
+        let evicted_upto = |end: u64| {
+            let count = |read: &LogRead| tenant.evicted.count(BacklogScope::All, read, end).0;
+            let history = if has_lost_history { skipped + count(&rest) } else { 0 };
+            history.max(count(&copies)).max(u64::from(has_gap && after < end))
+        };
+
+        let mut trimmed = evicted_upto(page.upto.0);
+        if trimmed > 0
+            && let Some(&damaged) = page.lost.first()
+        {
+            // No response can report both kinds of loss, so the later one is left to the next read.
+            trimmed = evicted_upto(damaged.0 - 1);
+            let end = if trimmed > 0 { Seq(damaged.0 - 1) } else { damaged };
+            page.entries.retain(|entry| entry.seq <= end);
+            page.lost.retain(|seq| *seq <= end);
+            page.upto = end;
+            debug_assert!(read.after < end, "a page that reports a loss advances");
+        }
+        Ok((page, trimmed))
+    }
+}
+
+/// One page, and how many messages up to its end were evicted. A gap in what had been delivered counts as one. A page with
+/// damaged messages has no evicted ones.
 pub(super) fn page(
     shared: &Shared,
     read: &LogRead,
     since: Since,
     upto: u64,
 ) -> Result<(LogPage, u64), Refusal> {
-    let timeline = shared.clock().timeline();
-    let time = since.earliest();
-    let after =
-        read.after.0.max(shared.index().seq_before(timeline.moment_of(time))).min(upto.max(read.after.0));
-    let oldest = || {
-        let index = shared.index();
-        let tenant = tenant_of(&index, read.tenant)?;
-        Some(start_of(tenant, read).unwrap_or((tenant.trimmed, UNKNOWN_RECEIVE_TIME)))
-    };
-    let floor = oldest().ok_or(Refusal::Unavailable)?.0;
-    let copies_before = super::gaps::evicted_copies(shared, read, upto);
-    let (mut entries, lost, end) =
-        reader::page(shared, &LogRead { after: Seq(after), ..read.clone() }, upto, Some(floor))?;
-    let copies = super::gaps::evicted_copies(shared, read, end);
-    if super::gaps::evicted_copies(shared, read, upto) != copies_before {
-        // The page may hold copies that now count as evicted. The group reads it again.
-        return Err(Refusal::Unavailable);
-    }
-    entries.retain(|entry| {
-        since == Since::Start
-            || entry.message.origin().is_some_and(|origin| timeline.is_since(origin.time, time))
-    });
-    // Once the clock is set back, evictions no longer raise `evicted`. A reader that began at that time has read
-    // past the mark of then, so its position shows whether it was overtaken.
-    let is_judged_by_position =
-        timeline.was_set_before(time) && read.after.0 > created_after(&shared.index(), read);
-    // Afterwards, because an eviction may have overtaken the read.
-    let has_gap = oldest().is_some_and(|(mark, evicted)| {
-        after < mark
-            && (is_evicted_since(&timeline, evicted, time) || (is_judged_by_position && evicted == time))
-    });
-    // A group's backlog can be older than the stream.
-    let evicted = if after < floor {
-        let read = LogRead { after: Seq(after), ..read.clone() };
-        if since == Since::Start && read.spill_of.is_some() {
-            super::gaps::lost_backlog(shared, &read, floor, end)?
-        } else {
-            super::gaps::evicted(shared, &read, end).0
-        }
-    } else {
-        0
-    };
-    let is_wanted = has_gap || since == Since::Start;
-    let page = LogPage { entries, lost, upto: Seq(end), first: UncountedLoss::Nothing.encode() };
-    Ok((page, if is_wanted { evicted.max(copies).max(has_gap.into()) } else { copies }))
+    UncountedPage::read(shared, read, since, upto)?.count(shared, read, since)
 }
 
 /// Responds to `Query::History`.
@@ -133,14 +173,9 @@ pub(super) fn respond(
     since: Since,
     announced: u64,
 ) -> Result<ReadResult, Refusal> {
-    let (mut page, trimmed) = page(shared, read, since, announced)?;
-    if let Some(&damaged) = page.lost.first() {
-        if trimmed == 0 {
-            return Ok(ReadResult::Page(page));
-        }
-        // No response can report both kinds of loss, so the damage is left to the next read.
-        page.entries.retain(|entry| entry.seq < damaged);
-        page.upto = Seq(damaged.0 - 1);
+    let (page, trimmed) = page(shared, read, since, announced)?;
+    if !page.lost.is_empty() {
+        return Ok(ReadResult::Page(page));
     }
     Ok(Response::Log { entries: page.entries, upto: Position::from_iter([page.upto]), trimmed }.into())
 }
@@ -265,4 +300,151 @@ pub(super) fn evict(shared: &Shared, holds: &Holds<'_>, now: Wall, factor: u64) 
         }
     }
     has_evicted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::fault::FaultFiles;
+    use crate::inline::open_parts;
+    use crate::record::RECORD_HEADER;
+    use crate::{Event, Sink, StoreClient, StoreOptions};
+    use mast_base::model::declared::StreamObject;
+    use mast_core::ids::{OpId, SessionUid, ShardIx};
+    use mast_core::message::{Message, MessageParts, QoS};
+    use mast_core::store::port::{Append, Durability, Write};
+    use mast_core::tenant::registry::Registry;
+    use std::collections::VecDeque;
+    use std::sync::Arc;
+
+    const TENANT: TenantId = TenantId(0);
+    const GROUP: SessionUid = SessionUid(7);
+
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    enum Stored {
+        Intact,
+        Damaged,
+        GroupCopy,
+    }
+    use Stored::{Damaged, GroupCopy, Intact};
+
+    struct Discard;
+
+    impl Sink for Discard {
+        fn deliver(&mut self, _: Vec<Event>) {}
+    }
+
+    fn append(stored: Stored) -> Write {
+        let message = Message::new(&MessageParts {
+            tenant: TENANT,
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            expires: None,
+            publisher: SessionUid(1),
+            topic: "m/1",
+            props: &[],
+            payload: b"reading",
+        });
+        let spill: Option<Arc<[SessionUid]>> = (stored == GroupCopy).then(|| Arc::from([GROUP]));
+        Write::Append(Append { message, partition: Partition(0), log: true, retain: false, spill })
+    }
+
+    /// A store with one stream, and with these messages from sequence 1 on.
+    fn store_with(log: &[Stored]) -> Arc<Shared> {
+        let files = FaultFiles::new(64 << 20);
+        let mut options = StoreOptions::new(Arc::new(|| Wall(1_000_000)), 1);
+        options.segment_bytes = 64 << 10;
+        options.max_commit_bytes = 32 << 10;
+        options.batch_bytes = 16 << 10;
+        options.ring_bytes = 0;
+        options.min_free_bytes = 0;
+        let registry = Registry::new(&["acme"]).expect("a valid name");
+        let sinks: Vec<Box<dyn Sink>> = vec![Box::new(Discard)];
+        let mut parts = open_parts(options, Arc::new(files.clone()), &mut |_| Ok(registry.clone()), sinks)
+            .expect("the store opens");
+        let client = StoreClient::new(Arc::clone(&parts.shared));
+        let mut stream = StreamObject::default();
+        stream.tenant = "acme".into();
+        stream.filter = "m/#".into();
+        client.set_streams(&[stream]);
+
+        let writes = log.iter().copied().map(append).collect();
+        client.commit(ShardIx(0), OpId { idx: 1, generation: 1 }, writes, Durability::Synced).expect("room");
+        let mut requests = VecDeque::new();
+        parts.shared.queue.take(&mut requests);
+        parts.engine.turn(&mut requests);
+        for (seq, stored) in (1..).zip(log) {
+            let place = parts.shared.index().blocks.get(seq).expect("the message is stored");
+            if *stored == Damaged {
+                let body = u64::from(place.offset) + RECORD_HEADER as u64;
+                files.flip(&crate::segment::name(place.segment), body, 0).expect("a byte");
+            }
+        }
+        parts.shared
+    }
+
+    /// Evicts the copies. The stream keeps the other messages.
+    fn trim(shared: &Shared, upto: u64) {
+        let mut index = shared.index();
+        let slot = index.tenants.slot_of(TENANT).expect("the tenant exists");
+        index.tenants.get_mut(slot).trimmed = upto;
+        assert_eq!(index.sweep(0, u32::MAX), None);
+    }
+
+    fn group_read(after: u64) -> LogRead {
+        LogRead { spill_of: Some(GROUP), ..read_of(TENANT, "m/#", after) }
+    }
+
+    /// Trims the log and reads it to its end. Returns the numbers of intact, damaged and evicted messages.
+    fn read_trimmed(log: &[Stored]) -> (usize, usize, u64) {
+        let shared = store_with(log);
+        let end = log.len() as u64;
+        trim(&shared, end);
+        let mut intact = 0;
+        let mut damaged = 0;
+        let mut evicted = 0;
+        let mut after = 0;
+        while after < end {
+            let next = match respond(&shared, &group_read(after), Since::Start, end) {
+                Ok(ReadResult::Page(page)) => {
+                    intact += page.entries.len();
+                    damaged += page.lost.len();
+                    page.upto
+                }
+                Ok(ReadResult::Partitioned(response)) => {
+                    let Response::Log { entries, upto, trimmed } = *response else { panic!("not a page") };
+                    intact += entries.len();
+                    evicted += trimmed;
+                    upto.get(Partition(0))
+                }
+                other => panic!("{other:?}"),
+            };
+            assert!(next.0 > after, "the read stays at {after}");
+            after = next.0;
+        }
+        (intact, damaged, evicted)
+    }
+
+    #[test]
+    fn a_group_gets_past_damage_that_precedes_an_evicted_copy() {
+        assert_eq!(read_trimmed(&[Damaged, GroupCopy, Intact]), (1, 1, 1));
+    }
+
+    #[test]
+    fn evictions_on_both_sides_of_damage_count_once() {
+        let log = [GroupCopy, Intact, Damaged, Damaged, GroupCopy, GroupCopy, Damaged, Intact];
+        assert_eq!(read_trimmed(&log), (2, 3, 3));
+    }
+
+    #[test]
+    fn a_copy_that_is_swept_during_a_read_is_counted_instead_of_returned() {
+        let shared = store_with(&[GroupCopy, Intact, GroupCopy]);
+        let read = group_read(0);
+        let uncounted = UncountedPage::read(&shared, &read, Since::Start, 3).expect("a page");
+        assert_eq!(uncounted.page.entries.len(), 3);
+        trim(&shared, 2);
+        let (page, evicted) = uncounted.count(&shared, &read, Since::Start).expect("a count");
+        assert_eq!(Vec::from_iter(page.entries.iter().map(|entry| entry.seq)), [Seq(2), Seq(3)]);
+        assert_eq!(evicted, 1);
+    }
 }
