@@ -123,7 +123,7 @@ def read_history(world, since="earliest", until=0, of="m/#", page=1000, busy=0, 
 
 @step(weight=0)
 def overtake_read(world):
-    """Evicts the whole history of a small stream between two pages of a read."""
+    """Overflows a small stream after the first page of a read, which must then report a gap if it misses a message."""
     only_if(world.tenant.stream and world.tenant.stream.max_size == SIZES["100KiB"])
 
     def read(**query):
@@ -132,12 +132,28 @@ def overtake_read(world):
     def starts_before(time):
         return beginning(world, [read()]) < time and "the history is not evicted"
 
-    first = read()
-    only_if("next" in first)
+    # A cluster evicts whole chunks, so the history may have too little left to lose.
+    publish(world, count=12)
+    pages = [read()]
+    only_if("next" in pages[0])
+    promised = history(world, "m/#", beginning(world, pages))
+    unread = [each for each in promised if each.is_acknowledged and not each.expires]
     end = instant()
     publish(world, count=100, size=2020)
     wait_while("stalled", lambda: starts_before(end))
-    require(read(after=first["next"])["incomplete"], "incomplete read", "the second page reports no gap")
+
+    # A page need not come from a partition that has lost anything. The gap is due once the read passes a message.
+    while not pages[-1]["incomplete"]:
+        for item in pages[-1]["items"]:
+            message = world.identify(item["topic"], base64.b64decode(item["payload"]).decode())
+            skipped = [each for each in unread if each.topic == message.topic and each.number < message.number]
+            require(not skipped, "incomplete read", f"a page skips to {message} and reports no gap")
+            unread = [each for each in unread if each is not message]
+        if "next" not in pages[-1]:
+            require(not unread, "incomplete read", f"the read misses {len(unread)} messages and reports no gap")
+            return
+        require(len(pages) < 1000, "stalled", "a read of the history does not end")
+        pages.append(read(after=pages[-1]["next"]))
 
 
 @step(weight=0)
