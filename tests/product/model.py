@@ -90,6 +90,7 @@ class Session:
     # The filters through which each message is owed.
     matched: dict = field(default_factory=dict)
     no_local: bool = False
+    published: set = field(default_factory=set)
     has_used_qos2: bool = False
     # Its queue limit applies from a disconnect until it has received a message that was published after its return.
     is_limited: bool = False
@@ -204,6 +205,8 @@ class Tenant:
     def publish(self, message):
         self.messages[message.number] = message
         self.store(message)
+        if message.publisher in self.sessions:
+            self.sessions[message.publisher].published.add(message)
         if self.stream and matches("m/#", message.topic):
             self.stream.history.append(message)
         for name, matched in self.subscribers(message):
@@ -286,6 +289,7 @@ class Tenant:
         for topic in [topic for topic, message in self.retained.items() if message in erased]:
             self.clear_retained(topic)
         if self.stream:
+            self.forget_publisher(erased.intersection(self.stream.history))
             self.stream.erased += erased.intersection(self.stream.history)
             self.stream.history = [message for message in self.stream.history if message not in erased]
         for name, account in self.accounts.items():
@@ -298,6 +302,16 @@ class Tenant:
             if self.shown:
                 self.shown.discard(client)
         return erased
+
+    def forget_publisher(self, erased: set[Message]) -> None:
+        """An erased message has no client ID, so a replay with No Local may count those of its earlier sessions."""
+        session = self.sessions.get(READER)
+        if session and session.no_local:
+            self.accounts[READER].slack += sum(
+                message.publisher == READER and matches(plain_filter(own), message.topic)
+                for message in erased - session.published
+                for own in session.filters
+            )
 
     def erased_numbers(self) -> set[int]:
         """Those that must be nowhere once the erasures have finished. A birth shares its number with its copy."""

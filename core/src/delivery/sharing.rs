@@ -14,6 +14,7 @@ use crate::ids::{SessionId, SessionUid};
 use crate::message::{Message, QoS};
 use crate::peer::delivery::{Bounce, Delivery, Outcome};
 use crate::peer::{GroupRef, MemberRef, PeerMsg};
+use crate::session::Session;
 use crate::session::feed::{Queued, Source};
 use crate::session::window::{Inflight, Stage};
 use crate::settings::Settings;
@@ -76,17 +77,18 @@ pub(crate) fn deliver(
     let retain = message.retain && subscription.is_some_and(|s| s.options().retain_as_published);
     // A replay's messages in flight are stored with the session, like those of an ordinary subscription.
     let delivery = if is_replay { delivery.without_order() } else { delivery };
-    if is_replay && let Some(at) = seq {
-        let is_own = subscription.is_some_and(|s| s.options().no_local)
-            && message
-                .origin()
-                .is_some_and(|origin| origin.hops == 0 && origin.client_id == session.client_id());
-        if is_own || !session.accept_replayed(group, at) {
-            if is_own || !session.resume_replayed(group, delivery, at) {
-                cx.send(group.leader, Outcome::Done.encode(group, delivery, member));
-            }
-            return;
+    let is_no_local = is_replay && subscription.is_some_and(|s| s.options().no_local);
+    if is_no_local && is_own(session, &message) {
+        return cx.send(group.leader, Outcome::Done.encode(group, delivery, member));
+    }
+    if is_replay
+        && let Some(at) = seq
+        && !session.accept_replayed(group, at)
+    {
+        if !session.resume_replayed(group, delivery, at) {
+            cx.send(group.leader, Outcome::Done.encode(group, delivery, member));
         }
+        return;
     }
     // Last, so that a message that the session would have skipped anyway is not counted as a drop.
     if !permissions::may_receive(&mut cx.clients, id, &message, qos) {
@@ -97,6 +99,13 @@ pub(crate) fn deliver(
         Queued { message, pos: seq, source: Source::Group { group, delivery }, qos, retain, sub_ids };
     cx.clients.enqueue(id, queued);
     cx.clients.pump(id);
+}
+
+/// Whether the session's client ID has published a message. An erased one names only its session.
+fn is_own(session: &Session, message: &Message) -> bool {
+    message.origin().is_some_and(|origin| {
+        origin.hops == 0 && (message.publisher == session.uid() || origin.client_id == session.client_id())
+    })
 }
 
 /// The outcome with which a session returns a message that it may not receive; `None` if it may.
