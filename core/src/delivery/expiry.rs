@@ -14,12 +14,13 @@ use crate::pending::ops::Op;
 use crate::persistence::Persistence;
 use crate::session::Session;
 use crate::slab::Slab;
-use crate::store::port::ReadResult;
+use crate::store::port::{LogEntry, ReadResult};
 use crate::store::position::{EMBEDDED, Position, Seq};
 use crate::store::reads::{self, Page};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use crate::time::Wall;
+use crate::topic;
 use alloc::collections::{BTreeMap, BTreeSet};
 
 /// Log reads per timer tick on a single node, where they are indexed, and in a cluster, where they scan.
@@ -167,6 +168,7 @@ impl ExpirySweep {
             let pos = entry.seq.located();
             if !cx.clients.session(id).is_some_and(|s| {
                 s.receives_only_live(entry.message.stored_props())
+                    || is_excluded_as_own(s, entry)
                     || s.window().inflight().iter().any(|e| e.is_copy_of(pos))
             }) {
                 let lost = Lost::message(&entry.message, entry.message.qos);
@@ -192,4 +194,16 @@ impl ExpirySweep {
         }
         (expired > 0 || page.trimmed > 0) && front.is_none()
     }
+}
+
+/// Whether No Local keeps an entry out of the session's backlog. The store ignores that option.
+fn is_excluded_as_own(session: &Session, entry: &LogEntry) -> bool {
+    if entry.message.publisher != session.uid() {
+        return false;
+    }
+    let mut is_owed = false;
+    topic::ordered::for_each_match(session.subscriptions(), entry.message.topic(), |subscription| {
+        is_owed |= subscription.is_owed(entry, true);
+    });
+    !is_owed
 }

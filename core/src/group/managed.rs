@@ -146,7 +146,11 @@ impl Group {
     }
 
     fn count_drop(&mut self, cx: &mut Context, reason: Drop, queued: &Queued) {
-        cx.clients.dropped(reason, &self.party(), &Lost::message(&queued.message, queued.qos));
+        // A replay skips expired messages, as its reads of the log do. Only its session knows which ones were owed.
+        let is_replay = self.managed.is_some() && !self.is_declared();
+        if !is_replay || reason != Drop::Expired {
+            cx.clients.dropped(reason, &self.party(), &Lost::message(&queued.message, queued.qos));
+        }
         if let Some((partition, seq)) = queued.pos {
             self.assigned.raise(partition, seq);
         }

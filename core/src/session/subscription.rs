@@ -7,6 +7,7 @@ use crate::message::QoS;
 use crate::peer::GroupRef;
 use crate::session::downgrade::Downgrade;
 use crate::session::record::FilterRecord;
+use crate::store::port::LogEntry;
 use crate::store::position::{Partition, Position, Seq};
 use alloc::boxed::Box;
 
@@ -197,6 +198,14 @@ impl Subscription {
     pub fn is_no_local_at(&self, pos: (Partition, Seq)) -> bool {
         let (partition, seq) = pos;
         self.state.options.no_local || self.own_from().is_some_and(|from| from.covers(partition, seq))
+    }
+
+    /// Whether a matching log entry is part of its backlog. `is_own` says that its session has published the message.
+    pub fn is_owed(&self, entry: &LogEntry, is_own: bool) -> bool {
+        let (partition, seq) = entry.seq.located();
+        let has_started = entry.spilled || !self.start().covers(partition, seq);
+        let is_excluded = is_own && self.is_no_local_at((partition, seq));
+        has_started && !is_excluded && self.qos_at((partition, seq)) > QoS::AtMostOnce
     }
 
     /// Ends a downgrade if the session has finished the log up to its end. Returns true if it did.

@@ -2,7 +2,7 @@
 
 use crate::support::{node_and_cluster, subscribe_and_leave};
 use mast_tests::client::Out;
-use mast_tests::{Api, Broker, Connect, Property};
+use mast_tests::{Api, Broker, Connect, Property, SubOptions};
 
 fn expire_backlogs(broker: &Broker) {
     for (client, filter) in [("device", "t"), ("worker", "$share/g/t"), ("unrelated", "u")] {
@@ -30,6 +30,29 @@ fn expired_backlogs_are_counted_and_trimmed_from_the_log() {
 #[test]
 fn expired_backlogs_are_counted_in_a_cluster() {
     expire_backlogs(&Broker::of_cluster(""));
+}
+
+#[test]
+fn an_expired_message_that_no_local_excludes_is_not_counted() {
+    for broker in node_and_cluster("") {
+        let mut device = Connect::v5("device").persistent().prop(Property::ReceiveMaximum(1)).open(&broker);
+        device.subscribe_opt(
+            "m/#",
+            SubOptions { no_local: true, ..SubOptions::new(mast_tests::client::qos(1)) },
+        );
+        device.subscribe("m/echo", 1);
+        let props = [Property::MessageExpiry(5)];
+        let expiring = |topic| Out { topic, qos: 1, props: &props, ..Out::default() };
+        // This fills the window, so that the later messages wait.
+        broker.client("writer").publish_out(&expiring("m/first"));
+        device.expect_publish();
+        for topic in ["m/echo", "m/own", "m/own", "m/echo"] {
+            device.publish_out(&expiring(topic));
+        }
+        device.disconnect();
+        broker.until("the backlog to be counted", || broker.dropped("expired") >= 2.0);
+        assert!(broker.dropped("expired") < 3.0);
+    }
 }
 
 #[test]

@@ -4,7 +4,6 @@ use crate::clients::Clients;
 use crate::context::Context;
 use crate::delivery::pages::{PAGE_BYTES, PAGE_MESSAGES};
 use crate::ids::{SessionUid, TenantId};
-use crate::message::QoS;
 use crate::session::feed::Source;
 use crate::session::{Session, Subscription};
 use crate::store::needs::LogNeeds;
@@ -219,13 +218,10 @@ impl Backlog {
     }
 
     fn is_owed(&self, subscriptions: &Subscriptions, entry: &LogEntry) -> bool {
-        let (partition, seq) = entry.seq.located();
         let is_own = entry.message.publisher == self.uid;
         let mut is_owed = false;
         topic::ordered::for_each_match(subscriptions, entry.message.topic(), |subscription| {
-            let has_started = entry.spilled || !subscription.start().covers(partition, seq);
-            let is_excluded = is_own && subscription.is_no_local_at((partition, seq));
-            is_owed |= has_started && !is_excluded && subscription.qos_at((partition, seq)) > QoS::AtMostOnce;
+            is_owed |= subscription.is_owed(entry, is_own);
         });
         is_owed
     }
