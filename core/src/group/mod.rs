@@ -45,7 +45,7 @@ use crate::store::position::{Partition, Position, Seq};
 use crate::sys::drops::{Party, Role};
 use crate::time::Mono;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 /// A session in a group.
@@ -106,6 +106,12 @@ pub(crate) struct Finished {
 impl Finished {
     fn contains(&self, seq: Seq) -> bool {
         self.base.covers(seq.partition(), seq) && self.unfinished.binary_search(&seq).is_err()
+    }
+
+    /// Counts the unfinished messages that a member holds as delivered.
+    fn insert_held(&mut self, holds: &[(Partition, Seq)]) {
+        let held: BTreeSet<Seq> = holds.iter().map(|(_, seq)| *seq).collect();
+        self.unfinished.retain(|seq| !held.contains(seq));
     }
 }
 
@@ -254,6 +260,10 @@ impl Group {
     /// Removes members and requeues their unsure deliveries.
     pub fn remove_members(&mut self, cx: &mut Context, leaves: impl Fn(&Member) -> bool) {
         let gone: Vec<SessionUid> = self.members.iter().filter(|m| leaves(m)).map(|m| m.at.uid).collect();
+        for member in self.members.iter().filter(|m| gone.contains(&m.at.uid)) {
+            // A started QoS 2 delivery must not go to another member [MQTT-4.8.2-5].
+            self.finished.insert_held(&member.holds);
+        }
         self.members.retain(|m| !gone.contains(&m.at.uid));
         self.resolve(cx, |o| o.unsure && gone.contains(&o.to.uid));
     }
