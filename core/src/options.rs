@@ -6,7 +6,7 @@ use crate::erasure::Erasure;
 use crate::field::Added;
 use crate::history::StreamIdentity;
 use crate::ids::TenantId;
-use crate::store::position::{EMBEDDED, Position, Seq};
+use crate::store::position::Position;
 use crate::time::Wall;
 use crate::timeline::Timeline;
 use crate::topic;
@@ -40,8 +40,8 @@ pub struct ShardOptions {
     history_qos0: Added<BTreeMap<TenantId, BTreeMap<Box<str>, bool>>, 12>,
     /// By tenant and stream filter, the time before which a restore has left a gap.
     history_gaps: Added<BTreeMap<TenantId, BTreeMap<Box<str>, Wall>>, 20>,
-    /// By tenant and stream filter, where a single node's log ended when the stream was created.
-    history_starts: Added<BTreeMap<TenantId, BTreeMap<Box<str>, Seq>>, 27>,
+    /// By tenant and stream filter, where the log ended when the stream was created or restored.
+    history_starts: Added<BTreeMap<TenantId, BTreeMap<Box<str>, Position>>, 27>,
     checks_owners: Added<bool, 9>,
     qos0_backlog_bytes: Added<usize, 8>,
     erasures: Added<BTreeMap<TenantId, Arc<Vec<Erasure>>>, 7>,
@@ -184,17 +184,17 @@ impl ShardOptions {
         self.history_gaps.get(&tenant).and_then(|gaps| gaps.get(filter)).is_some_and(|end| since < *end)
     }
 
-    /// Notes where a single node's log ended when the stream with this filter was created.
+    /// Notes where the log ended when the stream with this filter was created or restored.
     #[doc(hidden)]
-    pub fn start_history_after(&mut self, tenant: TenantId, filter: &str, seq: Seq) {
-        self.history_starts.entry(tenant).or_default().insert(filter.into(), seq);
+    pub fn start_history_after(&mut self, tenant: TenantId, filter: &str, start: Position) {
+        self.history_starts.entry(tenant).or_default().insert(filter.into(), start);
     }
 
     /// The position after which a reader of `filter` begins if it has none of its own.
     pub(crate) fn history_start(&self, tenant: TenantId, filter: &str) -> Position {
         let stream = self.declared(tenant).and_then(|declared| declared.stream_of(filter));
         let start = stream.and_then(|stream| self.history_starts.get(&tenant)?.get(&*stream.filter));
-        start.map_or_else(Position::start, |seq| Position::at(EMBEDDED, *seq))
+        start.cloned().unwrap_or_default()
     }
 
     /// Makes the messages that an erasure covers unreadable.

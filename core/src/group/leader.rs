@@ -245,9 +245,13 @@ impl Groups {
             let mut from = replay.position();
             if from == Position::start() {
                 from = cx.options.history_start(join.tenant, &join.filter);
-                // A replay that is older than the stream is still owed what followed its SUBSCRIBE.
+                // A replay whose stream was replaced or deleted is owed only what followed its SUBSCRIBE.
                 if let Some(subscribed) = &join.start {
-                    from.lower_to(subscribed);
+                    if cx.options.is_in_stream(join.tenant, &join.filter) {
+                        from.lower_to(subscribed);
+                    } else {
+                        from.clone_from(subscribed);
+                    }
                 }
             }
             feed = Feed::reading_from(from);

@@ -11,7 +11,6 @@ use mast_base::sync::lock;
 use mast_config::Config;
 use mast_core::declared::StreamPolicy;
 use mast_core::options::ShardOptions;
-use mast_core::store::position::Seq;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
 use mast_core::timeline::Timeline;
@@ -87,9 +86,7 @@ impl Inputs {
             let Some(tenant) = registry.id(&stream.tenant) else { continue };
             options.declare_stream(tenant, self.policy_of(stream));
             options.identify_stream(tenant, &stream.filter, stream.identity());
-            if let Some(seq) = stream.created_after {
-                options.start_history_after(tenant, &stream.filter, Seq(seq));
-            }
+            options.start_history_after(tenant, &stream.filter, stream.history_start());
             if let Some(before) = stream.gap_before {
                 options.add_history_gap(tenant, &stream.filter, Wall(before));
             }

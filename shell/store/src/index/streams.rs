@@ -20,7 +20,7 @@ pub(crate) struct Stream {
     pub filter: Box<str>,
     pub keep_ms: u64,
     pub max_bytes: u64,
-    /// Messages up to this sequence are older than the stream. They can still be a group's backlog.
+    /// Messages up to this sequence are older than the stream or its restore. They can still be a group's backlog.
     pub created_after: u64,
     /// Its messages up to this sequence have left the history.
     pub mark: u64,
@@ -105,7 +105,7 @@ impl Index {
                 tenant.streams.push(Stream {
                     keep_ms: object.keep_ms,
                     max_bytes: object.max_bytes,
-                    created_after: object.created_after.unwrap_or(0),
+                    created_after: object.history_start().get(Partition(0)).0,
                     ..stream
                 });
             }
