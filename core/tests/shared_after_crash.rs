@@ -1,6 +1,6 @@
 //! Shared subscriptions after a broker crash: acknowledged messages are not redelivered, and all others are.
 
-use crate::shard_support::{Client, Node, packet};
+use crate::shard_support::{Client, Node, packet, text};
 use mast_core::codec::{self, Packet, Version};
 use mast_core::settings::Settings;
 
@@ -148,4 +148,34 @@ fn messages_published_before_a_group_is_restored_are_not_lost() {
     node.resume_mailbox(0);
     let member = node.connect(Version::V5, &id, 1000);
     assert_eq!(node.messages(member), ["1", "2"]);
+}
+
+/// [MQTT-3.10.4-3]
+#[test]
+fn deliveries_that_precede_pipelined_unsubacks_survive_a_crash() {
+    for filter in ["t", "$share/g/t"] {
+        let mut node = Node::new(1, Settings { max_inflight_out: 2, ..Settings::default() });
+        let member = node.connect(Version::V5, "member", 1000);
+        node.subscribe(member, "other", 1);
+        node.subscribe(member, filter, 1);
+        let publisher = node.connect(Version::V5, "p", 0);
+        for n in 0..3 {
+            node.publish(publisher, "t", &[n], 1);
+        }
+        let mut started = received(&mut node, member);
+        assert_eq!(started.len(), 2);
+        let (acknowledged, _) = started.remove(0);
+        let requests = [
+            packet(0xA2, &[&[0, 2, 0], &text("other")]),
+            packet(0xA2, &[&[0, 3, 0], &text(filter)]),
+            // This makes room in the window while both are being stored.
+            packet(0x40, &[&acknowledged.to_be_bytes()]),
+        ];
+        node.send(member, &requests.concat());
+        started.extend(received(&mut node, member));
+        node.crash();
+        let member = node.connect(Version::V5, "member", 1000);
+        let resent = received(&mut node, member);
+        assert!(started.iter().all(|each| resent.contains(each)), "{filter}: {resent:?} of {started:?}");
+    }
 }

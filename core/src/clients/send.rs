@@ -153,6 +153,7 @@ impl Clients {
                 session.conn().and_then(|c| self.conns.get_mut(c.idx as usize)).and_then(Option::as_mut);
             if let Some(conn) = conn
                 && conn.is_online()
+                && !conn.pipeline().is_unsubscribing()
                 && !session.is_reloading()
                 && conn.out().len() < settings.out_high_water
                 && (!conn.quota().limits_deliveries()
@@ -344,7 +345,7 @@ impl Clients {
                 self.finish_front(id, Some(Drop::Expired));
                 continue;
             }
-            if next.qos > QoS::AtMostOnce && !window.has_room() {
+            if next.qos > QoS::AtMostOnce && (!window.has_room() || conn.pipeline().is_unsubscribing()) {
                 return;
             }
             let shared = &next.message;

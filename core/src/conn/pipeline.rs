@@ -10,13 +10,15 @@ pub(crate) struct Pipeline {
     subscriptions: u32,
     /// PUBREL packets without a response.
     releases: u32,
+    /// Commits of UNSUBSCRIBE packets without a result.
+    unsubscribes: Added<u16, 3>,
     /// The next packet waits for a later step of the shard.
     yielded: Added<bool>,
     /// The next packet waits for an earlier one.
     blocked: bool,
 }
 
-crate::field::fields! { Pipeline { subscriptions, releases, yielded, blocked } }
+crate::field::fields! { Pipeline { subscriptions, releases, unsubscribes, yielded, blocked } }
 
 impl Pipeline {
     pub fn begin_subscription(&mut self) {
@@ -31,6 +33,21 @@ impl Pipeline {
     /// while its group has no leader.
     pub fn abandon_subscriptions(&mut self) -> bool {
         core::mem::take(&mut self.subscriptions) > 0
+    }
+
+    pub fn begin_unsubscribe(&mut self) {
+        *self.unsubscribes = self.unsubscribes.saturating_add(1);
+    }
+
+    pub fn end_unsubscribe(&mut self) {
+        *self.unsubscribes = self.unsubscribes.saturating_sub(1);
+    }
+
+    /// Whether new QoS 1 and 2 deliveries have to wait. The commit of an UNSUBSCRIBE lists the started ones, and a restart
+    /// would not find a later one without its subscription [MQTT-3.10.4-3].
+    #[inline]
+    pub fn is_unsubscribing(&self) -> bool {
+        *self.unsubscribes > 0
     }
 
     pub fn begin_release(&mut self) {

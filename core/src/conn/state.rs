@@ -238,6 +238,10 @@ impl Conn {
         &mut self.out
     }
 
+    pub const fn pipeline(&self) -> &Pipeline {
+        &self.pipeline
+    }
+
     pub const fn pipeline_mut(&mut self) -> &mut Pipeline {
         &mut self.pipeline
     }

@@ -385,7 +385,7 @@ pub(crate) fn started_deliveries_write(cx: &mut Context, id: SessionId) -> Optio
     let session = cx.clients.session(id)?;
     let has_moved = session.stored().has_moved();
     let is_stored = !has_moved && session.stored().may_write_cursor() && !session.stored().names_page();
-    if is_stored || !session.window().inflight().iter().any(|entry| entry.source == Source::Log) {
+    if is_stored || !session.window().inflight().iter().any(|entry| entry.pos.is_some()) {
         return None;
     }
     extra_cursor_write(cx, id)

@@ -300,6 +300,12 @@ impl Shard {
             // Whoever loads the session next may find the change, so the client must not be told that it was refused.
             self.disconnect(conn, reason);
         }
+        if kind == RequestKind::Unsubscribe
+            && let Some(conn) = self.cx.clients.conn(conn)
+        {
+            conn.pipeline_mut().end_unsubscribe();
+            self.cx.clients.pump(session);
+        }
         self.send_ack_if_ready(ack_id);
     }
 

@@ -453,6 +453,9 @@ impl Shard {
         };
         let ack_id = self.add_pending_ack(ack);
         if !writes.is_empty() {
+            if let Some(conn) = self.cx.clients.conn(id) {
+                conn.pipeline_mut().begin_unsubscribe();
+            }
             // Without their subscription, a restart would not find these in the log.
             writes.extend(persistence::started_deliveries_write(&mut self.cx, session));
             persistence::commit_for(
