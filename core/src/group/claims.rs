@@ -6,7 +6,7 @@
 
 use super::leader::group_ref;
 use super::order::QueuedKeys;
-use super::{Group, Groups, Outstanding};
+use super::{Group, Groups, Member, Outstanding};
 use crate::context::Context;
 use crate::ids::SessionUid;
 use crate::message::{Message, QoS};
@@ -15,6 +15,8 @@ use crate::peer::{GroupRef, MemberRef, PeerMsg};
 use crate::pending::timer::Timer;
 use crate::session::feed::{Feed, Queued};
 use crate::store::position::Seq;
+use crate::sys::Drop;
+use crate::sys::drops::Lost;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 
@@ -22,13 +24,29 @@ use alloc::sync::Arc;
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Claims {
     members: BTreeMap<Seq, SessionUid>,
+    /// How many claimed messages of each offline member were trimmed. It resends or counts them if it reconnects.
+    trimmed: BTreeMap<SessionUid, u64>,
 }
 
-crate::field::fields! { Claims { members } }
+crate::field::fields! { Claims { members, trimmed } }
 
 impl Claims {
     pub(super) fn is_empty(&self) -> bool {
         self.members.is_empty()
+    }
+
+    /// Leaves a trimmed message to the member that has claimed it. Returns false if there is none.
+    pub(super) fn leave_trimmed(&mut self, seq: Seq, members: &[Member]) -> bool {
+        let Some(uid) = self.members.remove(&seq) else { return false };
+        let Some(member) = members.iter().find(|member| member.at.uid == uid) else { return false };
+        if member.window == 0 {
+            *self.trimmed.entry(uid).or_default() += 1;
+        }
+        true
+    }
+
+    pub(super) fn note_online(&mut self, uid: SessionUid) {
+        self.trimmed.remove(&uid);
     }
 
     /// Forgets the messages that the feed has passed without finding them.
@@ -42,6 +60,13 @@ impl Claims {
 }
 
 impl Group {
+    /// Counts the trimmed messages of a restored member that leaves without having reconnected.
+    pub(super) fn count_trimmed_claims(&mut self, cx: &mut Context, uid: SessionUid) {
+        if let Some(count) = self.claims.trimmed.remove(&uid) {
+            cx.clients.dropped(Drop::LogTrimmed, &self.party(), &Lost::unseen(count, None));
+        }
+    }
+
     /// Removes the claim to a message, and returns the index of its member if that can still have it.
     pub(super) fn take_claim(
         &mut self,

@@ -447,10 +447,12 @@ impl Groups {
             cx.set_timer(now.after_millis(absence), Timer::OfflineMember { group: id, member: uid });
         } else {
             known.away_since = None;
-            if known.refused.is_empty()
-                && let Some(group) = self.get(id)
-            {
-                group.retry_withheld();
+            let has_refused = !known.refused.is_empty();
+            if let Some(group) = self.get(id) {
+                group.claims.note_online(member.uid);
+                if !has_refused {
+                    group.retry_withheld();
+                }
             }
         }
         self.assign(cx, id);

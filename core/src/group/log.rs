@@ -154,12 +154,14 @@ impl Groups {
 
     /// Lets a tenant's groups count their messages up to `end`, which a limit has deleted, even if no member is receiving.
     pub(crate) fn count_trimmed(&mut self, cx: &mut Context, tenant: crate::ids::TenantId, end: Seq) {
+        let awaits_claims = self.awaits_claims(cx);
         let is_overtaken = |group: &Group| {
             let is_rereading = group.managed.is_some() && cx.options.is_in_stream(tenant, &group.filter);
             group.tenant == tenant
                 && group.feed.is_behind()
                 && !group.feed.read_pos().covers(EMBEDDED, end)
                 && !is_rereading
+                && (!awaits_claims || group.finished.unfinished.is_empty())
         };
         for id in self.ids(is_overtaken) {
             let Some(group) = self.live(id).filter(|group| !group.feed.is_reading()) else { continue };
@@ -247,8 +249,10 @@ impl Groups {
             page.entries.retain(|entry| gap.contains(&entry.seq));
             let is_missing = |seq: &&Seq| page.entries.binary_search_by_key(*seq, |entry| entry.seq).is_err();
             let unfinished = group.finished.unfinished.iter().filter(is_missing);
-            page.trimmed =
-                unfinished.filter(|seq| gap.contains(*seq) && !is_known(group, **seq)).count() as u64;
+            let mut trimmed =
+                Vec::from_iter(unfinished.copied().filter(|seq| gap.contains(seq) && !is_known(group, *seq)));
+            trimmed.retain(|seq| !group.claims.leave_trimmed(*seq, &group.members));
+            page.trimmed = trimmed.len() as u64;
         }
         let lost = page.lost.iter().filter(|seq| !is_known(group, **seq)).count();
         let mut queued_keys = QueuedKeys::default();

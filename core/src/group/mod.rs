@@ -264,6 +264,9 @@ impl Group {
             // A started QoS 2 delivery must not go to another member [MQTT-4.8.2-5].
             self.finished.insert_held(&member.holds);
         }
+        for uid in &gone {
+            self.count_trimmed_claims(cx, *uid);
+        }
         self.members.retain(|m| !gone.contains(&m.at.uid));
         self.resolve(cx, |o| o.unsure && gone.contains(&o.to.uid));
     }
