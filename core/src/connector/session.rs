@@ -178,7 +178,7 @@ pub struct Session {
     dispatcher: Dispatcher,
     retained: Retained,
     dead_letters: dead_letters::DeadLetters,
-    unrouted_until: crate::time::Wall,
+    route_change: routes::RouteChange,
     side: side_queue::SideQueue,
 }
 
@@ -208,7 +208,7 @@ impl Session {
             dispatcher: Dispatcher::default(),
             retained: Retained::Sent,
             dead_letters: dead_letters::DeadLetters::default(),
-            unrouted_until: Default::default(),
+            route_change: routes::RouteChange::new(now),
             side: side_queue::SideQueue::default(),
         }
     }
