@@ -410,3 +410,19 @@ fn changing_one_tenants_rules_does_not_recompute_the_permissions_of_another() {
     assert_eq!(peer_messages_after(lists(["y", "x"])), 0);
     assert!(peer_messages_after(lists(["y", "y"])) > 0);
 }
+
+#[test]
+fn a_denied_message_does_not_follow_a_later_one_after_a_crash() {
+    let mut node = Node::new(1, settings());
+    let reader = connect(&mut node, "reader", 1000);
+    node.subscribe(reader, "#", 1);
+    node.set_rules(rules(vec![deny(Action::Receive, "p/#"), allow(Action::All, "#")]));
+    let writer = connect(&mut node, "writer", 0);
+    node.publish(writer, "p/x", b"denied", 1);
+    node.set_rules(rules(vec![allow(Action::All, "#")]));
+    node.publish(writer, "p/x", b"later", 1);
+    assert_eq!(node.messages(reader), ["later"]);
+    node.crash();
+    let reader = connect(&mut node, "reader", 1000);
+    assert!(node.messages(reader).iter().all(|text| text == "later"));
+}

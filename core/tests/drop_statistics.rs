@@ -93,6 +93,23 @@ fn a_queued_message_dropped_as_too_large_is_not_delivered_after_a_crash() {
 }
 
 #[test]
+fn an_oversized_message_does_not_follow_a_later_one_after_a_crash() {
+    let mut node = Node::new(1, Settings::default());
+    let sender = node.connect(Version::V5, "sender", 0);
+    // Maximum Packet Size.
+    node.connect_props = vec![0x27, 0, 0, 0, 50];
+    let reader = node.connect(Version::V5, "reader", 1000);
+    node.subscribe(reader, "t", 1);
+    node.publish(sender, "t", &[b'x'; 100], 1);
+    node.publish(sender, "t", b"later", 1);
+    assert_eq!(node.messages(reader), ["later"]);
+    node.crash();
+    node.connect_props.clear();
+    let reader = node.connect(Version::V5, "reader", 1000);
+    assert!(node.messages(reader).iter().all(|text| text == "later"));
+}
+
+#[test]
 fn qos_0_is_delivered_to_a_clean_session_whose_window_is_full() {
     let settings =
         Settings { keep_qos0: true, max_inflight_out: 1, queue_messages: 2, ..Settings::default() };

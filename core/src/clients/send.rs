@@ -72,6 +72,10 @@ impl Clients {
             let lost = Lost::parts(&item.parts, item.parts.qos.min(grant.qos));
             let counters = (&mut self.counters, self.system_now);
             self.drops.note(counters, Drop::NotAuthorized, &session.receiver(), &lost);
+            if kept && let Some(pos) = item.pos {
+                session.feed_mut().mark_offered(pos);
+                session.note_denied();
+            }
             return self.skip_message(id, item);
         }
         let qos = match item.pos {
@@ -146,6 +150,7 @@ impl Clients {
             && direct
             && !is_denied
             && !overtakes
+            && !session.stored().has_unstored_drop()
             && session.window().has_room()
             && session.conn().is_some()
         {
@@ -189,6 +194,7 @@ impl Clients {
                     let lost = Lost::parts(&item.parts, qos);
                     let counters = (&mut self.counters, self.system_now);
                     self.drops.note(counters, Drop::TooLargeForClient, &session.receiver(), &lost);
+                    session.note_oversized();
                 }
                 return;
             }
@@ -332,6 +338,7 @@ impl Clients {
             }
             let persistent = session.is_persistent();
             let may_repeat = session.may_repeat_next();
+            let has_unstored_drop = session.stored().has_unstored_drop();
             let (feed, window) = session.feed_and_window_mut();
             let Some(next) = feed.pending().front() else { break };
             if conn.out().len() >= self.settings.out_high_water {
@@ -350,6 +357,16 @@ impl Clients {
             }
             let shared = &next.message;
             let parts = shared.parts();
+            // A run of oversized messages needs only one write.
+            if has_unstored_drop
+                && next.qos == QoS::AtLeastOnce
+                && parts.payload.len() < conn.max_packet_out() as usize
+            {
+                if session.stored_mut().want_drop_stored() {
+                    self.followups.push(Followup::Store(id));
+                }
+                return;
+            }
             // The topic's earlier messages may have been queued while the subscription had QoS 2.
             let is_lowered = parts.qos == QoS::ExactlyOnce && awaits_cursor;
             if (parts.retain || is_lowered) && next.qos < QoS::ExactlyOnce && window.is_reserving(parts.topic)
@@ -446,6 +463,14 @@ impl Clients {
         if let Some(reason) = drop {
             let lost = Lost::message(&queued.message, queued.qos);
             self.drops.note((&mut self.counters, self.system_now), reason, &session.receiver(), &lost);
+            if reason == Drop::NotAuthorized {
+                session.note_denied();
+            } else if reason == Drop::TooLargeForClient
+                && queued.source == Source::Log
+                && queued.qos > QoS::AtMostOnce
+            {
+                session.note_oversized();
+            }
         }
         if let Source::Group { group, delivery } = queued.source {
             self.followups.push(Followup::Settled { group, delivery, session: id, done: true });
@@ -512,6 +537,9 @@ impl Clients {
             let lost = Lost::message(&message, entry.qos);
             let counters = (&mut self.counters, self.system_now);
             self.drops.note(counters, reason, &session.receiver(), &lost);
+            if reason == Drop::TooLargeForClient && entry.source == Source::Log {
+                session.note_oversized();
+            }
             let removed = session.window_mut().remove(index);
             if session.mark_cursor_moved() {
                 self.followups.push(Followup::Moved(id));

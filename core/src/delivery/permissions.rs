@@ -69,6 +69,7 @@ pub(crate) fn refresh_tenants(cx: &mut Context, is_changed: impl Fn(TenantId) ->
 pub(crate) fn apply(cx: &mut Context, id: SessionId, permissions: Option<Box<Principal>>) {
     let Some(session) = cx.clients.live_session(id) else { return };
     session.set_permissions(permissions);
+    session.note_new_permissions();
     let shares = session.subscriptions().values().any(|s| s.group().is_some());
     let online = session.conn().is_some();
     if let Some(conn) = session.conn()
@@ -103,6 +104,7 @@ fn withhold(clients: &mut Clients, id: SessionId) {
     if !removed {
         return;
     }
+    session.note_denied();
     if session.mark_cursor_moved() {
         settled.push(Followup::Moved(id));
     }
@@ -118,6 +120,9 @@ pub(crate) fn may_receive(clients: &mut Clients, session: SessionId, message: &M
     if !allowed {
         let lost = Lost::message(message, qos);
         clients.dropped_of(session, Role::Receiver, Drop::NotAuthorized, &lost);
+        if let Some(session) = clients.session(session) {
+            session.note_denied();
+        }
     }
     allowed
 }

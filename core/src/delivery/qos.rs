@@ -156,6 +156,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 cx.clients.drops.note(counters, Drop::NotAuthorized, &party, &lost);
             }
             if entry.qos == QoS::AtLeastOnce {
+                session.note_denied();
                 forget_inflight(&mut cx.clients, id, index);
                 continue;
             }

@@ -4,6 +4,7 @@
 use crate::ask::Answer;
 use crate::ask::inspect::Inspected;
 use crate::effect::Effect;
+use crate::field::Added;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -34,9 +35,11 @@ pub(crate) struct Confirmations {
     waiting: VecDeque<Request>,
     /// The number of cursor writes that began before the latest drop, until a later one has ended.
     dropped_after: Option<u64>,
+    /// The same for the latest denial. Nothing can overtake that message until the members or their permissions change.
+    denied_after: Added<Option<u64>>,
 }
 
-crate::field::fields! { Request { token, change, after } Confirmations { begun, ended, waiting, dropped_after } }
+crate::field::fields! { Request { token, change, after } Confirmations { begun, ended, waiting, denied_after, dropped_after } }
 
 impl Confirmations {
     pub(super) fn is_empty(&self) -> bool {
@@ -52,6 +55,15 @@ impl Confirmations {
 
     pub(super) const fn note_drop(&mut self) {
         self.dropped_after = Some(self.begun);
+    }
+
+    pub(super) fn note_denial(&mut self) {
+        *self.denied_after = Some(self.begun);
+    }
+
+    /// Treats an unstored denial like any other drop from now on.
+    pub(super) fn await_denials(&mut self) {
+        self.dropped_after = self.dropped_after.max(*self.denied_after);
     }
 
     pub(super) const fn has_unstored_drop(&self) -> bool {
@@ -74,6 +86,7 @@ impl Confirmations {
         self.ended += 1;
         // Even after a failure, because a full store needs its consumers.
         self.dropped_after.take_if(|after| *after < self.ended);
+        self.denied_after.take_if(|after| *after < self.ended);
         while is_stored && let Some(request) = self.waiting.pop_front_if(|request| request.after < self.ended)
         {
             effects.push(response(request.token, request.change));

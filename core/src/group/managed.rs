@@ -215,7 +215,10 @@ impl Groups {
                     keys.hold(&queued.message, group.members[member].at.uid);
                     group.deliver(cx, id, member, queued);
                 }
-                Next::Denied(queued) => group.count_drop(cx, Drop::NotAuthorized, &queued),
+                Next::Denied(queued) => {
+                    group.count_drop(cx, Drop::NotAuthorized, &queued);
+                    group.confirmations.note_denial();
+                }
                 Next::Again => {}
                 Next::Blocked => return,
             }

@@ -123,6 +123,9 @@ impl Group {
 
     /// Offers the withheld messages again, because the members or their permissions may have changed.
     pub(super) fn retry_withheld(&mut self) {
+        if self.stores_cursor {
+            self.confirmations.await_denials();
+        }
         if !self.withheld.messages.is_empty() || self.keys().is_some_and(super::order::Keys::withholds) {
             self.unpark();
         }

@@ -115,6 +115,7 @@ impl Persistence {
             self.write_watermark(cx);
         }
         let Some(session) = cx.clients.session(id) else { return Ok(()) };
+        let was_paused = session.stored().has_unstored_drop();
         session.stored_mut().end_cursor_write(version, matches!(result, CommitResult::Done { .. }));
         match result {
             CommitResult::Done { .. } => {
@@ -142,6 +143,9 @@ impl Persistence {
                     cx.clients.followups.push(Followup::Moved(id));
                 }
                 cx.set_timer(retry_at, Timer::Retry(id));
+                if was_paused {
+                    cx.clients.pump(id);
+                }
             }
         }
         Ok(())

@@ -28,6 +28,7 @@ pub(crate) mod rewinds;
 pub(crate) mod will;
 pub(crate) mod window;
 
+mod drop_barrier;
 mod inbound;
 mod log_scope;
 mod shared_index;

@@ -9,6 +9,7 @@
 
 use crate::field::Added;
 use crate::invariant::DebugExpect;
+use crate::session::drop_barrier::DropBarrier;
 use crate::sparse::Empty;
 use crate::store::port::{CommitResult, Refusal};
 use crate::store::position::Seq;
@@ -34,6 +35,7 @@ pub(crate) struct Stored {
     version: u64,
     /// The latest `version` that is known to be stored.
     reached: u64,
+    barrier: Added<DropBarrier>,
     /// A packet is waiting for the next cursor write.
     wanted: bool,
     /// A cursor write is in flight.
@@ -60,6 +62,7 @@ impl Empty for Stored {
         unsure: false,
         version: 0,
         reached: 0,
+        barrier: Added::new(DropBarrier::NONE),
         wanted: false,
         writing: false,
         moved: false,
@@ -90,7 +93,7 @@ struct UncertainFilters {
 }
 
 crate::field::fields! {
-    Stored { revision, since, deleted_at, names_page, unsure, version, reached, wanted, writing, moved, leaving, changed_offline, retry_at, uncertain, removed }
+    Stored { revision, since, deleted_at, names_page, unsure, version, reached, barrier, wanted, writing, moved, leaving, changed_offline, retry_at, uncertain, removed }
     RemovedFilters { filters }
     UncertainFilters { filters, writing }
 }
@@ -209,6 +212,22 @@ impl Stored {
         self.wanted || self.writing
     }
 
+    pub(super) fn barrier_mut(&mut self) -> &mut DropBarrier {
+        &mut self.barrier
+    }
+
+    /// Whether QoS 1 deliveries wait until a drop is stored. They do not after a failed write, because a full store needs
+    /// its consumers.
+    #[inline]
+    pub fn has_unstored_drop(&self) -> bool {
+        self.barrier.is_closed(self.writing) && self.retry_at.is_none() && self.revision.is_some()
+    }
+
+    /// Records that a delivery waits until a drop is stored. Returns true if a cursor write has to be requested.
+    pub fn want_drop_stored(&mut self) -> bool {
+        self.barrier.needs_write() && self.want_cursor()
+    }
+
     /// Whether no cursor write is in flight or waiting for its retry.
     pub const fn may_write_cursor(&self) -> bool {
         !self.writing && self.retry_at.is_none()
@@ -219,6 +238,7 @@ impl Stored {
         debug_assert!(self.may_write_cursor());
         (self.wanted, self.writing) = (false, self.revision.is_some());
         self.version += 1;
+        self.barrier.begin_write();
         self.version
     }
 
