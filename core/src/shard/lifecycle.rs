@@ -3,7 +3,7 @@
 
 use crate::codec::SubOptions;
 use crate::context::meter::FILTER_WORK;
-use crate::delivery::{flow_control, offline, pages, sharing};
+use crate::delivery::{discards, flow_control, offline, pages, sharing};
 use crate::group::ended_replays::MAX_AT_ONCE;
 use crate::ids::{ConnId, OpId, SessionId};
 use crate::message::QoS;
@@ -102,6 +102,8 @@ impl Shard {
             // The CONNECT is still being stored. Its completion does the remaining cleanup.
             return;
         }
+        discards::count_live_only(&mut self.cx, id);
+        let Some(session) = self.cx.clients.live_session(id) else { return };
         let lost = session.suspend_deliveries(&head);
         let mount = session.mount();
         let filters: Vec<Box<str>> = session.subscriptions().keys().cloned().collect();

@@ -90,6 +90,25 @@ fn an_unsubscribe_counts_only_the_messages_that_it_discards() {
 }
 
 #[test]
+fn a_backlog_that_only_a_qos_0_subscription_matches_is_delivered_until_the_disconnect_and_then_counted() {
+    for broker in node_and_cluster("") {
+        let api = Api::bootstrap(&broker);
+        let mut device = Connect::v5("device").persistent().prop(Property::ReceiveMaximum(1)).open(&broker);
+        device.subscribe("m/#", 1);
+        device.subscribe("m/+", 0);
+        let mut writer = broker.client("writer");
+        send(&mut writer, "m/1", 10);
+        let first = device.expect_publish();
+        until_waiting(&broker, &api, "device", 10);
+        device.unsubscribe(&["m/#"]);
+        device.acknowledge(&first);
+        device.expect_publish();
+        device.disconnect();
+        until_totals(&broker, &api, &json!({ "unsubscribed": 8 }));
+    }
+}
+
+#[test]
 fn the_backlog_of_a_shared_subscription_is_counted_when_its_last_member_leaves() {
     for broker in node_and_cluster("") {
         let api = Api::bootstrap(&broker);

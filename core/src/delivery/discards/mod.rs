@@ -10,17 +10,19 @@ pub(crate) use backlog::{Backlog, Subscriptions};
 use crate::context::Context;
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{OpId, SessionId, TenantId};
+use crate::message::QoS;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::pending::turns::TenantTurns;
 use crate::session::Session;
-use crate::session::feed::Source;
+use crate::session::feed::{Queued, Source};
 use crate::session::window::Stage;
 use crate::store::port::{CommitResult, Committed, ReadResult, Refusal};
 use crate::store::position::Position;
 use crate::store::reads;
 use crate::sys::discards::Cause;
-use crate::sys::drops::Party;
+use crate::sys::drops::{Party, Role};
+use crate::topic;
 use alloc::collections::BTreeMap;
 
 /// The estimated memory of a shard's unfinished counts. A tenant may use as much as it leaves free.
@@ -46,6 +48,35 @@ fn in_memory(session: &Session) -> u64 {
         is_own && matches!(entry.stage, Stage::Reserving | Stage::Sent)
     });
     (queued.count() + inflight.count()) as u64
+}
+
+/// Counts the queued messages that have outlived an UNSUBSCRIBE only because a QoS 0 subscription matches them. They end
+/// with the connection, because the session does not read them from the log again.
+pub(crate) fn count_live_only(cx: &mut Context, id: SessionId) {
+    let Some(session) = cx.clients.sessions.get(id.idx, id.generation) else { return };
+    if session.client_id().starts_with(CONNECTOR_PREFIX) {
+        return;
+    }
+    let queue = session.feed().pending();
+    let logged = queue.iter().filter(|queued| queued.source == Source::Log && queued.qos > QoS::AtMostOnce);
+    cx.meter.charge(logged.clone().count());
+    let count = logged.filter(|queued| !is_read_again(session, queued)).count() as u64;
+    if count > 0 {
+        let (tenant, client_id) = session.client_key();
+        note(cx, Cause::Unsubscribed, &Party { tenant, role: Role::Receiver, name: &client_id }, count);
+    }
+}
+
+fn is_read_again(session: &Session, queued: &Queued) -> bool {
+    let Some((partition, seq)) = queued.pos else { return false };
+    let is_own = queued.message.publisher == session.uid();
+    let mut is_owed = false;
+    topic::ordered::for_each_match(session.subscriptions(), queued.message.topic(), |subscription| {
+        let has_started = !subscription.start().covers(partition, seq);
+        let is_excluded = is_own && subscription.is_no_local_at((partition, seq));
+        is_owed |= has_started && !is_excluded && subscription.qos_at((partition, seq)) > QoS::AtMostOnce;
+    });
+    is_owed
 }
 
 /// A shard's unfinished counts.
