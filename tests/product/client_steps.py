@@ -164,6 +164,8 @@ def unsubscribe(world, client):
             # An unlogged message stays queued if any subscription matches it, even a later one.
             remaining = [plain_filter(own) for own in session.filters]
             ended = [message for message in ended if not any(matches(own, message.topic) for own in remaining)]
+        at_qos0 = [own for own, qos in session.filters.items() if qos == 0]
+        state.lingering.update(message for message in ended if any(matches(own, message.topic) for own in at_qos0))
         world.tenant.discard(account.name, set(ended).difference(started), {"unsubscribed"})
         for message, filters in list(session.matched.items()):
             filters.discard(topic_filter)

@@ -21,9 +21,16 @@ class Client:
         self.credit = 0
         self.held = []
         self.unreleased = set()
+        # The ended backlog that a QoS 0 subscription may keep queued for this connection.
+        self.lingering = set()
 
     def is_consuming(self):
         return self.connection is not None and self.credit > UNLIMITED // 2
+
+    def delays_discards(self) -> bool:
+        """Whether a part of an ended backlog may still arrive once it acknowledges."""
+        discards = self.world.tenant.account_of(self.name).discards
+        return bool(self.held) and any(each.message in self.lingering for each in discards)
 
     def keeps(self, message):
         """Whether it holds the first delivery of an earlier message on this topic."""
@@ -101,6 +108,7 @@ class Client:
             connection = self.connection
             self.connection = None
             self.held.clear()
+            self.lingering.clear()
             if not connection:
                 return None
             account = tenant.account_of(self.name)

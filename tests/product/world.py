@@ -416,7 +416,9 @@ class World:
         def uncounted() -> list[str]:
             counted = self.check_drops()
             with self.lock:
-                problems = [account.uncounted_discards(counted[account.name], self.unlisted) for account in accounts]
+                delayed = {client.name for client in self.clients.values() if client.delays_discards()}
+                due = [account for account in accounts if account.name not in delayed]
+                problems = [account.uncounted_discards(counted[account.name], self.unlisted) for account in due]
             return list(filter(None, problems))
 
         if accounts and self.are_drops_exact:
