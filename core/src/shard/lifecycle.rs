@@ -104,20 +104,26 @@ impl Shard {
         }
         discards::count_live_only(&mut self.cx, id);
         let Some(session) = self.cx.clients.live_session(id) else { return };
-        let lost = session.suspend_deliveries(&head);
-        let mount = session.mount();
-        let filters: Vec<Box<str>> = session.subscriptions().keys().cloned().collect();
-        let lost = Lost::unseen(lost, Some(QoS::AtMostOnce));
+        let lost = Lost::unseen(session.suspend_deliveries(&head), Some(QoS::AtMostOnce));
         self.cx.clients.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost);
-        self.cx.meter.charge(filters.len() * FILTER_WORK);
-        for filter in &filters {
-            if let Some(mut entry) = self.cx.tenants.filter(mount.mount(filter)) {
-                entry.remove(SubKey::session(id));
-            }
+        // A connector is offline only while it restarts. It stays a subscriber, so the QoS 0 messages of that time are counted.
+        if !self.cx.clients.conn(conn).is_some_and(|conn| conn.controls_flow()) {
+            self.deactivate_subscriptions(id);
         }
         self.scans.cancel(id);
 
         self.end_or_go_offline(id);
+    }
+
+    fn deactivate_subscriptions(&mut self, id: SessionId) {
+        let Some(session) = self.cx.clients.live_session(id) else { return };
+        let mount = session.mount();
+        self.cx.meter.charge(session.subscriptions().len() * FILTER_WORK);
+        for filter in session.subscriptions().keys() {
+            if let Some(mut entry) = self.cx.tenants.filter(mount.mount(filter)) {
+                entry.remove(SubKey::session(id));
+            }
+        }
     }
 
     /// Ends a session that has lost its connection, or takes it offline if it has to remain.

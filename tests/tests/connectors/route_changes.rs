@@ -6,6 +6,7 @@ use crate::support::*;
 use mast_tests::http::{Response, Server};
 use mast_tests::{Api, Broker};
 use serde_json::json;
+use std::time::Duration;
 
 #[test]
 fn a_narrowed_route_counts_each_dropped_message_of_a_large_fleet() {
@@ -48,4 +49,27 @@ fn a_connector_that_restarts_counts_its_waiting_qos0_messages() {
         assert_eq!(dropped(), published);
         assert_eq!(api.get(PATH).ok()["rejecting"], false);
     }
+}
+
+#[test]
+fn a_connector_counts_the_qos0_messages_that_arrive_while_it_restarts() {
+    let server = Server::start(|_| Response::with(503, ""));
+    let (broker, api) = started(json!({ "url": [server.url("/")], "topics": ["t"], "rate": 1000 }));
+    let dropped = || api.get(PATH).ok()["dropped"].as_u64().expect("a count");
+    let change = |batch: u32| api.patch(PATH, &json!({ "settings": { "batch": batch } })).ok();
+    let mut device = broker.client("device");
+    let mut published = 0;
+    std::thread::scope(|scope| {
+        let changes = scope.spawn(|| (2..12).map(change).count());
+        while !changes.is_finished() {
+            device.publish("t", "x", 0);
+            device.ping();
+            published += 1;
+            // The figure of a connector is exact only up to a thousand drops per second.
+            std::thread::sleep(Duration::from_millis(2));
+        }
+    });
+    change(12);
+    broker.until("the count of each message", || dropped() >= published);
+    assert_eq!(dropped(), published);
 }
