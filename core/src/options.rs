@@ -2,10 +2,11 @@
 //! setting goes here, because programs can construct the released [`Settings`](crate::settings::Settings).
 
 use crate::declared::{Declared, GroupPolicy, StreamPolicy};
-use crate::erasure::Erasure;
+use crate::erasure::{Erasure, is_blank, is_covered};
 use crate::field::Added;
 use crate::history::StreamIdentity;
 use crate::ids::TenantId;
+use crate::message::Message;
 use crate::store::position::Position;
 use crate::time::Wall;
 use crate::timeline::Timeline;
@@ -217,6 +218,13 @@ impl ShardOptions {
 
     pub(crate) fn erasures(&self, tenant: TenantId) -> Option<&Arc<Vec<Erasure>>> {
         self.erasures.get(&tenant)
+    }
+
+    /// Whether a message has been erased, or is being erased.
+    pub(crate) fn is_erased(&self, message: &Message) -> bool {
+        let props = message.stored_props();
+        is_blank(props)
+            || self.erasures(message.tenant).is_some_and(|active| is_covered(active, message.topic(), props))
     }
 
     /// The erasures that have begun or ended since `former`.

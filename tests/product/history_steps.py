@@ -61,11 +61,11 @@ def start_of(world, since):
     return str(time), time
 
 
-def pass_erased(world, name, topic_filter, since):
-    """A consumer of the history may count each erased message in its range as dropped, like a denied one."""
+def pass_erased(world, group, since):
+    """The erased messages in a rewind's range are backlog until they are read, so a limit or a purge may count them."""
     erased = world.tenant.stream.erased
-    world.tenant.accounts[name].allow(
-        each for each in erased if each.sent > since and matches(topic_filter, each.topic)
+    world.tenant.accounts[group].allow(
+        each for each in erased if each.sent > since and matches(GROUP_FILTERS[group], each.topic)
     )
 
 
@@ -203,7 +203,6 @@ def replay(world, since, of, qos, no_local):
         account.ordered -= {message for message in messages if message.qos == 0}
         session.matched.update((message, {topic_filter}) for message in messages)
         world.tenant.owe_history(READER, messages)
-        pass_erased(world, READER, of, start)
     require(connection.subscribe(topic_filter, qos, no_local) == qos, "refused", topic_filter)
 
 
@@ -233,7 +232,7 @@ def rewind_group(world, group, since):
         account = world.tenant.accounts[group]
         account.set_order(account.order)
         messages = history(world, GROUP_FILTERS[group], start)
-        pass_erased(world, group, GROUP_FILTERS[group], start)
+        pass_erased(world, group, start)
         has_workers = any(WORKERS.get(name) == group for name in world.tenant.sessions)
         if has_workers and not world.must_drain(group):
             # A message that is in flight during the rewind is not repeated, and any of these may be.

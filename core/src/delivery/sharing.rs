@@ -78,6 +78,10 @@ pub(crate) fn deliver(
     // A replay's messages in flight are stored with the session, like those of an ordinary subscription.
     let delivery = if is_replay { delivery.without_order() } else { delivery };
     let is_no_local = is_replay && subscription.is_some_and(|s| s.options().no_local);
+    let is_history = is_replay
+        && subscription
+            .zip(seq)
+            .is_some_and(|(replay, (partition, seq))| replay.start().covers(partition, seq));
     if is_no_local && is_own(session, &message) {
         return cx.send(group.leader, Outcome::Done.encode(group, delivery, member));
     }
@@ -91,7 +95,9 @@ pub(crate) fn deliver(
         return;
     }
     // Last, so that a message that the session would have skipped anyway is not counted as a drop.
-    if !permissions::may_receive(&mut cx.clients, id, &message, qos) {
+    // Erased history is not a drop either, or each replay would count it again.
+    let is_erased_history = is_history && cx.options.is_erased(&message);
+    if is_erased_history || !permissions::may_receive(&mut cx.clients, id, &message, qos) {
         cx.send(group.leader, Outcome::Done.encode(group, delivery, member));
         return;
     }

@@ -47,6 +47,10 @@ impl Finished {
         {
             return false;
         }
+        // The history has lost it, and it was not waiting, so it is not a drop.
+        if !is_unfinished && rewinds.had_passed(entry.seq) && cx.options.is_erased(&entry.message) {
+            return false;
+        }
         if !entry.spilled && uid.is_of_restored_group() {
             rewinds.note_reread(entry.seq, &entry.message);
         }

@@ -62,9 +62,14 @@ impl Rewinds {
         }
     }
 
+    /// Whether the group had passed this sequence before a rewind.
+    pub fn had_passed(&self, seq: Seq) -> bool {
+        self.ends().any(|end| end.covers(seq.partition(), seq))
+    }
+
     /// Notes that the group has taken a message from the history, and so does not need its copy.
     pub fn note_reread(&mut self, seq: Seq, message: &Message) {
-        if self.ends().any(|end| end.covers(seq.partition(), seq)) {
+        if self.had_passed(seq) {
             self.reread.insert(message);
         }
     }

@@ -236,3 +236,20 @@ fn the_backlog_of_a_deleted_group_is_counted() {
         assert_contains(&Vec::from_iter(table.split_whitespace()).join(" "), &["purged group g - - 2500 - "]);
     }
 }
+
+#[test]
+fn a_rewind_or_a_replay_does_not_count_erased_history_as_dropped() {
+    for broker in node_and_cluster("") {
+        sh(&broker, "mast stream create m 'm/#'; mast group create g 'm/#' --order topic");
+        let mut worker = member(&broker, "worker", 50);
+        send(&broker, 0..10, |n| if n < 9 { "m/erased" } else { "m/kept" }.into());
+        worker.messages(10);
+        until_group(&broker, "the acknowledgements", |group| group["inflight"] == 0);
+        sh(&broker, "mast erase --filter m/erased; mast group rewind g --to earliest");
+        let mut reader = broker.client("reader");
+        reader.subscribe("$since/earliest/m/#", 1);
+        assert_eq!(numbers(&worker.messages(1)), [9]);
+        assert_eq!(numbers(&reader.messages(1)), [9]);
+        assert_eq!(Api::bootstrap(&broker).get("/api/v1/tenants/default/drops").ok()["items"], json!([]));
+    }
+}
