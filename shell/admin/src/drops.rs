@@ -113,6 +113,14 @@ impl DropsObject {
         }
     }
 
+    /// Adds statistics that no shard holds.
+    fn add_object(&mut self, other: &DropsObject) {
+        for (reason, count) in &other.totals {
+            *self.totals.entry(reason.clone()).or_default() += count;
+        }
+        self.entries.extend(other.entries.iter().cloned());
+    }
+
     /// Merges entries that have the same identity.
     fn merge(&mut self) {
         self.entries.sort_by(|a, b| a.name().cmp(&b.name()));
@@ -159,6 +167,8 @@ pub struct Drops {
     node: Option<String>,
     /// The statistics that were stored at startup, by tenant.
     before: Mutex<BTreeMap<String, DropsObject>>,
+    /// The drops since startup of messages that had already left their shard.
+    noted: Mutex<BTreeMap<TenantId, DropsObject>>,
     /// Each tenant's number of drops since startup, as of the last save.
     written: Mutex<BTreeMap<TenantId, u64>>,
 }
@@ -168,7 +178,19 @@ impl Drops {
     pub fn new(state: &State, node: Option<String>) -> Drops {
         let own = state.drops.values().map(|stored| &stored.value).filter(|drops| drops.node == node);
         let before = own.map(|drops| (drops.tenant.clone(), drops.clone())).collect();
-        Drops { node, before: Mutex::new(before), written: Mutex::default() }
+        Drops { node, before: Mutex::new(before), ..Drops::default() }
+    }
+
+    /// Counts dropped messages that had already left their shard.
+    pub(crate) fn note(&self, tenant: TenantId, entry: DropEntry) {
+        let mut noted = lock(&self.noted);
+        let own = noted.entry(tenant).or_default();
+        *own.totals.entry(entry.reason.clone()).or_default() += entry.count;
+        own.entries.push(entry);
+        own.merge();
+        if own.entries.len() > MAX_ENTRIES {
+            own.shorten();
+        }
     }
 
     /// Forgets a deleted tenant, so that a new tenant with its name starts empty.
@@ -182,10 +204,7 @@ pub async fn of(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObje
     let mut all = of_node(admin, name, tenant).await?;
     for stored in admin.state().of_tenant::<DropsObject>(name) {
         if stored.value.node != all.node {
-            for (reason, count) in &stored.value.totals {
-                *all.totals.entry(reason.clone()).or_default() += count;
-            }
-            all.entries.extend(stored.value.entries.iter().cloned());
+            all.add_object(&stored.value);
         }
     }
     all.merge();
@@ -199,6 +218,9 @@ async fn of_node(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObj
         node: admin.drops.node.clone(),
         ..DropsObject::default()
     });
+    if let Some(noted) = lock(&admin.drops.noted).get(&tenant) {
+        all.add_object(noted);
+    }
     let answers = admin.shard_rpc().ask_all(&Ask::Drops { tenant }).await.map_err(|_| Problem::slow())?;
     for answer in answers {
         if let Answer::Drops(Some(drops)) = answer {
@@ -220,6 +242,12 @@ pub async fn save(admin: &Arc<Admin>) -> Result<(), Problem> {
         }
     }
     {
+        let registry = admin.control.registry();
+        let mut noted = lock(&admin.drops.noted);
+        noted.retain(|tenant, _| registry.name(*tenant).is_some());
+        for (tenant, own) in noted.iter() {
+            *sums.entry(*tenant).or_default() += own.totals.values().sum::<u64>();
+        }
         let written = lock(&admin.drops.written);
         sums.retain(|tenant, count| written.get(tenant) != Some(count));
     }

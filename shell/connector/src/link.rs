@@ -82,13 +82,20 @@ impl Drop for Connection<'_> {
             self.link.report(session, read_ahead);
             (session.unfinished_qos0(), session.bytes_to_discard())
         });
-        // `Snapshot::add` would take them for rejections by the target.
-        self.link.status.count(|status| status.counts.dropped += lost);
+        let status = Arc::clone(&self.link.status);
+        let tenant = Arc::clone(&self.link.own_tenant);
+        let count = move |lost: u64| {
+            if lost > 0 {
+                status.count(|snapshot| snapshot.interrupted += lost);
+                tenant.count_interrupted(lost);
+            }
+        };
+        count(lost);
         if let Some(stream) = self.stream.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let remainder = Remainder::new(std::mem::take(&mut self.input.bytes), skip);
-            mast_base::task::spawn_on(&runtime, remainder.drain(stream, Arc::clone(&self.link.status)));
+            mast_base::task::spawn_on(&runtime, remainder.drain(stream, count));
         }
     }
 }
@@ -110,7 +117,7 @@ pub struct Link {
     /// How far the system clock had been set at the last report, in milliseconds.
     clock_offset: AtomicI64,
     count_backlog: CountBacklog,
-    own_tenant: Box<dyn OwnTenant>,
+    own_tenant: Arc<dyn OwnTenant>,
     /// The oldest message is not due yet, so the backlog has not stalled.
     is_delaying: AtomicBool,
     #[cfg(feature = "kafka")]
@@ -128,7 +135,7 @@ impl Link {
         account: Arc<Account>,
         clock: Clock,
         count_backlog: CountBacklog,
-        own_tenant: Box<dyn OwnTenant>,
+        own_tenant: Arc<dyn OwnTenant>,
     ) -> Link {
         Link {
             session: Mutex::new((session, ReadAhead::new(Arc::clone(&account), connector, clock.mono()))),

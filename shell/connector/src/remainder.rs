@@ -1,12 +1,10 @@
 //! Counts the QoS 0 messages that the broker had sent to a connector when it stopped. They can be in the connector's input
 //! buffer, in the socket or in the shard's output buffer, and the next connection does not get them.
 
-use super::status::Status;
 use bytes::{Buf, BytesMut};
 use mast_core::codec;
 use mast_core::connector::Session;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -26,18 +24,17 @@ impl Remainder {
         Remainder { bytes, skip }
     }
 
-    /// Ends the connection, and reads until the broker has written all its output.
-    pub async fn drain(mut self, stream: UnixStream, status: Arc<Status>) {
+    /// Ends the connection, and reads until the broker has written all its output. `count` gets the messages of each read.
+    pub async fn drain(mut self, stream: UnixStream, count: impl Fn(u64)) {
         // The messages before an error still count.
-        drop(tokio::time::timeout(DRAIN_TIMEOUT, self.count_to_end(stream, &status)).await);
+        drop(tokio::time::timeout(DRAIN_TIMEOUT, self.count_to_end(stream, count)).await);
     }
 
-    async fn count_to_end(&mut self, mut stream: UnixStream, status: &Status) -> io::Result<()> {
+    async fn count_to_end(&mut self, mut stream: UnixStream, count: impl Fn(u64)) -> io::Result<()> {
         // The broker may have closed the socket already.
         drop(stream.shutdown().await);
         loop {
-            let lost = self.take_qos0().ok_or(io::ErrorKind::InvalidData)?;
-            status.count(|snapshot| snapshot.counts.dropped += lost);
+            count(self.take_qos0().ok_or(io::ErrorKind::InvalidData)?);
             self.bytes.reserve(READ_BYTES);
             if stream.read_buf(&mut self.bytes).await? == 0 {
                 return Ok(());

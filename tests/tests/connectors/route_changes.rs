@@ -73,3 +73,27 @@ fn a_connector_counts_the_qos0_messages_that_arrive_while_it_restarts() {
     broker.until("the count of each message", || dropped() >= published);
     assert_eq!(dropped(), published);
 }
+
+#[test]
+fn the_qos0_messages_of_a_changed_or_deleted_connector_are_in_the_stored_drop_statistics() {
+    let server = Server::start(|_| Response::with(503, ""));
+    let (mut broker, api) = started(json!({ "url": [server.url("/")], "topics": ["t"], "rate": 1000 }));
+    let totals = |api: &Api| api.get("/api/v1/tenants/default/drops").ok()["totals"].clone();
+    let expected = json!({ "offline_qos0": 40, "session_deleted": 40 });
+    let mut device = broker.client("device");
+    for (command, reason) in
+        [("mast connector set c batch=7", "offline_qos0"), ("mast connector delete c", "session_deleted")]
+    {
+        broker.until("the start", || api.get(PATH).ok()["state"] != "standby");
+        for _ in 0..40 {
+            device.publish("t", "x", 0);
+        }
+        device.ping();
+        broker.until("waiting messages", || api.get(PATH).ok()["oldest"].is_u64());
+        sh(&broker, command);
+        broker.until(command, || totals(&api)[reason] == 40);
+    }
+    assert_eq!(totals(&api), expected);
+    broker.restart();
+    assert_eq!(totals(&Api::bootstrap(&broker)), expected);
+}

@@ -13,7 +13,7 @@ impl Admin {
                 ("delivered", counts.delivered),
                 ("received", counts.received),
                 ("dead_lettered", counts.dead_lettered),
-                ("dropped", counts.dropped),
+                ("dropped", counts.dropped + status.interrupted),
                 ("filtered", status.filtered),
             ] {
                 let labels = [labels[0], labels[1], ("outcome", outcome)];

@@ -1,9 +1,13 @@
-//! Gives a local connector access to its tenant.
+//! Gives a connector access to its tenant.
 
+use super::Name;
+use super::task::client_id;
 use crate::Admin;
+use crate::drops::DropEntry;
 use crate::internal_client::{SOURCE, identity};
 use futures_util::future::BoxFuture;
 use mast_base::model::problem::Problem;
+use mast_config::connector::Connector;
 use mast_connector::OwnTenant;
 use mast_core::ask::{Answer, Ask};
 use mast_core::identity::ClientType;
@@ -11,6 +15,9 @@ use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
 use mast_core::store::port::{LogEntry, LogFilter, LogRead};
 use mast_core::store::position::{Partition, Position};
+use mast_core::sys::Drop;
+use mast_core::sys::discards::Cause;
+use mast_core::sys::drops::Role;
 use mast_core::timeline::Timeline;
 use mast_core::topic::RetainedCursor;
 use mast_nats::cluster_record::ORIGIN_FIELDS;
@@ -37,11 +44,13 @@ pub fn require_local_support(admin: &Admin) -> Result<(), Problem> {
 pub(super) struct TenantAccess {
     admin: Arc<Admin>,
     tenant: TenantId,
+    connector: Name,
 }
 
 impl TenantAccess {
-    pub fn new(admin: &Arc<Admin>, tenant: TenantId) -> TenantAccess {
-        TenantAccess { admin: Arc::clone(admin), tenant }
+    pub fn new(admin: &Arc<Admin>, tenant: TenantId, connector: &Connector) -> TenantAccess {
+        let connector = (connector.tenant.clone(), connector.name.clone());
+        TenantAccess { admin: Arc::clone(admin), tenant, connector }
     }
 }
 
@@ -54,6 +63,27 @@ impl OwnTenant for TenantAccess {
             connect,
             SOURCE,
         )
+    }
+
+    fn count_interrupted(&self, count: u64) {
+        let reason = if self.admin.connectors.contains(&self.connector) {
+            Drop::OfflineQos0.as_str()
+        } else {
+            Cause::SessionDeleted.as_str()
+        };
+        let now = self.admin.now();
+        let entry = DropEntry {
+            reason: reason.to_owned(),
+            role: Role::Receiver.as_str().to_owned(),
+            client: client_id(&self.connector.1),
+            topic: String::new(),
+            qos: Some(0),
+            count,
+            bytes: 0,
+            first: now,
+            last: now,
+        };
+        self.admin.drops.note(self.tenant, entry);
     }
 
     fn timeline(&self) -> Arc<Timeline> {

@@ -195,6 +195,10 @@ impl Connectors {
         tokio::time::timeout(READY_TIMEOUT, all).await.unwrap_or_default();
     }
 
+    pub(super) fn contains(&self, name: &Name) -> bool {
+        lock(&self.entries).contains_key(name)
+    }
+
     /// How far the connector's current attempt to start has come on this node.
     pub fn start_of(&self, name: &Name) -> Start {
         let entries = lock(&self.entries);

@@ -94,7 +94,7 @@ pub(super) fn connect(
         let (admin, client) = own.clone();
         async move { session_backlog(&admin, tenant, &client).await.unwrap_or(unknown_backlog) }.boxed()
     });
-    let own_tenant = Box::new(TenantAccess::new(admin, tenant));
+    let own_tenant = Arc::new(TenantAccess::new(admin, tenant, &target.connector));
     Ok((
         Link::new(session, &target.connector, account, admin.clock, count_backlog, own_tenant),
         stream,

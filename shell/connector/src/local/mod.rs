@@ -40,6 +40,9 @@ pub trait OwnTenant: Send + Sync {
     /// Opens a connection for copies. `connect` is its encoded CONNECT.
     fn connect(&self, connect: &[u8]) -> io::Result<UnixStream>;
 
+    /// Adds the QoS 0 messages that the connector held when it stopped to the tenant's drop statistics.
+    fn count_interrupted(&self, count: u64);
+
     /// The steps of the clock that stamps its messages.
     fn timeline(&self) -> Arc<Timeline>;
 
