@@ -151,6 +151,12 @@ pub fn is_blank(stored_props: &[u8]) -> bool {
     stored_props.last() == Some(&BLANK) && origin::split(stored_props).1.len() == 1
 }
 
+/// Whether a message is a blank, or one of the active erasures is about to replace it with one.
+#[inline]
+pub(crate) fn is_erased(active: &[Erasure], topic: &str, stored_props: &[u8]) -> bool {
+    is_blank(stored_props) || is_covered(active, topic, stored_props)
+}
+
 /// The blank of a message. `None` if it has no content to remove.
 #[must_use]
 pub fn blank(message: &MessageParts<'_>) -> Option<Arc<Message>> {

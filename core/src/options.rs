@@ -2,7 +2,7 @@
 //! setting goes here, because programs can construct the released [`Settings`](crate::settings::Settings).
 
 use crate::declared::{Declared, GroupPolicy, StreamPolicy};
-use crate::erasure::{Erasure, is_blank, is_covered};
+use crate::erasure::{Erasure, is_erased};
 use crate::field::Added;
 use crate::history::StreamIdentity;
 use crate::ids::TenantId;
@@ -222,9 +222,8 @@ impl ShardOptions {
 
     /// Whether a message has been erased, or is being erased.
     pub(crate) fn is_erased(&self, message: &Message) -> bool {
-        let props = message.stored_props();
-        is_blank(props)
-            || self.erasures(message.tenant).is_some_and(|active| is_covered(active, message.topic(), props))
+        let active = self.erasures(message.tenant).map_or(&[][..], |active| active.as_slice());
+        is_erased(active, message.topic(), message.stored_props())
     }
 
     /// The erasures that have begun or ended since `former`.

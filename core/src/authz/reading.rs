@@ -37,6 +37,6 @@ impl Principal {
     /// Whether a message has been erased, or is being erased.
     #[doc(hidden)]
     pub fn is_erased(&self, topic: &str, stored_props: &[u8]) -> bool {
-        erasure::is_blank(stored_props) || erasure::is_covered(self.erasures(), topic, stored_props)
+        erasure::is_erased(self.erasures(), topic, stored_props)
     }
 }
