@@ -1,6 +1,6 @@
-//! Consecutive publishes to one topic share their checks. Clients must not be able to tell.
+//! Consecutive publishes to one topic share their checks, and so do consecutive PUBACKs. Clients must not be able to tell.
 
-use crate::shard_support::{Node, packet, text};
+use crate::shard_support::{Client, Node, packet, text};
 use mast_core::codec::Version;
 use mast_core::options::ShardOptions;
 use mast_core::settings::Settings;
@@ -90,5 +90,97 @@ fn repeated_publishes_end_at_an_invalid_packet() {
         node.send(publisher, &[valid(1), valid(2), invalid, valid(4)].concat());
         assert!(!node.is_open(publisher));
         assert_eq!(node.messages(subscriber), ["x", "x"]);
+    }
+}
+
+/// The subscription that a run of QoS 1 messages meets.
+#[derive(Clone, Copy, Debug)]
+enum Subscriber {
+    None,
+    Clean,
+    /// It is offline, and its messages must survive a crash.
+    Persistent,
+}
+
+/// Sends more QoS 1 messages than fit into the subscriber's window. Returns the PUBACKs and the delivered payloads.
+fn run_at_qos_1(shards: u16, kind: Subscriber, separator: &[u8]) -> (Vec<Vec<u8>>, Vec<String>) {
+    let mut node = Node::new(shards, Settings { max_inflight_out: 5, ..Settings::default() });
+    let publisher = node.connect(Version::V5, "p", 0);
+    let expiry = if matches!(kind, Subscriber::Persistent) { 600 } else { 0 };
+    let (mut subscriber, name) = if shards == 1 {
+        (node.connect(Version::V5, "s", expiry), "s".to_owned())
+    } else {
+        node.connect_on_other_shard(publisher.shard, expiry)
+    };
+    if !matches!(kind, Subscriber::None) {
+        node.subscribe(subscriber, "t", 1);
+    }
+    if expiry > 0 {
+        node.drop_socket(subscriber);
+    }
+    let mut input = Vec::new();
+    for n in 1..=40 {
+        input.extend(packet(0x32, &[&text("t"), &[0, n, 0], n.to_string().as_bytes()]));
+        input.extend_from_slice(separator);
+    }
+    node.send(publisher, &input);
+    let responses = node.take(publisher);
+    if expiry > 0 {
+        node.crash();
+        subscriber = node.connect(Version::V5, &name, expiry);
+    }
+    (responses, node.messages(subscriber))
+}
+
+#[test]
+fn repeated_qos_1_publishes_are_queued_stored_and_acknowledged_like_separate_ones() {
+    for kind in [Subscriber::None, Subscriber::Clean, Subscriber::Persistent] {
+        for shards in [1, 2] {
+            let (responses, delivered) = run_at_qos_1(shards, kind, &[]);
+            assert_eq!(responses.len(), 40);
+            let count = if matches!(kind, Subscriber::None) { 0 } else { 40 };
+            assert_eq!(delivered, Vec::from_iter((1..=count).map(|n| n.to_string())), "{kind:?}");
+            assert_eq!((responses, delivered), run_at_qos_1(shards, kind, &SEPARATOR), "{kind:?}");
+        }
+    }
+}
+
+/// A subscriber whose window holds the packet IDs 1 to 4, with more messages queued. The third has the given QoS.
+fn with_full_window(third_qos: u8) -> (Node, Client) {
+    let mut node = Node::new(1, Settings { max_inflight_out: 4, ..Settings::default() });
+    let subscriber = node.connect(Version::V5, "s", 0);
+    node.subscribe(subscriber, "t", 2);
+    let publisher = node.connect(Version::V5, "p", 0);
+    for n in 1..=12 {
+        node.publish(publisher, "t", &[n], if n == 3 { third_qos } else { 1 });
+    }
+    assert_eq!(node.take(subscriber).len(), 4);
+    (node, subscriber)
+}
+
+const fn puback(packet_id: u8) -> [u8; 4] {
+    [0x40, 2, 0, packet_id]
+}
+
+#[test]
+fn consecutive_pubacks_free_one_slot_each_wherever_the_input_is_cut() {
+    // The unknown and the repeated packet ID free nothing.
+    let input = [puback(2), puback(1), puback(1), puback(4), SEPARATOR].concat();
+    for cut in 1..input.len() {
+        let (mut node, subscriber) = with_full_window(1);
+        node.send(subscriber, &input[..cut]);
+        node.send(subscriber, &input[cut..]);
+        let payloads = Vec::from_iter(node.take(subscriber).iter().map(|packet| packet[packet.len() - 1]));
+        assert_eq!(payloads, [5, 6, 7], "cut after {cut} bytes");
+    }
+}
+
+#[test]
+fn an_invalid_puback_among_consecutive_ones_closes_the_connection() {
+    // Packet ID 3 needs a PUBREC, and 0 is no packet ID.
+    for invalid in [puback(3), puback(0)] {
+        let (mut node, subscriber) = with_full_window(2);
+        node.send(subscriber, &[puback(1), puback(2), invalid, puback(4)].concat());
+        assert!(!node.is_open(subscriber));
     }
 }

@@ -426,10 +426,12 @@ impl Clients {
                 session.replays_mut().message_left(replay, queued.message.topic());
             }
             let needs = session.stored().version() + 1;
+            // A clean session never resends, and the body is cheaper to free while it is in the CPU's cache.
+            let needs_body = persistent || queued.source != Source::Live;
             session.window_mut().push(Inflight {
                 packet_id,
                 serial,
-                message: Some(queued.message),
+                message: needs_body.then_some(queued.message),
                 pos: queued.pos,
                 source: queued.source,
                 qos: queued.qos,

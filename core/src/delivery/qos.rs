@@ -30,14 +30,30 @@ const fn wrong_type(entry: &Inflight) -> Result<(), Violation> {
 /// Handles a PUBACK. An unknown packet ID is ignored, because the PUBACK may be a late one after a session
 /// resumed.
 pub(crate) fn puback(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<(), Violation> {
-    let Some(session) = cx.clients.live_session(id) else { return Ok(()) };
-    let Some(index) = session.window().find(packet_id) else { return Ok(()) };
-    let entry = &session.window().inflight()[index];
-    if entry.qos != QoS::AtLeastOnce {
-        return wrong_type(entry);
+    pubacks(cx, id, core::iter::once(packet_id))
+}
+
+/// Handles consecutive PUBACKs up to the first invalid one, and refills the window once for all of them.
+#[inline(always)]
+pub(crate) fn pubacks(
+    cx: &mut Context,
+    id: SessionId,
+    packet_ids: impl Iterator<Item = u16>,
+) -> Result<(), Violation> {
+    let mut has_freed_slots = false;
+    for packet_id in packet_ids {
+        let Some(session) = cx.clients.live_session(id) else { return Ok(()) };
+        let Some(index) = session.window().find(packet_id) else { continue };
+        let entry = &session.window().inflight()[index];
+        if entry.qos != QoS::AtLeastOnce {
+            wrong_type(entry)?;
+        } else if entry.stage == Stage::Sent {
+            forget_inflight(&mut cx.clients, id, index);
+            has_freed_slots = true;
+        }
     }
-    if entry.stage == Stage::Sent {
-        finish(cx, id, index);
+    if has_freed_slots {
+        refill_window(cx, id);
     }
     Ok(())
 }
@@ -114,6 +130,10 @@ pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result
 /// Completes an in-flight message and frees its slot in the window.
 fn finish(cx: &mut Context, id: SessionId, index: usize) {
     forget_inflight(&mut cx.clients, id, index);
+    refill_window(cx, id);
+}
+
+fn refill_window(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.clients.live_session(id) else { return };
     // A resend does not change the queue.
     let more = session.has_more_to_send();

@@ -8,9 +8,9 @@ use crate::conn::outbuf::SHARE_FROM;
 use crate::context::Context;
 use crate::delivery::offline;
 use crate::effect::Effect;
-use crate::ids::{ConnId, SessionUid, ShardIx};
+use crate::ids::{ConnId, SessionId, SessionUid, ShardIx};
 use crate::invariant::DebugExpect;
-use crate::message::{Message, MessageParts, QoS};
+use crate::message::{Message, QoS};
 use crate::peer::batch::RouteBatch;
 use crate::peer::cast::Cast;
 use crate::planted::{Planted, is_planted};
@@ -60,22 +60,32 @@ pub(crate) enum Work {
     },
 }
 
-/// Where a publisher's consecutive QoS 0 messages on one topic go on this shard, if they need no fan-out.
+/// Where a publisher's consecutive unlogged messages on one topic go on this shard, if they need no fan-out.
 pub(super) enum LocalRoute {
     Nobody,
-    One(DirectReceiver),
+    /// One subscriber of QoS 0 messages that keeps up.
+    Direct(DirectReceiver),
+    /// One subscriber, which may have to queue a message.
+    Session(SessionId, Grant),
 }
 
 impl LocalRoute {
     /// Returns false if this message needs a fan-out, after which the route is invalid.
     #[inline(always)]
-    pub(super) fn deliver(&self, cx: &mut Context, parts: &MessageParts<'_>) -> bool {
-        let LocalRoute::One(receiver) = self else { return true };
-        let is_written = receiver.write(&mut cx.clients, parts);
-        if is_written {
-            cx.charge_rule_work();
+    pub(super) fn deliver(&self, cx: &mut Context, item: &mut Outgoing<'_>) -> bool {
+        match self {
+            LocalRoute::Nobody => return true,
+            LocalRoute::Direct(receiver) => {
+                if !receiver.write(&mut cx.clients, &item.parts) {
+                    return false;
+                }
+            }
+            LocalRoute::Session(session, grant) => {
+                cx.clients.offer(*session, item, grant, &cx.restrictions, &cx.options);
+            }
         }
-        is_written
+        cx.charge_rule_work();
+        true
     }
 }
 
@@ -116,12 +126,17 @@ impl Shard {
     /// the later steps, so a repeat of the connection's last topic costs two comparisons.
     #[inline(always)]
     pub(crate) fn is_over_match_budget(&mut self, topic: TenantTopic<'_>, qos: QoS) -> bool {
+        !self.has_cached_matches(topic) && self.match_exceeds_budget(topic, qos)
+    }
+
+    /// Whether the publisher's cache holds the topic's matches in both of this shard's indexes.
+    #[inline(always)]
+    pub(super) fn has_cached_matches(&self, topic: TenantTopic<'_>) -> bool {
         let tenant = self.cx.tenants.get(topic.tenant().0 as usize);
-        let is_cached = tenant.zip(self.publisher_cache.as_ref()).is_some_and(|(tenant, cache)| {
+        tenant.zip(self.publisher_cache.as_ref()).is_some_and(|(tenant, cache)| {
             cache.has_lists(tenant.index().generation())
                 && (tenant.durable().is_empty() || cache.has_durable(tenant.durable().generation()))
-        });
-        !is_cached && self.match_exceeds_budget(topic, qos)
+        })
     }
 
     /// Matches the topic in the indexes whose results are not cached.
@@ -227,33 +242,36 @@ impl Shard {
                 self.queue_offer(parts.to_shared());
                 continue;
             }
-            let source = Some((parts.tenant, parts.publisher));
-            if parts.qos == QoS::AtMostOnce
-                && !parts.retain
-                && source == previous_source
-                && is_same(parts.topic, previous_topic)
-            {
+            let source = Some((parts.tenant, parts.publisher, parts.qos));
+            let topic = parts.tenant_topic();
+            let mut item = Outgoing::borrowed(parts);
+            if !item.parts.retain && source == previous_source && is_same(topic.local(), previous_topic) {
                 repeats += 1;
                 if repeats == 1 {
-                    route = self.local_route(parts.tenant_topic(), parts.publisher);
+                    route = self.local_route(topic, item.parts.qos, item.parts.publisher);
                 }
                 if let Some(route) = &route
-                    && route.deliver(&mut self.cx, &parts)
+                    && route.deliver(&mut self.cx, &mut item)
                 {
                     continue;
                 }
             } else {
                 previous_source = source;
-                previous_topic = parts.tenant_topic().local();
+                previous_topic = topic.local();
                 repeats = 0;
             }
             route = None;
-            self.fan_out(&mut Outgoing::borrowed(parts));
+            self.fan_out(&mut item);
         }
     }
 
-    /// The route of unlogged QoS 0 messages without RETAIN, if the topic's matches are cached.
-    pub(super) fn local_route(&self, topic: TenantTopic<'_>, publisher: SessionUid) -> Option<LocalRoute> {
+    /// The route of unlogged messages without RETAIN, if the topic's matches are cached.
+    pub(super) fn local_route(
+        &self,
+        topic: TenantTopic<'_>,
+        qos: QoS,
+        publisher: SessionUid,
+    ) -> Option<LocalRoute> {
         if is_planted(Planted::MountForgotten) {
             return None;
         }
@@ -266,8 +284,11 @@ impl Shard {
         let [sub] = index.list(only) else { return None };
         let Target::Session(session) = sub.key.target() else { return None };
         let grant = grant_of(sub, &self.cx.clients.sessions, publisher, false)?;
+        if qos > QoS::AtMostOnce {
+            return Some(LocalRoute::Session(session, grant));
+        }
         DirectReceiver::new(&self.cx.clients, &self.cx.restrictions, topic.tenant(), session, grant)
-            .map(LocalRoute::One)
+            .map(LocalRoute::Direct)
     }
 
     /// Fans out an unlogged message from another shard or node.

@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::delivery::offline;
 use crate::delivery::permissions::{self, Requester};
 use crate::identity::RESERVED_PREFIX;
-use crate::ids::{ConnId, SessionId};
+use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::{MessageParts, QoS};
 use crate::origin::Origin;
 use crate::pending::ops::{InboundId, Op, RetainReservation};
@@ -58,6 +58,15 @@ pub(super) fn sample_publish(
     let gap = cx.activity.sample(topic.tenant(), client, topic.local(), count, payload_len, wall);
     if let Some(conn) = cx.clients.live_conn(id) {
         conn.traffic_mut().sample_after(gap);
+    }
+}
+
+/// The packet that responds to a PUBLISH.
+const fn ack_kind(qos: QoS) -> Option<AckKind> {
+    match qos {
+        QoS::AtMostOnce => None,
+        QoS::AtLeastOnce => Some(AckKind::PubAck),
+        QoS::ExactlyOnce => Some(AckKind::PubRec),
     }
 }
 
@@ -348,11 +357,7 @@ impl Shard {
         parts: MountedMessage<'_>,
     ) {
         let topic = parts.tenant_topic();
-        let kind = match parts.qos {
-            QoS::AtMostOnce => None,
-            QoS::AtLeastOnce => Some(AckKind::PubAck),
-            QoS::ExactlyOnce => Some(AckKind::PubRec),
-        };
+        let kind = ack_kind(parts.qos);
         if let Some(refused) = self.refused_by_limit(topic, parts.qos) {
             self.refuse(id, session_id, packet_id, kind, &parts, (refused, AckState::Refused(refused)));
             return;
@@ -401,14 +406,9 @@ impl Shard {
             {
                 session.inbound_mut().accept(packet_id);
             }
+            let qos = parts.qos;
             let matched = self.route(&mut Outgoing::borrowed(parts));
-            if !matched {
-                self.cx.activity.count_unrouted(topic.tenant());
-            }
-            if let Some(kind) = kind {
-                let reason = self.reason_matched(id, matched);
-                self.ack_now(id, kind, packet_id, reason);
-            }
+            self.finish_routed(id, topic.tenant(), qos, packet_id, matched);
             return;
         }
         // The message is committed anyway, so log it for live subscribers that are behind. If it were spilled
@@ -467,6 +467,25 @@ impl Shard {
             && let (Some(number), Some(conn)) = (number, self.cx.clients.conn(id))
         {
             conn.acks_mut().resolve(number, AckState::Ready(Reason::SUCCESS));
+        }
+    }
+
+    /// Acknowledges a message that was routed without being stored.
+    #[inline(always)]
+    pub(super) fn finish_routed(
+        &mut self,
+        id: ConnId,
+        tenant: TenantId,
+        qos: QoS,
+        packet_id: u16,
+        matched: bool,
+    ) {
+        if !matched {
+            self.cx.activity.count_unrouted(tenant);
+        }
+        if let Some(kind) = ack_kind(qos) {
+            let reason = self.reason_matched(id, matched);
+            self.ack_now(id, kind, packet_id, reason);
         }
     }
 

@@ -18,6 +18,8 @@ use bytes::Bytes;
 
 /// The work assumed for the packets of a connection's turn, in addition to their deliveries and filters.
 const CONNECTION_WORK: u32 = 1024;
+/// The size of a PUBACK without a reason code.
+const SHORT_PUBACK_BYTES: u32 = 4;
 
 impl Shard {
     pub(crate) fn received(&mut self, id: ConnId, bytes: &[u8]) {
@@ -185,7 +187,9 @@ impl Shard {
                     Ok(())
                 })
             } else if let Some(packet_id) = codec::short_puback(&frame) {
-                qos::puback(&mut self.cx, session, packet_id)
+                // The packets of a connection with limits are checked one by one.
+                let following = if limited { &[] } else { &buf[at..] };
+                self.handle_pubacks(id, session, packet_id, following).map(|used| at += used)
             } else {
                 match &codec::decode(&frame, version) {
                     Ok(packet) => self.dispatch(id, session, version, packet),
@@ -201,6 +205,28 @@ impl Shard {
                 return buf.len();
             }
         }
+    }
+
+    /// Handles a short PUBACK together with those at the start of `following`. Returns the number of bytes consumed there.
+    fn handle_pubacks(
+        &mut self,
+        id: ConnId,
+        session: SessionId,
+        first: u16,
+        following: &[u8],
+    ) -> Result<usize, Violation> {
+        let mut used = 0;
+        let others = core::iter::from_fn(|| {
+            let frame = codec::cut(&following[used..], SHORT_PUBACK_BYTES).ok()??;
+            let packet_id = codec::short_puback(&frame)?;
+            used += frame.total;
+            Some(packet_id)
+        });
+        let outcome = qos::pubacks(&mut self.cx, session, core::iter::once(first).chain(others));
+        for _ in 0..used / SHORT_PUBACK_BYTES as usize {
+            self.count_packet(id, None, SHORT_PUBACK_BYTES as usize);
+        }
+        outcome.map(|()| used)
     }
 
     /// Handles the next part of a SUBSCRIBE or UNSUBSCRIBE, if it has too many filters for one step.

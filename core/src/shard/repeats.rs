@@ -5,6 +5,7 @@
 
 use crate::codec::{self, Frame, Publish};
 use crate::conn::Conn;
+use crate::delivery::offline::is_offline_full;
 use crate::identity::RESERVED_PREFIX;
 use crate::ids::{ConnId, SessionId, SessionUid};
 use crate::message::QoS;
@@ -58,7 +59,7 @@ impl Pattern<'_> {
     }
 }
 
-/// The destinations of QoS 0 messages that only have to be copied.
+/// The destinations of messages that only have to be routed.
 struct DirectRoute {
     local: LocalRoute,
     peers: Peers,
@@ -73,7 +74,7 @@ impl DirectRoute {
         qos: QoS,
         publisher: SessionUid,
     ) -> Option<DirectRoute> {
-        if shard.may_log(topic, qos)
+        if shard.may_log(topic, qos) && may_store_or_refuse(shard, topic)
             || shard.cx.options.keeps_births(topic.tenant())
             || shard.cx.has_other_nodes()
             || !shard.work.is_empty()
@@ -87,23 +88,30 @@ impl DirectRoute {
         } else {
             Peers::new()
         };
-        Some(DirectRoute { local: shard.local_route(topic, publisher)?, peers })
+        Some(DirectRoute { local: shard.local_route(topic, qos, publisher)?, peers })
     }
 
     /// Returns false, and changes nothing, if this message needs `Shard::accept`.
     #[inline(always)]
     fn send(&self, shard: &mut Shard, item: &mut Outgoing<'_>) -> bool {
-        if !self.local.deliver(&mut shard.cx, &item.parts) {
+        if !self.local.deliver(&mut shard.cx, item) {
             return false;
         }
         for peer in &self.peers {
             shard.cx.route_to(*peer, item);
         }
-        if self.peers.is_empty() && matches!(self.local, LocalRoute::Nobody) {
-            shard.cx.activity.count_unrouted(item.parts.tenant);
-        }
         true
     }
+
+    /// False only if the topic certainly has no subscriber.
+    fn may_match(&self) -> bool {
+        !self.peers.is_empty() || !matches!(self.local, LocalRoute::Nobody)
+    }
+}
+
+/// Whether a persistent subscription may match the topic. Only `Shard::accept` matches it under a budget, so an unknown result counts.
+fn may_store_or_refuse(shard: &mut Shard, topic: TenantTopic<'_>) -> bool {
+    !shard.has_cached_matches(topic) || shard.wants_log(topic) || is_offline_full(&mut shard.cx, topic)
 }
 
 /// Handles the repeats of `first`, which was just handled, at the start of `input`. Returns the number of bytes consumed.
@@ -207,6 +215,7 @@ fn accept_all(
             || MountedMessage::new(topic, Content { qos, retain: false, expires, publisher, props, payload });
         if let Some(route) = &direct {
             if route.send(shard, &mut Outgoing::borrowed(message())) {
+                shard.finish_routed(id, topic.tenant(), qos, packet_id, route.may_match());
                 continue;
             }
             direct = None;
