@@ -9,6 +9,7 @@ use super::process::Server;
 use super::status::{NodeState, NodeView};
 use super::{Login, REQUEST_TIMEOUT, binary, connect};
 use crate::clocks::{Clocks, Voter};
+use crate::go_runtime::ServerRole;
 use crate::process::Standby;
 use crate::replicas::{self, Replicas};
 use crate::status::NodeStatus;
@@ -180,9 +181,10 @@ impl CoreServer {
             config: home.write_as("standby.conf", &conf::standby(config, &credentials))?,
             is_first: !cluster.cores.is_empty() && replicas::has_had_peers(&home.dir),
         };
-        let server =
-            Server::start_beside(cluster.role == mast_config::Role::CoreEdge, program, file, Some(standby))
-                .map_err(|e| format!("cannot start a thread: {e}"))?;
+        let has_edge = cluster.role == mast_config::Role::CoreEdge;
+        let role = if has_edge { ServerRole::CoreBesideEdge } else { ServerRole::Core };
+        let server = Server::start_as(role, program, file, Some(standby))
+            .map_err(|e| format!("cannot start a thread: {e}"))?;
         let url = || conf::own_url(cluster);
         let system = connect_when_ready(&server, url(), &credentials.login(User::System)).await?;
         let client = connect_when_ready(&server, url(), &credentials.login(User::Client)).await?;

@@ -6,6 +6,7 @@
 use crate::conf::{self, ServerDir};
 use crate::core::{check_port, connect_when_ready};
 use crate::credentials::{Credentials, User};
+use crate::go_runtime::ServerRole;
 use crate::process::Server;
 use crate::{INFO_SUBJECT, REQUEST_TIMEOUT, binary, monitor};
 use futures_util::future::join_all;
@@ -102,7 +103,7 @@ impl Leaf {
         check_port("client_port", &cluster.client_bind, cluster.client_port)?;
         let credentials = Credentials::of(cluster)?;
         let file = home.write(&conf::edge(config, &credentials, run_number()?))?;
-        let server = Server::start_beside(true, program.clone(), file, None)
+        let server = Server::start_as(ServerRole::Leaf, program.clone(), file, None)
             .map_err(|error| format!("cannot start a thread: {error}"))?;
         Ok(Leaf { server, home, program, config: config.clone(), credentials })
     }
@@ -122,7 +123,7 @@ impl Leaf {
             &format!("scout-{index}.conf"),
             &conf::edge(&config, &self.credentials, run_number()?),
         )?;
-        let server = Server::start_beside(true, self.program.clone(), file, None)
+        let server = Server::start_as(ServerRole::Leaf, self.program.clone(), file, None)
             .map_err(|error| error.to_string())?;
         Ok((Probe::connect(&server, &config, &self.credentials).await?, server))
     }

@@ -20,6 +20,7 @@ pub mod core;
 pub mod credentials;
 pub mod embedded;
 mod gather;
+mod go_runtime;
 mod growth;
 mod interrupted_batches;
 mod leadership;

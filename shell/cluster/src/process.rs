@@ -2,6 +2,7 @@
 //! mast.
 
 use super::child;
+use super::go_runtime::{self, ServerRole};
 use super::server_log::ServerLog;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{self, BufRead, BufReader};
@@ -21,10 +22,6 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(15);
 const STABLE_UPTIME: Duration = Duration::from_secs(60);
 /// How long `drop` waits for a graceful exit before it sends SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The server's soft memory limit, as a share of the memory that mast may use.
-const CORE_MEMORY_PERCENT: u64 = 80;
-const EDGE_MEMORY_PERCENT: u64 = 25;
 
 /// A supervised nats-server. Dropping it stops the server.
 pub struct Server {
@@ -59,7 +56,7 @@ struct Shared {
     program: PathBuf,
     config: PathBuf,
     log: ServerLog,
-    memory_percent: u64,
+    role: ServerRole,
     /// The process id. It is cleared before the process is reaped, so a signal can never reach a reused id.
     running: Mutex<Option<Pid>>,
     /// Whether the server has ever accepted a connection. If not, an exit is taken as a configuration error and is not
@@ -86,10 +83,7 @@ impl Shared {
         self.is_on_standby.store(standby.is_some(), Ordering::Release);
         self.log.forget_failures();
         let mut command = child::command(&self.program, standby.unwrap_or(&self.config));
-        // Go does not read the limit of its control group, and would collect garbage too late.
-        if let (None, Some(memory)) = (std::env::var_os("GOMEMLIMIT"), mast_obs::process::memory_budget()) {
-            command.env("GOMEMLIMIT", (memory / 100 * self.memory_percent).to_string());
-        }
+        go_runtime::configure(&mut command, self.role);
         let mut child = {
             let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
             if self.stopping.load(Ordering::Acquire) {
@@ -141,12 +135,12 @@ impl Server {
     /// # Errors
     /// The supervisor thread cannot be spawned.
     pub fn start(program: PathBuf, config: PathBuf) -> io::Result<Server> {
-        Server::start_beside(false, program, config, None)
+        Server::start_as(ServerRole::Core, program, config, None)
     }
 
-    /// Like [`Server::start`]. If the process `has_edge`, the server leaves most of the memory to it.
-    pub(crate) fn start_beside(
-        has_edge: bool,
+    /// Like [`Server::start`], for any role.
+    pub(crate) fn start_as(
+        role: ServerRole,
         program: PathBuf,
         config: PathBuf,
         standby: Option<Standby>,
@@ -157,7 +151,7 @@ impl Server {
             is_cleared: AtomicBool::new(!is_on_standby),
             is_on_standby: AtomicBool::new(is_on_standby),
             is_restarting: AtomicBool::new(false),
-            memory_percent: if has_edge { EDGE_MEMORY_PERCENT } else { CORE_MEMORY_PERCENT },
+            role,
             program,
             config,
             log: ServerLog::default(),

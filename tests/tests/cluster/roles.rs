@@ -2,7 +2,7 @@
 
 use mast_tests::Broker;
 use mast_tests::broker::fresh_ip;
-use mast_tests::cluster::{example, is_running_server, member, servers};
+use mast_tests::cluster::{Cluster, example, is_running_server, member, servers};
 use mast_tests::nats_client::NatsClient;
 use rustix::process::Signal;
 use std::net::TcpListener;
@@ -154,4 +154,23 @@ fn core_startup_errors_name_the_cause_and_the_fix() {
     fails(&mut core, 1, &["/nowhere/nats-server", "mast install-nats-server"]);
     core.env("MAST__CLUSTER__SECRET_FILE", "/nowhere/secret");
     fails(&mut core, 78, &["cluster.secret_file"]);
+}
+
+/// Only root may read the timer slack of another process.
+#[test]
+fn as_root_only_a_small_edges_server_runs_on_one_thread_unless_the_operator_has_chosen() {
+    let mut cluster = Cluster::prepared("");
+    cluster.edges[1].env("GOMAXPROCS", "3");
+    let cluster = cluster.launched();
+    let settings = |node: &Broker| {
+        let server = servers(node)[0];
+        let read = |file| std::fs::read_to_string(format!("/proc/{server}/{file}")).expect("the server runs");
+        let threads =
+            read("environ").split('\0').find_map(|pair| pair.strip_prefix("GOMAXPROCS=")?.parse().ok());
+        (threads, read("timerslack_ns").trim() == "5000000")
+    };
+    let is_small = std::thread::available_parallelism().expect("the number of CPUs").get() <= 4;
+    assert_eq!(settings(&cluster.edges[0]), (is_small.then_some(1), is_small));
+    assert_eq!(settings(&cluster.edges[1]), (Some(3), false));
+    assert_eq!(settings(&cluster.cores[0]), (None, false));
 }
