@@ -32,6 +32,8 @@ pub(crate) const MOVED_KEYS: u64 = 6;
 pub const FOREIGN_HASHES: u64 = 6;
 /// The format level at which the stored JWT authenticator can have `match_user_name` and `allow_no_expiry`.
 pub const TOKEN_OPTIONS: u64 = 6;
+/// The format level at which consecutive messages of one topic can share a stream message.
+pub(crate) const BURSTS: u64 = 6;
 pub(crate) const NEWEST: u64 = ORIGIN_FIELDS;
 
 /// The stream was written by a newer version.

@@ -3,7 +3,7 @@
 use crate::support::*;
 use futures_util::TryStreamExt;
 use mast_tests::nats::Servers;
-use mast_tests::{Api, Broker, Connect};
+use mast_tests::{Api, Broker, Connect, Property};
 use std::collections::BTreeMap;
 
 /// All entries of a bucket, read with the KV API of async-nats.
@@ -67,7 +67,8 @@ fn telemetry_messages_are_batched_in_the_log_and_keep_their_order_when_the_setti
     let mut send = |first: usize| {
         publish_many(&mut writer, 1000, |n, id| {
             let packet = if n % 100 == 1 { retain } else { publish };
-            packet(&format!("dev/{}/telemetry", n % 2), id, &(first + n).to_string())
+            // The padding makes them too large for bursts.
+            packet(&format!("dev/{}/telemetry", n % 2), id, &format!("{:<4100}", first + n))
         })
     };
     send(0);
@@ -77,10 +78,33 @@ fn telemetry_messages_are_batched_in_the_log_and_keep_their_order_when_the_setti
     send(1000);
     assert!(logged(&api) > 1000);
 
-    (1..2000).step_by(2).for_each(|n| assert_eq!(live.message().text(), n.to_string()));
+    (1..2000).step_by(2).for_each(|n| assert_eq!(live.message().text().trim_end(), n.to_string()));
     broker.restart();
     let mut resumed = Connect::v5("offline").persistent().open(&broker);
-    (1..2000).step_by(2).for_each(|n| assert_eq!(resumed.message().text(), n.to_string()));
+    (1..2000).step_by(2).for_each(|n| assert_eq!(resumed.message().text().trim_end(), n.to_string()));
     resumed.subscribe("dev/+/telemetry", 1);
-    assert_eq!(resumed.message().text(), "1901");
+    assert_eq!(resumed.message().text().trim_end(), "1901");
+}
+
+#[test]
+fn a_session_resumes_in_the_middle_of_a_burst() {
+    let mut broker = Broker::of_cluster("");
+    let api = Api::bootstrap(&broker);
+    subscribe_and_leave(&broker, "slow", "t");
+    let mut live = broker.client("live");
+    live.subscribe("t", 1);
+    publish_many(&mut broker.client("writer"), 1000, |n, id| publish("t", id, &n.to_string()));
+    assert!(logged(&api) < 700, "{} stream messages", logged(&api));
+    (0..1000).for_each(|n| assert_eq!(live.message().text(), n.to_string()));
+
+    let slow = Connect::v5("slow").persistent().prop(Property::ReceiveMaximum(1));
+    // These are not multiples of the length of a burst.
+    for numbers in [0..101, 101..204, 204..999] {
+        let mut client = slow.open(&broker);
+        numbers.for_each(|n| assert_eq!(client.message().text(), n.to_string()));
+        // It stays unacknowledged, so it is the first message of the next connection.
+        client.expect_publish();
+        client.disconnect();
+        broker.restart();
+    }
 }

@@ -2,10 +2,12 @@
 
 mod admission;
 mod bad_responses;
+mod bursts;
 mod contract;
 mod failures;
 mod filtered_feed;
 mod janitor;
+mod metered_edge;
 mod model_cluster;
 mod queue_costs;
 mod retained_pages;

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// A payload of at least this size crosses as a blob.
-pub(super) const BLOB_BYTES: usize = 32 << 10;
+pub(crate) const BLOB_BYTES: usize = 32 << 10;
 /// The most bytes that a payload may have before the blob that it ends with, such as an outbox entry's topic.
 const MAX_PREFIX_BYTES: usize = 128 << 10;
 /// Marks a reference to a blob that its receiver had sent.

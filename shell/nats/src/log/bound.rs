@@ -6,19 +6,15 @@
 //! What was read from the start of a backlog is kept for the session's first pages.
 
 use super::backlog::{Found, Reader, ranges};
-use super::cover::matches;
 use super::records::{Amount, Layout};
-use super::scan::retry;
-use super::{Log, pack};
+use super::{Log, sample};
 use crate::api::ApiError;
 use futures_util::future::try_join_all;
 use mast_core::origin::{self, Origin};
 use mast_core::store::partitioned::{BacklogScope, Measured, Measurement};
 use mast_core::store::port::{LogEntry, LogRead};
-use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::position::{Position, Seq};
 use mast_core::time::Wall;
-use serde_json::json;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -29,10 +25,6 @@ const UNLIMITED: Amount = Amount { count: u64::MAX, bytes: u64::MAX };
 const SHORT_TIME: Duration = Duration::from_secs(4);
 /// That applies only once this many bytes have arrived. A pause of the servers is no reason to estimate.
 const SLOW_LINK_BYTES: u64 = 256 << 10;
-/// The bytes requested for a sample, which its subjects share.
-const SAMPLE_BYTES: usize = 1 << 20;
-/// Each subject returns at least one message, so a sample leaves out the remaining subjects once it has this size.
-const MAX_SAMPLE_BYTES: usize = 3 << 20;
 
 /// The share of `limit` that `amount` uses, by count or by bytes, whichever is higher. Above 1 means over the limit.
 /// Adding 0.5 avoids a division by zero.
@@ -186,48 +178,6 @@ async fn sizes_if_short(
     Ok((partitions, true))
 }
 
-/// Estimates the messages of `subjects`, each after its stream sequence, from the first few of each.
-async fn sample(
-    log: &Log,
-    reader: &Reader,
-    read: &LogRead,
-    partition: Partition,
-    subjects: &BTreeMap<String, u64>,
-) -> Result<Amount, ApiError> {
-    let api = log.reads.partition(partition);
-    let max_bytes = SAMPLE_BYTES.div_ceil(subjects.len().max(1));
-    let mut count = 0.0;
-    let mut bytes = 0.0;
-    let mut sampled = 0_usize;
-    let mut received = 0;
-    for (subject, before) in subjects {
-        if received > MAX_SAMPLE_BYTES {
-            break;
-        }
-        let request =
-            json!({ "seq": before + 1, "next_by_subj": subject, "batch": 32, "max_bytes": max_bytes });
-        let page = retry(|| api.direct(&request)).await?;
-        // Each sampled stream message also stands for its share of those that the server reports as remaining.
-        let scale = 1.0 + page.pending as f64 / page.messages.len().max(1) as f64;
-        for stored in &page.messages {
-            received += stored.body.len();
-            // Overlapping subjects share a message.
-            let sharing = subjects
-                .iter()
-                .filter(|(other, before)| **before < stored.seq && matches(other, &stored.subject));
-            let weight = scale / sharing.count().max(1) as f64;
-            let entries = pack::decode_all(partition, std::slice::from_ref(stored), read.tenant);
-            for entry in entries.iter().filter_map(|entry| reader.wanted(entry)) {
-                count += weight;
-                bytes += weight * entry.message.size() as f64;
-            }
-        }
-        sampled += 1;
-    }
-    let scaled = |sum: f64| (sum * subjects.len() as f64 / sampled.max(1) as f64).round() as u64;
-    Ok(Amount { count: scaled(count), bytes: scaled(bytes) })
-}
-
 /// Estimates the messages after `after`, and counts those that a limit has deleted.
 async fn estimate(log: &Log, read: &LogRead, after: Seq) -> Result<(Amount, u64), ApiError> {
     let reader = Reader::new(log, read, after, true)?;
@@ -236,7 +186,8 @@ async fn estimate(log: &Log, read: &LogRead, after: Seq) -> Result<(Amount, u64)
     let (chunks, end) = reader.chunks(log).await?;
     chunks.iter().filter_map(|chunk| chunk.amount()).for_each(|amount| total.add(amount));
     if partition.0 > 0 {
-        total.add(sample(log, &reader, read, partition, &reader.subjects(log, after.max(end))).await?);
+        let subjects = reader.subjects(log, after.max(end));
+        total.add(sample::estimate(log, &reader, read.tenant, partition, &subjects).await?);
     }
     Ok((total, chunks.iter().filter(|chunk| chunk.amount().is_none()).map(|chunk| chunk.lost()).sum()))
 }

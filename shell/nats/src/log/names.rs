@@ -57,6 +57,7 @@ impl Streams {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Content<'a> {
     Single { token: &'a str, topic: String },
+    Burst { token: &'a str },
     Pack { token: &'a str },
     Other,
 }
@@ -125,6 +126,19 @@ impl Names {
         self.with_levels(format!("{}.part.{}.msg.{kind}.{token}", self.root, partition.0), filter, push_token)
     }
 
+    /// The [bursts](super::burst) of a topic.
+    pub fn bursts(&self, partition: Partition, token: &str, topic: &str) -> Option<String> {
+        Names::bursts_among(&self.messages(partition, None, token, topic)?)
+    }
+
+    /// The bursts among the messages of all kinds that `subject` matches. `None` for any other subject.
+    pub fn bursts_among(subject: &str) -> Option<String> {
+        let mut tokens = Vec::from_iter(subject.splitn(6, '.'));
+        let [_, _, _, "msg", kind @ "*", _] = &mut tokens[..] else { return None };
+        *kind = "b";
+        Some(tokens.join("."))
+    }
+
     /// The packs of a telemetry filter.
     pub fn packs(&self, partition: Partition, token: &str, filter: &str) -> String {
         let mut subject = self.in_partition(partition, &format!("pack.{token}."));
@@ -135,6 +149,7 @@ impl Names {
     pub fn content(subject: &str) -> Content<'_> {
         let mut tokens = subject.splitn(7, '.').skip(3);
         match (tokens.next(), tokens.next(), tokens.next(), tokens.next()) {
+            (Some("msg"), Some("b"), Some(token), _) => Content::Burst { token },
             (Some("msg"), _, Some(token), Some(levels)) => {
                 topic_of(levels, read_token).map_or(Content::Other, |topic| Content::Single { token, topic })
             }
@@ -201,6 +216,10 @@ mod tests {
             assert_eq!(Names::retained_topic(&key).unwrap(), topic);
             let subject = names.messages(Partition(3), Some(true), "t=1", topic).unwrap();
             assert_eq!(Names::content(&subject), Content::Single { token: "t=1", topic: topic.to_owned() });
+            let bursts = names.bursts(Partition(3), "t=1", topic).unwrap();
+            assert_eq!(Names::content(&bursts), Content::Burst { token: "t=1" });
+            assert_eq!(bursts, subject.replacen(".msg.r.", ".msg.b.", 1));
+            assert_eq!(Names::bursts_among(&names.packs(Partition(3), "t=1", topic)), None);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Several MQTT messages in one value: a telemetry pack, a chunk of an offline queue or an outbox entry. The format is in
+//! Several MQTT messages in one value: a burst, a telemetry pack, a chunk of an offline queue or an outbox entry. The format is in
 //! docs/adr/cluster-formats.md.
 
 use super::names::{Content, Names};
@@ -129,7 +129,7 @@ pub(super) fn decode(
             entries
                 .extend(append.map(|append| CommittedEntry { seq, append: Append { partition, ..append } }));
         }
-        Content::Pack { token } => entries.extend(
+        Content::Burst { token } | Content::Pack { token } => entries.extend(
             tenant_of(token).into_iter().flat_map(|tenant| unpack(&stored.body, tenant, seq).take(Seq::PACK)),
         ),
         Content::Other => {}

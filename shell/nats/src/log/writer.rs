@@ -9,7 +9,8 @@
 //! - A retained update that [bypasses the outbox](super::replacement) must still replace the update that was read before.
 //!
 //! After a conflict, the writer reads the epoch, the marker and the receipts to learn which condition failed. Messages
-//! that match a configured telemetry filter are combined into packs, many to one stream message.
+//! that match a configured telemetry filter are combined into packs, many to one stream message, and others into
+//! [bursts](burst).
 
 use super::batch::{self, INCOMPLETE, MAX_BYTES, MAX_PUTS, Put, is_conflict, is_transient};
 use super::commit::{Admitted, Completion, Reply};
@@ -17,8 +18,9 @@ use super::names::tenant_name;
 use super::records::{Epoch, EpochId, Generation};
 use super::replacement::Condition;
 use super::scan::{last_of, latest};
-use super::{Log, LogSettings, generations, outbox, pack};
+use super::{Log, LogSettings, burst, generations, outbox, pack};
 use crate::api::{Api, ApiError, Backoff};
+use crate::cluster_record::BURSTS;
 use crate::refusal::classify;
 use crate::wire::Stored;
 use mast_base::sync::lock;
@@ -257,7 +259,10 @@ impl Writer {
         let max_receipts = (max_pack / 128).min(400);
         let has_conditions = items.iter().any(|item| item.condition.is_some());
         let mut retained_topics = HashSet::new();
-        for item @ Item { token, append, entry, condition, .. } in items {
+        let has_bursts = self.log.level() >= BURSTS;
+        while let rest @ [item @ Item { token, append, entry, condition, .. }, ..] =
+            &items[batch.places.len()..]
+        {
             // The server refuses a condition on a subject that the batch has already written.
             if has_conditions
                 && append.retain
@@ -308,6 +313,15 @@ impl Writer {
             let key = if append.retain { None } else { key };
             let Some(key) = key else {
                 *previous = parts.len();
+                if has_bursts
+                    && let Some(body) = burst::encode(rest, max_pack)
+                    && let Some(subject) = names.bursts(self.partition, token, append.message.topic())
+                {
+                    bytes += body.len() - append.message.stored_size();
+                    batch.places.extend((0..burst::LENGTH).map(|index| (parts.len(), index)));
+                    parts.push(Part::Single(Put::new(subject, body)));
+                    continue;
+                }
                 batch.places.push((parts.len(), 0));
                 let subject =
                     names.messages(self.partition, Some(append.retain), token, append.message.topic());
@@ -330,11 +344,10 @@ impl Writer {
                 parts.len() - 1
             });
             *previous = at;
-            if let Part::Pack { body, count, .. } = &mut parts[at] {
-                pack::push(body, None, append);
-                batch.places.push((at, *count));
-                *count += 1;
-            }
+            let Part::Pack { body, count, .. } = &mut parts[at] else { break };
+            pack::push(body, None, append);
+            batch.places.push((at, *count));
+            *count += 1;
         }
         // The other conditions: the guard on the first message, the absence of each receipt, and the previous marker.
         let mut puts = parts.into_iter().map(|part| match part {
