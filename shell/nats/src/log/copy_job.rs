@@ -8,6 +8,7 @@ use super::batch::Fenced;
 use super::names::Streams;
 use super::queues::{Queues, Transfer};
 use crate::api::ApiError;
+use crate::cluster_record::{BURSTS, NEWEST};
 use async_nats::Message;
 use futures_util::StreamExt as _;
 use mast_core::cluster::records::Owed;
@@ -59,6 +60,35 @@ pub(super) struct Job {
     pub tenants: Vec<TenantCopy>,
 }
 
+/// A job with the cluster's format level. Raising the level does not check the core nodes, and an older one would skip the
+/// messages that it cannot decode. It must fail instead, as those without this type do.
+#[derive(Serialize, Deserialize)]
+struct AtLevel<J> {
+    level: u64,
+    job: J,
+}
+
+impl Job {
+    pub fn encode(&self, level: u64) -> Result<Vec<u8>, ApiError> {
+        let encoded = if level < BURSTS {
+            serde_json::to_vec(self)
+        } else {
+            serde_json::to_vec(&AtLevel { level, job: self })
+        };
+        encoded.map_err(ApiError::local)
+    }
+
+    fn decode(request: &[u8]) -> Result<Job, ApiError> {
+        match serde_json::from_slice(request) {
+            Ok(AtLevel { level, job }) if level <= NEWEST => Ok(job),
+            Ok(AtLevel { level, .. }) => {
+                Err(ApiError::local(format!("it does not support format level {level}; upgrade mast there")))
+            }
+            Err(_) => serde_json::from_slice(request).map_err(ApiError::local),
+        }
+    }
+}
+
 /// A worker's response.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Status {
@@ -69,7 +99,7 @@ pub(super) enum Status {
 }
 
 async fn execute(writes: &Streams, reads: &Streams, request: &[u8]) -> Result<Status, ApiError> {
-    let job: Job = serde_json::from_slice(request).map_err(ApiError::local)?;
+    let job = Job::decode(request)?;
     let range = (Seq(job.range.0), Seq(job.range.1));
     let partition = range.1.partition();
     let bucket = Fenced::open(&writes.queues, writes.names.partition_writer(partition)).await?;
@@ -135,5 +165,21 @@ pub(super) async fn serve(writes: Streams, reads: Streams, subject: String) {
             () = respond(&writes, &reads, request) => requests.next().await,
             newer = requests.next() => newer,
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_takes_only_jobs_of_the_format_levels_that_it_supports() {
+        let job = Job { trim: 7, range: (1, 2), time: 3, max_bytes: 4, tenants: Vec::new() };
+        for level in BURSTS - 1..=NEWEST + 1 {
+            let request = job.encode(level).unwrap();
+            assert_eq!(Job::decode(&request).ok().map(|job| job.trim), (level <= NEWEST).then_some(7));
+            // This is how 0.1.3 decodes a job.
+            assert_eq!(serde_json::from_slice::<Job>(&request).is_ok(), level < BURSTS);
+        }
     }
 }

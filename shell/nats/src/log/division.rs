@@ -161,7 +161,7 @@ async fn run_in_turn(log: &Log, trim: u64, parts: Vec<&mut Part>) -> Result<Vec<
         for (tenants, _) in std::mem::take(jobs) {
             let job =
                 Job { trim, range: (range.0.0, range.1.0), time: log.now().0, max_bytes: *room, tenants };
-            let (tokens, bytes) = send(&log.reads.state, worker, &job)
+            let (tokens, bytes) = send(&log.reads.state, worker, job.encode(log.level())?)
                 .await
                 .map_err(|error| ApiError::local(format!("{worker}: {error}")))?;
             *room = room.saturating_sub(bytes);
@@ -171,9 +171,8 @@ async fn run_in_turn(log: &Log, trim: u64, parts: Vec<&mut Part>) -> Result<Vec<
     Ok(changed)
 }
 
-/// Sends a job once, and waits for its end.
-async fn send(api: &Api, worker: &str, job: &Job) -> Result<(Vec<String>, u64), ApiError> {
-    let request = serde_json::to_vec(job).map_err(ApiError::local)?;
+/// Sends an encoded job once, and waits for its end.
+async fn send(api: &Api, worker: &str, request: Vec<u8>) -> Result<(Vec<String>, u64), ApiError> {
     let mut responses = api.ask_directly(worker.to_owned(), request.into()).await?;
     loop {
         let response = timeout(WORKER_TIMEOUT, responses.next()).await.ok().flatten();
