@@ -1,12 +1,14 @@
 //! Consecutive messages of one topic share a stream message. Readers and counts must not be able to tell.
 
 use super::metered_edge::{Backlog, read_of, simulate};
+use async_nats::HeaderMap;
 use mast_core::store::partitioned::{Query, Response};
 use mast_core::store::port::Write;
 use mast_core::store::position::{Position, Seq};
 use mast_tests::contract::{ACME, logged, message};
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::Duration;
 
 const NEWEST_LEVEL: u64 = 0;
 const NO_LIMIT: u64 = u64::MAX;
@@ -47,6 +49,25 @@ fn large_messages_and_those_of_a_lower_format_level_are_stored_singly() {
             assert_eq!(stream_messages(&sequences), expected, "level {level}, {size} bytes");
         });
     }
+}
+
+/// An upgrade that finds such an edge puts the previous level back, which the others learn only later.
+#[test]
+fn no_burst_is_written_while_an_older_edge_is_registered() {
+    simulate(NEWEST_LEVEL, NO_LIMIT, async |edge| {
+        let link = edge.model.edit().add_link();
+        let older = edge.model.connect(link);
+        for (stopped, expected) in [(false, 40), (true, 5)] {
+            let report = serde_json::json!({
+                "run": "1", "stopped": stopped, "level": 5, "acknowledged": u64::MAX, "floors": {}, "written": {},
+            });
+            let subject = "$KV.mast_state.cluster._sys.reader.older".to_owned();
+            older.publish(subject, None, HeaderMap::new(), report.to_string().into()).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let sequences = edge.publish_together(numbered(0..40, 8, |_| "t".to_owned())).await;
+            assert_eq!(stream_messages(&sequences), expected);
+        }
+    });
 }
 
 /// Such a backlog is not read in full, but calculated from its first messages and the server's counts.

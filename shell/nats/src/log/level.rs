@@ -46,7 +46,7 @@ impl Log {
 
     /// Whether the cluster is at `level`, and has no edge that does not support it.
     pub fn supports(&self, level: u64) -> bool {
-        self.level() >= level && self.edge_levels().iter().all(|(_, supported)| *supported >= level)
+        self.level() >= level && self.readers.all_support(level)
     }
 
     /// The other edges that have renewed their registration recently.

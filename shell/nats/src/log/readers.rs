@@ -15,6 +15,7 @@ use super::scan::last_of;
 use super::writer::Item;
 use super::{Log, generations, pack};
 use crate::api::ApiError;
+use crate::cluster_record::PARTITIONED;
 use crate::lane::MESSAGE_OVERHEAD;
 use crate::wire::Stored;
 use mast_base::sync::lock;
@@ -124,6 +125,13 @@ impl Readers {
 
     pub fn all(&self) -> BTreeMap<String, Seen> {
         lock(&self.all).clone()
+    }
+
+    /// Whether every edge that has not stopped offers a format level.
+    pub fn all_support(&self, level: u64) -> bool {
+        lock(&self.all)
+            .values()
+            .all(|seen| seen.report.stopped || seen.report.level.max(PARTITIONED) >= level)
     }
 
     /// The name and process of each reader that has renewed recently.

@@ -259,7 +259,7 @@ impl Writer {
         let max_receipts = (max_pack / 128).min(400);
         let has_conditions = items.iter().any(|item| item.condition.is_some());
         let mut retained_topics = HashSet::new();
-        let has_bursts = self.log.level() >= BURSTS;
+        let has_bursts = items.len() >= burst::LENGTH && self.log.supports(BURSTS);
         while let rest @ [item @ Item { token, append, entry, condition, .. }, ..] =
             &items[batch.places.len()..]
         {
