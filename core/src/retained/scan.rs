@@ -545,6 +545,11 @@ fn queue_retained(
     message: Arc<Message>,
     is_early: bool,
 ) {
+    // An erased message only awaits its deletion, so the subscriber does not lose it.
+    let principal = clients.session(session).and_then(|session| session.permissions());
+    if principal.is_some_and(|principal| principal.is_erased(message.topic(), message.stored_props())) {
+        return;
+    }
     let qos = message.qos.min(request.qos);
     if !permissions::may_receive(clients, session, &message, qos) {
         return;

@@ -387,6 +387,26 @@ fn a_group_that_is_ordered_by_publisher_continues_after_an_erasure() {
 }
 
 #[test]
+fn an_erased_retained_message_that_awaits_its_deletion_is_not_a_drop() {
+    let broker = Broker::with("");
+    let api = Api::bootstrap(&broker);
+    let mut device = broker.client("device");
+    for topic in ["dev/a", "dev/b", "dev/c"] {
+        device.retain(topic, topic, 1);
+    }
+    device.subscribe("dev/a", 0);
+    assert_eq!(device.message().text(), "dev/a");
+    api.post(&format!("{BASE}/erasures"), &json!({ "filter": "dev/a" })).ok();
+    assert_eq!(device.message().text(), "");
+    // The next deletion waits for the pause after that one.
+    api.post(&format!("{BASE}/erasures"), &json!({ "filter": "dev/b" })).ok();
+    let mut reader = broker.client("reader");
+    reader.subscribe("dev/+", 1);
+    assert_eq!(next_text(&mut reader), "dev/c");
+    assert_eq!(api.get(&format!("{BASE}/drops")).ok()["totals"], json!({}));
+}
+
+#[test]
 fn an_expired_retained_message_is_erased_and_subscribers_learn_of_the_deletion() {
     let broker = Broker::with("");
     let api = Api::bootstrap(&broker);
