@@ -286,11 +286,7 @@ impl Shard {
     /// close [MQTT-3.3.5-2 of 3.1.1]; like other brokers, mast acknowledges and drops the message. QoS 0 gets
     /// no response.
     fn deny(&mut self, id: ConnId, version: Version, publish: &Publish<'_>, verdict: Verdict) {
-        let kind = match publish.qos {
-            QoS::AtMostOnce => return,
-            QoS::AtLeastOnce => AckKind::PubAck,
-            QoS::ExactlyOnce => AckKind::PubRec,
-        };
+        let Some(kind) = ack_kind(publish.qos) else { return };
         let state =
             if version == Version::V5 { AckState::Denied(verdict) } else { AckState::Ready(Reason::SUCCESS) };
         self.ack_in_order(id, kind, publish.packet_id, state);
