@@ -37,7 +37,7 @@ pub struct HistoryArgs {
     /// Print CSV cells exactly, even if a spreadsheet or a terminal would execute them.
     #[arg(long, requires = "csv")]
     raw: bool,
-    /// At the end, print the position from which to continue, on standard error.
+    /// At the end, print the position from which to continue, on standard error. Not with --until or --limit.
     #[arg(long, conflicts_with_all = ["until", "limit"])]
     show_position: bool,
 }
