@@ -110,6 +110,25 @@ fn an_oversized_message_does_not_follow_a_later_one_after_a_crash() {
 }
 
 #[test]
+fn a_backlog_that_was_cut_at_a_reconnect_is_not_counted_again_after_a_crash() {
+    let offline = OfflineLimits { max_messages: 100, max_bytes: u64::MAX, when_full: WhenFull::DropOldest };
+    let mut node = Node::new(1, Settings { offline, ..Settings::default() });
+    let sender = node.connect(Version::V5, "sender", 0);
+    let reader = node.connect(Version::V5, "reader", 1000);
+    node.subscribe(reader, "t", 1);
+    node.drop_socket(reader);
+    for number in 0..103 {
+        node.publish(sender, "t", number.to_string().as_bytes(), 1);
+    }
+    for expected in [3, 0] {
+        let reader = node.connect(Version::V5, "reader", 1000);
+        assert_eq!(node.messages(reader)[0], "3");
+        assert_eq!(dropped(&mut node, 1, 0).iter().map(|entry| entry.count).sum::<u64>(), expected);
+        node.crash();
+    }
+}
+
+#[test]
 fn qos_0_is_delivered_to_a_clean_session_whose_window_is_full() {
     let settings =
         Settings { keep_qos0: true, max_inflight_out: 1, queue_messages: 2, ..Settings::default() };

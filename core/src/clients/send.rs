@@ -194,7 +194,7 @@ impl Clients {
                     let lost = Lost::parts(&item.parts, qos);
                     let counters = (&mut self.counters, self.system_now);
                     self.drops.note(counters, Drop::TooLargeForClient, &session.receiver(), &lost);
-                    session.note_oversized();
+                    session.note_over_limit();
                 }
                 return;
             }
@@ -471,7 +471,7 @@ impl Clients {
                 && queued.source == Source::Log
                 && queued.qos > QoS::AtMostOnce
             {
-                session.note_oversized();
+                session.note_over_limit();
             }
         }
         if let Source::Group { group, delivery } = queued.source {
@@ -540,7 +540,7 @@ impl Clients {
             let counters = (&mut self.counters, self.system_now);
             self.drops.note(counters, reason, &session.receiver(), &lost);
             if reason == Drop::TooLargeForClient && entry.source == Source::Log {
-                session.note_oversized();
+                session.note_over_limit();
             }
             let removed = session.window_mut().remove(index);
             if session.mark_cursor_moved() {

@@ -171,6 +171,9 @@ pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: Se
         && let Some(session) = cx.clients.session(id)
     {
         session.feed_mut().skip_to(&floor);
+        if dropped > 0 {
+            session.note_over_limit();
+        }
         cx.clients.dropped_of(id, Role::Receiver, Drop::OfflineLimit, &Lost::unseen(dropped, None));
         quotas.observe_backlog(&cx.clients, id, kept, kept_bytes);
         if dropped > 0 {

@@ -1,6 +1,6 @@
 //! Keeps a dropped message from arriving after a later one.
 //!
-//! After a crash, a session reads the log from its stored cursor, and its permissions or Maximum Packet Size may then admit
+//! After a crash, a session reads the log from its stored cursor, and its permissions or limits may then admit
 //! a message that it had dropped. QoS 1 deliveries that could overtake such a message therefore wait for a cursor write, as
 //! those at QoS 2 always do. A denial covers a whole topic, so nothing waits for it until the permissions change.
 
@@ -44,8 +44,8 @@ impl Session {
         }
     }
 
-    /// Records that a logged message exceeded the client's Maximum Packet Size.
-    pub fn note_oversized(&mut self) {
+    /// Records that a logged message exceeded the client's Maximum Packet Size or the offline limits.
+    pub fn note_over_limit(&mut self) {
         if self.is_persistent() {
             self.stored_mut().barrier_mut().0 |= NEXT_WRITE;
         }
