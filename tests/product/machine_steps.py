@@ -1,6 +1,7 @@
 """What happens to the processes and their data."""
 
 import signal
+from collections import Counter
 from pathlib import Path
 
 import mqtt
@@ -66,7 +67,11 @@ def restart(world):
 
 @step("crashes", weight=3, edge=["all", 0, 1], idle=[0, 1])
 def crash(world, edge, idle):
-    """After an `idle` time, no acknowledged delivery may repeat."""
+    """After an `idle` time, no acknowledged delivery may repeat, and no count of a drop may be lost."""
+    totals = world.drop_statistics()["totals"] if idle else Counter()
+    if totals:
+        # A drop that no cursor write follows is stored only after this time.
+        pass_time(world, FLUSHES)
     if idle:
         pass_time(world, FLUSHES)
     edges = world.deployment.edges if edge == "all" else [world.deployment.edge(edge)]
@@ -74,6 +79,8 @@ def crash(world, edge, idle):
     for process in edges:
         process.stop(signal.SIGKILL)
     resume(world, has_statistics=False)
+    lost = totals - world.drop_statistics()["totals"]
+    require(not lost, "not counted", f"the crash has lost the counts {dict(lost)}")
 
 
 def load_backup(world: World, file: Path, *options: str) -> None:

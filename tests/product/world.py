@@ -305,25 +305,37 @@ class World:
                     account.acknowledged(message, 1)
         return 200
 
+    def drop_statistics(self) -> dict:
+        """Each edge reports its own drops and the stored ones of the others, so the highest count applies."""
+        totals = Counter()
+        items = {}
+        for edge in range(len(self.deployment.edges)):
+            response = self.api("GET", f"{TENANT}/drops", edge=edge, limit=1000)
+            totals |= Counter(response["totals"])
+            for item in response["items"]:
+                name = tuple(item.get(field) for field in ("reason", "role", "client", "topic", "qos"))
+                if name not in items or items[name]["count"] < item["count"]:
+                    items[name] = item
+        return {"totals": totals, "items": items.values()}
+
     def drops(self):
         """What the broker has counted for each account."""
         counted = {name: Counter() for name in self.tenant.accounts}
         self.unlisted.clear()
         # The connector's figure includes the drops of its session, at any QoS.
         by_connector = self.api("GET", f"{TENANT}/connectors/hook")["dropped"] if self.tenant.route else 0
-        for edge in range(len(self.deployment.edges)):
-            response = self.api("GET", f"{TENANT}/drops", edge=edge, limit=1000)
-            self.unlisted.update(response["totals"])
-            for item in response["items"]:
-                self.unlisted[item["reason"]] -= item["count"]
-                name = READER if item["client"].startswith("$since") else WORKERS.get(item["client"], item["client"])
-                if (name, item["reason"]) == (f"{CONNECTOR}/dead", "offline_limit"):
-                    item["reason"] = "too many dead letters"
-                name = CONNECTOR if name.startswith(CONNECTOR) else name
-                if name in counted and item.get("qos") != 0:
-                    counted[name][item["reason"]] += item["count"]
-                if name == CONNECTOR and item["reason"] != "session_deleted":
-                    by_connector -= item["count"]
+        response = self.drop_statistics()
+        self.unlisted.update(response["totals"])
+        for item in response["items"]:
+            self.unlisted[item["reason"]] -= item["count"]
+            name = READER if item["client"].startswith("$since") else WORKERS.get(item["client"], item["client"])
+            if (name, item["reason"]) == (f"{CONNECTOR}/dead", "offline_limit"):
+                item["reason"] = "too many dead letters"
+            name = CONNECTOR if name.startswith(CONNECTOR) else name
+            if name in counted and item.get("qos") != 0:
+                counted[name][item["reason"]] += item["count"]
+            if name == CONNECTOR and item["reason"] != "session_deleted":
+                by_connector -= item["count"]
         if self.tenant.route:
             counted[CONNECTOR]["by the connector"] = max(by_connector, 0)
         with self:

@@ -70,6 +70,13 @@ impl Shard {
         ids.filter_map(|id| Some((&*self.cx.tenants.get(id.0 as usize)?.name, self.cx.clients.drops.of(id)?)))
     }
 
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn drop_counts(&self) -> crate::sys::drops::DropCounts {
+        self.cx.clients.drops.counts()
+    }
+
     /// Name, limits and usage of every tenant that was not removed, as counted by this shard.
     pub fn tenant_usage(&self) -> impl Iterator<Item = (&str, crate::sys::TenantUsage)> {
         let named = |id: crate::ids::TenantId| self.cx.tenants.get(id.0 as usize).map(|t| &*t.name);

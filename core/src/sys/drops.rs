@@ -4,7 +4,7 @@
 
 use super::discards::{Cause, TenantDiscards};
 use super::{Counters, DROPS, Drop};
-use crate::field::Added;
+use crate::field::{Added, put_skipped, take_default};
 use crate::ids::TenantId;
 use crate::message::{Message, MessageParts, QoS};
 use crate::recent_events::{RecentEvents, beginning};
@@ -259,18 +259,33 @@ impl TenantDrops {
     }
 }
 
+/// A shard's running sums over all tenants, from which its driver learns of new drops.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DropCounts {
+    pub dropped: u64,
+    /// Messages of discarded backlogs.
+    pub discarded: u64,
+}
+
 /// One shard's drop statistics, indexed by tenant ID.
 #[derive(Debug)]
 pub(crate) struct DropStats {
     seed: u64,
     tenants: Vec<Option<Box<TenantDrops>>>,
+    counts: DropCounts,
 }
 
-crate::field::fields! { DropStats { seed, tenants } }
+crate::field::fields! { DropStats { seed, tenants; counts(put_skipped, take_default) } }
 
 impl DropStats {
     pub fn new(seed: u64) -> DropStats {
-        DropStats { seed, tenants: Vec::new() }
+        DropStats { seed, tenants: Vec::new(), counts: DropCounts::default() }
+    }
+
+    pub const fn counts(&self) -> DropCounts {
+        self.counts
     }
 
     /// Counts a drop. Only this updates the shard's drop counters, so they always agree with the tenants'
@@ -291,11 +306,13 @@ impl DropStats {
             return;
         }
         counters.drops[reason as usize] += lost.count;
+        self.counts.dropped += lost.count;
         self.of_mut(party.tenant).note(now.wall, reason, party, lost);
     }
 
     /// Counts messages of a discarded backlog.
     pub fn note_discarded(&mut self, now: Wall, cause: Cause, party: &Party<'_>, count: u64) {
+        self.counts.discarded += count;
         self.of_mut(party.tenant).discards.note(now, cause, party, count);
     }
 

@@ -1,9 +1,8 @@
 //! Selects what a backup contains.
 
-use super::alarm_history::AlarmsObject;
-use super::drops::DropsObject;
 use super::listeners::ListenerObject;
 use super::state::{State, StoredObject};
+use mast_base::model::kinds::is_statistics;
 use mast_base::model::operators::LoginObject;
 use mast_base::model::records::{AuditObject, Object, TenantObject, encode, key};
 use mast_core::ids::TenantId;
@@ -13,7 +12,8 @@ use std::io;
 /// Whether an object belongs in a full backup, or in that of the tenant `only`. Console logins, drop statistics and past
 /// alarms are never backed up. A listener opens a port on the machine, so a tenant's backup omits it.
 pub fn includes(object: &StoredObject, only: Option<&str>) -> bool {
-    ![LoginObject::KIND, DropsObject::KIND, AlarmsObject::KIND].contains(&object.kind)
+    object.kind != LoginObject::KIND
+        && !is_statistics(object.kind)
         && only.is_none_or(|tenant| {
             object.tenant.as_deref() == Some(tenant) && object.kind != ListenerObject::KIND
         })

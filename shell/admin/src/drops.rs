@@ -1,8 +1,11 @@
 //! Statistics of dropped messages that survive restarts. The shards count the drops since startup, and the store holds
-//! earlier ones. The API reports their sum, which is saved periodically and at shutdown. A crash loses the drops since
-//! the last save.
+//! earlier ones. The API reports their sum, which is saved periodically and at shutdown. `recent` covers the time
+//! between two saves.
 
-use super::state::State;
+mod recent;
+
+pub(crate) use self::recent::RecentDropsObject;
+use super::state::{Kind, State};
 use super::{Admin, SELF};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
@@ -15,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// How often changed statistics are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -138,13 +142,13 @@ impl DropsObject {
 
     /// Keeps the entries that fit into a record. It takes the newest of each reason in turn, so that a frequent reason
     /// cannot push out a rare one.
-    fn shorten(&mut self) {
+    fn shorten(&mut self, max_bytes: usize) {
         self.entries.sort_by_key(|entry| std::cmp::Reverse(entry.last));
         let mut by_reason: BTreeMap<String, VecDeque<DropEntry>> = BTreeMap::new();
         for entry in self.entries.drain(..) {
             by_reason.entry(entry.reason.clone()).or_default().push_back(entry);
         }
-        let mut left = MAX_ENTRY_BYTES;
+        let mut left = max_bytes;
         while self.entries.len() < MAX_ENTRIES && !by_reason.is_empty() {
             for entries in by_reason.values_mut() {
                 let Some(entry) = entries.pop_front() else { continue };
@@ -169,15 +173,15 @@ pub struct Drops {
     before: Mutex<BTreeMap<String, DropsObject>>,
     /// The drops since startup of messages that had already left their shard.
     noted: Mutex<BTreeMap<TenantId, DropsObject>>,
-    /// Each tenant's number of drops since startup, as of the last save.
-    written: Mutex<BTreeMap<TenantId, u64>>,
+    saved: SavedSums,
+    reported: Notify,
 }
 
 impl Drops {
     /// Takes this node's statistics from the state that was loaded at startup.
     pub fn new(state: &State, node: Option<String>) -> Drops {
-        let own = state.drops.values().map(|stored| &stored.value).filter(|drops| drops.node == node);
-        let before = own.map(|drops| (drops.tenant.clone(), drops.clone())).collect();
+        let own = recent::stored(state, None).filter(|drops| drops.node == node);
+        let before = own.map(|drops| (drops.tenant.clone(), drops)).collect();
         Drops { node, before: Mutex::new(before), ..Drops::default() }
     }
 
@@ -189,8 +193,15 @@ impl Drops {
         own.entries.push(entry);
         own.merge();
         if own.entries.len() > MAX_ENTRIES {
-            own.shorten();
+            own.shorten(MAX_ENTRY_BYTES);
         }
+        self.report();
+    }
+
+    /// Requests that new drops are stored.
+    #[doc(hidden)]
+    pub fn report(&self) {
+        self.reported.notify_one();
     }
 
     /// Forgets a deleted tenant, so that a new tenant with its name starts empty.
@@ -202,9 +213,9 @@ impl Drops {
 /// A tenant's drop statistics: this node's current ones, plus those that other nodes last saved.
 pub async fn of(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObject, Problem> {
     let mut all = of_node(admin, name, tenant).await?;
-    for stored in admin.state().of_tenant::<DropsObject>(name) {
-        if stored.value.node != all.node {
-            all.add_object(&stored.value);
+    for stored in recent::stored(&admin.state(), Some(name)) {
+        if stored.node != all.node {
+            all.add_object(&stored);
         }
     }
     all.merge();
@@ -231,76 +242,91 @@ async fn of_node(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObj
     Ok(all)
 }
 
-/// Saves the statistics of the tenants that had drops since the last save.
-pub async fn save(admin: &Arc<Admin>) -> Result<(), Problem> {
-    let mut sums: BTreeMap<TenantId, u64> = BTreeMap::new();
-    for answer in admin.shard_rpc().ask_all(&Ask::DropSums).await.map_err(|_| Problem::slow())? {
-        if let Answer::DropSums(own) = answer {
-            for (tenant, count) in own {
-                *sums.entry(tenant).or_default() += count;
+/// A tenant with unsaved drops.
+struct Changed {
+    id: TenantId,
+    name: String,
+    /// Its number of drops since startup.
+    sum: u64,
+}
+
+/// Each tenant's number of drops since startup, as of the last save.
+#[derive(Debug, Default)]
+struct SavedSums(Mutex<BTreeMap<TenantId, u64>>);
+
+impl SavedSums {
+    async fn changed(&self, admin: &Admin) -> Result<Vec<Changed>, Problem> {
+        let mut sums: BTreeMap<TenantId, u64> = BTreeMap::new();
+        for answer in admin.shard_rpc().ask_all(&Ask::DropSums).await.map_err(|_| Problem::slow())? {
+            if let Answer::DropSums(own) = answer {
+                for (tenant, count) in own {
+                    *sums.entry(tenant).or_default() += count;
+                }
             }
         }
-    }
-    {
         let registry = admin.control.registry();
         let mut noted = lock(&admin.drops.noted);
         noted.retain(|tenant, _| registry.name(*tenant).is_some());
         for (tenant, own) in noted.iter() {
             *sums.entry(*tenant).or_default() += own.totals.values().sum::<u64>();
         }
-        let written = lock(&admin.drops.written);
-        sums.retain(|tenant, count| written.get(tenant) != Some(count));
+        let mut saved = lock(&self.0);
+        saved.retain(|tenant, _| registry.name(*tenant).is_some());
+        sums.retain(|tenant, sum| saved.get(tenant) != Some(sum));
+        let named = |(id, sum)| Some(Changed { id, name: registry.name(id)?.to_owned(), sum });
+        Ok(sums.into_iter().filter_map(named).collect())
     }
-    if sums.is_empty() {
-        return Ok(());
+
+    fn record(&self, tenants: &[Changed]) {
+        lock(&self.0).extend(tenants.iter().map(|tenant| (tenant.id, tenant.sum)));
     }
-    let names = admin.control.tenant_names();
-    let changed: Vec<(TenantId, String, u64)> = names
-        .into_iter()
-        .filter_map(|name| {
-            let id = admin.control.tenant(&name)?;
-            Some((id, name, *sums.get(&id)?))
-        })
-        .collect();
-    for part in changed.chunks(TENANTS_PER_COMMIT) {
-        let mut objects = Vec::new();
-        for (id, name, _) in part {
-            let mut object = of_node(admin, name, *id).await?;
-            object.shorten();
-            objects.push((*id, object));
+}
+
+/// Stores records of statistics. The caller must hold the change lock.
+async fn commit<T: Kind + Send + 'static>(admin: &Admin, objects: Vec<(TenantId, T)>) -> Result<(), Problem> {
+    let mut batch = admin.batch(SELF);
+    for (id, object) in objects {
+        // The tenant may have been deleted meanwhile, and its name reused.
+        if object.tenant().and_then(|name| admin.control.tenant(name)) == Some(id) {
+            batch.put_unaudited(object)?;
         }
-        admin
-            .change(|admin| async move {
-                let mut batch = admin.batch(SELF);
-                for (id, object) in objects {
-                    // The tenant may have been deleted meanwhile, and its name reused.
-                    if admin.control.tenant(&object.tenant) == Some(id) {
-                        batch.put_unaudited(object)?;
-                    }
-                }
-                admin.commit(batch).await
-            })
-            .await?;
-        lock(&admin.drops.written).extend(part.iter().map(|(id, _, count)| (*id, *count)));
+    }
+    admin.commit(batch).await.map(drop)
+}
+
+/// Saves the statistics of the tenants that had drops since the last save.
+pub async fn save(admin: &Arc<Admin>) -> Result<(), Problem> {
+    for part in admin.drops.saved.changed(admin).await?.chunks(TENANTS_PER_COMMIT) {
+        let mut objects = Vec::new();
+        for tenant in part {
+            let mut object = of_node(admin, &tenant.name, tenant.id).await?;
+            object.shorten(MAX_ENTRY_BYTES);
+            objects.push((tenant.id, object));
+        }
+        admin.change(|admin| async move { commit(&admin, objects).await }).await?;
+        admin.drops.saved.record(part);
     }
     Ok(())
 }
 
-/// Saves the statistics periodically. Never returns.
+/// Saves the statistics periodically, and new drops when they are reported. Never returns.
 pub async fn save_periodically(admin: Arc<Admin>) {
-    loop {
-        tokio::time::sleep(SAVE_INTERVAL).await;
-        if let Err(problem) = save(&admin).await {
-            mast_base::warn!(problem = problem.what, "failed to store the drop statistics; will retry");
+    let periodic = async {
+        loop {
+            tokio::time::sleep(SAVE_INTERVAL).await;
+            if let Err(problem) = save(&admin).await {
+                mast_base::warn!(problem = problem.what, "failed to store the drop statistics; will retry");
+            }
         }
-    }
+    };
+    tokio::join!(periodic, recent::save_when_reported(&admin));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn entry(reason: &str, client: &str, topic: &str, last: u64) -> DropEntry {
+    pub(super) fn entry(reason: &str, client: &str, topic: &str, last: u64) -> DropEntry {
         DropEntry {
             reason: reason.into(),
             role: "receiver".into(),
@@ -330,7 +356,7 @@ mod tests {
         let mut entries: Vec<_> = (0..10_000).map(|n| entry("slow", &n.to_string(), "t", 100 + n)).collect();
         entries.push(entry("expired", "rare", "t", 1));
         let mut all = DropsObject { entries, ..DropsObject::default() };
-        all.shorten();
+        all.shorten(MAX_ENTRY_BYTES);
         assert_eq!(all.entries.len(), MAX_ENTRIES);
         assert!(
             all.entries.iter().any(|e| e.client == "rare") && all.entries.iter().any(|e| e.last == 10_099)
@@ -338,7 +364,7 @@ mod tests {
         let long = "\u{1}".repeat(256);
         let entries = (0..MAX_ENTRIES as u64).map(|n| entry("slow", &long, &long, n)).collect();
         let mut all = DropsObject { entries, ..DropsObject::default() };
-        all.shorten();
+        all.shorten(MAX_ENTRY_BYTES);
         let size = mast_base::model::records::encode(&all).expect("a record").len();
         assert!((MAX_ENTRY_BYTES / 2..MAX_ENTRY_BYTES + 1024).contains(&size), "{size}");
     }

@@ -77,6 +77,7 @@ use self::tenant_deletion::cluster::Deletions;
 use self::write::Writer;
 use mast_base::clock::Clock;
 use mast_base::model::excerpt::Excerpt;
+use mast_base::model::kinds::is_statistics;
 use mast_base::model::problem::Problem;
 use mast_base::model::records;
 use mast_base::model::records::{
@@ -425,13 +426,17 @@ impl Admin {
     async fn store(&self, mut batch: Batch) -> Result<u64, Problem> {
         self.check_growth(&batch)?;
         batch.add_audit_records(&self.catalog())?;
+        let mut writes = batch.guard_owners(&self.state());
         let next = batch.next;
         let count = batch.entries.len() as u64;
-        let log_kinds =
-            [AuditObject::KIND, drops::DropsObject::KIND, alarm_history::AlarmsObject::KIND].map(Some);
-        let is_log = batch.entries.iter().all(|entry| log_kinds.contains(&records::kind_of(&entry.key)));
-        let (writes, installs): (Vec<Write>, Vec<_>) =
-            batch.entries.into_iter().map(|entry| (entry.write, (entry.key, entry.install))).unzip();
+        let is_log = batch.entries.iter().all(|entry| {
+            records::kind_of(&entry.key).is_some_and(|kind| kind == AuditObject::KIND || is_statistics(kind))
+        });
+        let mut installs = Vec::new();
+        for entry in batch.entries {
+            writes.push(entry.write);
+            installs.push((entry.key, entry.install));
+        }
         if writes.is_empty() {
             return Ok(0);
         }

@@ -80,7 +80,7 @@ macro_rules! read_on_demand {
     };
 }
 
-read_on_demand!(MarkObject, AuditObject, super::drops::DropsObject);
+read_on_demand!(MarkObject, AuditObject, super::drops::DropsObject, super::drops::RecentDropsObject);
 read_on_demand!(BrandingObject, super::alarm_history::AlarmsObject);
 
 impl Resource for LimitObject {

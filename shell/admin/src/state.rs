@@ -5,7 +5,7 @@ use super::authenticators::{AuthenticatorObject, ChainObject};
 use super::bans::BanObject;
 use super::catalog::Catalog;
 use super::connectors::ConnectorObject;
-use super::drops::DropsObject;
+use super::drops::{DropsObject, RecentDropsObject};
 use super::listeners::ListenerObject;
 use super::reconcile::{Cause, Resource};
 use super::rotations::RotationObject;
@@ -133,6 +133,7 @@ tables! {
         rotations: RotationObject,
         sparkplug: SparkplugObject,
         erasures: ErasureObject,
+        recent_drops: RecentDropsObject,
     }
 }
 

@@ -1,10 +1,9 @@
 //! Charges the memory of stored objects to the tenants that own them.
 
-use super::alarm_history::AlarmsObject;
 use super::catalog::Catalog;
-use super::drops::DropsObject;
 use super::state::{Kind, Visitor};
 use super::{Admin, Batch};
+use mast_base::model::kinds::is_statistics;
 use mast_base::model::operators::LoginObject;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, Object, TenantObject, encode, kind_of};
@@ -91,9 +90,9 @@ impl Admin {
                 continue;
             };
             let is_assured = match kind_of(key).unwrap_or_default() {
-                TenantObject::KIND | LimitObject::KIND | DropsObject::KIND | AlarmsObject::KIND => true,
+                TenantObject::KIND | LimitObject::KIND => true,
                 LoginObject::KIND => self.catalog().count(LoginObject::KIND, tenant) < ASSURED_LOGINS,
-                _ => false,
+                kind => is_statistics(kind),
             };
             if !is_assured {
                 let (written, replaced) = tenants.entry(tenant).or_insert((0, Total(0)));

@@ -2,6 +2,7 @@
 //! until nothing else is left, so the deletion resumes after a crash. [`cluster`] coordinates it between edges.
 
 pub mod cluster;
+mod late_writes;
 
 use super::listeners::ListenerObject;
 use super::reconcile::Cause;

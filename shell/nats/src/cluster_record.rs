@@ -34,6 +34,8 @@ pub const FOREIGN_HASHES: u64 = 6;
 pub const TOKEN_OPTIONS: u64 = 6;
 /// The format level at which consecutive messages of one topic can share a stream message.
 pub(crate) const BURSTS: u64 = 6;
+/// The format level at which new drops have an admin object of their own.
+pub const RECENT_DROPS: u64 = 6;
 pub(crate) const NEWEST: u64 = ORIGIN_FIELDS;
 
 /// The stream was written by a newer version.

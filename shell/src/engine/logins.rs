@@ -32,6 +32,10 @@ impl ShardLogins {
             admin: Arc::downgrade(&common.admin_handle),
         }
     }
+
+    fn admin(&self) -> Option<Arc<Admin>> {
+        self.admin.upgrade()?.load_full()
+    }
 }
 
 impl TenantLogins for ShardLogins {
@@ -70,13 +74,18 @@ impl TenantLogins for ShardLogins {
         self.authenticator.state.activity().add_publications(publications);
     }
 
+    fn dropped(&self) {
+        if let Some(admin) = self.admin() {
+            admin.drops.report();
+        }
+    }
+
     fn is_listed(&self, identity: &mast_core::identity::Identity) -> bool {
         self.authenticator.is_password_user(identity)
     }
 
     fn owner_status(&self, check: OwnerCheck<'_>) -> OwnerStatus {
-        let admin = self.admin.upgrade().and_then(|handle| handle.load_full());
-        admin.map_or(OwnerStatus::Protected, |admin| session_owners::status(&admin, check))
+        self.admin().map_or(OwnerStatus::Protected, |admin| session_owners::status(&admin, check))
     }
 
     fn refused(&self, tenant: &str, attempt: Attempt) {

@@ -4,8 +4,6 @@
 use super::merge;
 use super::offline::Offline;
 use bytes::Bytes;
-use mast_admin::alarm_history::AlarmsObject;
-use mast_admin::drops::DropsObject;
 use mast_admin::rotations::RotationObject;
 use mast_admin::state::{State, Stored, StoredObject, UNFINISHED_RESTORE};
 use mast_admin::tenant_identity::IdentityObject;
@@ -13,6 +11,7 @@ use mast_base::model::declared::PresenceObject;
 use mast_base::model::declared::SparkplugObject;
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::erasure::ErasureObject;
+use mast_base::model::kinds::is_statistics;
 use mast_base::model::records::{AuditObject, MarkObject, Object, TenantObject, decode, encode, key, key_of};
 use mast_base::model::usage::RecordId;
 use mast_config::tenant_identity::Part;
@@ -181,9 +180,10 @@ impl Backup {
     fn existing_data(&self, target: &Offline, objects: &[StoredObject]) -> io::Result<Option<String>> {
         let bootstrap =
             Vec::from_iter(target.state.tokens.values().filter(|t| t.value.bootstrap).map(|t| key(&t.value)));
-        let automatic = [MarkObject::KIND, AuditObject::KIND, DropsObject::KIND, AlarmsObject::KIND];
+        let is_automatic =
+            |kind| [MarkObject::KIND, AuditObject::KIND].contains(&kind) || is_statistics(kind);
         let mut replaced = objects.iter().filter(|object| self.replaces(object.tenant.as_deref()));
-        if let Some(object) = replaced.find(|o| !automatic.contains(&o.kind) && !bootstrap.contains(&o.key)) {
+        if let Some(object) = replaced.find(|o| !is_automatic(o.kind) && !bootstrap.contains(&o.key)) {
             return Ok(Some(format!("the target already has a {}", object.kind)));
         }
         for (tenant, name) in self.replaced_tenants(target) {

@@ -582,7 +582,7 @@ impl Engine {
 fn controls_access(key: &Bytes) -> bool {
     key.first() == Some(&(Space::Admin as u8))
         && Key::from_bytes(key.clone())
-            .is_some_and(|key| !matches!(kind_of(&key), Some("audit" | "drops" | "login")))
+            .is_some_and(|key| !matches!(kind_of(&key), Some("audit" | "drops" | "recent_drops" | "login")))
 }
 
 /// Copies a key, so that storing it does not keep a larger buffer alive.

@@ -6,7 +6,8 @@ use mast_admin::state::KINDS;
 use mast_tests::{Api, Broker};
 
 /// The kinds that record what has happened, or follow from another kind.
-const NOT_SETTINGS: [&str; 8] = ["erasure", "rotation", "login", "mark", "audit", "drops", "alarms", "claim"];
+const NOT_SETTINGS: [&str; 9] =
+    ["erasure", "rotation", "login", "mark", "audit", "drops", "recent_drops", "alarms", "claim"];
 
 const ACME: &str = r#"description = "Acme"
 

@@ -122,12 +122,11 @@ fn case(kind: &str) -> Case {
         "audit" => global("true", |node, first| {
             api(node, first).get("/api/v1/audit").items("object").contains(&"tenant/globex".to_owned())
         }),
-        "drops" => owned("mast pub -h $HOST -u probe -P pw -t secret -m x", |node, first| {
-            // Other edges see a drop only once it is stored, after up to a minute.
-            [node, first].iter().any(|node| {
+        "drops" | "recent_drops" => {
+            owned("mast pub -h $HOST -u probe -P pw -t secret -m x", |node, first| {
                 api(node, first).get("/api/v1/tenants/acme/drops").ok().to_string().contains("secret")
             })
-        }),
+        }
         _ => panic!("add a case for the resource {kind}"),
     }
 }

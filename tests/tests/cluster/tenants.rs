@@ -263,6 +263,27 @@ fn a_cut_off_edge_applies_the_settings_that_precede_the_record_of_a_recreated_te
 }
 
 #[test]
+fn a_recreated_tenant_does_not_inherit_the_drops_of_a_cut_off_edge() {
+    let (cluster, apis) = cluster_with_acme();
+    let edges = &cluster.edges;
+    let deny_all = json!({ "rules": [{ "name": "all", "effect": "deny", "action": "all" }] });
+    apis[0].put(&format!("{ACME}/rules"), &deny_all).ok();
+    let mut former = Connect::v5("former").login("ann", "pw").open(&edges[0]);
+    edges[0].freeze_children(Signal::STOP);
+    assert_eq!(former.publish("private", "x", 1), 0x87);
+    delete_acme_during_outage(edges, &apis, || {
+        apis[1].post("/api/v1/tenants", &json!({ "name": "acme" })).ok();
+    });
+    // This change follows the edge's pending write of its statistics.
+    let description = json!({ "description": "new" });
+    edges[0].until("a change through the first edge", || apis[0].patch(ACME, &description).status == 200);
+    edges[1].until("that change", || apis[1].get(ACME).ok()["description"] == "new");
+    for api in &apis {
+        assert_eq!(api.get(&format!("{ACME}/drops")).ok(), json!({ "totals": {}, "items": [], "total": 0 }));
+    }
+}
+
+#[test]
 fn a_cut_off_edge_drops_a_deleted_tenant_and_its_tokens_without_reading_their_records() {
     let (cluster, apis) = cluster_with_acme();
     let edges = &cluster.edges;

@@ -6,6 +6,7 @@ mod client_types;
 mod declared_groups;
 mod discards;
 mod drops;
+mod drops_after_crash;
 mod history;
 mod home_automation;
 mod load;

@@ -119,10 +119,13 @@ macro_rules! with_resource_kinds {
                 stored: ResourceKind::new("audit"),
             }
             DropsObject {
-                stored: ResourceKind::new("drops").named_by_tenant(),
+                stored: ResourceKind::new("drops").named_by_tenant().statistics(),
+            }
+            RecentDropsObject {
+                stored: ResourceKind::new("recent_drops").named_by_tenant().statistics(),
             }
             AlarmsObject {
-                stored: ResourceKind::new("alarms"),
+                stored: ResourceKind::new("alarms").statistics(),
             }
         }
     };
@@ -147,8 +150,15 @@ pub struct ResourceKind {
     pub is_restricting: bool,
     /// An object gives access to the admin API, which a ban does not close.
     pub is_admin_credential: bool,
+    /// The broker itself writes the objects, to record what has happened.
+    is_statistics: bool,
     /// The routes that accept an object as a response describes it.
     pub routes: &'static [&'static str],
+}
+
+/// Whether objects of this kind are drop statistics or past alarms.
+pub fn is_statistics(kind: &str) -> bool {
+    ResourceKind::named(kind).is_some_and(|kind| kind.is_statistics)
 }
 
 impl ResourceKind {
@@ -162,6 +172,7 @@ impl ResourceKind {
             is_named_by_tenant: false,
             is_restricting: false,
             is_admin_credential: false,
+            is_statistics: false,
             routes: &[],
         }
     }
@@ -176,6 +187,10 @@ impl ResourceKind {
 
     const fn admin_credential(self) -> ResourceKind {
         ResourceKind { is_admin_credential: true, ..self }
+    }
+
+    const fn statistics(self) -> ResourceKind {
+        ResourceKind { is_statistics: true, ..self }
     }
 
     const fn routes(self, routes: &'static [&'static str]) -> ResourceKind {

@@ -48,6 +48,9 @@ impl Driver {
                 logins.authorize(op, tenant, request, cancelled);
             }
         }
+        if self.drop_reports.poll(self.shard.drop_counts(), &self.outbox.effects) {
+            self.report_drops();
+        }
         if self.outbox.effects.is_empty() {
             return;
         }

@@ -9,6 +9,7 @@ pub mod metrics;
 
 mod bus_batch;
 mod conn;
+mod drop_reports;
 mod effects;
 mod flush;
 mod large_sessions;
@@ -110,6 +111,7 @@ pub(crate) struct Driver {
     /// This turn's messages to other shards, indexed by the receiving shard.
     outgoing: Vec<Vec<ShardMessage>>,
     bus_batch: bus_batch::BusBatch,
+    drop_reports: drop_reports::DropReports,
     store: StoreHandle,
     setup: Arc<ShardSetup>,
     /// Executing an effect gave the shard another input, so it must be polled again.

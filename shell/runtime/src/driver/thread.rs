@@ -70,6 +70,9 @@ pub trait TenantLogins: Send + Sync {
     /// Records what they have published.
     #[doc(hidden)]
     fn published(&self, _publications: mast_core::activity::Publications) {}
+    /// Requests that the shard's new drops are stored.
+    #[doc(hidden)]
+    fn dropped(&self) {}
     /// Whether a client's user is in a password file or in the store.
     #[doc(hidden)]
     fn is_listed(&self, _identity: &mast_core::identity::Identity) -> bool {
@@ -227,6 +230,7 @@ async fn run_shard(
         peers,
         outgoing: setup.mailboxes.iter().map(|_| Vec::new()).collect(),
         bus_batch: super::bus_batch::BusBatch::default(),
+        drop_reports: super::drop_reports::DropReports::default(),
         store,
         setup: Arc::clone(&setup),
         poll_again: false,
@@ -372,6 +376,10 @@ async fn publish_task(driver: Shared, setup: Arc<ShardSetup>) {
             }
             driver.close_reset_connections();
             driver.flush_recording();
+            let drop_counts = driver.shard.drop_counts();
+            if driver.drop_reports.tick(drop_counts) {
+                driver.report_drops();
+            }
             let tenants = driver.shard.tenant_counters().map(|(n, c)| (n.to_owned(), c.clone())).collect();
             let limited = driver.shard.tenant_usage().filter(|(_, u)| u.is_limited());
             let usage = limited.map(|(n, u)| (n.to_owned(), u)).collect();
