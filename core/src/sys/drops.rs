@@ -264,9 +264,9 @@ impl TenantDrops {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DropCounts {
-    pub dropped: u64,
-    /// Messages of discarded backlogs.
-    pub discarded: u64,
+    /// Messages of backlogs that were discarded or cut at a reconnect, which is stored without waiting for a flush.
+    pub backlogs: u64,
+    pub others: u64,
 }
 
 /// One shard's drop statistics, indexed by tenant ID.
@@ -306,13 +306,17 @@ impl DropStats {
             return;
         }
         counters.drops[reason as usize] += lost.count;
-        self.counts.dropped += lost.count;
+        if reason == Drop::OfflineLimit && party.role == Role::Receiver {
+            self.counts.backlogs += lost.count;
+        } else {
+            self.counts.others += lost.count;
+        }
         self.of_mut(party.tenant).note(now.wall, reason, party, lost);
     }
 
     /// Counts messages of a discarded backlog.
     pub fn note_discarded(&mut self, now: Wall, cause: Cause, party: &Party<'_>, count: u64) {
-        self.counts.discarded += count;
+        self.counts.backlogs += count;
         self.of_mut(party.tenant).discards.note(now, cause, party, count);
     }
 
@@ -378,6 +382,7 @@ mod tests {
         assert_eq!(own.totals().0[Drop::Expired as usize], [5, 0, 0, 0]);
         assert_eq!(own.totals().0[Drop::OfflineLimit as usize], [0, 0, 0, 7]);
         assert_eq!(counters.drops[Drop::OfflineLimit as usize], 7);
+        assert_eq!(stats.counts(), super::DropCounts { backlogs: 7, others: 5 });
         assert!(stats.of(TenantId(1)).is_none());
         stats.forget(TenantId(2));
         assert!(stats.of(TenantId(2)).is_none());

@@ -24,11 +24,11 @@ fn stores_progress(effect: &Effect) -> bool {
 }
 
 impl DropReports {
-    /// Whether a report is due with these effects. A discarded backlog has no cursor to wait for.
+    /// Whether a report is due with these effects.
     #[inline]
     pub fn poll(&mut self, counts: DropCounts, effects: &[Effect]) -> bool {
-        let is_due = counts.discarded != self.reported.discarded
-            || counts.dropped != self.reported.dropped && effects.iter().any(stores_progress);
+        let is_due = counts.backlogs != self.reported.backlogs
+            || counts.others != self.reported.others && effects.iter().any(stores_progress);
         if is_due {
             *self = DropReports { reported: counts, has_waited: false };
         }
@@ -71,16 +71,16 @@ mod tests {
     }
 
     #[test]
-    fn a_drop_is_reported_once_with_the_next_cursor_and_a_discard_immediately() {
+    fn a_drop_is_reported_once_with_the_next_cursor_and_a_backlog_immediately() {
         let mut reports = DropReports::default();
         let mut counts = DropCounts::default();
         assert!(!reports.poll(counts, &commit(Space::Cursor)));
-        counts.dropped += 1;
+        counts.others += 1;
         assert!(!reports.poll(counts, &commit(Space::Session)));
         assert!(!reports.tick(counts));
         assert!(reports.poll(counts, &commit(Space::Cursor)));
         assert!(!reports.tick(counts));
-        counts.discarded += 1;
+        counts.backlogs += 1;
         assert!(reports.poll(counts, &[]));
         assert!(!reports.poll(counts, &commit(Space::Cursor)));
     }
@@ -89,7 +89,7 @@ mod tests {
     fn without_a_cursor_a_drop_is_reported_at_the_second_tick() {
         let mut reports = DropReports::default();
         let mut counts = DropCounts::default();
-        counts.dropped += 1;
+        counts.others += 1;
         assert_eq!([(); 4].map(|()| reports.tick(counts)), [false, true, false, false]);
     }
 }
