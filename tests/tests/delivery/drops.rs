@@ -1,6 +1,7 @@
 //! Drop statistics, tested over TCP and HTTP: each dropped message is reported to its own tenant with the client, topic
 //! and reason.
 
+use crate::support::{assert_contains, sh};
 use mast_tests::client::Out;
 use mast_tests::{Api, Broker, Client, Connect, Property, Version};
 use serde_json::{Value, json};
@@ -165,6 +166,7 @@ fn the_drop_list_is_sorted_paginated_and_survives_a_restart() {
     broker.restart();
     assert_eq!(drops(&api, "acme", "topic=locked/b"), after, "nothing is counted twice");
     assert_eq!(drops(&api, "globex", ""), json!({ "totals": {}, "items": [], "total": 0 }));
+    assert_contains(&sh(&broker, "mast drops -t globex --totals 2>&1"), &["no dropped messages"]);
 }
 
 #[test]

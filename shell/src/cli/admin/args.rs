@@ -470,7 +470,7 @@ pub struct DropsArgs {
     /// Sort by number of drops instead of most recent first.
     #[arg(long)]
     pub biggest: bool,
-    /// Show only the exact totals by reason.
+    /// Show only the totals by reason.
     #[arg(long, conflicts_with_all = ["reason", "client", "topic", "biggest"])]
     pub totals: bool,
 }

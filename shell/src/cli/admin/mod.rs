@@ -540,7 +540,11 @@ pub fn drops(args: DropsArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let drops = format!("{}/drops", args.scope.base(&job)?);
     if args.totals {
-        return job.show(&job.client.get(&format!("{drops}?limit=1"))?["totals"]);
+        let totals = &job.client.get(&format!("{drops}?limit=1"))?["totals"];
+        if *totals == json!({}) {
+            job.report("no dropped messages were counted");
+        }
+        return job.show(totals);
     }
     let mut query = vec![format!("order={}", if args.biggest { "biggest" } else { "newest" })];
     for (name, value) in [("reason", args.reason), ("client", args.client), ("topic", args.topic)] {
