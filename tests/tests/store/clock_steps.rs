@@ -28,8 +28,8 @@ fn start_at(offset: i64) -> Broker {
     broker
 }
 
-/// Sets the clock of a running broker, and waits until it stamps messages by it and has trimmed its log.
-fn step(broker: &Broker, offset: i64) {
+/// Sets the clock of a running broker, and waits until it stamps messages by it.
+fn set_clock_and_wait(broker: &Broker, offset: i64) {
     set_clock(broker, offset);
     let api = Api::bootstrap(broker);
     let mut client = broker.client("");
@@ -38,8 +38,14 @@ fn step(broker: &Broker, offset: i64) {
         let found = api.get("/api/v1/tenants/default/retained/message?topic=time").ok();
         (found["origin"]["time"].as_i64().expect("a time") / 1000 - real_secs() - offset).abs() < 600
     });
+}
+
+/// Like [`set_clock_and_wait`], and also waits until the broker has trimmed its log.
+fn step(broker: &Broker, offset: i64) {
+    set_clock_and_wait(broker, offset);
+    let api = Api::bootstrap(broker);
     sh(broker, "mast stream create brief brief --keep 1s");
-    client.publish("brief", "x", 1);
+    broker.client("").publish("brief", "x", 1);
     broker.until("a trim", || api.get("/api/v1/tenants/default/streams/brief").ok()["messages"] == 0);
     sh(broker, "mast stream delete brief");
 }
@@ -114,6 +120,29 @@ fn history_includes_the_messages_after_a_step_back() {
     step(&broker, -8 * DAY);
     broker.client("").publish("m/2", "later", 1);
     assert_contains(&sh(&broker, "mast history 'm/#'"), &["reading", "later"]);
+}
+
+#[test]
+fn a_rewind_right_after_a_step_back_repeats_the_later_messages() {
+    let broker = start_at(0);
+    let api = Api::bootstrap(&broker);
+    sh(&broker, "mast stream create s 'm/#'; mast group create g 'm/#'");
+    let mut member = broker.client("member");
+    member.subscribe("$share/g/m/#", 1);
+    let mut publisher = broker.client("publisher");
+    // A shard's periodic task can notice any single step in time.
+    for days in 1..=3 {
+        set_clock_and_wait(&broker, -days * DAY);
+        publisher.publish("m/1", days.to_string(), 1);
+        assert_eq!(member.message().text(), days.to_string());
+        let group = "/api/v1/tenants/default/groups/g";
+        member.ping();
+        broker.until("the acknowledgement", || api.get(group).ok()["inflight"] == 0);
+        api.post(&format!("{group}/rewind?to=earliest"), &serde_json::json!({})).ok();
+        for earlier in 1..=days {
+            assert_eq!(member.message().text(), earlier.to_string());
+        }
+    }
 }
 
 #[test]

@@ -18,6 +18,13 @@ pub(super) struct Applied {
 }
 
 impl Driver {
+    /// Precedes the result of a read, whose messages may have been stamped after a step of the clock.
+    pub(super) fn follow_clock_steps(&mut self) {
+        if self.store.timeline() != self.shard_options.timeline {
+            self.apply_shard_options();
+        }
+    }
+
     /// Follows the admin layer's settings and the cluster's format level, which never falls once all edges support it.
     pub(super) fn apply_shard_options(&mut self) {
         let settings = self.setup.mailboxes[usize::from(self.setup.shard.0)].shard_options();

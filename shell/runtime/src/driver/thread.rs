@@ -457,6 +457,7 @@ fn handle_message(driver: &mut Driver, now: Now, mail: ShardMessage) -> Option<C
         ShardMessage::Store(Event::ReadDone { op, result }) => {
             driver.page_reads.finished(op);
             driver.start_page_reads();
+            driver.follow_clock_steps();
             driver.feed_batched(now, Input::ReadDone { op, result });
         }
         ShardMessage::Peer(from, msg) => driver.feed_batched(now, Input::Peer { from, msg }),
