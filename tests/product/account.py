@@ -65,6 +65,7 @@ class Account:
         # A gap in the history counts as one drop, whatever it held.
         self.has_gaps = False
         self.counted_before = Counter()
+        self.unlisted_before = Counter()
         self.order = "topic"
         self.ordered = set()
         self.first_deliveries = set()
@@ -201,15 +202,22 @@ class Account:
         excess = (overflowed - self.overflow).total()
         return excess and f"{self.name} lacks {excess} more than its limit may drop"
 
+    def newly_unlisted(self, unlisted: Counter) -> Counter:
+        """Totals whose entries an earlier crash has lost do not explain later losses."""
+        newly = unlisted.copy()
+        newly.subtract(self.unlisted_before & unlisted)
+        return newly
+
     def uncounted(self, counted, unlisted):
         drops = counted - self.counted_before
+        unlisted = self.newly_unlisted(unlisted)
         if sum(drops[reason] + unlisted[reason] for reason in drops.keys() - DISCARDS) >= self.owed.total():
             return None
         causes = set().union(*(self.causes[message] for message in self.owed))
         return f"{self.name} lacks {self.owed.total()} ({causes}, first {next(iter(self.owed))}); drops: {dict(drops)}"
 
     def uncounted_discards(self, counted: Counter, unlisted: Counter) -> str | None:
-        drops = counted - self.counted_before + unlisted
+        drops = counted - self.counted_before + self.newly_unlisted(unlisted)
         required = Counter(frozenset(each.reasons) for each in self.discards)
         for reasons in [*required, frozenset().union(*required)]:
             count = sum(count for own, count in required.items() if own <= reasons)

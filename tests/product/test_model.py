@@ -56,6 +56,14 @@ class Discards(Case):
         with self.assertRaisesRegex(Violation, "^discarded too many"):
             self.account.check_drops(Counter(clean_start=4), are_exact=True)
 
+    def test_totals_that_a_crash_left_without_entries_explain_no_later_discard(self):
+        self.subscribe()
+        self.account.unlisted_before = Counter(clean_start=5)
+        self.publish(3)
+        self.tenant.end_session("d1")
+        self.assertTrue(self.account.uncounted_discards(Counter(), Counter(clean_start=7)))
+        self.assertFalse(self.account.uncounted_discards(Counter(), Counter(clean_start=8)))
+
     def test_an_accepted_message_is_discarded_only_if_the_backlog_showed_it(self):
         for backlog, allowed in [(3, 3), (4, 4), (9, 5)]:
             self.subscribe()

@@ -352,6 +352,7 @@ class World:
                 account.discards.clear()
                 account.counted_before = counted[name]
                 account.counted_before.pop("by the connector", None)
+                account.unlisted_before = self.unlisted.copy()
 
     def must_drain(self, name):
         """Whether nothing allows an account's messages to wait."""
