@@ -31,6 +31,8 @@ CREDITS = ["all", "all", 0, 5, 70]
 # With the longest topic and an expiry, this payload makes a packet just below the `packet_size` of the limit step.
 LARGE = 2020
 PIPELINED = 64
+# With the feature `bursts`, this many consecutive messages have one topic. A cluster stores eight of them together.
+BURST_LENGTH = 19
 NOT_AUTHORIZED = 0x87
 
 
@@ -59,7 +61,9 @@ def publish(world, by="p", count=6, qos=1, to="m/#", size=0, expires=0):
     own = world.clients[READER].connection if by == READER else None
     by = "p" if by == READER and not own else by
     connection = own or world.connect(by, edge=by == "q")
-    topics = list(itertools.islice(itertools.cycle(topic for topic in TOPICS if matches(to, topic)), count))
+    repeats = BURST_LENGTH if "bursts" in world.features else 1
+    turn = [topic for topic in TOPICS if matches(to, topic) for _ in range(repeats)]
+    topics = list(itertools.islice(itertools.cycle(turn), count))
     with world.authorizing(by, "publish", topics):
         send(connection, world.new_messages(by, topics, qos, size, bool(expires)))
     if not own:

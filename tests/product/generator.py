@@ -55,6 +55,8 @@ SLOW_FEATURES = {"wrong_clock": 0.2, "erasure_ends": 0.2}
 # Their steps are inserted into the finished script, so its other steps stay the same.
 INSERTED_FEATURES = {"copies": 0.3}
 INSERTED_STEPS = 2
+# These change how steps behave, and leave the script as it is.
+STEPLESS_FEATURES = {"bursts": 0.4}
 # CI runs the seeds before this, and reaches the slow steps with `--every-step`.
 FIRST_SLOW_SEED = 10
 # The steps that put a feature to use at the start.
@@ -173,4 +175,5 @@ def generate(seed):
         if own_draw.random() < share and seed >= FIRST_SLOW_SEED:
             features.append(feature)
             insert_steps(steps, feature, own_draw)
+    features += [name for name, share in STEPLESS_FEATURES.items() if random.Random(f"{name}-{seed}").random() < share]
     return [" ".join(["features", *features]), *steps]

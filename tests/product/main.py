@@ -10,7 +10,7 @@ from concurrent.futures import ProcessPoolExecutor, as_completed
 from pathlib import Path
 
 from deployment import PARTITIONS, Deployment
-from generator import FEATURES, INSERTED_FEATURES, SLOW_FEATURES, deal, generate, generated_steps
+from generator import FEATURES, INSERTED_FEATURES, SLOW_FEATURES, STEPLESS_FEATURES, deal, generate, generated_steps
 from scripts import Result, run, shrink
 from steps import STEPS
 
@@ -47,7 +47,7 @@ def check_routes():
 def report_pairs(pairs, path):
     """Writes how often each step applied in a run with each feature."""
     names = [name for name, step in STEPS.items() if step.weight]
-    features = [*FEATURES, *SLOW_FEATURES, *INSERTED_FEATURES]
+    features = [*FEATURES, *SLOW_FEATURES, *INSERTED_FEATURES, *STEPLESS_FEATURES]
     rows = [["step", *features], *([name, *(str(pairs[feature, name]) for feature in features)] for name in names)]
     path.write_text("".join("\t".join(row) + "\n" for row in rows))
     missed = [pair for pair in itertools.product(features, names) if not pairs[pair]]
