@@ -3,6 +3,7 @@
 //! between two saves.
 
 mod recent;
+mod schedule;
 
 pub(crate) use self::recent::RecentDropsObject;
 use super::state::{Kind, State};

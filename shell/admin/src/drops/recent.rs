@@ -1,7 +1,8 @@
 //! Stores new drops as soon as a shard reports them, so that a crash does not lose their count. A tenant's whole list is
 //! too large to write that often, so a small second record holds its totals and its newest entries.
 
-use super::{DropsObject, SavedSums, TENANTS_PER_COMMIT, commit, of_node};
+use super::schedule::{Next, Schedule};
+use super::{Changed, DropsObject, SavedSums, commit, of_node};
 use crate::Admin;
 use crate::state::{Kind, State};
 use mast_base::model::problem::Problem;
@@ -10,15 +11,12 @@ use mast_nats::cluster_record::RECENT_DROPS;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The limit on the size of a record's entries in JSON.
 const MAX_ENTRY_BYTES: usize = 2048;
-/// On average, a node writes at most one commit and one record in these times.
-const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
-const RECORD_INTERVAL: Duration = Duration::from_millis(100);
-/// How far the writes may be ahead of that average.
-const BURST: Duration = Duration::from_secs(5);
+/// While counts wait for their round, reports cause at most one request to the shards in this time.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// A node's totals for a tenant, and the newest entries that differ from its stored [`DropsObject`].
@@ -84,35 +82,40 @@ pub(super) fn stored(state: &State, tenant: Option<&str>) -> impl Iterator<Item 
     all.into_values()
 }
 
-/// Limits the average rate of writes, without delaying the first ones after a quiet time.
-struct Pace {
-    /// When the writes so far would have ended at the average rate.
-    busy_until: Instant,
-}
-
-impl Pace {
-    /// Charges a commit, and returns the pause before the next one.
-    fn charge(&mut self, now: Instant, records: u32) -> Duration {
-        self.busy_until = self.busy_until.max(now) + COMMIT_INTERVAL.max(RECORD_INTERVAL * records);
-        (self.busy_until - now).saturating_sub(BURST)
+async fn save(admin: &Admin, tenants: &[Changed]) -> Result<(), Problem> {
+    let mut objects = Vec::new();
+    for tenant in tenants {
+        let current = of_node(admin, &tenant.name, tenant.id).await?;
+        let state = admin.state();
+        let stored = state.drops.get(&current.name()).map(|stored| &stored.value);
+        objects.push((tenant.id, RecentDropsObject::new(current, stored)));
     }
+    // `Admin::change` would first wait for the other edges' changes, while the cursor that passes the drops is stored.
+    let _change_lock = admin.lock_changes().await;
+    commit(admin, objects).await
 }
 
-async fn save(admin: &Admin, saved: &SavedSums, pace: &mut Pace) -> Result<(), Problem> {
-    for part in saved.changed(admin).await?.chunks(TENANTS_PER_COMMIT) {
-        let mut objects = Vec::new();
-        for tenant in part {
-            let current = of_node(admin, &tenant.name, tenant.id).await?;
-            let state = admin.state();
-            let stored = state.drops.get(&current.name()).map(|stored| &stored.value);
-            objects.push((tenant.id, RecentDropsObject::new(current, stored)));
+/// Stores the counts that are due, and waits until more may be.
+async fn save_due(admin: &Admin, saved: &SavedSums, schedule: &mut Schedule) -> Result<(), Problem> {
+    let mut changed = saved.changed(admin).await?;
+    match schedule.next(Instant::now(), changed.iter().map(|tenant| tenant.id)) {
+        Next::Write(tenants) => {
+            let is_complete = tenants.len() == changed.len();
+            changed.retain(|tenant| tenants.contains(&tenant.id));
+            save(admin, &changed).await?;
+            saved.record(&changed);
+            if is_complete {
+                admin.drops.reported.notified().await;
+            }
         }
-        // `Admin::change` would first wait for the other edges' changes, while the cursor that passes the drops is stored.
-        let change_lock = admin.lock_changes().await;
-        commit(admin, objects).await?;
-        drop(change_lock);
-        saved.record(part);
-        sleep(pace.charge(Instant::now(), part.len() as u32)).await;
+        Next::Wait(pause) => {
+            let reported = async {
+                sleep(POLL_INTERVAL).await;
+                admin.drops.reported.notified().await;
+            };
+            timeout(pause, reported).await.unwrap_or_default();
+        }
+        Next::Idle => admin.drops.reported.notified().await,
     }
     Ok(())
 }
@@ -120,16 +123,14 @@ async fn save(admin: &Admin, saved: &SavedSums, pace: &mut Pace) -> Result<(), P
 /// Never returns.
 pub(super) async fn save_when_reported(admin: &Admin) {
     let saved = SavedSums::default();
-    let mut pace = Pace { busy_until: Instant::now() };
+    let mut schedule = Schedule::new(Instant::now());
+    // The first pass finds the drops of the startup, which no shard could report.
     loop {
-        // The first pass finds the drops of the startup, which no shard could report.
-        if admin.require_format_level(RECENT_DROPS, "").is_ok()
-            && save(admin, &saved, &mut pace).await.is_err()
-        {
+        if admin.require_format_level(RECENT_DROPS, "").is_err() {
+            admin.drops.reported.notified().await;
+        } else if save_due(admin, &saved, &mut schedule).await.is_err() {
             // The periodic save logs the failure if it persists.
             sleep(RETRY_PAUSE).await;
-        } else {
-            admin.drops.reported.notified().await;
         }
     }
 }
@@ -169,18 +170,5 @@ mod tests {
         assert_eq!(recent.0.totals["expired"], 7000);
         let size = mast_base::model::records::encode(&recent).expect("a record").len();
         assert!(size < MAX_ENTRY_BYTES + 256, "{size}");
-    }
-
-    #[test]
-    fn writes_are_paced_only_after_a_burst() {
-        let mut now = Instant::now();
-        let mut pace = Pace { busy_until: now };
-        for _ in 0..10 {
-            assert_eq!(pace.charge(now, 1), Duration::ZERO);
-        }
-        assert_eq!(pace.charge(now, 1), COMMIT_INTERVAL);
-        now += COMMIT_INTERVAL;
-        assert_eq!(pace.charge(now, 32), RECORD_INTERVAL * 32);
-        assert_eq!(pace.charge(now + BURST * 2, 1), Duration::ZERO);
     }
 }
