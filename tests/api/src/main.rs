@@ -10,3 +10,4 @@ include!("../releases/e80f533.rs");
 include!("../releases/97677fd.rs");
 include!("../releases/f6ab1fa.rs");
 include!("../releases/59235fa.rs");
+include!("../releases/9896c92.rs");
