@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, Limited};
 use mast_admin::request_pools::RequestPools;
 use mast_base::model::problem::Problem;
 use mast_base::shares::Charge;
-use mast_obs::http_slots::Slot;
+use mast_obs::http_slots::{Slot, Stay};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +27,8 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 const MIN_CHARGED_RESPONSE: u64 = 64 << 10;
 /// The ends of the routes that return whole payloads.
 const PAYLOAD_ROUTES: [&str; 2] = ["{tenant}/history", "/retained/message"];
+/// The end of the route that waits for a device's reply.
+const WAITING_ROUTE: &str = "{tenant}/request";
 /// No tenant can have this name.
 const GLOBAL_ACCOUNT: &str = "_global";
 
@@ -49,11 +51,26 @@ pub(super) async fn charge(State(handle): State<AdminHandle>, mut request: Reque
     if let Some(charges) = &charges {
         request.extensions_mut().insert(Arc::clone(charges));
     }
-    if let Some(slot) = request.extensions().get::<Slot>() {
-        slot.protect();
+    if let Err(problem) = protect(&request) {
+        return refuse(problem, request.into_body()).await;
     }
     let response = run_charged(&admin.request_pools, tenant.as_deref(), request, next).await;
     response.unwrap_or_else(|problem| ([("retry-after", "1")], problem).into_response())
+}
+
+/// A request whose connection could be closed must not start, because its caller would not learn what it did.
+fn protect(request: &Request) -> Result<(), Problem> {
+    let Some(slot) = request.extensions().get::<Slot>() else { return Ok(()) };
+    let route = request.extensions().get().map_or("", MatchedPath::as_str);
+    let stay = if route.ends_with(WAITING_ROUTE) { Stay::Long } else { Stay::Brief };
+    slot.protect(stay).map_err(|_| {
+        Problem::new(
+            429,
+            "throttled",
+            "too many requests are in progress, so this one was not started",
+            "repeat it later, send fewer at once, or raise limits.max_admin_connections",
+        )
+    })
 }
 
 /// Builds a response with `bytes` of messages. A large one would hold up the thread that also accepts connections. The

@@ -1,6 +1,6 @@
 //! The HTTP server of the admin endpoint. It limits the number of connections, and the time for a request's headers, an
 //! idle connection and a response. When it is full, a new connection replaces one that has no authenticated request in
-//! progress, so holding connections open cannot block a health check.
+//! progress, so holding connections open cannot block a health check. The replaced one may still finish a request.
 
 use std::{
     io,
@@ -205,9 +205,14 @@ impl Service<Request<Incoming>> for TimedRouter {
                 Some(body) => streaming.lock().unwrap_or_else(PoisonError::into_inner).clone_from(body),
                 None => slot.end_request(),
             }
-            response.unwrap_or_else(|_| {
-                let close = [(CONNECTION, "close")];
-                Ok((StatusCode::REQUEST_TIMEOUT, close, "the request timed out\n").into_response())
+            let close = [(CONNECTION, "close")];
+            Ok(match response {
+                // An upgrade takes the connection out of this server.
+                Ok(Ok(response)) if slot.is_leaving() && !response.status().is_informational() => {
+                    (close, response).into_response()
+                }
+                Ok(Ok(response)) => response,
+                Err(_) => (StatusCode::REQUEST_TIMEOUT, close, "the request timed out\n").into_response(),
             })
         })
     }

@@ -1,4 +1,6 @@
 //! The open connections of the admin endpoint, and which of them gives way to a new one.
+//!
+//! A connection that gives way is *leaving*: it may still finish one request, so that a burst of clients gets responses.
 
 use mast_base::sync::lock;
 use mast_base::task;
@@ -6,10 +8,18 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-/// One of this many connections can never be protected, so that a new connection always finds one to replace.
+/// Requests that wait for a device leave one of this many connections to other requests.
 const PARTS: usize = 8;
+/// The most protected requests, as a multiple of the capacity.
+const PROTECTED_FACTOR: usize = 2;
+/// The most leaving connections without protection, as a multiple of the capacity. Further ones are closed at once.
+const LEAVING_FACTOR: usize = 4;
+/// How long a leaving connection may take to send a request, or to read its response.
+const GRACE: Duration = Duration::from_secs(1);
 
 /// A bounded set of connections. Any of them can be closed to make room, unless its current request protects it.
 pub(super) struct Slots {
@@ -19,19 +29,39 @@ pub(super) struct Slots {
 
 #[derive(Default)]
 struct State {
-    /// Increases with every connection and request.
+    /// Increases with every connection, request and response.
     sequence: u64,
     open: BTreeMap<u64, Connection>,
-    protected: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Activity {
+    Idle,
+    Request,
+    ProtectedRequest,
 }
 
 struct Connection {
     source: IpAddr,
-    /// The sequence number of its latest request, or else of its opening.
+    /// The sequence number of its latest request or response, or else of its opening.
     last_used: u64,
-    is_protected: bool,
+    activity: Activity,
+    is_leaving: bool,
+    must_leave: Arc<Notify>,
     task: AbortHandle,
 }
+
+/// How long a request keeps its connection.
+#[derive(Clone, Copy, Debug)]
+pub enum Stay {
+    Brief,
+    /// It waits for a device.
+    Long,
+}
+
+/// Too many requests are in progress.
+#[derive(Debug)]
+pub struct Full;
 
 /// A connection's place. Each request carries it as an extension.
 #[derive(Clone)]
@@ -48,76 +78,146 @@ impl Slots {
         Arc::new(Slots { capacity, state: Mutex::default() })
     }
 
-    /// Spawns the task of a new connection. Returns whether another connection was closed to make room.
+    /// Spawns the task of a new connection. Returns whether another connection has to leave to make room.
     pub fn admit<F>(self: &Arc<Slots>, source: IpAddr, serve: impl FnOnce(Slot) -> F) -> bool
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let mut state = lock(&self.state);
-        let victim = (state.open.len() >= self.capacity).then(|| state.victim()).flatten();
-        let evicted = victim.and_then(|number| state.open.remove(&number));
+        let mut has_replaced = false;
+        while state.count(|connection| !connection.is_leaving) >= self.capacity && state.dismiss_one() {
+            has_replaced = true;
+        }
+        let is_evictable = |connection: &Connection| connection.is_leaving && !connection.is_protected();
+        let mut evicted = Vec::new();
+        while state.count(is_evictable) > LEAVING_FACTOR * self.capacity {
+            evicted.extend(state.victim(is_evictable).and_then(|number| state.open.remove(&number)));
+        }
         state.sequence += 1;
         let number = state.sequence;
         let slot = Slot { slots: Arc::clone(self), number };
         let serving = serve(slot.clone());
+        let must_leave = Arc::new(Notify::new());
+        let notice = Arc::clone(&must_leave);
         // The guard is created inside the task: a stopping runtime drops the future at once, while the lock is held.
         let task = task::spawn(async move {
-            let _free = FreeOnDrop(slot);
-            serving.await;
+            let free = FreeOnDrop(slot);
+            let left = async {
+                notice.notified().await;
+                free.0.until_quiet().await;
+            };
+            tokio::select! { biased; () = serving => {}, () = left => {} }
         });
-        let connection =
-            Connection { source, last_used: number, is_protected: false, task: task.abort_handle() };
+        let connection = Connection {
+            source,
+            last_used: number,
+            activity: Activity::Idle,
+            is_leaving: false,
+            must_leave,
+            task: task.abort_handle(),
+        };
         state.open.insert(number, connection);
         drop(state);
-        evicted.map(|connection| connection.task.abort()).is_some()
+        for connection in evicted {
+            connection.task.abort();
+        }
+        has_replaced
+    }
+}
+
+impl Connection {
+    fn is_protected(&self) -> bool {
+        self.activity == Activity::ProtectedRequest
     }
 }
 
 impl State {
-    /// The least recently used connection of the address that has the most, among those without protection.
-    fn victim(&self) -> Option<u64> {
-        let unprotected = || self.open.iter().filter(|(_, connection)| !connection.is_protected);
+    fn count(&self, matches: impl Fn(&Connection) -> bool) -> usize {
+        self.open.values().filter(|connection| matches(connection)).count()
+    }
+
+    /// The least recently used candidate of the address that has the most.
+    fn victim(&self, is_candidate: impl Fn(&Connection) -> bool) -> Option<u64> {
+        let candidates = || self.open.iter().filter(|(_, connection)| is_candidate(connection));
         let mut counts = BTreeMap::<IpAddr, usize>::new();
-        unprotected().for_each(|(_, connection)| *counts.entry(connection.source).or_default() += 1);
-        unprotected()
+        candidates().for_each(|(_, connection)| *counts.entry(connection.source).or_default() += 1);
+        candidates()
             .max_by_key(|(_, connection)| (counts.get(&connection.source), Reverse(connection.last_used)))
             .map(|(number, _)| *number)
     }
 
-    fn set_protected(&mut self, number: u64, is_protected: bool) {
+    /// Makes a connection without protection leave. Returns false if there is none.
+    fn dismiss_one(&mut self) -> bool {
+        let victim = self.victim(|connection| !connection.is_leaving && !connection.is_protected());
+        let Some(connection) = victim.and_then(|number| self.open.get_mut(&number)) else { return false };
+        connection.is_leaving = true;
+        connection.must_leave.notify_one();
+        true
+    }
+
+    fn set_activity(&mut self, number: u64, activity: Activity) {
+        self.sequence += 1;
         if let Some(connection) = self.open.get_mut(&number) {
-            let was_protected = std::mem::replace(&mut connection.is_protected, is_protected);
-            self.protected = self.protected + usize::from(is_protected) - usize::from(was_protected);
+            connection.last_used = self.sequence;
+            connection.activity = activity;
         }
     }
 }
 
 impl Slot {
-    /// Keeps the connection open until its request is answered, unless too many others are protected.
-    pub fn protect(&self) {
-        let (capacity, mut state) = (self.slots.capacity, lock(&self.slots.state));
-        if state.protected < capacity - capacity.div_ceil(PARTS) {
-            state.set_protected(self.number, true);
+    /// Keeps the connection open until its request is answered.
+    ///
+    /// # Errors
+    /// Too many others are protected. Refuse the request before it has any effect.
+    pub fn protect(&self, stay: Stay) -> Result<(), Full> {
+        let capacity = self.slots.capacity;
+        let limit = match stay {
+            Stay::Brief => PROTECTED_FACTOR * capacity,
+            Stay::Long => capacity - capacity.div_ceil(PARTS),
+        };
+        let mut state = lock(&self.slots.state);
+        if state.count(Connection::is_protected) >= limit {
+            return Err(Full);
         }
+        state.set_activity(self.number, Activity::ProtectedRequest);
+        Ok(())
     }
 
     pub(super) fn start_request(&self) {
-        let mut state = lock(&self.slots.state);
-        state.sequence += 1;
-        let sequence = state.sequence;
-        state.open.entry(self.number).and_modify(|connection| connection.last_used = sequence);
+        lock(&self.slots.state).set_activity(self.number, Activity::Request);
     }
 
     pub(super) fn end_request(&self) {
-        lock(&self.slots.state).set_protected(self.number, false);
+        lock(&self.slots.state).set_activity(self.number, Activity::Idle);
+    }
+
+    /// Whether the current response is the connection's last.
+    pub(super) fn is_leaving(&self) -> bool {
+        lock(&self.slots.state).open.get(&self.number).is_none_or(|connection| connection.is_leaving)
+    }
+
+    /// The sequence number since which the connection has had no request. `None` during a request.
+    fn idle_since(&self) -> Option<u64> {
+        let state = lock(&self.slots.state);
+        let connection = state.open.get(&self.number)?;
+        (connection.activity == Activity::Idle).then_some(connection.last_used)
+    }
+
+    /// Waits until the connection has had no request for the grace period.
+    async fn until_quiet(&self) {
+        loop {
+            let before = self.idle_since();
+            tokio::time::sleep(GRACE).await;
+            if before.is_some() && before == self.idle_since() {
+                return;
+            }
+        }
     }
 }
 
 impl Drop for FreeOnDrop {
     fn drop(&mut self) {
-        let mut state = lock(&self.0.slots.state);
-        state.set_protected(self.0.number, false);
-        state.open.remove(&self.0.number);
+        lock(&self.0.slots.state).open.remove(&self.0.number);
     }
 }
 
@@ -142,18 +242,25 @@ mod tests {
     async fn a_flood_from_one_address_replaces_only_its_own_connections() {
         let slots = Slots::new(4);
         let other = open(&slots, 1);
-        let flood = Vec::from_iter((0..20).map(|_| open(&slots, 2)));
-        assert!(is_open(&other));
-        assert_eq!(flood.iter().position(is_open), Some(17));
+        let flood = Vec::from_iter((0..40).map(|_| open(&slots, 2)));
+        assert!(!other.is_leaving());
+        assert_eq!(flood.iter().position(|slot| !slot.is_leaving()), Some(37));
+        assert_eq!(flood.iter().position(is_open), Some(21));
     }
 
     #[tokio::test]
-    async fn protected_connections_stay_but_never_fill_the_server() {
+    async fn long_requests_are_refused_first_and_no_protected_one_is_closed() {
         let slots = Slots::new(4);
-        let held = Vec::from_iter((0..10).map(|_| open(&slots, 1)).inspect(Slot::protect));
-        assert_eq!(Vec::from_iter((0..10).filter(|n| is_open(&held[*n]))), [0, 1, 2, 9]);
-        held[1].end_request();
+        let protected = |stay| {
+            let all = (0..100).map(|_| open(&slots, 1));
+            Vec::from_iter(all.filter(|slot| slot.protect(stay).is_ok()))
+        };
+        let long = protected(Stay::Long);
+        let brief = protected(Stay::Brief);
+        assert_eq!((long.len(), brief.len()), (3, 5));
+        assert!(long.iter().chain(&brief).all(|slot| !slot.is_leaving()));
+        long[1].end_request();
         open(&slots, 1);
-        assert!(!is_open(&held[1]) && is_open(&held[9]));
+        assert!(long[1].is_leaving());
     }
 }

@@ -5,6 +5,9 @@ use mast_tests::client::Out;
 use mast_tests::cluster::Cluster;
 use mast_tests::{Api, Broker, Connect, Property};
 use serde_json::json;
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 
 const REQUEST: &str = "/api/v1/tenants/default/request";
 
@@ -30,6 +33,41 @@ fn concurrent_requests_each_get_their_own_reply_from_another_edge() {
             device.publish_out(&Out { topic, payload: &command.payload, qos, props, ..Out::default() });
         }
     });
+}
+
+#[test]
+fn concurrent_requests_to_a_silent_device_are_all_answered_and_refused_ones_are_not_published() {
+    const REQUESTS: usize = 250;
+    let broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    let mut device = broker.client("device");
+    device.subscribe("cmd", 0);
+    // All are open before the first sends its request, as with TLS or a slow link.
+    let mut streams = Vec::from_iter((0..REQUESTS).map(|_| TcpStream::connect(broker.admin()).unwrap()));
+    for (number, stream) in streams.iter_mut().enumerate() {
+        let body = json!({ "topic": "cmd", "payload": number.to_string() }).to_string();
+        let request = format!(
+            "POST {REQUEST}?timeout=5 HTTP/1.1\r\nHost: test\r\nConnection: close\r\nAuthorization: Bearer {}\r\n\
+             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+            api.token(),
+            body.len()
+        );
+        stream.write_all(request.as_bytes()).unwrap_or_default();
+    }
+    let mut started = BTreeSet::new();
+    for (number, mut stream) in streams.into_iter().enumerate() {
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap_or_default();
+        if response.starts_with("HTTP/1.1 424") {
+            started.insert(number.to_string().into_bytes());
+        } else {
+            assert_contains(&response, &["HTTP/1.1 429", "retry-after", "limits.max_admin_connections"]);
+        }
+    }
+    assert!((1..REQUESTS).contains(&started.len()));
+    let published = device.messages(started.len()).into_iter().map(|message| message.payload.to_vec());
+    assert_eq!(BTreeSet::from_iter(published), started);
+    device.assert_quiet();
 }
 
 #[test]
