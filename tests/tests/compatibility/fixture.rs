@@ -22,6 +22,8 @@ pub enum Release {
     V0_1_2,
     /// Added erasures, rotations, revocations, suspensions, side queues, HTTP authorization, Sparkplug and level 5.
     V0_1_3,
+    /// Added delayed wills, local connectors, rewinds, drop counts, foreign password hashes, bursts and level 6.
+    V0_1_4,
 }
 
 impl Release {
@@ -31,6 +33,7 @@ impl Release {
             Release::V0_1_1 => "97677fd",
             Release::V0_1_2 => "f6ab1fa",
             Release::V0_1_3 => "59235fa",
+            Release::V0_1_4 => "9896c92e",
         }
     }
 }

@@ -7,3 +7,4 @@ mod fixture;
 mod format_levels;
 mod migration;
 mod releases;
+mod restored_rewind;

@@ -18,6 +18,11 @@ fn check_data_and_names(release: Release, kind: Kind) {
             contents::check_alarm_history(&fixture, tenant);
         }
     }
+    if release >= Release::V0_1_4 {
+        contents::check_drops(&fixture);
+        // This gives `mast_unrouted_total` its first sample.
+        contents::publish_marker(&fixture, contents::UMBRELLA, "unrouted");
+    }
 
     let released = std::fs::read_to_string(path(release, kind, "txt")).expect("the list");
     let mut missing: BTreeSet<&str> = released.lines().collect();
@@ -148,5 +153,36 @@ fn recordings_of_0_1_3_are_read_to_the_end() {
 #[test]
 fn a_node_finishes_an_erasure_that_0_1_3_began() {
     let fixture = Fixture::unpack(Release::V0_1_3, Kind::Single);
+    contents::check_erasure_finishes(fixture);
+}
+
+#[test]
+fn a_node_of_0_1_4_keeps_its_data_and_names() {
+    check_data_and_names(Release::V0_1_4, Kind::Single);
+}
+
+#[test]
+fn cluster_of_0_1_4_keeps_its_data_and_names() {
+    check_data_and_names(Release::V0_1_4, Kind::Cluster);
+}
+
+#[test]
+fn a_node_backup_of_0_1_4_restores_completely() {
+    contents::check(&Fixture::restore(Release::V0_1_4, Kind::Single));
+}
+
+#[test]
+fn a_cluster_backup_of_0_1_4_restores_completely() {
+    contents::check(&Fixture::restore(Release::V0_1_4, Kind::Cluster));
+}
+
+#[test]
+fn recordings_of_0_1_4_are_read_to_the_end() {
+    check_recordings(Release::V0_1_4);
+}
+
+#[test]
+fn a_node_finishes_an_erasure_that_0_1_4_began() {
+    let fixture = Fixture::unpack(Release::V0_1_4, Kind::Single);
     contents::check_erasure_finishes(fixture);
 }

@@ -1,6 +1,6 @@
-//! Rules, bans, limits, password rotations, console accounts and tenants' own identity.
+//! Rules, bans, limits, password hashes and rotations, console accounts and tenants' own identity.
 
-use super::{connect, get};
+use super::{UMBRELLA, connect, get};
 use crate::compatibility::fixture::{Fixture, TLS_PORT};
 use crate::support::{Browser, assert_contains, jwt, login};
 use mast_tests::broker::DEADLINE;
@@ -129,4 +129,27 @@ pub fn check_http_authorization(fixture: &Fixture) {
     assert_eq!(client.subscribe("unknown", 1), 1);
     assert_eq!(client.subscribe("open", 1), 1);
     assert_eq!(service.seen().len(), 4);
+}
+
+pub fn check_foreign_hashes(fixture: &Fixture) {
+    for scheme in ["sha256", "sha512", "django", "go-auth", "phc"] {
+        let user = format!("{UMBRELLA}-{scheme}");
+        assert_eq!(login(&fixture.broker, &user, "secret"), 0, "{user}");
+        assert_eq!(login(&fixture.broker, &user, "wrong"), 0x86, "{user}");
+    }
+}
+
+/// The issuer's tokens work only with the client ID in their claim `device`.
+pub fn check_token_binding(fixture: &Fixture) {
+    let claims = json!({ "iss": "https://umbrella.test", "device": "phone" });
+    let token = jwt(b"umbrella-0123456789abcdef0123456789abcdef", &claims);
+    Connect::v5("phone").login("ann", &token).open(&fixture.broker).disconnect();
+    Connect::v5("tablet").login("ann", &token).expect_refusal(&fixture.broker, 0x85);
+}
+
+/// The tenant has an issuer, so the takeover needs the stored flag that the owner was a password user.
+pub fn check_session_of_deleted_user(fixture: &Fixture) {
+    let mut successor = connect(UMBRELLA, "inherited").open(&fixture.broker);
+    assert!(successor.connack().session_present());
+    assert_eq!(successor.message().text(), "queued");
 }

@@ -1,12 +1,13 @@
-//! Connectors' backlogs, dead letters, side queues and past alarms.
+//! Connectors' settings, backlogs, dead letters, side queues, copies and past alarms.
 
-use super::get;
 use super::messages::publish_marker;
+use super::{UMBRELLA, connect, get};
 use crate::compatibility::fixture::Fixture;
 use crate::support::assert_contains;
-use mast_tests::Api;
+use mast_tests::client::qos;
 use mast_tests::http::{Response, Server};
-use serde_json::Value;
+use mast_tests::{Api, SubOptions};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Points a connector at a new webhook target, and applies further `settings`.
@@ -104,4 +105,28 @@ pub fn check_alarm_history(fixture: &Fixture, tenant: &str) {
         .filter_map(|alarm| alarm["since"].as_u64())
         .min();
     fixture.assert_original_time(first_raised.expect("an alarm"));
+}
+
+pub fn check_target_settings(fixture: &Fixture) {
+    let kafka = get(fixture, UMBRELLA, "connectors/kafka");
+    assert_eq!(kafka["settings"]["compression"], "snappy");
+    assert_eq!(kafka["settings"]["tombstones"], true);
+    assert_eq!(kafka["settings"]["oauth_token_url"], "http://127.0.0.1:9/token");
+    assert_eq!(kafka["settings"]["oauth_client_id"], "mast");
+    assert_eq!(get(fixture, UMBRELLA, "connectors/table")["settings"]["upsert"], json!(["sensor"]));
+    assert_eq!(get(fixture, UMBRELLA, "connectors/chat")["settings"]["format"], "slack");
+}
+
+/// No Local skips the client's original, but not the copy, whose origin has the same client ID and a count of copies.
+pub fn check_copy(fixture: &Fixture) {
+    let mut switch = connect(UMBRELLA, "switch").open(&fixture.broker);
+    let no_local = SubOptions { no_local: true, ..SubOptions::new(qos(1)) };
+    assert_eq!(switch.subscribe_opt("$since/earliest/lamps/#", no_local), 1);
+    let copy = switch.message();
+    assert_eq!(copy.topic, "lamps/new/7");
+    assert_eq!(copy.text(), "on");
+
+    publish_marker(fixture, UMBRELLA, "lamps/old/8");
+    assert_eq!(switch.message().topic, "lamps/old/8");
+    assert_eq!(switch.message().topic, "lamps/new/8");
 }

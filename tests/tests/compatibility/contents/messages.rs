@@ -1,6 +1,6 @@
-//! Sessions, retained messages, streams, declared groups, presence and Sparkplug certificates.
+//! Sessions, retained messages, streams, declared groups, drop counts, presence and Sparkplug certificates.
 
-use super::{connect, get};
+use super::{UMBRELLA, connect, get};
 use crate::compatibility::fixture::{Fixture, Kind};
 use mast_tests::{Api, Client, Property};
 use serde_json::Value;
@@ -144,4 +144,38 @@ pub fn check_sparkplug(fixture: &Fixture, tenant: &str) {
     assert_eq!(reader.message().text(), format!("{tenant} birth 2"));
     publish_marker(fixture, tenant, "spBv1.0/plant/NBIRTH/lathe");
     assert_eq!(reader.message().topic, "$sparkplug/certificates/spBv1.0/plant/NBIRTH/lathe");
+}
+
+/// A cluster has the first round in an offline queue, and the second as bursts in its log. The second follows two erasures,
+/// so its origins have an optional field.
+pub fn check_bursts(fixture: &Fixture) {
+    let mut sampler = Reader::open(fixture, "acme", "sampler");
+    for round in [1, 2] {
+        for n in 1..=40 {
+            sampler.expect_stored("samples", &format!("sample {round}.{n}"));
+        }
+    }
+    publish_marker(fixture, "acme", "samples");
+    assert_eq!(sampler.client.message().text(), "new");
+}
+
+/// Both groups were rewound to entry 2, and `repeating` has consumed that entry again.
+pub fn check_rewinds(fixture: &Fixture) {
+    publish_marker(fixture, UMBRELLA, "ledger/7");
+    for (group, backlog) in [("rewound", 2..=4), ("repeating", 3..=4)] {
+        let mut member = Reader::open(fixture, UMBRELLA, group);
+        assert_eq!(member.client.subscribe(&format!("$share/{group}/ledger/#"), 1), 1);
+        for n in backlog {
+            member.expect_stored("ledger/7", &format!("entry {n}"));
+        }
+        assert_eq!(member.client.message().text(), "new");
+    }
+}
+
+/// Expects the backlog of a deleted session, counted once. Backups omit drop statistics.
+pub fn check_drops(fixture: &Fixture) {
+    let drops = get(fixture, UMBRELLA, "drops?reason=session_deleted");
+    assert_eq!(drops["totals"]["session_deleted"], 3);
+    assert_eq!(drops["items"][0]["client"], "retired");
+    assert_eq!(drops["items"][0]["count"], 3);
 }

@@ -2,6 +2,7 @@
 
 mod access;
 mod connectors;
+mod delays;
 mod erasures;
 mod messages;
 
@@ -11,10 +12,24 @@ use serde_json::Value;
 
 pub use connectors::check_alarm_history;
 pub use erasures::check_erasure_finishes;
-pub use messages::check_stream_position;
+pub use messages::{check_drops, check_stream_position, publish_marker};
+
+/// The tenant with most of the data that 0.1.4 added.
+pub const UMBRELLA: &str = "umbrella";
 
 /// Checks all data of the fixture's release. This consumes the backlogs.
 pub fn check(fixture: &Fixture) {
+    if fixture.release >= Release::V0_1_4 {
+        access::check_foreign_hashes(fixture);
+        access::check_token_binding(fixture);
+        access::check_session_of_deleted_user(fixture);
+        connectors::check_target_settings(fixture);
+        connectors::check_copy(fixture);
+        delays::check_wills(fixture);
+        delays::check_copies(fixture);
+        messages::check_bursts(fixture);
+        messages::check_rewinds(fixture);
+    }
     if fixture.release >= Release::V0_1_3 {
         erasures::check_erasures(fixture);
         access::check_http_authorization(fixture);
