@@ -38,7 +38,8 @@ elif [[ " $* " == *" --"* ]]; then
   exit 2
 fi
 
-export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
+# Incremental state speeds up only a later build, and CI has none.
+[[ -z "${CI:-}" ]] || export CARGO_INCREMENTAL=0
 target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
 
 echo "building the tests, and installing what they need"
