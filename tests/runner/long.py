@@ -35,7 +35,7 @@ PATTERNS = (
     r"broker::cluster::interest::an_edge_with_5000",
     r"broker::cluster::store::.*with_32_shards",
     r"broker::cluster_store::contract::three_servers::",
-    r"newest_nats::.*damage_to_any_one_file",
+    r"(oldest|newest)_nats::.*damage_to_any_one_file",
     r"product::.*::also_in_a_cluster",
     r"two_edges::broker::mqtt::(?!conformance_(publish|session|subscribe))",
     # These wait for minutes: for nats-server's compaction, and for the history's tolerance of clocks.

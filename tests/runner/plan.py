@@ -26,8 +26,10 @@ CPU_BOUND_MODULES = (
 )
 # These start several servers, and take two slots.
 CLUSTER_MODULES = ("broker::cluster::", "broker::cluster_store::", "broker::connectors::kafka::")
-# These also run with the newest nats-server, because they read its files, its errors or its monitoring data.
-NEWEST_NATS_TESTS = (
+# The name prefix of each pass with another nats-server, and that server's directory in real-clients.
+NATS_PASSES = {"oldest_nats": "nats-oldest", "newest_nats": "nats-newest"}
+# These passes run the tests that read the server's files, its errors or its monitoring data.
+NATS_VERSION_TESTS = (
     "broker::cluster::damage::a_truncated_replica",
     "broker::cluster::damage::damage_to_any_one_file",
     "broker::cluster::roles::the_example_cores",
@@ -38,7 +40,7 @@ NEWEST_NATS_TESTS = (
 SHARED_MODULES = (
     "broker::cluster_store::contract::one_server::",
     "broker::cluster_store::contract::three_servers::",
-    "newest_nats::broker::cluster_store::contract::one_server::",
+    *(f"{prefix}::broker::cluster_store::contract::one_server::" for prefix in NATS_PASSES),
 )
 SHARED_THREADS = 3
 # Parts of names, from the longest kind of job to the shortest.
@@ -123,7 +125,7 @@ def single_pass(tests: list[Test], target: Path) -> list[Job]:
         Job("doc_tests", doc_tests, ROOT, slots=0),
         *product_tests(),
         *(test.job() for test in tests),
-        *newest_nats_tests(tests, target),
+        *nats_version_tests(tests, target),
     ]
 
 
@@ -135,10 +137,15 @@ def browser_tests() -> list[Job]:
     return jobs
 
 
-def newest_nats_tests(tests: list[Test], target: Path) -> list[Job]:
-    server = {"MAST_NATS_SERVER": str(target / "real-clients/nats-newest/bin/nats-server")}
-    jobs = select([test.job() for test in tests], list(NEWEST_NATS_TESTS))
-    return [replace(job, name=f"newest_nats::{job.name}", environment=job.environment | server) for job in jobs]
+def nats_version_tests(tests: list[Test], target: Path) -> list[Job]:
+    originals = select([test.job() for test in tests], list(NATS_VERSION_TESTS))
+    jobs = []
+    for prefix, directory in NATS_PASSES.items():
+        if prefix == "newest_nats" and not os.environ.get("MAST_NATS_NEWEST"):
+            continue
+        server = {"MAST_NATS_SERVER": str(target / "real-clients" / directory / "bin/nats-server")}
+        jobs += [replace(job, name=f"{prefix}::{job.name}", environment=job.environment | server) for job in originals]
+    return jobs
 
 
 def product_tests() -> list[Job]:

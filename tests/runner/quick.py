@@ -11,6 +11,7 @@ PARTLY_QUICK = (
     "browser_tests",
     "keycloak_tests",
     "doc_tests",
+    "oldest_nats::",
     "newest_nats::",
 )
 QUICK = (
