@@ -1,5 +1,5 @@
-//! Tests the process life cycle around an engine: start, reload and drain. Signals reach the whole process, so this
-//! test has its own binary.
+//! Tests the process life cycle around an engine: start, reload and drain. Signals reach the whole process, so no
+//! other test of this binary may run a broker in its own process.
 
 use std::{
     collections::BTreeMap,

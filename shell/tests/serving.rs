@@ -1,7 +1,5 @@
 //! Black-box tests of a running broker: accepting clients, limits, reload and shutdown.
 
-mod support;
-
 use std::io::Write;
 
 use mast_core::{
@@ -9,7 +7,8 @@ use mast_core::{
     message::QoS,
 };
 use rustix::process::Signal;
-use support::{Broker, ConnectOptions, run, text};
+
+use crate::support::{Broker, ConnectOptions, run, text};
 
 fn dir() -> tempfile::TempDir {
     tempfile::tempdir().expect("temporary directory")

@@ -1,10 +1,8 @@
 //! Black-box tests of `mast doctor` and `mast bench`.
 
-mod support;
-
 use std::path::Path;
 
-use support::{Broker, run, text};
+use crate::support::{self, Broker, run, text};
 
 fn dir() -> tempfile::TempDir {
     tempfile::tempdir().expect("temporary directory")

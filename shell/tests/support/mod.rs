@@ -1,8 +1,5 @@
 //! Test helpers: the built `mast` binary running in its own directory, and a raw MQTT client.
 
-// Each test binary uses only some of these helpers.
-#![allow(dead_code)]
-
 use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{Shutdown, TcpListener, TcpStream},
