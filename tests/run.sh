@@ -12,7 +12,8 @@ Runs the quick tests, which need only Rust, a C compiler and Python.
   --skip-quick  with --all, leave out the quick tests
   --repeats     instead, run the protocol tests as two tenants and on two edges; installs what --all does
   --long        with --all or --repeats, add the long tests, as tests/soak.sh does
-  FILTER        run the tests of any kind whose name contains one of the filters, such as connectors::"
+  FILTER        run the tests of any kind whose name contains one of the filters, such as connectors::;
+                builds only the test binaries that can match"
 
 setup_options=()
 for argument in "$@"; do
@@ -49,7 +50,7 @@ echo "building the tests, and installing what they need"
   echo "setup: $SECONDS s"
 ) &
 setup=$!
-built="$(cargo test --workspace --locked --no-run --message-format json-render-diagnostics)" || {
+built="$(python3 -B tests/runner/build.py --target-dir "$target" "$@")" || {
   wait "$setup"
   exit 1
 }

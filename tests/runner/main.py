@@ -1,15 +1,13 @@
-"""Runs the tests for tests/run.sh. Reads the JSON messages of `cargo test --no-run` from standard input."""
+"""Runs the tests for tests/run.sh. Reads the JSON messages of build.py from standard input."""
 
-import argparse
 import os
 import re
-import signal
 import sys
 import time
-from pathlib import Path
 from typing import TextIO
 
 import long
+import options
 import plan
 import pool
 import quick
@@ -68,30 +66,17 @@ def setting(variable: str, default: int) -> int:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--target-dir", type=Path, required=True)
-    suites = parser.add_mutually_exclusive_group()
-    suites.add_argument("--all", action="store_true")
-    suites.add_argument("--repeats", action="store_true")
-    parser.add_argument("--long", action="store_true")
-    parser.add_argument("--skip-quick", action="store_true")
-    parser.add_argument("filters", nargs="*")
-    arguments = parser.parse_intermixed_args()
-    if arguments.skip_quick and not arguments.all:
-        parser.error("--skip-quick needs --all")
-    if arguments.long and not (arguments.all or arguments.repeats):
-        parser.error("--long needs --all or --repeats")
-
-    # Tests have their own process groups, so these signals do not reach them. The pool kills them on exit.
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) != signal.SIG_IGN:
-            signal.signal(number, lambda received, _: sys.exit(128 + received))
+    arguments = options.parse()
+    options.exit_on_signals()
 
     cpus = len(os.sched_getaffinity(0))
     # Most tests wait for a broker rather than for a processor.
     limits = pool.Limits(cpus, setting("MAST_TEST_SLOTS", 3 * cpus), setting("MAST_TEST_HANG_SECONDS", 3600))
 
     tests = plan.discover(sys.stdin)
+    if not (tests or arguments.filters):
+        sys.exit("the build produced no tests")
+    missed = [] if arguments.filters or arguments.repeats else plan.missed_by_filters(tests)
     candidates = plan.repeated_passes(tests) if arguments.repeats else plan.single_pass(tests, arguments.target_dir)
     total = len(candidates)
     if not (arguments.long or arguments.filters):
@@ -124,8 +109,10 @@ def main() -> int:
             print(quick.describe_others(names))
         elif len(names) < total:
             print(f"--long adds {total - len(names)} tests; see tests/runner/long.py")
+        if missed:
+            print("FAILED: tests/runner/sources.py cannot find these tests for a filter:", *missed, sep="\n  ")
         report.finish()
-    return 1 if report.failed or not jobs else 0
+    return 1 if report.failed or missed or not jobs else 0
 
 
 if __name__ == "__main__":

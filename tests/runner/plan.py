@@ -12,7 +12,9 @@ import sys
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
+import sources
 from pool import Job
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -68,6 +70,8 @@ class Test:
     path: str
     executable: str
     package: Path
+    # The root source file of its binary.
+    root: Path
 
     def job(self) -> Job:
         return Job(
@@ -91,17 +95,26 @@ def listed(executable: str, *options: str) -> set[str]:
     return {line.removesuffix(": test") for line in output.splitlines() if line.endswith(": test")}
 
 
+def is_test_binary(message: dict[str, Any]) -> bool:
+    return bool(message.get("executable") and message["profile"]["test"])
+
+
 def discover(cargo_messages: Iterable[str]) -> list[Test]:
     tests = []
     for message in [json.loads(line) for line in cargo_messages if line.startswith("{")]:
-        executable = message.get("executable")
-        if executable and message["profile"]["test"]:
+        if is_test_binary(message):
+            executable = message["executable"]
             package = Path(message["manifest_path"]).parent
+            root = Path(message["target"]["src_path"])
             for path in listed(executable) - listed(executable, "--ignored"):
-                tests.append(Test(f"{message['target']['name']}::{path}", path, executable, package))
-    if not tests:
-        sys.exit("the build produced no tests")
+                tests.append(Test(f"{message['target']['name']}::{path}", path, executable, package, root))
     return sorted(tests, key=lambda test: test.name)
+
+
+def missed_by_filters(tests: list[Test]) -> list[str]:
+    """Takes all tests, and returns those whose binary a filter would fail to build."""
+    outlines = sources.outlines({test.name.split("::")[0]: test.root for test in tests})
+    return [test.name for test in tests if not outlines[test.name.split("::")[0]].can_match(test.name)]
 
 
 def unavailable_privileges() -> list[str]:
@@ -116,6 +129,10 @@ def unavailable_privileges() -> list[str]:
 
 
 def single_pass(tests: list[Test], target: Path) -> list[Job]:
+    return [*script_tests(), *(test.job() for test in tests), *nats_version_tests(tests, target)]
+
+
+def script_tests() -> list[Job]:
     # Always the whole workspace: a single package would be rebuilt with other features.
     doc_tests = ["cargo", "test", "--workspace", "--locked", "--no-fail-fast", "--doc"]
     return [
@@ -124,8 +141,6 @@ def single_pass(tests: list[Test], target: Path) -> list[Job]:
         # It may have to wait for cargo's lock.
         Job("doc_tests", doc_tests, ROOT, slots=0),
         *product_tests(),
-        *(test.job() for test in tests),
-        *nats_version_tests(tests, target),
     ]
 
 
@@ -138,6 +153,8 @@ def browser_tests() -> list[Job]:
 
 
 def nats_version_tests(tests: list[Test], target: Path) -> list[Job]:
+    if not any(test.name.startswith("broker::") for test in tests):
+        return []
     originals = select([test.job() for test in tests], list(NATS_VERSION_TESTS))
     jobs = []
     for prefix, directory in NATS_PASSES.items():
