@@ -2,7 +2,7 @@
 # Installs the counterparts that tests use. By default, these are only nats-server and paho-mqtt, which need no root.
 # --all adds Mosquitto, HAProxy, PostgreSQL, PgBouncer, InfluxDB, Chromium, Java and Maven from the distribution, Kafka, Keycloak,
 # the ClickHouse engine, and clients for Python, Node.js, Java and Go.
-# --system-packages installs only those of the distribution.
+# --system-packages installs only those of the distribution, and --console only the console's npm packages.
 # Whatever is not a system package goes into <target directory>/real-clients, or into
 # shell/console/node_modules. It can run repeatedly, and uses sudo only for apt and only if a package is missing.
 set -euo pipefail
@@ -70,13 +70,29 @@ install_for_quick_tests() {
   bash tests/counterparts/nats-server.sh
 }
 
+# .ci/run starts --console beside --all, so one waits for the other.
+install_console() (
+  cd shell/console
+  exec 9<package-lock.json
+  flock 9
+  if ! cmp -s package-lock.json node_modules/.installed-lock.json; then
+    echo "setup: the console's packages into shell/console/node_modules"
+    npm ci --loglevel=error --no-fund --no-audit >/dev/null 9<&-
+    cp package-lock.json node_modules/.installed-lock.json
+  fi
+)
+
 case "$*" in
   "")
     install_for_quick_tests
     exit
     ;;
+  --console)
+    install_console
+    exit
+    ;;
   --all | --system-packages) ;;
-  *) fail "usage: tests/setup.sh [--all | --system-packages]" ;;
+  *) fail "usage: tests/setup.sh [--all | --system-packages | --console]" ;;
 esac
 
 go_version="$(go env GOVERSION 2>/dev/null || true)"
@@ -177,9 +193,4 @@ if [[ ! -d "$place/node/node_modules/mqtt" ]]; then
   npm install --prefix "$place/node" --loglevel=error --no-fund --no-audit --no-package-lock 'mqtt@5' >/dev/null
 fi
 
-console=shell/console
-if ! cmp -s "$console/package-lock.json" "$console/node_modules/.installed-lock.json"; then
-  echo "setup: the console's packages into $console/node_modules"
-  (cd "$console" && npm ci --loglevel=error --no-fund --no-audit >/dev/null)
-  cp "$console/package-lock.json" "$console/node_modules/.installed-lock.json"
-fi
+install_console
