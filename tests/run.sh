@@ -1,24 +1,25 @@
 #!/usr/bin/env bash
-# Installs what the tests need, builds them and runs them. Only --all and --repeats need root, for system packages.
+# Installs what the tests need, builds them and runs them. Only --all, --repeats and --ci need root, for system packages.
 # Sets no RUSTFLAGS: .cargo/config.toml has a cfg that would be lost.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-usage="usage: tests/run.sh [--all [--skip-quick] | --repeats] [--long] [FILTER...]
+usage="usage: tests/run.sh [--all [--skip-quick] | --repeats | --ci] [--long] [FILTER...]
 
 Runs the quick tests, which need only Rust, a C compiler and Python.
 
   --all         also run the other tests, and install the programs that they need
   --skip-quick  with --all, leave out the quick tests
   --repeats     instead, run the protocol tests as two tenants and on two edges; installs what --all does
-  --long        with --all or --repeats, add the long tests, as tests/soak.sh does
+  --ci          run --all, --repeats and the other jobs of .ci/run together; needs root and micromamba
+  --long        with --all, --repeats or --ci, add the long tests, as tests/soak.sh does
   FILTER        run the tests of any kind whose name contains one of the filters, such as connectors::;
                 builds only the test binaries that can match"
 
 setup_options=()
 for argument in "$@"; do
   case "$argument" in
-    --all | --repeats) setup_options=(--all) ;;
+    --all | --repeats | --ci) setup_options=(--all) ;;
     --skip-quick | --long) ;;
     -h | --help)
       echo "$usage"

@@ -123,7 +123,7 @@ def main() -> None:
     options.exit_on_signals()
     if arguments.repeats:
         steps = [build_with_mast(frozenset({"broker"}))]
-    elif arguments.filters:
+    elif arguments.filters and not arguments.ci:
         steps = steps_for(arguments.filters, test_targets(), [job.name for job in plan.script_tests()])
     else:
         steps = EVERYTHING

@@ -6,6 +6,7 @@ import sys
 import time
 from typing import TextIO
 
+import checks
 import long
 import options
 import plan
@@ -46,6 +47,8 @@ class Report:
         if result.failure:
             self.failed_jobs.append(result.job.name)
             print(f"\n--- {result.job.name}: {result.failure}\n{result.output}")
+        elif result.job.shows_output:
+            print(f"\n--- {result.job.name}: passed\n{result.output}")
         now = time.monotonic()
         if now - self.last_progress >= PROGRESS_SECONDS:
             self.last_progress = now
@@ -78,14 +81,17 @@ def main() -> int:
         sys.exit("the build produced no tests")
     missed = [] if arguments.filters or arguments.repeats else plan.missed_by_filters(tests)
     candidates = plan.repeated_passes(tests) if arguments.repeats else plan.single_pass(tests, arguments.target_dir)
+    if arguments.ci:
+        candidates += plan.repeated_passes(tests)
+        candidates += checks.jobs(arguments.target_dir, setting("MAST_SEEDS", 20), arguments.long)
     total = len(candidates)
     if not (arguments.long or arguments.filters):
         candidates = [job for job in candidates if not long.is_long(job.name)]
     names = [job.name for job in candidates]
-    only_quick = not (arguments.all or arguments.repeats or arguments.filters)
+    only_quick = not (arguments.all or arguments.repeats or arguments.ci or arguments.filters)
+    if (only_quick or arguments.ci) and (unused := quick.unused_prefixes(names)):
+        sys.exit(f"tests/runner/quick.py: no test name starts with {', '.join(unused)}")
     if only_quick:
-        if unused := quick.unused_prefixes(names):
-            sys.exit(f"tests/runner/quick.py: no test name starts with {', '.join(unused)}")
         candidates = [job for job in candidates if quick.is_quick(job.name)]
     elif arguments.skip_quick:
         candidates = [job for job in candidates if not quick.is_quick(job.name)]

@@ -12,14 +12,15 @@ def parse() -> argparse.Namespace:
     suites = parser.add_mutually_exclusive_group()
     suites.add_argument("--all", action="store_true")
     suites.add_argument("--repeats", action="store_true")
+    suites.add_argument("--ci", action="store_true")
     parser.add_argument("--long", action="store_true")
     parser.add_argument("--skip-quick", action="store_true")
     parser.add_argument("filters", nargs="*")
     arguments = parser.parse_intermixed_args()
     if arguments.skip_quick and not arguments.all:
         parser.error("--skip-quick needs --all")
-    if arguments.long and not (arguments.all or arguments.repeats):
-        parser.error("--long needs --all or --repeats")
+    if arguments.long and not (arguments.all or arguments.repeats or arguments.ci):
+        parser.error("--long needs --all, --repeats or --ci")
     return arguments
 
 

@@ -47,6 +47,7 @@ SHARED_MODULES = (
 SHARED_THREADS = 3
 # Parts of names, from the longest kind of job to the shortest.
 LONGEST_FIRST = (
+    "compile::",
     "erased_data_leaves_the_files_of_three_core_nodes",
     "browser_tests",
     "keycloak_tests",
@@ -55,8 +56,13 @@ LONGEST_FIRST = (
     "nodes_cause_no_loss_duplication_or_reordering",
     "simulation::joint::",
     "simulation::",
+    "simulation_seeds::",
     "broker::cluster",
+    "scripts::",
+    "product_seeds::",
     "product::",
+    "guides::",
+    "mosquitto_comparison::",
     "doc_tests",
     "broker::admin::schema::",
     "broker::mqtt::bug_cases",
@@ -166,7 +172,7 @@ def nats_version_tests(tests: list[Test], target: Path) -> list[Job]:
 
 
 def product_tests() -> list[Job]:
-    """The scripts of the whole-product test. CI adds generated ones."""
+    """The scripts of the whole-product test. checks.py adds generated ones."""
     command = [sys.executable, "-B", "tests/product/main.py"]
     jobs = [Job("product::every_operation_is_generated_or_listed", [*command, "--routes"], ROOT)]
     for script in sorted((ROOT / "tests/product/regressions").iterdir()):

@@ -25,6 +25,8 @@ class Job:
     cpu_bound: bool = False
     slots: int = 1
     tests: int = 1
+    # Whether its output is printed even if it passes.
+    shows_output: bool = False
 
 
 @dataclass(frozen=True)
