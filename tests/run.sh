@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-usage="usage: tests/run.sh [--all [--skip-quick] | --repeats | --ci] [--long] [FILTER...]
+usage="usage: tests/run.sh [--all [--skip-quick] | --repeats | --ci [--only=CHECKS]] [--long] [FILTER...]
 
 Runs the quick tests, which need only Rust, a C compiler and Python.
 
@@ -12,6 +12,7 @@ Runs the quick tests, which need only Rust, a C compiler and Python.
   --skip-quick  with --all, leave out the quick tests
   --repeats     instead, run the protocol tests as two tenants and on two edges; installs what --all does
   --ci          run --all, --repeats and the other jobs of .ci/run together; needs root and micromamba
+  --only=CHECKS with --ci, run only these comma-separated checks of tests/runner/changes.py
   --long        with --all, --repeats or --ci, add the long tests, as tests/soak.sh does
   FILTER        run the tests of any kind whose name contains one of the filters, such as connectors::;
                 builds only the test binaries that can match"
@@ -20,7 +21,7 @@ setup_options=()
 for argument in "$@"; do
   case "$argument" in
     --all | --repeats | --ci) setup_options=(--all) ;;
-    --skip-quick | --long) ;;
+    --skip-quick | --long | --only=?*) ;;
     -h | --help)
       echo "$usage"
       exit 0

@@ -6,6 +6,7 @@ import sys
 import time
 from typing import TextIO
 
+import changes
 import checks
 import long
 import options
@@ -91,7 +92,11 @@ def main() -> int:
     only_quick = not (arguments.all or arguments.repeats or arguments.ci or arguments.filters)
     if (only_quick or arguments.ci) and (unused := quick.unused_prefixes(names)):
         sys.exit(f"tests/runner/quick.py: no test name starts with {', '.join(unused)}")
-    if only_quick:
+    if arguments.ci and (unused := changes.unused_prefixes(names)):
+        sys.exit(f"tests/runner/changes.py: no test name starts with {', '.join(unused)}")
+    if arguments.only:
+        candidates = [job for job in candidates if changes.checks_of_job(job.name) & arguments.only]
+    elif only_quick:
         candidates = [job for job in candidates if quick.is_quick(job.name)]
     elif arguments.skip_quick:
         candidates = [job for job in candidates if not quick.is_quick(job.name)]

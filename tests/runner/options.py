@@ -5,6 +5,8 @@ import signal
 import sys
 from pathlib import Path
 
+import changes
+
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="tests/run.sh")
@@ -15,12 +17,17 @@ def parse() -> argparse.Namespace:
     suites.add_argument("--ci", action="store_true")
     parser.add_argument("--long", action="store_true")
     parser.add_argument("--skip-quick", action="store_true")
+    parser.add_argument("--only", type=lambda text: set(text.split(",")))
     parser.add_argument("filters", nargs="*")
     arguments = parser.parse_intermixed_args()
     if arguments.skip_quick and not arguments.all:
         parser.error("--skip-quick needs --all")
     if arguments.long and not (arguments.all or arguments.repeats or arguments.ci):
         parser.error("--long needs --all, --repeats or --ci")
+    if arguments.only and not arguments.ci:
+        parser.error("--only needs --ci")
+    if arguments.only and not arguments.only <= set(changes.POOL_CHECKS):
+        parser.error(f"invalid --only: expected some of {','.join(changes.POOL_CHECKS)}")
     return arguments
 
 

@@ -13,6 +13,14 @@ PARTLY_QUICK = (
     "doc_tests",
     "oldest_nats::",
     "newest_nats::",
+    "two_tenants::",
+    "two_edges::",
+    "compile::",
+    "scripts::",
+    "product_seeds::",
+    "simulation_seeds::",
+    "guides::",
+    "mosquitto_comparison::",
 )
 QUICK = (
     "broker::cluster::smoke::",
