@@ -45,16 +45,16 @@ fn cluster_storage_format_is_upgraded_only_when_every_edge_supports_it() {
     replace_in_config(&edges[1], OLD, "# new");
     edges[1].restart();
     assert_eq!(level(&edges[0]), Some(2));
-    assert_contains(&api.run(&["cluster", "upgrade"]), &["from 2 to 6"]);
-    assert_contains(&api.run(&["cluster", "upgrade"]), &["already at format level 6"]);
-    assert_eq!(level(&edges[0]), Some(6));
+    assert_contains(&api.run(&["cluster", "upgrade"]), &["from 2 to 7"]);
+    assert_contains(&api.run(&["cluster", "upgrade"]), &["already at format level 7"]);
+    assert_eq!(level(&edges[0]), Some(7));
     exchange(&edges);
 
     assert!(edges[1].terminate().success());
     replace_in_config(&edges[1], "# new", OLD);
     edges[1].spawn();
     assert!(!edges[1].wait_exit().success());
-    assert_contains(&edges[1].log(), &["format level 6"]);
+    assert_contains(&edges[1].log(), &["format level 7"]);
     let messages = Connect::v5("device").persistent().open(&edges[0]).messages(sent.len());
     assert_eq!(Vec::from_iter(messages.iter().map(|message| message.text())), sent);
 }
@@ -101,4 +101,41 @@ fn new_connector_settings_need_level_6() {
     for (index, settings) in new_settings.iter().enumerate() {
         sh(&edge, &create(&format!("new-{index}"), settings));
     }
+}
+
+/// Below level 7, the operator's connectors are stored as earlier releases stored them.
+#[test]
+fn below_level_7_only_the_operators_connectors_with_a_secret_are_locked() {
+    let servers = Servers::start(1);
+    let mut edge = edge(&servers, "edge", 8, "max_format_level = 6");
+    sh(
+        &edge,
+        "for name in secret unlocked; do mast connector create $name url=http://$HOST:1/ topics=t token=x; done
+         mast connector create plain url=http://$HOST:1/ topics=t; mast connector unlock unlocked",
+    );
+    assert_contains(&sh_fails(&edge, "mast connector lock plain"), &["format level 7"]);
+    let statuses = |edge: &Broker| {
+        let tenant = Api::bootstrap(edge).for_tenant("default");
+        let change = serde_json::json!({ "settings": { "batch": 2 } });
+        ["secret", "unlocked", "plain"]
+            .map(|name| tenant.patch(&format!("/api/v1/tenants/default/connectors/{name}"), &change).status)
+    };
+    assert_eq!(statuses(&edge), [403, 200, 200]);
+
+    replace_in_config(&edge, "max_format_level = 6", "");
+    edge.restart();
+    sh(&edge, "mast cluster upgrade; mast connector lock plain");
+    assert_eq!(statuses(&edge), [403, 200, 403]);
+}
+
+#[test]
+fn a_backup_with_a_lock_needs_level_7() {
+    let node = Broker::start();
+    sh(&node, "mast connector create hook url=http://$HOST:1/ topics=t; mast backup backup");
+    let servers = Servers::start(1);
+    let mut edge = edge(&servers, "edge", 8, "max_format_level = 6");
+    assert!(edge.terminate().success());
+    let restore =
+        format!("mast restore {}/backup --force -c mast.toml --data-dir data", node.dir().display());
+    assert_contains(&sh_fails(&edge, &restore), &["format level 6", "mast cluster upgrade"]);
 }

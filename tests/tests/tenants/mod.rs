@@ -8,6 +8,7 @@ mod identity;
 mod incidents;
 mod isolation;
 mod limits;
+mod ownership;
 mod shard_time;
 mod side_effects;
 mod usage;
