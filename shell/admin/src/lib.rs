@@ -36,6 +36,7 @@ mod limits;
 pub mod listener_tls;
 pub mod listeners;
 pub mod oidc;
+pub mod ownership;
 mod policies;
 pub mod process;
 pub mod propagation;

@@ -1,10 +1,11 @@
 //! The stored form of tenants' identity settings, and of their exclusive claims on host names, issuers and CAs.
 
 use super::Admin;
+use super::ownership::{self, Lockable};
 use super::reconcile::{Cause, Resource};
 use aws_lc_rs::digest::{SHA256, digest};
 use mast_base::model::problem::Problem;
-use mast_base::model::records::Object;
+use mast_base::model::records::{LOCKED_FORMAT, Object};
 use mast_base::task;
 use mast_config::destinations::Destination;
 use mast_config::secret::SecretSettings;
@@ -43,10 +44,19 @@ pub struct IdentityObject {
     /// The values of its [`ClaimObject`]s.
     #[doc(hidden)]
     pub claims: Vec<String>,
+    /// It belongs to the operator. Read it with [`Lockable::is_locked`], which derives an absent value.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locked: Option<bool>,
 }
 
 impl Object for IdentityObject {
     const KIND: &'static str = "identity";
+    const NEWEST_FORMAT: u8 = LOCKED_FORMAT;
+
+    fn record_format(&self) -> u8 {
+        ownership::record_format(self.locked)
+    }
 
     fn name(&self) -> Vec<String> {
         vec![self.tenant.clone(), self.part.name().to_owned()]
@@ -63,7 +73,13 @@ impl Object for IdentityObject {
                 *value = json!(format!("sha256:{}", sha256(text.as_bytes())));
             }
         }
-        json!({ "tenant": self.tenant, "name": self.part, "settings": settings, "approved": self.approved })
+        json!({
+            "locked": self.is_locked(),
+            "tenant": self.tenant,
+            "name": self.part,
+            "settings": settings,
+            "approved": self.approved,
+        })
     }
 }
 

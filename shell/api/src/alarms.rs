@@ -282,6 +282,11 @@ async fn alarms(
     alarms.extend(connector_alarms(admin, only.as_deref()));
     alarms.extend(storage_alarms(admin, only.as_deref()));
     alarms.extend(authorization_alarms(admin, only.as_deref()));
+    if caller.tenant.is_some() {
+        for alarm in &mut alarms {
+            super::ownership::redact_alarm(admin, alarm);
+        }
+    }
     if forwarded.is_none() {
         let tenants = match only {
             Some(name) => vec![name],
@@ -332,10 +337,14 @@ pub async fn watch(admin: Weak<Admin>) {
     params(TenantPart),
     responses((status = 200, body = Page<PastAlarmView>), (status = "4XX", body = Problem)))]
 async fn alarm_history(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
+    let is_tenant = caller.tenant.is_some();
     let (caller, Params(part)) = caller.narrowed(query)?;
     let all = caller.admin.past_alarms.all(&caller.admin.state()).into_iter();
     let seen = all.filter(|(_, past)| caller.tenant.is_none() || caller.tenant == past.alarm.tenant);
-    let mut views = Vec::from_iter(seen.map(|(node, alarm)| {
+    let mut views = Vec::from_iter(seen.map(|(node, mut alarm)| {
+        if is_tenant {
+            super::ownership::redact_alarm(&caller.admin, &mut alarm.alarm);
+        }
         let Alarm { subject, message, .. } = &alarm.alarm;
         (format!("{:016x}{node:?}{subject}{message:.80}", !alarm.since), PastAlarmView { alarm, node })
     }));

@@ -1,11 +1,13 @@
 //! The route that lists the audit log.
 
 use super::Routes;
+use super::ownership::redact_audit_record;
 use super::wire::TenantPart;
 use super::wire::{Caller, Page, Params, Part, answer, bad_cursor, page_size};
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{AuditObject, TenantObject};
+use mast_net::auth::permissions::Reader;
 use utoipa_axum::routes;
 
 pub(super) fn routes() -> Routes {
@@ -16,12 +18,18 @@ pub(super) fn routes() -> Routes {
 #[utoipa::path(get, path = "/api/v1/audit", tag = "audit", operation_id = "list", params(TenantPart),
     responses((status = 200, body = Page<AuditObject>), (status = "4XX", body = Problem)))]
 async fn list_selected(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
-    let (caller, part) = caller.narrowed(query)?;
-    list(caller, part).await
+    let reader = caller.reader();
+    let (caller, Params(part)) = caller.narrowed(query)?;
+    page(&caller, reader, &part)
 }
 
 /// A page of the entries that the caller may see.
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
+    page(&caller, caller.reader(), &part)
+}
+
+/// `reader` is the operator even if it has limited `caller` to one tenant.
+fn page(caller: &Caller, reader: Reader, part: &Part) -> Result<Response, Problem> {
     let size = page_size(part.limit)?;
     let before = match &part.after {
         Some(text) => text.parse().map_err(|_| bad_cursor())?,
@@ -36,7 +44,12 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
     };
     let all = state.audit.values().rev().map(|stored| &stored.value).filter(|audit| audit.number < before);
     let mut rest = all.filter(seen).peekable();
-    let items: Vec<AuditObject> = rest.by_ref().take(size).cloned().collect();
+    let mut items: Vec<AuditObject> = rest.by_ref().take(size).cloned().collect();
+    if matches!(reader, Reader::Tenant) {
+        for record in &mut items {
+            redact_audit_record(&state, record);
+        }
+    }
     let next = rest.peek().and(items.last()).map(|last| last.number.to_string());
     Ok(answer(
         200,

@@ -3,6 +3,7 @@
 use super::Routes;
 use super::connector_preview::SAMPLE_ID;
 use super::message_access::MessageAccess;
+use super::ownership::check_connector;
 use super::wire::{Caller, Names, Params, answer};
 use axum::response::Response;
 use mast_admin::connectors::{ConnectorObject, client_id, require_local_support};
@@ -90,8 +91,10 @@ pub(super) fn check_local(admin: &Admin, object: &ConnectorObject) -> Result<(),
 }
 
 /// Warns if the target may take a connector's messages for repetitions of another's.
-pub(super) fn collision_warning(admin: &Admin, tenant: &str, name: &str) -> Option<String> {
-    let all = admin.connectors.list(|(of, _)| of == tenant);
+pub(super) fn collision_warning(caller: &Caller, tenant: &str, name: &str) -> Option<String> {
+    let mut all = caller.admin.connectors.list(|(of, _)| of == tenant);
+    // The warning would confirm a guess of a locked connector's address.
+    all.retain(|(target, _)| check_connector(caller, tenant, &target.connector.name).is_ok());
     let connectors = || all.iter().map(|(target, _)| &target.connector);
     let own = connectors().find(|connector| connector.name == name)?;
     let (other, advice) = connectors().filter(|other| other.name != name).find_map(|other| {
@@ -181,6 +184,7 @@ async fn test_connector(
     Params(sample): Params<Sample>,
 ) -> Result<Response, Problem> {
     let state = super::connectors::state_of(&caller, &tenant, &name).await?;
+    check_connector(&caller, &tenant, &name)?;
     let found = caller.admin.connectors.list(|(of, own)| *of == tenant && *own == name).pop();
     let (target, _) = found.ok_or_else(|| Problem::missing("connector on this edge"))?;
     if sample.topic.as_ref().is_some_and(|topic| target.connector.routes.to_remote(topic).is_none()) {

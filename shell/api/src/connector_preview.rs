@@ -103,6 +103,7 @@ async fn preview_connector(
     Body(sample): Body<ConnectorSample>,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
+    super::ownership::check_connector(&caller, &tenant, &name)?;
     caller.requester().compute(move || preview(&caller, (&tenant, &name), sample)).await
 }
 

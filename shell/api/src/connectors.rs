@@ -1,6 +1,7 @@
 //! Routes for a tenant's connectors: MQTT bridges, webhooks, Kafka, NATS and PostgreSQL.
 
 use super::change::{describe_errors, removed_by_put};
+use super::ownership::{self, Decisions};
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, escape, page_of};
 use super::{Routes, nodes};
 use axum::Extension;
@@ -10,6 +11,7 @@ use mast_admin::connectors::{
     ActivationError, ConnectorObject, activate, backlog, client_id, dead_letters::collector_id,
     discard_session, session_backlog,
 };
+use mast_admin::ownership::{Lockable, is_locked};
 use mast_admin::{Admin, drops};
 use mast_base::masking::mask_text;
 use mast_base::model::problem::Problem;
@@ -38,6 +40,9 @@ struct ConnectorView {
     r#type: String,
     /// `file`: the configuration sets it. `store`: this API does.
     owner: String,
+    /// The operator manages it. The tenant cannot change it, and gets no `settings`, `last_error` or `ddl`.
+    #[serde(default)]
+    locked: bool,
     /// The keys that are set. Each secret is shown as `********`.
     #[schema(value_type = BTreeMap<String, Value>)]
     settings: SecretSettings,
@@ -150,6 +155,7 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
         name: connector.name.clone(),
         r#type: connector.kind.name().to_owned(),
         owner: if of_file { "file" } else { "store" }.to_owned(),
+        locked: false,
         settings: Settings::from_iter(shown.map(|(key, value)| ((*key).to_owned(), json_of(value)))).into(),
         revision: stored.filter(|_| !of_file).unwrap_or(0),
         state: if is_side_stalled { State::Retrying } else { status.state },
@@ -194,8 +200,29 @@ impl ConnectorView {
     }
 }
 
-/// The tenant's connectors, or the one with `name`. Unless the request was forwarded, they cover all edges.
+/// The tenant's connectors, or the one with `name`, as the caller may see them.
 async fn views(
+    caller: &Caller,
+    tenant: &str,
+    name: Option<&str>,
+    forwarded: bool,
+) -> Result<BTreeMap<String, ConnectorView>, Problem> {
+    let mut all = complete_views(caller, tenant, name, forwarded).await?;
+    // After the merge, because an edge of an earlier release hides nothing.
+    for view in all.values_mut() {
+        view.locked = is_locked::<ConnectorObject>(&caller.admin.state(), tenant, &view.name);
+        if view.locked && caller.tenant.is_some() {
+            view.settings = SecretSettings::default();
+            view.last_error = None;
+            view.last_error_at = None;
+            view.ddl = None;
+        }
+    }
+    Ok(all)
+}
+
+/// Unless the request was forwarded, the views cover all edges.
+async fn complete_views(
     caller: &Caller,
     tenant: &str,
     name: Option<&str>,
@@ -370,16 +397,30 @@ pub(super) fn prepare(
     (tenant, name): (String, String),
     change: Settings,
     merge: bool,
+    decisions: Decisions,
+) -> Result<ConnectorObject, Problem> {
+    let stored = caller.admin.state().get::<ConnectorObject>(&[&tenant, &name]).cloned();
+    let former = stored.as_ref().map(|stored| &stored.value);
+    if let Some(former) = former {
+        ownership::check(caller, former)?;
+    }
+    // Before validation, which would judge a stale change against settings that its sender has not seen.
+    caller.check_match(stored.as_ref().map_or(0, |stored| stored.revision))?;
+    let mut object = validated(caller, (tenant, name), former, change, merge, decisions.approved)?;
+    ownership::decide_lock(caller, former, &mut object, decisions.locked)?;
+    Ok(object)
+}
+
+/// The object after a change, without its lock.
+fn validated(
+    caller: &Caller,
+    (tenant, name): (String, String),
+    former: Option<&ConnectorObject>,
+    change: Settings,
+    merge: bool,
     trusted: Option<bool>,
 ) -> Result<ConnectorObject, Problem> {
     let (admin, config) = (&caller.admin, caller.admin.control.config());
-    let stored = admin
-        .state()
-        .get::<ConnectorObject>(&[&tenant, &name])
-        .map(|stored| (stored.revision, stored.value.clone()));
-    // Before validation, which would judge a stale change against settings that its sender has not seen.
-    caller.check_match(stored.as_ref().map_or(0, |(revision, _)| *revision))?;
-    let former = stored.map(|(_, former)| former);
     if former.is_none() && merge {
         return Err(Problem::missing("connector"));
     }
@@ -389,7 +430,7 @@ pub(super) fn prepare(
         .map(|(key, _)| key.clone())
         .collect();
     let settings =
-        changed(former.as_ref().map_or(&Settings::new(), |former| former.settings.expose()), change, merge)?;
+        changed(former.map_or(&Settings::new(), |former| former.settings.expose()), change, merge)?;
     if json!(settings).to_string().len() > MAX_SETTINGS_BYTES {
         return Err(Problem::invalid("the settings exceed 128 KiB", "use fewer routes or certificates"));
     }
@@ -399,6 +440,7 @@ pub(super) fn prepare(
         settings: settings.into(),
         trusted: trusted.unwrap_or(caller.tenant.is_none()),
         unifies_numbers: false,
+        locked: None,
     };
     let mut target =
         object.target(&config).map_err(|errors| invalid_settings(&errors, &object.tenant, &object.name))?;
@@ -448,12 +490,12 @@ pub(super) async fn write(
     (tenant, name): (String, String),
     change: Settings,
     merge: bool,
-    trusted: Option<bool>,
+    decisions: Decisions,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
     check_name(&caller, &tenant, &name)?;
     // Outside the change, because a name lookup can take long.
-    let object = prepare(&caller, (tenant.clone(), name.clone()), change.clone(), merge, trusted)?;
+    let object = prepare(&caller, (tenant.clone(), name.clone()), change.clone(), merge, decisions)?;
     check_destinations(&caller, &object).await?;
     let sent: BTreeSet<String> = change.keys().cloned().collect();
     let names = (tenant.clone(), name.clone());
@@ -461,7 +503,7 @@ pub(super) async fn write(
         caller.tenant(&names.0)?;
         let former =
             admin.state().get::<ConnectorObject>(&[&names.0, &names.1]).map(|stored| stored.value.clone());
-        let object = prepare(&caller, names, change, merge, trusted)?;
+        let object = prepare(&caller, names, change, merge, decisions)?;
         super::connector_checks::check_local(&admin, &object)?;
         if former.is_none() && room(&caller, &object.tenant) == Some(0) {
             return Err(Problem::invalid(
@@ -477,8 +519,11 @@ pub(super) async fn write(
     let removed =
         removed.filter(|key| !replaced.object.settings.expose().contains_key(*key) && !sent.contains(*key));
     let mut warnings = Vec::from_iter(removed.map(|key| removed_by_put(key)));
+    if replaced.object.is_locked() && replaced.former.as_ref().is_some_and(|former| !former.is_locked()) {
+        warnings.push(ownership::LOCKED_BY_SECRET.to_owned());
+    }
     replaced.activate_or_undo(&caller).await?;
-    warnings.extend(super::connector_checks::collision_warning(&caller.admin, &tenant, &name));
+    warnings.extend(super::connector_checks::collision_warning(&caller, &tenant, &name));
     warnings.extend(super::connector_checks::alarm_warnings(&caller, &tenant, &name));
     let view = ConnectorView { warnings, ..one(&caller, &tenant, &name, false).await? };
     Ok(answer_of(200, view.revision, &view))
@@ -561,7 +606,7 @@ async fn put_connector(
     Names(names): Names<(String, String)>,
     Body(new): Body<ConnectorSettings>,
 ) -> Result<Response, Problem> {
-    write(caller, names, new.settings, false, None).await
+    write(caller, names, new.settings, false, Decisions::default()).await
 }
 
 /// Changes some of a connector's settings.
@@ -573,7 +618,7 @@ async fn patch_connector(
     Names(names): Names<(String, String)>,
     Body(new): Body<ConnectorSettings>,
 ) -> Result<Response, Problem> {
-    write(caller, names, new.settings, true, None).await
+    write(caller, names, new.settings, true, Decisions::default()).await
 }
 
 /// Deletes a connector with its backlog and dead letters.
@@ -588,5 +633,9 @@ pub(super) async fn delete_connector(
     may_change(&caller, &tenant, &name)?;
     let own = name.clone();
     let discard = move |admin: Arc<Admin>| async move { discard_backlog(&admin, id, &own).await };
-    caller.delete::<ConnectorObject, _>("connector", &[&tenant, &name], |_, _| Ok(()), discard).await
+    let requester = caller.duplicate();
+    let check = move |_: &Admin, stored: Option<&ConnectorObject>| {
+        stored.map_or(Ok(()), |object| ownership::check(&requester, object))
+    };
+    caller.delete::<ConnectorObject, _>("connector", &[&tenant, &name], check, discard).await
 }

@@ -195,6 +195,8 @@ async fn read_device(
     caller: Caller,
     Names((tenant, client)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
+    caller.tenant(&tenant)?;
+    super::ownership::check_session(&caller, &client)?;
     Ok(answer(200, &local_view(&caller, tenant, client).await?))
 }
 

@@ -90,8 +90,15 @@ async fn approve_host(
         }
         let settings = former.as_ref().map_or(settings.into(), |former| former.settings.clone());
         let claims = vec![name.clone()];
-        let object =
-            IdentityObject { tenant: tenant.clone(), part: Part::Host, settings, approved: true, claims };
+        let locked = former.as_ref().and_then(|former| former.locked);
+        let object = IdentityObject {
+            tenant: tenant.clone(),
+            part: Part::Host,
+            settings,
+            approved: true,
+            claims,
+            locked,
+        };
         let mut batch = admin.batch(&caller.who);
         // The rival's claim is overwritten, so it needs no release.
         rival.iter().for_each(|rival| batch.delete(rival));

@@ -36,6 +36,7 @@ pub mod hosts;
 pub mod limits;
 pub mod listeners;
 pub mod lockout;
+mod locks;
 mod login;
 pub mod logins;
 pub mod manifest;
@@ -47,6 +48,7 @@ pub mod nodes;
 pub mod operators;
 pub mod origin;
 pub mod overview;
+mod ownership;
 pub mod presence;
 pub mod publish;
 pub mod queue;
@@ -149,6 +151,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(sparkplug::routes())
         .merge(erasures::routes())
         .merge(lockout::routes())
+        .merge(locks::routes())
         .merge(rotations::routes(handle))
         .merge(user_batch::routes())
         .merge(manifest::routes())

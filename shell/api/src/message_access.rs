@@ -82,6 +82,7 @@ impl MessageAccess {
 
 /// A connector's sessions hold its backlog and its dead letters, which only an admin may delete.
 pub(super) fn check_queue_delete(caller: &Caller, client: &str) -> Result<(), Problem> {
+    crate::ownership::check_session(caller, client)?;
     if client.starts_with(CONNECTOR_PREFIX) && caller.role < Role::Admin {
         let hint = "use a token or account with the role \"admin\"";
         return Err(Problem::new(403, "role", "an operator cannot delete a connector's messages", hint));

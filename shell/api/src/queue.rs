@@ -1,6 +1,7 @@
 //! Routes that show and purge a session's queued messages.
 
 use super::origin::OriginView;
+use super::ownership::check_session;
 use super::sessions;
 use super::wire::{AdminHandle, Caller, Names, Page, answer, done};
 use super::{Routes, nodes};
@@ -118,6 +119,7 @@ async fn peek_queue(
     Names((tenant, client)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     let tenant = caller.tenant(&tenant)?;
+    check_session(&caller, &client)?;
     respond(&caller, tenant, &client, Inspection::Queue { tenant, client: client.as_str().into() }).await
 }
 

@@ -2,6 +2,7 @@
 
 use super::Routes;
 use super::nodes;
+use super::ownership::check_session;
 use super::wire::AdminHandle;
 use super::wire::{Caller, Keyword, Names, Page, Params, answer, bad_cursor, done, intern, page_size};
 use axum::middleware::from_fn_with_state;
@@ -343,6 +344,7 @@ pub async fn disconnect(
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
     caller.may_write()?;
+    check_session(&caller, &client)?;
     one(&caller.admin, id, &client).await?;
     note(&caller, "disconnect", &tenant, &client).await?;
     let reason = Reason::ADMINISTRATIVE_ACTION;
@@ -426,6 +428,7 @@ pub async fn subscriptions(
     Params(query): Params<SubscriptionQuery>,
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
+    check_session(&caller, &client)?;
     let size = page_size(query.limit)?;
     let (items, more) = subscriptions_of(&caller.admin, id, &client, query.after.as_deref(), size).await?;
     let next = items.last().filter(|_| more).map(|last| last.filter.clone());
@@ -454,7 +457,9 @@ pub async fn all_subscriptions(
     let mut items: Vec<SubscriptionView> = Vec::new();
     for _ in 0..MAX_SHARD_REQUESTS {
         let (sessions, next) = page(&caller.admin, id, cursor, 1, &SessionFilter::default()).await?;
-        if let Some(session) = sessions.first() {
+        if let Some(session) = sessions.first()
+            && check_session(&caller, &session.client).is_ok()
+        {
             let left = size - items.len();
             let found = subscriptions_of(&caller.admin, id, &session.client, after.as_deref(), left).await;
             // The session may have ended meanwhile.

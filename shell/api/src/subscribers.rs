@@ -107,6 +107,7 @@ async fn list_subscribers(
             for (client, connected, info) in found {
                 if query.filter.as_deref().is_none_or(|filter| *filter == *info.filter)
                     && !is_anchor(&client)
+                    && super::ownership::check_session(&caller, &client).is_ok()
                     && (query.internal != Some(false) || !client.starts_with(CONNECTOR_PREFIX))
                     && (contains(&info.filter, &search) || contains(&client, &search))
                 {

@@ -2,9 +2,11 @@
 
 use super::Routes;
 use super::change::removed_by_put;
+use super::ownership::{self, Decisions};
 use super::wire::{Body, Caller, Names, Page, Params, Part as PageQuery, answer, answer_of, done, page_of};
 use axum::response::Response;
 use mast_admin::Admin;
+use mast_admin::ownership::Lockable;
 use mast_admin::state::Stored;
 use mast_admin::tenant_identity::{ClaimObject, IdentityObject, claims_of};
 use mast_base::model::problem::Problem;
@@ -29,6 +31,8 @@ struct IdentityView {
     /// The keys that are set. Each secret is shown as `********`.
     settings: BTreeMap<String, Value>,
     revision: u64,
+    /// The operator manages it. The tenant cannot change it, and gets no `settings` or `warnings`.
+    locked: bool,
     /// `active`; `pending` for a host name that awaits approval; `invalid` if this node cannot load the settings.
     state: &'static str,
     /// When its certificate expires, or the last of several CAs, in milliseconds since the epoch.
@@ -72,8 +76,9 @@ fn find(caller: &Caller, tenant: &str, name: &str) -> Result<Stored<IdentityObje
     Part::parse(name).and_then(|part| stored(&caller.admin, tenant, part)).ok_or_else(missing)
 }
 
-fn view(admin: &Admin, Stored { value: object, revision }: &Stored<IdentityObject>) -> IdentityView {
-    let (identities, now) = (admin.control.auth.identities(), admin.now());
+fn view(caller: &Caller, Stored { value: object, revision }: &Stored<IdentityObject>) -> IdentityView {
+    let (identities, now) = (caller.admin.control.auth.identities(), caller.admin.now());
+    let is_visible = ownership::check(caller, object).is_ok();
     let active = identities.get(&object.tenant, object.part);
     let expires = active.as_ref().and_then(Prepared::expires).map(|at| at.0);
     let mut warnings = vec![
@@ -110,8 +115,9 @@ fn view(admin: &Admin, Stored { value: object, revision }: &Stored<IdentityObjec
     }
     IdentityView {
         name: object.part.name(),
-        settings: object.settings.masked(),
+        settings: if is_visible { object.settings.masked() } else { BTreeMap::new() },
         revision: *revision,
+        locked: object.is_locked(),
         state: match active {
             Some(_) => "active",
             None if object.is_pending() => "pending",
@@ -120,7 +126,7 @@ fn view(admin: &Admin, Stored { value: object, revision }: &Stored<IdentityObjec
         expires,
         warnings: warnings
             .into_iter()
-            .filter(|(applies, _)| *applies)
+            .filter(|(applies, _)| *applies && is_visible)
             .map(|(_, text)| text.to_owned())
             .collect(),
     }
@@ -137,7 +143,7 @@ async fn list_identity(
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
     let all = Part::ALL.into_iter().filter_map(|part| stored(&caller.admin, &tenant, part));
-    let views = all.map(|stored| view(&caller.admin, &stored)).map(|view| (view.name.to_owned(), view));
+    let views = all.map(|stored| view(&caller, &stored)).map(|view| (view.name.to_owned(), view));
     Ok(answer(200, &page_of(views, &page)?))
 }
 
@@ -150,7 +156,7 @@ async fn read_identity(
     Names((tenant, name)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     let stored = find(&caller, &tenant, &name)?;
-    Ok(answer_of(200, stored.revision, &view(&caller.admin, &stored)))
+    Ok(answer_of(200, stored.revision, &view(&caller, &stored)))
 }
 
 /// Creates or replaces a part. A new host name is served only after the global operator approves it.
@@ -162,7 +168,7 @@ async fn put_identity(
     Names((tenant, name)): Names<(String, String)>,
     Body(body): Body<IdentitySettings>,
 ) -> Result<Response, Problem> {
-    write(caller, (tenant, name), body.settings, false, None).await
+    write(caller, (tenant, name), body.settings, false, Decisions::default()).await
 }
 
 /// Changes only the keys that it names, and creates the part if it is not set.
@@ -174,7 +180,7 @@ async fn patch_identity(
     Names((tenant, name)): Names<(String, String)>,
     Body(body): Body<IdentitySettings>,
 ) -> Result<Response, Problem> {
-    write(caller, (tenant, name), body.settings, true, None).await
+    write(caller, (tenant, name), body.settings, true, Decisions::default()).await
 }
 
 /// Deletes a part. Connections that it authenticated stay open.
@@ -189,6 +195,7 @@ pub(super) async fn delete_identity(
     let admin = Arc::clone(&caller.admin);
     let deleted = admin.change(|admin| async move {
         let stored = find(&caller, &tenant, &name)?;
+        ownership::check(&caller, &stored.value)?;
         caller.check_match(stored.revision)?;
         let mut batch = admin.batch(&caller.who);
         batch.delete_identity(&stored.value);
@@ -304,28 +311,38 @@ pub(super) fn check_claims(caller: &Caller, object: &IdentityObject) -> Result<(
     Ok(())
 }
 
-/// Validates a change, and returns the object to store. `approval` is the global operator's explicit decision.
+/// Validates a change, and returns the object to store.
 pub(super) async fn prepare(
     caller: &Caller,
     (tenant, part): (String, Part),
     former: Option<&IdentityObject>,
     (change, merge): (&Settings, bool),
-    approval: Option<bool>,
+    decisions: Decisions,
 ) -> Result<IdentityObject, Problem> {
+    if let Some(former) = former {
+        ownership::check(caller, former)?;
+    }
     check_format_level(&caller.admin)?;
     if part == Part::Authorization {
         caller.admin.require_format_level(LARGE_FLEETS, "authorization services")?;
     }
     let before = former.map(|former| former.settings.expose().clone()).unwrap_or_default();
     let settings = changed(part, &before, change, merge)?;
-    let approved = match (part, approval, former) {
+    let approved = match (part, decisions.approved, former) {
         (Part::Ca | Part::Host, ..) => false,
         (_, Some(approved), _) => approved,
         (_, None, Some(former)) if destination(&before) == destination(&settings) => former.approved,
         (Part::Authorization | Part::Http | Part::Jwt, None, _) => caller.tenant.is_none(),
     };
     let (draft, admin) = (
-        IdentityObject { tenant, part, settings: settings.into(), approved, claims: Vec::new() },
+        IdentityObject {
+            tenant,
+            part,
+            settings: settings.into(),
+            approved,
+            claims: Vec::new(),
+            locked: None,
+        },
         Arc::clone(&caller.admin),
     );
     let parsed = task::spawn_blocking(move || (draft.prepare(&admin), draft));
@@ -335,9 +352,11 @@ pub(super) async fn prepare(
     check_changes(&caller.admin, &prepared, object.settings.expose(), &before).await?;
     object.claims = claims_of(&prepared);
     if part == Part::Host {
-        object.approved = approval
+        object.approved = decisions
+            .approved
             .unwrap_or(former.is_some_and(|former| former.approved && former.claims == object.claims));
     }
+    ownership::decide_lock(caller, former, &mut object, decisions.locked)?;
     Ok(object)
 }
 
@@ -346,7 +365,7 @@ pub(super) async fn write(
     (tenant, name): (String, String),
     change: Settings,
     merge: bool,
-    approval: Option<bool>,
+    decisions: Decisions,
 ) -> Result<Response, Problem> {
     caller.may_write()?;
     caller.tenant(&tenant)?;
@@ -356,11 +375,14 @@ pub(super) async fn write(
     caller.check_match(revision)?;
     // Outside the change lock, which other tenants wait for.
     let object =
-        prepare(&caller, (tenant.clone(), part), former.as_ref(), (&change, merge), approval).await?;
+        prepare(&caller, (tenant.clone(), part), former.as_ref(), (&change, merge), decisions).await?;
     let before = former.iter().flat_map(|former| former.settings.keys());
     let removed =
         before.filter(|key| !object.settings.expose().contains_key(*key) && !change.contains_key(*key));
-    let removed = Vec::from_iter(removed.map(|key| removed_by_put(key)));
+    let mut warnings = Vec::from_iter(removed.map(|key| removed_by_put(key)));
+    if object.is_locked() && former.as_ref().is_some_and(|former| !former.is_locked()) {
+        warnings.push(ownership::LOCKED_BY_SECRET.to_owned());
+    }
 
     let committed = admin.change(|admin| async move {
         caller.tenant(&tenant)?;
@@ -374,9 +396,9 @@ pub(super) async fn write(
         let mut batch = admin.batch(&caller.who);
         batch.put_identity(&admin.state(), object.clone(), former.as_ref())?;
         let revision = admin.commit(batch).await?;
-        Ok(view(&admin, &Stored { value: object, revision }))
+        Ok(view(&caller, &Stored { value: object, revision }))
     });
     let mut view = committed.await?;
-    view.warnings.extend(removed);
+    view.warnings.extend(warnings);
     Ok(answer_of(200, view.revision, &view))
 }

@@ -1,5 +1,6 @@
 //! Packet traces. A trace runs on all edges, because its client may connect to any.
 
+use super::ownership::check_session;
 use super::wire::{AdminHandle, Caller, Names, Params, answer};
 use super::{Routes, nodes};
 use crate::message_access::MessageAccess;
@@ -92,6 +93,7 @@ async fn read_trace(
     Names((tenant, client)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
+    check_session(&caller, &client)?;
     view(&caller, caller.admin.traces.get(&tenant, &client))
 }
 
@@ -106,6 +108,7 @@ async fn start_trace(
     forwarded: Option<Extension<nodes::Forwarded>>,
 ) -> Result<Response, Problem> {
     let (admin, id, seconds) = (&caller.admin, caller.tenant(&tenant)?, query.seconds.unwrap_or(60));
+    check_session(&caller, &client)?;
     if !(1..=MAX_SECONDS).contains(&seconds) {
         return Err(Problem::invalid(
             format!("seconds must be 1 to {MAX_SECONDS}"),
@@ -132,5 +135,6 @@ async fn stop_trace(
     Names((tenant, client)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
+    check_session(&caller, &client)?;
     view(&caller, caller.admin.traces.get(&tenant, &client).inspect(|trace| trace.stop(caller.admin.now())))
 }

@@ -36,7 +36,9 @@ pub const TOKEN_OPTIONS: u64 = 6;
 pub(crate) const BURSTS: u64 = 6;
 /// The format level at which new drops have an admin object of their own.
 pub const RECENT_DROPS: u64 = 6;
-pub(crate) const NEWEST: u64 = ORIGIN_FIELDS;
+/// The format level at which the operator's lock on a connector or an identity part is stored.
+pub const LOCKS: u64 = 7;
+pub(crate) const NEWEST: u64 = LOCKS;
 
 /// The stream was written by a newer version.
 #[derive(Debug, thiserror::Error)]

@@ -12,7 +12,9 @@ use mast_base::model::declared::SparkplugObject;
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::erasure::ErasureObject;
 use mast_base::model::kinds::is_statistics;
-use mast_base::model::records::{AuditObject, MarkObject, Object, TenantObject, decode, encode, key, key_of};
+use mast_base::model::records::{
+    AuditObject, LOCKED_FORMAT, MarkObject, Object, TenantObject, decode, encode, key, key_of,
+};
 use mast_base::model::usage::RecordId;
 use mast_config::tenant_identity::Part;
 use mast_config::{Config, Role};
@@ -20,7 +22,7 @@ use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
 use mast_core::store::position::Seq;
 use mast_core::tenant::registry::check_name;
-use mast_nats::cluster_record::{ORIGIN, ORIGIN_FIELDS};
+use mast_nats::cluster_record::{LOCKS, ORIGIN, ORIGIN_FIELDS};
 use mast_runtime::backup::file::{FileError, Frame, Manifest, Reader, Totals};
 use mast_runtime::backup::history_gaps::HistoryGaps;
 use mast_runtime::backup::load::{delete, put};
@@ -231,6 +233,9 @@ impl Backup {
             decode::<ErasureObject>(&object.value).is_ok_and(|erasure| erasure.number.is_some())
         }) {
             target.check_level(ORIGIN_FIELDS)?;
+        }
+        if plan.objects.iter().any(|object| object.value.first() == Some(&LOCKED_FORMAT)) {
+            target.check_level(LOCKS)?;
         }
         if let Some(level) = self.origin_level {
             target.check_level(level)?;

@@ -20,6 +20,7 @@ fn fill(broker: &Broker) -> Server {
             server.url("/bad")
         ),
     );
+    sh(broker, "mast connector unlock hook");
     subscribe_and_leave(broker, "offline", "s/#");
     api.send("POST", &format!("{BASE}/traces/writer?seconds=3000"), "", b"").ok();
     let mut writer = broker.client("writer");

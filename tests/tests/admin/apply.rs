@@ -198,6 +198,7 @@ fn a_tenant_applies_its_own_file_and_gains_nothing() {
     let global = api.post("/api/v1/tokens", &serde_json::json!({ "role": "viewer" })).ok();
     let viewer = api.with(global["token"].as_str().expect("a token"));
     viewer.get("/api/v1/export?kind=user").is(403, "read_only");
+    sh(&broker, "mast connector unlock hook -t acme");
     let own = format!("export MAST_TOKEN={}", api.for_tenant("acme").token());
     assert_contains(
         &sh(&broker, &format!("{own}; mast export own; ls own; mast apply -f own --prune")),

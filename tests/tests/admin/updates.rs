@@ -11,8 +11,12 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// POST routes that create a new object or perform an action, and never change a stored one.
-const NOT_UPDATES: [&str; 31] = [
-    // These three have their own tests.
+const NOT_UPDATES: [&str; 35] = [
+    // These seven have their own tests.
+    "/tenants/{tenant}/connectors/{name}/lock",
+    "/tenants/{tenant}/connectors/{name}/unlock",
+    "/tenants/{tenant}/identity/{name}/lock",
+    "/tenants/{tenant}/identity/{name}/unlock",
     "/tenants/{tenant}/users/{user}/rotation",
     "/apply",
     "/tenants/{tenant}/user-batch",

@@ -107,7 +107,8 @@ fn each_role_can_use_exactly_its_operations_and_sees_nothing_of_another_tenant()
                     status != 401 && (status == 403) == (rank < required)
                 });
                 if path.contains("{tenant}") {
-                    let global_only = method != "GET" && listed("{tenant} /limits/{name} /suspension");
+                    let global_only =
+                        method != "GET" && listed("{tenant} /limits/{name} /suspension /lock /unlock");
                     check(
                         &format!("acme:{role}"),
                         own.send(method, &url("acme", "x"), body(path)),

@@ -71,6 +71,7 @@ fn a_tenants_connector_tests_use_only_its_share_of_requests() {
     let url = format!("mqtt://{}", silent.local_addr().expect("an address"));
     let settings = json!({ "url": [url], "topics": ["# out"], "timeout": "25s", "enabled": false });
     global.put("/api/v1/tenants/a/connectors/c", &json!({ "settings": settings })).ok();
+    global.post("/api/v1/tenants/a/connectors/c/unlock", &json!({})).ok();
     let test = |api| start_post(&broker, "/api/v1/tenants/a/connectors/c/test", &bearer(api), 0);
     let start = |api| (test(api), silent.accept().expect("the test connects"));
     let mut held = Vec::from_iter((0..36).map(|_| start(&a)));

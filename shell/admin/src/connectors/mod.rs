@@ -17,9 +17,10 @@ pub use owner::{Connectors, supervise};
 pub use task::{backlog, client_id, discard_session, session_backlog};
 
 use super::Admin;
+use super::ownership::{self, Lockable};
 use super::reconcile::{Cause, Resource};
 use mast_base::model::problem::Problem;
-use mast_base::model::records::Object;
+use mast_base::model::records::{LOCKED_FORMAT, Object};
 use mast_config::connector::Connector;
 use mast_config::destinations::Destination;
 use mast_config::given::{self};
@@ -50,10 +51,19 @@ pub struct ConnectorObject {
     /// InfluxDB gets a whole default as a decimal. Earlier connectors lack this, because their targets may hold integers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unifies_numbers: bool,
+    /// It belongs to the operator. Read it with [`Lockable::is_locked`], which derives an absent value.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locked: Option<bool>,
 }
 
 impl Object for ConnectorObject {
     const KIND: &'static str = "connector";
+    const NEWEST_FORMAT: u8 = LOCKED_FORMAT;
+
+    fn record_format(&self) -> u8 {
+        ownership::record_format(self.locked)
+    }
 
     fn name(&self) -> Vec<String> {
         vec![self.tenant.clone(), self.name.clone()]
@@ -64,7 +74,7 @@ impl Object for ConnectorObject {
     }
 
     fn shown(&self) -> Value {
-        json!({ "tenant": self.tenant, "name": self.name, "settings": self.settings })
+        json!({ "locked": self.is_locked(), "tenant": self.tenant, "name": self.name, "settings": self.settings })
     }
 }
 

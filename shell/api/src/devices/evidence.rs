@@ -206,6 +206,11 @@ impl Evidence {
             denied: denials_of(&caller.admin, &subject).await?,
             alarms: caller.admin.past_alarms.active_in(subject.tenant),
         };
+        if caller.tenant.is_some() {
+            for alarm in &mut evidence.alarms {
+                crate::ownership::redact_alarm(&caller.admin, alarm);
+            }
+        }
         evidence.keep_latest();
         Ok(evidence)
     }

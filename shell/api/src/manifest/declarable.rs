@@ -151,6 +151,11 @@ pub(super) trait Declarable: Kind + Clone + Send + Sync + 'static {
         true
     }
 
+    /// Fails if the caller may neither see nor change it, although it is in the caller's tenant.
+    fn check_access(&self, _: &Caller) -> Result<(), Problem> {
+        Ok(())
+    }
+
     /// Whether the wanted state is the same as no object.
     fn is_void(&self, _: &Admin) -> bool {
         false

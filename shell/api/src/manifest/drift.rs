@@ -3,7 +3,7 @@
 
 use super::format::{Kind, Resource, Spec};
 use super::schema::is_tls_key;
-use super::services::{APPROVED, normal};
+use super::services::{APPROVED, LOCKED, normal};
 use mast_config::secret::holds_secret;
 
 /// The keys that hold a user's, account's or token's credential.
@@ -28,7 +28,12 @@ pub(super) fn with_stored_secrets(kind: Kind, resource: &Resource, stored: &Spec
 pub(super) fn unvalidated(kind: Kind, spec: &Spec, stored: Option<&Spec>) -> Option<Spec> {
     let mut keys = normal(spec);
     match (kind, stored) {
-        (Kind::Connector | Kind::Identity, _) => keys.retain(|key, value| key != APPROVED || *value != true),
+        (Kind::Connector | Kind::Identity, _) => {
+            keys.retain(|key, value| key != APPROVED || *value != true);
+            if let Some(lock) = stored.and_then(|stored| stored.get(LOCKED)) {
+                keys.entry(LOCKED.to_owned()).or_insert_with(|| lock.clone());
+            }
+        }
         (Kind::Authenticator, _) => keys.retain(|key, value| key != "enabled" || *value != true),
         (Kind::Listener, Some(stored)) => {
             keys.iter().find(|(key, value)| {

@@ -120,8 +120,10 @@ fn page<T: Declarable>(
         spec.retain(|key, _| caller.role == Role::Admin || kind.hash_key() != Some(key));
         Resource { tenant, name, spec: Some(spec), keep: Vec::new() }
     };
-    let items =
-        objects.iter().filter(|object| is_served(object) && object.is_exported(&caller.admin)).map(resource);
+    let is_listed = |object: &T| {
+        is_served(object) && object.is_exported(&caller.admin) && object.check_access(caller).is_ok()
+    };
+    let items = objects.iter().filter(|object| is_listed(object)).map(resource);
     Page { items: items.collect(), total: None, next }
 }
 
@@ -222,6 +224,9 @@ impl<T: Declarable> Step<T> {
         self.former = T::find(admin, resource);
         self.outcome.name =
             self.former.as_ref().map_or_else(|| resource.name.clone(), |former| former.id().1);
+        if let Some(former) = &self.former {
+            former.check_access(caller)?;
+        }
         let before = self.former.as_ref().map(T::spec);
         let is_reader = caller.role < Role::Admin;
         let resource = match &before {

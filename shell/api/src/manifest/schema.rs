@@ -5,7 +5,7 @@ use super::credentials::{OperatorKeys, TokenKeys, UserKeys};
 use super::declarable::Mistakes;
 use super::format::{Kind, Layout, RULES};
 use super::policies::{BanKeys, LimitKeys, PresenceKeys, TenantKeys};
-use super::services::APPROVED;
+use super::services::{APPROVED, LOCKED};
 use mast_admin::listeners::{ListenerObject, ListenerTls};
 use mast_admin::rules::RuleSpec;
 use mast_base::model::operators::BrandingObject;
@@ -57,6 +57,8 @@ fn flag(name: &str, description: &str) -> (String, Value) {
 fn properties(kind: Kind) -> Properties {
     let approved =
         flag(APPROVED, "If false, connectors.allow applies to its URLs, and a host name is not served.");
+    let description = "If true, only a global caller can change it or read its settings. See docs/ownership.md for the default.";
+    let locked = (LOCKED.to_owned(), json!({ "type": "boolean", "description": description }));
     match kind {
         Kind::Tenant => of_type::<TenantKeys>(),
         Kind::Limit => of_type::<LimitKeys>(),
@@ -79,7 +81,7 @@ fn properties(kind: Kind) -> Properties {
         Kind::Chain => of_type::<ChainKeys>(),
         Kind::Stream => StreamKeys::KEYS.iter().map(of_key).collect(),
         Kind::Group => GroupKeys::KEYS.iter().map(of_key).collect(),
-        Kind::Connector => ConnectorKeys::KEYS.iter().map(of_key).chain([approved]).collect(),
+        Kind::Connector => ConnectorKeys::KEYS.iter().map(of_key).chain([approved, locked]).collect(),
         Kind::Authenticator => {
             let enabled = flag("enabled", "A disabled authenticator is skipped, but keeps its settings.");
             Jwt::KEYS
@@ -94,7 +96,7 @@ fn properties(kind: Kind) -> Properties {
             let names = Part::ALL.into_iter().flat_map(Part::key_names);
             names
                 .map(|name| (name.to_owned(), json!({ "type": ["string", "array"] })))
-                .chain([approved])
+                .chain([approved, locked])
                 .collect()
         }
         Kind::Listener => {

@@ -3,11 +3,13 @@
 use super::declarable::{Change, Declarable, Mistakes, Wanted};
 use super::format::Spec;
 use crate::connector_checks::{check_local, local_connector};
+use crate::ownership::{self, Decisions};
 use crate::wire::{Caller, Names};
 use crate::{connectors, declared, groups, streams, tenant_identity};
 use mast_admin::Admin;
 use mast_admin::connectors::ConnectorObject;
 use mast_admin::declared::Declaration;
+use mast_admin::ownership::Lockable;
 use mast_admin::tenant_identity::IdentityObject;
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::problem::Problem;
@@ -19,6 +21,8 @@ use serde_json::{Value, json};
 
 /// False if `connectors.allow` applies to the URLs, or the host name still needs approval.
 pub(super) const APPROVED: &str = "approved";
+/// True if the operator manages the resource.
+pub(super) const LOCKED: &str = "locked";
 
 /// Settings in normal form. A file holds one item of a list per line, and any text may end with a line break.
 pub(super) fn normal(settings: &Spec) -> Spec {
@@ -35,20 +39,34 @@ pub(super) fn normal(settings: &Spec) -> Spec {
     set.map(|(key, value)| (key.clone(), value_of(key, value))).collect()
 }
 
-fn with_approval(settings: &Spec, approved: bool) -> Spec {
-    let mut spec = normal(settings);
+fn with_decisions(object: &impl Lockable, approved: bool) -> Spec {
+    let mut spec = normal(object.secret_settings().expose());
+    spec.insert(LOCKED.to_owned(), json!(object.is_locked()));
     spec.extend((!approved).then(|| (APPROVED.to_owned(), json!(false))));
     spec
 }
 
-/// The settings of a PUT, in which kept secrets are masked, and the approval. Only a global caller decides on that.
-fn request_of(wanted: &Wanted<'_>) -> Result<(Spec, Option<bool>), Mistakes> {
+/// The settings of a PUT, in which kept secrets are masked, and the approval and lock. Only a global caller decides on those.
+fn request_of(wanted: &Wanted<'_>) -> Result<(Spec, Decisions), Mistakes> {
     let mut settings = normal(&wanted.spec);
     let approved = settings.remove(APPROVED).map_or(Some(true), |value| value.as_bool());
     let approved = approved.ok_or_else(|| Mistakes::at(APPROVED, "approved takes true or false"))?;
+    let locked = match settings.remove(LOCKED) {
+        Some(Value::Bool(locked)) => Some(locked),
+        Some(_) => return Err(Mistakes::at(LOCKED, "locked takes true or false")),
+        None => None,
+    };
     let kept = settings.iter_mut().filter(|(key, _)| wanted.resource.keep.contains(key));
     kept.for_each(|(_, value)| *value = json!(HIDDEN));
-    Ok((settings, wanted.caller.tenant.is_none().then_some(approved)))
+    Ok((settings, Decisions { approved: wanted.caller.tenant.is_none().then_some(approved), locked }))
+}
+
+/// The decisions with which a PUT stores an object as it was built.
+fn decisions_of(caller: &Caller, object: &impl Lockable) -> Decisions {
+    Decisions {
+        approved: caller.tenant.is_none().then(|| object.is_trusted()),
+        locked: if object.is_locked() { Some(true) } else { object.stored_lock() },
+    }
 }
 
 /// A connector's PUT keeps the secrets that it omits, so they are removed by name.
@@ -61,19 +79,20 @@ fn replacing(mut settings: Spec, former: Option<&ConnectorObject>) -> Spec {
 
 impl Declarable for ConnectorObject {
     fn spec(&self) -> Spec {
-        with_approval(self.settings.expose(), self.trusted)
+        with_decisions(self, self.trusted)
     }
 
     async fn build(wanted: &Wanted<'_>, former: Option<&Self>) -> Result<Self, Mistakes> {
         let (caller, (tenant, name)) = (wanted.caller, (wanted.tenant(), wanted.name()));
-        let (settings, approved) = request_of(wanted)?;
+        let (settings, decisions) = request_of(wanted)?;
         connectors::check_name(caller, &tenant, &name)?;
         let mut clear = normal(&wanted.spec);
         clear.remove(APPROVED);
+        clear.remove(LOCKED);
         given::connector(&tenant, &name, &clear)
             .map_err(|errors| Mistakes::of_settings(errors, &format!("tenant.{tenant}.connector.{name}.")))?;
         let object =
-            connectors::prepare(caller, (tenant, name), replacing(settings, former), false, approved)?;
+            connectors::prepare(caller, (tenant, name), replacing(settings, former), false, decisions)?;
         if former.is_none_or(|former| former.spec() != object.spec()) {
             connectors::check_destinations(caller, &object).await?;
         }
@@ -97,19 +116,24 @@ impl Declarable for ConnectorObject {
         !connectors::is_of_file(admin, &self.tenant, &self.name)
     }
 
+    fn check_access(&self, caller: &Caller) -> Result<(), Problem> {
+        ownership::check(caller, self)
+    }
+
     fn room(&self, caller: &Caller) -> Option<(String, usize)> {
         Some(("connectors.max_per_tenant".to_owned(), connectors::room(caller, &self.tenant)?))
     }
 
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
-        for Change { former, object: ConnectorObject { tenant, name, settings, trusted, .. } } in changes {
-            let approved = caller.tenant.is_none().then_some(trusted);
+        for Change { former, object } in changes {
+            let decisions = decisions_of(caller, &object);
+            let ConnectorObject { tenant, name, settings, .. } = object;
             connectors::write(
                 caller.duplicate(),
                 (tenant, name),
                 replacing(settings.expose().clone(), former.as_ref()),
                 false,
-                approved,
+                decisions,
             )
             .await?;
         }
@@ -127,19 +151,23 @@ impl Declarable for ConnectorObject {
 
 impl Declarable for IdentityObject {
     fn spec(&self) -> Spec {
-        with_approval(self.settings.expose(), self.approved || self.part == Part::Ca)
+        with_decisions(self, self.approved || self.part == Part::Ca)
     }
 
     async fn build(wanted: &Wanted<'_>, former: Option<&Self>) -> Result<Self, Mistakes> {
         let name = &wanted.resource.name;
         let unknown =
             || Mistakes::at("", super::schema::unknown("identity", name, Part::ALL.map(Part::name)));
-        let (part, (settings, approved)) = (Part::parse(name).ok_or_else(unknown)?, request_of(wanted)?);
+        let (part, (settings, decisions)) = (Part::parse(name).ok_or_else(unknown)?, request_of(wanted)?);
         let names = (wanted.tenant(), part);
         let object =
-            tenant_identity::prepare(wanted.caller, names, former, (&settings, false), approved).await?;
+            tenant_identity::prepare(wanted.caller, names, former, (&settings, false), decisions).await?;
         tenant_identity::check_claims(wanted.caller, &object)?;
         Ok(object)
+    }
+
+    fn check_access(&self, caller: &Caller) -> Result<(), Problem> {
+        ownership::check(caller, self)
     }
 
     fn claims(&self) -> Vec<String> {
@@ -148,16 +176,14 @@ impl Declarable for IdentityObject {
 
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
         for Change { object, .. } in changes {
-            let (names, approved) = (
-                (object.tenant, object.part.name().to_owned()),
-                caller.tenant.is_none().then_some(object.approved),
-            );
+            let decisions = decisions_of(caller, &object);
+            let names = (object.tenant, object.part.name().to_owned());
             tenant_identity::write(
                 caller.duplicate(),
                 names,
                 object.settings.expose().clone(),
                 false,
-                approved,
+                decisions,
             )
             .await?;
         }

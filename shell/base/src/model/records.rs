@@ -12,13 +12,28 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The format that this version writes, and the only one so far.
-const FORMAT: u8 = 1;
+/// The format that every release reads.
+#[doc(hidden)]
+pub const FORMAT: u8 = 1;
+/// The format of an object that the operator has locked. It differs only in that earlier releases, which would ignore the
+/// lock, refuse it.
+#[doc(hidden)]
+pub const LOCKED_FORMAT: u8 = 2;
 
 /// An admin object that can be stored.
 pub trait Object: Serialize + DeserializeOwned + Clone {
     /// The first part of the object's key, and of its name in the audit log.
     const KIND: &'static str;
+
+    /// The highest format that a record of this kind can have.
+    #[doc(hidden)]
+    const NEWEST_FORMAT: u8 = FORMAT;
+
+    /// The format of the object's record.
+    #[doc(hidden)]
+    fn record_format(&self) -> u8 {
+        FORMAT
+    }
 
     /// The remaining parts of the object's key. They must not contain NUL.
     fn name(&self) -> Vec<String>;
@@ -262,7 +277,7 @@ pub fn tenant_of(key: &Key) -> Option<String> {
 
 /// Encodes an object as a record's value.
 pub fn encode<T: Object>(object: &T) -> Result<Bytes, serde_json::Error> {
-    let mut value = vec![FORMAT];
+    let mut value = vec![object.record_format()];
     serde_json::to_writer(&mut value, object)?;
     Ok(value.into())
 }
@@ -270,10 +285,13 @@ pub fn encode<T: Object>(object: &T) -> Result<Bytes, serde_json::Error> {
 /// Decodes a record's value. Fails if it is malformed or has an unknown format.
 pub fn decode<T: Object>(value: &[u8]) -> Result<T, String> {
     match value.split_first() {
-        Some((&FORMAT, json)) => serde_json::from_slice(json).map_err(|e| format!("{} record: {e}", T::KIND)),
+        Some((format, json)) if (FORMAT..=T::NEWEST_FORMAT).contains(format) => {
+            serde_json::from_slice(json).map_err(|e| format!("{} record: {e}", T::KIND))
+        }
         Some((format, _)) => Err(format!(
-            "a {} record has format {format}, but this version reads format {FORMAT}; use the version that wrote it",
-            T::KIND
+            "a {} record has format {format}, but this version reads up to format {}; use the version that wrote it",
+            T::KIND,
+            T::NEWEST_FORMAT
         )),
         None => Err(format!("a {} record is empty", T::KIND)),
     }

@@ -138,6 +138,7 @@ pub(super) fn authorizer(
         settings: settings.into(),
         approved: true,
         claims: Vec::new(),
+        locked: None,
     };
     plan.store(node.place(), &object);
     Ok(())

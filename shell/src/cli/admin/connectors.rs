@@ -120,6 +120,10 @@ enum ConnectorCommand {
         #[arg(long, value_name = "TIME")]
         to: String,
     },
+    /// Take a connector from its tenant, who then sees only its state and counters. Needs a global token.
+    Lock(Named),
+    /// Let the tenant read and change a connector, and so use its secrets and destination. Needs a global token.
+    Unlock(Named),
     /// Delete a connector with its backlog and dead letters.
     Delete(Named),
 }
@@ -340,6 +344,15 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
         ConnectorCommand::Rewind { name, to } => {
             rewind(&job, &format!("{}/rewind?to={}", at(&name), escape(&to)))
         }
+        ConnectorCommand::Lock(Named { name }) => {
+            job.change("POST", &format!("{}/lock", at(&name)), &(), format!("locked the connector {name}"))
+        }
+        ConnectorCommand::Unlock(Named { name }) => job.change(
+            "POST",
+            &format!("{}/unlock", at(&name)),
+            &(),
+            format!("unlocked the connector {name}"),
+        ),
         ConnectorCommand::Delete(Named { name }) => job.delete(&at(&name), |last| {
             format!(
                 "deleted the connector {name} with {} and {}",

@@ -47,6 +47,10 @@ enum IdentityCommand {
         #[arg(required = true, value_name = "KEY=VALUE")]
         settings: Vec<String>,
     },
+    /// Take a part from its tenant, who then sees only its state. Needs a global token.
+    Lock(Named),
+    /// Let the tenant read and change a part, and so use its secrets and destination. Needs a global token.
+    Unlock(Named),
     /// Delete a part. Connections that it authenticated stay open.
     Delete(Named),
 }
@@ -144,6 +148,12 @@ pub fn identity(args: IdentityArgs) -> Result<(), Failure> {
                 super::show::cell(&view["state"])
             ));
             job.show(&view)
+        }
+        IdentityCommand::Lock(part) => {
+            job.change("POST", &format!("{}/lock", at(part)), &(), "locked these identity settings")
+        }
+        IdentityCommand::Unlock(part) => {
+            job.change("POST", &format!("{}/unlock", at(part)), &(), "unlocked these identity settings")
         }
         IdentityCommand::Delete(part) => {
             job.remove(&at(part), "deleted these identity settings; connected clients stay")

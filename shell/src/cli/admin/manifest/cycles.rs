@@ -17,6 +17,7 @@ impl LocalConnectors {
         connectors.retain(|connector| connector.name != resource.name);
         let Some(mut settings) = resource.spec.clone() else { return };
         settings.remove("approved");
+        settings.remove("locked");
         if let Ok(connector) = given::connector(tenant, &resource.name, &settings)
             && connector.kind == ConnectorType::Local
         {

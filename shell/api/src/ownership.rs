@@ -1,0 +1,117 @@
+//! Keeps a tenant's callers away from the connectors and identity parts that the operator has locked.
+
+use super::wire::Caller;
+use mast_admin::Admin;
+use mast_admin::alarm_history::Alarm;
+use mast_admin::connectors::ConnectorObject;
+use mast_admin::ownership::{Lockable, is_locked, is_locked_after_change};
+use mast_admin::state::State;
+use mast_admin::tenant_identity::IdentityObject;
+use mast_base::model::excerpt::Excerpt;
+use mast_base::model::problem::Problem;
+use mast_base::model::records::{AuditObject, Object};
+use mast_config::tenant_identity::Part;
+use mast_core::identity::CONNECTOR_PREFIX;
+use mast_nats::cluster_record::LOCKS;
+use serde_json::json;
+
+/// The warning for a change that has taken an object from its tenant.
+pub(super) const LOCKED_BY_SECRET: &str = "it is now locked, because it holds a secret of the operator; unlock it if the tenant should still manage it";
+
+/// The explicit decisions of a global caller about an object. With `None`, the change itself decides.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Decisions {
+    pub approved: Option<bool>,
+    pub locked: Option<bool>,
+}
+
+fn owned_by_operator<T: Lockable>() -> Problem {
+    let what = format!("the operator manages this {}", T::KIND);
+    Problem::new(403, "owned_by_operator", what, "ask the operator to make the change, or to unlock it")
+}
+
+/// Fails if the caller belongs to a tenant and the object is locked.
+pub(super) fn check<T: Lockable>(caller: &Caller, object: &T) -> Result<(), Problem> {
+    if caller.tenant.is_some() && object.is_locked() { Err(owned_by_operator::<T>()) } else { Ok(()) }
+}
+
+/// Like [`check`], for a connector of a tenant that the caller may see. It need not exist.
+pub(super) fn check_connector(caller: &Caller, tenant: &str, name: &str) -> Result<(), Problem> {
+    if caller.tenant.is_some() && is_locked::<ConnectorObject>(&caller.admin.state(), tenant, name) {
+        return Err(owned_by_operator::<ConnectorObject>());
+    }
+    Ok(())
+}
+
+/// Like [`check_connector`], for any of a connector's sessions, such as `$connector/NAME/dead`.
+pub(super) fn check_session(caller: &Caller, client: &str) -> Result<(), Problem> {
+    let connector = client.strip_prefix(CONNECTOR_PREFIX).and_then(|rest| rest.split('/').next());
+    match (&caller.tenant, connector) {
+        (Some(tenant), Some(name)) => check_connector(caller, tenant, name),
+        _ => Ok(()),
+    }
+}
+
+/// Sets the lock of an object that replaces `former`. Only a global caller's `requested` lock counts.
+///
+/// Older edges cannot read a locked record, so below [`LOCKS`] the lock is left to be derived. A requested lock that
+/// cannot be derived is an error.
+pub(super) fn decide_lock<T: Lockable>(
+    caller: &Caller,
+    former: Option<&T>,
+    object: &mut T,
+    requested: Option<bool>,
+) -> Result<(), Problem> {
+    let is_wanted =
+        caller.tenant.is_none() && requested.unwrap_or_else(|| is_locked_after_change(former, &*object));
+    if !is_wanted || former.is_some_and(|former| former.stored_lock() == Some(true)) {
+        object.set_lock(Some(is_wanted));
+        return Ok(());
+    }
+    let support = caller.admin.require_format_level(LOCKS, "locks");
+    object.set_lock(support.is_ok().then_some(true));
+    if requested.is_some() && !object.is_locked() { support } else { Ok(()) }
+}
+
+/// Whether an audit record's copy of an object, which may be truncated, shows it as locked.
+fn shows_lock(excerpt: &Excerpt) -> bool {
+    let shown = json!(excerpt);
+    shown["locked"] == true
+        || shown["beginning"].as_str().is_some_and(|text| text.contains(r#""locked":true"#))
+}
+
+/// Removes the settings from the audit record of an object that is locked, or was at the time.
+pub(super) fn redact_audit_record(state: &State, record: &mut AuditObject) {
+    let parts = Vec::from_iter(record.object.split('/'));
+    let is_locked_now = match parts[..] {
+        [kind, tenant, name] if kind == ConnectorObject::KIND => {
+            is_locked::<ConnectorObject>(state, tenant, name)
+        }
+        [kind, tenant, name] if kind == IdentityObject::KIND => {
+            is_locked::<IdentityObject>(state, tenant, name)
+        }
+        _ => return,
+    };
+    if is_locked_now || record.before.iter().chain(&record.after).any(shows_lock) {
+        record.before = None;
+        record.after = None;
+    }
+}
+
+/// Removes the error, which can name a server, from the alarm of a locked object. A deleted connector may have been one.
+pub(super) fn redact_alarm(admin: &Admin, alarm: &mut Alarm) {
+    let is_hidden = match (alarm.kind.as_str(), alarm.subject.split_once('/')) {
+        ("connector", Some((tenant, name))) => {
+            let lock =
+                admin.state().get::<ConnectorObject>(&[tenant, name]).map(|stored| stored.value.is_locked());
+            lock.unwrap_or_else(|| !super::connectors::is_of_file(admin, tenant, name))
+        }
+        ("authorization", _) => {
+            is_locked::<IdentityObject>(&admin.state(), &alarm.subject, Part::Authorization.name())
+        }
+        _ => false,
+    };
+    if is_hidden && let Some(end) = alarm.message.find(": ") {
+        alarm.message.truncate(end);
+    }
+}
