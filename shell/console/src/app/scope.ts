@@ -35,3 +35,9 @@ export const useHasRole = (role: Role) => ROLES.indexOf(useScope().role) >= ROLE
 export const useTenantFilter = (): string | undefined => useScope().selectedTenant || undefined;
 
 export const describeTenants = (tenant?: string): string => (tenant ? `tenant ${tenant}` : "all tenants");
+
+/** Tells whether the operator has locked an object against this login, which then gets none of its settings. */
+export function useIsLockedOut() {
+  const { isGlobal } = useScope();
+  return (object?: { locked?: boolean }) => !isGlobal && !!object?.locked;
+}

@@ -46,9 +46,9 @@ export const ConnectionState = ({ connected }: { connected: boolean }) => (
   <Status color={connected ? "green" : "gray"}>{connected ? "Connected" : "Offline"}</Status>
 );
 
-export const Locked = () => (
+export const Locked = ({ by = "Configuration file" }: { by?: string }) => (
   <Status color="gray">
-    <Lock size={10} /> Configuration file
+    <Lock size={10} /> {by}
   </Status>
 );
 

@@ -3,7 +3,7 @@ import type { ReactNode } from "react";
 import { api, bodyOf, ifMatch } from "../../api/client";
 import { useDenial } from "../../api/nodeRules";
 import { href, useRoute } from "../../app/route";
-import { useScope } from "../../app/scope";
+import { useIsLockedOut, useScope } from "../../app/scope";
 import { ConfirmButton, DialogButton, FormDialog, RowButton, warningsDialog } from "../../ui/dialog";
 import { formatAge, formatCount } from "../../ui/format";
 import { Note, Page } from "../../ui/Page";
@@ -110,6 +110,7 @@ export function Connectors(): ReactNode {
 
 function ConnectorList(): ReactNode {
   const { tenant } = useScope();
+  const isLockedOut = useIsLockedOut();
   return (
     <Page
       title="Connectors"
@@ -155,25 +156,32 @@ function ConnectorList(): ReactNode {
             </>
           ),
           Dropped: ({ dropped }) => formatCount(dropped),
-          "Dead letters": ({ name, dead_letters = 0 }) => (
-            <Anchor
-              inherit
-              href={href("connectors", { tenant, "dead-letters": name })}
-              aria-label={`View dead letters of ${name}: ${formatCount(dead_letters)} stored`}
-            >
-              {formatCount(dead_letters)} stored
-            </Anchor>
-          ),
+          "Dead letters": ({ name, locked, dead_letters = 0 }) =>
+            isLockedOut({ locked }) ? (
+              `${formatCount(dead_letters)} stored`
+            ) : (
+              <Anchor
+                inherit
+                href={href("connectors", { tenant, "dead-letters": name })}
+                aria-label={`View dead letters of ${name}: ${formatCount(dead_letters)} stored`}
+              >
+                {formatCount(dead_letters)} stored
+              </Anchor>
+            ),
           "Last error": (connector) => <LastError connector={connector} />,
         }}
-        actions={(connector) => (
-          <>
-            <RowButton label="Test" needs="operator">
-              <ConnectionTest tenant={tenant} connector={connector} />
-            </RowButton>
-            {connector.owner === "file" ? <Locked /> : <Changes connector={connector} />}
-          </>
-        )}
+        actions={(connector) =>
+          isLockedOut(connector) ? (
+            <Locked by="Managed by the operator" />
+          ) : (
+            <>
+              <RowButton label="Test" needs="operator">
+                <ConnectionTest tenant={tenant} connector={connector} />
+              </RowButton>
+              {connector.owner === "file" ? <Locked /> : <Changes connector={connector} />}
+            </>
+          )
+        }
       />
       <Note>
         Select a name for its settings, all counters, a preview and Rewind. Counters restart with the node. A stalled

@@ -2,6 +2,7 @@ import { Alert } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { ON_DEMAND } from "../../api/cache";
 import { api, bodyOf } from "../../api/client";
+import { useIsLockedOut } from "../../app/scope";
 import { ErrorAlert } from "../../ui/alerts";
 import { Dialog } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
@@ -16,13 +17,14 @@ import { typeOf, TYPES, type Connector } from "./types";
 
 export function ConnectorDetails({ connector }: { connector: Connector }) {
   const { ddl, last_error, last_error_at, stalled_since } = connector;
+  const isLockedOut = useIsLockedOut()(connector);
   const settings = Object.entries(connector.settings).map(([key, value]) => `${key} = ${JSON.stringify(value)}`);
   return (
     <Dialog title={connector.name}>
       <Facts
         facts={{
           Type: TYPES[typeOf(connector)].label,
-          Session: <ClientLink client={connector.client_id} />,
+          Session: isLockedOut ? connector.client_id : <ClientLink client={connector.client_id} />,
           "Stalled since": stalled_since ? <Time ms={stalled_since} /> : null,
           "Waiting in the side queue": formatCount(connector.waiting ?? 0),
           Delivered: formatCount(connector.delivered),
@@ -36,20 +38,27 @@ export function ConnectorDetails({ connector }: { connector: Connector }) {
           "Time of the error": last_error_at ? <Time ms={last_error_at} /> : null,
         }}
       />
-      <RewindButton connector={connector} />
-      <TabSet
-        tabs={{
-          Settings: <CodeBlock>{settings.join("\n")}</CodeBlock>,
-          ...(ddl && {
-            Table: (
-              <TableDefinition ddl={ddl}>
-                The connector does not create its table. Run this statement once.
-              </TableDefinition>
-            ),
-          }),
-          Preview: <Preview name={connector.name} type={typeOf(connector)} />,
-        }}
-      />
+      {isLockedOut ? (
+        <Note>The operator manages this connector. Its settings and errors are not shown.</Note>
+      ) : (
+        <>
+          {connector.locked && <Note>This connector is locked: the tenant sees only its state and counters.</Note>}
+          <RewindButton connector={connector} />
+          <TabSet
+            tabs={{
+              Settings: <CodeBlock>{settings.join("\n")}</CodeBlock>,
+              ...(ddl && {
+                Table: (
+                  <TableDefinition ddl={ddl}>
+                    The connector does not create its table. Run this statement once.
+                  </TableDefinition>
+                ),
+              }),
+              Preview: <Preview name={connector.name} type={typeOf(connector)} />,
+            }}
+          />
+        </>
+      )}
     </Dialog>
   );
 }

@@ -2,13 +2,13 @@ import { Text } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import type { ReactNode } from "react";
 import { api, bodyOf, ifMatch } from "../../api/client";
-import { useScope } from "../../app/scope";
+import { useIsLockedOut, useScope } from "../../app/scope";
 import { ErrorAlert } from "../../ui/alerts";
 import { DataTable } from "../../ui/DataTable";
 import { ConfirmButton, RowButton } from "../../ui/dialog";
 import { Loading, Note, Page } from "../../ui/Page";
 import { UpgradeNotice } from "../../ui/UpgradeNotice";
-import { Literal, Status, Time } from "../../ui/values";
+import { Literal, Locked, Status, Time } from "../../ui/values";
 import { HostClaims } from "./HostClaims";
 import { PartForm } from "./PartForm";
 import { PARTS, type Part, type View } from "./parts";
@@ -65,6 +65,7 @@ function Changes({ part, view }: Row) {
 
 export function Identity() {
   const { tenant, isGlobal } = useScope();
+  const isLockedOut = useIsLockedOut();
   const { data, error, isPending } = useQuery({
     queryKey: ["identity", tenant],
     queryFn: () => bodyOf(api.GET("/tenants/{tenant}/identity", { params: { path: { tenant } } })),
@@ -85,10 +86,10 @@ export function Identity() {
           columns={{
             Setting: ({ part }) => part.label,
             State: ({ view }) => (view ? STATES[view.state] : <Status color="gray">Not set</Status>),
-            Details: (row) => <Summary {...row} />,
+            Details: (row) => (isLockedOut(row.view) ? "–" : <Summary {...row} />),
             "Certificate expires": ({ view }) => <Time ms={view?.expires} />,
           }}
-          actions={(row) => <Changes {...row} />}
+          actions={(row) => (isLockedOut(row.view) ? <Locked by="Managed by the operator" /> : <Changes {...row} />)}
         />
       )}
       {isGlobal && <HostClaims />}
