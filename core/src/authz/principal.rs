@@ -150,6 +150,8 @@ pub struct Principal {
     shared: Box<[SharedRules]>,
     /// See [`Principal::rule_count`].
     count: u32,
+    /// Its session has had a subscription that these rules would refuse.
+    has_denied_subscriptions: Added<bool, 3>,
     /// The active erasures of its tenant.
     erasures: Added<Option<Arc<Vec<Erasure>>>>,
     reads_all: bool,
@@ -162,7 +164,16 @@ pub struct Principal {
 /// Shared lists are written as if the client had its own copy.
 impl Field for Principal {
     fn put(&self, out: &mut Sink) {
-        let Principal { rules, shared, count: _, erasures, reads_all, by_quality, otherwise } = self;
+        let Principal {
+            rules,
+            shared,
+            count: _,
+            has_denied_subscriptions,
+            erasures,
+            reads_all,
+            by_quality,
+            otherwise,
+        } = self;
         let (mut all, mut copied) = (Vec::new(), 0);
         for list in shared {
             all.extend_from_slice(&rules[copied..list.after()]);
@@ -171,6 +182,7 @@ impl Field for Principal {
         }
         all.extend_from_slice(&rules[copied..]);
         all.put(out);
+        has_denied_subscriptions.put(out);
         erasures.put(out);
         (*reads_all, *by_quality, *otherwise).put(out);
     }
@@ -178,9 +190,19 @@ impl Field for Principal {
     fn take(from: &mut Source<'_>) -> Option<Principal> {
         let rules: Box<[ResolvedRule]> = Field::take(from)?;
         let count = u32::try_from(rules.len()).ok()?;
+        let has_denied_subscriptions = Field::take(from)?;
         let erasures = Field::take(from)?;
         let (reads_all, by_quality, otherwise) = Field::take(from)?;
-        Some(Principal { rules, shared: Box::default(), count, erasures, reads_all, by_quality, otherwise })
+        Some(Principal {
+            rules,
+            shared: Box::default(),
+            count,
+            has_denied_subscriptions,
+            erasures,
+            reads_all,
+            by_quality,
+            otherwise,
+        })
     }
 }
 
@@ -207,6 +229,16 @@ impl ResolvedRule {
             return false;
         }
         self.filter.as_ref().is_none_or(|filter| self.matches_topic(filter, request))
+    }
+
+    /// Whether it can allow receiving a topic but not subscribing to it, or deny only the subscription.
+    fn separates_subscribing(&self) -> bool {
+        match self.action {
+            Action::Publish => false,
+            Action::Receive => self.allow,
+            Action::SubscribePattern | Action::SubscribeLiteral => true,
+            Action::Subscribe | Action::All => self.exact || self.qos != QosSet::ANY,
+        }
     }
 
     /// Whether the request's topic matches, if the rule's filter is `filter`.
@@ -250,6 +282,7 @@ impl Principal {
             rules: rules.into(),
             shared: shared.into(),
             count,
+            has_denied_subscriptions: Added::default(),
             erasures: Added::default(),
             reads_all,
             by_quality,
@@ -286,6 +319,22 @@ impl Principal {
     #[must_use]
     pub fn reads_everything(&self) -> bool {
         self.reads_all
+    }
+
+    /// Whether the client may be allowed to receive a topic that it cannot subscribe to.
+    pub(crate) fn separates_subscribing(&self) -> bool {
+        let mut shared = self.shared.iter().flat_map(SharedRules::rules);
+        self.rules.iter().any(ResolvedRule::separates_subscribing)
+            || shared.any(|(index, rule)| rule.for_all_topics(Layer::Tenant, index).separates_subscribing())
+    }
+
+    #[inline]
+    pub(crate) fn has_denied_subscriptions(&self) -> bool {
+        *self.has_denied_subscriptions
+    }
+
+    pub(crate) fn note_denied_subscription(&mut self) {
+        *self.has_denied_subscriptions = true;
     }
 
     /// Whether permission to publish to a topic can depend on QoS or RETAIN.

@@ -81,17 +81,26 @@ pub(crate) fn apply(cx: &mut Context, id: SessionId, permissions: Option<Box<Pri
     if online && shares {
         sharing::permissions_changed(cx, id);
     }
-    if online {
-        withhold(&mut cx.clients, id);
+    if online && withhold(&mut cx.clients, id) {
+        cx.clients.pump(id);
     }
 }
 
-/// Removes the queued messages that the client may no longer receive.
-fn withhold(clients: &mut Clients, id: SessionId) {
+/// Drops what an earlier connection has left unsent, unless the client that resumes the session may receive it.
+pub(crate) fn withhold_unsent(clients: &mut Clients, id: SessionId) {
+    let Some(session) = clients.live_session(id) else { return };
+    if session.permissions().is_some() {
+        session.end_denied_reservations();
+        withhold(clients, id);
+    }
+}
+
+/// Removes the queued messages that the client may no longer receive. Returns true if there were any.
+fn withhold(clients: &mut Clients, id: SessionId) -> bool {
     let Some(session) =
         clients.sessions.get_mut(id.idx, id.generation).debug_expect("the caller has found the session")
     else {
-        return;
+        return false;
     };
     let mut settled = Vec::new();
     let removed = session.remove_denied(|receiver, queued| {
@@ -102,14 +111,14 @@ fn withhold(clients: &mut Clients, id: SessionId) {
         clients.drops.note((&mut clients.counters, clients.system_now), Drop::NotAuthorized, receiver, &lost);
     });
     if !removed {
-        return;
+        return false;
     }
     session.note_denied();
     if session.mark_cursor_moved() {
         settled.push(Followup::Moved(id));
     }
     clients.followups.append(&mut settled);
-    clients.pump(id);
+    true
 }
 
 /// Whether a session may receive a message. If not, counts it as dropped at `qos`.

@@ -165,8 +165,8 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
         if sent >= window_size {
             return;
         }
-        let denied = entry.stage == Stage::Sent
-            && entry.message.as_ref().is_some_and(|m| !session.may_receive(m.topic(), m.stored_props()));
+        let denied =
+            entry.stage == Stage::Sent && entry.message.as_ref().is_some_and(|m| !session.may_resend(m));
         if denied {
             // The permission was revoked after the first send, so the message is not resent.
             if let Some(message) = &entry.message {

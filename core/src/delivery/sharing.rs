@@ -119,19 +119,21 @@ fn refusal(cx: &mut Context, id: SessionId, group: GroupRef, message: &Message) 
     let session = cx.clients.session(id)?;
     let principal = session.permissions()?;
     let verdict = principal.check_topic(ruled_topic(message.topic(), message.stored_props()));
+    let is_allowed = verdict.allowed && !session.is_out_of_reach(message.topic());
     // No other member may receive an erased message either.
-    if verdict.allowed || principal.is_erased(message.topic(), message.stored_props()) {
+    if is_allowed || principal.is_erased(message.topic(), message.stored_props()) {
         return None;
     }
     cx.meter.charge(session.rule_work());
     if let Some(subscription) = session.member_mut(group) {
         subscription.interrupt_order();
     }
-    let is_denied_to_all = cx
-        .tenancy
-        .rules
-        .of(message.tenant)
-        .is_some_and(|policy| policy.denies_everyone(verdict, message.topic()));
+    let is_denied_to_all = !verdict.allowed
+        && cx
+            .tenancy
+            .rules
+            .of(message.tenant)
+            .is_some_and(|policy| policy.denies_everyone(verdict, message.topic()));
     Some(Outcome::Refused { is_denied_to_all })
 }
 
@@ -167,7 +169,7 @@ pub(crate) fn return_denied(cx: &mut Context, id: SessionId) {
         .iter()
         .filter(|entry| is_refusable(entry))
         .flat_map(|entry| &entry.message);
-    if messages.any(|message| !session.may_receive(message.topic(), message.stored_props())) {
+    if messages.any(|message| !session.may_resend(message)) {
         // The others would overtake it.
         return_matching(cx, id, Outcome::Returned, |entry, _| is_refusable(entry));
     }

@@ -5,8 +5,10 @@
 //! *cursor* is the stored form of its progress in the message log. A *replay* is the delivery of retained
 //! messages after a SUBSCRIBE.
 
+mod denied_subscriptions;
 mod subscriptions;
 
+use self::denied_subscriptions::is_out_of_reach;
 use super::log_scope::LogScope;
 use super::shared_index::SharedIndex;
 use crate::authz::{Principal, Request};
@@ -468,7 +470,7 @@ impl Session {
         self.expiry_secs = login.expiry_secs;
         self.persistent |= login.expiry_secs > 0;
         self.claims = login.claims;
-        self.permissions = login.permissions;
+        self.set_permissions(login.permissions);
         self.window.set_size(login.window);
         if login.arrival > self.stored.since() {
             self.stored.connected_at(login.arrival);
@@ -569,6 +571,7 @@ impl Session {
 
     pub fn set_permissions(&mut self, permissions: Option<Box<Principal>>) {
         self.permissions = permissions;
+        self.mark_denied_subscriptions();
     }
 
     /// Applies the claims of a new credential, and returns true if they differ. The address and the listener belong to the
@@ -584,28 +587,37 @@ impl Session {
 
     #[inline]
     pub fn may_receive(&self, topic: &str, props: &[u8]) -> bool {
-        self.permissions().map_or_else(|| !crate::erasure::is_blank(props), |p| p.may_read(topic, props))
+        match self.permissions() {
+            Some(p) => p.may_read(topic, props) && !is_out_of_reach(p, &self.subscriptions, topic),
+            None => !crate::erasure::is_blank(props),
+        }
     }
 
     /// The work that one check of its permissions is charged. A few rules are free, so that ordinary traffic never ends a step.
     #[inline]
     pub fn rule_work(&self) -> usize {
         const FREE_RULES: usize = 16;
-        self.permissions().map_or(0, |p| p.rule_count().saturating_sub(FREE_RULES))
+        let Some(permissions) = self.permissions() else { return 0 };
+        let filters = if permissions.has_denied_subscriptions() { self.subscriptions.len() } else { 0 };
+        (permissions.rule_count() + filters).saturating_sub(FREE_RULES)
     }
 
     /// Removes the queued messages that the client may no longer receive, and passes each to `denied`. Returns true if
     /// there were any. Logged messages that the cursor cannot pass yet stay until their turn, or they could be counted twice.
     pub fn remove_denied(&mut self, mut denied: impl FnMut(&Party<'_>, &Queued)) -> bool {
-        let Some(permissions) = self.permissions.as_deref().filter(|p| !p.reads_everything()) else {
+        let Some(permissions) = self.permissions.as_deref() else { return false };
+        if permissions.reads_everything() && !permissions.has_denied_subscriptions() {
             return false;
-        };
+        }
+        let subscriptions = &*self.subscriptions;
         let receiver = Party { tenant: self.tenant(), role: Role::Receiver, name: &self.client_id };
         let mut holds_cursor = false;
         let removed = self.feed.retain(|queued| {
             let is_logged = queued.source == Source::Log;
+            let topic = queued.message.topic();
             let stays = is_logged && holds_cursor
-                || permissions.may_read(queued.message.topic(), queued.message.stored_props());
+                || permissions.may_read(topic, queued.message.stored_props())
+                    && !is_out_of_reach(permissions, subscriptions, topic);
             holds_cursor |= is_logged && stays;
             if !stays {
                 denied(&receiver, queued);

@@ -44,13 +44,15 @@ struct State {
     is_saved: Added<bool>,
     /// The commit of an UNSUBSCRIBE for it is in flight.
     leaving: bool,
+    /// The session's permissions would have refused it when they were last checked.
+    is_denied: Added<bool>,
     /// A write of it timed out, so the store may hold it even though it was not granted.
     doubtful: bool,
 }
 
 crate::field::fields! {
     Subscription { state }
-    State { options, id, start, own_from, downgrade, group, received, serial, is_in_order, confirmed, is_saved, leaving, doubtful }
+    State { options, id, start, own_from, downgrade, group, received, serial, is_in_order, confirmed, is_saved, leaving, is_denied, doubtful }
 }
 
 impl Subscription {
@@ -92,6 +94,7 @@ impl Subscription {
                 .is_some_and(|e| *e.state.is_saved && e.state.options == options && e.state.id == id)
                 .into(),
             leaving: false,
+            is_denied: Added::default(),
             doubtful: existing.is_some_and(|e| e.state.doubtful),
         };
         Subscription { state: Box::new(state) }
@@ -113,6 +116,7 @@ impl Subscription {
             confirmed: true,
             is_saved: true.into(),
             leaving: false,
+            is_denied: Added::default(),
             doubtful: false,
         };
         Subscription { state: Box::new(state) }
@@ -165,6 +169,14 @@ impl Subscription {
 
     pub const fn is_leaving(&self) -> bool {
         self.state.leaving
+    }
+
+    pub fn is_denied(&self) -> bool {
+        *self.state.is_denied
+    }
+
+    pub fn set_denied(&mut self, is_denied: bool) {
+        *self.state.is_denied = is_denied;
     }
 
     pub const fn is_doubtful(&self) -> bool {

@@ -143,7 +143,7 @@ impl Shard {
                         let is_listed = session.has_listed_owner();
                         return owner_checks::begin(self, id, owner, is_listed, Box::new(admission.clone()));
                     }
-                    // Rules apply to every delivery, but a service has allowed the subscriptions only for the former user.
+                    // Rules apply to every subscription and delivery, but a service has allowed the subscriptions only for the former user.
                     OwnerStatus::Gone => {
                         may_resume = user.is_some() && self.cx.options.service(mount.tenant()).is_none()
                     }

@@ -3,7 +3,7 @@
 
 use crate::codec::SubOptions;
 use crate::context::meter::FILTER_WORK;
-use crate::delivery::{discards, flow_control, offline, pages, sharing};
+use crate::delivery::{discards, flow_control, offline, pages, permissions, sharing};
 use crate::group::ended_replays::MAX_AT_ONCE;
 use crate::ids::{ConnId, OpId, SessionId};
 use crate::message::QoS;
@@ -71,6 +71,7 @@ impl Shard {
         debug_assert!(self.cx.clients.conn(conn).is_some_and(|c| c.is_online()));
         offline::unwatch_backlog(&mut self.cx, id);
         sharing::return_denied(&mut self.cx, id);
+        permissions::withhold_unsent(&mut self.cx.clients, id);
         sharing::report_presence(&mut self.cx, id);
         persistence::store_pending(&mut self.cx, id);
         flow_control::start_closed(&mut self.cx.clients, id);
