@@ -17,6 +17,7 @@ mod lockouts;
 mod logins;
 mod mosquitto_files;
 pub mod pki;
+mod reloaded_logins;
 mod resumed_sessions;
 mod revocation;
 mod scram;
