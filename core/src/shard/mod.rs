@@ -384,6 +384,15 @@ impl Shard {
         self.cx.clients.sessions.get(session.idx, session.generation)?.conn()
     }
 
+    /// The tenant and client ID of the session that a connection is attached to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn client_on(&self, id: ConnId) -> Option<(crate::ids::TenantId, alloc::boxed::Box<str>)> {
+        let conn = self.cx.clients.conns.get(id.idx as usize)?.as_ref()?;
+        let session = self.cx.clients.sessions.get(conn.session().idx, conn.session().generation)?;
+        (session.conn() == Some(id)).then(|| session.client_key())
+    }
+
     /// The estimated memory of the subscriptions that a CONNECT would resume or end. The time for that grows with it.
     #[doc(hidden)]
     #[must_use]

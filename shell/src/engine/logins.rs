@@ -9,6 +9,7 @@ use mast_core::ids::{OpId, TenantId};
 use mast_core::shard::owner_checks::{OwnerCheck, OwnerStatus};
 use mast_mailbox::{Entry, Mailbox, ShardMessage};
 use mast_net::auth::Attempt;
+use mast_net::auth::login_basis::LoginBasis;
 use mast_runtime::accept::authenticate::Authenticator;
 use mast_runtime::driver::TenantLogins;
 use std::sync::{Arc, Weak};
@@ -86,6 +87,14 @@ impl TenantLogins for ShardLogins {
 
     fn owner_status(&self, check: OwnerCheck<'_>) -> OwnerStatus {
         self.admin().map_or(OwnerStatus::Protected, |admin| session_owners::status(&admin, check))
+    }
+
+    fn reloads(&self) -> u64 {
+        self.authenticator.state.reloads()
+    }
+
+    fn withdrawal(&self, basis: &LoginBasis) -> Option<&'static str> {
+        self.authenticator.state.withdrawal(basis)
     }
 
     fn refused(&self, tenant: &str, attempt: Attempt) {

@@ -16,6 +16,7 @@ use super::{
     AuthState, Login,
     http::{HttpLogin, wire::AuthRequest},
     jwt::Token,
+    login_basis::FileLogin,
     login_rate::{LoginRates, Permit},
     refused::{LoginDiagnostics, Owner},
     scram::{self, Exchange},
@@ -158,6 +159,19 @@ impl LoginGate {
         now: Now,
         trail: &mut LoginDiagnostics,
     ) -> Result<Identity, Denial> {
+        self.decide_with_basis(auth, credentials, now, trail, &mut None).await
+    }
+
+    /// Like [`LoginGate::decide`]. Sets `file_login` if a password file has accepted the client.
+    #[doc(hidden)]
+    pub async fn decide_with_basis(
+        &self,
+        auth: &AuthState,
+        credentials: Credentials<'_>,
+        now: Now,
+        trail: &mut LoginDiagnostics,
+        file_login: &mut Option<FileLogin>,
+    ) -> Result<Identity, Denial> {
         let logins = auth.logins_at(credentials.circumstances.listener);
         let resolve = |name| {
             logins
@@ -170,7 +184,7 @@ impl LoginGate {
         let user = user.map(|(tenant, name)| (tenant.or(user_tenant.as_deref()), name));
         let mut permit =
             self.rates.scoped_permit(credentials.source.map(|ip| (credentials.tenant, ip)), user, now);
-        let result = self.run_chain(auth, credentials, now, &mut permit, trail).await;
+        let result = self.run_chain(auth, credentials, now, &mut permit, trail, file_login).await;
         match result {
             // Successful logins and unchecked passwords do not count against the rate limit.
             Ok(_) | Err(Denial::Busy) => permit.give_back(),
@@ -195,6 +209,7 @@ impl LoginGate {
         now: Now,
         permit: &mut Permit<'_>,
         trail: &mut LoginDiagnostics,
+        file_login: &mut Option<FileLogin>,
     ) -> Result<Identity, Denial> {
         // Whether the client presented credentials that some authenticator handles. If none recognizes them, the client
         // is refused instead of being treated as anonymous.
@@ -221,7 +236,13 @@ impl LoginGate {
                         .logins_at(credentials.circumstances.listener)
                         .filter(|logins| logins.applies_to(credentials.tenant));
                     has_credentials |= credentials.user.is_some() && logins.is_some();
-                    match (self.password(auth, logins, credentials, now, permit, trail).await, &trail.owner) {
+                    let verdict =
+                        self.password(auth, logins.as_deref(), credentials, now, permit, trail).await;
+                    // These are the files that the password was checked against, even if a reload has replaced them since.
+                    if let (Some(Ok(_)), Some(logins), Some(name)) = (&verdict, &logins, credentials.user) {
+                        *file_login = FileLogin::find(logins, credentials.tenant, name);
+                    }
+                    match (verdict, &trail.owner) {
                         // A later authenticator may know a user of the same name in another tenant.
                         (Some(Err(Denial::BadUserNameOrPassword)), Some(Owner::Tenant(tenant)))
                             if credentials.tenant.is_none() =>
@@ -392,7 +413,7 @@ impl LoginGate {
     async fn password(
         &self,
         auth: &AuthState,
-        logins: Option<Arc<super::Logins>>,
+        logins: Option<&super::Logins>,
         credentials: Credentials<'_>,
         now: Now,
         permit: &mut Permit<'_>,
@@ -420,7 +441,7 @@ impl LoginGate {
             address: credentials.source,
             is_final: credentials.chain.last() == Some(&Authenticator::Password),
         };
-        match attempt.verify(auth, &logins, now.wall, permit).await {
+        match attempt.verify(auth, logins, now.wall, permit).await {
             Login::Accepted(tenant) => Some(Ok(auth.user(tenant.as_deref(), user))),
             Login::Refused(owner) => {
                 trail.say(PASSWORD, "wrong password");

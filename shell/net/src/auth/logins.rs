@@ -122,6 +122,11 @@ impl Logins {
         self.shared.iter().chain(self.tenants.get(tenant)).any(|file| file.find(user).is_some())
     }
 
+    /// The tenant's own file, or else the node's.
+    pub(super) fn file_for(&self, tenant: Option<&str>) -> Option<&Arc<PasswordFile>> {
+        tenant.and_then(|tenant| self.tenants.get(tenant)).or(self.shared.as_ref())
+    }
+
     pub(super) fn has_file_of(&self, credential: &Credential) -> bool {
         credential.owner.as_ref().is_some_and(|tenant| self.tenants.contains_key(tenant))
     }

@@ -17,6 +17,7 @@ pub mod jwks_url;
 pub mod jwt;
 pub mod jwt_keys;
 mod key_fetch;
+pub mod login_basis;
 pub mod login_rate;
 pub mod logins;
 pub mod password_file;

@@ -6,7 +6,8 @@ use mast_base::sync::lock;
 use mast_base::ticks::until_tick;
 use mast_obs::activity::ActivityLog;
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::atomic::{AtomicU64, Ordering},
     sync::{Arc, Mutex, MutexGuard, OnceLock},
 };
 
@@ -25,6 +26,7 @@ use super::hash_pool::HashPool;
 use super::http::{HttpAuthError, HttpAuthenticator, HttpCounts};
 use super::jwt::{JwtVerifier, Token};
 use super::jwt_keys::JwtKeysError;
+use super::login_basis::LoginBasis;
 use super::logins::Logins;
 use super::password_file::{PasswordFile, PasswordFileError};
 use super::permissions::Rights;
@@ -86,6 +88,10 @@ pub struct AuthState {
     verifier: Arc<PasswordVerifier>,
     /// The users of the listeners that have their own password file.
     listener_logins: ArcSwap<BTreeMap<String, Arc<Logins>>>,
+    /// The configured listeners that refuse anonymous clients.
+    closed_to_anonymous: ArcSwap<BTreeSet<String>>,
+    /// The number of completed calls of [`AuthState::replace`].
+    reloads: AtomicU64,
     /// Whether the node or a tenant has a password file. The lock orders updates of `passwords`.
     has_files: Mutex<bool>,
     stored: Arc<StoredUsers>,
@@ -121,6 +127,7 @@ struct AdminSettings {
 pub struct Checked {
     passwords: Option<Logins>,
     listener_logins: BTreeMap<String, Arc<Logins>>,
+    closed_to_anonymous: BTreeSet<String>,
     tokens: Option<JwtVerifier>,
     http: Option<HttpAuthenticator>,
     console: Option<ConsoleClient>,
@@ -163,6 +170,12 @@ impl Checked {
         Ok(Self {
             passwords,
             listener_logins,
+            closed_to_anonymous: config
+                .listeners
+                .iter()
+                .filter(|l| !l.allow_anonymous)
+                .map(|l| l.name.clone())
+                .collect(),
             tokens,
             http: HttpAuthenticator::new(&config.http_auth)?,
             console: ConsoleClient::of(&config.oidc),
@@ -238,6 +251,8 @@ impl AuthState {
             passwords: ArcSwapOption::new(None),
             verifier: Arc::new(PasswordVerifier::with_pool(Logins::default(), checked.limits, hash_pool)?),
             listener_logins: ArcSwap::from_pointee(checked.listener_logins),
+            closed_to_anonymous: ArcSwap::from_pointee(checked.closed_to_anonymous),
+            reloads: AtomicU64::new(0),
             has_files: Mutex::default(),
             stored: Arc::default(),
             tokens: ArcSwapOption::from_pointee(checked.tokens),
@@ -325,7 +340,28 @@ impl AuthState {
         self.console.store(checked.console.map(Arc::new));
         self.bans.replace(BanSource::Configuration, checked.bans);
         self.rights.store(Arc::new(checked.rights));
+        self.closed_to_anonymous.store(Arc::new(checked.closed_to_anonymous));
+        self.reloads.fetch_add(1, Ordering::Release);
         Ok(())
+    }
+
+    /// Increases after each reload. Only then can [`AuthState::withdrawal`] change.
+    #[doc(hidden)]
+    pub fn reloads(&self) -> u64 {
+        self.reloads.load(Ordering::Acquire)
+    }
+
+    /// Why the active configuration would no longer accept a login.
+    #[doc(hidden)]
+    pub fn withdrawal(&self, basis: &LoginBasis) -> Option<&'static str> {
+        match &basis.file_login {
+            Some(login) => login.withdrawal(self.logins_at(&basis.listener).as_deref()),
+            None => self
+                .closed_to_anonymous
+                .load()
+                .contains(&*basis.listener)
+                .then_some("the listener no longer allows anonymous clients"),
+        }
     }
 
     /// The password verifier; `None` if there are no node or tenant password files and no stored users.

@@ -15,6 +15,7 @@ use mast_core::ids::TenantId;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::{Now, Wall};
 use mast_net::auth::certificate::{self, CertificateNames};
+use mast_net::auth::login_basis::FileLogin;
 use mast_net::auth::refused::RefusalReason;
 use mast_net::auth::scram::{self, Exchange};
 use mast_net::auth::tenant_identity::TlsPeer;
@@ -37,6 +38,15 @@ pub struct ClientCertificate {
     pub user: Option<String>,
     /// All names, for the certificate rules.
     pub names: CertificateNames,
+}
+
+/// What a connection keeps from the steps of its authentication.
+#[derive(Default)]
+pub(crate) struct LoginState {
+    /// The SCRAM exchange in progress.
+    exchange: Option<Box<Exchange>>,
+    /// Set if a password file has accepted the client.
+    pub file_login: Option<FileLogin>,
 }
 
 /// Authenticates clients and assigns their tenant.
@@ -101,19 +111,21 @@ impl Authenticator {
         ip: Option<IpAddr>,
         now: Now,
     ) -> AuthAnswer {
-        self.answer_step((question, &mut None), config, listener, (certificate, None), ip, now).await
+        let mut state = LoginState::default();
+        self.answer_step((question, &mut state), config, listener, (certificate, None), ip, now).await
     }
 
-    /// Like [`Authenticator::answer`]. `exchange` holds the connection's state between the steps of SCRAM.
+    /// Like [`Authenticator::answer`]. `state` is the same for all steps of a connection.
     pub(crate) async fn answer_step(
         &self,
-        (question, exchange): (AuthQuestion, &mut Option<Box<Exchange>>),
+        (question, state): (AuthQuestion, &mut LoginState),
         config: &Config,
         listener: &Listener,
         (certificate, tls): (Option<&ClientCertificate>, Option<&TlsPeer>),
         ip: Option<IpAddr>,
         now: Now,
     ) -> AuthAnswer {
+        let LoginState { exchange, file_login } = state;
         let origin = Origin { listener, tls };
         let (mut trail, chain) = (LoginDiagnostics::default(), self.state.chain(listener));
         let (client_id, user, mut answer) = match question {
@@ -124,11 +136,20 @@ impl Authenticator {
                 (client_id, None, refuse(Reason::CLIENT_IDENTIFIER_NOT_VALID))
             }
             AuthQuestion::Step { client_id, method, data } if &*method == scram::METHOD => {
-                let login = exchange.as_ref().map(|exchange| exchange.login.as_str().into());
+                let login: Option<Box<str>> =
+                    exchange.as_ref().map(|exchange| exchange.login.as_str().into());
                 let logins = self.state.logins_at(&listener.name).filter(|_| chain.contains(&Link::Password));
-                let step =
-                    ScramStep { logins, tenant: listener.tenant.as_deref(), client_id: &client_id, data, ip };
+                let step = ScramStep {
+                    logins: logins.clone(),
+                    tenant: listener.tenant.as_deref(),
+                    client_id: &client_id,
+                    data,
+                    ip,
+                };
                 let answer = self.scram_step(step, exchange, now, &mut trail);
+                if let (AuthAnswer::Accept { .. }, Some(logins), Some(name)) = (&answer, &logins, &login) {
+                    *file_login = FileLogin::find(logins, listener.tenant.as_deref(), name);
+                }
                 (client_id, login, answer)
             }
             AuthQuestion::Password { client_id, username, password, version, clean_start } => {
@@ -149,7 +170,7 @@ impl Authenticator {
                     },
                 };
                 let certified = || certificate_user(config, &chain, certificate, tls);
-                let answer = self.login(given, origin, certified, now, &mut trail).await;
+                let answer = self.login(given, origin, certified, now, &mut trail, file_login).await;
                 (client_id, username, answer)
             }
             AuthQuestion::Step { client_id, method, data } => {
@@ -258,6 +279,7 @@ impl Authenticator {
         certified: impl FnOnce() -> Result<Option<User>, Denial>,
         now: Now,
         trail: &mut LoginDiagnostics,
+        file_login: &mut Option<FileLogin>,
     ) -> AuthAnswer {
         let (client_id, ip) = (given.circumstances.client_id, given.source);
         // Check bans first, so that a banned client costs no password hash. The claimed user name counts only if every
@@ -278,7 +300,7 @@ impl Authenticator {
             }
         };
         let given = Credentials { certificate: certified.as_ref(), ..given };
-        match self.decide(given, origin, now, trail).await {
+        match self.decide(given, origin, now, trail, file_login).await {
             Ok(Name::Anonymous) => self.identify(given.tenant, None, client_id, ip, now, trail),
             Ok(Name::User(user)) => self.identify(given.tenant, Some(user), client_id, ip, now, trail),
             Err(denial) => refuse(reason(denial)),

@@ -3,7 +3,7 @@
 
 mod layers;
 
-use crate::accept::authenticate::ClientCertificate;
+use crate::accept::authenticate::{ClientCertificate, LoginState};
 use crate::accept::error::HandshakeError;
 use crate::accept::failures::Failure;
 use crate::accept::handover::Handover;
@@ -17,6 +17,7 @@ use mast_core::rng::Rng;
 use mast_core::tenant::memory::OVER_SHARE;
 use mast_mailbox::{Arrival, FinalCheck, Permit};
 use mast_net::auth::http::peer_port;
+use mast_net::auth::login_basis::LoginBasis;
 use mast_net::auth::tenant_identity::TlsPeer;
 use mast_net::listen::admission::Admitted;
 use mast_net::listen::tls::TlsListener;
@@ -45,6 +46,8 @@ pub struct Handshaker {
     /// The settings with which the listener was opened.
     pub(super) opened: Arc<Listener>,
     pub(super) tls: Option<Arc<TlsListener>>,
+    /// Shared by all its anonymous connections.
+    pub(super) anonymous: Arc<LoginBasis>,
 }
 
 /// A connection whose handshake is in progress.
@@ -59,6 +62,7 @@ struct PendingConnection {
     /// The client's certificate as its device page shows it, whichever CA has issued it.
     presented: Option<Certificate>,
     tls_peer: Option<Box<TlsPeer>>,
+    login: LoginState,
     /// The number of tenant IDs when the connection was accepted.
     known_tenants: u32,
     admitted: Admitted,
@@ -168,6 +172,7 @@ impl Handshaker {
             certificate: None,
             presented: None,
             tls_peer: None,
+            login: LoginState::default(),
             known_tenants: self.acceptor.authenticator.tenants().numbers(),
             admitted,
             listener,
@@ -213,7 +218,7 @@ impl Handshaker {
         let mut machine = Handshake::new(Arc::clone(&pending.in_force.handshake), acceptor.clock.mono());
         let mut rng = Rng::new(mast_base::entropy::entropy()?);
         let mut mqtt = std::mem::take(&mut pending.mqtt);
-        let (mut raw, mut exchange) = (early, None);
+        let mut raw = early;
         loop {
             let mut layer_out = Vec::new();
             let flow = pending.transport.receive(&raw, &mut mqtt, &mut layer_out);
@@ -240,7 +245,7 @@ impl Handshaker {
                             let certificate = (pending.certificate.as_deref(), pending.tls_peer.as_deref());
                             // Boxed, so that sockets that never send a CONNECT do not pay for this future.
                             let asked = Box::pin(acceptor.authenticator.answer_step(
-                                (question, &mut exchange),
+                                (question, &mut pending.login),
                                 &pending.in_force.config,
                                 &pending.listener,
                                 certificate,
@@ -338,7 +343,13 @@ impl Handshaker {
     }
 
     fn hand_over(&self, pending: PendingConnection, admission: Box<Admission>) -> Result<(), HandshakeError> {
-        let PendingConnection { socket, transport, peer, admitted, in_force, presented, .. } = pending;
+        let PendingConnection { socket, transport, peer, admitted, in_force, presented, login, .. } = pending;
+        let login_basis = if admission.identity.principal.is_none() {
+            Some(Arc::clone(&self.anonymous))
+        } else {
+            let listener = Arc::clone(&self.name);
+            login.file_login.map(|line| Arc::new(LoginBasis { listener, file_login: Some(line) }))
+        };
         let client = ClientText::new(&admission.client_id, in_force.config.limits.max_log_text);
         let peer = format!("{peer} ({client})");
         let permit = Permit(admitted.into_permit());
@@ -358,7 +369,7 @@ impl Handshaker {
         let acceptor = Arc::clone(&self.acceptor);
         let arrival = Arrival {
             socket: socket.into_unregistered()?,
-            transport,
+            transport: transport.with_login_basis(login_basis),
             admission,
             unwritten: Vec::new(),
             peer: peer.into_boxed_str(),

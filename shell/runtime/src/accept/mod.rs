@@ -22,6 +22,7 @@ use mast_base::task;
 use mast_config::{Config, Endpoint, Listener};
 use mast_core::conn::handshake::HandshakeConfig;
 use mast_mailbox::Mailbox;
+use mast_net::auth::login_basis::LoginBasis;
 use mast_net::listen::OpenListener;
 use mast_net::listen::admission::{Admission, Refusal};
 use mast_net::listen::bind::{self, Bound};
@@ -88,7 +89,8 @@ impl Acceptor {
         if let Some(tls) = &tls {
             task::spawn(Arc::clone(tls).watch());
         }
-        let name = Arc::from(settings.name.as_str());
+        let name: Arc<str> = Arc::from(settings.name.as_str());
+        let anonymous = Arc::new(LoginBasis { listener: Arc::clone(&name), file_login: None });
         let shards = self.shards.iter().map(handover::Handover::new).collect();
         let handshaker = Arc::new(Handshaker {
             acceptor: Arc::clone(self),
@@ -96,6 +98,7 @@ impl Acceptor {
             shards,
             opened: Arc::new(settings),
             tls,
+            anonymous,
         });
         let mut loops = Vec::new();
         match sockets {

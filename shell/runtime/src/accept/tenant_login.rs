@@ -6,6 +6,7 @@ use mast_core::codec::Reason;
 use mast_core::conn::handshake::AuthAnswer;
 use mast_core::time::Now;
 use mast_net::auth::http::tenant::TenantHttp;
+use mast_net::auth::login_basis::FileLogin;
 use mast_net::auth::tenant_identity::TlsPeer;
 use mast_net::auth::{ConnectionDetails, Credentials, Denial, Identity, LoginDiagnostics, User};
 use std::net::IpAddr;
@@ -39,6 +40,7 @@ impl Authenticator {
         origin: Origin<'_>,
         now: Now,
         trail: &mut LoginDiagnostics,
+        file_login: &mut Option<FileLogin>,
     ) -> Result<Identity, Denial> {
         if origin.host_tenant().zip(given.tenant).is_some_and(|(host, fixed)| host != fixed) {
             trail.say("host", "the host name belongs to another tenant than the listener");
@@ -83,7 +85,7 @@ impl Authenticator {
         }
         let qualified = self.qualified_user(given, origin);
         let given = Credentials { user: qualified.as_deref().or(given.user), ..given };
-        self.gate.decide(&self.state, given, now, trail).await
+        self.gate.decide_with_basis(&self.state, given, now, trail, file_login).await
     }
 
     /// Whether the login's password should have been a token of a tenant's issuer. Such a client is not anonymous.

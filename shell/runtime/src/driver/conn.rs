@@ -3,7 +3,6 @@
 
 use crate::driver::flush::wake;
 use crate::driver::layers::Layers;
-use crate::driver::revocation::Revocable;
 use crate::driver::rounds::Ticket;
 use crate::driver::{Driver, EARLY_FLUSH_BYTES, READ_BUFFER_BYTES};
 use mast_core::codec::Reason;
@@ -11,9 +10,12 @@ use mast_core::ids::{ConnId, TenantId};
 use mast_core::shard::event::Event;
 use mast_core::shard::input::Input;
 use mast_mailbox::{Arrival, Permit};
+use mast_net::auth::login_basis::LoginBasis;
+use mast_net::listen::revocation::TrackedCertificate;
 use mast_net::listen::socket::{ReadOutcome, Registered};
 use mast_net::listen::transport::Flow;
 use mast_obs::output_quota::BufferSize;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 /// Reads from one connection before the others get their turn.
@@ -71,7 +73,9 @@ pub(super) struct ConnIo {
     pub peer: Box<str>,
     pub tenant: TenantId,
     pub version: mast_core::codec::Version,
-    pub revocable: Option<Box<Revocable>>,
+    pub certificate: Option<Box<TrackedCertificate>>,
+    /// Set if a reload can withdraw its login.
+    pub login_basis: Option<Arc<LoginBasis>>,
     _permit: Option<Permit>,
 }
 
@@ -90,8 +94,9 @@ impl Driver {
     /// Gives an authenticated connection to the shard. If it returns an ID, the caller must spawn the connection's task.
     pub(super) fn admit(&mut self, mut arrival: Arrival) -> Option<ConnId> {
         let certificate = arrival.transport.take_certificate();
-        let revocable = certificate.map(|own| Revocable::new(own, &arrival.admission.client_id));
-        let revoked = revocable.as_deref().is_some_and(Revocable::is_revoked);
+        let login_basis = arrival.transport.take_login_basis();
+        let revoked = certificate.as_deref().is_some_and(TrackedCertificate::is_revoked)
+            || login_basis.as_deref().is_some_and(|basis| self.is_withdrawn(basis, &arrival.peer));
         if revoked || !(arrival.last_look.0)(&arrival.admission) {
             refuse(arrival, if revoked { Reason::NOT_AUTHORIZED } else { Reason::BANNED });
             return None;
@@ -127,7 +132,8 @@ impl Driver {
             peer,
             tenant: admission.identity.tenant,
             version: admission.version,
-            revocable,
+            certificate,
+            login_basis,
             _permit: permit,
         };
         self.slots[id.idx as usize].io = Some(io);

@@ -1,4 +1,4 @@
-//! Closes a connection when its client certificate is revoked.
+//! Closes a connection when its client certificate is revoked, or a reload withdraws its login.
 
 use super::Driver;
 use super::conn::Closing;
@@ -6,43 +6,74 @@ use mast_core::ask::Ask;
 use mast_core::codec::Reason;
 use mast_core::ids::ConnId;
 use mast_core::shard::input::Input;
-use mast_net::listen::revocation::TrackedCertificate;
+use mast_net::auth::login_basis::LoginBasis;
 use std::task::Waker;
 
 /// The tokens of admin requests start at 1, so the response to this one is discarded.
 const NO_RESPONSE: u64 = 0;
-
-/// A connection that has presented a client certificate.
-pub(super) struct Revocable {
-    certificate: Box<TrackedCertificate>,
-    client_id: Box<str>,
-}
-
-impl Revocable {
-    pub fn new(certificate: Box<TrackedCertificate>, client_id: &str) -> Box<Revocable> {
-        Box::new(Revocable { certificate, client_id: client_id.into() })
-    }
-
-    pub fn is_revoked(&self) -> bool {
-        self.certificate.is_revoked()
-    }
-}
+/// A shard names at most this many of the clients that one reload disconnects.
+const MAX_LOGGED_WITHDRAWALS: usize = 100;
 
 impl Driver {
     /// Closes the connection if its certificate is revoked. Otherwise a later revocation wakes `waker`.
     pub(super) fn close_if_revoked(&mut self, id: ConnId, waker: &Waker) {
         let Some(io) = self.slot(id).filter(|io| io.closing == Closing::No) else { return };
-        let Some(revocable) = &io.revocable else { return };
-        revocable.certificate.wake_on_revocation(waker);
-        if !revocable.is_revoked() {
+        let Some(certificate) = &io.certificate else { return };
+        certificate.wake_on_revocation(waker);
+        if !certificate.is_revoked() {
             return;
         }
-        let (tenant, client, peer) = (io.tenant, revocable.client_id.clone(), io.peer.clone());
+        let peer = io.peer.clone();
         (self.setup.log)("certificate revoked", &|| {
             mast_base::warn!(%peer, "disconnected: the client certificate is revoked");
         });
-        // The client ID may belong to another connection, such as one that this one is waiting to take over.
-        if self.shard.connection_of(tenant, &client) == Some(id) {
+        self.close_as_unauthorized(id);
+    }
+
+    /// Whether a reload has withdrawn a login on its way to the shard. Logs the cause.
+    pub(super) fn is_withdrawn(&self, basis: &LoginBasis, peer: &str) -> bool {
+        let Some(cause) = self.setup.logins.as_ref().and_then(|logins| logins.withdrawal(basis)) else {
+            return false;
+        };
+        (self.setup.log)(cause, &|| {
+            mast_base::warn!(%peer, user = basis.user(), cause, "login refused");
+        });
+        true
+    }
+
+    /// Closes the connections whose login a reload has withdrawn. It does nothing unless there was one since the last call.
+    pub(super) fn close_withdrawn_logins(&mut self) {
+        let Some(logins) = &self.setup.logins else { return };
+        let reloads = logins.reloads();
+        if std::mem::replace(&mut self.checked_reloads, reloads) == reloads {
+            return;
+        }
+        let mut withdrawn = Vec::new();
+        for (idx, slot) in (0..).zip(&self.slots) {
+            if let Some(io) = &slot.io
+                && io.closing == Closing::No
+                && let Some(basis) = &io.login_basis
+                && let Some(cause) = logins.withdrawal(basis)
+            {
+                if withdrawn.len() < MAX_LOGGED_WITHDRAWALS {
+                    let peer = &io.peer;
+                    mast_base::warn!(%peer, user = basis.user(), "disconnected: {cause}");
+                }
+                withdrawn.push(ConnId { idx, generation: slot.generation });
+            }
+        }
+        if withdrawn.len() > MAX_LOGGED_WITHDRAWALS {
+            let count = withdrawn.len() - MAX_LOGGED_WITHDRAWALS;
+            mast_base::warn!(count, "disconnected further clients whose login the reload has withdrawn");
+        }
+        for id in withdrawn {
+            self.close_as_unauthorized(id);
+        }
+    }
+
+    fn close_as_unauthorized(&mut self, id: ConnId) {
+        // A connection that is waiting to take a session over has none yet, and the client ID is still another's.
+        if let Some((tenant, client)) = self.shard.client_on(id) {
             let ask = Ask::Disconnect { tenant, client, reason: Reason::NOT_AUTHORIZED };
             self.feed(Input::Ask { token: NO_RESPONSE, ask });
         }

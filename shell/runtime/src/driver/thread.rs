@@ -24,6 +24,7 @@ use mast_core::sys::{Counters, TenantCounters, TenantUsage};
 use mast_core::time::Now;
 use mast_mailbox::{Entry, Mailbox, ShardMessage};
 use mast_nats::bus::Bus;
+use mast_net::auth::login_basis::LoginBasis;
 use mast_obs::memory::Pressure;
 use mast_obs::reclaim::release_free_memory;
 use mast_recording::writer::RecordingWriter;
@@ -82,6 +83,16 @@ pub trait TenantLogins: Send + Sync {
     #[doc(hidden)]
     fn owner_status(&self, _check: OwnerCheck<'_>) -> OwnerStatus {
         OwnerStatus::Protected
+    }
+    /// The number of reloads so far. Each is followed by [`ShardMessage::Reconfigure`].
+    #[doc(hidden)]
+    fn reloads(&self) -> u64 {
+        0
+    }
+    /// Why the configuration would no longer accept a login.
+    #[doc(hidden)]
+    fn withdrawal(&self, _basis: &LoginBasis) -> Option<&'static str> {
+        None
     }
 }
 
@@ -234,6 +245,7 @@ async fn run_shard(
         store,
         setup: Arc::clone(&setup),
         poll_again: false,
+        checked_reloads: 0,
         drained: Some(drained_tx),
     };
     driver.apply_shard_options();
@@ -469,7 +481,8 @@ fn handle_message(driver: &mut Driver, now: Now, mail: ShardMessage) -> Option<C
         ShardMessage::Reconfigure(settings, tenancy) => {
             driver.rounds.set_tenants(&tenancy.registry);
             driver.apply_shard_options();
-            driver.feed_batched(now, Input::Reconfigure { settings, tenancy })
+            driver.feed_batched(now, Input::Reconfigure { settings, tenancy });
+            driver.close_withdrawn_logins();
         }
         ShardMessage::Ask(token, ask) => driver.feed_batched(now, Input::Ask { token, ask }),
         ShardMessage::Relieve { cut } => {

@@ -71,6 +71,7 @@ impl Handshaker {
             in_force,
             certificate: proxied,
             known_tenants,
+            login,
             ..
         } = pending;
         let Registered::Tcp(stream) = socket.into_registered()? else {
@@ -146,6 +147,7 @@ impl Handshaker {
             certificate,
             presented,
             tls_peer,
+            login,
             known_tenants,
             admitted,
             listener,
