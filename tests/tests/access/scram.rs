@@ -61,6 +61,18 @@ fn a_scram_user_can_log_in_with_scram_after_a_password_change_without_the_scram_
 }
 
 #[test]
+fn a_reload_disconnects_a_scram_user_whose_password_has_changed() {
+    let broker = start_after(
+        "for name in changed same; do echo pw | mast passwd --scram users $name; done",
+        "[auth]\npassword_file = '{dir}/users'",
+    );
+    let [mut changed, mut same] = ["changed", "same"].map(|user| log_in(&broker, user, "pw").0);
+    sh(&broker, "echo new | mast passwd users changed; mast reload");
+    changed.expect_end(0x87);
+    same.assert_quiet();
+}
+
+#[test]
 fn scram_accepts_only_the_right_password_at_login_and_at_reauthentication() {
     let broker = start_after(
         "echo pw | mast passwd --scram users filed; echo pw | mast passwd users hashed",
