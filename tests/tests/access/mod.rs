@@ -2,6 +2,7 @@
 
 mod bans;
 mod certificate_expiry;
+mod client_binding;
 mod credentials;
 mod emqx_topics;
 pub mod files;

@@ -1,0 +1,147 @@
+//! A rule with `%c` confines only clients that cannot choose their client ID. Any other case draws a warning.
+
+use crate::support::*;
+use mast_tests::{Api, Broker, Connect};
+use serde_json::{Value, json};
+
+const WARNING: &str = "can choose the client ID";
+const RULES: &str = "/api/v1/tenants/acme/rules";
+const USERS: &str = "/api/v1/tenants/acme/users";
+
+fn by_client_id() -> Value {
+    json!({ "name": "own", "effect": "allow", "topics": ["devices/%c/#"] })
+}
+
+fn with_tenant() -> (Broker, Api) {
+    let broker = Broker::with("[auth]\nallow_anonymous = false");
+    sh(&broker, "mast tenant create acme");
+    let api = Api::bootstrap(&broker);
+    (broker, api)
+}
+
+fn warns(response: &Value) -> bool {
+    response["warnings"].to_string().contains(WARNING)
+}
+
+/// The first code block after a heading of the manual.
+fn example(page: &str, heading: &str) -> String {
+    let text =
+        std::fs::read_to_string(mast_tests::broker::workspace().join("docs").join(page)).expect("the page");
+    let (_, section) = text.split_once(heading).expect("the heading");
+    let block = section.split("```").nth(1).expect("a code block");
+    block.split_once('\n').expect("a language").1.to_owned()
+}
+
+#[test]
+fn the_onboarding_recipe_and_the_example_rule_confine_a_device() {
+    let (broker, _) = with_tenant();
+    broker.write("rules.json", &example("admin-api.md", "### Rules"));
+    let onboarding = example("devices.md", "## Onboard a batch");
+    let output = sh(&broker, &format!("{onboarding}\nmast rule set -t acme rules.json"));
+    assert!(!output.contains(WARNING), "{output}");
+    let password = sh(&broker, "grep ^sensor-1, passwords.csv | cut -d, -f2");
+    let connect = |client_id: &str| Connect::v5(client_id).login("sensor-1", password.trim());
+    connect("sensor-2").expect_refusal(&broker, 0x85);
+    let mut device = connect("sensor-1").open(&broker);
+    assert!(device.publish("devices/sensor-1/state", "on", 1) < 0x80);
+    assert_eq!(device.publish("devices/sensor-2/state", "on", 1), 0x87);
+}
+
+#[test]
+fn setting_rules_warns_only_if_an_unbound_user_gets_topics_by_client_id() {
+    let (broker, api) = with_tenant();
+    sh(&broker, "echo pw | mast user create -t acme free --groups apps");
+    sh(&broker, "echo pw | mast user create -t acme bound --groups devices --client-id %u");
+    for (changes, is_expected) in [
+        (json!({}), true),
+        (json!({ "topics": ["devices/${clientid}/#"] }), true),
+        (json!({ "groups": ["apps"] }), true),
+        (json!({ "client_ids": ["sensor-*"] }), true),
+        (json!({ "groups": ["devices"] }), false),
+        (json!({ "client_ids": ["%u"] }), false),
+        (json!({ "topics": ["devices/%u/%c/#"] }), false),
+        (json!({ "effect": "deny" }), false),
+    ] {
+        let mut rule = by_client_id();
+        for (key, value) in changes.as_object().expect("an object") {
+            rule[key] = value.clone();
+        }
+        assert_eq!(warns(&api.put(RULES, &json!({ "rules": [rule] })).ok()), is_expected, "{changes}");
+    }
+    broker.write("rules.json", &json!({ "rules": [by_client_id()] }).to_string());
+    assert_contains(&sh(&broker, "mast rule set -t acme rules.json"), &[WARNING, "free"]);
+    sh(&broker, "mast rule delete -t acme");
+    assert_contains(&sh(&broker, "mast rule set --yes rules.json"), &[WARNING, "of the node"]);
+}
+
+#[test]
+fn creating_changing_or_importing_an_unbound_user_warns() {
+    let (broker, api) = with_tenant();
+    assert!(!warns(&api.put(RULES, &json!({ "rules": [by_client_id()] })).ok()));
+    assert_contains(&sh(&broker, "echo pw | mast user create -t acme d1"), &[WARNING]);
+    for (pattern, is_expected) in [
+        ("%u", false),
+        ("fixed", false),
+        ("%u-*", false),
+        ("%u*", true),
+        ("d*", true),
+        ("*", true),
+        ("", true),
+    ] {
+        let response = api.patch(&format!("{USERS}/d1"), &json!({ "client_id": pattern })).ok();
+        assert_eq!(warns(&response), is_expected, "{pattern}");
+    }
+    let import =
+        "printf 'name\\nd2\\n' > users.csv; mast user import -t acme users.csv --generate-passwords out.csv";
+    assert_contains(&sh(&broker, import), &[WARNING, "d2"]);
+}
+
+#[test]
+fn apply_warns_about_unbound_users() {
+    let (broker, _) = with_tenant();
+    sh(&broker, "echo pw | mast user create -t acme d1; mast export files -t acme");
+    let add_rule =
+        r#"printf '\n[[rule]]\neffect = "allow"\ntopics = ["devices/%%c/#"]\n' >> files/tenants/acme.toml"#;
+    assert_contains(&sh(&broker, &format!("{add_rule}; mast apply -f files")), &[WARNING, "d1"]);
+}
+
+#[test]
+fn the_configuration_check_warns_about_every_login_that_leaves_the_client_id_open() {
+    let broker = Broker::prepared();
+    sh(&broker, &format!("mast passwd -c -b users ann pw; echo {JWT_SECRET} > secret"));
+    broker.write("acl", "pattern readwrite devices/%c/#\n");
+    let rule = "[[rule]]\neffect = 'allow'\ntopics = ['devices/%c/#']";
+    let file = "[auth]\npassword_file = '{dir}/users'";
+    let tokens = "[jwt]\nalgorithms = ['HS256']\nsecret_file = '{dir}/secret'";
+    for (config, expected) in [
+        (format!("{file}\n{rule}"), Some("password file")),
+        (format!("{file}\nacl_file = '{{dir}}/acl'"), Some("line 1")),
+        (
+            format!("{file}\n[listener.main]\nbind = ['{{ip}}']\nacl_file = '{{dir}}/acl'"),
+            Some("listener main"),
+        ),
+        (format!("[auth]\nallow_anonymous = true\n{rule}"), Some("anonymous")),
+        (format!("{tokens}\n{rule}"), Some("client_id_claim")),
+        (format!("{tokens}\nclient_id_claim = 'sub'\n{rule}"), None),
+        (format!("{file}\n{rule}\nclient_ids = ['%u']"), None),
+    ] {
+        broker.configure(&config);
+        let output = sh(&broker, "mast config check -c mast.toml");
+        match (output.lines().find(|line| line.contains(WARNING)), expected) {
+            (Some(line), Some(part)) => assert_contains(line, &[part]),
+            (None, None) => {}
+            (Some(_), None) | (None, Some(_)) => panic!("{config}: {output}"),
+        }
+    }
+}
+
+#[test]
+fn a_reload_and_a_start_warn_about_stored_users_under_a_configured_rule() {
+    let (mut broker, _) = with_tenant();
+    sh(&broker, "echo pw | mast user create -t acme d1");
+    broker
+        .configure("[auth]\nallow_anonymous = false\n[[rule]]\neffect = 'allow'\ntopics = ['devices/%c/#']");
+    broker.restart();
+    broker.until("the warning at the start", || broker.log().contains(WARNING));
+    assert_contains(&sh(&broker, "mast reload"), &[WARNING, "d1"]);
+}
