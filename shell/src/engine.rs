@@ -545,7 +545,8 @@ impl Engine for AllInOne {
             }
             declared::apply_configured(&admin).await;
         });
-        self.context.admin.listeners().failures()
+        let admin = &self.context.admin;
+        [admin.listeners().failures(), mast_admin::client_binding::further_warnings(admin)].concat()
     }
 
     async fn drain(&mut self) {

@@ -8,17 +8,23 @@ impl Conditions {
     /// Whether all conditions hold. `denies` is set for a deny rule, in which a placeholder without a usable value
     /// matches anything.
     pub(super) fn hold(&self, who: &Who<'_>, denies: bool) -> bool {
+        self.hold_for_identity(who, denies)
+            && (self.client_ids.is_empty()
+                || self.client_ids.iter().any(|p| p.matches_glob(who, denies, who.client_id)))
+            && (self.sources.is_empty()
+                || who.claims.source.is_some_and(|ip| self.sources.iter().any(|n| n.contains(ip))))
+    }
+
+    /// Like [`Conditions::hold`], without the conditions on the client ID and the address.
+    pub(super) fn hold_for_identity(&self, who: &Who<'_>, denies: bool) -> bool {
         let any = |patterns: &[Template], text: &str| {
             patterns.is_empty() || patterns.iter().any(|p| p.matches_glob(who, denies, text))
         };
         let claims = who.claims;
         any(&self.tenants, who.tenant)
             && self.user_matches(who, denies)
-            && any(&self.client_ids, who.client_id)
             && (self.groups.is_empty()
                 || claims.groups.iter().flat_map(|g| g.iter()).any(|group| any(&self.groups, group)))
-            && (self.sources.is_empty()
-                || claims.source.is_some_and(|ip| self.sources.iter().any(|n| n.contains(ip))))
             && self
                 .attributes
                 .iter()

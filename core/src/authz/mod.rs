@@ -10,6 +10,8 @@
 //! deny rule covers it entirely, or no allow rule overlaps it. Any other filter is accepted, and each delivery is
 //! checked against its topic with [`Access::Receive`].
 
+#[doc(hidden)]
+pub mod client_binding;
 mod condition;
 mod credential;
 pub mod denied;

@@ -112,6 +112,16 @@ impl Acl {
         self.open
     }
 
+    /// The first `pattern` line that grants topics by client ID, and not also by user.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn client_id_pattern(&self) -> Option<&Rule> {
+        let mut patterns = self.patterns.iter().filter_map(|index| self.rules.get(*index as usize));
+        patterns.find(|rule| {
+            rule.grant != Grant::Deny && rule.filter.contains("%c") && !rule.filter.contains("%u")
+        })
+    }
+
     /// Appends a client's rules to `out`, and returns the verdict that applies if no rule matches.
     pub(super) fn resolve_into(&self, who: &Who<'_>, out: &mut Vec<ResolvedRule>) -> Verdict {
         let (user, client_id) = (who.user, who.client_id);

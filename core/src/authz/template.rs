@@ -158,6 +158,20 @@ impl Template {
         }
     }
 
+    pub(super) fn has_client_id(&self) -> bool {
+        self.has_placeholder(&Part::Client, "clientid")
+    }
+
+    pub(super) fn has_user(&self) -> bool {
+        self.has_placeholder(&Part::User, "username")
+    }
+
+    fn has_placeholder(&self, short: &Part, long: &str) -> bool {
+        self.parts
+            .iter()
+            .any(|part| part == short || matches!(part, Part::Attribute(name) if &**name == long))
+    }
+
     /// The bytes of literal text, and the number of placeholders.
     #[must_use]
     pub fn size(&self) -> (usize, usize) {

@@ -187,6 +187,11 @@ impl Control {
         }
     }
 
+    /// The tenants, rules and limits that the shards have.
+    pub(crate) fn active_tenancy(&self) -> Tenancy {
+        lock(&self.policies).active().clone()
+    }
+
     /// Evaluates a request, and returns the verdict with its explanation. `None` if the client's tenant is not served.
     pub fn judge(&self, who: &Who<'_>, request: &Request<'_>, reader: Reader) -> Option<(Verdict, String)> {
         let Tenancy { registry, rules, .. } = lock(&self.policies).active().clone();

@@ -18,6 +18,7 @@ mod backup_directory;
 mod backup_schedule;
 pub mod bans;
 mod catalog;
+pub mod client_binding;
 mod closed_listeners;
 pub mod connectors;
 pub mod control;
@@ -520,6 +521,9 @@ impl Admin {
     pub async fn begin(self: &Arc<Admin>) -> Result<(), Problem> {
         weak_hashes::start(self);
         self.reconcile(Cause::Startup).await?;
+        for warning in client_binding::further_warnings(self) {
+            mast_base::warn!("{warning}");
+        }
         task::spawn(bans::remove_expired(Arc::clone(self)));
         task::spawn(rotations::remove_ended(Arc::clone(self)));
         task::spawn(ended_logins::keep_deleting(Arc::clone(self)));

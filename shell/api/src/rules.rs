@@ -7,8 +7,8 @@ use super::wire::AdminHandle;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
-use mast_admin::Admin;
 use mast_admin::rules::{NODE, RuleSpec, RulesObject, check_replacement};
+use mast_admin::{Admin, client_binding};
 use mast_base::model::problem::Problem;
 use mast_core::ask::{Answer, Ask};
 use mast_core::authz::{Access, Denied};
@@ -45,6 +45,10 @@ struct RuleList {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     empty: bool,
+    /// After a change: rules that allow topics by client ID to clients that can choose it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    warnings: Vec<String>,
 }
 
 /// The rules that replace the stored list.
@@ -75,11 +79,11 @@ pub struct DeniedView {
 fn read_list(caller: &Caller, of: &str) -> Response {
     let stored = caller.admin.state().get::<RulesObject>(&[of]).cloned();
     let (rules, revision) = stored.map(|stored| (stored.value.rules, stored.revision)).unwrap_or_default();
-    respond(RulesView { rules, revision })
+    respond(RulesView { rules, revision }, Vec::new())
 }
 
-fn respond(RulesView { rules, revision }: RulesView) -> Response {
-    answer_of(200, revision, &RuleList { empty: rules.is_empty() && revision > 0, rules, revision })
+fn respond(RulesView { rules, revision }: RulesView, warnings: Vec<String>) -> Response {
+    answer_of(200, revision, &RuleList { empty: rules.is_empty() && revision > 0, rules, revision, warnings })
 }
 
 async fn apply(caller: Caller, of: String, new: Replacement) -> Result<Response, Problem> {
@@ -96,7 +100,7 @@ async fn apply(caller: Caller, of: String, new: Replacement) -> Result<Response,
         admin.commit(batch).await
     });
     clear.await?;
-    Ok(respond(RulesView { rules: Vec::new(), revision: 0 }))
+    Ok(respond(RulesView { rules: Vec::new(), revision: 0 }, Vec::new()))
 }
 
 async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Response, Problem> {
@@ -109,6 +113,9 @@ async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Res
         check_replacement(&admin, &of, &rules).map(|()| (RulesObject { of, rules: rules.clone() }, rules))
     };
     let (object, rules) = caller.requester().compute(check).await?;
+    let requester = caller.requester();
+    let admin = std::sync::Arc::clone(&caller.admin);
+    let tenant = (object.of != NODE).then(|| object.of.clone());
     let view = caller
         .requester()
         .change(|admin| async move {
@@ -120,7 +127,9 @@ async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Res
             Ok(RulesView { rules, revision })
         })
         .await?;
-    Ok(respond(view))
+    // The change is stored, so a failure of this check must not fail the request.
+    let warnings = requester.compute(move || Ok(client_binding::warnings(&admin, tenant.as_deref()))).await;
+    Ok(respond(view, warnings.unwrap_or_default()))
 }
 
 async fn remove(caller: Caller, of: String) -> Result<Response, Problem> {

@@ -9,7 +9,7 @@ use super::wire::{Caller, Names, answer};
 use axum::body::Body;
 use axum::response::Response;
 use http_body_util::BodyExt;
-use mast_admin::Admin;
+use mast_admin::{Admin, client_binding};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::UserObject;
 use mast_base::sync::lock;
@@ -416,7 +416,7 @@ async fn import_users(
             };
             users.push(new_user(tenant.clone(), user, hash, caller.admin.now()));
         }
-        let imported = Imported {
+        let mut imported = Imported {
             imported: users.len() - corrections,
             corrected: (corrections > 0).then_some(corrections),
             skipped,
@@ -427,9 +427,16 @@ async fn import_users(
         let requester = caller.requester();
         let import = Import { caller, tenant, users, corrections };
         let check = move || {
-            import.caller.admin.check_room(&import.tenant, &import.users[corrections..]).map(|()| import)
+            let admin = &import.caller.admin;
+            let new_users = &import.users[corrections..];
+            admin.check_room(&import.tenant, new_users)?;
+            let unbound = client_binding::warning_about_users(admin, &import.tenant, new_users);
+            Ok((import, unbound))
         };
-        Arc::new(requester.compute(check).await?).run().await.map(|()| imported)
+        let (import, unbound) = requester.compute(check).await?;
+        imported.warning =
+            imported.warning.take().into_iter().chain(unbound).reduce(|a, b| format!("{a}; {b}"));
+        Arc::new(import).run().await.map(|()| imported)
     });
     let result = match tokio::time::timeout(RESPONSE_TIMEOUT, task).await {
         Ok(result) => result.map_err(|_| Problem::slow())?,

@@ -5,8 +5,8 @@ use super::wire::{
     Body, Caller, Names, Page, Params, Part, answer, answer_of, check_label, page_of, page_size,
 };
 use axum::response::Response;
-use mast_admin::Admin;
 use mast_admin::state::Stored;
+use mast_admin::{Admin, client_binding};
 use mast_base::model::client_type::ClientType;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, UserObject};
@@ -45,6 +45,9 @@ pub struct UserView {
     pub created: u64,
     /// Changes with every update.
     pub revision: u64,
+    /// After a change: a rule allows the user topics by a client ID that it can choose.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A user to create, with either a password or a password hash.
@@ -115,6 +118,7 @@ fn view(stored: &Stored<UserObject>) -> UserView {
         weak_hash: StoredHash::parse(&user.hash).is_ok_and(|hash| hash.is_weak()),
         created: user.created,
         revision: stored.revision,
+        warnings: Vec::new(),
     }
 }
 
@@ -423,7 +427,8 @@ pub(super) fn find_changeable(caller: &Caller, tenant: &str, name: &str) -> Resu
 /// Stores and applies a user.
 async fn store_user(caller: &Caller, admin: &Arc<Admin>, user: UserObject) -> Result<UserView, Problem> {
     let revision = caller.store(admin, user.clone()).await?;
-    Ok(view(&Stored { value: user, revision }))
+    let warning = client_binding::warning_about_users(admin, &user.tenant, std::slice::from_ref(&user));
+    Ok(UserView { warnings: Vec::from_iter(warning), ..view(&Stored { value: user, revision }) })
 }
 
 /// Returns a user.

@@ -220,6 +220,9 @@ pub struct Outcome {
 pub struct Applied {
     /// In the order of the request's resources. If any has a mistake, nothing was changed.
     pub items: Vec<Outcome>,
+    /// After a change of rules or users: rules that allow topics by client ID to clients that can choose it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Whether a value must not be written into a file.

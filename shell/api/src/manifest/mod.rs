@@ -17,6 +17,7 @@ use format::{Action, Applied, ApplyRequest, KeyChange, Kind, MAX_RESOURCES, Outc
 use format::{LimitTotals, LimitUse};
 use mast_admin::authenticators::{AuthenticatorObject, ChainObject};
 use mast_admin::bans::BanObject;
+use mast_admin::client_binding;
 use mast_admin::connectors::ConnectorObject;
 use mast_admin::listeners::ListenerObject;
 use mast_admin::rules::RulesObject;
@@ -143,7 +144,40 @@ async fn apply(caller: Caller, Body(request): Body<ApplyRequest>) -> Result<Resp
         return Err(Problem::invalid("the request has a resource twice", "send each once"));
     }
     let items = of_kind!(request.kind, boxed(&caller, &request)).await?;
-    Ok(answer(200, &Applied { items }))
+    let is_stored = !request.dry_run && items.iter().all(|outcome| outcome.mistakes.is_empty());
+    let mut warnings = Vec::new();
+    if is_stored && matches!(request.kind, Kind::Rule | Kind::User) {
+        let requester = caller.requester();
+        // The change is stored, so a failure of this check must not fail the request.
+        warnings =
+            requester.compute(move || Ok(binding_warnings(&caller, &request))).await.unwrap_or_default();
+    }
+    Ok(answer(200, &Applied { items, warnings }))
+}
+
+/// The warnings about `%c` for the rule lists or users of a request that has been applied.
+fn binding_warnings(caller: &Caller, request: &ApplyRequest) -> Vec<String> {
+    let admin = &caller.admin;
+    let mut warnings = Vec::new();
+    for resources in request.resources.chunk_by(|a, b| a.tenant == b.tenant) {
+        let tenant = resources[0].tenant.as_deref();
+        if !tenant.map_or_else(|| caller.is_global().is_ok(), |name| caller.tenant(name).is_ok()) {
+            continue;
+        }
+        if request.kind == Kind::Rule {
+            warnings.extend(client_binding::warnings(admin, tenant));
+        } else if let Some(tenant) = tenant {
+            let stored = |user: &Resource| {
+                admin
+                    .state()
+                    .get::<UserObject>(&[tenant, user.name.as_str()])
+                    .map(|stored| stored.value.clone())
+            };
+            let users = Vec::from_iter(resources.iter().filter_map(stored));
+            warnings.extend(client_binding::warning_about_users(admin, tenant, &users));
+        }
+    }
+    warnings
 }
 
 type Outcomes<'a> = std::pin::Pin<Box<dyn Future<Output = Result<Vec<Outcome>, Problem>> + Send + 'a>>;

@@ -140,6 +140,10 @@ impl JwtVerifier {
         !self.match_user_name || sent == Some(user.name.as_str())
     }
 
+    pub(super) const fn binds_client_id(&self) -> bool {
+        self.client_id_claim.is_some()
+    }
+
     /// A warning if a token's holder can choose the client ID that its ACL refers to.
     #[doc(hidden)]
     pub fn binding_warning(&self) -> Option<&'static str> {

@@ -7,6 +7,7 @@ pub mod certificate;
 pub mod chain;
 pub mod changing_names;
 pub mod claim;
+pub mod client_binding;
 mod credential_acl;
 pub mod flapping;
 pub mod foreign_hash;

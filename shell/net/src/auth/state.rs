@@ -20,6 +20,7 @@ use mast_core::{
 use super::acl_file::AclFileError;
 use super::bans::{BanSource, Bans};
 use super::chain::User;
+use super::client_binding::ConfiguredLogins;
 use super::flapping::FlapDetector;
 use super::hash::StoredHash;
 use super::hash_pool::HashPool;
@@ -102,6 +103,7 @@ pub struct AuthState {
     /// Settings from the admin API.
     from_admin: AdminSettings,
     rights: ArcSwap<Rights>,
+    configured_logins: ArcSwap<ConfiguredLogins>,
     /// The active client bans.
     pub bans: Arc<Bans>,
     /// Recently refused logins and their reasons.
@@ -132,6 +134,7 @@ pub struct Checked {
     http: Option<HttpAuthenticator>,
     console: Option<ConsoleClient>,
     rights: Rights,
+    configured_logins: ConfiguredLogins,
     bans: Vec<Ban>,
     /// Names of the listeners that accept passwords and have no fixed tenant.
     multi_tenant_listeners: Vec<String>,
@@ -165,6 +168,10 @@ impl Checked {
         } else {
             None
         };
+        let mut configured_logins = ConfiguredLogins::new(config, passwords.as_ref(), &listener_logins);
+        if let Ok(registry) = Registry::placed(&config.placed_tenants()) {
+            configured_logins.check(config, &registry, &rights.rules(&registry), tokens.as_ref());
+        }
         let is_multi_tenant =
             |l: &&Listener| l.tenant.is_none() && l.authenticators.contains(&Authenticator::Password);
         Ok(Self {
@@ -180,6 +187,7 @@ impl Checked {
             http: HttpAuthenticator::new(&config.http_auth)?,
             console: ConsoleClient::of(&config.oidc),
             rights,
+            configured_logins,
             bans: config.bans.clone(),
             multi_tenant_listeners: config
                 .listeners
@@ -215,6 +223,7 @@ impl Checked {
             });
         }
         self.rights.remarks(&mut remarks);
+        remarks.extend_from_slice(&self.configured_logins.warnings);
         remarks.extend(self.tokens.iter().flat_map(JwtVerifier::remarks));
         remarks
     }
@@ -263,6 +272,7 @@ impl AuthState {
             rotations: Rotations::default(),
             from_admin: AdminSettings::default(),
             rights: ArcSwap::from_pointee(checked.rights),
+            configured_logins: ArcSwap::from_pointee(checked.configured_logins),
             bans,
             refused: RefusedLogins::default(),
             activity: ActivityLog::for_budget(checked.memory_budget),
@@ -340,6 +350,7 @@ impl AuthState {
         self.console.store(checked.console.map(Arc::new));
         self.bans.replace(BanSource::Configuration, checked.bans);
         self.rights.store(Arc::new(checked.rights));
+        self.configured_logins.store(Arc::new(checked.configured_logins));
         self.closed_to_anonymous.store(Arc::new(checked.closed_to_anonymous));
         self.reloads.fetch_add(1, Ordering::Release);
         Ok(())
@@ -514,6 +525,11 @@ impl AuthState {
             // Poll, because a reload may replace the verifier and its refresh interval.
             tokio::time::sleep(until_tick(std::time::Duration::from_millis(500))).await;
         }
+    }
+
+    #[doc(hidden)]
+    pub fn configured_logins(&self) -> Arc<ConfiguredLogins> {
+        self.configured_logins.load_full()
     }
 
     /// The rules of the configuration and its files.

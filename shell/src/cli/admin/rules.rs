@@ -194,4 +194,6 @@ struct RulesFile {
     _empty: serde::de::IgnoredAny,
     #[serde(default, rename = "missing")]
     _missing: serde::de::IgnoredAny,
+    #[serde(default, rename = "warnings")]
+    _warnings: serde::de::IgnoredAny,
 }

@@ -135,6 +135,10 @@ impl Issuer {
         &self.key_warnings
     }
 
+    pub const fn binds_client_id(&self) -> bool {
+        self.binding.client_id_claim.is_some()
+    }
+
     pub fn binding_warning(&self) -> Option<&'static str> {
         self.keys.load().verifier.binding_warning()
     }

@@ -38,6 +38,11 @@ pub struct TenantCa {
 }
 
 impl TenantCa {
+    /// Whether some of its users can choose their client ID.
+    pub fn has_unbound_users(&self) -> bool {
+        self.username_from != UsernameFrom::None || self.rules.iter().any(super::client_binding::is_unbound)
+    }
+
     /// The user of a verified certificate, still without a tenant. `None` if nothing maps it.
     fn user(&self, names: &CertificateNames) -> Result<Option<User>, Denial> {
         if let Some(user) = certificate::map(&self.rules, names)? {

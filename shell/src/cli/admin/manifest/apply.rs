@@ -7,13 +7,14 @@ use super::references::Resolver;
 use super::unread::{self, UnreadFile};
 use super::{BROKER_FILE, Failure, Job, Progress, escape, failed, file_of, stored, tenants_in};
 use crate::cli::admin::http::parse;
-use crate::cli::admin::{Access, confirm, print, rules};
+use crate::cli::admin::{Access, confirm, print, rules, show};
 use clap::Args;
 use mast_api::manifest::format::LimitTotals;
 use mast_api::manifest::format::{
     Action, Applied, ApplyRequest, Kind, MAX_RESOURCES, NOTHING_TO_KEEP, Outcome, RULES, Resource,
 };
 use mast_base::model::operators::Role;
+use mast_net::auth::client_binding::MAX_WARNINGS;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -73,13 +74,13 @@ fn send(
     kind: Kind,
     resources: Vec<Resource>,
     dry_run: bool,
-) -> Result<Vec<Outcome>, Failure> {
+) -> Result<Applied, Failure> {
     // A broker without local connectors refuses this field, so it is sent only with them.
     let mut specs = resources.iter().filter_map(|resource| resource.spec.as_ref());
     let cycles_checked = kind == Kind::Connector && specs.any(|spec| spec.contains_key("to"));
     let request = ApplyRequest { kind, resources, dry_run, cycles_checked };
     let response = job.client.send("POST", &format!("/api/v1/{route}"), &request)?;
-    Ok(parse::<Applied>(&response)?.items)
+    parse(&response)
 }
 
 type Id = (Kind, Option<String>, String);
@@ -210,7 +211,7 @@ impl<'a> Planner<'a> {
             resources.sort_by(|a, b| a.tenant.cmp(&b.tenant));
             let max = if matches!(kind, Kind::Identity | Kind::Connector) { 4 } else { MAX_RESOURCES };
             for request in requests(resources, max) {
-                let outcomes = send(self.job, self.route, kind, request.clone(), true)?;
+                let outcomes = send(self.job, self.route, kind, request.clone(), true)?.items;
                 done += request.len();
                 request
                     .into_iter()
@@ -297,7 +298,7 @@ impl<'a> Planner<'a> {
                 Vec::from_iter(extra.map(|(_, resource)| Resource { spec: None, ..resource.clone() }));
             for request in requests(deletions, MAX_RESOURCES) {
                 for (resource, outcome) in
-                    request.clone().into_iter().zip(send(self.job, self.route, kind, request, true)?)
+                    request.clone().into_iter().zip(send(self.job, self.route, kind, request, true)?.items)
                 {
                     let cannot =
                         |message: &str| format!("{} cannot be deleted: {message}", label(kind, &resource));
@@ -337,6 +338,7 @@ impl<'a> Planner<'a> {
 
 fn make(job: &Job, changes: &[&Change]) -> Result<(), Failure> {
     let (mut progress, mut done) = (Progress::start(), 0);
+    let mut shown_warnings = BTreeSet::new();
     for alike in changes.chunk_by(|a, b| a.order() == b.order()) {
         let (kind, resources) = (alike[0].kind, alike.iter().map(|change| change.resource.clone()).collect());
         for request in requests(resources, if kind.is_slow() { 1 } else { MAX_RESOURCES }) {
@@ -346,13 +348,18 @@ fn make(job: &Job, changes: &[&Change]) -> Result<(), Failure> {
                     "{name}: {cause}\nmast: stopped after {done} of {total} changes; apply again to make the rest"
                 ))
             };
-            let outcomes = send(job, "apply", kind, request.clone(), false)
+            let applied = send(job, "apply", kind, request.clone(), false)
                 .map_err(|failure| stopped(&request[0], &failure.message))?;
-            for (resource, outcome) in request.iter().zip(outcomes) {
+            for (resource, outcome) in request.iter().zip(applied.items) {
                 outcome
                     .mistakes
                     .first()
                     .map_or(Ok(()), |mistake| Err(stopped(resource, &mistake.message)))?;
+            }
+            for warning in applied.warnings {
+                if shown_warnings.len() < MAX_WARNINGS && shown_warnings.insert(warning.clone()) {
+                    eprintln!("mast: warning: {}", show::printable(&warning));
+                }
             }
             done += request.len();
             progress.update(format_args!("made {done} of {} changes", changes.len()));

@@ -1,0 +1,32 @@
+//! Finds the rules that confine a client only if it cannot choose its client ID. This is an interface between mast's own crates.
+
+use super::ordered::{Effect, OrderedRule};
+use super::policy::Who;
+use super::template::Template;
+use alloc::string::ToString;
+
+/// Whether a client ID pattern keeps a user from the IDs of others. `own_names` are the texts that stand for that user. A
+/// wildcard must follow one of them and a separator, or `dev1*` would admit `dev10`.
+#[must_use]
+pub fn binds(pattern: &str, own_names: &[&str]) -> bool {
+    pattern
+        .split_once('*')
+        .is_none_or(|(start, _)| own_names.iter().any(|name| start.contains(name) && !start.ends_with(name)))
+}
+
+/// Whether a rule allows topics by the client ID, without tying them or that ID to the user.
+#[must_use]
+pub fn trusts_client_id(rule: &OrderedRule) -> bool {
+    let is_tied =
+        |pattern: &Template| pattern.has_user() && binds(&pattern.to_string(), &["%u", "${username}"]);
+    let patterns = &rule.conditions.client_ids;
+    rule.effect == Effect::Allow
+        && rule.topics.iter().any(|topic| topic.has_client_id() && !topic.has_user())
+        && (patterns.is_empty() || !patterns.iter().all(is_tied))
+}
+
+/// Whether a rule applies to a client from some address and with some client ID.
+#[must_use]
+pub fn may_apply(rule: &OrderedRule, who: &Who<'_>) -> bool {
+    rule.conditions.hold_for_identity(who, false)
+}

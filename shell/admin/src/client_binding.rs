@@ -1,0 +1,64 @@
+//! Checks the active rules for `%c` against stored users and the other logins. See [`mast_net::auth::client_binding`].
+
+use crate::Admin;
+use mast_base::model::client_type::ClientType;
+use mast_base::model::records::UserObject;
+use mast_config::tenant_identity::Part;
+use mast_core::authz::client_binding::binds;
+use mast_core::identity::{Attributes, Claims};
+use mast_core::tenant::Tenancy;
+use mast_net::auth::client_binding::{ClientIdRules, MAX_WARNINGS, Unbound};
+use mast_net::auth::tenant_identity::Prepared;
+use std::sync::Arc;
+
+/// `None` if the user's client ID is bound, or allow rules do not matter to it.
+fn if_unbound(user: &UserObject) -> Option<Unbound<'_>> {
+    let is_bound = user.client_id.as_ref().is_some_and(|pattern| binds(pattern, &["%u", user.name.as_str()]));
+    if is_bound || user.superuser || !user.enabled {
+        return None;
+    }
+    let attributes = user.attributes.clone().into_iter().chain(user.client_type.map(ClientType::attribute));
+    let attributes: Attributes = attributes.map(|(name, value)| (name.into(), value.into())).collect();
+    let groups: Arc<[Box<str>]> = user.groups.iter().map(|group| Box::from(group.as_str())).collect();
+    let claims = Claims { attributes: Some(Arc::new(attributes)), groups: Some(groups), ..Claims::default() };
+    Some(Unbound::StoredUser { name: &user.name, claims })
+}
+
+fn warning_about_tenant(admin: &Admin, tenancy: &Tenancy, tenant: &str) -> Option<String> {
+    let rules = ClientIdRules::of(&admin.control.config(), &tenancy.registry, &tenancy.rules, tenant)?;
+    let auth = &admin.control.auth;
+    let own = [Part::Jwt, Part::Ca].map(|part| match auth.identities().get(tenant, part)? {
+        Prepared::Jwt(issuer) => (!issuer.binds_client_id()).then_some(Unbound::Tokens),
+        Prepared::Ca(ca) => ca.has_unbound_users().then_some(Unbound::Certificates),
+        Prepared::Authorization(_) | Prepared::Host(_) | Prepared::Http(_) => None,
+    });
+    let configured = auth.configured_logins();
+    let tokens = auth.tokens();
+    let others = rules.warning(configured.of_tenant(tenant, tokens.as_deref()));
+    others.or_else(|| rules.warning(own.into_iter().flatten())).or_else(|| {
+        let state = admin.state();
+        rules.warning(state.of_tenant::<UserObject>(tenant).filter_map(|stored| if_unbound(&stored.value)))
+    })
+}
+
+/// The warnings about one tenant, or about all. It may visit all their users.
+pub fn warnings(admin: &Admin, tenant: Option<&str>) -> Vec<String> {
+    let tenancy = admin.control.active_tenancy();
+    let tenants = tenant.map_or_else(|| admin.control.tenant_names(), |name| vec![name.to_owned()]);
+    tenants.iter().filter_map(|name| warning_about_tenant(admin, &tenancy, name)).take(MAX_WARNINGS).collect()
+}
+
+/// The warning about the first of these users of a tenant that can choose its client ID under a rule with `%c`.
+pub fn warning_about_users(admin: &Admin, tenant: &str, users: &[UserObject]) -> Option<String> {
+    let tenancy = admin.control.active_tenancy();
+    let rules = ClientIdRules::of(&admin.control.config(), &tenancy.registry, &tenancy.rules, tenant)?;
+    rules.warning(users.iter().filter_map(if_unbound))
+}
+
+/// The warnings for a start or a reload, except for those that reading the configuration has already given.
+pub fn further_warnings(admin: &Admin) -> Vec<String> {
+    let configured = admin.control.auth.configured_logins();
+    let mut all = warnings(admin, None);
+    all.retain(|warning| !configured.warnings.contains(warning));
+    all
+}
