@@ -7,3 +7,5 @@ mod differential;
 mod emqx;
 mod emqx_files;
 mod emqx_input;
+mod emqx_layers;
+mod emqx_versions;
