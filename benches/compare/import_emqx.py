@@ -19,7 +19,7 @@ FIXTURE_USERS = 5
 FORMS = ["csv", "json", "export"]
 MAX_RATIO = 12
 CONFIG = """authentication = [{mechanism = password_based, backend = built_in_database}]
-authorization.sources = []
+authorization {sources = [], no_match = allow}
 """
 
 

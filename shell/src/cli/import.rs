@@ -25,12 +25,12 @@ pub enum ImportCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Convert an EMQX 5 installation with its listeners, authenticators, users, ACLs, bans, retained messages and simple rules.
+    /// Convert an EMQX 5 or 6 installation with its listeners, authenticators, users, ACLs, bans, retained messages and simple rules.
     ///
-    /// An export lacks the settings of emqx.conf and base.hocon, so pass those files too. Exits with 1 after errors, which
-    /// write nothing, and with 3 if the report lists decisions.
+    /// An export lacks the settings of emqx.conf, base.hocon and EMQX_ variables, so pass those too. Exits with 1 after
+    /// errors, which write nothing, and with 3 if the report lists decisions.
     Emqx {
-        /// The archive from `emqx ctl data export`, configuration files, or both.
+        /// The archive from `emqx ctl data export`, configuration files, and files with EMQX_ variables.
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         /// The acl.conf to use if the export does not contain its rules.
@@ -39,9 +39,15 @@ pub enum ImportCommand {
         /// A CSV or JSON file with users of the built-in database. It can be repeated.
         #[arg(long, value_name = "FILE")]
         users: Vec<PathBuf>,
-        /// EMQX's etc directory, for its certificates, acl.conf and bootstrap file of users.
+        /// EMQX's etc directory, for its emqx.conf, base.hocon, certificates, acl.conf and bootstrap file of users.
         #[arg(long, value_name = "DIR")]
         etc: Option<PathBuf>,
+        /// EMQX's version, such as 5.8.9, if there is no export. Without either, the strictest defaults apply.
+        #[arg(long, value_name = "VERSION")]
+        emqx_version: Option<emqx::Version>,
+        /// The settings to use if the export and the files disagree: `export` or `files`. Without it, access is denied.
+        #[arg(long, value_name = "SOURCE")]
+        prefer: Option<emqx::Preference>,
         #[command(flatten)]
         output: Output,
     },
@@ -72,9 +78,10 @@ pub fn run(command: ImportCommand) -> Result<(), Failure> {
             let import = mosquitto::Import::read(&Disk, &conf, &out, &mut progress);
             finish(import.report(), &out, output.dry_run, || import.write(&out, &mut progress))
         }
-        ImportCommand::Emqx { files, acl, users, etc, output } => {
+        ImportCommand::Emqx { files, acl, users, etc, emqx_version, prefer, output } => {
             let out = resolve(output.out)?;
-            let import = emqx::Import::read(&Disk, &emqx::Inputs { files, acl, users, etc }, &out);
+            let inputs = emqx::Inputs { files, acl, users, etc, version: emqx_version, prefer };
+            let import = emqx::Import::read(&Disk, &inputs, &out);
             finish(import.report(), &out, output.dry_run, || import.write(&out, &mut progress))
         }
     }

@@ -30,7 +30,11 @@ impl Source for Files<'_> {
 /// Packs a table, because a mutated archive would only fail its checksums.
 fn export_of(table: &str, contents: &[u8]) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
-    for (path, bytes) in [("META.hocon", &b"version = 5.8.9"[..]), (&format!("mnesia/{table}"), contents)] {
+    for (path, bytes) in [
+        ("META.hocon", &b"version = 5.8.9"[..]),
+        ("cluster.hocon", &[][..]),
+        (&format!("mnesia/{table}"), contents),
+    ] {
         let mut header = tar::Header::new_ustar();
         header.set_size(bytes.len() as u64);
         builder.append_data(&mut header, path, bytes).expect("a short path");
@@ -56,7 +60,7 @@ pub fn import_emqx(data: &[u8]) {
         files: vec!["export".into(), "emqx.conf".into()],
         acl: Some("acl.conf".into()),
         users: vec!["users.csv".into()],
-        etc: None,
+        ..Inputs::default()
     };
     let import = Import::read(&files, &inputs, "/out".as_ref());
     let text = import.report().to_string();

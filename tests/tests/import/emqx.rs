@@ -163,7 +163,11 @@ fn text_files_are_imported_and_inexact_rules_grant_less() {
         r"printf 'user_id,password,is_superuser\nann,old,true\nann,ann-pw,false\n' > plain.csv
           printf 'user_id,password_hash,salt,is_superuser\nbob,%.64s,salt,true\n' $(printf saltbob-pw | sha256sum | cut -c-64) > hashed.csv",
     );
-    let report = import_and_start(&mut broker, "--acl acl.conf --users plain.csv --users hashed.csv", 3);
+    let report = import_and_start(
+        &mut broker,
+        "--acl acl.conf --users plain.csv --users hashed.csv --emqx-version 5.8.9",
+        3,
+    );
     assert_contains(&report, &["acl.conf:1: rule: denies more", "acl.conf:2: rule: allows less"]);
     assert_decisions(
         &broker,
@@ -180,8 +184,8 @@ fn a_listener_whose_access_control_is_not_converted_refuses_everyone() {
     let database_first =
         format!("authentication = [{{mechanism = password_based, backend = mysql}}, {BUILT_IN}]");
     for (settings, arguments, cause) in [
-        (&*database_first, "default.tar.gz", "mysql: left out"),
-        ("authentication = null", "default.tar.gz", "authentication: not in these files"),
+        (&*database_first, "default.tar.gz --prefer files", "mysql: left out"),
+        ("authentication = null", "default.tar.gz --prefer files", "authentication: not in these files"),
         ("listeners.tcp.default.enable_authn = false", "default.tar.gz", "bans of user names"),
         ("", "md5.tar.gz", "user ann: left out"),
         ("listeners.tcp.default.access_rules = [\"deny all\"]", "default.tar.gz", "access_rules"),
@@ -203,7 +207,7 @@ fn an_authorization_source_that_is_not_converted_denies() {
         );
         let mut broker = prepare(&settings, "");
         assert_contains(
-            &import_and_start(&mut broker, "default.tar.gz", 3),
+            &import_and_start(&mut broker, "default.tar.gz --prefer files", 3),
             &[&format!("source {source}: left out")],
         );
         assert_decisions(&broker, "ann c publish 1 plant/a allow\n ann c publish 1 other deny");
@@ -311,7 +315,10 @@ fn a_denied_placeholder_covers_values_with_several_levels() {
     let acl = r#"{deny, all, all, ["dev/${clientid}/key", "by/${username}", "any/+/#"]}."#;
     let mut broker = prepare(&format!("authentication = [{BUILT_IN}]"), acl);
     broker.write("users.csv", "user_id,password,is_superuser\nann,ann-pw,false\nx/y,x/y-pw,false\n");
-    assert_contains(&import_and_start(&mut broker, "--acl acl.conf --users users.csv", 3), &["denies more"]);
+    assert_contains(
+        &import_and_start(&mut broker, "--acl acl.conf --users users.csv --emqx-version 5.8.9", 3),
+        &["denies more"],
+    );
     assert_decisions(
         &broker,
         "ann a/b publish   1 dev/a/b/key deny
@@ -331,7 +338,7 @@ fn a_denied_topic_that_starts_with_an_unknown_value_covers_dollar_topics() {
         {allow, all, subscribe, ["$SYS/key"]}."#;
     let mut broker = prepare(&format!("authentication = [{BUILT_IN}]"), acl);
     broker.write("users.csv", "user_id,password,is_superuser\nann,ann-pw,false\n");
-    import_and_start(&mut broker, "--acl acl.conf --users users.csv", 3);
+    import_and_start(&mut broker, "--acl acl.conf --users users.csv --emqx-version 5.8.9", 3);
     assert_decisions(
         &broker,
         "ann a subscribe 1 $SYS/key deny
@@ -349,12 +356,15 @@ fn a_token_does_not_escape_restrictions_on_its_connect_user_name() {
     let mallory = || Connect::v5("c").login("mallory", &token);
 
     let mut banned = prepare(&settings, "");
-    assert_contains(&import_and_start(&mut banned, "default.tar.gz", 3), &["bans of user names"]);
+    assert_contains(
+        &import_and_start(&mut banned, "default.tar.gz --prefer files", 3),
+        &["bans of user names"],
+    );
     assert!(!accepts(&banned, mallory()));
     drop(banned);
 
     let mut denied = prepare(&settings, r#"{deny, {user, "mallory"}, publish, ["a"]}."#);
-    import_and_start(&mut denied, "--acl acl.conf", 3);
+    import_and_start(&mut denied, "--acl acl.conf --emqx-version 5.8.9", 3);
     assert_eq!(open(&denied, mallory()).publish("a", "x", 1), NOT_AUTHORIZED);
 }
 

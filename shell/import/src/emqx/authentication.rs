@@ -57,7 +57,11 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation) -> Chain {
             ("password_based", "http") if !names.contains(&"http") => {
                 http::authenticator(plan, node).map(|()| "http")
             }
-            ("jwt", _) if !names.contains(&"jwt") => jwt::convert(plan, node).map(|()| "jwt"),
+            ("jwt", _) if !names.contains(&"jwt") => {
+                // EMQX then refuses a client without a token, which mast would pass on.
+                has_ended = node.text("on_missing_jwt") == Some("deny");
+                jwt::convert(plan, node).map(|()| "jwt")
+            }
             _ => {
                 Err("only one built-in database, one HTTP service and one JWT authenticator are converted"
                     .into())

@@ -1,20 +1,36 @@
 //! Converts the authorization sources to one list of tenant rules. A source that cannot be converted might deny
 //! anything, so it becomes a rule that denies everything.
 
+use super::conflicts::{Conflicts, DEFAULT_ACL_FILE, inline_rules};
 use super::format::node::Node;
 use super::format::term::Term::{self, Atom, Integer, List, Tuple};
 use super::format::{MAX_TEXT_BYTES, SyntaxError, consult};
 use super::http;
-use super::installation::{EMPTY_FILE, Installation, Tables, UNKNOWN_RECORD};
+use super::installation::{Installation, Tables, UNKNOWN_RECORD};
+use super::layers::EMPTY_FILE;
 use super::plan::Plan;
-use super::rule::{Parts, Rule, Unknown};
+use super::rule::{self, Parts, Rule, Unknown};
+use super::version::Version;
 use crate::report::{Outcome, Place};
 use std::slice;
 
 const TABLE: &str = "emqx_acl";
-const DEFAULT_FILE: &str = "etc/acl.conf";
 
-pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation, has_anonymous: bool) {
+/// How this installation finds and reads its ACL file.
+#[derive(Clone, Copy)]
+struct Dialect {
+    default_file: Option<&'static str>,
+    /// Whether `{allow, all}` covers topics that start with `$`.
+    all_matches_dollar: bool,
+    security_profile: &'static str,
+}
+
+pub(super) fn convert(
+    plan: &mut Plan<'_>,
+    emqx: &mut Installation,
+    has_anonymous: bool,
+    conflicts: Conflicts,
+) {
     let config = &emqx.config;
     let mut zones = config.entries("zones").into_iter().map(|(_, zone)| zone).chain([config]);
     let attributes = zones.any(|zone| !zone.items("mqtt.client_attrs_init").is_empty());
@@ -33,8 +49,16 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation, has_anonymou
     let mut service = None;
     let mut seen = Vec::new();
     let mut why_unreachable = "left out, because an earlier rule decides everything";
-    // An emqx.conf that was not passed may name other sources.
-    let default_file = emqx.has_main_file.then_some(DEFAULT_FILE);
+    if conflicts.sources {
+        why_unreachable = "left out, because the export and the files disagree";
+        rules.push(Rule::for_everything(config.place(), false));
+    }
+    let dialect = Dialect {
+        // An emqx.conf that was not passed may name other sources.
+        default_file: emqx.has_main_file.then_some(DEFAULT_ACL_FILE),
+        all_matches_dollar: emqx.version.is_some_and(Version::all_matches_dollar),
+        security_profile: if emqx.is_hardened { "hardened" } else { "legacy" },
+    };
     for (kind, node) in sources {
         let subject = format!("authorization source {kind:.32}");
         if rules.last().is_some_and(Rule::decides_all) {
@@ -42,12 +66,19 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation, has_anonymou
             plan.report.add(Outcome::Changed, node.place(), &subject, why_unreachable);
             continue;
         }
+        if !matches!(kind, "file" | "built_in_database") && rules.iter().any(Rule::decides_ordinary_topics) {
+            node.mark_reported();
+            let note = "left out, because it decides only topics that start with $; these are denied";
+            plan.report.add(Outcome::Changed, node.place(), &subject, note);
+            rules.push(Rule::for_everything(node.place(), false));
+            continue;
+        }
         let is_repeated = seen.contains(&kind);
         seen.push(kind);
         let converted = match kind {
             _ if is_repeated => Err("it appears twice".to_owned()),
             _ if node.text("precondition").is_some() => Err("mast has no preconditions".to_owned()),
-            "file" => from_file(plan, node, default_file, unknown),
+            "file" => from_file(plan, node, dialect, unknown),
             "built_in_database" => from_table(plan, &mut emqx.tables, unknown).map_err(str::to_owned),
             "http" => {
                 service = Some((node, rules.len()));
@@ -84,21 +115,38 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation, has_anonymou
     }
     let no_match = config.text("authorization.no_match");
     if !rules.last().is_some_and(Rule::decides_all) {
-        if no_match.is_none() && !emqx.has_main_file {
-            let note = "not in these files, so mast denies what no rule matches; pass emqx.conf too";
-            plan.report.add(Outcome::Decision, config.place(), "authorization.no_match", note);
-        }
-        rules.push(Rule::for_everything(
-            config.place(),
-            no_match.map_or(emqx.has_main_file, |word| word == "allow"),
-        ));
+        let allows = match no_match {
+            Some(word) => word == "allow" && !conflicts.no_match,
+            None => allows_by_default(plan, emqx, &rules),
+        };
+        rules.push(Rule::for_everything(config.place(), allows));
     }
     if let Some((node, position)) = service {
         add_service(plan, config, node, position, &mut rules, unknown);
     }
+    if emqx.version.is_none_or(Version::wildcards_match_dollar) && rule::deny_dollar_topics(&mut rules) {
+        let note =
+            "a denied filter starts with +, so only those that are under $SYS or in a rule can be allowed";
+        plan.report.add(Outcome::Changed, config.place(), "topics that start with $", note);
+        rules.push(Rule::for_everything(config.place(), false));
+    }
     for rule in &rules {
         rule.write(&mut plan.document);
     }
+}
+
+/// The result for an operation that no rule matches, if the files lack `no_match`.
+fn allows_by_default(plan: &mut Plan<'_>, emqx: &Installation, rules: &[Rule]) -> bool {
+    let remedy = match emqx.version {
+        _ if !emqx.has_main_file => "pass emqx.conf too",
+        None => "its default depends on the version, so name that with --emqx-version",
+        Some(version) => return version.allows_unmatched(),
+    };
+    let outcome =
+        if rules.iter().any(Rule::decides_ordinary_topics) { Outcome::Changed } else { Outcome::Decision };
+    let note = format!("not in these files, so mast denies what no rule matches; {remedy}");
+    plan.report.add(outcome, emqx.config.place(), "authorization.no_match", note);
+    false
 }
 
 fn deny_instead(plan: &mut Plan<'_>, node: &Node, subject: &str, reason: &str) -> Rule {
@@ -117,7 +165,8 @@ fn add_service(
     unknown: Unknown,
 ) {
     let subject = "authorization source http";
-    let allows_rest = rules.last().is_some_and(Rule::allows);
+    let allows_rest = rules.iter().find(|rule| rule.decides_ordinary_topics()).is_some_and(Rule::allows)
+        || rules.last().is_some_and(Rule::allows);
     if let Err(reason) = http::authorizer(plan, config, node, allows_rest, unknown) {
         rules.truncate(position);
         return rules.push(deny_instead(plan, node, subject, &reason));
@@ -140,12 +189,12 @@ fn add_service(
 fn from_file(
     plan: &mut Plan<'_>,
     source: &Node,
-    default_file: Option<&str>,
+    dialect: Dialect,
     unknown: Unknown,
 ) -> Result<Vec<Rule>, String> {
     source.mark_reported();
     // An export has the active rules. The file in `etc` is stale once the dashboard has changed them.
-    let (start, text) = match (source.get("rules"), &plan.inputs.acl) {
+    let (start, text) = match (inline_rules(source), &plan.inputs.acl) {
         (Some(node), acl) => {
             if let Some(path) = acl {
                 plan.report.add(
@@ -159,7 +208,8 @@ fn from_file(
         }
         (None, Some(path)) => (Place::file(path), plan.source.text(path)),
         (None, None) => {
-            let setting = source.text("path").or(default_file).ok_or("pass its acl.conf with --acl")?;
+            let setting =
+                source.text("path").or(dialect.default_file).ok_or("pass its acl.conf with --acl")?;
             let (path, text) = plan
                 .read_from_etc(setting)
                 .map_err(|reason| format!("{reason}, or pass the file with --acl"))?;
@@ -168,7 +218,7 @@ fn from_file(
         }
     };
     let text = plan.checked(&start, "cannot be read", text).ok_or("it cannot be read")?;
-    if text.trim().is_empty() && source.get("rules").is_none() {
+    if text.trim().is_empty() && inline_rules(source).is_none() {
         plan.report.add(Outcome::Decision, &start, "ACL", EMPTY_FILE);
     }
     let terms = consult::parse(&text).map_err(|SyntaxError { line, problem }| {
@@ -176,6 +226,7 @@ fn from_file(
         "it is invalid"
     })?;
     let all = &Atom("all");
+    let ordinary_topics = [Term::Bytes("#".as_bytes().into())];
     let mut rules = Vec::new();
     for (line, term) in &terms {
         let place = start.at(start.line + line);
@@ -183,6 +234,17 @@ fn from_file(
             Rule::new(&place, &Parts { permission, who: &[who], action, topics }, unknown)
         };
         let rule = match term.fields() {
+            [permission, who]
+                if matches!(who.fields(), [Atom("security_profile"), Atom("legacy" | "hardened")]) =>
+            {
+                if who.fields().last() != Some(&Atom(dialect.security_profile)) {
+                    continue;
+                }
+                new(permission, all, all, slice::from_ref(all))
+            }
+            [permission @ Atom("allow"), who] if !dialect.all_matches_dollar => {
+                new(permission, who, all, ordinary_topics.as_slice())
+            }
             [permission, who] => new(permission, who, all, slice::from_ref(all)),
             [permission, who, action, Atom("all")] => new(permission, who, action, slice::from_ref(all)),
             [permission, who, action, List(topics)] => new(permission, who, action, topics),

@@ -63,7 +63,9 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
     }
     for key in config.keys() {
         for section in ["authentication", "authorization", "listeners"] {
-            if key != section && strsim::levenshtein(&key.to_lowercase(), section) <= 2 {
+            // A variable with `_` in place of `__` gives a longer key.
+            let is_longer = key.starts_with(section) && key != "authentication_settings";
+            if key != section && (is_longer || strsim::levenshtein(&key.to_lowercase(), section) <= 2) {
                 plan.close_listeners(config.place(), key, &format!("did you mean `{section}`?"));
             }
         }

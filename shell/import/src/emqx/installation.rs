@@ -2,28 +2,27 @@
 
 use super::format::node::Node;
 use super::format::term::Term;
-use super::format::{MAX_TEXT_BYTES, SyntaxError, TOO_LONG, archive, hocon, mnesia};
+use super::format::{archive, mnesia};
+use super::layers::{self, Layers};
 use super::plan::Plan;
+use super::version::Version;
 use crate::report::{Outcome, Place};
-use mast_base::user_file;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-pub(super) const EMPTY_FILE: &str =
-    "the file is empty, so it restricts nothing; check that it was copied completely";
 pub(super) const UNKNOWN_RECORD: &str = "a record does not have the form of EMQX 5";
-
-/// A later layer overrides an earlier one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Layer {
-    Base,
-    Cluster,
-    Main,
-}
+/// The users and ACL rules of EMQX 6's namespaces, which take the place of the global ones.
+const NAMESPACE_TABLES: [&str; 2] = ["emqx_authn_mnesia_ns", "emqx_acl_ns"];
 
 pub(super) struct Installation {
     pub config: Node,
+    /// The part of the configuration that was made through the dashboard or the API.
+    pub dashboard: Option<Node>,
     pub tables: Tables,
+    /// If it is unknown, the strictest behaviour of any version applies.
+    pub version: Option<Version>,
+    /// Whether EMQX runs with its security profile `hardened`.
+    pub is_hardened: bool,
     /// Without `emqx.conf`, a setting that is absent need not have its default.
     pub has_main_file: bool,
 }
@@ -67,71 +66,93 @@ impl Tables {
         true
     }
 
-    /// Unpacks the export, and returns its configuration.
-    fn load(&mut self, plan: &mut Plan<'_>, path: &Path, bytes: &[u8]) -> Option<Node> {
+    /// Unpacks the export. Returns whether that succeeded.
+    fn load(&mut self, plan: &mut Plan<'_>, path: &Path, bytes: &[u8]) -> bool {
         let files = match self.export.replace(path.to_owned()) {
             Some(_) => Err("only one export can be imported".to_owned()),
             None => archive::unpack(bytes),
         };
-        self.files = plan.checked(&Place::file(path), "export", files)?;
-        let place = self.place_of_file("META.hocon");
-        let meta = parse(plan, &place, &self.files.remove("META.hocon")?)?;
-        if !meta.text("version").is_some_and(|version| version.starts_with("5.")) {
-            plan.close_listeners(&place, "version", "only the access control of EMQX 5 is known");
+        let Some(files) = plan.checked(&Place::file(path), "export", files) else { return false };
+        self.files = files;
+        for table in NAMESPACE_TABLES {
+            if self.has_records(table) {
+                plan.close_listeners(&self.place(table), "table", "namespaces are not converted to tenants");
+            }
         }
-        parse(plan, &self.place_of_file("cluster.hocon"), &self.files.remove("cluster.hocon")?)
+        true
+    }
+
+    /// The export's version, or else the one that the operator named.
+    fn take_version(&mut self, plan: &mut Plan<'_>) -> Option<Version> {
+        let place = self.place_of_file("META.hocon");
+        let meta = layers::parse(plan, &place, &self.files.remove("META.hocon")?)?;
+        match (meta.text("version").unwrap_or_default().parse::<Version>(), plan.inputs.version) {
+            (Ok(own), Some(named)) if !own.is_same_release(named) => {
+                plan.checked(&place, "version", Err("it differs from --emqx-version; leave that out"))
+            }
+            (Ok(version), _) | (Err(_), Some(version)) => Some(version),
+            (Err(reason), None) => {
+                plan.close_listeners(&place, "version", reason);
+                None
+            }
+        }
+    }
+
+    fn take_config(&mut self, plan: &mut Plan<'_>) -> Option<Node> {
+        let place = self.place_of_file("cluster.hocon");
+        let Some(bytes) = self.files.remove("cluster.hocon") else {
+            plan.close_listeners(
+                &place,
+                "configuration",
+                "the export lacks it; export the whole installation",
+            );
+            return None;
+        };
+        layers::parse(plan, &place, &bytes)
     }
 }
 
 impl Installation {
     pub fn read(plan: &mut Plan<'_>) -> Installation {
+        let inputs = plan.inputs;
         let mut tables = Tables::default();
-        let mut layers = Vec::new();
-        for path in &plan.inputs.files {
-            let place = Place::file(path);
+        let mut version = inputs.version;
+        let mut layers = Layers::default();
+        layers.add_unnamed_files(plan);
+        for path in &inputs.files {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let is_export = [".gz", ".tgz", ".tar"].iter().any(|end| name.ends_with(end));
             let bytes = if is_export { plan.source.read_archive(path) } else { plan.source.read_small(path) };
-            let Some(bytes) = plan.checked(&place, "cannot be read", bytes) else { continue };
-            if is_export || archive::is_archive(&bytes) {
-                layers.push((Layer::Cluster, tables.load(plan, path, &bytes)));
-                continue;
+            let Some(bytes) = plan.checked(&Place::file(path), "cannot be read", bytes) else { continue };
+            if !is_export && !archive::is_archive(&bytes) {
+                layers.add_file(plan, path, &bytes);
+            } else if tables.load(plan, path, &bytes) {
+                version = tables.take_version(plan);
+                if let Some(config) = tables.take_config(plan) {
+                    layers.add_export(config);
+                }
             }
-            if bytes.trim_ascii().is_empty() {
-                plan.report.add(Outcome::Decision, &place, "configuration", EMPTY_FILE);
-            }
-            let layer = match &*name {
-                "base.hocon" => Layer::Base,
-                "cluster.hocon" => Layer::Cluster,
-                _ => Layer::Main,
-            };
-            let node = parse(plan, &place, &bytes);
-            if node.is_none() && [".csv", ".json"].iter().any(|end| name.to_ascii_lowercase().ends_with(end))
-            {
-                let note = "if this file lists users, pass it with --users, beside emqx.conf or an export";
-                plan.report.add(Outcome::Error, &place, "file", note);
-            }
-            layers.push((layer, node));
         }
-        layers.sort_by_key(|(layer, _)| *layer);
-        let has_main_file = layers.iter().any(|(layer, _)| *layer == Layer::Main);
-        let mut config = Node::empty(Place::file(&plan.inputs.files.first().cloned().unwrap_or_default()));
-        for node in layers.into_iter().filter_map(|(_, node)| node) {
-            let sets_chain = |layer: &Node| layer.keys().any(|key| key == "authentication");
-            if sets_chain(&config) && sets_chain(&node) {
-                let note = "overrides that of an earlier file; passwords work only if both name the same hash settings";
-                plan.report.add(Outcome::Changed, node.place(), "authentication", note);
-            }
-            config.merge(node);
+        let hardened = layers.take_hardened_profile();
+        if let Some(place) = &hardened {
+            plan.close_listeners(place, "EMQX_SECURITY_PROFILE", "only the profile `legacy` is converted");
         }
-        Installation { config, tables, has_main_file }
+        let has_main_file = layers.has_main_file();
+        let dashboard = layers.dashboard_settings();
+        let config = layers.merge(plan, version);
+        Installation { config, dashboard, tables, version, is_hardened: hardened.is_some(), has_main_file }
     }
 
     /// Reports everything that no conversion has used.
     pub fn report_rest(&self, plan: &mut Plan<'_>) {
         let unseen = if self.has_main_file { "EMQX_ variables" } else { "emqx.conf and EMQX_ variables" };
-        let note = "not read; if they change access control, pass their settings in a further file";
+        let note = "read only from the given files; pass all that change access control";
         plan.report.add(Outcome::Changed, self.config.place(), unseen, note);
+        if self.version.is_none() {
+            let note =
+                "unknown, so topics that start with $ get the strictest reading; name it with --emqx-version";
+            plan.report.add(Outcome::Changed, self.config.place(), "version", note);
+        }
         plan.report.add(Outcome::Changed, self.config.place(), "sessions", "EMQX does not export them");
         if self.tables.export.is_none() {
             let subject = "bans and retained messages";
@@ -156,19 +177,5 @@ impl Installation {
                 plan.report.add(outcome, &place, "not imported", format!("{what}: {count}"));
             }
         }
-    }
-}
-
-fn parse(plan: &mut Plan<'_>, place: &Place, bytes: &[u8]) -> Option<Node> {
-    if bytes.len() > MAX_TEXT_BYTES {
-        return plan.checked(place, "configuration", Err(TOO_LONG));
-    }
-    let text = plan.checked(place, "configuration", user_file::decode(bytes))?;
-    if text.lines().any(|line| line.starts_with("listener.tcp.") || line.starts_with("allow_anonymous")) {
-        return plan.checked(place, "configuration", Err("it is for EMQX 4; convert it to EMQX 5 first"));
-    }
-    match hocon::parse(&text, place) {
-        Ok(node) => Some(node),
-        Err(SyntaxError { line, problem }) => plan.checked(&place.at(line), "configuration", Err(problem)),
     }
 }

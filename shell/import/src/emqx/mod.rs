@@ -5,12 +5,14 @@ mod authentication;
 mod authorization;
 mod bans;
 mod condition;
+mod conflicts;
 mod connectors;
 mod format;
 mod global;
 mod http;
 mod installation;
 mod jwt;
+mod layers;
 mod listeners;
 mod pattern;
 mod plan;
@@ -18,11 +20,13 @@ mod republish;
 mod retained;
 mod rule;
 mod users;
+mod version;
 
 use crate::mosquitto::Progress;
 use crate::report::{Outcome, Place, Report};
 use crate::source::Source;
 use crate::staging::{self, DATA_DIR};
+use conflicts::Conflicts;
 use installation::Installation;
 use mast_core::store::port::Write;
 use mast_core::tenant::registry::Registry;
@@ -30,6 +34,9 @@ use mast_store::loader::Loader;
 use plan::Plan;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+pub use version::Version;
 
 /// EMQX 5 has one topic space, so everything goes to one tenant.
 const TENANT: &str = "default";
@@ -37,12 +44,36 @@ const TENANT: &str = "default";
 /// The files that the operator named.
 #[derive(Default)]
 pub struct Inputs {
-    /// At most one export, and configuration files.
+    /// At most one export, configuration files, and files of variables.
     pub files: Vec<PathBuf>,
     pub acl: Option<PathBuf>,
     pub users: Vec<PathBuf>,
     /// The directory that replaces EMQX's `etc` in the paths of the configuration.
     pub etc: Option<PathBuf>,
+    /// EMQX's version, if no export names it.
+    pub version: Option<Version>,
+    pub prefer: Option<Preference>,
+}
+
+/// The settings that apply if the export and the files disagree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Preference {
+    /// As in EMQX after a change in the dashboard.
+    Export,
+    /// As in EMQX after a restart.
+    Files,
+}
+
+impl FromStr for Preference {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Preference, &'static str> {
+        match text {
+            "export" => Ok(Preference::Export),
+            "files" => Ok(Preference::Files),
+            _ => Err("expected export or files"),
+        }
+    }
 }
 
 /// A converted installation, in memory.
@@ -62,13 +93,17 @@ impl Import {
         let mut emqx = Installation::read(&mut plan);
         if plan.report.errors() == 0 {
             plan.document.table("node", emqx.config.place()).set_path("data_dir", &out.join(DATA_DIR));
+            let conflicts = match (&emqx.dashboard, inputs.prefer) {
+                (Some(dashboard), None) => conflicts::find(&mut plan, dashboard, &emqx.config),
+                _ => Conflicts::default(),
+            };
             global::convert(&mut plan, &emqx.config);
             bans::convert(&mut plan, &mut emqx.tables);
             retained::convert(&mut plan, &mut emqx.tables);
             let chain = authentication::convert(&mut plan, &mut emqx);
             let has_anonymous = listeners::convert(&mut plan, &emqx.config, &chain);
             connectors::convert(&mut plan, &emqx.config);
-            authorization::convert(&mut plan, &mut emqx, has_anonymous);
+            authorization::convert(&mut plan, &mut emqx, has_anonymous, conflicts);
             emqx.report_rest(&mut plan);
         }
         plan.finish()

@@ -7,11 +7,13 @@ use crate::document::Document;
 use crate::report::Place;
 use mast_config::rules::is_filter;
 use mast_core::authz::Network;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Each alternative of a condition repeats the rule's topics, so their number is limited.
 const MAX_ALTERNATIVES: usize = 16;
+/// A denied filter is repeated for each first level that starts with `$`, so their number is limited too.
+const MAX_DOLLAR_LEVELS: usize = 16;
 const INVALID_ACTION: &str = "the action must be publish, subscribe or all, optionally with qos and retain";
 
 /// Patterns for the names that EMQX inserts into a topic as several levels or as a wildcard.
@@ -37,6 +39,12 @@ struct Topics {
     literals: Vec<String>,
     /// One starts with an unknown value. That can start with `$`, which `#` does not match.
     has_unknown_start: bool,
+}
+
+impl Topics {
+    fn has_root_wildcard(&self) -> bool {
+        self.filters.iter().any(|filter| filter == "#")
+    }
 }
 
 pub(super) struct Rule {
@@ -106,9 +114,18 @@ impl Rule {
 
     /// Whether it makes all later rules unreachable.
     pub fn decides_all(&self) -> bool {
+        self.is_unconditional() && self.topics.is_none()
+    }
+
+    /// Whether later rules can decide at most the topics that start with `$`.
+    pub fn decides_ordinary_topics(&self) -> bool {
+        self.is_unconditional() && self.topics.as_ref().is_none_or(Topics::has_root_wildcard)
+    }
+
+    fn is_unconditional(&self) -> bool {
         let has_every_action =
             self.publishes && self.subscribes && self.qos.is_empty() && self.retain.is_none();
-        has_every_action && self.topics.is_none() && self.clients.iter().any(Clients::is_empty)
+        has_every_action && self.clients.iter().any(Clients::is_empty)
     }
 
     /// How it differs from the original.
@@ -354,6 +371,50 @@ impl Rule {
             }
         }
     }
+}
+
+/// Makes the leading wildcards of deny rules match topics that start with `$`, as they do in older versions of EMQX.
+///
+/// No filter of mast matches every such first level. A leading `+` is therefore repeated for the levels that allow rules
+/// name, and later rules for every topic are narrowed to those levels. Returns whether a rule was narrowed.
+pub(super) fn deny_dollar_topics(rules: &mut [Rule]) -> bool {
+    let mut levels = BTreeSet::from(["$SYS".to_owned()]);
+    for topics in rules.iter().filter(|rule| rule.allows).filter_map(|rule| rule.topics.as_ref()) {
+        let first_levels =
+            topics.filters.iter().chain(&topics.literals).filter_map(|filter| filter.split('/').next());
+        // `${` starts a placeholder, whose value never starts a granted topic with `$`.
+        let named = first_levels.filter(|level| level.starts_with('$') && !level.starts_with("${"));
+        levels.extend(named.map(str::to_owned));
+    }
+    // Below this level, a filter would be a shared subscription.
+    levels.remove("$share");
+    let mut has_partial_denial = false;
+    let mut has_narrowed = false;
+    for rule in rules {
+        if rule.allows {
+            if has_partial_denial && rule.topics.is_none() {
+                let filters =
+                    levels.iter().map(|level| format!("{level}/#")).chain(["#".to_owned()]).collect();
+                rule.topics = Some(Topics { filters, ..Topics::default() });
+                has_narrowed = true;
+            }
+            continue;
+        }
+        let Some(topics) = &mut rule.topics else { continue };
+        let has_plus = topics.filters.iter().any(|filter| filter.starts_with('+'));
+        if topics.has_root_wildcard() || (has_plus && levels.len() > MAX_DOLLAR_LEVELS) {
+            rule.topics = None;
+            continue;
+        }
+        has_partial_denial |= has_plus;
+        for filters in rule.fallbacks.values_mut().chain([&mut topics.filters]) {
+            let tails = filters.iter().filter_map(|filter| filter.strip_prefix('+'));
+            let copies: Vec<String> =
+                tails.flat_map(|tail| levels.iter().map(move |level| format!("{level}{tail}"))).collect();
+            filters.extend(copies);
+        }
+    }
+    has_narrowed
 }
 
 fn networks(terms: &[Term<'_>]) -> Option<Vec<Clients>> {

@@ -6,10 +6,11 @@ use super::{MAX_DEPTH, TOO_DEEP};
 use crate::report::Place;
 
 const MAX_VALUES: usize = 250_000;
+const COMMENT_MARKS: &[&str] = &["#", "//"];
 const TRIPLE_QUOTE: &str = "\"\"\"";
 
 pub fn parse(text: &str, file: &Place) -> Result<Node, SyntaxError> {
-    let mut parser = Parser { input: Scanner::new(text, &["#", "//"]), file, values: 0 };
+    let mut parser = Parser { input: Scanner::new(text, COMMENT_MARKS), file, values: 0 };
     parser.input.skip_blanks();
     let has_braces = parser.input.eat("{");
     let root = parser.object(has_braces, 0)?;
@@ -18,6 +19,18 @@ pub fn parse(text: &str, file: &Place) -> Result<Node, SyntaxError> {
         Ok(root)
     } else {
         Err(parser.input.error("expected the end of the file"))
+    }
+}
+
+/// Parses a single value that stands at `place`.
+pub(super) fn parse_value(text: &str, place: &Place) -> Result<Node, SyntaxError> {
+    let input = Scanner::new(text, COMMENT_MARKS).starting_at(place.line);
+    let mut parser = Parser { input, file: place, values: 0 };
+    let value = parser.value(0)?;
+    if parser.input.rest().is_empty() {
+        Ok(value)
+    } else {
+        Err(parser.input.error("expected a single value"))
     }
 }
 

@@ -11,6 +11,7 @@ pub mod node;
 mod scanner;
 pub mod term;
 pub mod user_file;
+pub mod variables;
 
 pub use scanner::SyntaxError;
 

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+#[derive(Clone)]
 pub(super) enum Value {
     Null,
     /// Any scalar. EMQX does not distinguish `true` from `"true"`.
@@ -23,6 +24,7 @@ enum Usage {
     Expected(&'static str),
 }
 
+#[derive(Clone)]
 pub struct Node {
     place: Place,
     value: Value,
@@ -64,6 +66,70 @@ impl Node {
                 }
             }
             (_, value) => *self = Node::new(later.place, value),
+        }
+    }
+
+    /// Replaces the value at a path, as a variable does. A number selects a list's element, or appends the next one.
+    pub fn set(&mut self, path: &[String], value: Node) -> Result<(), &'static str> {
+        let Some((key, rest)) = path.split_first() else {
+            *self = value;
+            return Ok(());
+        };
+        let index = index_of(key);
+        let is_vacant = match &self.value {
+            Value::Null | Value::Text(_) => true,
+            Value::List(_) => false,
+            Value::Map(entries) => entries.is_empty(),
+        };
+        if is_vacant {
+            self.value = if index.is_some() { Value::List(Vec::new()) } else { Value::Map(BTreeMap::new()) };
+        }
+        let new = Node::empty(value.place.clone());
+        let child = match (&mut self.value, index) {
+            (Value::List(items), Some(index)) => {
+                if index == items.len() {
+                    items.push(new);
+                }
+                items
+                    .get_mut(index)
+                    .ok_or("the list's earlier elements are missing; pass the file that has them")?
+            }
+            (Value::Map(entries), None) => entries.entry(key.clone()).or_insert(new),
+            (Value::Map(entries), Some(index)) => {
+                if !is_numbered(entries) || index > entries.len() {
+                    return Err("it has a number, but the files do not have such a list");
+                }
+                entries.entry((index + 1).to_string()).or_insert(new)
+            }
+            _ => return Err("expected the number of a list's element, from 1"),
+        };
+        child.set(rest, value)
+    }
+
+    /// Whether `later` has the same value. An object may have gained keys.
+    pub fn is_kept_in(&self, later: Option<&Node>) -> bool {
+        let Some(later) = later else { return self.is_empty() };
+        match (&self.value, &later.value) {
+            (Value::Map(own), Value::Map(other)) => {
+                own.iter().all(|(key, node)| node.is_kept_in(other.get(key)))
+            }
+            (Value::List(own), Value::List(other)) => {
+                own.len() == other.len() && own.iter().zip(other).all(|(a, b)| a.is_kept_in(Some(b)))
+            }
+            (Value::Text(own), Value::Text(other)) => own == other,
+            _ => self.is_empty() && later.is_empty(),
+        }
+    }
+
+    /// The place of the first key or text, at any depth, that `is_wanted` accepts.
+    pub fn find_text(&self, is_wanted: fn(&str) -> bool) -> Option<&Place> {
+        match &self.value {
+            Value::Null => None,
+            Value::Text(text) => is_wanted(text).then_some(&self.place),
+            Value::List(items) => items.iter().find_map(|item| item.find_text(is_wanted)),
+            Value::Map(entries) => entries.iter().find_map(|(key, node)| {
+                if is_wanted(key) { Some(&node.place) } else { node.find_text(is_wanted) }
+            }),
         }
     }
 

@@ -17,6 +17,11 @@ impl<'a> Scanner<'a> {
         Scanner { rest: text, line: 1, comment_marks }
     }
 
+    /// For a text that starts within a file.
+    pub fn starting_at(self, line: usize) -> Scanner<'a> {
+        Scanner { line, ..self }
+    }
+
     pub fn rest(&self) -> &'a str {
         self.rest
     }
