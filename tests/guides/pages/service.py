@@ -52,6 +52,12 @@ def storage(guide: Guide) -> None:
     assert "panel" in run(guide.inline("mast session find"))
     assert mast.stop() == 0
 
+    refusal = guide.take("belongs to a single node").splitlines()[0]
+    assert refusal in run(f"{guide.inline('mast --data-dir DIR')} 2>&1", INVALID_CONFIGURATION)
+    guide.run("mast cluster forget")
+    assert not Path("DIR/store").exists()
+    run("mv DIR/forgotten/*/* DIR")
+
     Path("DIR/store/state.redb").write_text("damaged")
     assert "state.redb" in run("mast --data-dir DIR 2>&1", 1)
     assert "state.redb" in guide.run("mast doctor", 1)
@@ -78,6 +84,7 @@ def upgrade(guide: Guide) -> None:
     mast = broker.start_service()
     broker.expect_messages()
     run("mast pub -t plant/state -m upgraded -q 1 -r")
+    guide.skip("connector unlock", "connector lock", reason="needs the connectors of an earlier release")
     assert mast.stop() == 0
 
     run("find /var/lib/mast -mindepth 1 -delete; cp -a copy/. /var/lib/mast")
