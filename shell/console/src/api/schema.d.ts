@@ -848,6 +848,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/tenants/{tenant}/connectors/{name}/lock": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["lock_connector"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/tenants/{tenant}/connectors/{name}/preview": {
         parameters: {
             query?: never;
@@ -890,6 +906,22 @@ export interface paths {
         get?: never;
         put?: never;
         post: operations["test_connector"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/connectors/{name}/unlock": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["unlock_connector"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1134,6 +1166,38 @@ export interface paths {
         options?: never;
         head?: never;
         patch: operations["patch_identity"];
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/identity/{name}/lock": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["lock_identity"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/identity/{name}/unlock": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["unlock_identity"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
         trace?: never;
     };
     "/api/v1/tenants/{tenant}/limits": {
@@ -1734,6 +1798,7 @@ export interface components {
         };
         Applied: {
             items: components["schemas"]["ResourceOutcome"][];
+            warnings?: string[];
         };
         ApplyRequest: {
             cycles_checked?: boolean;
@@ -1891,6 +1956,7 @@ export interface components {
             filtered?: number;
             last_error?: string | null;
             last_error_at?: number | null;
+            locked?: boolean;
             name: string;
             node?: string | null;
             oldest?: number | null;
@@ -2172,6 +2238,7 @@ export interface components {
         };
         IdentityView: {
             expires?: number | null;
+            locked: boolean;
             name: string;
             revision: number;
             settings: {
@@ -2474,6 +2541,7 @@ export interface components {
                 filtered?: number;
                 last_error?: string | null;
                 last_error_at?: number | null;
+                locked?: boolean;
                 name: string;
                 node?: string | null;
                 oldest?: number | null;
@@ -2579,6 +2647,7 @@ export interface components {
         Page_IdentityView: {
             items: {
                 expires?: number | null;
+                locked: boolean;
                 name: string;
                 revision: number;
                 settings: {
@@ -2819,6 +2888,7 @@ export interface components {
                 revision: number;
                 superuser: boolean;
                 tenant: string;
+                warnings?: string[];
                 weak_hash?: boolean;
             }[];
             next?: string | null;
@@ -3047,6 +3117,7 @@ export interface components {
             empty?: boolean;
             revision: number;
             rules: components["schemas"]["RuleSpec"][];
+            warnings?: string[];
         };
         Sample: {
             at: number;
@@ -3266,6 +3337,7 @@ export interface components {
             revision: number;
             superuser: boolean;
             tenant: string;
+            warnings?: string[];
             weak_hash?: boolean;
         };
         Verification: {
@@ -5605,6 +5677,34 @@ export interface operations {
             };
         };
     };
+    lock_connector: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
     preview_connector: {
         parameters: {
             query?: never;
@@ -5702,6 +5802,34 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["ConnectorTest"];
                 };
+            };
+        };
+    };
+    unlock_connector: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
         };
     };
@@ -6444,6 +6572,62 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["IdentityView"];
                 };
+            };
+        };
+    };
+    lock_identity: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    unlock_identity: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
         };
     };
