@@ -40,6 +40,7 @@ PATTERNS = (
     r"two_edges::broker::mqtt::(?!conformance_(publish|session|subscribe))",
     # These wait for minutes: for nats-server's compaction, and for the history's tolerance of clocks.
     r"broker::operations::erasures::erased_data_leaves_the_files_of_three_core_nodes",
+    r"broker::cluster::deleted_keys::an_upgrade_drops_the_values",
     r"product::an_idle_session_counts_no_drop",
     r"product::an_export_with_an_end_is_complete",
 )

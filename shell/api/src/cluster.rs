@@ -253,6 +253,7 @@ async fn view_with_nodes(caller: &Caller) -> Result<(ClusterView, Vec<NodeStatus
             problems.push(problem);
         }
     }
+    problems.extend(log.revival_risk().map(|risk| risk.to_string()));
     for node in &nodes {
         let of = if node.role == Part::Core { "core" } else { "edge" };
         problems.extend(node.problems.iter().map(|problem| format!("{of} {}: {problem}", node.name)));

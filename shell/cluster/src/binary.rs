@@ -2,7 +2,7 @@
 
 use super::embedded::Embedded;
 use mast_config::Config;
-use mast_nats::version::check_version;
+use mast_nats::version::{check_version, known_faults};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -48,6 +48,13 @@ pub fn find(configured: Option<&Path>) -> Result<PathBuf, String> {
     let version = supported_version(&path).map_err(|error| format!("{place}: {error}; {INSTALL_HINT}"))?;
     mast_base::debug!(%place, version, "nats-server found");
     Ok(path)
+}
+
+/// Logs a warning if the server of this connection should be upgraded.
+pub(crate) fn warn_of_known_faults(client: &async_nats::Client) {
+    if let Some(warning) = known_faults(&client.server_info().version) {
+        mast_base::warn!("{warning}");
+    }
 }
 
 /// The version that a binary reports.

@@ -9,6 +9,7 @@ use super::process::Server;
 use super::status::{NodeState, NodeView};
 use super::{Login, REQUEST_TIMEOUT, binary, connect};
 use crate::clocks::{Clocks, Voter};
+use crate::core_data::lists_only_itself;
 use crate::go_runtime::ServerRole;
 use crate::process::Standby;
 use crate::replicas::{self, Replicas};
@@ -74,21 +75,6 @@ pub(super) async fn connect_when_ready(
     }
 }
 
-/// Whether `cluster.cores` has one address, and this node would listen on it.
-async fn lists_only_itself(cluster: &mast_config::Cluster) -> bool {
-    let [only] = &cluster.routes()[..] else { return false };
-    let bind = cluster.members_bind().parse::<IpAddr>();
-    let is_own = |address: SocketAddr| {
-        address.port() == cluster.route_port
-            && bind.as_ref().is_ok_and(|bind| bind.is_unspecified() || *bind == address.ip())
-            && std::net::UdpSocket::bind((address.ip(), 0)).is_ok()
-    };
-    let addresses = Vec::from_iter(tokio::net::lookup_host(only).await.into_iter().flatten());
-    // One name can stand for several nodes.
-    addresses.iter().copied().any(is_own)
-        && addresses.iter().all(|address| is_own(*address) || address.ip().is_loopback())
-}
-
 /// Announces this core to the other members and serves their requests.
 async fn join_members(
     config: &Config,
@@ -150,7 +136,7 @@ impl CoreServer {
         let component = health.register("cluster");
         let home = ServerDir::open(&config.data_dir)?;
         let mut config = config.clone();
-        if lists_only_itself(&config.cluster).await && !replicas::has_had_peers(&home.dir) {
+        if lists_only_itself(&config.cluster) && !replicas::has_had_peers(&home.dir) {
             config.cluster.cores.clear();
             replicas::forget_election(&home.dir)
                 .map_err(|error| format!("{}: {error}", home.dir.display()))?;
@@ -167,8 +153,8 @@ impl CoreServer {
             );
         } else {
             check_port("route_port", cluster.members_bind(), cluster.route_port)?;
-            super::interrupted_batches::complete(config, &credentials, &program, &home).await?;
         }
+        super::interrupted_writes::complete(config, &credentials, &program, &home).await?;
         let growth = if cluster.cores.is_empty() {
             super::growth::Growth::abandon(&home.dir).map(|()| None)
         } else {
@@ -177,9 +163,11 @@ impl CoreServer {
         let growth =
             growth.map_err(|error| format!("cannot add cores to {}: {error}", home.dir.display()))?;
         let file = home.write(&conf::core(config, &credentials, &home.dir))?;
+        let belongs_to_cluster =
+            replicas::has_had_peers(&home.dir) || replicas::cluster_id(&home.dir).is_some();
         let standby = Standby {
             config: home.write_as("standby.conf", &conf::standby(config, &credentials))?,
-            is_first: !cluster.cores.is_empty() && replicas::has_had_peers(&home.dir),
+            is_first: !cluster.cores.is_empty() && belongs_to_cluster,
         };
         let has_edge = cluster.role == mast_config::Role::CoreEdge;
         let role = if has_edge { ServerRole::CoreBesideEdge } else { ServerRole::Core };
@@ -188,6 +176,7 @@ impl CoreServer {
         let url = || conf::own_url(cluster);
         let system = connect_when_ready(&server, url(), &credentials.login(User::System)).await?;
         let client = connect_when_ready(&server, url(), &credentials.login(User::Client)).await?;
+        crate::binary::warn_of_known_faults(&client);
         let server = Arc::new(server);
         let monitor =
             Arc::new(Monitor::new(system, conf::server_name(config), cluster.clone(), home.dir.clone()));

@@ -2,7 +2,7 @@
 //!
 //! - [`binary`] finds nats-server, [`conf`] writes its configuration, [`process`] keeps it running and [`server_log`]
 //!   forwards its log.
-//! - [`core`] runs a core node, and [`monitor`] tracks JetStream's health.
+//! - [`core`] runs a core node, [`core_data`] describes its directory, and [`monitor`] tracks JetStream's health.
 //! - [`link`](mod@link) connects an edge to the cluster.
 //! - `replicas` verifies a core node's data, `leaf` moves an edge away from a sick core node, and `clocks` compares clocks.
 //! - [`credentials`] derives the members' passwords, and [`certificates`] reloads their TLS files.
@@ -17,12 +17,13 @@ pub mod child;
 mod clocks;
 pub mod conf;
 pub mod core;
+pub mod core_data;
 pub mod credentials;
 pub mod embedded;
 mod gather;
 mod go_runtime;
 mod growth;
-mod interrupted_batches;
+mod interrupted_writes;
 mod leadership;
 mod leaf;
 pub mod link;

@@ -1,10 +1,10 @@
 //! Connects an edge to the cluster's NATS: through its own core, through a leaf node server, or to an external NATS.
 
-use super::conf;
+use super::conf::{self, ServerDir};
 use super::core::{CoreServer, connect_when_ready};
 use super::credentials::{Credentials, User};
 use super::members::duplicate_name_request;
-use super::{INFO_SUBJECT, Login, REQUEST_TIMEOUT};
+use super::{INFO_SUBJECT, Login, REQUEST_TIMEOUT, binary};
 use crate::clocks::{Clocks, Voter};
 use crate::leaf::Leaf;
 use async_nats::ConnectOptions;
@@ -78,8 +78,8 @@ enum Backend {
     Core(Box<CoreServer>),
     /// A leaf node server that connects to the cores.
     Leaf(Arc<Leaf>),
-    /// An external NATS, which mast does not run.
-    External,
+    /// An external NATS, which mast does not run. The directory only shows that an edge runs here, so it is not required.
+    External { _home: Option<ServerDir> },
 }
 
 impl Guard {
@@ -89,7 +89,7 @@ impl Guard {
         match &self.backend {
             Backend::Core(core) => core.drain().await,
             Backend::Leaf(leaf) => leaf.server().stop().await,
-            Backend::External => {}
+            Backend::External { .. } => {}
         }
     }
 
@@ -98,7 +98,7 @@ impl Guard {
         match &self.backend {
             Backend::Core(core) => core.gone().await,
             Backend::Leaf(leaf) => leaf.server().gone().await,
-            Backend::External => std::future::pending().await,
+            Backend::External { .. } => std::future::pending().await,
         }
     }
 
@@ -106,7 +106,7 @@ impl Guard {
         match &self.backend {
             Backend::Leaf(leaf) => leaf.server().hint(),
             // A core reports its hints through its own monitor.
-            Backend::Core(_) | Backend::External => None,
+            Backend::Core(_) | Backend::External { .. } => None,
         }
     }
 }
@@ -117,6 +117,19 @@ impl Guard {
 /// # Errors
 /// Describes why the link cannot start, and how to fix it.
 pub async fn start_link(
+    config: &Config,
+    metrics: &Metrics,
+    health: &Health,
+) -> Result<(Link, Guard), String> {
+    start_link_to(None, config, metrics, health).await
+}
+
+/// Like [`start_link`]. For an edge that has belonged to a cluster, it also waits until it reaches that cluster's data.
+///
+/// # Errors
+/// Describes why the link cannot start, and how to fix it.
+pub async fn start_link_to(
+    cluster_id: Option<&str>,
     config: &Config,
     metrics: &Metrics,
     health: &Health,
@@ -133,6 +146,7 @@ pub async fn start_link(
         max_payload: usize::try_from(max_payload(&config.mqtt)).unwrap_or(usize::MAX),
     };
     let (client, backend) = if cluster.nats.is_some() {
+        let home = ServerDir::open(&config.data_dir).ok();
         link.servers = cluster.nats_urls();
         link.domain.clone_from(&cluster.nats_domain);
         link.login = external_login(config)?;
@@ -141,7 +155,12 @@ pub async fn start_link(
         // An external server's line length limit is unknown, so assume the default.
         link.max_subject = 3840;
         link.max_payload = client.server_info().max_payload;
-        (client, Backend::External)
+        binary::warn_of_known_faults(&client);
+        mast_base::warn!(
+            "mast cannot check that the external NATS servers have `sync_interval: always`; without it, a power cut \
+             loses acknowledged messages and brings deleted keys back"
+        );
+        (client, Backend::External { _home: home })
     } else {
         let login = Credentials::of(cluster)?.login(User::Client);
         link.login = Some(login.clone());
@@ -151,7 +170,9 @@ pub async fn start_link(
             (client, Backend::Core(Box::new(core)))
         } else {
             let leaf = Arc::new(Leaf::start(config)?);
-            (connect_when_ready(leaf.server(), conf::own_url(cluster), &login).await?, Backend::Leaf(leaf))
+            let client = connect_when_ready(leaf.server(), conf::own_url(cluster), &login).await?;
+            binary::warn_of_known_faults(&client);
+            (client, Backend::Leaf(leaf))
         }
     };
     let mut guard = Guard { backend, tasks: Vec::new() };
@@ -159,10 +180,15 @@ pub async fn start_link(
         guard.tasks.push(task::spawn(Arc::clone(leaf).watch(health.clone())));
     }
     let api = Api::new(client, link.domain.as_deref(), "", AdaptiveTimeout::fixed(REQUEST_TIMEOUT));
+    let state = api.for_stream(format!("KV_{}_state", cluster.name));
     let mut last_logged = String::new();
     loop {
+        let checks = async {
+            check_cluster(&api, &mut link, config).await?;
+            check_data(&state, cluster_id).await
+        };
         let result = tokio::select! {
-            result = check_cluster(&api, &mut link, config) => result,
+            result = checks => result,
             reason = guard.failed() => return Err(reason),
         };
         let Err(problem) = result else { break };
@@ -174,7 +200,6 @@ pub async fn start_link(
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    let state = api.for_stream(format!("KV_{}_state", cluster.name));
     if let Backend::Core(core) = &guard.backend {
         tokio::select! {
             () = core.wait_for_time(&component, &state) => {}
@@ -228,6 +253,20 @@ async fn connect_external(
             Err(_) => {}
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Checks that the store is that of the cluster `expected`. An edge would otherwise create an empty one, and serve from it.
+async fn check_data(state: &Api, expected: Option<&str>) -> Result<(), String> {
+    let Some(expected) = expected else { return Ok(()) };
+    match mast_nats::cluster_id::compare(state, expected).await {
+        Ok(None) => Ok(()),
+        Ok(Some(mismatch)) => Err(format!(
+            "this edge belongs to cluster {expected}, but {mismatch}. Check the addresses and cluster.name in [cluster]. If \
+             the data is lost, run `mast restore` with a whole backup. To join this cluster as it is, stop this node and \
+             run `mast cluster forget`"
+        )),
+        Err(error) => Err(format!("the state bucket is not responding ({error})")),
     }
 }
 

@@ -291,7 +291,7 @@ pub async fn fences(shared: Arc<Shared>) {
 
 async fn write_fence(shared: &Shared, number: u64) -> Result<(), ApiError> {
     let subject = shared.subjects.fence(&shared.options.node);
-    let headers = super::wire::replacing(&subject);
+    let headers = super::wire::replacing();
     let body = Bytes::from(format!("{} {number}", shared.life));
     shared.api.publish(subject, headers, body).await.map(|_| ())
 }

@@ -26,6 +26,7 @@ mod backend;
 pub mod bus;
 mod bus_channels;
 pub mod client;
+pub mod cluster_id;
 pub mod cluster_record;
 mod connection;
 mod deletions;

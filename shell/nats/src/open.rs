@@ -112,7 +112,7 @@ async fn write_marker(api: &Api, subject: String, options: &NatsOptions) -> Resu
     let started = tokio::time::Instant::now();
     let mut backoff = Backoff::default();
     loop {
-        let headers = super::wire::replacing(&subject);
+        let headers = super::wire::replacing();
         match api.publish(subject.clone(), headers, Bytes::from_static(b"open")).await {
             Ok(ack) => return Ok(ack["seq"].as_u64().unwrap_or(0)),
             Err(error) if is_transient(&error) => {

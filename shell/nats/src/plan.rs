@@ -74,7 +74,7 @@ impl Part {
     }
 
     pub(super) fn publish(&self) -> Publish {
-        let mut headers = if self.rollup { super::wire::replacing(&self.subject) } else { HeaderMap::new() };
+        let mut headers = if self.rollup { super::wire::replacing() } else { HeaderMap::new() };
         if let Some(head) = &self.head {
             headers.insert(HEAD, head.as_str());
         }

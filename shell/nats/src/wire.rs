@@ -71,12 +71,11 @@ impl Stored {
     }
 }
 
-/// The headers of a message that replaces its subject's previous one. A bucket does that by itself.
-pub(super) fn replacing(subject: &str) -> async_nats::HeaderMap {
+/// The headers of a message that replaces its subject's previous one. Every write to a bucket has them, for the reason that
+/// `log/rollups.rs` gives.
+pub(super) fn replacing() -> async_nats::HeaderMap {
     let mut headers = async_nats::HeaderMap::new();
-    if !subject.starts_with("$KV.") {
-        headers.insert("Nats-Rollup", "sub");
-    }
+    headers.insert("Nats-Rollup", "sub");
     headers
 }
 

@@ -170,6 +170,10 @@ impl Stream {
             return Message::error(10109, "invalid operation on sealed stream");
         }
         for (at, message) in batch.iter().enumerate() {
+            let is_rollup = message.header("Nats-Rollup").is_some();
+            if is_rollup && batch[..at].iter().any(|earlier| earlier.subject == message.subject) {
+                return Message::error(10111, "batch rollup sub invalid");
+            }
             let Some(expected) = message.number(EXPECTED) else { continue };
             let subject = message.header(EXPECTED_SUBJECT).unwrap_or(&message.subject);
             if batch[..at].iter().any(|earlier| earlier.subject == subject) {

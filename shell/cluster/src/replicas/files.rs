@@ -83,6 +83,31 @@ pub(crate) fn has_had_peers(home: &Path) -> bool {
     entries(&home.join(GROUPS)).any(|group| name_of(&group) != META || members(&group) > Some(1))
 }
 
+/// The ID of the cluster whose state bucket has a replica in `home`.
+pub(crate) fn cluster_id(home: &Path) -> Option<String> {
+    let mut buckets = entries(&home.join(STREAMS)).filter(|stream| name_of(stream).ends_with("_state"));
+    buckets.find_map(|bucket| mast_nats::cluster_id::of(&configuration(&bucket)?).map(str::to_owned))
+}
+
+/// The subject and sequence of a stream's last record, if that is a message which expires.
+pub(crate) fn last_expiring(stream: &Path) -> Option<(String, u64)> {
+    let mut last = None;
+    for block in Block::all(stream).iter().rev() {
+        // A torn record at the end was not stored.
+        block
+            .read(&mut |record| {
+                let expires = !record.is_deletion && record.expires();
+                last =
+                    Some(expires.then(|| (String::from_utf8_lossy(record.subject).into_owned(), record.seq)));
+            })
+            .unwrap_or_default();
+        if last.is_some() {
+            break;
+        }
+    }
+    last?
+}
+
 /// Forgets that the node in `home` has waited for peers, so that it can grow into a cluster later.
 pub(crate) fn forget_election(home: &Path) -> io::Result<()> {
     if home.join(GROUPS).exists() { fs::remove_dir_all(home.join(GROUPS)) } else { Ok(()) }

@@ -16,7 +16,7 @@ mod purges;
 mod schedule;
 mod verdict;
 
-pub(crate) use files::{forget_election, has_had_peers};
+pub(crate) use files::{cluster_id, forget_election, has_had_peers, last_expiring};
 
 use crate::members::{Members, Part};
 use crate::monitor::Monitor;
@@ -128,7 +128,7 @@ impl Replicas {
         cores: usize,
         health: Component,
     ) -> Replicas {
-        let peers = Peers::new(account.clone(), Arc::clone(&monitor), cores.saturating_sub(1));
+        let peers = Peers::new(account.clone(), Arc::clone(&monitor), cores.saturating_sub(1), home.clone());
         let progress = Mutex::new(Progress {
             state: ReplicaState::Verifying,
             verified_at: None,
@@ -201,14 +201,26 @@ impl Replicas {
         }
     }
 
-    /// The reports of all other nodes, or after a short wait of those that respond. Releases that cannot compare replicas
-    /// only send heartbeats.
+    /// Like [`Replicas::wait_for_reports`], but also waits while joining would mix the data of two clusters.
     async fn wait_for_peers(&self, members: &Members) -> Vec<Report> {
+        loop {
+            let reports = self.wait_for_reports(members).await;
+            match peers::of_cluster(files::cluster_id(&self.home).as_deref(), reports) {
+                Ok(reports) => return reports,
+                Err(mismatch) => self.stay_out(ReplicaState::Damaged, mismatch.to_string()),
+            }
+            sleep(TICK).await;
+        }
+    }
+
+    /// The reports of all nodes in reach, or after a short wait of those that respond. Releases that cannot compare replicas
+    /// only send heartbeats.
+    async fn wait_for_reports(&self, members: &Members) -> Vec<Report> {
         let mut first_response = None;
         let mut window = TICK / 10;
         loop {
             let next = Instant::now() + window;
-            let reports = self.peers.reports(window).await;
+            let reports = self.peers.all_reports(window).await;
             let is_running = |(member, silence, stopped): &(crate::members::Member, Duration, bool)| {
                 member.part == Part::Core && !stopped && *silence < 5 * PEER_WAIT
             };
@@ -268,6 +280,11 @@ impl Replicas {
     async fn prepare(&self, members: &Members, earlier: &Findings) {
         self.wait_for_disk().await;
         if !has_had_peers(&self.home) {
+            // A single core node that grows has nothing to compare, but its new peers may belong to another cluster.
+            if self.monitor.has_peers() && files::cluster_id(&self.home).is_some() {
+                self.stay_out(ReplicaState::Verifying, "waiting for another core node".to_owned());
+                self.wait_for_peers(members).await;
+            }
             lock(&self.verdict).joined(BTreeSet::new());
             return;
         }
@@ -555,7 +572,7 @@ impl Replicas {
 
     pub async fn run(self: Arc<Self>, members: Arc<Members>) {
         tokio::join!(
-            self.peers.serve_comparisons(&self.home),
+            self.peers.serve_comparisons(),
             self.peers.serve_reports(&self.verdict),
             self.serve_requests(&members.me.name),
             self.supervise(&members)

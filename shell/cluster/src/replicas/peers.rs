@@ -1,7 +1,7 @@
 //! The requests in which core nodes compare their replicas. They use core NATS only, so they work without a quorum.
 
 use super::comparison::{Contents, Differences};
-use super::files::{Applied, Replica, STREAMS, group_of};
+use super::files::{Applied, Replica, STREAMS, cluster_id, group_of};
 use super::verdict::{Duty, Intact, META, Verdict};
 use crate::gather::gather;
 use crate::members::token_of;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -48,11 +48,22 @@ pub(super) struct Report {
     is_held: bool,
     #[serde(default)]
     awaits_leader: bool,
+    /// The ID of the cluster whose data the node has. Older releases and nodes without data do not send it.
+    cluster: Option<String>,
 }
 
 impl Report {
     pub fn node(&self) -> &str {
         &self.node
+    }
+
+    fn is_foreign_to(&self, own: Option<&str>) -> bool {
+        self.cluster.as_deref().zip(own).is_some_and(|(theirs, own)| theirs != own)
+    }
+
+    /// A server on standby has no Raft group.
+    fn runs_jetstream(&self) -> bool {
+        self.streams.values().any(|stream| stream.replicas > 0)
     }
 
     /// The replicas of a server that has caught up, with their streams' numbers of replicas.
@@ -89,6 +100,33 @@ impl Report {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this core node has the data of cluster {own}, but {node} has that of cluster {other}, so it stays out. Correct \
+     cluster.cores, or give it the right data directory. To join that cluster empty, stop it and run `mast cluster forget`"
+)]
+pub(super) struct OtherCluster {
+    own: String,
+    node: String,
+    other: String,
+}
+
+/// The reports without those of other clusters. A node of another cluster is harmless only while it stays on standby, which it
+/// does unless it is among its own peers.
+pub(super) fn of_cluster(own: Option<&str>, reports: Vec<Report>) -> Result<Vec<Report>, OtherCluster> {
+    let (foreign, peers): (Vec<_>, Vec<_>) =
+        reports.into_iter().partition(|report| report.is_foreign_to(own));
+    let has_own_peer = peers.iter().any(|peer| peer.cluster.is_some());
+    match foreign.into_iter().find(|report| report.runs_jetstream() || !has_own_peer) {
+        None => Ok(peers),
+        Some(report) => Err(OtherCluster {
+            own: own.unwrap_or_default().to_owned(),
+            node: report.node,
+            other: report.cluster.unwrap_or_default(),
+        }),
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct Comparison {
     node: String,
@@ -100,11 +138,12 @@ pub(super) struct Peers {
     monitor: Arc<Monitor>,
     /// The number of other core nodes in the configuration.
     listed: usize,
+    home: PathBuf,
 }
 
 impl Peers {
-    pub const fn new(account: Api, monitor: Arc<Monitor>, listed: usize) -> Peers {
-        Peers { account, monitor, listed }
+    pub const fn new(account: Api, monitor: Arc<Monitor>, listed: usize, home: PathBuf) -> Peers {
+        Peers { account, monitor, listed, home }
     }
 
     pub async fn own_report(&self) -> Report {
@@ -138,6 +177,7 @@ impl Peers {
             intact: None,
             is_held: false,
             awaits_leader: false,
+            cluster: cluster_id(&self.home),
         }
     }
 
@@ -145,8 +185,16 @@ impl Peers {
         reports.len() >= self.listed
     }
 
-    /// The reports of the other nodes that respond within `window`.
+    /// The reports of this cluster's other nodes that respond within `window`.
     pub async fn reports(&self, window: Duration) -> Vec<Report> {
+        let mut reports = self.all_reports(window).await;
+        let own = cluster_id(&self.home);
+        reports.retain(|report| !report.is_foreign_to(own.as_deref()));
+        reports
+    }
+
+    /// Like [`Peers::reports`], with those of nodes that have the data of another cluster.
+    pub async fn all_reports(&self, window: Duration) -> Vec<Report> {
         let mut reports = Vec::new();
         gather(&self.account.client, REPORT_SUBJECT.to_owned(), window, |report: Report| {
             if report.node != self.monitor.name {
@@ -218,11 +266,11 @@ impl Peers {
         Ok(())
     }
 
-    async fn differences(&self, home: &Path, request: &[u8]) -> Option<Differences> {
+    async fn differences(&self, request: &[u8]) -> Option<Differences> {
         let Comparison { node, contents } = serde_json::from_slice(request).ok()?;
         let api = self.account.for_stream(token_of(contents.stream()));
-        let directory = home.join(STREAMS).join(api.stream());
-        let home = home.to_owned();
+        let directory = self.home.join(STREAMS).join(api.stream());
+        let home = self.home.clone();
         let compare = move || contents.compare(&directory, group_of(&home, contents.stream()).as_deref());
         let mut found = task::spawn_blocking(compare).await.ok()??;
         found.missing =
@@ -243,12 +291,12 @@ impl Peers {
     }
 
     /// Responds to one comparison at a time, until the connection closes.
-    pub async fn serve_comparisons(&self, home: &Path) -> Option<()> {
+    pub async fn serve_comparisons(&self) -> Option<()> {
         let mut requests = self.account.client.subscribe(compare_subject(&self.monitor.name)).await.ok()?;
         loop {
             let request = requests.next().await?;
             let Some(reply) = request.reply else { continue };
-            let response = json!(self.differences(home, &request.payload).await);
+            let response = json!(self.differences(&request.payload).await);
             self.account.client.publish(reply, response.to_string().into()).await.ok()?;
         }
     }

@@ -6,7 +6,7 @@ use crate::api::{Api, ApiError, parse_response};
 use crate::connection;
 use crate::incoming::Incoming;
 use crate::refusal::classify;
-use crate::wire::{HEAD, OFFSET, REMOVED, Stored, body_of, head_of};
+use crate::wire::{HEAD, OFFSET, REMOVED, Stored, body_of, head_of, replacing};
 use async_nats::{HeaderMap, HeaderName};
 use bytes::Bytes;
 use mast_core::store::port::Append;
@@ -109,7 +109,7 @@ impl Put {
     }
 
     fn header_map(&self) -> HeaderMap {
-        let mut map = HeaderMap::new();
+        let mut map = if self.subject.starts_with("$KV.") { replacing() } else { HeaderMap::new() };
         for (name, value) in &self.headers {
             map.insert(HeaderName::from_static(name), value.as_str());
         }

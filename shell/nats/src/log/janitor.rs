@@ -20,9 +20,11 @@ use super::slice::Slice;
 use super::subscriber_table::SubscriberTable;
 use super::subscribers::{self, Subscribers};
 use super::{
-    Log, archive, backlog, copier, generations, outbox, placement, readers, retained_usage, sessions, space,
+    Log, archive, backlog, copier, generations, outbox, placement, readers, retained_usage, rollups,
+    sessions, space,
 };
 use crate::api::ApiError;
+use crate::cluster_record::SHARED_CHUNKS;
 use futures_util::future::try_join_all;
 use mast_base::sync::lock;
 use mast_core::cluster::records::Owed;
@@ -273,7 +275,7 @@ async fn trim(
         purge(log, &ranges.iter().map(|(_, upto)| *upto).collect(), waited).await?;
     }
     let max_age = log.max_age();
-    let may_share = log.may_share_chunks().await?;
+    let may_share = log.is_settled_at(SHARED_CHUNKS).await?;
     // A janitor that is too old to share chunks would not stop this one's workers either.
     let mut division = if may_divide && may_share {
         Division::plan(log, trim.revision, &ranges, sizes).await?
@@ -417,7 +419,7 @@ async fn balance(log: &Log) {
     }
 }
 
-/// Runs the janitor's three periodic jobs. Every node runs this, but the jobs act only while it is the janitor.
+/// Runs the janitor's jobs. Every node runs this, but the jobs act only while it is the janitor.
 pub(super) async fn run(log: Arc<Log>) {
-    tokio::join!(trim_when_due(&log), sweep_outbox(&log), balance(&log));
+    tokio::join!(trim_when_due(&log), sweep_outbox(&log), balance(&log), rollups::purge_surplus(&log));
 }

@@ -4,7 +4,7 @@
 use super::scan::retry;
 use super::{Log, setup};
 use crate::api::ApiError;
-use crate::cluster_record::{self, NEWEST, PARTITIONED, SHARED_CHUNKS};
+use crate::cluster_record::{self, NEWEST, PARTITIONED};
 use serde_json::Value;
 use std::sync::atomic::Ordering;
 
@@ -71,13 +71,13 @@ impl Log {
         retry(|| api.stream_request("STREAM.UPDATE", &config)).await.map(drop)
     }
 
-    /// Whether offline queues may share chunks. The level alone does not decide that, because an upgrade that finds an old
-    /// edge puts the previous level back.
-    pub(super) async fn may_share_chunks(&self) -> Result<bool, ApiError> {
-        if self.level() < SHARED_CHUNKS {
+    /// Whether the cluster is at `level` and stays there. The level alone does not show that, because an upgrade that finds an
+    /// old edge puts the previous level back.
+    pub(super) async fn is_settled_at(&self, level: u64) -> Result<bool, ApiError> {
+        if self.level() < level {
             return Ok(false);
         }
-        match self.check_edges(SHARED_CHUNKS).await {
+        match self.check_edges(level).await {
             Ok(()) => Ok(true),
             Err(UpgradeError::Unsupported { .. }) => Ok(false),
             Err(UpgradeError::Store(error)) => Err(error),

@@ -25,6 +25,7 @@ use self::names::{Names, Streams};
 use self::records::{Generation, Layout, Trim, parse};
 use self::scan::latest;
 use crate::api::{ApiError, Backoff};
+use crate::cluster_id;
 use crate::shared::Shared;
 use crate::subjects::Named;
 use crate::wire::Stored;
@@ -91,6 +92,7 @@ mod retained;
 mod retained_pages;
 mod retained_usage;
 mod rewrite;
+mod rollups;
 mod sample;
 mod scan;
 mod searches;
@@ -112,6 +114,7 @@ pub use cover::matches as subject_matches;
 pub use generations::GrowError;
 pub use level::UpgradeError;
 pub use quorum::{INFO_SUBJECT, LEAVING_SUBJECT};
+pub use rollups::RevivalRisk;
 use tokio::sync::watch;
 
 /// The tenant name whose [generation](tenants) `key` stores, if it stores one.
@@ -196,6 +199,8 @@ struct Catalog {
     streams: history::Streams,
     /// The cluster's format level, which determines the stored formats that this edge may write.
     level: std::sync::atomic::AtomicU64,
+    /// The [ID](crate::cluster_id) of the cluster that this node has joined.
+    cluster_id: std::sync::OnceLock<String>,
 }
 
 /// The commits on their way to the log.
@@ -239,6 +244,8 @@ struct Upkeep {
     duty: duty::Duty,
     /// Makes a trim due early.
     triggers: janitor::Triggers,
+    /// Keeps deleted keys from returning after a crash of nats-server.
+    rollups: rollups::Rollups,
 }
 
 impl Log {
@@ -263,6 +270,7 @@ impl Log {
                 copier: copier::Copier::default(),
                 duty,
                 triggers: janitor::Triggers::default(),
+                rollups: rollups::Rollups::default(),
             },
             state,
         });
@@ -305,6 +313,8 @@ impl Log {
         task::spawn(copy_job::serve(log.writes.clone(), log.reads.clone(), subject));
         // Asks a core to be the janitor.
         task::spawn(duty::delegate(Arc::clone(&log)));
+        // Adapts the buckets to the format level and the number of replicas.
+        task::spawn(rollups::keep_converted(Arc::clone(&log)));
         Ok(log)
     }
 
@@ -435,6 +445,28 @@ impl Log {
             }
             None => {}
         }
+    }
+
+    /// The ID of the cluster that this node has joined.
+    pub fn cluster_id(&self) -> Option<&str> {
+        self.catalog.cluster_id.get().map(String::as_str)
+    }
+
+    /// Notes the ID in the state bucket's configuration. Fails if the store has been replaced by that of another cluster.
+    fn cluster_id_seen(&self, config: &serde_json::Value) -> Result<(), ApiError> {
+        let Some(found) = cluster_id::of(config) else { return Ok(()) };
+        let joined = self.catalog.cluster_id.get_or_init(|| found.to_owned());
+        if joined == found {
+            return Ok(());
+        }
+        Err(ApiError::local(format!(
+            "this node joined cluster {joined}, but JetStream now has the data of cluster {found}; restart it"
+        )))
+    }
+
+    /// Notes that a whole backup was restored, which lets the edges of a lost cluster join this one.
+    pub async fn mark_restored(&self) -> Result<(), ApiError> {
+        scan::retry(|| cluster_id::mark_restored(&self.writes.state)).await
     }
 
     /// Applies reloaded settings.

@@ -4,9 +4,9 @@ use super::batch::{Put, is_conflict, is_transient};
 use super::names::Streams;
 use super::records::{Epoch, Generation, Layout, parse};
 use super::scan::last_of;
-use super::{LogSettings, migrate, placement};
+use super::{LogSettings, migrate, placement, rollups};
 use crate::api::{Api, ApiError, Backoff};
-use crate::{NatsError, NatsOptions, cluster_record};
+use crate::{NatsError, NatsOptions, cluster_id, cluster_record};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -16,7 +16,7 @@ pub(super) const NOT_FOUND: u64 = 10059;
 const MAX_BYTES_REQUIRED: u64 = 10113;
 
 /// A stream's description, or `None` if it does not exist.
-pub(super) async fn info(api: &Api) -> Result<Option<Value>, ApiError> {
+pub(crate) async fn info(api: &Api) -> Result<Option<Value>, ApiError> {
     match api.stream_request("STREAM.INFO", &Value::Null).await {
         Err(ApiError::Refused { code: NOT_FOUND, .. }) => Ok(None),
         result => result.map(Some),
@@ -56,7 +56,7 @@ pub(super) async fn ensure(api: &Api, wanted: &Value, initial: Value, quota: u64
 fn settings(subjects: &str, replicas: &Value, bucket: bool) -> Value {
     json!({
         "subjects": [subjects], "num_replicas": replicas, "storage": "file", "retention": "limits", "discard": "new",
-        "max_age": 0, "max_msgs": -1, "max_msgs_per_subject": if bucket { 1 } else { -1 }, "duplicate_window": 1_000_000_000,
+        "max_age": 0, "max_msgs": -1, "duplicate_window": 1_000_000_000,
         "allow_atomic": true, "allow_direct": true, "allow_msg_ttl": bucket, "allow_rollup_hdrs": bucket, "deny_purge": false,
     })
 }
@@ -73,7 +73,7 @@ pub(super) async fn create_partitions(streams: &Streams, generation: Generation)
         ensure(
             &api,
             &settings(&streams.names.in_partition(partition, ">"), &state["config"]["num_replicas"], false),
-            json!({}),
+            json!({ rollups::LIMIT_SETTING: -1 }),
             quota,
         )
         .await?;
@@ -110,12 +110,16 @@ async fn create_buckets(
     state["metadata"] = metadata;
     // If the account requires stream limits, the buckets get 15%, 15% and 44% of the cluster's, and the partitions 25%.
     let percent = cluster_record::max_bytes(&state).unwrap_or(0) / 100;
+    // The limit of an existing bucket changes only with a conversion.
+    let limit = rollups::subject_limit(cluster_record::level(&state), &replicas, options.external.is_some());
+    let initial = json!({ rollups::LIMIT_SETTING: limit });
+    let initial_state = json!({ rollups::LIMIT_SETTING: limit, "first_seq": migrated + 1 });
     tokio::try_join!(
-        ensure(&streams.state, &state, json!({ "first_seq": migrated + 1 }), 15 * percent),
-        ensure(&streams.retained, &retained, json!({}), 15 * percent),
-        ensure(&streams.queues, &queues, json!({}), 44 * percent),
-    )
-    .map(drop)
+        ensure(&streams.state, &state, initial_state, 15 * percent),
+        ensure(&streams.retained, &retained, initial.clone(), 15 * percent),
+        ensure(&streams.queues, &queues, initial, 44 * percent),
+    )?;
+    cluster_id::assign(&streams.state).await
 }
 
 /// The stored list of partition generations; `None` until the cluster's setup or migration is complete.

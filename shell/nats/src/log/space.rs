@@ -246,7 +246,9 @@ pub(super) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
     let [state, retained, queues, partitions @ ..] = &infos[..] else {
         return Err(ApiError::local("a bucket is missing"));
     };
+    log.cluster_id_seen(&state["config"])?;
     log.level_seen(&state["config"])?;
+    log.upkeep.rollups.measured([state, retained, queues], log.state.options.external.is_some());
     log.leader_seen(state["cluster"]["leader"].as_str().unwrap_or_default());
     log.quotas.retained_usage.bucket_reached(retained["state"]["last_seq"].as_u64().unwrap_or(0));
     let limit = cluster_record::max_bytes(&state["config"]).unwrap_or(log.state.options.max_bytes);

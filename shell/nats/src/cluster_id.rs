@@ -1,0 +1,69 @@
+//! The ID that tells a cluster's data from that of another cluster, stored in the state bucket's metadata.
+//!
+//! Metadata cannot be written conditionally. The ID is therefore derived from the bucket's creation time, so that edges which
+//! assign it at once agree. Each replica has the metadata on disk, where a core node reads it before it joins.
+
+use crate::api::{Api, ApiError};
+use crate::log::setup;
+use aws_lc_rs::digest;
+use serde_json::{Value, json};
+
+const ID_KEY: &str = "mast.id";
+const RESTORED_KEY: &str = "mast.restored";
+const ID_BYTES: usize = 8;
+
+/// The ID in the state bucket's configuration. `None` until an edge of this version has joined.
+pub fn of(config: &Value) -> Option<&str> {
+    config["metadata"][ID_KEY].as_str()
+}
+
+async fn set(state: &Api, mut config: Value, key: &str, value: String) -> Result<(), ApiError> {
+    config["metadata"][key] = json!(value);
+    state.stream_request("STREAM.UPDATE", &config).await.map(drop)
+}
+
+/// The ID for a state bucket with this description, if it has none.
+fn derive(info: &Value) -> String {
+    let hash = digest::digest(&digest::SHA256, info["created"].to_string().as_bytes());
+    hash.as_ref()[..ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Gives the cluster an ID, unless it has one.
+pub(crate) async fn assign(state: &Api) -> Result<(), ApiError> {
+    let mut info = state.stream_request("STREAM.INFO", &Value::Null).await?;
+    if of(&info["config"]).is_some() {
+        return Ok(());
+    }
+    let id = derive(&info);
+    set(state, info["config"].take(), ID_KEY, id).await
+}
+
+/// Notes that a whole backup was restored, which lets the edges of a lost cluster join this one.
+pub(crate) async fn mark_restored(state: &Api) -> Result<(), ApiError> {
+    let mut info = state.stream_request("STREAM.INFO", &Value::Null).await?;
+    set(state, info["config"].take(), RESTORED_KEY, true.to_string()).await
+}
+
+/// Why an edge that has belonged to a cluster may not open a store.
+#[derive(Debug, thiserror::Error)]
+pub enum Mismatch {
+    #[error("JetStream has none of its data")]
+    NoData,
+    #[error("JetStream has the data of cluster {0}")]
+    OtherCluster(String),
+}
+
+/// Compares the store with that of the cluster `expected`. It creates nothing.
+///
+/// # Errors
+/// JetStream did not respond.
+pub async fn compare(state: &Api, expected: &str) -> Result<Option<Mismatch>, ApiError> {
+    let Some(info) = setup::info(state).await? else { return Ok(Some(Mismatch::NoData)) };
+    let config = &info["config"];
+    // A rollback, or an update by an older edge, can remove the ID.
+    let found = of(config).map_or_else(|| derive(&info), str::to_owned);
+    if found == expected || config["metadata"][RESTORED_KEY] == "true" {
+        return Ok(None);
+    }
+    Ok(Some(Mismatch::OtherCluster(found)))
+}
