@@ -9,13 +9,14 @@ use mast_core::tenant::registry::Registry;
 use rustix::process::{Resource, getrlimit};
 
 use crate::ownership::KeepOwner;
-use crate::{banner, serve};
+use crate::{banner, identity, serve};
 use holder::holder_of;
 use mast_base::clock::Clock;
 use mast_base::validity::Validity;
 use mast_cluster::binary;
 use mast_cluster::credentials::Credentials;
 use mast_config::{Config, Endpoint, Listener, Role, Sources};
+use mast_nats::version::known_faults;
 use mast_net::auth::Checked;
 use mast_net::listen::bind;
 use mast_net::listen::member_tls::MemberTls;
@@ -93,6 +94,7 @@ pub fn examine(sources: &Sources) -> Vec<Finding> {
     for address in &config.admin_addresses {
         check_port(*address, "admin", "admin.bind", false, &mut found);
     }
+    check_identity(&config, &mut found);
     match config.cluster.role {
         Role::AllInOne => check_store(&config, &mut found),
         Role::Core | Role::Edge | Role::CoreEdge => check_cluster(&config, &mut found),
@@ -111,6 +113,17 @@ pub(crate) fn backup_problem(config: &Config) -> Option<String> {
     Some(format!("backup.dir: {} {problem}, so scheduled backups will fail", directory.display()))
 }
 
+fn check_identity(config: &Config, found: &mut Findings) {
+    match identity::check(config) {
+        Err(refusal) => found.add(Grade::Bad, "data directory", refusal),
+        Ok(admitted) => {
+            for warning in admitted.warnings.into_iter().chain(identity::unused_data(config)) {
+                found.add(Grade::Remark, "data directory", warning);
+            }
+        }
+    }
+}
+
 fn check_cluster(config: &Config, found: &mut Findings) {
     let cluster = &config.cluster;
     if let Err(error) = Credentials::of(cluster) {
@@ -126,7 +139,12 @@ fn check_cluster(config: &Config, found: &mut Findings) {
             check_validity(path, found);
         }
     }
-    match binary::find_for(config) {
+    let server = binary::find_for(config);
+    let version = server.as_ref().ok().and_then(|path| binary::supported_version(path).ok());
+    if let Some(warning) = version.as_deref().and_then(known_faults) {
+        return found.add(Grade::Remark, "cluster", warning);
+    }
+    match server {
         Ok(path) if path.starts_with("/proc/self") => {
             found.add(Grade::Good, "cluster", "nats-server is embedded".to_owned())
         }

@@ -33,6 +33,7 @@ pub mod cli;
 pub mod doctor;
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod engine;
+mod identity;
 mod ownership;
 mod released;
 #[cfg_attr(not(feature = "document-internals"), doc(hidden))]

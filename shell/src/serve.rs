@@ -9,10 +9,12 @@ pub use crate::released::serve::*;
 
 use mast_base::task;
 pub use mast_net::listen::OpenListener;
-use std::{collections::BTreeMap, future::Future, path::PathBuf, sync::Arc};
+use std::path::{Path, PathBuf};
+use std::{collections::BTreeMap, future::Future, sync::Arc};
 
 use self::http::HttpBindError;
 use self::lifecycle::{Addresses, Host, Prepared};
+use crate::identity::Refusal;
 use mast_admin::process::ADMIN_LISTENER;
 use mast_api::wire::AdminHandle;
 use mast_config::{Config, ConfigErrors, EXIT_CONFIG, LogLevel, Sources};
@@ -79,7 +81,7 @@ pub enum ServeError {
     Http(#[from] HttpBindError),
     #[error("{0}")]
     Log(#[from] LogError),
-    #[error("data directory {}: {source}; choose another with --data-dir or node.data_dir", path.display())]
+    #[error("{}", describe_data_dir(path, source))]
     DataDir { path: PathBuf, source: std::io::Error },
     #[error("cannot start: {0}")]
     Runtime(#[from] std::io::Error),
@@ -87,10 +89,24 @@ pub enum ServeError {
     Engine(String),
 }
 
+/// Whether the data directory belongs to a node with another role.
+fn is_refusal(error: &std::io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<Refusal>())
+}
+
+fn describe_data_dir(path: &Path, error: &std::io::Error) -> String {
+    if is_refusal(error) {
+        return error.to_string();
+    }
+    format!("data directory {}: {error}; choose another with --data-dir or node.data_dir", path.display())
+}
+
 impl ServeError {
-    /// The process's exit code: 78 for an error in the configuration or a file that it names, otherwise 1.
+    /// The process's exit code: 78 for an error in the configuration or a file that it names, or for a role that does not suit
+    /// the data directory. Otherwise 1.
     pub fn exit_code(&self) -> u8 {
         match self {
+            Self::DataDir { source, .. } if is_refusal(source) => EXIT_CONFIG,
             Self::Config(_) | Self::Auth(_) | Self::Tls(_) => EXIT_CONFIG,
             Self::Bind(_)
             | Self::Http(_)

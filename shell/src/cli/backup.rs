@@ -4,6 +4,7 @@ use super::admin::{Access, download};
 use super::partial::Partial;
 use super::{ConfigArgs, Failure, print};
 use crate::engine::{offline, restore::Backup};
+use crate::identity;
 use crate::ownership::KeepOwner;
 use clap::Args;
 use mast_base::clock::Clock;
@@ -158,7 +159,7 @@ pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
         checked.map_err(FileError::from).and_then(|file| Backup::check(file, &mut progress("checking")));
     let backup = backup
         .map_err(|error| Failure::new(format!("{}: {error}; nothing was written", args.file.display())))?;
-    let Some(config) = config else {
+    let Some(mut config) = config else {
         let manifest = &backup.manifest;
         let scope =
             manifest.tenant.as_ref().map_or("all tenants".to_owned(), |name| format!("tenant {name}"));
@@ -177,12 +178,17 @@ pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
     }
     // Warnings show what a connection to the cluster is waiting for.
     let _log = mast_obs::log::start(LogLevel::Warn, LogFormat::Text);
+    config.node_name = identity::check_restore(&config)
+        .map_err(|refusal| Failure { message: refusal.to_string(), code: EXIT_CONFIG })?;
     let _owner = KeepOwner::of(&config.data_dir);
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir);
     created.map_err(|error| Failure::new(format!("{}: {error}", config.data_dir.display())))?;
     backup
         .restore(&config, args.force, &mut progress("restoring"))
         .map_err(|error| Failure::new(error.to_string()))?;
+    if config.cluster.role == Role::CoreEdge {
+        identity::record(&config, None);
+    }
     let target = match config.cluster.role {
         Role::AllInOne => config.data_dir.display().to_string(),
         _ => format!("the cluster {}", config.cluster.name),

@@ -79,6 +79,9 @@ impl Error {
             ServeError::Http(http) => {
                 Error::Listen { address: http.address.to_string(), reason: http.source.to_string() }
             }
+            ServeError::DataDir { .. } if error.exit_code() == mast_config::EXIT_CONFIG => {
+                Error::config(error)
+            }
             ServeError::DataDir { path, source } => Error::DataDir { path, source },
             ServeError::Log(_) | ServeError::Runtime(_) | ServeError::Engine(_) => Error::failed(error),
         }

@@ -52,7 +52,7 @@ pub(super) struct Offline {
     pub unfinished: Option<String>,
     // The store closes before the link.
     _open: OpenStore,
-    _link: Option<Link>,
+    link: Option<Link>,
 }
 
 /// Rewords the error of a store that is in use, whose own advice is meant for a second broker.
@@ -69,7 +69,7 @@ fn if_in_use(error: io::Error, config: &Config, advice: &str) -> io::Error {
 /// Gives the NATS server of an edge's configuration a free port and a temporary directory, so that it can run beside the
 /// machine's own nodes.
 fn isolate_server(config: &mut Config) -> io::Result<Option<TempDir>> {
-    if config.cluster.role != Role::Edge || config.cluster.nats.is_some() {
+    if config.cluster.role != Role::Edge {
         return Ok(None);
     }
     let scratch = tempfile::Builder::new().prefix("restore-").tempdir_in(&config.data_dir)?;
@@ -130,7 +130,7 @@ impl Offline {
             return Err(io::Error::other("the store has no head"));
         };
         let (store, loader) = (open.handle(), Loader::new(open.handle(), results, head, node));
-        Ok(Offline { store, loader, state, registry, unfinished, _open: open, _link: link })
+        Ok(Offline { store, loader, state, registry, unfinished, _open: open, link })
     }
 
     /// Fails if a cluster is below the format level `needed`.
@@ -142,6 +142,13 @@ impl Offline {
             ))),
             None => Ok(()),
         }
+    }
+
+    /// Lets the edges of a lost cluster join this one.
+    pub fn mark_restored(&self) -> io::Result<()> {
+        let (StoreHandle::Shared(client), Some(link)) = (&self.store, &self.link) else { return Ok(()) };
+        let Some(log) = client.log() else { return Ok(()) };
+        link.runtime.block_on(log.mark_restored()).map_err(io::Error::other)
     }
 
     /// Fails if a cluster has a running edge, or a format level that cannot hold a backup.

@@ -296,7 +296,12 @@ impl Backup {
             target.check_cluster()?;
             self.write_objects(&plan, &mut target, &existing)?;
             self.write_tenants(&plan, &mut target, progress)?;
-            Ok(target.loader.write_durably(delete(marker.clone()))?)
+            target.loader.write_durably(delete(marker.clone()))?;
+            // Waiting edges start now, so the marker has to be gone.
+            if self.manifest.tenant.is_none() {
+                target.mark_restored()?;
+            }
+            Ok(())
         };
         write().map_err(RestoreError::Incomplete)?;
         if self.manifest.tenant.is_none() {

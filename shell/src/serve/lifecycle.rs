@@ -5,7 +5,7 @@
 use super::http::{self, HttpState};
 use super::reload::Reloader;
 use super::{Context, Engine, LivenessCheck, ServeError, TlsByName, load_tls};
-use crate::banner;
+use crate::{banner, identity};
 use mast_admin::process::{ADMIN_LISTENER, Process, Reloads};
 use mast_api::wire::AdminHandle;
 use mast_base::task;
@@ -69,8 +69,15 @@ pub(crate) struct Prepared {
 }
 
 impl Prepared {
-    /// Reads the files that `config` names, and creates the data directory. It needs no runtime.
-    pub fn load(config: Config) -> Result<Prepared, ServeError> {
+    /// Checks that the data directory suits the role, reads the files that `config` names, and creates the directory. It needs
+    /// no runtime.
+    pub fn load(mut config: Config) -> Result<Prepared, ServeError> {
+        let admitted = identity::check(&config).map_err(|refusal| ServeError::DataDir {
+            path: config.data_dir.clone(),
+            source: std::io::Error::other(refusal),
+        })?;
+        log_warnings(&admitted.warnings);
+        config.node_name = admitted.name;
         // `Checked` holds the validated authentication files; its remarks are warnings, such as outdated password hashes.
         let checked = Checked::read(&config)?;
         log_warnings(&checked.remarks());
@@ -121,6 +128,9 @@ impl Prepared {
             // No client has connected yet, so there is nothing to drain.
             () = stop_requested(host, &mut reload_requested) => return Ok(()),
         };
+        let store = api.load_full().and_then(|admin| admin.control.shared_store().cloned());
+        let joined = store.as_ref().and_then(|store| store.log()?.cluster_id());
+        identity::maintain(Arc::clone(config), joined.map(str::to_owned), &health).await;
         let (handle, mut reloads) = Process::new(health, tls.clone(), config.admin.token.is_none());
         if let Some(admin) = api.load_full() {
             handle.attach(&admin, &metrics);

@@ -52,7 +52,12 @@ impl Reloader {
 
     /// Reads and validates everything before it changes anything. Returns the new configuration and the warnings.
     fn load_and_apply(&mut self, host: &impl Host) -> Result<(Arc<Config>, Vec<String>), ServeError> {
-        let config = Arc::new(host.load_config()?);
+        let mut config = host.load_config()?;
+        if config.node.name.is_none() && self.started.node.name.is_none() {
+            // The name may come from the identity file instead of the host.
+            config.node_name.clone_from(&self.started.node_name);
+        }
+        let config = Arc::new(config);
         let checked = Checked::read(&config)?;
         let mut prepared: Vec<(&TlsListener, PreparedTls)> = Vec::new();
         for listener in &config.listeners {

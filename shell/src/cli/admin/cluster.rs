@@ -60,6 +60,8 @@ enum ClusterCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Make the stopped node on this machine a new one: set its data aside, and forget its role and cluster.
+    Forget(LocalNode),
     /// Switch to the newest format level once all edges are upgraded. Older versions cannot join afterwards.
     Upgrade,
     /// Remove a permanently lost or renamed core, so that it no longer counts towards the quorum.
@@ -93,6 +95,7 @@ pub fn cluster(args: ClusterArgs) -> Result<(), Failure> {
     let job = || args.access.job();
     match &args.command {
         ClusterCommand::AcceptDamage(node) => node.accept_damage(&args.access),
+        ClusterCommand::Forget(node) => node.forget(&args.access),
         ClusterCommand::DeleteDamaged { node, force } => node.delete_damaged(&args.access, *force),
         ClusterCommand::Remove { core } => job()?.remove(
             &format!("/api/v1/cluster/nodes/{}", escape(core)),

@@ -1,14 +1,16 @@
-//! The recovery steps that run on a core node itself, because a cluster that needs them may have no working API.
+//! The recovery steps that run on a node itself, because a cluster that needs them may have no working API.
 
 use crate::cli::admin::args::Access;
 use crate::cli::{Failure, print};
+use crate::identity;
+use crate::ownership::KeepOwner;
 use mast_cluster::recovery::Recovery;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct LocalNode {
-    /// Data directory of the core node. Default: node.data_dir.
+    /// Data directory of the node. Default: node.data_dir.
     #[arg(id = "core_data_dir", long = "data-dir", value_name = "DIR")]
     data_dir: Option<PathBuf>,
 }
@@ -23,22 +25,41 @@ fn report(access: &Access, value: &Value, text: &str) -> Result<(), Failure> {
 }
 
 impl LocalNode {
-    fn open(&self, access: &Access) -> Result<Recovery, Failure> {
+    fn directory(&self, access: &Access) -> Result<PathBuf, Failure> {
         if access.address.is_some() || access.context.is_some() {
             return Err(Failure::usage(
-                "this command works on local files: run it on the core node, without --address or --context",
+                "this command works on local files: run it on the node itself, without --address or --context",
             ));
         }
-        let directory = match &self.data_dir {
-            Some(directory) => directory.clone(),
-            None => access.config()?.data_dir,
-        };
+        match &self.data_dir {
+            Some(directory) => Ok(directory.clone()),
+            None => Ok(access.config()?.data_dir),
+        }
+    }
+
+    fn open(&self, access: &Access) -> Result<Recovery, Failure> {
+        let directory = self.directory(access)?;
         Recovery::open(&directory).map_err(|error| {
             Failure::new(format!(
                 "no core node's data found in {}: {error}; run this on the core node, with its --config or --data-dir",
                 directory.display()
             ))
         })
+    }
+
+    pub(super) fn forget(&self, access: &Access) -> Result<(), Failure> {
+        let directory = self.directory(access)?;
+        let _owner = KeepOwner::of(&directory);
+        let set_aside = identity::forget(&directory).map_err(|error| Failure::new(error.to_string()))?;
+        let text = match &set_aside {
+            Some(place) => format!(
+                "moved the identity and the data of {} to {}; the node starts empty next time, in any role",
+                directory.display(),
+                place.display()
+            ),
+            None => format!("nothing changed: {} has no identity and no data", directory.display()),
+        };
+        report(access, &json!({ "set_aside": set_aside.map(|place| place.display().to_string()) }), &text)
     }
 
     pub(super) fn accept_damage(&self, access: &Access) -> Result<(), Failure> {
