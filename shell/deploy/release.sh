@@ -96,6 +96,8 @@ parse_arguments() {
       fail "unknown format '$format': expected archive, deb, rpm, image, chart or sbom"
   done
   [[ -n "$PINNED_VERSION" ]] || fail "$NATS_PINS names no version of nats-server"
+  [[ -n "$nats_sums" ]] || grep -Eq '"[0-9a-f]{64}"' "$NATS_PINS" ||
+    fail "$NATS_PINS has no checksums of nats-server $PINNED_VERSION; add them, or pass --nats-sums"
   [[ "$NATS_VERSION" == "$PINNED_VERSION" || -n "$nats_sums" ]] ||
     fail "only nats-server $PINNED_VERSION has pinned checksums; pass --nats-sums for $NATS_VERSION"
   [[ "$level" == [1-9] ]] || fail "--compression $level: expected 1 to 9"

@@ -7,8 +7,10 @@ cd "$(dirname "$0")/../.."
 
 MODULE=github.com/nats-io/nats-server/v2
 OLDEST=v2.15.1
-# The newest version that Go 1.26 builds. The nightly workflow sets this to `latest`.
-NEWEST="${MAST_NATS_NEWEST:-v2.15.3}"
+# The version that releases contain.
+PINNED="$(sed -n 's/^const VERSION: &str = "\(.*\)";$/\1/p' shell/src/cli/download.rs)"
+# The nightly workflow sets this to `latest`.
+NEWEST="${MAST_NATS_NEWEST:-$PINNED}"
 
 target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
 place="$target/real-clients"
@@ -22,15 +24,16 @@ version_of() {
   { "$1" --version 2>/dev/null || true; } | sed -n 's/^nats-server: //p'
 }
 
-is_supported() {
-  printf '%s\n' "$OLDEST" "$(version_of "$1")" | sort --version-sort --check=quiet
+is_current() {
+  printf '%s\n' "$PINNED" "$(version_of "$1")" | sort --version-sort --check=quiet
 }
 
 # build VERSION DIRECTORY
 build() {
   if [[ "$(version_of "$2/nats-server")" != "$1" ]]; then
     echo "setup: nats-server $1 from its Go module into $2"
-    CGO_ENABLED=0 GOBIN="$2" go install "$MODULE@$1"
+    # Go fetches a newer toolchain if the module needs one.
+    GOTOOLCHAIN=auto CGO_ENABLED=0 GOBIN="$2" go install "$MODULE@$1"
   fi
 }
 
@@ -48,25 +51,25 @@ fi
 mkdir -p "$directory"
 
 if on_path="$(command -v nats-server)"; then
-  if is_supported "$on_path"; then
+  if is_current "$on_path"; then
     echo "setup: using $on_path"
     [[ "$on_path" -ef "$directory/nats-server" ]] || ln -sf "$(realpath "$on_path")" "$directory/nats-server"
     exit
   fi
-  echo "setup: not using $on_path, which is older than $OLDEST"
+  echo "setup: not using $on_path, which is older than $PINNED"
 fi
-if [[ ! -L "$directory/nats-server" ]] && is_supported "$directory/nats-server"; then
+if [[ ! -L "$directory/nats-server" ]] && is_current "$directory/nats-server"; then
   exit
 fi
 rm -f "$directory/nats-server"
-if command -v go >/dev/null && build "$OLDEST" "$directory"; then
+if command -v go >/dev/null && build "$PINNED" "$directory"; then
   exit
 fi
 
 echo "setup: the NATS project's release into $directory, once mast is built"
 if [[ -z "${MAST_BIN:-}" ]]; then
   # The same build as in tests/run.sh, so nothing is compiled twice.
-  cargo test --quiet --workspace --locked --no-run
+  cargo build --quiet --workspace --locked --bin mast --test shell
 fi
 "${MAST_BIN:-$target/debug/mast}" install-nats-server --to "$directory" ${MAST_NATS_MIRROR:+--from "$MAST_NATS_MIRROR"} ||
-  fail "cannot download nats-server; put version $OLDEST or newer on the PATH, or install Go"
+  fail "cannot download nats-server; put version $PINNED or newer on the PATH, or install Go"

@@ -158,7 +158,11 @@ check_pins() {
     touch "nats-server-v$pinned-linux-"{amd64,arm64}.tar.gz
     sha256sum -- *.tar.gz >SHA256SUMS
   )
-  expect_failure "checksum mismatch.*expected [0-9a-f]{64}," "${attempt[@]}"
+  if grep -Eq '"[0-9a-f]{64}"' shell/src/cli/download.rs; then
+    expect_failure "checksum mismatch.*expected [0-9a-f]{64}," "${attempt[@]}"
+  else
+    expect_failure "has no checksums of nats-server $pinned" "${attempt[@]}"
+  fi
   expect_failure "pass --nats-sums" "${attempt[@]}" --nats-version 2.0.0
 }
 

@@ -11,15 +11,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use url::Url;
 
-const VERSION: &str = "v2.15.1";
+const VERSION: &str = "v2.15.4";
 const RELEASES: &str = "https://github.com/nats-io/nats-server/releases/download";
-/// Each architecture as Rust and NATS name it, and the SHA-256 of its archive, as the build of the official NATS
-/// Docker image checks it.
-const ARCHIVES: [(&str, &str, &str); 3] = [
-    ("x86_64", "amd64", "bf5edc7b1ce98e885c368cb43a886eb148dc5d0551d99f3cf6141fb5e1954c70"),
-    ("aarch64", "arm64", "e2fbab4cad7d3c76e3052eb959570393c9d73ba756b70bf8e9eea61e9ae6d49c"),
-    ("arm", "arm7", "ddac3887f9b0e17d657d1124bfd648d2f3d98b8b12a0918a0443eff079d2c238"),
-];
+/// Each architecture as Rust and NATS name it.
+const ARCHITECTURES: [(&str, &str); 3] = [("x86_64", "amd64"), ("aarch64", "arm64"), ("arm", "arm7")];
+/// The SHA-256 of each architecture's archive, as the build of the official NATS Docker image checks it. Without an entry, the
+/// download relies on the release's `SHA256SUMS`, and a release of mast needs `--nats-sums`.
+const CHECKSUMS: &[(&str, &str)] = &[];
 const TIMEOUT: Duration = Duration::from_secs(600);
 const MAX_BYTES: usize = 200 << 20;
 const MAX_REDIRECTS: usize = 5;
@@ -36,7 +34,7 @@ pub struct DownloadArgs {
         default_value = RELEASES
     )]
     from: String,
-    /// The archive's SHA-256. Default: the built-in one, or for a mirror that of its SHA256SUMS.
+    /// The archive's SHA-256. Default: the built-in one if there is one, else that of the server's SHA256SUMS.
     #[arg(long, value_name = "HEX")]
     sha256: Option<String>,
 }
@@ -69,10 +67,11 @@ fn replace_server(dir: &Path, program: &mut impl Read) -> Result<Installed, Stri
 
 fn install(args: &DownloadArgs) -> Result<Installed, Box<dyn Error>> {
     let cpu = std::env::consts::ARCH;
-    let (_, architecture, known_sum) = ARCHIVES
+    let (_, architecture) = ARCHITECTURES
         .into_iter()
-        .find(|(name, ..)| *name == cpu)
+        .find(|(name, _)| *name == cpu)
         .ok_or(format!("there is no download for {cpu}; install nats-server {VERSION} yourself"))?;
+    let known_sum = CHECKSUMS.iter().find(|(name, _)| *name == architecture).map(|(_, sum)| *sum);
     let name = format!("nats-server-{VERSION}-linux-{architecture}.tar.gz");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let get = |file: &str| {
@@ -81,10 +80,10 @@ fn install(args: &DownloadArgs) -> Result<Installed, Box<dyn Error>> {
             .block_on(async { tokio::time::timeout(TIMEOUT, fetch(&url)).await? })
             .map_err(|error| format!("{url}: {error}"))
     };
-    let expected = match &args.sha256 {
-        Some(sum) => sum.clone(),
-        None if args.from.trim_end_matches('/') == RELEASES => known_sum.to_owned(),
-        None => sum_of(&String::from_utf8_lossy(&get("SHA256SUMS")?), &name)
+    let expected = match (&args.sha256, known_sum) {
+        (Some(sum), _) => sum.clone(),
+        (None, Some(sum)) if args.from.trim_end_matches('/') == RELEASES => sum.to_owned(),
+        (None, _) => sum_of(&String::from_utf8_lossy(&get("SHA256SUMS")?), &name)
             .ok_or(format!("SHA256SUMS does not list {name}"))?,
     };
     let archive = get(&name)?;
@@ -93,9 +92,14 @@ fn install(args: &DownloadArgs) -> Result<Installed, Box<dyn Error>> {
     if !actual.eq_ignore_ascii_case(&expected) {
         return Err(format!("{name} has the SHA-256 {actual}, not {expected}; nothing was installed").into());
     }
-    if args.sha256.is_none() && actual != known_sum {
-        print(format!("warning: the mirror's {name} differs from the NATS project's release\n").as_bytes())
-            .ok();
+    if args.sha256.is_none() && known_sum != Some(&actual) {
+        let warning = match known_sum {
+            Some(_) => format!("the mirror's {name} differs from the NATS project's release"),
+            None => format!(
+                "{name} was checked only against the SHA256SUMS from the same server; pass --sha256 to check it independently"
+            ),
+        };
+        print(format!("warning: {warning}\n").as_bytes()).ok();
     }
     let own = std::env::current_exe()?;
     let dir = args.to.as_deref().or(own.parent()).unwrap_or(Path::new("."));

@@ -58,14 +58,14 @@ fn the_nats_server_download_is_installed_only_with_the_right_checksum() {
     scratch.write("mirror.py", MIRROR);
     let server = mast_tests::nats::binary();
     sh(&scratch, &format!(
-        "mkdir -p mirror/v2.15.1 release; cp '{}' release/nats-server; tar c release | gzip -1 > archive; cd mirror/v2.15.1
-         for cpu in amd64 arm64; do ln ../../archive nats-server-v2.15.1-linux-$cpu.tar.gz; done; sha256sum *.gz > SHA256SUMS",
+        "mkdir -p mirror/v2.15.4 release; cp '{}' release/nats-server; tar c release | gzip -1 > archive; cd mirror/v2.15.4
+         for cpu in amd64 arm64; do ln ../../archive nats-server-v2.15.4-linux-$cpu.tar.gz; done; sha256sum *.gz > SHA256SUMS",
         server.display()
     ));
     let install = "python3 mirror.py mast install-nats-server --to";
     assert_contains(
         &sh(&scratch, &format!("{install} good; good/nats-server --version")),
-        &["nats-server: v2.15.1", "differs from the NATS project's release"],
+        &["nats-server: v2.15.", "warning:", "nats-server-v2.15.4-linux-"],
     );
     let (success, output) = try_sh(&scratch, &format!("echo >> archive; {install} bad"));
     assert!(!success && !scratch.dir().join("bad").exists());
@@ -80,9 +80,9 @@ fn the_nats_server_download_reports_its_real_version_and_keeps_the_server_if_it_
         scratch.write("nats-server", &format!("#!/bin/sh\necho '{reported}'\n"));
         try_sh(
             &scratch,
-            "mkdir -p mirror/v2.15.1
-             for cpu in amd64 arm64; do tar czf mirror/v2.15.1/nats-server-v2.15.1-linux-$cpu.tar.gz nats-server; done
-             (cd mirror/v2.15.1; sha256sum *.gz > SHA256SUMS); python3 mirror.py mast install-nats-server --to installed",
+            "mkdir -p mirror/v2.15.4
+             for cpu in amd64 arm64; do tar czf mirror/v2.15.4/nats-server-v2.15.4-linux-$cpu.tar.gz nats-server; done
+             (cd mirror/v2.15.4; sha256sum *.gz > SHA256SUMS); python3 mirror.py mast install-nats-server --to installed",
         )
     };
     assert_contains(&install("nats-server: v2.15.3").1, &["installed nats-server v2.15.3"]);
