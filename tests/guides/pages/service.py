@@ -26,7 +26,7 @@ def operations(guide: Guide) -> None:
     mast = broker.start_service()
     broker.use_token("/var/lib/mast")
     run("echo secret | mast user create ann")
-    subscriber = Process("stdbuf -oL mosquitto_sub -V 5 -d -t news")
+    subscriber = Process("stdbuf -oL mosquitto_sub -V 5 -d -t news -u ann -P secret")
     subscriber.expect("SUBACK")
     reload = guide.inline("mast reload")
     broker.configure(guide.inline("auth.allow_anonymous"))
