@@ -9,6 +9,7 @@ use mast_tests::nats::Servers;
 use mast_tests::nats_client::NatsClient;
 use mast_tests::{Api, Broker, Connect};
 use serde_json::{Value, json};
+use std::cell::RefCell;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
@@ -19,10 +20,11 @@ const FLOWS: usize = 100;
 type JetStream<'a> = &'a dyn Fn(&str, Value) -> Value;
 
 fn of_core(core: &Broker) -> impl Fn(&str, Value) -> Value {
-    |verb, body| {
-        let mut client = NatsClient::to(core).expect("the server runs");
-        let response = client.request(&format!("$JS.API.{verb}"), &body.to_string());
-        serde_json::from_str(&response.expect("a response")).expect("JSON")
+    let client = RefCell::new(NatsClient::to(core).expect("the server runs"));
+    move |verb, body| {
+        let response = client.borrow_mut().request(&format!("$JS.API.{verb}"), &body.to_string());
+        serde_json::from_str(&response.unwrap_or_else(|| panic!("no response to {verb} {body}")))
+            .expect("JSON")
     }
 }
 
@@ -121,7 +123,6 @@ fn a_killed_core_node_with_one_replica_revives_nothing() {
 fn a_killed_external_server_revives_nothing() {
     let servers = Servers::start(1);
     let mut edge = external_edge(&servers, "e1", 8, "");
-    assert_contains(&edge.log(), &["sync_interval: always"]);
     create_and_delete(&edge, &of_external(&servers));
     edge.terminate();
     assert!(expire(&of_external(&servers)) > FLOWS);
@@ -129,6 +130,7 @@ fn a_killed_external_server_revives_nothing() {
     servers.run(0);
     edge.launch();
     assert_nothing_returned(&edge);
+    assert_contains(&edge.log(), &["sync_interval: always"]);
 }
 
 /// Stores a value as a write does whose rollup was interrupted.
