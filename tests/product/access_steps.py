@@ -134,6 +134,7 @@ def delete_authorization(world):
     only_if(world.tenant.authorization)
     world.api("DELETE", SERVICE)
     world.tenant.authorization = None
+    world.tenant.unlocked.discard("identity/authorization")
 
 
 def restrict(world, by, key):

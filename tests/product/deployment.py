@@ -6,6 +6,7 @@ import json
 import os
 import random
 import signal
+import socket
 import subprocess
 import tempfile
 from pathlib import Path
@@ -33,6 +34,13 @@ def run_mast(arguments, status=0, environment=None):
     require(result.returncode == status, arguments[0], f"status {result.returncode}: {result.stdout}{result.stderr}")
 
 
+def is_running(pid):
+    try:
+        return "State:\tZ" not in Path(f"/proc/{pid}/status").read_text()
+    except OSError:
+        return False
+
+
 class Process:
     """One mast process, on a loopback address of its own."""
 
@@ -45,14 +53,20 @@ class Process:
         self.clock_offset = 0
         self.environment = dict(os.environ)
         common = {"node.name": name, "node.log_format": "text", "admin.bind": f"{{ip}}:{ADMIN_PORT}"}
-        lines = [f"{key} = {json.dumps(value)}\n" for key, value in (common | settings).items()]
-        (self.directory / "mast.toml").write_text("".join(lines).replace("{ip}", self.ip))
-        self.options = ["-c", self.directory / "mast.toml", "--data-dir", self.directory / "data"]
+        self.settings = common | settings
+        self.options = self.write_settings("mast.toml", self.settings)
 
-    def spawn(self):
+    def write_settings(self, file, settings):
+        """Returns the options that use them."""
+        lines = [f"{key} = {json.dumps(value)}\n" for key, value in settings.items()]
+        (self.directory / file).write_text("".join(lines).replace("{ip}", self.ip))
+        return ["-c", self.directory / file, "--data-dir", self.directory / "data"]
+
+    def spawn(self, options=None):
+        command = [MAST, *(options or self.options)]
         with open(self.directory / "log", "ab") as log:
             self.child = subprocess.Popen(
-                [MAST, *self.options], stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.environment
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.environment
             )
 
     def set_clock(self, seconds):
@@ -74,6 +88,10 @@ class Process:
         if self.child.poll() is not None:
             require(False, "exited", (self.directory / "log").read_text()[-1500:])
 
+    def is_listening(self):
+        with socket.socket() as probe:
+            return probe.connect_ex((self.ip, ADMIN_PORT)) == 0
+
     def why_not_ready(self):
         self.check_running()
         try:
@@ -88,12 +106,24 @@ class Process:
             response = connection.getresponse()
             return response.status, response.read()
 
+    def servers(self):
+        """The process IDs of the nats-servers that it has started."""
+        found = []
+        for file in Path(f"/proc/{self.child.pid}/task").glob("*/children"):
+            # Threads end meanwhile.
+            with contextlib.suppress(OSError):
+                found += file.read_text().split()
+        return found
+
     def stop(self, how):
+        """Returns once nothing writes to its directory."""
         if self.child:
+            servers = self.servers()
             self.child.send_signal(how)
             status = self.child.wait(TIMEOUT)
             self.child = None
             require(how == signal.SIGKILL or status == 0, "exited", f"status {status} after SIGTERM")
+            wait_while("exited", lambda: any(map(is_running, servers)) and f"nats-server outlives {self.name}")
 
 
 class Deployment:
@@ -161,11 +191,11 @@ class Deployment:
     def edge(self, number):
         return self.edges[number % len(self.edges)]
 
-    def call(self, method, path, body=None, edge=0, **query):
+    def call(self, method, path, body=None, edge=0, token=None, **query):
         """Returns the status and the JSON of an API response."""
         target = f"/api/v1{path}?{urlencode(query)}".removesuffix("?")
         text = None if body is None else json.dumps(body)
-        status, response = self.edge(edge).request(method, target, text, self.token)
+        status, response = self.edge(edge).request(method, target, text, token or self.token)
         return status, json.loads(response or "{}")
 
     def close(self):

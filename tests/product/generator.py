@@ -10,8 +10,11 @@ import core_steps  # noqa: F401 (registers its steps)
 import erase_steps  # noqa: F401 (registers its steps)
 import fleet_steps  # noqa: F401 (registers its steps)
 import history_steps  # noqa: F401 (registers its steps)
+import lock_steps  # noqa: F401 (registers its steps)
 import machine_steps  # noqa: F401 (registers its steps)
 import republish_steps  # noqa: F401 (registers its steps)
+import role_steps  # noqa: F401 (registers its steps)
+import tombstone_steps  # noqa: F401 (registers its steps)
 from model import DEVICES, GROUP_FILTERS, READER, WORKERS
 from steps import STEPS, format_step
 
@@ -53,7 +56,7 @@ FEATURES = {
 # These cost waiting time, and come with erasures. Each has its own draw, so its share affects no other script.
 SLOW_FEATURES = {"wrong_clock": 0.2, "erasure_ends": 0.2}
 # Their steps are inserted into the finished script, so its other steps stay the same.
-INSERTED_FEATURES = {"copies": 0.3}
+INSERTED_FEATURES = {"copies": 0.3, "wrong_roles": 0.2, "locks": 0.3}
 INSERTED_STEPS = 2
 # These change how steps behave, and leave the script as it is.
 STEPLESS_FEATURES = {"bursts": 0.4}
@@ -112,6 +115,8 @@ PREPARATIONS = {
     "rules": ["rules to=secret", "publish"],
     "subscribe_partly_denied": ["authorize"],
     "target": ["target up=0", "publish"],
+    "toggle_locks": ["connector"],
+    "try_locks": ["connector"],
     "unsubscribe": ["subscribe"],
 }
 CONSUMERS = ["stream", "connector", "subscribe", "subscribe client=d2 qos=2", "declare order=topic", "join"]

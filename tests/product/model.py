@@ -147,6 +147,9 @@ class Tenant:
         self.passwords = ["secret"]
         self.former_passwords = []
         self.authorization = None
+        self.admin_token = None
+        # The API paths of the operator's objects that it has unlocked.
+        self.unlocked = set()
         # The erased clients that have not connected since.
         self.erased_clients = set()
         # The numbers of the messages that waited only for a client that was erased.

@@ -222,6 +222,7 @@ def delete_connector(world):
         world.tenant.former_routes.clear()
         world.tenant.end_session(CONNECTOR, {"session_deleted"})
     world.api("DELETE", f"{TENANT}/connectors/hook")
+    world.tenant.unlocked.discard("connectors/hook")
 
 
 @step("connector", weight=3, up=[1, 0, 0])

@@ -15,6 +15,8 @@ def closing(world):
     """The steps after which nothing may wait. The last burst shows that no duplicate is still to come."""
     if "erasure_ends" in world.features:
         yield "await_erasures"
+    if "locks" in world.features:
+        yield "try_locks"
     yield from ["read_presence", "rules", "repair_topic", "target", "connect_fleet"]
     for name in [name for name in world.tenant.sessions if name not in world.tenant.fleet]:
         client = world.clients[name]
