@@ -47,6 +47,7 @@ SHARED_MODULES = (
 SHARED_THREADS = 3
 # Parts of names, from the longest kind of job to the shortest.
 LONGEST_FIRST = (
+    "a_killed_core_node_revives_nothing",
     "compile::",
     "erased_data_leaves_the_files_of_three_core_nodes",
     "browser_tests",
