@@ -11,7 +11,7 @@ use mast_admin::connectors::{
     ActivationError, ConnectorObject, activate, backlog, client_id, dead_letters::collector_id,
     discard_session, session_backlog,
 };
-use mast_admin::ownership::{Lockable, is_locked};
+use mast_admin::ownership::Lockable;
 use mast_admin::{Admin, drops};
 use mast_base::masking::mask_text;
 use mast_base::model::problem::Problem;
@@ -210,7 +210,7 @@ async fn views(
     let mut all = complete_views(caller, tenant, name, forwarded).await?;
     // After the merge, because an edge of an earlier release hides nothing.
     for view in all.values_mut() {
-        view.locked = is_locked::<ConnectorObject>(&caller.admin.state(), tenant, &view.name);
+        view.locked = ownership::is_connector_locked(&caller.admin, tenant, &view.name);
         if view.locked && caller.tenant.is_some() {
             view.settings = SecretSettings::default();
             view.last_error = None;

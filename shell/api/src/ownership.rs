@@ -35,9 +35,15 @@ pub(super) fn check<T: Lockable>(caller: &Caller, object: &T) -> Result<(), Prob
     if caller.tenant.is_some() && object.is_locked() { Err(owned_by_operator::<T>()) } else { Ok(()) }
 }
 
+/// Whether a connector is the operator's. One of the configuration file always is.
+pub(super) fn is_connector_locked(admin: &Admin, tenant: &str, name: &str) -> bool {
+    super::connectors::is_of_file(admin, tenant, name)
+        || is_locked::<ConnectorObject>(&admin.state(), tenant, name)
+}
+
 /// Like [`check`], for a connector of a tenant that the caller may see. It need not exist.
 pub(super) fn check_connector(caller: &Caller, tenant: &str, name: &str) -> Result<(), Problem> {
-    if caller.tenant.is_some() && is_locked::<ConnectorObject>(&caller.admin.state(), tenant, name) {
+    if caller.tenant.is_some() && is_connector_locked(&caller.admin, tenant, name) {
         return Err(owned_by_operator::<ConnectorObject>());
     }
     Ok(())
@@ -102,9 +108,8 @@ pub(super) fn redact_audit_record(state: &State, record: &mut AuditObject) {
 pub(super) fn redact_alarm(admin: &Admin, alarm: &mut Alarm) {
     let is_hidden = match (alarm.kind.as_str(), alarm.subject.split_once('/')) {
         ("connector", Some((tenant, name))) => {
-            let lock =
-                admin.state().get::<ConnectorObject>(&[tenant, name]).map(|stored| stored.value.is_locked());
-            lock.unwrap_or_else(|| !super::connectors::is_of_file(admin, tenant, name))
+            let is_stored = admin.state().get::<ConnectorObject>(&[tenant, name]).is_some();
+            !is_stored || is_connector_locked(admin, tenant, name)
         }
         ("authorization", _) => {
             is_locked::<IdentityObject>(&admin.state(), &alarm.subject, Part::Authorization.name())

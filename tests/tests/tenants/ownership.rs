@@ -56,6 +56,19 @@ fn a_tenant_cannot_change_what_the_operators_webhook_signs() {
 }
 
 #[test]
+fn a_connector_of_the_configuration_file_is_locked() {
+    let broker = Broker::with(
+        "[tenant.default.connector.hook]\nurl = ['http://{ip}:1/private']\ntopics = ['private/#']",
+    );
+    let tenant = tenant_admin(&broker);
+    let view = tenant.get(HOOK);
+    assert!(view.ok()["locked"] == true && !view.text.contains("private"), "{view:?}");
+    tenant.post(&format!("{HOOK}/test"), &json!({})).is(403, REFUSED);
+    tenant.delete(&format!("{BASE}/sessions/%24connector%2Fhook")).is(403, REFUSED);
+    assert_contains(&Api::bootstrap(&broker).get(HOOK).text, &["private/#"]);
+}
+
+#[test]
 fn every_operation_on_a_locked_connector_and_its_sessions_is_refused() {
     for broker in node_and_cluster(ALLOW) {
         sh(&broker, CREATE);
