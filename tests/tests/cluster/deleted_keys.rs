@@ -20,9 +20,14 @@ const FLOWS: usize = 100;
 type JetStream<'a> = &'a dyn Fn(&str, Value) -> Value;
 
 fn of_core(core: &Broker) -> impl Fn(&str, Value) -> Value {
-    let client = RefCell::new(NatsClient::to(core).expect("the server runs"));
+    let connect = || (NatsClient::to(core).expect("the server runs"), Instant::now());
+    let connection = RefCell::new(connect());
     move |verb, body| {
-        let response = client.borrow_mut().request(&format!("$JS.API.{verb}"), &body.to_string());
+        // The server closes a connection that has not answered its pings.
+        if connection.borrow().1.elapsed() > Duration::from_secs(1) {
+            connection.replace(connect());
+        }
+        let response = connection.borrow_mut().0.request(&format!("$JS.API.{verb}"), &body.to_string());
         serde_json::from_str(&response.unwrap_or_else(|| panic!("no response to {verb} {body}")))
             .expect("JSON")
     }
