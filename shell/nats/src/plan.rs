@@ -39,8 +39,8 @@ pub fn max_packet(max_payload: usize, max_subject: usize) -> usize {
     room - (room / 4).min(HEADER_PROPS_MAX / 3)
 }
 
-/// The tombstone lifetime of shared keys and retained messages. Nodes that follow the stream must see these deletions even
-/// after an outage.
+/// The tombstone lifetime of shared keys, and in format 1 of retained messages. Nodes that follow the stream must see these
+/// deletions even after an outage.
 pub const LONG_TOMBSTONE: Duration = Duration::from_secs(24 * 3600);
 /// The tombstone lifetime of keys that no node follows.
 pub const SHORT_TOMBSTONE: Duration = Duration::from_secs(120);
