@@ -27,7 +27,8 @@ impl Principal {
     /// Whether the rules let it read a topic.
     #[doc(hidden)]
     pub fn check_topic(&self, topic: &str) -> Verdict {
-        // A rule that denies a birth message also denies its certificate.
+        // A rule that denies a birth message also denies its certificate. The default denial does not, so that an
+        // application can be given certificates alone.
         let of_birth = sparkplug::birth_topic(topic).map(|birth| self.check(&Request::receive(birth)));
         of_birth
             .filter(|verdict| !verdict.allowed && verdict.rule.is_some())

@@ -24,7 +24,7 @@ fn warns(response: &Value) -> bool {
 }
 
 /// The first code block after a heading of the manual.
-fn example(page: &str, heading: &str) -> String {
+pub(super) fn example(page: &str, heading: &str) -> String {
     let text =
         std::fs::read_to_string(mast_tests::broker::workspace().join("docs").join(page)).expect("the page");
     let (_, section) = text.split_once(heading).expect("the heading");

@@ -23,6 +23,7 @@ mod resumed_sessions;
 mod revocation;
 mod scram;
 mod session_owners;
+mod sparkplug;
 mod stored_messages;
 mod tls;
 mod token_issuers;
