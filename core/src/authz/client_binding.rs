@@ -5,20 +5,17 @@ use super::policy::Who;
 use super::template::Template;
 use alloc::string::ToString;
 
-/// Whether a client ID pattern keeps a user from the IDs of others. `own_names` are the texts that stand for that user. A
-/// wildcard must follow one of them and a separator, or `dev1*` would admit `dev10`.
+/// Whether a client ID pattern keeps a user from the IDs of others. A pattern with a wildcard never does, because a user name can
+/// contain a separator: `%u-*` gives `dev7` the IDs of `dev7-1`.
 #[must_use]
-pub fn binds(pattern: &str, own_names: &[&str]) -> bool {
-    pattern
-        .split_once('*')
-        .is_none_or(|(start, _)| own_names.iter().any(|name| start.contains(name) && !start.ends_with(name)))
+pub fn binds(pattern: &str) -> bool {
+    !pattern.contains('*')
 }
 
 /// Whether a rule allows topics by the client ID, without tying them or that ID to the user.
 #[must_use]
 pub fn trusts_client_id(rule: &OrderedRule) -> bool {
-    let is_tied =
-        |pattern: &Template| pattern.has_user() && binds(&pattern.to_string(), &["%u", "${username}"]);
+    let is_tied = |pattern: &Template| pattern.has_user() && binds(&pattern.to_string());
     let patterns = &rule.conditions.client_ids;
     rule.effect == Effect::Allow
         && rule.topics.iter().any(|topic| topic.has_client_id() && !topic.has_user())

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// `None` if the user's client ID is bound, or allow rules do not matter to it.
 fn if_unbound(user: &UserObject) -> Option<Unbound<'_>> {
-    let is_bound = user.client_id.as_ref().is_some_and(|pattern| binds(pattern, &["%u", user.name.as_str()]));
+    let is_bound = user.client_id.as_ref().is_some_and(|pattern| binds(pattern));
     if is_bound || user.superuser || !user.enabled {
         return None;
     }

@@ -82,7 +82,8 @@ fn creating_changing_or_importing_an_unbound_user_warns() {
     for (pattern, is_expected) in [
         ("%u", false),
         ("fixed", false),
-        ("%u-*", false),
+        ("%u-*", true),
+        ("d1-*", true),
         ("%u*", true),
         ("d*", true),
         ("*", true),
@@ -113,6 +114,10 @@ fn the_configuration_check_warns_about_every_login_that_leaves_the_client_id_ope
     let rule = "[[rule]]\neffect = 'allow'\ntopics = ['devices/%c/#']";
     let file = "[auth]\npassword_file = '{dir}/users'";
     let tokens = "[jwt]\nalgorithms = ['HS256']\nsecret_file = '{dir}/secret'";
+    let certificates =
+        "[auth]\nallow_anonymous = false\n[[certificate]]\ncn = '*'\ntenant = 'default'\nuser = '%cn'";
+    let manual = example("identity.md", "## Client certificates");
+    let of_manual = manual.lines().find(|line| line.starts_with("client_id")).expect("a pattern");
     for (config, expected) in [
         (format!("{file}\n{rule}"), Some("password file")),
         (format!("{file}\nacl_file = '{{dir}}/acl'"), Some("line 1")),
@@ -124,6 +129,9 @@ fn the_configuration_check_warns_about_every_login_that_leaves_the_client_id_ope
         (format!("{tokens}\n{rule}"), Some("client_id_claim")),
         (format!("{tokens}\nclient_id_claim = 'sub'\n{rule}"), None),
         (format!("{file}\n{rule}\nclient_ids = ['%u']"), None),
+        (format!("{file}\n{rule}\nclient_ids = ['%u-*']"), Some("password file")),
+        (format!("{certificates}\nclient_id = '%u-*'\n{rule}"), Some("with a certificate")),
+        (format!("{certificates}\n{of_manual}\n{rule}"), None),
     ] {
         broker.configure(&config);
         let output = sh(&broker, "mast config check -c mast.toml");

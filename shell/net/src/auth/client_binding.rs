@@ -53,7 +53,7 @@ impl Unbound<'_> {
             Unbound::Tokens => ("clients with a token".to_owned(), "set client_id_claim"),
             Unbound::Certificates => (
                 "clients with a certificate".to_owned(),
-                "map them with a certificate rule that has a client_id",
+                "map them with a certificate rule whose client_id is %u",
             ),
         }
     }
@@ -61,7 +61,7 @@ impl Unbound<'_> {
 
 /// Whether the users of a certificate rule can choose their client ID.
 pub(super) fn is_unbound(rule: &CertificateRule) -> bool {
-    rule.client_id.as_ref().is_none_or(|pattern| !binds(pattern, &["%u", "%cn", "%san"]))
+    rule.client_id.as_ref().is_none_or(|pattern| !binds(pattern))
 }
 
 /// The unbound logins that the configuration gives one tenant.
