@@ -28,6 +28,10 @@ fn the_device_recipes_store_the_rows_that_they_show() {
     for (script, expected) in blocks("device-recipes.md", "sh").iter().zip(results) {
         let table = script.split(' ').nth(4).expect("a table");
         let script = script.replace("psql", &database.psql()).replace("mast pub", "mast pub -h $HOST");
+        // A device can claim any name in its payload.
+        let script = script
+            .replace(r#""src": ""#, r#""src": "not-"#)
+            .replace(r#""device_id": ""#, r#""device_id": "not-"#);
         sh(&broker, &format!("URL={}; PGPASSWORD=\"{PASSWORD}\"\n{script}", database.url()));
         let rows = || database.sql(&format!("SELECT * FROM {table} ORDER BY 4"));
         broker.until(table, || !rows().is_empty());
