@@ -22,7 +22,8 @@ test("onboards a batch in three steps, then disables and deletes some", async ({
   expect(rows).toHaveLength(401);
   const [username, password] = rows[202];
   expect(username).toBe("pump-1001");
-  await broker.connect({ username, password });
+  await expect(broker.connect({ username, password, clientId: "pump-1002" })).rejects.toMatchObject({ code: 0x85 });
+  await broker.connect({ username, password, clientId: username });
 
   await page.getByLabel("Name, group or attribute").fill("pump-1");
   await expect(page.getByText("200 in total")).toBeVisible();
@@ -31,7 +32,7 @@ test("onboards a batch in three steps, then disables and deletes some", async ({
   await ui.submit();
   await ui.dismiss("1 client is still connected");
   await expect(ui.row("Disabled")).toHaveText([/pump-1001/]);
-  await expect(broker.connect({ username, password })).rejects.toThrow();
+  await expect(broker.connect({ username, password, clientId: username })).rejects.toThrow();
 
   // These take two requests.
   await page.getByLabel("Select this page").check();

@@ -50,7 +50,12 @@ export function NumberedNames() {
         />
         <TextInput name="groups" label="Groups" description="Separated by commas, for conditions in rules." />
       </div>
-      <Checkbox name="own_client_id" label="Require the user name as the client ID" />
+      <Checkbox
+        name="own_client_id"
+        label="Require the user name as the client ID"
+        description="Otherwise a device can connect with another's client ID."
+        defaultChecked
+      />
     </>
   );
 }

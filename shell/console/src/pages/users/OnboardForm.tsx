@@ -86,7 +86,7 @@ export function OnboardForm() {
           <Note>
             The first row names the columns: name, and optionally client_type, groups, client_id and attribute.NAME.
           </Note>
-          <CsvFields csv={csv} setCsv={setCsv} placeholder={"name,groups\npump-1,pumps;north"} />
+          <CsvFields csv={csv} setCsv={setCsv} placeholder={"name,client_id,groups\npump-1,%u,pumps;north"} />
         </>
       ) : (
         <NumberedNames />
