@@ -20,6 +20,23 @@ pub const ALARM_CLIENT: &str = "$connector//alarms/";
 /// Ends the reserved topic of a connector's side queue.
 pub(crate) const SIDE_QUEUE_SUFFIX: &str = "/waiting";
 
+/// The user of connectors and of the broker's other sessions.
+#[doc(hidden)]
+pub const CONNECTOR_USER: &str = "$connector";
+/// Begins the user name of a client that a console user or an API token has opened.
+#[doc(hidden)]
+pub const CONSOLE_USER_PREFIX: &str = "console:";
+/// Why [`is_reserved_user`] refuses a name.
+#[doc(hidden)]
+pub const RESERVED_USER_REASON: &str = "the user name is reserved for the broker's own clients";
+
+/// Whether rules take this user name for one of the broker's own clients. No login may have it.
+#[doc(hidden)]
+#[must_use]
+pub fn is_reserved_user(name: &str) -> bool {
+    name == CONNECTOR_USER || name.starts_with(CONSOLE_USER_PREFIX)
+}
+
 /// Attributes that the broker sets. Their names contain NUL, so no rule can refer to them.
 const LISTENER: &str = "\0listener";
 const UNOWNED: &str = "\0unowned";

@@ -3,7 +3,7 @@
 use super::Admin;
 use mast_core::codec::{Ack, FiltersBuf, Packet, Props, Reason, SubOptions, Subscribe};
 use mast_core::connector::Session;
-use mast_core::identity::{Claims, ClientType, Identity};
+use mast_core::identity::{CONNECTOR_USER, Claims, ClientType, Identity};
 use mast_core::ids::TenantId;
 use mast_core::message::QoS;
 use mast_runtime::accept::local::{self, LocalClient};
@@ -29,7 +29,7 @@ pub enum ClientError {
 /// A superuser of its tenant, so only the node rules apply.
 pub(super) fn identity(tenant: TenantId, client_type: ClientType) -> Identity {
     let claims = Claims { superuser: true, ..Claims::default() }.with_client_type(Some(client_type));
-    Identity { claims, ..Identity::new(tenant, Some("$connector".into())) }
+    Identity { claims, ..Identity::new(tenant, Some(CONNECTOR_USER.into())) }
 }
 
 pub(super) struct InternalClient(LocalClient);

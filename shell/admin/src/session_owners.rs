@@ -4,12 +4,10 @@ use crate::Admin;
 use mast_base::model::records::UserObject;
 use mast_config::UsernameFrom;
 use mast_config::tenant_identity::Part;
+use mast_core::identity::CONSOLE_USER_PREFIX;
 use mast_core::shard::owner_checks::{OwnerCheck, OwnerStatus};
 use mast_core::time::Wall;
 use mast_net::auth::changing_names::is_renewal;
-
-/// Begins the user name of a client that a console user or an API token has opened.
-pub const CONSOLE_USER_PREFIX: &str = "console:";
 
 /// Whether a tenant can have users that the broker cannot list. A disabled authenticator still has its users.
 fn has_unlisted_users(admin: &Admin, tenant: &str) -> bool {

@@ -11,6 +11,7 @@ use mast_base::model::client_type::ClientType;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, UserObject};
 use mast_core::activity::contains;
+use mast_core::identity::{RESERVED_USER_REASON, is_reserved_user};
 use mast_nats::cluster_record::FOREIGN_HASHES;
 use mast_net::auth::hash::{HashCost, HashProblem, StoredHash};
 use mast_net::auth::permissions::Reader;
@@ -349,6 +350,9 @@ pub(super) fn check_new(new: &NewUser) -> Result<(), Problem> {
 /// Validates everything but the credential.
 pub(super) fn check_profile(new: &NewUser) -> Result<(), Problem> {
     check_label("a user name", &new.name, NAME_MAX).map_err(|problem| problem.at("name"))?;
+    if is_reserved_user(&new.name) {
+        return Err(Problem::invalid(RESERVED_USER_REASON, "choose another name").at("name"));
+    }
     check_attributes(&new.attributes)?;
     if let Some(pattern) = &new.client_id {
         check_pattern(pattern, &new.name)?;

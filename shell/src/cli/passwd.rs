@@ -11,6 +11,7 @@ use zeroize::Zeroizing;
 
 use super::{Failure, print};
 use mast_base::user_file::Limit;
+use mast_core::identity::{RESERVED_USER_REASON, is_reserved_user};
 use mast_net::auth::hash::StoredHash;
 use mast_net::auth::password_file::{Edit, Edited, check_name, edit_text, replace_file};
 
@@ -43,6 +44,9 @@ pub fn run(args: PasswdArgs) -> Result<(), Failure> {
         edit(&text, &Edit::Delete { user: &args.user }, &args.file)?
     } else {
         check_name(&args.user).map_err(|mistake| Failure::usage(format!("invalid user name: {mistake}")))?;
+        if is_reserved_user(&args.user) {
+            return Err(Failure::usage(RESERVED_USER_REASON));
+        }
         let password = match args.password {
             Some(password) if args.batch => Zeroizing::new(password.into_bytes()),
             Some(_) => {

@@ -5,6 +5,7 @@ mod fair_logins;
 mod fair_requests;
 mod fair_shares;
 mod identity;
+mod impersonation;
 mod incidents;
 mod isolation;
 mod limits;

@@ -9,6 +9,7 @@ use super::plan::Plan;
 use crate::report::{Outcome, Place};
 use mast_base::clock::Clock;
 use mast_base::model::records::UserObject;
+use mast_core::identity::{RESERVED_USER_REASON, is_reserved_user};
 use mast_net::auth::foreign_hash::{HashFormat, quick_hash};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -123,6 +124,8 @@ pub(super) fn convert(plan: &mut Plan<'_>, authenticator: &Node, tables: &mut Ta
     for (name, User { place, mut hash, is_superuser }) in std::mem::take(&mut users.by_name) {
         if name.is_empty() || name.len() > 256 || name.contains(char::is_control) {
             hash = Err("a user name is 1 to 256 bytes without control characters".into());
+        } else if is_reserved_user(&name) {
+            hash = Err(RESERVED_USER_REASON.into());
         } else if by_client_id && name.contains(['*', '%']) {
             hash = Err("mast would read its client ID as a pattern".into());
         }

@@ -10,7 +10,7 @@ use mast_config::{Authenticator as Link, Config, Listener};
 use mast_core::codec::Reason;
 use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Claims, Identity};
 use mast_core::conn::service::{Decision, ServiceRequest};
-use mast_core::identity::CONNECTOR_PREFIX;
+use mast_core::identity::{CONNECTOR_PREFIX, RESERVED_USER_REASON, is_reserved_user};
 use mast_core::ids::TenantId;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::{Now, Wall};
@@ -462,7 +462,7 @@ impl Authenticator {
         banned(trail)
     }
 
-    /// Assigns the tenant of an authenticated or anonymous client, and checks its bans and client ID. `listener_tenant` is
+    /// Assigns the tenant of an authenticated or anonymous client, and checks its bans, user name and client ID. `listener_tenant` is
     /// set if the listener belongs to one tenant.
     pub(super) fn identify(
         &self,
@@ -496,6 +496,10 @@ impl Authenticator {
         let mut identity = Identity::new(tenant, None);
         identity.claims.source = ip;
         let Some(user) = user else { return AuthAnswer::Accept { identity, data: None } };
+        if is_reserved_user(&user.name) {
+            trail.say("user", RESERVED_USER_REASON);
+            return refuse(Reason::NOT_AUTHORIZED);
+        }
         if user.client_id.as_ref().is_some_and(|pattern| !mast_core::authz::glob_matches(pattern, client_id))
         {
             trail.say(

@@ -12,6 +12,7 @@ use file::{Client, File};
 use mast_base::clock::Clock;
 use mast_base::model::records::UserObject;
 use mast_base::user_file::lines::Lines;
+use mast_core::identity::{RESERVED_USER_REASON, is_reserved_user};
 use mast_net::auth::hash::StoredHash;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -145,6 +146,10 @@ fn user(plan: &mut Plan<'_>, text: &Text, client: &Client) -> Option<UserObject>
         |outcome, note: &str| plan.report.add(outcome, &text.place_of(name), &format!("client {name}"), note);
     if name.is_empty() || name.len() > 256 || name.contains(char::is_control) {
         note(Outcome::Decision, "left out: a user name is 1 to 256 bytes without control characters");
+        return None;
+    }
+    if is_reserved_user(name) {
+        note(Outcome::Decision, &format!("left out: {RESERVED_USER_REASON}"));
         return None;
     }
     let Some(hash) = client.hash() else {
