@@ -23,6 +23,8 @@ pub(crate) const SIDE_QUEUE_SUFFIX: &str = "/waiting";
 /// The user of connectors and of the broker's other sessions.
 #[doc(hidden)]
 pub const CONNECTOR_USER: &str = "$connector";
+/// The name under which allow rules see a tenant's own connector. Deny rules also see it as [`CONNECTOR_USER`].
+pub(crate) const TENANT_CONNECTOR_USER: &str = "$tenant-connector";
 /// Begins the user name of a client that a console user or an API token has opened.
 #[doc(hidden)]
 pub const CONSOLE_USER_PREFIX: &str = "console:";
@@ -34,12 +36,23 @@ pub const RESERVED_USER_REASON: &str = "the user name is reserved for the broker
 #[doc(hidden)]
 #[must_use]
 pub fn is_reserved_user(name: &str) -> bool {
-    name == CONNECTOR_USER || name.starts_with(CONSOLE_USER_PREFIX)
+    name == CONNECTOR_USER || name == TENANT_CONNECTOR_USER || name.starts_with(CONSOLE_USER_PREFIX)
 }
 
 /// Attributes that the broker sets. Their names contain NUL, so no rule can refer to them.
 const LISTENER: &str = "\0listener";
 const UNOWNED: &str = "\0unowned";
+const TENANT_CONNECTOR: &str = "\0tenant-connector";
+
+/// Who decides a connector's settings.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectorOwner {
+    /// The operator.
+    Operator,
+    /// The tenant's admins.
+    Tenant,
+}
 
 /// Attributes of a client by name, for rules.
 pub type Attributes = BTreeMap<Box<str>, Box<str>>;
@@ -146,6 +159,22 @@ impl Claims {
 
     pub(crate) fn is_unowned(&self) -> bool {
         self.attribute(UNOWNED).is_some()
+    }
+
+    /// Marks the session of a connector with its owner.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_connector_owner(mut self, owner: ConnectorOwner) -> Claims {
+        let mark = match owner {
+            ConnectorOwner::Operator => return self,
+            ConnectorOwner::Tenant => TENANT_CONNECTOR,
+        };
+        Arc::make_mut(self.attributes.get_or_insert_default()).insert(mark.into(), "".into());
+        self
+    }
+
+    pub(crate) fn is_tenant_connector(&self) -> bool {
+        self.attribute(TENANT_CONNECTOR).is_some()
     }
 
     /// The value of an attribute.

@@ -3,7 +3,7 @@
 use super::Admin;
 use mast_core::codec::{Ack, FiltersBuf, Packet, Props, Reason, SubOptions, Subscribe};
 use mast_core::connector::Session;
-use mast_core::identity::{CONNECTOR_USER, Claims, ClientType, Identity};
+use mast_core::identity::{CONNECTOR_USER, Claims, ClientType, ConnectorOwner, Identity};
 use mast_core::ids::TenantId;
 use mast_core::message::QoS;
 use mast_runtime::accept::local::{self, LocalClient};
@@ -30,6 +30,16 @@ pub enum ClientError {
 pub(super) fn identity(tenant: TenantId, client_type: ClientType) -> Identity {
     let claims = Claims { superuser: true, ..Claims::default() }.with_client_type(Some(client_type));
     Identity { claims, ..Identity::new(tenant, Some(CONNECTOR_USER.into())) }
+}
+
+/// The identity of any of a connector's sessions.
+pub(super) fn connector_identity(
+    tenant: TenantId,
+    client_type: ClientType,
+    owner: ConnectorOwner,
+) -> Identity {
+    let common = identity(tenant, client_type);
+    Identity { claims: common.claims.with_connector_owner(owner), ..common }
 }
 
 pub(super) struct InternalClient(LocalClient);

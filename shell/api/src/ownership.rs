@@ -70,6 +70,12 @@ pub(super) fn decide_lock<T: Lockable>(
 ) -> Result<(), Problem> {
     let is_wanted =
         caller.tenant.is_none() && requested.unwrap_or_else(|| is_locked_after_change(former, &*object));
+    // Storing "unlocked" would take the operator's permissions from a connector that no tenant has changed.
+    let is_undecided = former.is_some_and(|former| former.stored_lock().is_none() && former.is_trusted());
+    if !is_wanted && is_undecided && requested.is_none() && caller.tenant.is_none() {
+        object.set_lock(None);
+        return Ok(());
+    }
     if !is_wanted || former.is_some_and(|former| former.stored_lock() == Some(true)) {
         object.set_lock(Some(is_wanted));
         return Ok(());

@@ -42,6 +42,7 @@ pub use threads::Threads;
 use futures_util::future::BoxFuture;
 use mast_config::connector::{Address, Connector, ConnectorType};
 use mast_core::connector::dispatch::{Outcome, Policy};
+use mast_core::identity::ConnectorOwner;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,6 +60,8 @@ const MIN_STALL: Duration = Duration::from_secs(5);
 pub struct Target {
     pub connector: Connector,
     pub reach: Reach,
+    /// Decides which node rules apply to its sessions.
+    pub owner: ConnectorOwner,
     /// Identifies the connector to the target. It is the same on every edge.
     pub identity: String,
     /// `cluster.name`, which prefixes the NATS subjects and streams that connectors must not touch.

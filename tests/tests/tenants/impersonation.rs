@@ -17,7 +17,7 @@ fn no_login_has_the_user_name_of_an_internal_client() {
             login(&broker, "default:x", &token)
         };
         broker.until("the issuer", || login_as("connector") == 0);
-        for name in ["$connector", "console:x"] {
+        for name in ["$connector", "$tenant-connector", "console:x"] {
             broker.until("the refusal", || login_as(name) == 0x87);
             let created =
                 tenant.post(&format!("{BASE}/users"), &json!({ "name": name, "password": "secret" }));
@@ -31,4 +31,37 @@ fn no_login_has_the_user_name_of_an_internal_client() {
 fn a_password_file_gets_no_user_with_a_reserved_name() {
     let output = sh(&Broker::prepared(), "! mast passwd -c -b users '$connector' secret");
     assert_contains(&output, &["reserved"]);
+}
+
+#[test]
+fn a_rule_that_allows_connectors_covers_a_tenants_only_if_it_names_them() {
+    for broker in node_and_cluster("") {
+        let operator = Api::bootstrap(&broker);
+        let tenant = operator.for_tenant("default");
+        let rules = json!([
+            { "effect": "allow", "users": ["$connector"], "topics": ["by-user/#"] },
+            { "effect": "allow", "client_ids": ["$connector/*"], "topics": ["by-id/#"] },
+            { "effect": "deny", "users": ["$connector"], "topics": ["shared/denied/#"] },
+            { "effect": "allow", "users": ["$tenant-connector"], "topics": ["shared/#"] },
+            { "effect": "deny", "topics": ["by-user/#", "by-id/#", "shared/#"] },
+            { "effect": "allow" },
+        ]);
+        operator.put("/api/v1/rules", &json!({ "rules": rules })).ok();
+        let create = |api: &Api, name: &str, prefix: &str| {
+            let route = format!("# out 1 {prefix}/ open/");
+            let keys = json!({ "url": ["local:"], "topics": [route], "to": ["open/#"] });
+            api.put(&format!("{BASE}/connectors/{name}"), &json!({ "settings": keys }))
+        };
+        for (name, prefix) in [("a", "by-user"), ("b", "by-id"), ("c", "shared/denied")] {
+            create(&tenant, name, prefix).is(409, "not_started");
+        }
+        create(&tenant, "own", "shared").ok();
+        create(&operator, "by-user", "by-user").ok();
+        create(&operator, "by-id", "by-id").ok();
+
+        operator.run(&["connector", "unlock", "by-user"]);
+        broker.until("the refused subscription", || {
+            operator.get(&format!("{BASE}/connectors/by-user")).ok()["last_error"].is_string()
+        });
+    }
 }

@@ -1,8 +1,9 @@
 //! The offline session that collects a connector's dead letters, and sending them again.
 
+use super::session_identity;
 use super::task::{client_id, session_backlog};
 use crate::Admin;
-use crate::internal_client::{ClientError, InternalClient, identity};
+use crate::internal_client::{ClientError, InternalClient};
 use mast_connector::{Link, Status};
 use mast_core::codec::{Packet, Publish, Reason};
 use mast_core::connector::{DeadLetter, Session};
@@ -35,7 +36,7 @@ pub fn collector_id(connector: &str) -> String {
 /// Connects to the collecting session. It is a device's, whose limits bound the dead letters.
 fn open(admin: &Admin, tenant: TenantId, name: &str, window: u16) -> io::Result<InternalClient> {
     let connect = Session::connect_packet(&collector_id(name), window, false);
-    InternalClient::open(admin, identity(tenant, ClientType::Device), &connect)
+    InternalClient::open(admin, session_identity(admin, tenant, name, ClientType::Device), &connect)
 }
 
 async fn create(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), ClientError> {

@@ -17,6 +17,7 @@ pub use owner::{Connectors, supervise};
 pub use task::{backlog, client_id, discard_session, session_backlog};
 
 use super::Admin;
+use super::internal_client::connector_identity;
 use super::ownership::{self, Lockable};
 use super::reconcile::{Cause, Resource};
 use mast_base::model::problem::Problem;
@@ -28,7 +29,7 @@ use mast_config::secret::SecretSettings;
 use mast_config::{Config, ConfigErrors};
 use mast_connector::{Reach, Target};
 use mast_core::authz::Principal;
-use mast_core::identity::ClientType;
+use mast_core::identity::{ClientType, ConnectorOwner, Identity};
 use mast_core::ids::TenantId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -79,6 +80,13 @@ impl Object for ConnectorObject {
 }
 
 impl ConnectorObject {
+    /// Whose permissions it has. An approved connector without a stored lock counts as the operator's, because an earlier
+    /// release or format level could store none. A tenant's change stores that it is unlocked.
+    #[doc(hidden)]
+    pub fn owner(&self) -> ConnectorOwner {
+        if self.locked.unwrap_or(self.trusted) { ConnectorOwner::Operator } else { ConnectorOwner::Tenant }
+    }
+
     #[doc(hidden)]
     pub fn target(&self, config: &Config) -> Result<Target, ConfigErrors> {
         let mut connector = given::connector(&self.tenant, &self.name, self.settings.expose())?;
@@ -90,18 +98,19 @@ impl ConnectorObject {
             config,
             connector,
             if self.trusted { Reach::Anywhere } else { Reach::Only(allowed.collect()) },
+            self.owner(),
         ))
     }
 }
 
-fn target(config: &Config, connector: Connector, reach: Reach) -> Target {
+fn target(config: &Config, connector: Connector, reach: Reach, owner: ConnectorOwner) -> Target {
     let Connector { tenant, name, .. } = &connector;
     let identity = match (config.cluster.role, config.default_tenant.as_ref() == Some(tenant)) {
         (mast_config::Role::AllInOne, true) => format!("{}.{name}", identity::node_name(config)),
         (mast_config::Role::AllInOne, false) => format!("{}.{tenant}.{name}", identity::node_name(config)),
         _ => format!("{}.{tenant}.{name}", config.cluster.name),
     };
-    Target { connector, reach, identity, cluster: config.cluster.name.clone() }
+    Target { connector, reach, owner, identity, cluster: config.cluster.name.clone() }
 }
 
 /// Every connector that should run. The file's take precedence over stored ones of the same name.
@@ -118,7 +127,7 @@ fn wanted(admin: &Admin) -> BTreeMap<Name, Target> {
     for connector in &config.connectors {
         all.insert(
             (connector.tenant.clone(), connector.name.clone()),
-            target(&config, connector.clone(), Reach::Anywhere),
+            target(&config, connector.clone(), Reach::Anywhere, ConnectorOwner::Operator),
         );
     }
     all
@@ -145,9 +154,17 @@ impl Resource for ConnectorObject {
     }
 }
 
+/// The identity of a session of the connector with this name.
+fn session_identity(admin: &Admin, tenant: TenantId, name: &str, client_type: ClientType) -> Identity {
+    let registry = admin.control.registry();
+    let tenant_name = registry.name(tenant).unwrap_or_default();
+    let found = admin.connectors.list(|(of, own)| of == tenant_name && own == name).pop();
+    connector_identity(tenant, client_type, found.map_or(ConnectorOwner::Tenant, |(target, _)| target.owner))
+}
+
 /// The permissions of a connector's session.
 pub fn permissions(admin: &Admin, tenant: TenantId, name: &str) -> Option<Principal> {
     admin
         .control
-        .permissions_of(&crate::internal_client::identity(tenant, ClientType::Application), &client_id(name))
+        .permissions_of(&session_identity(admin, tenant, name, ClientType::Application), &client_id(name))
 }

@@ -4,13 +4,13 @@ use super::Name;
 use super::task::client_id;
 use crate::Admin;
 use crate::drops::DropEntry;
-use crate::internal_client::{SOURCE, identity};
+use crate::internal_client::{SOURCE, connector_identity};
 use futures_util::future::BoxFuture;
 use mast_base::model::problem::Problem;
 use mast_config::connector::Connector;
 use mast_connector::OwnTenant;
 use mast_core::ask::{Answer, Ask};
-use mast_core::identity::ClientType;
+use mast_core::identity::{ClientType, ConnectorOwner};
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
 use mast_core::store::port::{LogEntry, LogFilter, LogRead};
@@ -44,13 +44,19 @@ pub fn require_local_support(admin: &Admin) -> Result<(), Problem> {
 pub(super) struct TenantAccess {
     admin: Arc<Admin>,
     tenant: TenantId,
+    owner: ConnectorOwner,
     connector: Name,
 }
 
 impl TenantAccess {
-    pub fn new(admin: &Arc<Admin>, tenant: TenantId, connector: &Connector) -> TenantAccess {
+    pub fn new(
+        admin: &Arc<Admin>,
+        tenant: TenantId,
+        connector: &Connector,
+        owner: ConnectorOwner,
+    ) -> TenantAccess {
         let connector = (connector.tenant.clone(), connector.name.clone());
-        TenantAccess { admin: Arc::clone(admin), tenant, connector }
+        TenantAccess { admin: Arc::clone(admin), tenant, owner, connector }
     }
 }
 
@@ -59,7 +65,7 @@ impl OwnTenant for TenantAccess {
         require_local_support(&self.admin).map_err(|problem| io::Error::other(problem.what))?;
         local::attach(
             self.admin.control.acceptor(),
-            identity(self.tenant, ClientType::Application),
+            connector_identity(self.tenant, ClientType::Application, self.owner),
             connect,
             SOURCE,
         )

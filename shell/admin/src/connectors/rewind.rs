@@ -1,8 +1,9 @@
 //! Appends messages from a stream's history to a connector's backlog. They keep their IDs and origins.
 
+use super::session_identity;
 use super::task::client_id;
 use crate::Admin;
-use crate::internal_client::{ClientError, InternalClient, identity};
+use crate::internal_client::{ClientError, InternalClient};
 use mast_base::model::declared::StreamObject;
 use mast_connector::Link;
 use mast_core::codec::{Packet, Publish, Reason};
@@ -42,7 +43,8 @@ impl Refill {
     pub async fn open(admin: &Admin, tenant: TenantId, name: &str) -> Result<Refill, ClientError> {
         let connector_id = client_id(name);
         let connect = Session::connect_packet(&format!("{connector_id}/rewind"), 1, true);
-        let mut client = InternalClient::open(admin, identity(tenant, ClientType::Application), &connect)?;
+        let identity = session_identity(admin, tenant, name, ClientType::Application);
+        let mut client = InternalClient::open(admin, identity, &connect)?;
         let window = match local::decode(&client.receive().await?) {
             Some(Packet::ConnAck(ack)) => ack.props.receive_maximum().unwrap_or(u16::MAX),
             _ => 1,

@@ -1,8 +1,8 @@
 //! Connects the session of a connector's side queue for as long as failing topics wait in it.
 
-use super::{dead_letters, task};
+use super::{dead_letters, session_identity, task};
 use crate::Admin;
-use crate::internal_client::{InternalClient, identity};
+use crate::internal_client::InternalClient;
 use mast_connector::{Link, LinkError, Target, side_queue};
 use mast_core::connector::Session;
 use mast_core::identity::ClientType;
@@ -85,7 +85,8 @@ pub(super) async fn reclaim(admin: &Admin, tenant: TenantId, name: &str, main: &
         main.watch(Session::is_ready).await;
         let moved = async {
             let connect = Session::connect_packet(&client, dead_letters::WINDOW, false);
-            let side = InternalClient::open(admin, identity(tenant, ClientType::Application), &connect)?;
+            let identity = session_identity(admin, tenant, name, ClientType::Application);
+            let side = InternalClient::open(admin, identity, &connect)?;
             dead_letters::take_from(side, name, count, None, dead_letters::Fate::Resend).await
         };
         if let Err(error) = moved.await {

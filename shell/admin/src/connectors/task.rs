@@ -3,7 +3,7 @@
 use super::own_tenant::TenantAccess;
 use super::{Start, dead_letters, rewind, side_queue};
 use crate::Admin;
-use crate::internal_client::{ClientError, InternalClient, SOURCE, identity};
+use crate::internal_client::{ClientError, InternalClient, SOURCE, connector_identity};
 use futures_util::FutureExt;
 use mast_config::connector::Connector;
 use mast_connector::{Link, LinkError, Status, Target};
@@ -87,14 +87,15 @@ pub(super) fn connect(
         .admission
         .take_descriptors(1)
         .ok_or_else(|| io::Error::other("the limit on open files is reached"))?;
-    let stream = local::attach(acceptor, identity(tenant, ClientType::Application), &connect, SOURCE)?;
+    let identity = connector_identity(tenant, ClientType::Application, target.owner);
+    let stream = local::attach(acceptor, identity, &connect, SOURCE)?;
     let account = admin.connectors.account(admin, &target.connector.tenant, status);
     let own = (Arc::clone(admin), client.to_owned());
     let count_backlog = Box::new(move || {
         let (admin, client) = own.clone();
         async move { session_backlog(&admin, tenant, &client).await.unwrap_or(unknown_backlog) }.boxed()
     });
-    let own_tenant = Arc::new(TenantAccess::new(admin, tenant, &target.connector));
+    let own_tenant = Arc::new(TenantAccess::new(admin, tenant, &target.connector, target.owner));
     Ok((
         Link::new(session, &target.connector, account, admin.clock, count_backlog, own_tenant),
         stream,
