@@ -42,13 +42,16 @@ pub fn is_reserved_user(name: &str) -> bool {
 /// Attributes that the broker sets. Their names contain NUL, so no rule can refer to them.
 const LISTENER: &str = "\0listener";
 const UNOWNED: &str = "\0unowned";
+const FILE_CONNECTOR: &str = "\0file-connector";
 const TENANT_CONNECTOR: &str = "\0tenant-connector";
 
 /// Who decides a connector's settings.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectorOwner {
-    /// The operator.
+    /// The operator, in the configuration file.
+    File,
+    /// The operator, through the admin API.
     Operator,
     /// The tenant's admins.
     Tenant,
@@ -166,11 +169,16 @@ impl Claims {
     #[must_use]
     pub fn with_connector_owner(mut self, owner: ConnectorOwner) -> Claims {
         let mark = match owner {
+            ConnectorOwner::File => FILE_CONNECTOR,
             ConnectorOwner::Operator => return self,
             ConnectorOwner::Tenant => TENANT_CONNECTOR,
         };
         Arc::make_mut(self.attributes.get_or_insert_default()).insert(mark.into(), "".into());
         self
+    }
+
+    pub(crate) fn is_file_connector(&self) -> bool {
+        self.attribute(FILE_CONNECTOR).is_some()
     }
 
     pub(crate) fn is_tenant_connector(&self) -> bool {

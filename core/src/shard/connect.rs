@@ -150,6 +150,10 @@ impl Shard {
                     OwnerStatus::Renamed => {}
                 }
             }
+            // A connector that leaves the configuration file can uncover a tenant's connector of the same name.
+            if identity.claims.is_tenant_connector() && session.claims().is_file_connector() {
+                may_resume = false;
+            }
             old_epoch = session.epoch();
             let busy = session.is_busy();
             let persistent = session.is_persistent();

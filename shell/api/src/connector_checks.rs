@@ -3,9 +3,12 @@
 use super::Routes;
 use super::connector_preview::SAMPLE_ID;
 use super::message_access::MessageAccess;
+use super::nodes;
 use super::ownership::check_connector;
-use super::wire::{Caller, Names, Params, answer};
+use super::wire::{Caller, Names, Params, answer, escape};
+use axum::http::Method;
 use axum::response::Response;
+use mast_admin::connectors::dead_letters::collector_id;
 use mast_admin::connectors::{ConnectorObject, client_id, require_local_support};
 use mast_admin::{Admin, alarm_events};
 use mast_base::model::problem::Problem;
@@ -15,7 +18,7 @@ use mast_core::ask::inspect::{Inspected, Inspection};
 use mast_core::ask::{Answer, Ask};
 use mast_core::codec::{Place, Props, Publish};
 use mast_core::connector::DeadLetter;
-use mast_core::identity::ALARM_TOPIC;
+use mast_core::identity::{ALARM_TOPIC, ConnectorOwner};
 use mast_core::message::{Message, QoS};
 use mast_core::origin::Origin;
 use mast_core::time::Wall;
@@ -88,6 +91,44 @@ pub(super) fn check_local(admin: &Admin, object: &ConnectorObject) -> Result<(),
     connector
         .check_cycles(others.iter().map(|(target, _)| &target.connector))
         .map_err(|what| Problem::invalid(what, "narrow topics or to").at("to"))
+}
+
+/// Whether any edge holds a persistent session with this client ID.
+async fn has_persistent_session(caller: &Caller, tenant_name: &str, client: &str) -> Result<bool, Problem> {
+    let tenant = caller.tenant(tenant_name)?;
+    let ask = Ask::Session { tenant, client: client.into() };
+    let (own, _) = caller.admin.ask_of(tenant, client, ask).await.map_err(|_| Problem::slow())?;
+    if let Answer::Session(info) = own {
+        return Ok(info.persistent);
+    }
+    let uri = format!("/api/v1/tenants/{}/sessions/{}", escape(tenant_name), escape(client));
+    match nodes::ask_owner(caller, Method::GET, uri).await {
+        None => Ok(false),
+        Some(reply) if reply.status == 200 => Ok(reply.body["persistent"] == true),
+        Some(_) => Err(Problem::slow()),
+    }
+}
+
+/// Refuses a tenant's new connector if it would resume the sessions of a removed one, and so receive their messages.
+pub(super) async fn check_leftover_sessions(
+    caller: &Caller,
+    object: &ConnectorObject,
+) -> Result<(), Problem> {
+    let tenant = object.tenant.as_str();
+    let name = object.name.as_str();
+    let is_stored = || caller.admin.state().get::<ConnectorObject>(&[tenant, name]).is_some();
+    if object.owner() != ConnectorOwner::Tenant || is_stored() {
+        return Ok(());
+    }
+    for client in [client_id(name), side_queue::client_id(name), collector_id(name)] {
+        // A concurrent request may have created the connector.
+        if has_persistent_session(caller, tenant, &client).await? && !is_stored() {
+            let what = format!("a removed connector of this name has left the session {client}");
+            let hint = "choose another name, or ask the operator to delete that session";
+            return Err(Problem::new(409, "backlog_left", what, hint).at("name"));
+        }
+    }
+    Ok(())
 }
 
 /// Warns if the target may take a connector's messages for repetitions of another's.

@@ -497,6 +497,7 @@ pub(super) async fn write(
     // Outside the change, because a name lookup can take long.
     let object = prepare(&caller, (tenant.clone(), name.clone()), change.clone(), merge, decisions)?;
     check_destinations(&caller, &object).await?;
+    super::connector_checks::check_leftover_sessions(&caller, &object).await?;
     let sent: BTreeSet<String> = change.keys().cloned().collect();
     let names = (tenant.clone(), name.clone());
     let stored = caller.requester().change(|admin| async move {

@@ -10,6 +10,7 @@ use mast_admin::tenant_identity::IdentityObject;
 use mast_base::model::excerpt::Excerpt;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{AuditObject, Object};
+use mast_config::connector::is_valid_name;
 use mast_config::tenant_identity::Part;
 use mast_core::identity::CONNECTOR_PREFIX;
 use mast_nats::cluster_record::LOCKS;
@@ -49,10 +50,17 @@ pub(super) fn check_connector(caller: &Caller, tenant: &str, name: &str) -> Resu
     Ok(())
 }
 
-/// Like [`check_connector`], for any of a connector's sessions, such as `$connector/NAME/dead`.
+/// Like [`check_connector`], for any of a connector's sessions, such as `$connector/NAME/dead`. Sessions that have
+/// outlived their connector are the operator's.
 pub(super) fn check_session(caller: &Caller, client: &str) -> Result<(), Problem> {
     let connector = client.strip_prefix(CONNECTOR_PREFIX).and_then(|rest| rest.split('/').next());
     match (&caller.tenant, connector) {
+        (Some(tenant), Some(name))
+            if is_valid_name(name)
+                && caller.admin.state().get::<ConnectorObject>(&[tenant.as_str(), name]).is_none() =>
+        {
+            Err(owned_by_operator::<ConnectorObject>())
+        }
         (Some(tenant), Some(name)) => check_connector(caller, tenant, name),
         _ => Ok(()),
     }

@@ -1,6 +1,7 @@
 //! A tenant gets neither the names, nor the permissions, nor the sessions of the broker's own clients.
 
 use crate::support::*;
+use mast_tests::http::{Response, Server};
 use mast_tests::{Api, Broker};
 use serde_json::json;
 
@@ -64,4 +65,48 @@ fn a_rule_that_allows_connectors_covers_a_tenants_only_if_it_names_them() {
             operator.get(&format!("{BASE}/connectors/by-user")).ok()["last_error"].is_string()
         });
     }
+}
+
+/// A connector of the configuration file whose target is down.
+const FILED: &str = "[tenant.default.connector.hook]\nurl = ['http://{ip}:1/']\ntopics = ['t']";
+const ALLOW: &str = "[connectors]\nallow = ['127.0.0.0/8']";
+
+#[test]
+fn a_tenant_cannot_reuse_the_name_of_a_removed_connector_until_its_session_is_deleted() {
+    let mut broker = Broker::with(&format!("{ALLOW}\n{FILED}"));
+    broker.client("").publish("t", "backlog", 1);
+    broker.configure(ALLOW);
+    broker.restart();
+    let operator = Api::bootstrap(&broker);
+    let tenant = operator.for_tenant("default");
+    let hook = format!("{BASE}/connectors/hook");
+    let session = format!("{BASE}/sessions/%24connector%2Fhook");
+    let own = json!({ "settings": { "url": ["http://127.0.0.1:1/"], "topics": ["t"] } });
+
+    tenant.put(&hook, &own).is(409, "backlog_left");
+    tenant.get(&format!("{session}/queue")).is(403, "owned_by_operator");
+    tenant.delete(&session).is(403, "owned_by_operator");
+    operator.delete(&session).ok();
+    tenant.put(&hook, &own).ok();
+    broker.until("an empty backlog", || tenant.get(&hook).ok()["backlog"] == 0);
+}
+
+#[test]
+fn a_tenants_connector_does_not_inherit_the_backlog_of_the_one_that_hid_it() {
+    let server = Server::start(|_| Response::ok(""));
+    let mut broker = Broker::with(ALLOW);
+    let keys = json!({ "url": [server.url("/").replace("localhost", "127.0.0.1")], "topics": ["t"] });
+    let tenant = Api::bootstrap(&broker).for_tenant("default");
+    tenant.put(&format!("{BASE}/connectors/hook"), &json!({ "settings": keys })).ok();
+    broker.configure(&format!("{ALLOW}\n{FILED}"));
+    broker.restart();
+    broker.client("").publish("t", "PRIVATE", 1);
+    broker.configure(ALLOW);
+    broker.restart();
+
+    broker.client("").publish("t", "MARKER", 1);
+    let has_seen = |text: &str| server.seen().iter().any(|request| request.body.contains(text));
+    broker.until("the marker", || has_seen("MARKER"));
+    assert!(!has_seen("PRIVATE"));
+    broker.until("the count", || sh(&broker, "mast drops").contains("session_deleted"));
 }

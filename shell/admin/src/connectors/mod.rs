@@ -127,7 +127,7 @@ fn wanted(admin: &Admin) -> BTreeMap<Name, Target> {
     for connector in &config.connectors {
         all.insert(
             (connector.tenant.clone(), connector.name.clone()),
-            target(&config, connector.clone(), Reach::Anywhere, ConnectorOwner::Operator),
+            target(&config, connector.clone(), Reach::Anywhere, ConnectorOwner::File),
         );
     }
     all
