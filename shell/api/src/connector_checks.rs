@@ -9,11 +9,11 @@ use super::wire::{Caller, Names, Params, answer, escape};
 use axum::http::Method;
 use axum::response::Response;
 use mast_admin::connectors::dead_letters::collector_id;
-use mast_admin::connectors::{ConnectorObject, client_id, require_local_support};
+use mast_admin::connectors::{ConnectorObject, client_id, identity_prefix, require_local_support};
 use mast_admin::{Admin, alarm_events};
 use mast_base::model::problem::Problem;
 use mast_config::connector::{Connector, ConnectorType};
-use mast_connector::{State, chat, preview, side_queue};
+use mast_connector::{State, Target, chat, preview, side_queue};
 use mast_core::ask::inspect::{Inspected, Inspection};
 use mast_core::ask::{Answer, Ask};
 use mast_core::codec::{Place, Props, Publish};
@@ -91,6 +91,36 @@ pub(super) fn check_local(admin: &Admin, object: &ConnectorObject) -> Result<(),
     connector
         .check_cycles(others.iter().map(|(target, _)| &target.connector))
         .map_err(|what| Problem::invalid(what, "narrow topics or to").at("to"))
+}
+
+/// Keeps a tenant from taking another connector's session at a shared target. The result does not depend on which connectors
+/// exist, so it reveals none. A connector may keep the identity that it had `before` at the same addresses.
+pub(super) fn check_remote_identity(
+    caller: &Caller,
+    before: Option<&Target>,
+    target: &Target,
+) -> Result<(), Problem> {
+    let Connector { name, keys, addresses, .. } = &target.connector;
+    let is_unchanged = before.is_some_and(|before| {
+        let former = &before.connector;
+        former.addresses == *addresses
+            && former.keys.client_id == keys.client_id
+            && former.keys.stream == keys.stream
+    });
+    if caller.tenant.is_none() || is_unchanged {
+        return Ok(());
+    }
+    let prefix = identity_prefix(&caller.admin.control.config());
+    if keys.client_id.as_ref().is_some_and(|id| id.starts_with(&prefix) && *id != target.identity) {
+        let what = format!("client IDs that start with \"{prefix}\" are assigned by the broker");
+        return Err(Problem::invalid(what, "remove client_id, or choose another one").at("client_id"));
+    }
+    // A consumer's name has `_` in place of the dots between the node, the tenant and the connector.
+    if keys.stream.is_some() && name.contains('_') {
+        let what = "a connector that reads a stream cannot have _ in its name, because another tenant's consumer could have the same name";
+        return Err(Problem::invalid(what, "use - instead").at("name"));
+    }
+    Ok(())
 }
 
 /// Whether any edge holds a persistent session with this client ID.

@@ -450,9 +450,9 @@ fn validated(
     })?;
     super::connector_checks::check_format_level(admin, &target.connector)?;
     object.unifies_numbers = target.connector.unify_numbers();
-    let Some((former, before)) =
-        former.and_then(|former| former.target(&config).ok().map(|target| (former, target)))
-    else {
+    let before = former.and_then(|former| former.target(&config).ok());
+    super::connector_checks::check_remote_identity(caller, before.as_ref(), &target)?;
+    let Some((former, before)) = former.zip(before) else {
         return Ok(object);
     };
     // A field that is already written as an integer must stay one.

@@ -110,3 +110,25 @@ fn a_tenants_connector_does_not_inherit_the_backlog_of_the_one_that_hid_it() {
     assert!(!has_seen("PRIVATE"));
     broker.until("the count", || sh(&broker, "mast drops").contains("session_deleted"));
 }
+
+#[test]
+fn a_tenant_cannot_choose_the_remote_identity_of_another_connector() {
+    let broker = Broker::with(&format!("[node]\nname = 'n1'\n{ALLOW}"));
+    let operator = Api::bootstrap(&broker);
+    let tenant = operator.for_tenant("default");
+    let path = format!("{BASE}/connectors/own");
+    let bridge = |id: &str| json!({ "settings": { "url": ["mqtt://127.0.0.1:1"], "topics": ["t in"], "client_id": id } });
+    for id in ["n1.acme.hub", "n1.hub", "n1.own.hub"] {
+        tenant.put(&path, &bridge(id)).is(422, "invalid");
+    }
+    for id in ["n1.own", "thing-7"] {
+        tenant.put(&path, &bridge(id)).ok();
+    }
+    operator.put(&path, &bridge("n1.chosen")).ok();
+    tenant.patch(&path, &json!({ "settings": { "enabled": false } })).ok();
+
+    let keys = json!({ "url": ["nats://127.0.0.1:1"], "topics": ["t in"], "jetstream": true, "stream": "s" });
+    let reader = json!({ "settings": keys });
+    tenant.put(&format!("{BASE}/connectors/acme_hub"), &reader).is(422, "invalid");
+    tenant.put(&format!("{BASE}/connectors/acme-hub"), &reader).ok();
+}

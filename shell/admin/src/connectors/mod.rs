@@ -113,6 +113,15 @@ fn target(config: &Config, connector: Connector, reach: Reach, owner: ConnectorO
     Target { connector, reach, owner, identity, cluster: config.cluster.name.clone() }
 }
 
+/// Begins the default identity of every connector at its target.
+pub fn identity_prefix(config: &Config) -> String {
+    if config.cluster.role == mast_config::Role::AllInOne {
+        format!("{}.", identity::node_name(config))
+    } else {
+        format!("{}.", config.cluster.name)
+    }
+}
+
 /// Every connector that should run. The file's take precedence over stored ones of the same name.
 fn wanted(admin: &Admin) -> BTreeMap<Name, Target> {
     let (config, mut all) = (admin.control.config(), BTreeMap::new());
