@@ -41,6 +41,7 @@ pub fn is_reserved_user(name: &str) -> bool {
 
 /// Attributes that the broker sets. Their names contain NUL, so no rule can refer to them.
 const LISTENER: &str = "\0listener";
+const MOUNT_POINT: &str = "\0mount_point";
 const UNOWNED: &str = "\0unowned";
 const FILE_CONNECTOR: &str = "\0file-connector";
 const TENANT_CONNECTOR: &str = "\0tenant-connector";
@@ -141,11 +142,26 @@ impl Claims {
     /// Names the listener whose own access control list applies, in place of any that the credential named.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_listener(mut self, listener: Option<&str>) -> Claims {
-        if let Some(listener) = listener {
-            Arc::make_mut(self.attributes.get_or_insert_default()).insert(LISTENER.into(), listener.into());
-        } else if let Some(attributes) = self.attributes.as_mut().filter(|all| all.contains_key(LISTENER)) {
-            Arc::make_mut(attributes).remove(LISTENER);
+    pub fn with_listener(self, listener: Option<&str>) -> Claims {
+        self.with_attribute(LISTENER, listener)
+    }
+
+    /// Sets the mount point of the client's listener, in place of any that the credential named.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_mount_point(self, prefix: Option<&str>) -> Claims {
+        self.with_attribute(MOUNT_POINT, prefix)
+    }
+
+    pub(crate) fn mount_point(&self) -> Option<&str> {
+        self.attribute(MOUNT_POINT)
+    }
+
+    fn with_attribute(mut self, name: &str, value: Option<&str>) -> Claims {
+        if let Some(value) = value {
+            Arc::make_mut(self.attributes.get_or_insert_default()).insert(name.into(), value.into());
+        } else if let Some(attributes) = self.attributes.as_mut().filter(|all| all.contains_key(name)) {
+            Arc::make_mut(attributes).remove(name);
         }
         self
     }

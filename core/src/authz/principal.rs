@@ -150,6 +150,8 @@ pub struct Principal {
     shared: Box<[SharedRules]>,
     /// See [`Principal::rule_count`].
     count: u32,
+    /// The prefix of all topics that it may read. A resumed session can have subscriptions and messages from another listener.
+    mount_point: Added<Option<Box<str>>, 4>,
     /// Its session has had a subscription that these rules would refuse.
     has_denied_subscriptions: Added<bool, 3>,
     /// The active erasures of its tenant.
@@ -168,6 +170,7 @@ impl Field for Principal {
             rules,
             shared,
             count: _,
+            mount_point,
             has_denied_subscriptions,
             erasures,
             reads_all,
@@ -182,6 +185,7 @@ impl Field for Principal {
         }
         all.extend_from_slice(&rules[copied..]);
         all.put(out);
+        mount_point.put(out);
         has_denied_subscriptions.put(out);
         erasures.put(out);
         (*reads_all, *by_quality, *otherwise).put(out);
@@ -190,6 +194,7 @@ impl Field for Principal {
     fn take(from: &mut Source<'_>) -> Option<Principal> {
         let rules: Box<[ResolvedRule]> = Field::take(from)?;
         let count = u32::try_from(rules.len()).ok()?;
+        let mount_point = Field::take(from)?;
         let has_denied_subscriptions = Field::take(from)?;
         let erasures = Field::take(from)?;
         let (reads_all, by_quality, otherwise) = Field::take(from)?;
@@ -197,6 +202,7 @@ impl Field for Principal {
             rules,
             shared: Box::default(),
             count,
+            mount_point,
             has_denied_subscriptions,
             erasures,
             reads_all,
@@ -282,6 +288,7 @@ impl Principal {
             rules: rules.into(),
             shared: shared.into(),
             count,
+            mount_point: Added::default(),
             has_denied_subscriptions: Added::default(),
             erasures: Added::default(),
             reads_all,
@@ -346,7 +353,22 @@ impl Principal {
     /// Whether there is nothing to check.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.rules.is_empty() && self.shared.is_empty() && self.otherwise.allowed && self.erasures.is_none()
+        self.rules.is_empty()
+            && self.shared.is_empty()
+            && self.otherwise.allowed
+            && self.erasures.is_none()
+            && self.mount_point.is_none()
+    }
+
+    /// Denies reading the topics outside a listener's mount point.
+    pub(crate) fn confine_to(&mut self, mount_point: &str) {
+        self.reads_all = false;
+        *self.mount_point = Some(mount_point.into());
+    }
+
+    #[inline]
+    pub(super) fn is_outside_mount_point(&self, topic: &str) -> bool {
+        self.mount_point.as_deref().is_some_and(|prefix| !topic.starts_with(prefix))
     }
 
     /// Denies reading the messages that these erasures cover.

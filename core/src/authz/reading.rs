@@ -1,6 +1,6 @@
 //! Decides whether a client or an administrator may read a message, however it is reached.
 
-use super::principal::{Principal, Request, Verdict};
+use super::principal::{Layer, Principal, Request, Verdict};
 use crate::codec::{Place, Props};
 use crate::dead_letter::fields_of;
 use crate::identity::RESERVED_PREFIX;
@@ -27,6 +27,9 @@ impl Principal {
     /// Whether the rules let it read a topic.
     #[doc(hidden)]
     pub fn check_topic(&self, topic: &str) -> Verdict {
+        if self.is_outside_mount_point(topic) {
+            return Verdict { allowed: false, layer: Layer::Listener, rule: None };
+        }
         // A rule that denies a birth message also denies its certificate. The default denial does not, so that an
         // application can be given certificates alone.
         let of_birth = sparkplug::birth_topic(topic).map(|birth| self.check(&Request::receive(birth)));

@@ -38,6 +38,9 @@ pub(crate) fn resolve(
     if let Some(erasures) = cx.options.erasures(tenant) {
         principal.withhold(erasures.clone());
     }
+    if let Some(mount_point) = claims.mount_point() {
+        principal.confine_to(mount_point);
+    }
     (!principal.is_open()).then(|| Box::new(principal))
 }
 

@@ -574,10 +574,12 @@ impl Session {
         self.mark_denied_subscriptions();
     }
 
-    /// Applies the claims of a new credential, and returns true if they differ. The address and the listener belong to the
-    /// connection, so they stay.
+    /// Applies the claims of a new credential, and returns true if they differ. The address, the listener and its mount point
+    /// belong to the connection, so they stay.
     pub fn renew_claims(&mut self, claims: Claims) -> bool {
-        let claims = Claims { source: self.claims.source, ..claims }.with_listener(self.claims.listener());
+        let claims = Claims { source: self.claims.source, ..claims }
+            .with_listener(self.claims.listener())
+            .with_mount_point(self.claims.mount_point());
         let changed = self.claims != claims;
         if changed {
             self.claims = claims;

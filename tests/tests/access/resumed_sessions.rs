@@ -144,3 +144,38 @@ fn a_subscription_pauses_while_the_rules_would_refuse_it() {
     sender.publish("secret/a", "allowed again", 1);
     assert_eq!(client.message().text(), "allowed again");
 }
+
+#[test]
+fn a_session_that_is_resumed_behind_a_mount_point_delivers_nothing_from_outside() {
+    let listeners = "[listener.main]\nbind = ['{ip}']\nport = 1883\n\
+                     [listener.site]\nbind = ['{ip}']\nport = 18831\nclients.mount_point = 'site-4/'";
+    for broker in node_and_cluster(listeners) {
+        sh(&broker, "mast stream create history 'history/#'");
+        let mut sender = broker.client("sender");
+        let connect = Connect::v5("device").persistent();
+        let mut outside = connect.open(&broker);
+        for filter in ["+/state", "$share/workers/jobs/#", "$since/earliest/history/#"] {
+            assert_eq!(outside.subscribe(filter, 1), 1, "{filter}");
+        }
+        sender.publish("site-5/state", "in flight", 1);
+        outside.expect_publish();
+        outside.disconnect();
+        let mut publish_all = |text: &str| {
+            for topic in ["jobs/a", "history/a", "site-5/state", "site-4/state"] {
+                sender.publish(topic, text, 1);
+            }
+        };
+        publish_all("queued");
+
+        let mut inside = connect.open_on(mast_tests::ws::tcp(broker.at(18831)));
+        assert!(inside.connack().session_present());
+        publish_all("live");
+        for text in ["queued", "live"] {
+            let message = inside.message();
+            assert_eq!(message.topic, "state");
+            assert_eq!(message.text(), text);
+        }
+        inside.assert_quiet();
+        broker.until("the drops are counted", || broker.dropped("not_authorized") >= 3.0);
+    }
+}

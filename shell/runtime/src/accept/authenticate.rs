@@ -182,13 +182,11 @@ impl Authenticator {
         };
         if let AuthAnswer::Accept { identity, .. } = &mut answer {
             let own_list = listener.acl_file.is_some().then_some(&*listener.name);
-            identity.claims = std::mem::take(&mut identity.claims).with_listener(own_list);
-            let attributes = config
-                .settings()
-                .listener_clients
-                .get(&listener.name)
-                .into_iter()
-                .flat_map(|clients| &clients.attributes);
+            let clients = config.settings().listener_clients.get(&listener.name);
+            let mount_point = clients.and_then(|clients| clients.mount_point.as_deref());
+            identity.claims =
+                std::mem::take(&mut identity.claims).with_listener(own_list).with_mount_point(mount_point);
+            let attributes = clients.into_iter().flat_map(|clients| &clients.attributes);
             for (name, value) in attributes.filter_map(|text| text.split_once('=')) {
                 Arc::make_mut(identity.claims.attributes.get_or_insert_default())
                     .insert(name.into(), value.into());
