@@ -2,6 +2,7 @@
 //! [`crate::ask`].
 
 pub(crate) mod inspect;
+pub(crate) mod lockout;
 mod meters;
 pub(crate) mod queue;
 pub(crate) mod read;

@@ -6,6 +6,8 @@
 
 #[doc(hidden)]
 pub mod inspect;
+#[doc(hidden)]
+pub mod lockout;
 
 pub use crate::conn::disconnected::Disconnected;
 

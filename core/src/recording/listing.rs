@@ -66,6 +66,7 @@ impl Listing {
                 | Event::Restrict(_)
                 | Event::Notices(_)
                 | Event::Decided(..)
+                | Event::Lockout { .. }
                 | Event::ListedUser(_)
                 | Event::OwnerChecked { .. } => {}
             },

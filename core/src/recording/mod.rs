@@ -190,6 +190,11 @@ impl Recorder {
                 self.step(kind::RESTRICT, now);
                 restrictions.put(&mut self.out);
             }
+            Event::Lockout { token, request } => {
+                self.step(kind::LOCKOUT, now);
+                token.put(&mut self.out);
+                request.put(&mut self.out);
+            }
             Event::ListedUser(conn) => {
                 self.step(kind::LISTED_USER, now);
                 conn.put(&mut self.out);

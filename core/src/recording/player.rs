@@ -216,6 +216,7 @@ impl Player {
                     | Event::Restrict(_)
                     | Event::Notices(_)
                     | Event::Decided(..)
+                    | Event::Lockout { .. }
                     | Event::ListedUser(_)
                     | Event::OwnerChecked { .. } => {}
                 }

@@ -48,6 +48,7 @@ pub(super) mod kind {
     pub const RELIEVE: u8 = 31;
     pub const MOVE: u8 = 32;
     pub const DRAIN: u8 = 33;
+    pub const LOCKOUT: u8 = 34;
     /// Flag: clock deltas follow.
     pub const TIMED: u8 = 0x80;
 }
@@ -152,6 +153,7 @@ pub(super) fn put_input(input: &Input<'_>, stream: Option<&mut Stream>, out: &mu
 pub(super) fn take_event<'b>(kind: u8, from: &mut Source<'_>, block: &'b mut Vec<u8>) -> Option<Event<'b>> {
     Some(match kind {
         kind::OPTIONS => Event::Options(Field::take(from)?),
+        kind::LOCKOUT => Event::Lockout { token: Field::take(from)?, request: Field::take(from)? },
         kind::LISTED_USER => Event::ListedUser(take_conn(from)?),
         kind::OWNER_CHECKED => Event::OwnerChecked { conn: take_conn(from)?, status: Field::take(from)? },
         kind::RESTRICT => Event::Restrict(Field::take(from)?),

@@ -3,6 +3,7 @@
 
 pub use crate::effect::DriverRequest;
 
+use crate::ask::lockout::Lockout;
 use crate::conn::service::Decision;
 use crate::ids::{ConnId, OpId};
 use crate::options::ShardOptions;
@@ -35,6 +36,14 @@ pub enum Event<'a> {
         conn: ConnId,
         /// What is known about the owner.
         status: OwnerStatus,
+    },
+    /// An admin request that the released `Ask` has no variant for.
+    #[doc(hidden)]
+    Lockout {
+        /// Identifies the response, as in [`Input::Ask`].
+        token: u64,
+        /// The session and its change.
+        request: Lockout,
     },
     /// The driver has stopped or resumed reading a connection. Keep alive is suspended meanwhile.
     Unread {

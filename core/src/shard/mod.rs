@@ -226,6 +226,11 @@ impl Shard {
                 service_checks::decided(self, op, decision);
                 self.finish_input();
             }
+            Event::Lockout { token, request } => {
+                self.set_time(now);
+                crate::admin::lockout::run(&mut self.cx, token, &request);
+                self.finish_input();
+            }
             Event::ListedUser(conn) => self.owner_checks.note_listed(conn),
             Event::OwnerChecked { conn, status } => {
                 self.set_time(now);

@@ -108,8 +108,9 @@ impl Resource for BanObject {
         let mut count = 0;
         for (tenant, list) in new {
             let bans = Bans::default();
-            bans.replace(BanSource::Administration, list);
+            bans.replace(BanSource::Administration, list.clone());
             count += evict(admin, &bans, tenant.as_deref()).await.map_err(|_| Problem::slow())?;
+            super::lockout::follow_bans(admin, &list).await.map_err(|_| Problem::slow())?;
         }
         if cause == Cause::Reload {
             count += evict(admin, &admin.control.auth.bans, None).await.map_err(|_| Problem::slow())?;

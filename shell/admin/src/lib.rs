@@ -36,6 +36,7 @@ pub mod internal_client;
 mod limits;
 pub mod listener_tls;
 pub mod listeners;
+pub mod lockout;
 pub mod oidc;
 pub mod ownership;
 mod policies;

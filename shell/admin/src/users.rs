@@ -47,10 +47,14 @@ impl Resource for UserObject {
         };
         if names.len() <= MAX_INLINE_USERS {
             admin.apply_named_users(names);
-            return Ok(());
+        } else {
+            let admin = Arc::clone(admin);
+            task::spawn_blocking(move || admin.apply_named_users(names))
+                .await
+                .map_err(|_| Problem::slow())?;
         }
-        let admin = Arc::clone(admin);
-        task::spawn_blocking(move || admin.apply_named_users(names)).await.map_err(|_| Problem::slow())
+        let changed = cause.changed::<UserObject>();
+        super::lockout::follow_users(admin, changed).await.map_err(|_| Problem::slow())
     }
 }
 

@@ -208,8 +208,9 @@ pub(super) async fn disconnect_banned(admin: Arc<Admin>, bans: Vec<Ban>) -> Resu
     // A separate task, so that the eviction completes even if the request is cancelled.
     let evicted = task::spawn(async move {
         let new_only = Bans::default();
-        new_only.replace(BanSource::Administration, bans);
-        evict(&admin, &new_only, tenant.as_deref()).await
+        new_only.replace(BanSource::Administration, bans.clone());
+        let count = evict(&admin, &new_only, tenant.as_deref()).await?;
+        mast_admin::lockout::follow_bans(&admin, &bans).await.map(|()| count)
     });
     evicted.await.ok().and_then(Result::ok).ok_or_else(|| {
         let what =

@@ -5,6 +5,7 @@
 
 use futures_util::task::AtomicWaker;
 use mast_core::ask::Ask;
+use mast_core::ask::lockout::Lockout;
 use mast_core::cluster::cast::Cast;
 use mast_core::cluster::mail::Letter;
 use mast_core::cluster::moving::MoveOrder;
@@ -137,6 +138,8 @@ pub enum Entry {
     Notices(Notices),
     /// The response of an authorization service.
     Decided(OpId, Decision),
+    /// An admin request, with the token of its response.
+    Lockout(u64, Lockout),
 }
 
 impl Entry {
@@ -144,12 +147,12 @@ impl Entry {
         if let Entry::Message(message) = self { message.weight(unit) } else { 1 }
     }
 
-    /// A released driver requests no decisions.
+    /// A released driver requests no decisions, and has no input for a lockout.
     fn into_released(self) -> Option<ShardMessage> {
         match self {
             Entry::Message(message) => Some(message),
             Entry::Notices(notices) => Some(ShardMessage::Store(Event::Committed(notices.encode()))),
-            Entry::Decided(..) => None,
+            Entry::Decided(..) | Entry::Lockout(..) => None,
         }
     }
 }

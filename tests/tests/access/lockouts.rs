@@ -1,6 +1,7 @@
 //! Rotating a password, revoking a device and suspending a tenant.
 
 use crate::support::*;
+use mast_core::codec::Property;
 use mast_tests::{Api, Broker, Connect};
 use serde_json::json;
 
@@ -117,5 +118,39 @@ fn a_suspended_tenant_keeps_its_data_and_cannot_resume_itself() {
         assert_eq!(own.delete("/api/v1/tenants/acme/suspension").status, 403);
         sh(&broker, "mast tenant resume acme");
         assert_eq!(device("reader", "old").open(&broker).message().text(), "kept");
+    }
+}
+
+/// Ending the sessions would publish any will that they still have.
+#[test]
+fn a_locked_out_device_loses_its_delayed_will() {
+    for mut broker in node_and_cluster("") {
+        sh(
+            &broker,
+            &format!("{SETUP}; for name in a b c d; do echo pw | mast user create -t acme $name; done"),
+        );
+        let open = |name: &str| {
+            let connect = Connect::v5(name).persistent().login(&format!("acme:{name}"), "pw");
+            connect
+                .will_with(&format!("door/{name}"), "open", 1, true, &[Property::WillDelay(300)])
+                .open(&broker)
+        };
+        for name in ["a", "b", "d"] {
+            open(name).reset();
+        }
+        let mut connected = open("c");
+        sh(&broker, "mast revoke -t acme a; mast user delete -t acme b c --disconnect");
+        connected.expect_closed();
+        broker.until("the drops are counted", || broker.dropped("not_authorized") >= 3.0);
+        broker.restart();
+
+        let mut observer = device("observer", "old").open(&broker);
+        observer.subscribe("door/#", 1);
+        for name in ["a", "b", "c", "d"] {
+            let command = format!("mast session delete -t acme {name}");
+            broker.until("the session is deleted", || try_sh(&broker, &command).0);
+        }
+        assert_eq!(observer.message().topic, "door/d");
+        observer.assert_quiet();
     }
 }

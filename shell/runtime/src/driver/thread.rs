@@ -443,6 +443,7 @@ fn handle_messages(driver: &mut Driver, mail: &mut Vec<Entry>) -> Vec<ConnId> {
         match entry {
             Entry::Message(message) => arrived.extend(handle_message(driver, now, message)),
             Entry::Notices(notices) => driver.shard.apply(now, ShardEvent::Notices(notices)),
+            Entry::Lockout(token, request) => driver.shard.apply(now, ShardEvent::Lockout { token, request }),
             Entry::Decided(op, decision) => driver.shard.apply(now, ShardEvent::Decided(op, decision)),
         }
         left -= 1;

@@ -1,0 +1,52 @@
+//! Changes the sessions of clients that can no longer log in.
+
+use crate::ask::Answer;
+use crate::ask::lockout::{Lockout, LockoutAction};
+use crate::context::Context;
+use crate::effect::Effect;
+use crate::ids::{SessionId, TenantId};
+use crate::pending::ops::Op;
+use crate::persistence;
+use crate::sys::Drop;
+use crate::sys::drops::{Lost, Role};
+use alloc::vec::Vec;
+
+pub(crate) fn run(cx: &mut Context, token: u64, request: &Lockout) {
+    let answer = match request.action {
+        LockoutAction::DiscardWill => discard_will(cx, request.tenant, &request.client),
+    };
+    cx.effects.push(Effect::Answer { token, answer });
+}
+
+/// A will without a delay stays, because it reports the end of the connection when that happens.
+fn discard_will(cx: &mut Context, tenant: TenantId, client: &str) -> Answer {
+    let now = cx.clients.now;
+    let hold_secs = cx.will_hold_secs();
+    let Some(id) = cx.tenants.client(tenant, client) else { return Answer::Missing };
+    let Some(session) = cx.clients.session(id) else { return Answer::Missing };
+    if session.is_busy() {
+        return Answer::Busy;
+    }
+    let has_delay = session.will().is_some_and(|will| will.delay_secs > 0);
+    if !has_delay && !session.awaits_redirect(hold_secs, now) {
+        return Answer::Done;
+    }
+    let Some(will) = session.take_will() else { return Answer::Done };
+    let lost = Lost::packet(&will.topic, will.qos, &will.payload);
+    cx.clients.dropped_of(id, Role::Publisher, Drop::NotAuthorized, &lost);
+    store_record(cx, id)
+}
+
+/// Starts writing an offline session's record. That of a connected session is written when its connection ends.
+fn store_record(cx: &mut Context, id: SessionId) -> Answer {
+    let Some(session) = cx.clients.session(id) else { return Answer::Missing };
+    if session.conn().is_some() || !session.is_stored() {
+        return Answer::Done;
+    }
+    session.begin_record_write();
+    let mut writes = Vec::from_iter(persistence::unsaved_cursor_write(cx, id));
+    writes.push(persistence::session_write(cx, id));
+    let durability = cx.durability();
+    cx.commit(Op::Offline { session: id, cursor: false }, writes, durability);
+    Answer::Busy
+}

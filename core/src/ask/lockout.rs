@@ -1,0 +1,26 @@
+//! Requests that change the session of a client that can no longer log in. This is an interface between mast's own crates.
+
+use crate::ids::TenantId;
+use alloc::boxed::Box;
+
+/// A change to one session. Repeat it while the response is [`Answer::Busy`](super::Answer::Busy).
+#[derive(Clone, Debug)]
+pub struct Lockout {
+    /// The session's tenant.
+    pub tenant: TenantId,
+    /// The client ID.
+    pub client: Box<str>,
+    /// The change.
+    pub action: LockoutAction,
+}
+
+/// What a [`Lockout`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LockoutAction {
+    /// Drops the will if it has a delay, and counts it.
+    DiscardWill,
+}
+
+crate::field::fields! { Lockout { tenant, client, action } }
+crate::field::variants! { LockoutAction { 0 DiscardWill } }
