@@ -148,6 +148,7 @@ impl Shard {
                         may_resume = user.is_some() && self.cx.options.service(mount.tenant()).is_none()
                     }
                     OwnerStatus::Renamed => {}
+                    OwnerStatus::Displaced => may_resume = false,
                 }
             }
             // A connector that leaves the configuration file can uncover a tenant's connector of the same name.

@@ -16,6 +16,8 @@ pub struct OwnerCheck<'a> {
     pub conn: ConnId,
     /// The session's tenant.
     pub tenant: TenantId,
+    /// The session's client ID.
+    pub client_id: &'a str,
     /// The session's user; `None` if it is anonymous.
     pub owner: Option<&'a str>,
     /// The owner was a password user at its last login, so the driver can tell whether it still exists.
@@ -34,9 +36,11 @@ pub enum OwnerStatus {
     Gone,
     /// It is the newcomer, whose user name changes with each login.
     Renamed,
+    /// It exists, but the client ID is bound to the newcomer, which gets a new session.
+    Displaced,
 }
 
-crate::field::variants! { OwnerStatus { 0 Protected, 1 Gone, 2 Renamed } }
+crate::field::variants! { OwnerStatus { 0 Protected, 1 Gone, 2 Renamed, 3 Displaced } }
 
 #[derive(Debug)]
 struct Waiting {
@@ -101,6 +105,7 @@ impl OwnerChecks {
         Some(OwnerCheck {
             conn: waiting.conn,
             tenant: waiting.admission.identity.tenant,
+            client_id: &waiting.admission.client_id,
             owner: waiting.owner.as_deref(),
             is_listed: waiting.is_listed,
             newcomer: waiting.admission.identity.principal.as_deref(),

@@ -101,3 +101,33 @@ fn beside_tokens_only_a_deleted_password_user_frees_its_client_id() {
         Connect::v5("app").login("new", "pw").expect_refusal(&broker, 0x87);
     }
 }
+
+#[test]
+fn a_bound_user_gets_a_new_session_in_place_of_another_users() {
+    for broker in node_and_cluster("") {
+        sh(
+            &broker,
+            "echo pw | mast user create bob; echo pw | mast user create sensor --client-id '%u-*'
+             echo pw | mast user create sensor-2 --client-id %u; echo pw | mast user create twin --client-id sensor-2
+             echo pw | mast user create any --client-id '*'; echo pw | mast user create wide --client-id 'sensor-*'",
+        );
+        let connect = |user: &str| Connect::v5("sensor-2").persistent().login(user, "pw");
+        let mut sender = Connect::v5("sender").login("bob", "pw").open(&broker);
+        let mut owner = connect("bob").open(&broker);
+        for user in ["any", "wide"] {
+            connect(user).expect_refusal(&broker, 0x87);
+        }
+        for user in ["sensor", "sensor-2"] {
+            owner.subscribe("private", 1);
+            owner.disconnect();
+            sender.publish("private", "for the former user", 1);
+            owner = connect(user).open(&broker);
+            assert!(!owner.connack().session_present(), "{user}");
+            owner.assert_quiet();
+        }
+        for user in ["bob", "sensor", "twin", "any"] {
+            connect(user).expect_refusal(&broker, 0x87);
+        }
+        owner.ping();
+    }
+}
