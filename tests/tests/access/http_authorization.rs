@@ -228,3 +228,21 @@ fn a_connect_that_waits_for_the_service_does_not_escape_a_suspension() {
     drop(closed);
     assert_eq!(client.expect(PacketType::ConnAck).reason(), 0x8A);
 }
+
+#[test]
+fn a_namesake_does_not_inherit_the_subscriptions_of_a_superuser() {
+    let broker = start_after(
+        "mast passwd -c -b guests ann other",
+        "[listener.main]\nbind = ['{ip}']\nport = 1883\n\
+         [listener.guest]\nbind = ['{ip}']\nport = 18831\npassword_file = '{dir}/guests'",
+    );
+    let service = emqx_service();
+    sh(&broker, "echo pw | mast user create ann --superuser true");
+    sh(&broker, &format!("mast identity set -t default authorization url={} wire=emqx", service.url("/acl")));
+    let connect = |password: &str| Connect::v5("device").persistent().login("ann", password);
+    let mut superuser = connect("pw").open(&broker);
+    assert_eq!(superuser.subscribe("deny/#", 1), 1);
+    superuser.disconnect();
+    let guest = connect("other").open_on(mast_tests::ws::tcp(broker.at(18831)));
+    assert!(!guest.connack().session_present());
+}
