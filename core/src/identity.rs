@@ -42,6 +42,7 @@ pub fn is_reserved_user(name: &str) -> bool {
 /// Attributes that the broker sets. Their names contain NUL, so no rule can refer to them.
 const LISTENER: &str = "\0listener";
 const MOUNT_POINT: &str = "\0mount_point";
+const DELETED_USER: &str = "\0deleted_user";
 const UNOWNED: &str = "\0unowned";
 const FILE_CONNECTOR: &str = "\0file-connector";
 const TENANT_CONNECTOR: &str = "\0tenant-connector";
@@ -174,6 +175,15 @@ impl Claims {
     pub(crate) fn unowned(mut self) -> Claims {
         Arc::make_mut(self.attributes.get_or_insert_default()).insert(UNOWNED.into(), "".into());
         self
+    }
+
+    /// Marks a session whose user was deleted. Its next connection replaces these claims.
+    pub(crate) fn with_deleted_user(self, is_deleted: bool) -> Claims {
+        self.with_attribute(DELETED_USER, is_deleted.then_some(""))
+    }
+
+    pub(crate) fn has_deleted_user(&self) -> bool {
+        self.attribute(DELETED_USER).is_some()
     }
 
     pub(crate) fn is_unowned(&self) -> bool {

@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 pub(crate) fn run(cx: &mut Context, token: u64, request: &Lockout) {
     let answer = match request.action {
         LockoutAction::DiscardWill => discard_will(cx, request.tenant, &request.client),
+        LockoutAction::NoteDeletedUser => note_deleted_user(cx, request.tenant, &request.client),
     };
     cx.effects.push(Effect::Answer { token, answer });
 }
@@ -34,6 +35,22 @@ fn discard_will(cx: &mut Context, tenant: TenantId, client: &str) -> Answer {
     let Some(will) = session.take_will() else { return Answer::Done };
     let lost = Lost::packet(&will.topic, will.qos, &will.payload);
     cx.clients.dropped_of(id, Role::Publisher, Drop::NotAuthorized, &lost);
+    store_record(cx, id)
+}
+
+fn note_deleted_user(cx: &mut Context, tenant: TenantId, client: &str) -> Answer {
+    if cx.options.service(tenant).is_none() {
+        return Answer::Done;
+    }
+    let Some(id) = cx.tenants.client(tenant, client) else { return Answer::Missing };
+    let Some(session) = cx.clients.session(id) else { return Answer::Missing };
+    if session.is_busy() {
+        return Answer::Busy;
+    }
+    if session.claims().has_deleted_user() {
+        return Answer::Done;
+    }
+    session.note_deleted_user();
     store_record(cx, id)
 }
 

@@ -20,7 +20,9 @@ pub struct Lockout {
 pub enum LockoutAction {
     /// Drops the will if it has a delay, and counts it.
     DiscardWill,
+    /// Marks the session, so that a later user with the same name does not inherit the decisions of an authorization service.
+    NoteDeletedUser,
 }
 
 crate::field::fields! { Lockout { tenant, client, action } }
-crate::field::variants! { LockoutAction { 0 DiscardWill } }
+crate::field::variants! { LockoutAction { 0 DiscardWill, 1 NoteDeletedUser } }

@@ -454,6 +454,10 @@ impl Session {
         }
     }
 
+    pub fn note_deleted_user(&mut self) {
+        self.claims = core::mem::take(&mut self.claims).with_deleted_user(true);
+    }
+
     /// Whether `principal` owns the session (MQTT 5, 5.4.2). An imported session may have no owner yet.
     pub fn may_be_claimed_for(&self, principal: Option<&str>) -> bool {
         self.claims.is_unowned() || self.principal() == principal
@@ -579,7 +583,8 @@ impl Session {
     pub fn renew_claims(&mut self, claims: Claims) -> bool {
         let claims = Claims { source: self.claims.source, ..claims }
             .with_listener(self.claims.listener())
-            .with_mount_point(self.claims.mount_point());
+            .with_mount_point(self.claims.mount_point())
+            .with_deleted_user(self.claims.has_deleted_user());
         let changed = self.claims != claims;
         if changed {
             self.claims = claims;

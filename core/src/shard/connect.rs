@@ -138,7 +138,8 @@ impl Shard {
             // A service is not asked again about a session's subscriptions, and never about a superuser's.
             let needs_service =
                 self.cx.options.service(mount.tenant()).is_some() && !identity.claims.superuser;
-            let has_unchecked_subscriptions = session.claims().superuser;
+            let has_unchecked_subscriptions =
+                session.claims().superuser || session.claims().has_deleted_user();
             let mut may_resume = !(needs_service && has_unchecked_subscriptions);
             if !session.may_be_claimed_for(user) {
                 match self.owner_checks.status(id, session.principal()) {

@@ -22,6 +22,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 struct Targets {
     clients: BTreeSet<String>,
     users: BTreeSet<String>,
+    /// A subset of `users`.
+    deleted_users: BTreeSet<String>,
 }
 
 /// Discards the delayed wills of the clients that the revocations among `bans` apply to.
@@ -45,7 +47,8 @@ pub async fn follow_bans(admin: &Admin, bans: &[Ban]) -> Result<(), TimedOut> {
     lock_out(admin, tenants).await
 }
 
-/// Discards the delayed wills of those of the `changed` users that are now deleted or disabled.
+/// Discards the delayed wills of those of the `changed` users that are now deleted or disabled, and marks the sessions of the
+/// deleted ones.
 pub(crate) async fn follow_users(admin: &Admin, changed: Vec<Vec<String>>) -> Result<(), TimedOut> {
     let mut tenants = BTreeMap::<String, Targets>::new();
     for key in changed {
@@ -55,6 +58,9 @@ pub(crate) async fn follow_users(admin: &Admin, changed: Vec<Vec<String>>) -> Re
         if is_enabled != Some(true) {
             let targets = tenants.entry(tenant.clone()).or_default();
             targets.users.insert(name.clone());
+            if is_enabled.is_none() {
+                targets.deleted_users.insert(name.clone());
+            }
         }
     }
     lock_out(admin, tenants).await
@@ -105,6 +111,10 @@ async fn requests_for(
             for session in sessions {
                 let is_target = targets.clients.contains(&*session.client)
                     || session.user.as_deref().is_some_and(|user| targets.users.contains(user));
+                if session.user.as_deref().is_some_and(|user| targets.deleted_users.contains(user)) {
+                    let action = LockoutAction::NoteDeletedUser;
+                    requests.push((shard, Lockout { tenant, client: session.client.clone(), action }));
+                }
                 if is_target && session.will {
                     let action = LockoutAction::DiscardWill;
                     requests.push((shard, Lockout { tenant, client: session.client, action }));

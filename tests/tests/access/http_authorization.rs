@@ -246,3 +246,22 @@ fn a_namesake_does_not_inherit_the_subscriptions_of_a_superuser() {
     let guest = connect("other").open_on(mast_tests::ws::tcp(broker.at(18831)));
     assert!(!guest.connack().session_present());
 }
+
+#[test]
+fn a_recreated_user_does_not_inherit_the_decisions_for_its_predecessor() {
+    for mut broker in node_and_cluster("") {
+        let service = emqx_service();
+        use_service(&broker, &service, "wire=emqx");
+        let connect = ann(Connect::v5("device").persistent());
+        let mut client = connect.open(&broker);
+        assert_eq!(client.subscribe("allow/#", 1), 1);
+        client.disconnect();
+        sh(&broker, "mast user delete -t acme ann; echo pw | mast user create -t acme ann");
+        broker.restart();
+        for is_resumed in [false, true] {
+            let client = connect.open(&broker);
+            assert_eq!(client.connack().session_present(), is_resumed);
+            client.disconnect();
+        }
+    }
+}
