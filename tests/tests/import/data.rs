@@ -1,11 +1,13 @@
 //! Importing stored data that Mosquitto wrote, or that follows its formats.
 
 use crate::import::cases::{IMPORT, import_and_start};
+use crate::import::differential::{HASH, SALT};
 use crate::support::{assert_contains, publish, publish_many, sh, try_sh};
 use mast_core::codec::{AckKind, PacketType};
 use mast_tests::client::Out;
 use mast_tests::mosquitto::Mosquitto;
 use mast_tests::{Broker, Connect, Property, SubOptions};
+use serde_json::json;
 
 /// Copies Mosquitto's directory to `case`, with the broker's address in place of its own.
 pub fn take_over(original: &Mosquitto) -> Broker {
@@ -102,18 +104,81 @@ fn imported_sessions_keep_their_queues_properties_and_unfinished_exchanges() {
     client.assert_quiet();
 }
 
+/// Retains messages as `ann` and `eve`, replaces the file `rules` with `later`, and imports the result.
+fn assert_revoked_messages_are_left_out(options: &str, earlier: &str, later: &str) {
+    let mut original = Mosquitto::prepared(&format!("persistence true\n{options}"));
+    let passwords = format!("ann:$7$101${SALT}${HASH}\neve:$7$101${SALT}${HASH}\n");
+    std::fs::write(original.dir().join("users"), passwords).expect("a file");
+    std::fs::write(original.dir().join("rules"), earlier).expect("a file");
+    original.launch();
+    for name in ["ann", "eve"] {
+        original.open(&Connect::v5(name).login(name, "pw")).retain(&format!("cmd/{name}"), "open", 1);
+    }
+    original.stop();
+
+    let both = ["cmd/ann", "cmd/eve"];
+    for (rules, option, exit_code, expected) in [
+        (earlier, "", 0, &both[..]),
+        (later, "", 3, &both[..1]),
+        (later, "check_retain_source false", 0, &both[..]),
+    ] {
+        let mut broker = take_over(&original);
+        broker.write("case/rules", rules);
+        sh(&broker, &format!("echo '{option}' >> case/mosquitto.conf"));
+        let report = import_and_start(&mut broker, exit_code);
+        assert_eq!(report.contains("(check_retain_source): 1"), exit_code == 3, "{report}");
+        let mut reader = Connect::v5("reader").login("ann", "pw").open(&broker);
+        assert_eq!(reader.subscribe("cmd/#", 1), 1);
+        let mut topics =
+            Vec::from_iter(reader.messages(expected.len()).into_iter().map(|message| message.topic));
+        topics.sort();
+        assert_eq!(topics, expected);
+        reader.assert_quiet();
+    }
+}
+
+#[test]
+fn a_retained_message_is_left_out_if_the_acl_file_now_denies_its_publisher() {
+    let ann = "user ann\ntopic cmd/#\n";
+    assert_revoked_messages_are_left_out(
+        "password_file users\nacl_file rules",
+        &format!("{ann}pattern write cmd/%c\n"),
+        ann,
+    );
+}
+
+#[test]
+fn a_retained_message_is_left_out_if_dynamic_security_now_denies_its_publisher() {
+    let file = |role_of_eve: &str| {
+        let clients = [("ann", "writer"), ("eve", role_of_eve)].map(|(name, role)| {
+            json!({ "username": name, "password": HASH, "salt": SALT, "iterations": 101, "roles": [{ "rolename": role }] })
+        });
+        let acl = json!({ "acltype": "publishClientSend", "topic": "cmd/#", "allow": true });
+        let roles = json!([{ "rolename": "writer", "acls": [acl] }, { "rolename": "guest", "acls": [] }]);
+        let defaults = json!({ "publishClientSend": false, "publishClientReceive": true, "subscribe": true });
+        json!({ "defaultACLAccess": defaults, "clients": clients, "roles": roles }).to_string()
+    };
+    assert_revoked_messages_are_left_out(
+        &format!("plugin {}\nplugin_opt_config_file rules", Mosquitto::dynamic_security().display()),
+        &file("writer"),
+        &file("guest"),
+    );
+}
+
 const SQLITE: &str = r#"
 import sqlite3
 db = sqlite3.connect("mosquitto.sqlite3")
 db.executescript("""
 CREATE TABLE version_info (component TEXT NOT NULL, major INTEGER NOT NULL, minor INTEGER NOT NULL, patch INTEGER NOT NULL);
-CREATE TABLE base_msgs (store_id INT64 PRIMARY KEY, expiry_time INT64, topic STRING NOT NULL, payload BLOB, qos INTEGER, retain INTEGER, properties STRING);
+CREATE TABLE base_msgs (store_id INT64 PRIMARY KEY, expiry_time INT64, topic STRING NOT NULL, payload BLOB, qos INTEGER, retain INTEGER, properties STRING,
+    source_id STRING, source_username STRING, source_port INTEGER);
 CREATE TABLE retains (topic STRING PRIMARY KEY, store_id INT64);
 CREATE TABLE clients (client_id TEXT PRIMARY KEY, username TEXT, session_expiry_time INT64, session_expiry_interval INT);
 CREATE TABLE subscriptions (client_id TEXT NOT NULL, topic TEXT NOT NULL, subscription_options INTEGER, subscription_identifier INTEGER);
 CREATE TABLE client_msgs (client_id TEXT NOT NULL, store_id INT64, direction INTEGER, mid INTEGER, qos INTEGER, state INTEGER);
 INSERT INTO version_info VALUES ('database_schema', 1, 1, 0);
-INSERT INTO base_msgs VALUES (5, 0, '42', x'00ff', 1, 1, '[{"identifier": "correlation-data", "value": "0A0b"}]'), (6, 1, '42', x'01', 1, 0, NULL);
+INSERT INTO base_msgs VALUES (5, 0, '42', x'00ff', 1, 1, '[{"identifier": "correlation-data", "value": "0A0b"}]', '7', NULL, 1883),
+    (6, 1, '42', x'01', 1, 0, NULL, NULL, NULL, 0);
 INSERT INTO retains VALUES ('42', 5);
 INSERT INTO clients VALUES ('old', NULL, 1, 60), ('kept', NULL, 0, -1);
 INSERT INTO subscriptions VALUES ('kept', '+', 1, 0), ('kept', '$share/g/jobs/#', 1, 0);

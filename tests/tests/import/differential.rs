@@ -15,8 +15,9 @@ const USERS: [&str; 4] = ["", "a", "b", "c"];
 const LEVELS: [&str; 3] = ["a", "b", "%u"];
 const ROLES: [&str; 4] = ["r0", "r*", "r2", "r3"];
 /// The salt and hash of the password `pw`.
-const SALT: &str = "SMboB0p624c5akzw";
-const HASH: &str = "h4svjh0TeV3cR5D/+QTXUM31QVgzRhzkr7/jGhcS7RapBAeaPm7UACPqC9OI5/MfviezNUBUgvpCGUl7ssvJag==";
+pub const SALT: &str = "SMboB0p624c5akzw";
+pub const HASH: &str =
+    "h4svjh0TeV3cR5D/+QTXUM31QVgzRhzkr7/jGhcS7RapBAeaPm7UACPqC9OI5/MfviezNUBUgvpCGUl7ssvJag==";
 
 struct Draw(Rng);
 

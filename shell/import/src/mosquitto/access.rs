@@ -2,18 +2,20 @@
 //! whose access control cannot be converted is locked: it refuses every client.
 
 use super::conf::{Conf, Plugin, Scope};
-use super::dynsec;
+use super::dynsec::{self, Publishers};
 use super::line::{Line, Options};
 use super::listener::{self, Converted};
 use super::plan::Plan;
+use super::retain_source::{Authorizer, SourceCheck};
 use crate::report::{Outcome, Place};
 use mast_base::model::records::UserObject;
-use mast_core::authz::Subject;
+use mast_core::authz::{Acl, Subject};
 use mast_net::auth::acl_file;
 use mast_net::auth::hash::HashProblem;
 use mast_net::auth::password_file::{self, LineProblem, Mistake};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::rc::Rc;
 
 const OTHER_OPTIONS: &[(&[&str], Outcome, &str)] = &[
     (&["auto_id_prefix"], Outcome::Changed, "assigned client IDs have mast's own format"),
@@ -35,8 +37,9 @@ enum Control {
     Acl {
         path: PathBuf,
         names_users: bool,
+        list: Rc<Acl>,
     },
-    DynamicSecurity,
+    DynamicSecurity(Rc<Publishers>),
     /// mast has no equivalent. Holds advice for the operator.
     Unsupported(&'static str),
 }
@@ -65,8 +68,13 @@ struct Files {
     acl: Option<PathBuf>,
 }
 
-pub(super) fn convert(plan: &mut Plan<'_>, conf: &mut Conf) -> Users {
+pub(super) fn convert(plan: &mut Plan<'_>, conf: &mut Conf) -> (Users, SourceCheck) {
     let mut users = Users::default();
+    let mut source_check = SourceCheck {
+        listeners: Vec::new(),
+        per_listener: conf.per_listener,
+        checks_bridges: conf.global.get("check_retain_source").is_some(),
+    };
     let mut global = security(plan, std::mem::take(&mut conf.security), &mut users);
     if let Some(line) = conf.global.take(plan, &["clientid_prefixes"]) {
         global
@@ -114,11 +122,26 @@ pub(super) fn convert(plan: &mut Plan<'_>, conf: &mut Conf) -> Users {
             .extend(used.filter_map(|(control, plugin)| Some((plugin.line.clone(), control.clone()?))));
         let Some(mut listener) = listener::convert(plan, scope.options, local_only) else { continue };
         let files = files_of(plan, &mut listener, &own.controls, dynamic.as_ref());
+        source_check.listeners.push((listener.port, authorizers(&own.controls)));
         let anonymous = own.allow_anonymous.or(global.allow_anonymous).unwrap_or(local_only);
         listeners.push((listener, files, anonymous));
     }
     write(plan, &listeners);
-    users
+    (users, source_check)
+}
+
+/// The controls that decide who may publish.
+fn authorizers(controls: &[(Line, Control)]) -> Vec<Authorizer> {
+    controls
+        .iter()
+        .filter_map(|(line, control)| match control {
+            Control::Passwords(_) => None,
+            Control::Acl { list, .. } => Some(Authorizer::Acl(Rc::clone(list))),
+            Control::DynamicSecurity(publishers) => Some(Authorizer::DynamicSecurity(Rc::clone(publishers))),
+            Control::Unsupported(_) if line.option == "clientid_prefixes" => None,
+            Control::Unsupported(_) => Some(Authorizer::Unknown),
+        })
+        .collect()
 }
 
 /// Writes the listeners' access settings. Each entry has a listener, its files and whether it allows anonymous clients.
@@ -171,7 +194,7 @@ fn files_of(
                 files.passwords.replace(path.clone()).is_some_and(|other| other != *path)
             }
             Control::Acl { path, .. } => files.acl.replace(path.clone()).is_some_and(|other| other != *path),
-            Control::DynamicSecurity => false,
+            Control::DynamicSecurity(_) => false,
             Control::Unsupported(advice) => {
                 listener.lock(plan, line, advice);
                 false
@@ -182,7 +205,7 @@ fn files_of(
         }
     }
     if let Some(dynamic) = dynamic {
-        let is_used = controls.iter().any(|(_, control)| matches!(control, Control::DynamicSecurity));
+        let is_used = controls.iter().any(|(_, control)| matches!(control, Control::DynamicSecurity(_)));
         scope_dynamic_security(plan, listener, &files, dynamic, is_used);
     }
     let by_user =
@@ -283,9 +306,10 @@ fn control_of(
         _ => {
             let is_partial = has_several_listeners && plugin.scope != Scope::Global;
             *dynamic = Some(Dynamic { line: plugin.line.clone(), is_partial });
-            users.stored = dynsec::convert(plan, &file, is_partial.then_some(DYNAMIC_ACCESS));
+            let (stored, publishers) = dynsec::convert(plan, &file, is_partial.then_some(DYNAMIC_ACCESS));
+            users.stored = stored;
             users.names.extend(users.stored.iter().map(|user| user.name.clone()));
-            Some(Control::DynamicSecurity)
+            Some(Control::DynamicSecurity(Rc::new(publishers)))
         }
     }
 }
@@ -347,5 +371,5 @@ fn acl(plan: &mut Plan<'_>, option: &Line) -> Option<Control> {
         Outcome::Changed,
         "mast refuses a subscription that could never deliver; Mosquitto grants it",
     );
-    Some(Control::Acl { path: copy, names_users })
+    Some(Control::Acl { path: copy, names_users, list: Rc::new(list) })
 }

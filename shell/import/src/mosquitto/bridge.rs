@@ -65,6 +65,14 @@ pub(super) struct Bridge {
     pub id_suffix: Option<String>,
 }
 
+impl Bridge {
+    /// Whether `id` is its client ID in the local broker.
+    pub fn has_client_id(&self, id: &str) -> bool {
+        self.local_client_id == id
+            || self.id_suffix.as_ref().is_some_and(|end| id.starts_with("local.") && id.ends_with(end))
+    }
+}
+
 pub(super) fn convert(plan: &mut Plan<'_>, mut options: Options) -> Option<Bridge> {
     let connection = options.take(plan, &["connection"])?;
     plan.checked(&connection, connection.text());

@@ -46,11 +46,6 @@ const OTHER_OPTIONS: &[(&[&str], Outcome, &str)] = &[
         Outcome::NotNeeded,
         "",
     ),
-    (
-        &["check_retain_source"],
-        Outcome::Changed,
-        "a retained message stays when its publisher loses the permission",
-    ),
     (&["enable_control_api"], Outcome::Changed, "use the admin API in place of $CONTROL topics"),
     (
         &["memory_limit"],
@@ -101,6 +96,18 @@ pub(super) fn convert(plan: &mut Plan<'_>, mut options: Options, contents: &Cont
         None => {}
     }
     options.finish(plan, OTHER_OPTIONS);
+}
+
+/// Takes `check_retain_source`, which is on by default according to Mosquitto's manual.
+pub(super) fn checks_retain_source(plan: &mut Plan<'_>, options: &mut Options) -> bool {
+    let Some((line, on)) = options.flag(plan, &["check_retain_source"]) else { return true };
+    if on {
+        let note = "checked only by the import; in mast, a retained message stays when its publisher loses the permission";
+        plan.note(&line, Outcome::Changed, note);
+    } else {
+        plan.note(&line, Outcome::CarriedOver, "");
+    }
+    on
 }
 
 /// Takes a limit option. `None` if it is unset, zero or negative, which all mean no limit.

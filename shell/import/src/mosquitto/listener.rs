@@ -53,6 +53,8 @@ pub(super) struct Converted {
     /// The name of its table.
     pub table: String,
     pub place: Place,
+    /// 0 for a unix socket.
+    pub port: u16,
     /// The client certificate's common name is the user.
     pub certificate_users: bool,
     /// The listener refuses every client, because its access control could not be converted.
@@ -167,7 +169,7 @@ fn address(plan: &mut Plan<'_>, options: &mut Options, websocket: bool, local_on
     let table = names.find(|name| !plan.document.has_table(name)).unwrap_or_default();
     let place = port_line.as_ref().map_or(&plan.main, |line| &line.place).clone();
     plan.document.table(&table, &place).set("kind", kind);
-    let mut listener = Converted { table, place, certificate_users: false, locked: false, max_qos: 2 };
+    let mut listener = Converted { table, place, port, certificate_users: false, locked: false, max_qos: 2 };
     for line in port_line.iter().chain(&host_line) {
         plan.note(line, Outcome::CarriedOver, format!("[{}]", listener.table));
     }

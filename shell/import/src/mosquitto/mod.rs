@@ -10,6 +10,7 @@ mod global;
 mod line;
 mod listener;
 mod plan;
+mod retain_source;
 mod store;
 
 use super::report::{Outcome, Place, Report};
@@ -46,10 +47,11 @@ impl Import {
         let mut conf = conf::read(&mut plan);
         plan.table("node").set_path("data_dir", &out.join(DATA_DIR));
         let database = database::locate(&mut plan, &mut conf);
-        let users = access::convert(&mut plan, &mut conf);
+        let (users, source_check) = access::convert(&mut plan, &mut conf);
+        let source_check = global::checks_retain_source(&mut plan, &mut conf.global).then_some(&source_check);
         let bridges = conf.bridges.into_iter().map(|options| bridge::convert(&mut plan, options)).collect();
         let stored = database.map(|file| file.read(&mut plan, progress)).unwrap_or_default();
-        let contents = store::Contents::new(&mut plan, stored, users, bridges);
+        let contents = store::Contents::new(&mut plan, stored, users, bridges, source_check);
         global::convert(&mut plan, conf.global, &contents);
         let (report, files) = plan.finish();
         Import { report, files, contents }

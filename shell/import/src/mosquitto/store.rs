@@ -5,6 +5,7 @@ use super::bridge::Bridge;
 use super::database::{self, Client, Database};
 use super::global::MAX_PACKET_SIZE;
 use super::plan::Plan;
+use super::retain_source::SourceCheck;
 use super::{Progress, TENANT};
 use crate::report::Outcome;
 use mast_base::clock::Clock;
@@ -27,6 +28,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 const INVALID: &str = "invalid or damaged records";
+const REVOKED: &str = "retained messages whose publisher is not known to have access (check_retain_source)";
 
 /// Everything that is written to the new store.
 #[derive(Default)]
@@ -34,6 +36,8 @@ pub(super) struct Contents {
     users: Vec<UserObject>,
     messages: BTreeMap<u64, Arc<Message>>,
     retained: BTreeSet<u64>,
+    /// Messages with RETAIN whose publisher has lost access. Their queued copies are still delivered.
+    revoked: BTreeSet<u64>,
     /// The sessions in whose queues each message is. Message IDs increase with time, so this is in publish order.
     queued: BTreeMap<u64, Vec<SessionUid>>,
     /// QoS 2 messages that await PUBREL. Mosquitto has not delivered them yet.
@@ -51,10 +55,12 @@ impl Contents {
         database: Database,
         users: Users,
         bridges: Vec<Option<Bridge>>,
+        source_check: Option<&SourceCheck>,
     ) -> Contents {
         let mut contents = Contents { users: users.stored, ..Contents::default() };
         let Some(place) = database.place else { return contents };
         let now = Clock::wall();
+        let mut bridges: Vec<Bridge> = bridges.into_iter().flatten().collect();
         let known: BTreeSet<u64> = database.messages.keys().copied().collect();
         for (id, stored) in database.messages {
             match message(&stored) {
@@ -67,25 +73,31 @@ impl Contents {
                 Some(message) if message.size() as i64 > MAX_PACKET_SIZE => {
                     contents.leave_out(Outcome::Decision, "messages larger than 30 MiB")
                 }
-                Some(message) => _ = contents.messages.insert(id, message),
+                Some(message) => {
+                    if stored.retain && source_check.is_some_and(|check| !check.allows(&stored, &bridges)) {
+                        contents.revoked.insert(id);
+                    }
+                    contents.messages.insert(id, message);
+                }
             }
         }
         let queued = database.clients.values().flat_map(|client| &client.queue).map(|entry| &entry.message);
         for _ in database.retained.iter().chain(queued).filter(|id| !known.contains(id)) {
             contents.leave_out(Outcome::Decision, "references to messages that the database lacks");
         }
-        contents.retained =
-            database.retained.into_iter().filter(|id| contents.messages.contains_key(id)).collect();
-        let mut bridges: Vec<Bridge> = bridges.into_iter().flatten().collect();
+        for id in database.retained {
+            if contents.revoked.contains(&id) {
+                contents.leave_out(Outcome::Decision, REVOKED);
+            } else if contents.messages.contains_key(&id) {
+                contents.retained.insert(id);
+            }
+        }
         for (id, client) in database.clients {
-            let is_local = |bridge: &Bridge| {
-                bridge.local_client_id == id
-                    || bridge
-                        .id_suffix
-                        .as_ref()
-                        .is_some_and(|end| id.starts_with("local.") && id.ends_with(end))
-            };
-            match bridges.iter().position(is_local).map(|index| bridges.swap_remove(index)) {
+            match bridges
+                .iter()
+                .position(|bridge| bridge.has_client_id(&id))
+                .map(|index| bridges.swap_remove(index))
+            {
                 Some(bridge) => contents.add_bridge(&bridge, client, now),
                 None if id.starts_with(CONNECTOR_PREFIX) => {
                     contents.leave_out(Outcome::Decision, "sessions with a reserved client ID")
@@ -247,7 +259,7 @@ impl Contents {
             sequences.insert(*id, add(append(id, false, false, Some(sessions.as_slice().into())))?);
         }
         for id in &self.unreleased {
-            add(append(id, true, self.messages[id].retain, None))?;
+            add(append(id, true, self.messages[id].retain && !self.revoked.contains(id), None))?;
         }
         for (session, messages) in &self.sessions {
             let mut session = session.clone();

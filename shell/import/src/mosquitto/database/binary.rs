@@ -105,11 +105,13 @@ fn add(database: &mut Database, version: u32, kind: u32, mut chunk: Reader) -> O
 
 fn message(mut chunk: Reader) -> Option<(u64, Message)> {
     let (id, expires, payload_len, _packet_id) = (chunk.u64()?, chunk.u64()?, chunk.u32()?, chunk.u16()?);
-    let (id_len, user_len, topic_len, _port) = (chunk.u16()?, chunk.u16()?, chunk.u16()?, chunk.u16()?);
+    let (id_len, user_len, topic_len, port) = (chunk.u16()?, chunk.u16()?, chunk.u16()?, chunk.u16()?);
     let (qos, retain) = (chunk.u8()?, chunk.u8()? != 0);
-    chunk.bytes(u32::from(id_len) + u32::from(user_len))?;
+    let client_id = chunk.text(id_len)?;
+    let user = Some(chunk.text(user_len)?).filter(|user| !user.is_empty());
     let (topic, payload) = (chunk.text(topic_len)?, chunk.bytes(payload_len)?);
     // Skip the property length, a Variable Byte Integer. The properties fill the rest of the chunk.
     while chunk.u8().is_some_and(|byte| byte >= 0x80) {}
-    Some((id, Message { topic, payload, properties: chunk.0, qos, retain, expires: expires.cast_signed() }))
+    let expires = expires.cast_signed();
+    Some((id, Message { topic, payload, properties: chunk.0, qos, retain, expires, client_id, user, port }))
 }

@@ -33,6 +33,12 @@ pub(super) struct Message {
     pub retain: bool,
     /// Seconds since the epoch; 0 is never.
     pub expires: i64,
+    /// The publisher's client ID.
+    pub client_id: String,
+    /// The publisher's user name.
+    pub user: Option<String>,
+    /// The port of the publisher's listener; 0 for a unix socket or a bridge.
+    pub port: u16,
 }
 
 #[derive(Default)]

@@ -40,7 +40,8 @@ pub(super) fn read(file: &[u8], log: &[u8], progress: &mut dyn FnMut(Progress)) 
     // SQLite stores numeric-looking text in a STRING column as a number, hence the casts.
     each(
         &db,
-        "store_id, CAST(topic AS TEXT), CAST(payload AS BLOB), properties, qos, retain, expiry_time FROM base_msgs",
+        "store_id, CAST(topic AS TEXT), CAST(payload AS BLOB), properties, qos, retain, expiry_time, \
+         CAST(source_id AS TEXT), CAST(source_username AS TEXT), source_port FROM base_msgs",
         |row| {
             progress(Progress { what: "reading the database", done: database.messages.len() as u64, total });
             let message = Message {
@@ -50,6 +51,9 @@ pub(super) fn read(file: &[u8], log: &[u8], progress: &mut dyn FnMut(Progress)) 
                 qos: row.get(4)?,
                 retain: row.get(5)?,
                 expires: row.get(6)?,
+                client_id: row.get::<_, Option<String>>(7)?.unwrap_or_default(),
+                user: row.get(8)?,
+                port: row.get::<_, Option<u16>>(9)?.unwrap_or_default(),
             };
             database.messages.insert(id(row, 0)?, message);
             Ok(())

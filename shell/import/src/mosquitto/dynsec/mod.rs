@@ -2,6 +2,7 @@
 
 mod file;
 mod lint;
+mod publishers;
 mod rules;
 
 use super::TENANT;
@@ -15,6 +16,8 @@ use mast_base::user_file::lines::Lines;
 use mast_core::identity::{RESERVED_USER_REASON, is_reserved_user};
 use mast_net::auth::hash::StoredHash;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+pub(super) use publishers::Publishers;
 
 /// The file's text, for finding the line of a name.
 struct Text {
@@ -89,8 +92,8 @@ pub(super) fn convert(
     plan: &mut Plan<'_>,
     option: &Line,
     attribute: Option<&'static str>,
-) -> Vec<UserObject> {
-    let Some((path, text)) = plan.text_of(option) else { return Vec::new() };
+) -> (Vec<UserObject>, Publishers) {
+    let Some((path, text)) = plan.text_of(option) else { return Default::default() };
     let text = Text { attribute, ..Text::new(Place::file(&path), text) };
     let file: File = match serde_json::from_str(&text.text) {
         Ok(file) => file,
@@ -107,7 +110,7 @@ pub(super) fn convert(
                 "dynamic security",
                 note.unwrap_or(message),
             );
-            return Vec::new();
+            return Default::default();
         }
     };
     lint::check(plan, &text, &file);
@@ -137,7 +140,7 @@ pub(super) fn convert(
         Outcome::Changed,
         "manage users with `mast user` or the console; mosquitto_ctrl does not work",
     );
-    users
+    (users, Publishers::new(&file))
 }
 
 fn user(plan: &mut Plan<'_>, text: &Text, client: &Client) -> Option<UserObject> {
