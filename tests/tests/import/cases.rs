@@ -4,6 +4,7 @@ use crate::support::{assert_contains, publish_many, sh, try_sh};
 use mast_tests::mosquitto::Mosquitto;
 use mast_tests::ws::Ws;
 use mast_tests::{Broker, Client, Connect, certs, raw};
+use serde_json::{Value, json};
 use std::os::unix::net::UnixStream;
 
 pub const IMPORT: &str = "mast import mosquitto mosquitto.conf --out ../out";
@@ -393,4 +394,51 @@ fn a_dynamic_security_file_from_mosquitto_ctrl_is_imported_unedited() {
     );
     let report = crate::support::sh(&mast_tests::Broker::prepared(), &script);
     assert!(!report.contains("unknown field"), "{report}");
+}
+
+/// Imports the dynamic security case, in which `rita` may subscribe to `plant/#`. She also gets `acls`, and `pump` may
+/// subscribe to `#`.
+fn imported_with_acls(acls: &[(&str, &str, bool)], exit_code: u8) -> Broker {
+    let mut broker = prepare("06-dynamic-security", "");
+    let path = broker.dir().join("case/dynsec.json");
+    let mut file: Value = serde_json::from_slice(&std::fs::read(&path).expect("the file")).expect("JSON");
+    let role = file["roles"][1]["acls"].as_array_mut().expect("the ACLs");
+    for (kind, topic, allow) in acls {
+        role.push(json!({ "acltype": kind, "topic": topic, "allow": allow, "priority": i32::from(!*allow) }));
+    }
+    let everything = json!({ "acltype": "subscribePattern", "topic": "#", "allow": true });
+    file["roles"][0]["acls"].as_array_mut().expect("the ACLs").push(everything);
+    std::fs::write(path, file.to_string()).expect("a file");
+    import_and_start(&mut broker, exit_code);
+    broker
+}
+
+#[test]
+fn dynamic_security_topics_do_not_become_placeholders() {
+    let send = "publishClientSend";
+    let broker = imported_with_acls(
+        &[
+            (send, "v/${username}", true),
+            (send, "c/${clientid}", true),
+            (send, "d/#", true),
+            (send, "d/${username}/key", false),
+        ],
+        3,
+    );
+    let mut rita = at(&broker, 25101, Connect::v5("z").login("rita", "rita-pw"));
+    for topic in ["v/rita", "c/z", "d/${username}/key"] {
+        assert_eq!(rita.publish(topic, "x", 1), 0x87, "{topic}");
+    }
+    assert!(rita.publish("d/rita/state", "x", 1) < 0x80);
+}
+
+#[test]
+fn dynamic_security_keeps_shared_subscriptions_only_if_every_subscriber_had_them() {
+    let everything = [("subscribePattern", "#", true)];
+    for (acls, code) in [(&everything[..0], 0x80), (&everything[..], 1)] {
+        let broker = imported_with_acls(acls, 0);
+        let mut rita = at(&broker, 25101, user("rita", ""));
+        assert_eq!(rita.subscribe("plant/flow", 1), 1);
+        assert_eq!(rita.subscribe("$share/g/plant/flow", 1), code);
+    }
 }

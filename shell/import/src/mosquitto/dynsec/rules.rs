@@ -11,6 +11,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 const SHARED: &str = "$share/";
+/// Starts a placeholder in mast's rules, which have no escape for it. Mosquitto takes it literally.
+const PLACEHOLDER: &str = "${";
 
 struct Rule {
     action: &'static str,
@@ -60,18 +62,27 @@ pub(super) fn write(plan: &mut Plan<'_>, text: &Text, file: &File, groups: &[(&s
             "a client can always remove its own subscriptions",
         );
     }
-    // Mosquitto checks the whole of `$share/group/filter`, and mast only the filter.
-    let reaches_shared = |acl: &Acl| {
-        acl.allow
-            && acl.acltype <= AclType::SubscribePattern
-            && (acl.topic == "#" || acl.topic.starts_with(SHARED))
-    };
-    if defaults.subscribe || acls().any(reaches_shared) {
-        let note = "a client that may subscribe to a filter may also share that subscription; see mqtt.shared_available";
-        plan.report.add(Outcome::Changed, &text.file, "shared subscriptions", note);
-    } else {
+    if !can_keep_sharing(file) {
         plan.table("mqtt").set("shared_available", false);
+        let note = "turned off, because mast cannot limit them to some clients; see mqtt.shared_available";
+        plan.report.add(Outcome::Changed, &text.file, "shared subscriptions", note);
     }
+}
+
+/// Whether Mosquitto lets every client share each filter that it may subscribe to. Mosquitto checks the whole of
+/// `$share/group/filter`, and mast's rules see only the filter.
+fn can_keep_sharing(file: &File) -> bool {
+    let subscribes = |acl: &&Acl| acl.acltype <= AclType::SubscribePattern;
+    let may_deny_sharing = |acl: &Acl| {
+        let is_pattern = acl.acltype == AclType::SubscribePattern;
+        !acl.allow && (acl.topic.starts_with(SHARED) || (is_pattern && acl.topic.starts_with(['+', '#'])))
+    };
+    let allows_all = |acl: &Acl| acl.allow && acl.acltype == AclType::SubscribePattern && acl.topic == "#";
+    file.roles.iter().all(|role| {
+        let acls = || role.acls.iter().filter(subscribes);
+        let is_covered = file.defaults.subscribe || acls().any(allows_all) || acls().all(|acl| !acl.allow);
+        is_covered && !acls().any(may_deny_sharing)
+    })
 }
 
 fn add(plan: &mut Plan<'_>, text: &Text, name: &str, rule: &Rule, condition: Option<(&'static str, &str)>) {
@@ -122,6 +133,16 @@ fn rules_of(plan: &mut Plan<'_>, text: &Text, role: &Role, placeholders: bool) -
             note(Outcome::Error, &acl.topic, "a topic is not a valid filter");
         } else if subscribes && acl.topic.starts_with(SHARED) {
             note(Outcome::Decision, &acl.topic, "left out: mast checks only the filter after $share/GROUP/");
+        } else if acl.topic.contains(PLACEHOLDER) && acl.allow {
+            note(Outcome::Decision, &acl.topic, "left out: mast would read ${ in its topic as a placeholder");
+        } else if acl.topic.contains(PLACEHOLDER) {
+            note(
+                Outcome::Decision,
+                &acl.topic,
+                "denies more: mast would read ${ in its topic as a placeholder",
+            );
+            let action = if subscribes { "subscribe-pattern" } else { action };
+            rules.push(Rule { action, allow: false, topics: topics_of(acl, placeholders) });
         } else if !(subscribes && exact_only && acl.allow && has_wildcard(&acl.topic)) {
             let topics = topics_of(acl, placeholders);
             match rules.last_mut().filter(|last| (last.action, last.allow) == (action, acl.allow)) {
@@ -142,10 +163,17 @@ fn rules_of(plan: &mut Plan<'_>, text: &Text, role: &Role, placeholders: bool) -
     rules
 }
 
+/// A level with [`PLACEHOLDER`] becomes `+`, which is safe only in a denial.
 fn topics_of(acl: &Acl, placeholders: bool) -> Vec<String> {
+    // A leading `+` would not match this topic.
+    if acl.topic.split('/').next().is_some_and(|first| first.starts_with('$') && first.contains(PLACEHOLDER))
+    {
+        return Vec::new();
+    }
     let placeholders = placeholders && acl.acltype != AclType::SubscribeLiteral;
     let escape = |level: &str| match level {
         "%c" | "%u" if placeholders => level.to_owned(),
+        _ if level.contains(PLACEHOLDER) => "+".to_owned(),
         _ => level.replace('%', "%%"),
     };
     let topic = acl.topic.split('/').map(escape).collect::<Vec<_>>().join("/");
