@@ -190,6 +190,15 @@ fn a_listener_whose_access_control_is_not_converted_refuses_everyone() {
         ("", "md5.tar.gz", "user ann: left out"),
         ("listeners.tcp.default.access_rules = [\"deny all\"]", "default.tar.gz", "access_rules"),
         ("listeners.tcp.default.mountpoint = \"${username}/\"", "default.tar.gz", "mountpoint"),
+        ("zones.default.mqtt.wildcard_subscription = false", "default.tar.gz", "`wildcard_subscription`"),
+        (
+            "zones.guest.mqtt.shared_subscription = false\nlisteners.tcp.default.zone = guest",
+            "default.tar.gz",
+            "`shared_subscription`",
+        ),
+        ("listeners.tcp.default.zone = elsewhere", "default.tar.gz", "`zone`"),
+        ("mqtt.max_clientid_len = 23", "default.tar.gz", "`max_clientid_len`"),
+        ("schema_validation.validations = [{name = strict}]", "default.tar.gz", "may drop or redact"),
         ("authenticaton = []", "--acl acl.conf", "did you mean `authentication`"),
         ("exhook.servers = [{name = guard}]", "--acl acl.conf", "exhook"),
     ] {
@@ -197,6 +206,24 @@ fn a_listener_whose_access_control_is_not_converted_refuses_everyone() {
         assert_contains(&import_and_start(&mut broker, arguments, 3), &[cause]);
         assert!(!accepts(&broker, user("ann", "c")) && !accepts(&broker, Connect::v5("c")), "{cause}");
     }
+}
+
+#[test]
+fn a_zone_keeps_restricting_the_publishes_of_its_listener() {
+    let settings =
+        "zones.guest.mqtt {retain_available = false, max_qos_allowed = 1, wildcard_subscription = true}
+        listeners.tcp.default.zone = guest";
+    let mut broker = prepare(settings, "");
+    import_and_start(&mut broker, "default.tar.gz", 0);
+    assert_decisions(
+        &broker,
+        "ann  c publish 1 ann/a allow
+         ann  c retain  1 ann/a deny
+         ann  c publish 2 ann/a deny
+         root d retain  1 ann/a deny",
+    );
+    let mut other_zone = user("ann", "web").open_on(Ws::open(tcp(broker.at(WEB_PORT)), "/mqtt"));
+    assert!(other_zone.retain("ann/a", "x", 1) < 0x80);
 }
 
 #[test]

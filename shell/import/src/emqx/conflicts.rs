@@ -13,30 +13,40 @@ const CAUSE: &str = "the export and the files disagree; choose with --prefer exp
 /// A setting, and the value that restricts most, if there is one.
 type Setting = (&'static str, Option<&'static str>);
 
-const GLOBAL_SETTINGS: [Setting; 4] = [
+const GLOBAL_SETTINGS: [Setting; 6] = [
+    ("schema_validation.validations", None),
+    ("message_transformation.transformations", None),
     ("exhook.servers", None),
     ("plugins.states", None),
     ("multi_tenancy.allow_only_managed_namespaces", Some("true")),
     ("mqtt.namespace_as_mountpoint", Some("true")),
 ];
-const ZONE_SETTINGS: [Setting; 5] = [
+const ZONE_SETTINGS: [Setting; 10] = [
     ("mqtt.client_attrs_init", None),
     ("mqtt.clientid_override", None),
+    ("mqtt.max_clientid_len", None),
+    ("mqtt.max_qos_allowed", Some("0")),
     ("mqtt.peer_cert_as_clientid", None),
     ("mqtt.peer_cert_as_username", None),
+    ("mqtt.retain_available", Some("false")),
+    ("mqtt.shared_subscription", Some("false")),
     ("mqtt.use_username_as_clientid", None),
+    ("mqtt.wildcard_subscription", Some("false")),
 ];
-const LISTENER_SETTINGS: [Setting; 12] = [
+const LISTENER_SETTINGS: [Setting; 15] = [
     ("access_rules", None),
     ("authentication", None),
     ("enable_authn", None),
     ("mountpoint", None),
     ("proxy_protocol", Some("true")),
     ("ssl_options.cacertfile", None),
+    ("ssl_options.depth", None),
     ("ssl_options.enable_crl_check", Some("true")),
     ("ssl_options.fail_if_no_peer_cert", Some("true")),
+    ("ssl_options.partial_chain", None),
     ("ssl_options.verify", Some("verify_peer")),
     ("ssl_options.verify_peer_ext_key_usage", None),
+    ("ssl_options.versions", None),
     ("websocket.check_origin_enable", Some("true")),
     ("zone", None),
 ];

@@ -80,6 +80,16 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
             );
         }
     }
+    for path in ["schema_validation.validations", "message_transformation.transformations"] {
+        for node in config.items(path).into_iter().filter(|node| node.is_enabled()) {
+            node.mark_reported();
+            plan.close_listeners(
+                node.place(),
+                path,
+                "it may drop or redact messages; disable it if it does not",
+            );
+        }
+    }
     for path in ["multi_tenancy.allow_only_managed_namespaces", "mqtt.namespace_as_mountpoint"] {
         if config.flag(path) == Some(true) {
             plan.close_listeners(config.place(), path, "namespaces are not converted to tenants");
@@ -91,7 +101,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
 }
 
 /// EMQX's units are powers of 1024.
-fn bytes(text: &str) -> Option<u64> {
+pub(super) fn bytes(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let unit = unit.to_ascii_lowercase();
     let power = ["", "k", "m", "g"].iter().position(|known| *known == unit.trim_end_matches('b'))?;

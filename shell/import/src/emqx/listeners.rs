@@ -4,6 +4,7 @@ use super::TENANT;
 use super::authentication::Chain;
 use super::format::node::Node;
 use super::plan::Plan;
+use super::zone::Zone;
 use crate::document::Document;
 use crate::report::{Outcome, Place};
 use std::net::SocketAddr;
@@ -15,6 +16,8 @@ const MAX_PER_TYPE: usize = 256;
 const DEFAULT_CERTIFICATE: &str = "etc/certs/cert.pem";
 const DEFAULT_KEY: &str = "etc/certs/key.pem";
 const DEFAULT_CA: &str = "etc/certs/cacert.pem";
+/// The most intermediate certificates that EMQX accepts by default.
+const DEFAULT_DEPTH: u32 = 10;
 
 struct Listener<'a> {
     config: &'a Node,
@@ -130,6 +133,7 @@ impl Listener<'_> {
             "mountpoint",
             "proxy_protocol",
             "ssl_options.enable_crl_check",
+            "ssl_options.partial_chain",
             "ssl_options.verify_peer_ext_key_usage",
             "websocket.check_origin_enable",
         ];
@@ -139,8 +143,27 @@ impl Listener<'_> {
         if self.verifies_clients() && self.zone_setting("peer_cert_as_clientid").is_some() {
             return Some("peer_cert_as_clientid");
         }
+        if let Some(key) = self.tls_obstacle().or_else(|| Zone::of(self.config, node).obstacle()) {
+            return Some(key);
+        }
         let renaming = ["use_username_as_clientid", "clientid_override"];
         own.into_iter().find(is_set).or(renaming.into_iter().find(|key| self.zone_setting(key).is_some()))
+    }
+
+    /// A TLS option that refuses clients that mast would accept.
+    fn tls_obstacle(&self) -> Option<&'static str> {
+        if !self.is_secure() {
+            return None;
+        }
+        let options = self.node.get("ssl_options")?;
+        if let Some(versions) = options.peek("versions")
+            && versions.find_text(|text| text.contains("tlsv1.2")).is_none()
+        {
+            return Some("ssl_options.versions");
+        }
+        let depth = options.peek("depth")?.scalar().and_then(|text| text.parse::<u32>().ok());
+        let is_shorter = depth.is_none_or(|depth| depth < DEFAULT_DEPTH);
+        (self.verifies_clients() && is_shorter).then_some("ssl_options.depth")
     }
 
     fn access<'c>(&self, plan: &Plan<'_>, chain: &'c Chain) -> Access<'c> {
@@ -226,6 +249,7 @@ impl Listener<'_> {
                 tls.set("username_from", "cn");
             }
         }
+        Zone::of(self.config, node).write_rules(&mut document, &self.table, node.place());
         plan.document.append(document);
         Ok(())
     }

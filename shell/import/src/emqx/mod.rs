@@ -21,6 +21,7 @@ mod retained;
 mod rule;
 mod users;
 mod version;
+mod zone;
 
 use crate::mosquitto::Progress;
 use crate::report::{Outcome, Place, Report};

@@ -167,6 +167,11 @@ impl Node {
         node.filter(|node| !matches!(node.value, Value::Null))
     }
 
+    /// The value of a key, unless it is empty. It stays in the list of the settings that were not converted.
+    pub fn peek(&self, key: &str) -> Option<&Node> {
+        self.map()?.get(key).filter(|node| !node.is_empty())
+    }
+
     /// The keys of an object. Their values stay unread.
     pub fn keys(&self) -> impl Iterator<Item = &str> {
         self.map().into_iter().flatten().map(|(key, _)| key.as_str())
