@@ -338,6 +338,46 @@ fn simple_rules_become_connectors() {
 }
 
 #[test]
+fn a_target_gets_only_what_its_rule_selects() {
+    let (sender, requests) = std::sync::mpsc::sync_channel(16);
+    let server = Server::start(move |request| {
+        sender.try_send(request.clone()).unwrap_or_default();
+        Response::ok("")
+    });
+    let republish = json!({ "function": "republish", "args": { "topic": "copy" } });
+    let settings = json!({
+        "connectors": {
+            "http": { "app": { "url": server.url("/") } },
+            "kafka_producer": { "bus": { "bootstrap_hosts": "127.0.0.1:9" } },
+        },
+        "actions": {
+            "http": {
+                "fields": { "connector": "app", "parameters": { "path": "/fields" } },
+                "bare": { "connector": "app", "parameters": { "path": "/bare", "body": "${payload}" } },
+            },
+            "kafka_producer": { "keyed": { "connector": "bus", "parameters": { "topic": "readings" } } },
+        },
+        "rule_engine": { "rules": {
+            "a": { "sql": "SELECT payload.t as t FROM 'c/#'", "actions": ["http:fields", "kafka_producer:keyed"] },
+            "b": { "sql": "SELECT payload FROM 'c/#'", "actions": ["http:bare", republish] },
+        } },
+    });
+    let mut broker = prepare("", "");
+    broker.write("base.hocon", &settings.to_string());
+    let report = import_and_start(&mut broker, "base.hocon default.tar.gz", 3);
+    assert_contains(
+        &report,
+        &["connector a-2: disabled", "connector b-3: disabled", "connector b-4: disabled"],
+    );
+    assert_eq!(sh(&broker, "cat mast.toml").matches("enabled = false").count(), 3);
+    open(&broker, user("root", "plc")).publish("c/1", r#"{"t":"warm","pin":7}"#, 1);
+    let request = requests.recv_timeout(std::time::Duration::from_secs(60)).expect("a request");
+    assert_contains(&request.head, &["post /fields ", "content-type: application/json"]);
+    assert!(!request.head.contains("mast-"), "{}", request.head);
+    assert_eq!(request.body.trim_end(), r#"{"t":"warm"}"#);
+}
+
+#[test]
 fn a_denied_placeholder_covers_values_with_several_levels() {
     let acl = r#"{deny, all, all, ["dev/${clientid}/key", "by/${username}", "any/+/#"]}."#;
     let mut broker = prepare(&format!("authentication = [{BUILT_IN}]"), acl);

@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 
 const MAX_CONNECTORS: usize = 256;
 const OTHER_TYPE: &str = "only HTTP, Kafka and PostgreSQL actions are converted";
+const SENDS_METADATA: &str = "disabled, because it would also send the topic, client ID, user name and properties \
+    as headers; enable it if the target may have them";
 /// The fields of EMQX's messages, each with mast's expression.
 const FIELDS: [(&str, &str); 8] = [
     ("id", "id"),
@@ -26,6 +28,8 @@ const FIELDS: [(&str, &str); 8] = [
 pub(super) struct Query<'a> {
     /// Names and expressions.
     fields: Vec<(&'a str, String)>,
+    /// Whether it has `*`, which also selects a message's properties.
+    selects_all: bool,
     topics: Vec<&'a str>,
     condition: Option<String>,
 }
@@ -69,7 +73,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
                 Some(query) => {
                     count += 1;
                     if label == "republish" {
-                        republishers.add(plan, query, action, &name).map(|note| (Outcome::Changed, note))
+                        republishers.add(plan, query, action, &name)
                     } else {
                         connector(plan, config, query, label, &name)
                     }
@@ -144,8 +148,8 @@ fn connector(
     query.set_selection(table);
     table.set("enabled", action.is_enabled() && connector.is_enabled());
     let note = match kind {
-        "http" => (Outcome::Changed, target.webhook(query, table)?),
-        "kafka_producer" => (Outcome::Changed, target.kafka(query, table)?),
+        "http" => target.webhook(query, table)?,
+        "kafka_producer" => target.kafka(query, table)?,
         "pgsql" | "timescale" => (Outcome::Decision, target.postgres(query, table)?),
         _ => return Err(OTHER_TYPE.into()),
     };
@@ -167,7 +171,7 @@ impl Target<'_> {
         self.connector.flag("ssl.enable") == Some(true)
     }
 
-    fn webhook(&self, query: &Query<'_>, table: &mut Section) -> Result<&'static str, String> {
+    fn webhook(&self, query: &Query<'_>, table: &mut Section) -> Result<(Outcome, &'static str), String> {
         if self.parameters.text("method").is_some_and(|method| method != "post") {
             return Err("mast's webhooks use only POST".into());
         }
@@ -177,16 +181,26 @@ impl Target<'_> {
         }
         let mut headers = http::headers(self.connector);
         headers.extend(http::headers(self.parameters));
+        let template = self.parameters.text("body");
+        if is_object(template) {
+            headers.entry("content-type".to_owned()).or_insert("application/json");
+        }
         let headers = http::header_lines(&headers);
         if headers.iter().chain([&url]).any(|text| text.contains("${")) {
             return Err("its URL or a header has a placeholder".into());
         }
         table.set("url", [url]).set("headers", headers);
-        query.set_body(self.parameters.text("body"), table)?;
-        Ok("check its requests with `mast connector preview`")
+        query.set_payload(template, table)?;
+        if !is_object(template) {
+            table.set("format", "raw").set("enabled", false);
+            return Ok((Outcome::Decision, SENDS_METADATA));
+        }
+        // Each request is then one bare object. `raw` would add headers, and `json` an array around it.
+        table.set("format", "jsoneachrow").set("batch", 1_u8);
+        Ok((Outcome::Changed, "check its requests with `mast connector preview`"))
     }
 
-    fn kafka(&self, query: &Query<'_>, table: &mut Section) -> Result<&'static str, String> {
+    fn kafka(&self, query: &Query<'_>, table: &mut Section) -> Result<(Outcome, &'static str), String> {
         let scheme = if self.has_tls() { "kafkas" } else { "kafka" };
         let hosts = self.connector.text("bootstrap_hosts").unwrap_or_default().split(',');
         table.set("url", Vec::from_iter(hosts.map(|host| format!("{scheme}://{}", host.trim()))));
@@ -199,8 +213,20 @@ impl Target<'_> {
             table.set("sasl", mechanism.ok_or("mast lacks its SASL mechanism")?.replace('_', "-"));
             set_login(login, table)?;
         }
-        query.set_body(self.parameters.text("message.value"), table)?;
-        Ok("a record's key is now the MQTT topic")
+        let template = self.parameters.text("message.value");
+        query.set_payload(template, table)?;
+        if !is_object(template) {
+            table.set("format", "raw").set("enabled", false);
+            return Ok((Outcome::Decision, SENDS_METADATA));
+        }
+        table.set("format", "json");
+        if query.fields.iter().all(|(_, value)| value != "topic") {
+            table.set("enabled", false);
+            let note =
+                "disabled, because a record's key would be the MQTT topic, which the rule does not select";
+            return Ok((Outcome::Decision, note));
+        }
+        Ok((Outcome::Changed, "a record's key is now the MQTT topic"))
     }
 
     fn postgres(&self, query: &Query<'_>, table: &mut Section) -> Result<&'static str, String> {
@@ -227,6 +253,11 @@ fn set_login(login: &Node, table: &mut Section) -> Result<(), &'static str> {
         }
     }
     Ok(())
+}
+
+/// Whether a template stands for all selected fields, as a JSON object.
+fn is_object(template: Option<&str>) -> bool {
+    template.is_none_or(|text| text.trim() == "${.}")
 }
 
 fn is_identifier(text: &str) -> bool {
@@ -275,7 +306,8 @@ impl<'a> Query<'a> {
             closing_quotes.find_map(|(at, _)| Some((&sources[..=at], after(&sources[at + 1..], "where")?)));
         let sources = clause.map_or(sources, |(before, _)| before);
         let topics = sources.split(',').map(topic).collect::<Option<_>>()?;
-        let mut query = Query { fields, topics, condition: None };
+        let selects_all = selected.split(',').any(|item| item.trim() == "*");
+        let mut query = Query { fields, selects_all, topics, condition: None };
         if let Some((_, text)) = clause {
             query.condition = Some(condition::convert(text, |name| query.operand(name))?);
         }
@@ -294,6 +326,10 @@ impl<'a> Query<'a> {
 
     pub fn topics(&self) -> &[&'a str] {
         &self.topics
+    }
+
+    pub fn selects_all(&self) -> bool {
+        self.selects_all
     }
 
     pub fn set_selection(&self, table: &mut Section) {
@@ -315,21 +351,14 @@ impl<'a> Query<'a> {
         }
     }
 
-    fn set_body(&self, template: Option<&str>, table: &mut Section) -> Result<(), &'static str> {
-        table.set("format", "raw");
-        self.set_payload(template, table)
-    }
-
     pub fn set_payload(&self, template: Option<&str>, table: &mut Section) -> Result<(), &'static str> {
-        match template.map(str::trim) {
-            None | Some("${.}") => {
-                table.set(
-                    "fields",
-                    Vec::from_iter(self.fields.iter().map(|(name, value)| format!("{name}={value}"))),
-                );
-            }
-            Some(template) if self.resolve(template).as_deref() == Some("text") => {}
-            Some(_) => return Err("its template is neither ${payload} nor ${.}; see docs/expressions.md"),
+        if is_object(template) {
+            table.set(
+                "fields",
+                Vec::from_iter(self.fields.iter().map(|(name, value)| format!("{name}={value}"))),
+            );
+        } else if template.and_then(|text| self.resolve(text)).as_deref() != Some("text") {
+            return Err("its template is neither ${payload} nor ${.}; see docs/expressions.md");
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use super::connectors::Query;
 use super::format::node::Node;
 use super::plan::Plan;
 use crate::document::Document;
+use crate::report::Outcome;
 use mast_core::topic::overlap;
 
 /// The filters that the converted actions read and write.
@@ -16,14 +17,14 @@ pub(super) struct Republishers {
 }
 
 impl Republishers {
-    /// Adds the connector, and returns the note for the report.
+    /// Adds the connector, and returns the outcome and note for the report.
     pub fn add(
         &mut self,
         plan: &mut Plan<'_>,
         query: &Query<'_>,
         action: &Node,
         name: &str,
-    ) -> Result<&'static str, String> {
+    ) -> Result<(Outcome, &'static str), String> {
         let template = action.text("args.topic").ok_or("it has no topic")?;
         let topic = topic_expression(query, template)
             .ok_or("its topic needs more than the selected topic, clientid and username")?;
@@ -50,6 +51,7 @@ impl Republishers {
         table.set("url", ["local:"]).set("to", [target.as_str()]).set("topic", topic).set("retain", retain);
         let payload = action.get("args.payload").and_then(Node::scalar).unwrap_or("${payload}");
         query.set_payload((!payload.is_empty()).then_some(payload), table)?;
+        table.set("enabled", query.selects_all());
         let document = document.validated()?;
         if self.may_loop(query.topics(), &target) {
             return Err("its copies might return to its own topics".into());
@@ -57,7 +59,11 @@ impl Republishers {
         plan.document.append(document);
         self.sources.extend(query.topics().iter().map(|source| (*source).to_owned()));
         self.targets.push(target);
-        Ok("copies have QoS 1, and keep the original's properties and client ID")
+        if !query.selects_all() {
+            let note = "disabled, because copies would keep the original's properties, which the rule does not select";
+            return Ok((Outcome::Decision, note));
+        }
+        Ok((Outcome::Changed, "copies have QoS 1, and keep the original's properties and client ID"))
     }
 
     /// EMQX never republishes a rule's own copy, but a connector would.
