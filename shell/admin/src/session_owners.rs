@@ -5,7 +5,6 @@ use mast_base::model::records::UserObject;
 use mast_config::UsernameFrom;
 use mast_config::tenant_identity::Part;
 use mast_core::authz::client_binding::binds;
-use mast_core::authz::glob_matches;
 use mast_core::identity::CONSOLE_USER_PREFIX;
 use mast_core::shard::owner_checks::{OwnerCheck, OwnerStatus};
 use mast_core::time::Wall;
@@ -29,29 +28,11 @@ fn has_unlisted_users(admin: &Admin, tenant: &str) -> bool {
             .any(|(_, tls)| tls.verifies_clients() && tls.username_from() != UsernameFrom::None)
 }
 
-/// How closely a client ID is bound to a user, weakest first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Binding {
-    Unbound,
-    /// By a pattern such as `%u-*`.
-    Prefix,
-    Exact,
-}
-
-fn binding(admin: &Admin, tenant: &str, user: &str, client_id: &str) -> Binding {
-    let pattern =
-        admin.state().get::<UserObject>(&[tenant, user]).and_then(|stored| stored.value.client_id.clone());
-    let Some(pattern) = pattern else { return Binding::Unbound };
-    let resolved = pattern.replace("%u", user);
-    if !glob_matches(&resolved, client_id) {
-        Binding::Unbound
-    } else if !resolved.contains('*') {
-        Binding::Exact
-    } else if binds(&pattern, &["%u"]) && !user.contains('*') {
-        Binding::Prefix
-    } else {
-        Binding::Unbound
-    }
+/// Whether a stored user may have only this client ID.
+fn is_bound(admin: &Admin, tenant: &str, user: &str, client_id: &str) -> bool {
+    let state = admin.state();
+    let pattern = state.get::<UserObject>(&[tenant, user]).and_then(|stored| stored.value.client_id.as_ref());
+    pattern.is_some_and(|pattern| binds(pattern) && pattern.replace("%u", user) == client_id)
 }
 
 /// It runs on a shard's thread, and therefore only looks names up.
@@ -60,8 +41,8 @@ pub fn status(admin: &Admin, check: OwnerCheck<'_>) -> OwnerStatus {
     let registry = admin.control.registry();
     let Some(tenant) = registry.name(check.tenant) else { return OwnerStatus::Protected };
     let auth = &admin.control.auth;
-    let binding_of = |user: &str| binding(admin, tenant, user, check.client_id);
-    let is_displaced = check.newcomer.is_some_and(|newcomer| binding_of(newcomer) > binding_of(owner));
+    let is_bound_to = |user: &str| is_bound(admin, tenant, user, check.client_id);
+    let is_displaced = check.newcomer.is_some_and(|newcomer| is_bound_to(newcomer) && !is_bound_to(owner));
     let existing = if is_displaced { OwnerStatus::Displaced } else { OwnerStatus::Protected };
     let is_stored = admin.state().get::<UserObject>(&[tenant, owner]).is_some();
     if is_stored || auth.has_password_user(tenant, owner) || owner.starts_with(CONSOLE_USER_PREFIX) {

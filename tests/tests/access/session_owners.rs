@@ -114,17 +114,15 @@ fn a_bound_user_gets_a_new_session_in_place_of_another_users() {
         let connect = |user: &str| Connect::v5("sensor-2").persistent().login(user, "pw");
         let mut sender = Connect::v5("sender").login("bob", "pw").open(&broker);
         let mut owner = connect("bob").open(&broker);
-        for user in ["any", "wide"] {
+        for user in ["any", "wide", "sensor"] {
             connect(user).expect_refusal(&broker, 0x87);
         }
-        for user in ["sensor", "sensor-2"] {
-            owner.subscribe("private", 1);
-            owner.disconnect();
-            sender.publish("private", "for the former user", 1);
-            owner = connect(user).open(&broker);
-            assert!(!owner.connack().session_present(), "{user}");
-            owner.assert_quiet();
-        }
+        owner.subscribe("private", 1);
+        owner.disconnect();
+        sender.publish("private", "for the former user", 1);
+        let mut owner = connect("sensor-2").open(&broker);
+        assert!(!owner.connack().session_present());
+        owner.assert_quiet();
         for user in ["bob", "sensor", "twin", "any"] {
             connect(user).expect_refusal(&broker, 0x87);
         }
