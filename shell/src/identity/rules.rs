@@ -64,6 +64,7 @@ pub(crate) struct Refusal {
     owner: String,
     /// Its former `cluster.cores`, if they are known.
     cores: Vec<String>,
+    has_store: bool,
 }
 
 impl Refusal {
@@ -90,6 +91,7 @@ impl Refusal {
             data_dir,
             owner,
             cores: identity.map(|identity| identity.cores).unwrap_or_default(),
+            has_store: contents.has_store,
         }
     }
 }
@@ -111,6 +113,12 @@ impl fmt::Display for Refusal {
                 f,
                 "{directory} belongs to a single node, but its store is missing.\nCheck that its disk is mounted, or run \
                  `mast restore` with a backup. To start empty instead, run {forget}."
+            ),
+            Conflict::MissingCluster if self.has_store => write!(
+                f,
+                "{directory} belongs to {owner}, but the configuration has no [cluster] section with a role.\nPut it back. To \
+                 start an empty single node instead, run {forget}. To return to the single node whose store is still there, \
+                 move `identity` and `nats` out of the directory; it has nothing that the cluster has stored."
             ),
             Conflict::MissingCluster => write!(
                 f,

@@ -140,6 +140,7 @@ fn a_single_node_moves_into_a_cluster_in_its_own_directory() {
     let restore = format!("mast restore all.backup --role edge --join {} --data-dir helper", node.ip);
     sh(&node.broker, &format!("{restore} --nats-server '{}'", server.display()));
     node.stop();
+    node.assert_refused(SINGLE, &["Put it back", "whose store is still there"]);
     node.start(CORE_EDGE);
     assert!(has_retained(&node.broker));
     let api = Api::bootstrap(&node.broker);
