@@ -21,9 +21,11 @@ use hyper_util::{
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 
 use super::Metrics;
 use super::http_slots::{Slot, Slots};
+use mast_base::model::problem::Problem;
 use mast_config::Limits;
 
 /// The longest time from a request's headers to the start of its response.
@@ -31,6 +33,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this time a connection closes once its current response is complete. A client that reads that response too slowly
 /// is disconnected.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(300);
+/// How long a stopping server waits for its last responses, and how often it looks.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The pause after a failed accept, for example when file descriptors have run out.
 const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// The size of a connection's read buffer, which bounds a request's headers.
@@ -57,6 +62,7 @@ pub struct HttpServer {
     secure: Option<Secure>,
     closed_timeout: AtomicU64,
     closed_full: AtomicU64,
+    is_stopping: watch::Sender<bool>,
 }
 
 // The TLS acceptor is only read.
@@ -77,6 +83,7 @@ impl HttpServer {
             secure,
             closed_timeout: AtomicU64::new(0),
             closed_full: AtomicU64::new(0),
+            is_stopping: watch::Sender::new(false),
         })
     }
 
@@ -113,6 +120,18 @@ impl HttpServer {
         }
     }
 
+    /// Responds to the requests that are still in progress, before the process ends.
+    #[doc(hidden)]
+    pub async fn stop(&self) {
+        self.is_stopping.send_replace(true);
+        let answered = async {
+            while self.slots.has_requests() {
+                tokio::time::sleep(STOP_POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(STOP_TIMEOUT, answered).await.unwrap_or_default();
+    }
+
     /// Starts serving a connection. If the server is full, this replaces another one.
     fn admit(self: &Arc<Self>, stream: TcpStream, peer: SocketAddr, router: Router) {
         if self.slots.admit(peer.ip(), |slot| Arc::clone(self).run(stream, peer, router, slot)) {
@@ -140,9 +159,12 @@ impl HttpServer {
             slot,
             peer,
             streaming: Arc::clone(&streaming),
+            is_stopping: self.is_stopping.subscribe(),
         };
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
+            // A client may close its side after the request, and still wait for the response.
+            .half_close(true)
             .max_buf_size(MAX_BUFFER_BYTES)
             .header_read_timeout(self.head_timeout)
             .serve_connection(TokioIo::new(stream), service)
@@ -182,6 +204,16 @@ struct TimedRouter {
     peer: SocketAddr,
     slot: Slot,
     streaming: Arc<Mutex<Streaming>>,
+    is_stopping: watch::Receiver<bool>,
+}
+
+fn stopping() -> Problem {
+    Problem::new(
+        503,
+        "stopping",
+        "the broker stopped during the request; the change may still have been applied",
+        "check the result once the broker is back, then repeat the request if needed",
+    )
 }
 
 impl Service<Request<Incoming>> for TimedRouter {
@@ -190,29 +222,32 @@ impl Service<Request<Incoming>> for TimedRouter {
     type Future = std::pin::Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
-        use axum::{
-            http::{StatusCode, header::CONNECTION},
-            response::IntoResponse,
-        };
+        use axum::{http::header::CONNECTION, response::IntoResponse};
         request.extensions_mut().insert(ConnectInfo(self.peer));
         request.extensions_mut().insert(self.slot.clone());
         self.slot.start_request();
         let (response, slot) = (self.inner.call(request), self.slot.clone());
         let streaming = Arc::clone(&self.streaming);
+        let mut is_stopping = self.is_stopping.clone();
         Box::pin(async move {
-            let response = tokio::time::timeout(RESPONSE_TIMEOUT, response).await;
-            match response.iter().flatten().find_map(|response| response.extensions().get::<Streaming>()) {
+            let response = tokio::select! {
+                biased;
+                Ok(response) = response => Ok(response),
+                () = tokio::time::sleep(RESPONSE_TIMEOUT) => Err(Problem::slow()),
+                Ok(()) = async { is_stopping.wait_for(|is_stopping| *is_stopping).await.map(drop) } => Err(stopping()),
+            };
+            match response.iter().find_map(|response| response.extensions().get::<Streaming>()) {
                 Some(body) => streaming.lock().unwrap_or_else(PoisonError::into_inner).clone_from(body),
                 None => slot.end_request(),
             }
             let close = [(CONNECTION, "close")];
             Ok(match response {
                 // An upgrade takes the connection out of this server.
-                Ok(Ok(response)) if slot.is_leaving() && !response.status().is_informational() => {
+                Ok(response) if slot.is_leaving() && !response.status().is_informational() => {
                     (close, response).into_response()
                 }
-                Ok(Ok(response)) => response,
-                Err(_) => (StatusCode::REQUEST_TIMEOUT, close, "the request timed out\n").into_response(),
+                Ok(response) => response,
+                Err(problem) => (close, problem).into_response(),
             })
         })
     }

@@ -1,6 +1,6 @@
 //! The open connections of the admin endpoint, and which of them gives way to a new one.
 //!
-//! A connection that gives way is *leaving*: it may still finish one request, so that a burst of clients gets responses.
+//! A connection that gives way is *leaving*: it may still send and finish one request, so that a burst of clients gets responses.
 
 use mast_base::sync::lock;
 use mast_base::task;
@@ -8,8 +8,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
-use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 /// Requests that wait for a device leave one of this many connections to other requests.
@@ -18,8 +16,6 @@ const PARTS: usize = 8;
 const PROTECTED_FACTOR: usize = 2;
 /// The most leaving connections without protection, as a multiple of the capacity. Further ones are closed at once.
 const LEAVING_FACTOR: usize = 4;
-/// How long a leaving connection may take to send a request, or to read its response.
-const GRACE: Duration = Duration::from_secs(1);
 
 /// A bounded set of connections. Any of them can be closed to make room, unless its current request protects it.
 pub(super) struct Slots {
@@ -47,7 +43,6 @@ struct Connection {
     last_used: u64,
     activity: Activity,
     is_leaving: bool,
-    must_leave: Arc<Notify>,
     task: AbortHandle,
 }
 
@@ -78,6 +73,10 @@ impl Slots {
         Arc::new(Slots { capacity, state: Mutex::default() })
     }
 
+    pub fn has_requests(&self) -> bool {
+        lock(&self.state).count(|connection| connection.activity != Activity::Idle) > 0
+    }
+
     /// Spawns the task of a new connection. Returns whether another connection has to leave to make room.
     pub fn admit<F>(self: &Arc<Slots>, source: IpAddr, serve: impl FnOnce(Slot) -> F) -> bool
     where
@@ -97,23 +96,16 @@ impl Slots {
         let number = state.sequence;
         let slot = Slot { slots: Arc::clone(self), number };
         let serving = serve(slot.clone());
-        let must_leave = Arc::new(Notify::new());
-        let notice = Arc::clone(&must_leave);
         // The guard is created inside the task: a stopping runtime drops the future at once, while the lock is held.
         let task = task::spawn(async move {
-            let free = FreeOnDrop(slot);
-            let left = async {
-                notice.notified().await;
-                free.0.until_quiet().await;
-            };
-            tokio::select! { biased; () = serving => {}, () = left => {} }
+            let _free = FreeOnDrop(slot);
+            serving.await;
         });
         let connection = Connection {
             source,
             last_used: number,
             activity: Activity::Idle,
             is_leaving: false,
-            must_leave,
             task: task.abort_handle(),
         };
         state.open.insert(number, connection);
@@ -151,7 +143,6 @@ impl State {
         let victim = self.victim(|connection| !connection.is_leaving && !connection.is_protected());
         let Some(connection) = victim.and_then(|number| self.open.get_mut(&number)) else { return false };
         connection.is_leaving = true;
-        connection.must_leave.notify_one();
         true
     }
 
@@ -194,24 +185,6 @@ impl Slot {
     /// Whether the current response is the connection's last.
     pub(super) fn is_leaving(&self) -> bool {
         lock(&self.slots.state).open.get(&self.number).is_none_or(|connection| connection.is_leaving)
-    }
-
-    /// The sequence number since which the connection has had no request. `None` during a request.
-    fn idle_since(&self) -> Option<u64> {
-        let state = lock(&self.slots.state);
-        let connection = state.open.get(&self.number)?;
-        (connection.activity == Activity::Idle).then_some(connection.last_used)
-    }
-
-    /// Waits until the connection has had no request for the grace period.
-    async fn until_quiet(&self) {
-        loop {
-            let before = self.idle_since();
-            tokio::time::sleep(GRACE).await;
-            if before.is_some() && before == self.idle_since() {
-                return;
-            }
-        }
     }
 }
 

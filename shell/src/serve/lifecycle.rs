@@ -113,7 +113,7 @@ impl Prepared {
             admin: Arc::clone(&api),
         };
         // Health checks are answered while the engine starts.
-        spawn_admin_endpoint(&context, tls, admin_sockets);
+        let admin_endpoint = spawn_admin_endpoint(&context, tls, admin_sockets);
         task::spawn(Arc::clone(auth).keep_keys_fresh());
         let starting = async {
             let started = task::spawn_blocking(move || start(context)).await;
@@ -144,11 +144,13 @@ impl Prepared {
         if reload_requested {
             reloader.reload(host, &mut engine).unwrap_or_default();
         }
-        run_until_stopped(&mut engine, host, &mut reloader, &mut reloads, &listening).await
+        let stopped = run_until_stopped(&mut engine, host, &mut reloader, &mut reloads, &listening).await;
+        admin_endpoint.stop().await;
+        stopped
     }
 }
 
-fn spawn_admin_endpoint(context: &Context, tls: &TlsByName, sockets: Vec<TcpListener>) {
+fn spawn_admin_endpoint(context: &Context, tls: &TlsByName, sockets: Vec<TcpListener>) -> Arc<HttpServer> {
     let Context { config, metrics, health, admin, .. } = context;
     let state = HttpState {
         metrics: metrics.clone(),
@@ -167,6 +169,7 @@ fn spawn_admin_endpoint(context: &Context, tls: &TlsByName, sockets: Vec<TcpList
             }
         });
     }
+    server
 }
 
 /// Waits for a request to stop, and notes whether a reload was requested meanwhile.

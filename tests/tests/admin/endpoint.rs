@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use mast_tests::{Broker, broker::DEADLINE};
+use crate::support::assert_contains;
+use mast_tests::{Api, Broker, broker::DEADLINE};
 
 const ADMIN: u16 = 18083;
 
@@ -60,4 +61,46 @@ fn many_incomplete_requests_do_not_block_a_health_check() {
     let last = held.last_mut().expect("one");
     last.set_read_timeout(Some(Duration::from_millis(200))).expect("a timeout");
     assert!(last.read(&mut [0]).is_err(), "the newest connection is still open");
+}
+
+/// Sends the head of a publish, and returns its body.
+fn start_publish(broker: &Broker, stream: &mut TcpStream) -> &'static str {
+    let body = r#"{"topic": "t", "payload": "x", "qos": 1}"#;
+    let head = format!(
+        "POST /api/v1/tenants/default/publish HTTP/1.1\r\nHost: test\r\nConnection: close\r\nExpect: 100-continue\r\n\
+         Authorization: Bearer {}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+        Api::bootstrap(broker).token(),
+        body.len()
+    );
+    stream.write_all(head.as_bytes()).expect("the broker reads");
+    let mut interim = [0; "HTTP/1.1 100 Continue\r\n\r\n".len()];
+    stream.read_exact(&mut interim).expect("the request has started");
+    body
+}
+
+#[test]
+fn a_client_that_closes_its_side_after_the_request_gets_the_response() {
+    let broker = Broker::start();
+    let mut stream = open(&broker);
+    let body = start_publish(&broker, &mut stream);
+    stream.write_all(body.as_bytes()).expect("the broker reads");
+    stream.shutdown(std::net::Shutdown::Write).expect("it is open");
+    assert_contains(&read_until_closed(&mut stream), &["HTTP/1.1 204"]);
+}
+
+#[test]
+fn a_request_in_progress_is_answered_when_the_broker_stops() {
+    let mut broker = Broker::start();
+    let mut stream = open(&broker);
+    start_publish(&broker, &mut stream);
+    assert!(broker.terminate().success());
+    assert_contains(&read_until_closed(&mut stream), &["HTTP/1.1 503", "\"code\":\"stopping\""]);
+}
+
+#[test]
+fn a_request_that_takes_too_long_is_told_that_it_may_still_be_applied() {
+    let broker = Broker::start();
+    let mut stream = open(&broker);
+    start_publish(&broker, &mut stream);
+    assert_contains(&read_until_closed(&mut stream), &["HTTP/1.1 503", "\"code\":\"slow\""]);
 }

@@ -44,6 +44,7 @@ fn concurrent_requests_to_a_silent_device_are_all_answered_and_refused_ones_are_
     device.subscribe("cmd", 0);
     // All are open before the first sends its request, as with TLS or a slow link.
     let mut streams = Vec::from_iter((0..REQUESTS).map(|_| TcpStream::connect(broker.admin()).unwrap()));
+    std::thread::sleep(std::time::Duration::from_millis(2500));
     for (number, stream) in streams.iter_mut().enumerate() {
         let body = json!({ "topic": "cmd", "payload": number.to_string() }).to_string();
         let request = format!(
