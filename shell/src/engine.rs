@@ -546,7 +546,12 @@ impl Engine for AllInOne {
             declared::apply_configured(&admin).await;
         });
         let admin = &self.context.admin;
-        [admin.listeners().failures(), mast_admin::client_binding::further_warnings(admin)].concat()
+        [
+            admin.listeners().failures(),
+            mast_admin::client_binding::further_warnings(admin),
+            mast_admin::unloaded_tenants::warnings(admin),
+        ]
+        .concat()
     }
 
     async fn drain(&mut self) {

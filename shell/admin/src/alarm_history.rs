@@ -23,7 +23,7 @@ const KEEP_MS: u64 = 30 * 86_400_000;
 const REOPEN_MS: u64 = 120_000;
 const RECORDS_PER_COMMIT: usize = 16;
 /// These have a series even without an alarm.
-const KINDS: [&str; 15] = [
+const KINDS: [&str; 16] = [
     "authorization",
     "backup",
     "certificate",
@@ -39,13 +39,14 @@ const KINDS: [&str; 15] = [
     "metrics",
     "storage",
     "tls",
+    "unloaded",
 ];
 
 /// Something that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct Alarm {
     /// `certificate`, `crl`, `tls`, `listener`, `metrics`, `disk`, `storage`, `memory`, `health`, `cluster`, `limit`,
-    /// `connector`, `backup`, `authorization` or `erasure`.
+    /// `connector`, `backup`, `authorization`, `erasure` or `unloaded`.
     pub kind: String,
     /// Clients are or may be affected now. Otherwise it is a warning.
     pub critical: bool,

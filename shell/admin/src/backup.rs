@@ -53,6 +53,7 @@ pub fn contents(
 /// The [`contents`] of a running node.
 pub fn of_running(admin: &super::Admin, only: Option<String>) -> io::Result<Contents> {
     let names = admin.control.tenant_names().into_iter();
-    let tenants = Vec::from_iter(names.filter_map(|name| Some((admin.control.tenant(&name)?, name))));
+    let mut tenants = Vec::from_iter(names.filter_map(|name| Some((admin.control.tenant(&name)?, name))));
+    tenants.extend(admin.control.unloaded_tenants());
     contents(&admin.state(), tenants.into_iter(), only)
 }

@@ -40,9 +40,19 @@ struct Tenants {
     all: Registry,
     /// The tenants in `all` that no longer accept clients.
     closed: BTreeSet<TenantId>,
+    /// The tenants in `closed` whose stored data the shards have not loaded. See [`super::unloaded_tenants`].
+    unloaded: BTreeSet<TenantId>,
 }
 
 impl Tenants {
+    /// Reserves the name of an unloaded tenant. A name that no tenant can have needs no reservation.
+    fn add_unloaded(&mut self, name: &str) {
+        let Ok(all) = self.all.with(name) else { return };
+        self.closed.extend(all.id(name));
+        self.unloaded.extend(all.id(name));
+        self.all = all;
+    }
+
     fn served(&self) -> Registry {
         self.closed.iter().fold(self.all.clone(), |registry, id| registry.without(*id))
     }
@@ -85,7 +95,14 @@ impl Control {
     ) -> Control {
         let ending = state.tenants.values().filter(|stored| stored.value.ending);
         let closed = ending.filter_map(|stored| registry.id(&stored.value.name)).collect();
-        let tenants = Tenants { all: registry, closed };
+        let mut tenants = Tenants { all: registry, closed, unloaded: BTreeSet::new() };
+        for (name, _) in store.health().unknown_tenants {
+            tenants.add_unloaded(&name);
+        }
+        if !tenants.unloaded.is_empty() {
+            store.set_tenants(&tenants.all);
+            served.store(Arc::new(tenants.all.clone()));
+        }
         acceptor.authenticator.set_tenants(tenants.served());
         let mut policies = Policies::default();
         policies.reset(config, &auth.rights());
@@ -134,6 +151,20 @@ impl Control {
     pub fn tenant_names(&self) -> Vec<String> {
         let served = lock(&self.tenants).served();
         served.ids().filter_map(|id| served.name(id)).map(str::to_owned).collect()
+    }
+
+    /// The tenants whose stored data is not loaded.
+    #[doc(hidden)]
+    pub fn unloaded_tenants(&self) -> Vec<(TenantId, String)> {
+        let tenants = lock(&self.tenants);
+        tenants.unloaded.iter().filter_map(|id| Some((*id, tenants.all.name(*id)?.to_owned()))).collect()
+    }
+
+    /// Whether a name has stored data that is not loaded.
+    #[doc(hidden)]
+    pub fn is_unloaded(&self, name: &str) -> bool {
+        let tenants = lock(&self.tenants);
+        tenants.all.id(name).is_some_and(|id| tenants.unloaded.contains(&id))
     }
 
     /// Sends the current settings, tenants, rules and limits to all shards, and updates the store's log limits.
@@ -331,6 +362,7 @@ impl Control {
         self.auth.activity().forget(id);
         let mut tenants = lock(&self.tenants);
         tenants.closed.remove(&id);
+        tenants.unloaded.remove(&id);
         tenants.all = tenants.all.without(id);
         self.store.set_tenants(&tenants.all);
         self.served.store(Arc::new(tenants.all.clone()));

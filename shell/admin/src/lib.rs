@@ -60,6 +60,7 @@ pub mod tenant_identity;
 mod thread_safety;
 pub mod tokens;
 mod traces;
+pub mod unloaded_tenants;
 pub mod usage;
 mod users;
 mod weak_hashes;
@@ -522,7 +523,7 @@ impl Admin {
     pub async fn begin(self: &Arc<Admin>) -> Result<(), Problem> {
         weak_hashes::start(self);
         self.reconcile(Cause::Startup).await?;
-        for warning in client_binding::further_warnings(self) {
+        for warning in [client_binding::further_warnings(self), unloaded_tenants::warnings(self)].concat() {
             mast_base::warn!("{warning}");
         }
         task::spawn(bans::remove_expired(Arc::clone(self)));

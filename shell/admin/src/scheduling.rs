@@ -108,7 +108,8 @@ impl Requester {
             admin.next.store(admin.state().next_change(), Ordering::Relaxed);
             // A deletion that arrives after this check has used that audit number, which fails the commit.
             if let Some(next) = next_tenant
-                && admin.control.id_of(&account).is_none_or(|id| id.0 >= next.0)
+                && (admin.control.id_of(&account).is_none_or(|id| id.0 >= next.0)
+                    || admin.control.is_unloaded(&account))
             {
                 return (Err(Problem::missing("tenant")), None);
             }

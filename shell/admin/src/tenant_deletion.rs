@@ -44,8 +44,16 @@ pub fn start(admin: &Arc<Admin>, name: String) {
 async fn delete_tenant(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
     // Without an ID, the tenant has no sessions here, and only its stored records remain.
     if let Some(id) = admin.control.close_tenant(name) {
-        end_sessions(admin, id).await?;
-        admin.shard_rpc().ask_all(&Ask::ForgetTenant { tenant: id }).await.map_err(|_| Problem::slow())?;
+        if admin.control.is_unloaded(name) {
+            super::unloaded_tenants::delete_retained(admin, id).await?;
+        } else {
+            end_sessions(admin, id).await?;
+            admin
+                .shard_rpc()
+                .ask_all(&Ask::ForgetTenant { tenant: id })
+                .await
+                .map_err(|_| Problem::slow())?;
+        }
         admin.control.end_log(name);
         while admin.control.log_of(id).1 > 0 {
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -9,7 +9,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use mast_admin::alarm_events::{AlarmEvents, operator_tenant};
 use mast_admin::alarm_history::{self, Alarm, PastAlarm};
-use mast_admin::{Admin, history, usage};
+use mast_admin::{Admin, history, unloaded_tenants, usage};
 use mast_base::model::problem::Problem;
 use mast_base::shares::RecentRefusals;
 use mast_base::ticks::until_tick;
@@ -125,6 +125,9 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
         }
     }
     admin.listeners().closed_messages().for_each(|message| raise("listener", true, message));
+    for message in unloaded_tenants::warnings(admin) {
+        raise("unloaded", false, message);
+    }
     if let Some(cause) = admin.erasures.failure() {
         raise("erasure", true, format!("erased data is still on the disk: {cause}"));
     }

@@ -8,7 +8,7 @@ use super::wire::{
 };
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
-use mast_admin::{Admin, tenant_deletion};
+use mast_admin::{Admin, tenant_deletion, unloaded_tenants};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, TenantObject, UserObject};
 use mast_core::ask::{Answer, Ask};
@@ -27,7 +27,8 @@ use utoipa_axum::routes;
 pub struct TenantView {
     pub name: String,
     pub description: String,
-    /// `serving`, `suspended`, or `ending` while it is being deleted.
+    /// `serving`, `suspended`, `ending` while it is being deleted, or `unloaded` if it has stored data but was missing
+    /// from the configuration at startup.
     #[serde(deserialize_with = "intern")]
     #[schema(value_type = String)]
     pub state: Keyword,
@@ -93,7 +94,7 @@ fn view(name: &str, record: Option<(&TenantObject, u64)>, of_file: bool) -> Tena
     }
 }
 
-/// The configured or stored tenant with this name.
+/// The configured, stored or unloaded tenant with this name.
 fn find_tenant(admin: &Admin, name: &str) -> Option<TenantView> {
     let of_file = admin.control.is_of_file(name);
     let users_locked = admin
@@ -103,10 +104,15 @@ fn find_tenant(admin: &Admin, name: &str) -> Option<TenantView> {
         .get(name)
         .is_some_and(|section| section.password_file.is_some());
     let is_suspended = admin.suspension_of(name).is_some();
+    let is_unloaded = admin.control.is_unloaded(name);
     let state = admin.state();
     let record = state.get::<TenantObject>(&[name]).map(|stored| (&stored.value, stored.revision));
-    let view = (of_file || record.is_some()).then(|| view(name, record, of_file))?;
-    let state = if is_suspended && view.state == "serving" { "suspended" } else { view.state };
+    let view = (of_file || is_unloaded || record.is_some()).then(|| view(name, record, of_file))?;
+    let state = match view.state {
+        "serving" if is_unloaded => "unloaded",
+        "serving" if is_suspended => "suspended",
+        other => other,
+    };
     Some(TenantView { state, users_locked, ..view })
 }
 
@@ -122,10 +128,14 @@ pub(super) fn routes(handle: &AdminHandle) -> Routes {
     responses((status = 200, body = Page<TenantView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     let admin = &caller.admin;
+    let unloaded = admin.control.unloaded_tenants();
     let (config, state) = (admin.control.config(), admin.state());
     let mut names: Vec<&str> = match &caller.tenant {
         Some(own) => vec![own],
-        None => config.tenants.iter().chain(state.tenants.keys().flatten()).map(String::as_str).collect(),
+        None => {
+            let defined = config.tenants.iter().chain(state.tenants.keys().flatten());
+            defined.chain(unloaded.iter().map(|(_, name)| name)).map(String::as_str).collect()
+        }
     };
     names.sort();
     names.dedup();
@@ -169,6 +179,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Respon
                     let hint = "wait for the deletion to finish; the name can then be reused";
                     return Err(Problem::new(409, "ending", "a tenant of this name is being deleted", hint));
                 }
+                Some("unloaded") => return Err(unloaded_tenants::problem(&new.name)),
                 Some(_) => return Err(Problem::exists("tenant", "choose another name").at("name")),
                 None => {}
             }
@@ -266,11 +277,24 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
         .change(|admin| async move {
             owned_by_file(&admin, &name)?;
             let stored = admin.state().get::<TenantObject>(&[&name]).cloned();
-            let stored = stored.ok_or_else(|| Problem::missing("tenant"))?;
-            if !stored.value.ending {
-                caller.check_match(stored.revision)?;
+            let (object, revision) = match stored {
+                Some(stored) => (stored.value, stored.revision),
+                // The deletion needs a record, to resume after a crash.
+                None if admin.control.is_unloaded(&name) => {
+                    let object = TenantObject {
+                        name: name.clone(),
+                        description: String::new(),
+                        created: admin.now(),
+                        ending: false,
+                    };
+                    (object, 0)
+                }
+                None => return Err(Problem::missing("tenant")),
+            };
+            if !object.ending {
+                caller.check_match(revision)?;
                 let mut batch = admin.batch(&who);
-                batch.put(&admin.state(), TenantObject { ending: true, ..stored.value })?;
+                batch.put(&admin.state(), TenantObject { ending: true, ..object })?;
                 admin.commit(batch).await?;
                 admin.control.close_tenant(&name);
                 tenant_deletion::start(&admin, name.clone());

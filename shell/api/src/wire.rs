@@ -230,6 +230,9 @@ impl Caller {
             let hint = "wait for the deletion to finish; the name can then be reused";
             return Err(Problem::new(409, "ending", "this tenant is being deleted", hint));
         }
+        if self.admin.control.is_unloaded(name) {
+            return Err(mast_admin::unloaded_tenants::problem(name));
+        }
         Err(Problem::missing("tenant"))
     }
 

@@ -235,7 +235,9 @@ impl StoreClient {
     pub fn end_log(&self, tenant: &str) {
         let mut index = self.shared.index();
         let slot = index.tenants.slot(tenant);
-        index.tenants.get_mut(slot).ended = true;
+        let tenant = index.tenants.get_mut(slot);
+        tenant.ended = true;
+        tenant.is_unloaded = false;
         // Its trim mark may be at the head already, while its streams still hold messages.
         index.needs_sweep = true;
         drop(index);
@@ -290,7 +292,7 @@ impl StoreClient {
     pub fn topic_memory(&self) -> BTreeMap<TenantId, u64> {
         let index = self.shared.index();
         let with_topics = index.tenants.iter().filter(|tenant| tenant.topic_memory() > 0);
-        with_topics.filter_map(|tenant| Some((tenant.id?, tenant.topic_memory()))).collect()
+        with_topics.filter_map(|tenant| Some((tenant.loaded_id()?, tenant.topic_memory()))).collect()
     }
 
     /// Log usage by tenant name, for each tenant that has logged messages or a limit.

@@ -266,7 +266,7 @@ pub(super) fn evict(shared: &Shared, holds: &Holds<'_>, now: Wall, factor: u64) 
         let (id, trimmed, streams) = {
             let index = shared.index();
             let tenant = index.tenants.get(slot);
-            (tenant.id, tenant.trimmed, tenant.streams.clone())
+            (tenant.loaded_id(), tenant.trimmed, tenant.streams.clone())
         };
         let Some(id) = id else { continue };
         let total = streams.iter().map(|stream| stream.history().0).sum::<u64>().max(1);

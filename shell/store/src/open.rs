@@ -22,12 +22,14 @@ use super::steady_clock::SteadyClock;
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
+use mast_base::model::declared::StreamObject;
+use mast_base::model::records::{Object, parts_of};
 use mast_core::message::Message;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::Restored;
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::tenant::registry::{OWN, Registry};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -387,12 +389,10 @@ impl Opening<'_> {
         self.registry = tenants(&admin).map_err(StoreError::Admin)?;
         self.index.tenants.register(&self.registry);
         let mut unknown: BTreeMap<String, u64> = BTreeMap::new();
-        for tenant in self.index.tenants.iter().filter(|t| t.id.is_none() && t.count > 0) {
-            unknown.insert(tenant.name.to_string(), tenant.count);
-        }
         let mut restored = Vec::new();
         let keys = self.restore_keys(keys, &mut restored, &mut unknown);
         self.restore_retained(&state, &mut restored, &mut unknown)?;
+        self.keep_unknown_logs(&admin, &mut unknown);
         let head = Position::at(Partition(0), Seq(self.next - 1));
         restored.push(Restored::End { head });
         self.changes.covers = self.covers;
@@ -409,6 +409,22 @@ impl Opening<'_> {
         })
     }
 
+    /// Marks the logs of unregistered tenants as unloaded, and counts their messages in `unknown`. A log counts only if
+    /// its tenant has a stream or other data: after a crash, the journal can still hold the messages of a deleted tenant.
+    fn keep_unknown_logs(&mut self, admin: &[AdminRecord], unknown: &mut BTreeMap<String, u64>) {
+        let streams = admin.iter().filter_map(|record| parts_of(&record.key));
+        let streams = streams.filter(|(kind, _)| *kind == StreamObject::KIND);
+        let with_streams = BTreeSet::from_iter(streams.filter_map(|(_, name)| name.into_iter().next()));
+        for slot in 0..self.index.tenants.len() as u32 {
+            let tenant = self.index.tenants.get_mut(slot);
+            let has_other_data = unknown.contains_key(&*tenant.name) || with_streams.contains(&*tenant.name);
+            if tenant.id.is_none() && tenant.count > 0 && has_other_data {
+                tenant.is_unloaded = true;
+                *unknown.entry(tenant.name.to_string()).or_default() += tenant.count;
+            }
+        }
+    }
+
     /// All keys with value and revision, in order.
     fn keys(&self, loaded: Vec<(Bytes, Bytes, u64)>) -> Vec<(Bytes, Bytes, u64)> {
         let replayed = self.changes.keys.iter();
@@ -423,7 +439,7 @@ impl Opening<'_> {
     }
 
     /// Adds the keys of registered tenants to `restored`, and counts those of other tenants in `unknown`. Returns the
-    /// revisions of the restored keys and the admin records.
+    /// revisions of all valid keys.
     fn restore_keys(
         &mut self,
         all: Vec<(Bytes, Bytes, u64)>,
@@ -444,8 +460,11 @@ impl Opening<'_> {
                 Some(OWN) => {
                     table.insert(raw, revision);
                 }
-                // The key stays in the checkpoint, in case the tenant is configured again.
-                Some(tenant) => *unknown.entry(tenant.to_owned()).or_default() += 1,
+                // The key stays in the checkpoint until the tenant is configured again or deleted.
+                Some(tenant) => {
+                    table.insert(raw, revision);
+                    *unknown.entry(tenant.to_owned()).or_default() += 1;
+                }
                 None => *unknown.entry("?".to_owned()).or_default() += 1,
             }
         }

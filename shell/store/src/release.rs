@@ -131,7 +131,7 @@ impl Pass<'_> {
                 return Some(number);
             }
             let slot = topic.tenant;
-            let Some(id) = index.tenants.get(slot).id else { continue };
+            let Some(id) = index.tenants.get(slot).loaded_id() else { continue };
             let (hold, visits) = self.holds.of(id).of_topic(&topic.name);
             steps += visits;
             let bound = match index.tenants.stream_of(topic) {
@@ -160,7 +160,7 @@ impl Pass<'_> {
         let mut index = shared.index();
         let bound = self.bound(&index, slot);
         let tenant = index.tenants.get_mut(slot);
-        let Some(holds) = tenant.id.map(|id| self.holds.of(id)) else { return };
+        let Some(holds) = tenant.loaded_id().map(|id| self.holds.of(id)) else { return };
         let mut unneeded = Vec::new();
         tenant.spills.retain(|reader, list| {
             let floor = holds.of_reader(*reader).map_or(bound, |after| after.min(bound));

@@ -87,7 +87,7 @@ pub struct StoreHealth {
     pub damaged: Option<String>,
     /// Free bytes on the file system at the last check.
     pub free_bytes: u64,
-    /// Tenants that have data on disk but are not in the registry, each with its number of messages and keys.
+    /// Tenants that have data on disk but were not in the registry at startup, each with its number of messages and keys.
     pub unknown_tenants: Vec<(String, u64)>,
 }
 

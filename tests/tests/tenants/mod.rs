@@ -10,6 +10,7 @@ mod incidents;
 mod isolation;
 mod limits;
 mod ownership;
+mod removal;
 mod shard_time;
 mod side_effects;
 mod usage;

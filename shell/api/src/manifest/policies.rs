@@ -45,7 +45,7 @@ impl Declarable for TenantObject {
     async fn build(wanted: &Wanted<'_>, former: Option<&Self>) -> Result<Self, Mistakes> {
         let (TenantKeys { description }, name) = (wanted.typed()?, wanted.tenant());
         check_description(&description).map_err(|problem| problem.at("description"))?;
-        if former.is_some_and(|former| former.ending) {
+        if former.is_some_and(|former| former.ending) || wanted.caller.admin.control.is_unloaded(&name) {
             wanted.caller.tenant(&name)?;
         }
         if former.is_some_and(|former| former.description != description) {

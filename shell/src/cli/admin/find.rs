@@ -12,7 +12,7 @@ const COUNTING_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 fn tenants_to_search(job: &Job, text: &str) -> Result<Vec<String>, Failure> {
     let all = job.tenants(MAX_TENANTS as u64 + 1)?;
-    let serving = all.iter().filter(|tenant| tenant.state != "ending");
+    let serving = all.iter().filter(|tenant| !matches!(tenant.state, "ending" | "unloaded"));
     match all.len() {
         0..=MAX_TENANTS => Ok(serving.map(|tenant| tenant.name.clone()).collect()),
         _ if text.is_empty() => {

@@ -75,6 +75,8 @@ pub struct Tenant {
     pub trimmed: u64,
     /// The tenant was deleted, so its whole log can be trimmed.
     pub ended: bool,
+    /// No shard has loaded its sessions, so the shards' reports do not say which of its messages are needed.
+    pub(crate) is_unloaded: bool,
     /// Bytes of its messages.
     pub bytes: u64,
     /// Number of its messages.
@@ -102,6 +104,11 @@ impl Topic {
 }
 
 impl Tenant {
+    /// The ID under which the shards report on the tenant, if they do.
+    pub(crate) const fn loaded_id(&self) -> Option<TenantId> {
+        if self.is_unloaded { None } else { self.id }
+    }
+
     /// Frees the spare capacity of a deleted tenant.
     fn shrink(&mut self) {
         if self.by_name.is_empty() {
@@ -234,6 +241,7 @@ impl Tenants {
             floors: vec![Floor::Unknown; self.shards],
             trimmed: 0,
             ended: false,
+            is_unloaded: false,
             bytes: 0,
             count: 0,
             limit: None,

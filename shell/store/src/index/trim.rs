@@ -38,6 +38,7 @@ impl super::tenants::Tenant {
     pub(super) fn unneeded_upto(&self) -> u64 {
         let upto = |floor: &Floor| match floor {
             _ if self.ended => u64::MAX,
+            _ if self.is_unloaded => 0,
             Floor::Unknown => 0,
             Floor::Nothing => u64::MAX,
             Floor::Above(seq) => *seq,

@@ -1,0 +1,87 @@
+//! The data of a tenant that leaves the configuration file stays until the tenant returns or is deleted. The name is
+//! never served without that data.
+
+use crate::support::{assert_contains, sh, sh_fails};
+use mast_tests::{Api, Broker, Client, Connect};
+use serde_json::json;
+
+const BASE: &str = "[store]\nmin_age = '0s'\n[tenant.default]\n";
+const ACME: &str = "/api/v1/tenants/acme";
+
+fn with_acme() -> String {
+    format!("{BASE}[tenant.acme]\n")
+}
+
+fn create_user(api: &Api) {
+    api.post(&format!("{ACME}/users"), &json!({ "name": "ann", "password": "pw" })).ok();
+}
+
+fn device(broker: &Broker) -> Client {
+    Connect::v5("device").login("acme:ann", "pw").persistent().open(broker)
+}
+
+/// Gives acme a session with a queued message and a retained message, and restarts without acme.
+fn fill_and_remove(broker: &mut Broker) -> Api {
+    let api = Api::bootstrap(broker);
+    create_user(&api);
+    let mut offline = device(broker);
+    offline.subscribe("a/#", 1);
+    offline.disconnect();
+    let mut writer = Connect::v5("writer").login("acme:ann", "pw").open(broker);
+    assert_eq!(writer.retain("a/1", "old", 1), 0);
+    writer.disconnect();
+    broker.configure(BASE);
+    broker.restart();
+    api
+}
+
+fn unloaded_alarms(api: &Api) -> usize {
+    api.get("/api/v1/alarms").items("kind").iter().filter(|kind| *kind == "unloaded").count()
+}
+
+#[test]
+fn a_removed_tenant_is_not_served_until_a_restart_loads_its_data() {
+    let mut broker = Broker::with(&with_acme());
+    let api = fill_and_remove(&mut broker);
+    assert_eq!(unloaded_alarms(&api), 1);
+    assert_contains(&broker.log(), &["the tenant acme has stored data"]);
+    api.post("/api/v1/tenants", &json!({ "name": "acme" })).is(409, "unloaded");
+    let refusal = sh_fails(&broker, "mast tenant create acme");
+    assert_contains(&refusal, &["restart", "mast tenant delete acme"]);
+
+    broker.configure(&with_acme());
+    assert!(broker.reload());
+    assert_eq!(api.get(ACME).ok()["state"], "unloaded");
+    assert!(crate::support::login(&broker, "acme:ann", "pw") >= 0x80);
+
+    broker.restart();
+    assert_eq!(unloaded_alarms(&api), 0);
+    assert_eq!(api.get(&format!("{ACME}/retained")).items("topic"), ["a/1"]);
+    assert_eq!(device(&broker).message().text(), "old");
+}
+
+#[test]
+fn the_data_of_a_removed_tenant_does_not_return_after_its_deletion() {
+    let mut broker = Broker::with(&with_acme());
+    let api = fill_and_remove(&mut broker);
+    assert_eq!(api.delete(ACME).status, 202);
+    broker.until("the tenant to be gone", || api.get(ACME).status == 404);
+    assert_eq!(unloaded_alarms(&api), 0);
+    // The journal still holds the deleted messages, which must not reserve the name.
+    broker.crash();
+    api.post("/api/v1/tenants", &json!({ "name": "acme" })).ok();
+    broker.restart();
+    for path in ["users", "sessions", "retained"] {
+        assert_eq!(api.get(&format!("{ACME}/{path}")).ok()["items"], json!([]), "{path}");
+    }
+    create_user(&api);
+    assert!(!device(&broker).connack().session_present());
+}
+
+#[test]
+fn a_whole_backup_includes_a_removed_tenant() {
+    let mut broker = Broker::with(&with_acme());
+    fill_and_remove(&mut broker);
+    let summary = sh(&broker, "mast backup backup");
+    assert_contains(&summary, &["sessions: 1", "queued messages: 1", "retained messages: 1"]);
+}
